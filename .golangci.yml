@@ -70,7 +70,7 @@ linters:
           allow:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/internal/lines
-            - fediversity.eu/tf-hosts/circuit
+            - fediversity.eu/tf-hosts/internal/circuit
             - fediversity.eu/tf-hosts/tfgen
             - fediversity.eu/tf-hosts/internal/tofu
           deny:
@@ -94,7 +94,7 @@ linters:
           allow:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/backend/api
-            - fediversity.eu/tf-hosts/backend/durable
+            - fediversity.eu/tf-hosts/internal/durable
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: reading a setup needs no process and no connection
@@ -127,7 +127,7 @@ linters:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/backend/api
             - fediversity.eu/tf-hosts/backend/client
-            - fediversity.eu/tf-hosts/backend/durable
+            - fediversity.eu/tf-hosts/internal/durable
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: each package handles one technology; bootstrap and runner combine them
@@ -139,7 +139,7 @@ linters:
           allow:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/backend/api
-            - fediversity.eu/tf-hosts/backend/durable
+            - fediversity.eu/tf-hosts/internal/durable
             - fediversity.eu/tf-hosts/backend/store
           deny:
             - pkg: fediversity.eu/tf-hosts
@@ -153,7 +153,7 @@ linters:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/backend/api
             - fediversity.eu/tf-hosts/backend/store
-            - fediversity.eu/tf-hosts/backend/durable
+            - fediversity.eu/tf-hosts/internal/durable
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: each package handles one technology; bootstrap and runner combine them
@@ -164,7 +164,7 @@ linters:
             - "!$test"
           allow:
             - fediversity.eu/tf-hosts$
-            - fediversity.eu/tf-hosts/backend/durable
+            - fediversity.eu/tf-hosts/internal/durable
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: each package handles one technology; bootstrap and runner combine them
@@ -175,8 +175,8 @@ linters:
             - "!$test"
           allow:
             - fediversity.eu/tf-hosts$
-            - fediversity.eu/tf-hosts/circuit
-            - fediversity.eu/tf-hosts/remote
+            - fediversity.eu/tf-hosts/internal/circuit
+            - fediversity.eu/tf-hosts/internal/remote
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: each package handles one technology; bootstrap and runner combine them
@@ -190,7 +190,7 @@ linters:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/internal/lines
             - fediversity.eu/tf-hosts/internal/tofu
-            - fediversity.eu/tf-hosts/backend/durable
+            - fediversity.eu/tf-hosts/internal/durable
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: each package handles one technology; bootstrap and runner combine them
@@ -215,7 +215,7 @@ linters:
           deny:
             - pkg: fediversity.eu/tf-hosts/internal/terminal
               desc: only cmd talks to the terminal; send events
-            - pkg: fediversity.eu/tf-hosts/doctor
+            - pkg: fediversity.eu/tf-hosts/internal/doctor
               desc: only cmd uses the doctor
             - pkg: fediversity.eu/tf-hosts/bootstrap/groups
               desc: only cmd runs a verb for all groups
@@ -248,13 +248,13 @@ linters:
             - "${base-path}/bootstrap/state/**"
             - "!$test"
           deny:
-            - pkg: fediversity.eu/tf-hosts/provider
+            - pkg: fediversity.eu/tf-hosts/internal/provider
               desc: the state does not depend on the work on hosts
             - pkg: fediversity.eu/tf-hosts/runner
               desc: the state does not depend on the work on hosts
-            - pkg: fediversity.eu/tf-hosts/steps
+            - pkg: fediversity.eu/tf-hosts/internal/steps
               desc: the state does not depend on the work on hosts
-            - pkg: fediversity.eu/tf-hosts/remote
+            - pkg: fediversity.eu/tf-hosts/internal/remote
               desc: the state does not depend on the work on hosts
         provider:
           list-mode: lax
@@ -263,9 +263,9 @@ linters:
             - "!$test"
           allow:
             - fediversity.eu/tf-hosts$
-            - fediversity.eu/tf-hosts/backend/durable
-            - fediversity.eu/tf-hosts/steps
-            - fediversity.eu/tf-hosts/remote
+            - fediversity.eu/tf-hosts/internal/durable
+            - fediversity.eu/tf-hosts/internal/steps
+            - fediversity.eu/tf-hosts/internal/remote
           deny:
             - pkg: fediversity.eu/tf-hosts
               desc: the provider translates between OpenTofu's protocol and package steps
@@ -277,7 +277,7 @@ linters:
           allow:
             - fediversity.eu/tf-hosts$
             - fediversity.eu/tf-hosts/runner
-            - fediversity.eu/tf-hosts/remote
+            - fediversity.eu/tf-hosts/internal/remote
             - fediversity.eu/tf-hosts/internal/nix
           deny:
             - pkg: fediversity.eu/tf-hosts

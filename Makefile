@@ -42,7 +42,7 @@ test: ## Run all tests; as root, also those on real hosts
 	@files=$$(git ls-files -co --exclude-standard '*.go' | xargs gofmt -l); \
 	if [ -n "$$files" ]; then echo "not formatted by gofmt: $$files" >&2; exit 1; fi
 	@# Tests on real hosts often wait, so run one package more than there are cores. The longest packages come first.
-	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$(($$(nproc) + 1)) -timeout 75m $(TESTFLAGS) ./cmd/tf-hosts ./bootstrap ./steps ./runner ./provider ./...
+	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$(($$(nproc) + 1)) -timeout 75m $(TESTFLAGS) ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./...
 
 test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in TF_HOSTS_NIXPKGS
 	@tools/deps tests

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 

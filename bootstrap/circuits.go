@@ -13,12 +13,12 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
-	"fediversity.eu/tf-hosts/steps"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"slices"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // runTwoCycles deploys a graph whose backend does not exist yet, because the graph deploys it. The

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // destroysBackend reports whether the destroy removes the backend of the state, so that the state

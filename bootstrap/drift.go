@@ -7,7 +7,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // drift compares the hosts with the state, and runs OpenTofu to compare all other resources. It

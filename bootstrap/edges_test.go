@@ -17,9 +17,9 @@ import (
 	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestStaleSavedPlanIsPlannedAgain(t *testing.T) {

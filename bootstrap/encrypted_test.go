@@ -12,9 +12,9 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // encryption returns a TF_ENCRYPTION that refuses unencrypted states.

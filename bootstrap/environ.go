@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/relay"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // setEnviron sets the environment of OpenTofu: that of the caller, without variables that would

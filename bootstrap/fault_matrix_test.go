@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // faultCell is one fault against one server. Cells of a row share a rig.

@@ -3,7 +3,7 @@ package bootstrap
 import (
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // With circuits alone, no step about the configuration of nodes is shown.

@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // The project has used up its space on the state server when an apply wants to store

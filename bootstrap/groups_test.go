@@ -11,11 +11,11 @@ import (
 	"testing"
 	"testing/synctest"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
-	"fediversity.eu/tf-hosts/setup"
 )
 
 // RunGroups is groups.Run, which this package cannot import.

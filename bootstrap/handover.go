@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // deploySocket is a socket on which each provisioner ("tf-hosts run") hands its node to this process

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // A decoder reads 512 bytes at a time, so it may leave the newline after a node.

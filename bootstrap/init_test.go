@@ -6,7 +6,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
 )
 
 func TestInstalledFor(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // newRigThatWentBack returns a machine that has seen a newer state than the backend has now.

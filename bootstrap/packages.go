@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"fediversity.eu/tf-hosts/backend/durable"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
 )
 

@@ -11,10 +11,10 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
-	"fediversity.eu/tf-hosts/steps"
 )
 
 // unchangedShown is how many unchanged nodes have a line of their own in a plan.

@@ -17,11 +17,11 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/backend/durable"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // lockedProvider is a block of OpenTofu's dependency lock file.

@@ -10,10 +10,10 @@ import (
 	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // pulled writes the state of a rig, changed in some fields, to a file.

@@ -14,10 +14,10 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
 

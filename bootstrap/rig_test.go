@@ -24,7 +24,6 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
@@ -33,6 +32,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 	"fediversity.eu/tf-hosts/runner"

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"regexp"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // VerbRollback is the verb "rollback": it taints the resource of a node.

@@ -14,8 +14,8 @@ import (
 	"io"
 	"slices"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Run runs one verb. tfhosts.ExitCodeOf returns the exit code for its error. When ctx ends, Run

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/circuit"
-	"fediversity.eu/tf-hosts/steps"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // SelectNodes returns the selected nodes of a setup, as tfhosts.Select does. If a selector is the name of a host of a

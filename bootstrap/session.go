@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // session is one run of a verb.

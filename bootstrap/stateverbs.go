@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // VerbMigrate is the verb "state-migrate". It does not run OpenTofu.

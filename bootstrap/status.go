@@ -10,13 +10,13 @@ import (
 	"strings"
 	"sync"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
-	"fediversity.eu/tf-hosts/setup"
 )
 
 // wanted is what a node should run.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // StatusResult is what Status and the verb drift have found.

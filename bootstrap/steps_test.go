@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // TestRefreshesAll: tf-hosts connects in advance only to hosts that tofu is going to read.

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // ReadDeployment reads the submission in DEPLOYMENT and removes the nodes that it does not keep

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // tofuFlag is what tf-hosts knows about a flag of OpenTofu.

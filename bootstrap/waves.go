@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 

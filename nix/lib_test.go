@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 // libRow is an expression that uses the functions of the library. It can also use callers (the directory with

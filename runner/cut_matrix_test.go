@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/remote"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
 

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )

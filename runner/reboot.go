@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/remote"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
 

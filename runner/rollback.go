@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 

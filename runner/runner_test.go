@@ -13,9 +13,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/remote"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 )
 
 // CircuitOptions are the options of Circuits.

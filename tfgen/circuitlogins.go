@@ -3,7 +3,7 @@ package tfgen
 import (
 	"slices"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 )
 
 // logins configures the provider with the login of each host of the circuits, and with the checks

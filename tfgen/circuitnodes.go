@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // CircuitNode is a node of the setup that is the host of a circuit. It has no user and no key, because

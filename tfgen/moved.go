@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 )
 
 // moves writes the moved blocks for the resources of moved circuits, hosts, steps and handlers.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 )
 
 // meaning has the replacements for host, item and each in an expression. "" keeps a name.

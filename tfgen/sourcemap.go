@@ -5,7 +5,7 @@ import (
 	"sort"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 )
 
 // Span maps a part of a generated text to its source.

@@ -15,7 +15,7 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Options are the options of Graph.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 )
 
 // timing decides what OpenTofu can evaluate before any step, when it configures the provider.

@@ -17,11 +17,11 @@ import (
 	"sync"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
-	"fediversity.eu/tf-hosts/setup"
 	"fediversity.eu/tf-hosts/tfgen"
 	"github.com/google/go-cmp/cmp"
 )

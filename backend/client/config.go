@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Config configures a Client. Only Address is required.

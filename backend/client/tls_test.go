@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // The server requires a client certificate, and has a certificate of a private CA.

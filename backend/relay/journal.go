@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // Prune keeps this many entries, and removes older ones. It always keeps the newest entry.

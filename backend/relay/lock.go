@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"net/http"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func errNoLockID() error {

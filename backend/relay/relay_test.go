@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/backend/store/storetest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // backend is a state server that can fail and lose its lock, and that can behave like other servers.

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // The names of the operations in events and for Config.Fault.

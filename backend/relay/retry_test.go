@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // flaky is an upstream that answers only one of the tries.

@@ -9,8 +9,8 @@ import (
 	"net/http"
 	"strconv"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 const (

@@ -11,9 +11,9 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func (r *Relay) get(w http.ResponseWriter, req *http.Request) {

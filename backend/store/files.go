@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // Files is a Store in one directory. Only one process can open it at a time, unless it is

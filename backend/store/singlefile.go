@@ -11,7 +11,7 @@ import (
 	"sync"
 
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // File is one state in a local file. The first cycle of a bootstrap and the destroy of a

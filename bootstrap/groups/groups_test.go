@@ -15,8 +15,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // rig runs verbs on three groups of two nodes: a with a1 and a2, and so on. It calls run instead of

@@ -12,9 +12,9 @@ import (
 	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/internal/lines"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // printResults prints the results of the groups: as one JSON document with a member for each group,

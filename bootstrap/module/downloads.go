@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"fediversity.eu/tf-hosts/backend/durable"
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // recordFile is in the directory of a cached module, and has its entry of modules.json.

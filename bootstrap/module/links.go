@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

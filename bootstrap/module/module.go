@@ -17,7 +17,7 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Config has the setup whose state is used, and what the run does with that state. Setup and Verb are required.

@@ -6,9 +6,9 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // explain adds the exit code and a hint to an error of the backend, unless it has them.

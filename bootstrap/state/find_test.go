@@ -11,9 +11,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestForwardKeepsTheConnectTimeoutOfTheNode(t *testing.T) {

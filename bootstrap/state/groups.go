@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/backend/durable"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // groups is groups.json in the working directory of an address that "tf-hosts all" uses. It also

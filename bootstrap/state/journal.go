@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/durable"
 	"fediversity.eu/tf-hosts/backend/relay"
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // journal is the directory with the states that this machine sent to the backend or saw there. The

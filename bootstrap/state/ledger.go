@@ -8,10 +8,10 @@ import (
 	"slices"
 	"sync"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/durable"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Mode is where the state of a working directory is.

@@ -11,11 +11,11 @@ import (
 	"path/filepath"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/client"
-	"fediversity.eu/tf-hosts/backend/durable"
 	stateserver "fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // A setup without a state server keeps its state in states/ of the working directory. The code of

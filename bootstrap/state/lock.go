@@ -9,12 +9,12 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
-	"fediversity.eu/tf-hosts/backend/durable"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // cleanupTime limits the cleanup of a run after an interrupt or an error.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Migrate moves the state that this machine keeps for a setup to the address in the setup. That is usually

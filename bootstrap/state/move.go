@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"os"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // BeginFirstCycle records that the local file is the state until it is moved to the backend. It

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Open finds the state and prepares it for the verb. It first stores what earlier runs could not

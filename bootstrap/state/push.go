@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // PushError adds a hint to the error of a state-push that the backend refused. Nothing waits to be

@@ -7,9 +7,9 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Restore stores the last known state on an empty backend. With local it makes it the local state

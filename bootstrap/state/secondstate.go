@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // mayExist returns why a state may exist although nothing answers at the address of the backend: a

@@ -7,10 +7,10 @@ import (
 	"os"
 	"path/filepath"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Serve starts the relay, through which OpenTofu reads and writes the state where it is. StopServing ends

@@ -14,8 +14,8 @@ import (
 	"time"
 	"weak"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // "tf-hosts all" runs all groups with the same context. It must not keep the states of groups that are done.

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // TestEachOperationFails fails each named operation of a run. The same command again must then succeed, with

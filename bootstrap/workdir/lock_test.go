@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestInterruptEndsTheWaitForTheLock(t *testing.T) {

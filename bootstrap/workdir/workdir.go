@@ -36,9 +36,9 @@ import (
 
 	"github.com/gofrs/flock"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Path returns the working directory of the state at an address. The address is the

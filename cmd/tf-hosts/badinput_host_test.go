@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // One of two nodes cannot be deployed. Its host does not change, and the next apply deploys it again.

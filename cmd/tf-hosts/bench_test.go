@@ -16,11 +16,11 @@ import (
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
-	"fediversity.eu/tf-hosts/setup"
 	"fediversity.eu/tf-hosts/tfgen"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // BenchmarkUnchanged compares an apply of 100 unchanged nodes through tf-hosts

@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/circuit"
-	"fediversity.eu/tf-hosts/steps"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/steps"
 )
 
 func newCircuitCommand(p *program) *cobra.Command {

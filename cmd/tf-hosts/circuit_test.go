@@ -12,11 +12,11 @@ import (
 
 	"pgregory.net/rapid"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
-	"fediversity.eu/tf-hosts/provider"
-	"fediversity.eu/tf-hosts/setup"
-	"fediversity.eu/tf-hosts/steps"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // readyMade returns the text of a module with a circuit. It is valid in a file with any of the three endings.

@@ -9,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/circuit"
-	"fediversity.eu/tf-hosts/provider"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

@@ -15,13 +15,13 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/module"
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
-	"fediversity.eu/tf-hosts/provider"
-	"fediversity.eu/tf-hosts/setup"
-	"fediversity.eu/tf-hosts/steps"
 	"fediversity.eu/tf-hosts/tfgen"
 	"fediversity.eu/tf-hosts/tfgen/explain"
 )

@@ -6,11 +6,11 @@ import (
 	"os"
 	"path/filepath"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/provider"
-	"fediversity.eu/tf-hosts/remote"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // connections are those of a verb: to the nodes, and for the host steps. close must be called.

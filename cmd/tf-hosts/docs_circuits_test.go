@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/circuit"
-	"fediversity.eu/tf-hosts/provider"
-	"fediversity.eu/tf-hosts/steps"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 

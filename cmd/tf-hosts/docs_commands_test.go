@@ -15,8 +15,8 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/remote"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 // The commands on the pages exist, with their verbs, flags, variables and make targets. The

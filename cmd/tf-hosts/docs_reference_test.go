@@ -18,7 +18,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 var update = flag.Bool("update", false, "rewrite the generated parts of the documentation")
@@ -38,25 +38,25 @@ func TestReferenceGolden(t *testing.T) {
 		"commands": commandsDoc, "variables": variablesDoc,
 		"setup": setupDoc, "exit-codes": exitCodesDoc, "statuses": statusesDoc,
 		"verdict": func(t *testing.T) string {
-			return fieldsDoc(t, "verdict.go", "Verdict", reflect.TypeFor[tfhosts.Verdict]())
+			return fieldsDoc(t, "internal/tfhosts/verdict.go", "Verdict", reflect.TypeFor[tfhosts.Verdict]())
 		},
 		"health-result": func(t *testing.T) string {
-			return fieldsDoc(t, "health.go", "HealthResult", reflect.TypeFor[tfhosts.HealthResult]())
+			return fieldsDoc(t, "internal/tfhosts/health.go", "HealthResult", reflect.TypeFor[tfhosts.HealthResult]())
 		},
 		"observed": func(t *testing.T) string {
-			return fieldsDoc(t, "observed.go", "Observed", reflect.TypeFor[tfhosts.Observed]())
+			return fieldsDoc(t, "internal/tfhosts/observed.go", "Observed", reflect.TypeFor[tfhosts.Observed]())
 		},
 		"observed-step": func(t *testing.T) string {
-			return fieldsDoc(t, "observed.go", "ObservedStep", reflect.TypeFor[tfhosts.ObservedStep]())
+			return fieldsDoc(t, "internal/tfhosts/observed.go", "ObservedStep", reflect.TypeFor[tfhosts.ObservedStep]())
 		},
 		"event": func(t *testing.T) string {
-			return fieldsDoc(t, "event.go", "Event", reflect.TypeFor[tfhosts.Event]())
+			return fieldsDoc(t, "internal/tfhosts/event.go", "Event", reflect.TypeFor[tfhosts.Event]())
 		},
 		"diff": func(t *testing.T) string {
-			return fieldsDoc(t, "event.go", "Diff", reflect.TypeFor[tfhosts.Diff]())
+			return fieldsDoc(t, "internal/tfhosts/event.go", "Diff", reflect.TypeFor[tfhosts.Diff]())
 		},
 		"package-change": func(t *testing.T) string {
-			return fieldsDoc(t, "event.go", "PackageChange", reflect.TypeFor[tfhosts.PackageChange]())
+			return fieldsDoc(t, "internal/tfhosts/event.go", "PackageChange", reflect.TypeFor[tfhosts.PackageChange]())
 		},
 		"event-kinds": eventKindsDoc, "operations": operationsDoc,
 		"routes": routesDoc, "answers": answersDoc, "users": usersDoc, "nix": nixDoc,

@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 func variablesDoc(*testing.T) string {

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/server"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // parsed returns a parsed Go file of the repository.
@@ -65,7 +65,7 @@ func values(t *testing.T, file, prefix string) []named {
 
 func exitCodesDoc(t *testing.T) string {
 	var rows [][]string
-	for _, v := range values(t, "exit.go", "Exit") {
+	for _, v := range values(t, "internal/tfhosts/exit.go", "Exit") {
 		rows = append(rows, []string{code(v.value), v.doc})
 	}
 	return table([]string{"code", "means"}, rows)
@@ -73,7 +73,7 @@ func exitCodesDoc(t *testing.T) string {
 
 func statusesDoc(t *testing.T) string {
 	docs := map[string]string{}
-	for _, v := range values(t, "verdict.go", "") {
+	for _, v := range values(t, "internal/tfhosts/verdict.go", "") {
 		docs[v.value] = v.doc
 	}
 	var rows [][]string
@@ -85,7 +85,7 @@ func statusesDoc(t *testing.T) string {
 
 func eventKindsDoc(t *testing.T) string {
 	var rows [][]string
-	for _, v := range values(t, "event.go", "Event") {
+	for _, v := range values(t, "internal/tfhosts/event.go", "Event") {
 		rows = append(rows, []string{code(v.value), v.doc})
 	}
 	return table([]string{"kind", "what it is"}, rows)
@@ -154,7 +154,7 @@ func operationsDoc(t *testing.T) string {
 			}
 		}
 	}
-	for _, folder := range []string{"bootstrap", "runner", "runner/*", "backend/relay", "remote", "internal/nix"} {
+	for _, folder := range []string{"bootstrap", "runner", "runner/*", "backend/relay", "internal/remote", "bootstrap/workspace", "internal/nix"} {
 		files, err := filepath.Glob(filepath.Join(repository, folder, "*.go"))
 		if err != nil {
 			t.Fatal(err)
@@ -217,7 +217,7 @@ func usersDoc(t *testing.T) string {
 // remote.
 func sshOptionsDoc(t *testing.T) string {
 	names := map[string][]string{}
-	for _, decl := range parsed(t, "remote/sshopts.go").Decls {
+	for _, decl := range parsed(t, "internal/remote/sshopts.go").Decls {
 		f, ok := decl.(*ast.FuncDecl)
 		if !ok || f.Name.Name != "set" && f.Name.Name != "canBeIgnored" {
 			continue
@@ -237,7 +237,7 @@ func sshOptionsDoc(t *testing.T) string {
 	reserved := []string{"`user`", "`pubkeyauthentication`", "`knownhostscommand`", "`proxyusefdpass`"}
 	followed := slices.DeleteFunc(names["set"], func(name string) bool { return slices.Contains(reserved, name) })
 	if len(followed) == 0 || len(accepted) == 0 {
-		t.Fatalf("remote/sshopts.go lists its options in another way: %v", names)
+		t.Fatalf("internal/remote/sshopts.go lists its options in another way: %v", names)
 	}
 	return "These options are supported: " + strings.Join(followed, ", ") + ".\n\nThese options are ignored. A value that would change the connection is an error: " +
 		strings.Join(accepted, ", ") + ".\n"

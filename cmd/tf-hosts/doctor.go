@@ -11,10 +11,10 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/doctor"
+	"fediversity.eu/tf-hosts/internal/doctor"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/terminal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func newDoctorCommand(p *program) *cobra.Command {

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/doctor"
+	"fediversity.eu/tf-hosts/internal/doctor"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Each host but one has a different problem. Every problem has a hint, and nothing changes.

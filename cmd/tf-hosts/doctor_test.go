@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"fediversity.eu/tf-hosts/doctor"
+	"fediversity.eu/tf-hosts/internal/doctor"
 )
 
 func TestPersonSeesOnlyProblems(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func newEnvCommand(p *program) *cobra.Command {

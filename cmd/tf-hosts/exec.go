@@ -13,11 +13,11 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/lines"
-	"fediversity.eu/tf-hosts/remote"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 type execOptions struct {

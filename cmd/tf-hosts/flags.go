@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // variablesByCommand returns the variables that each command reads. A command has only the flags of

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 // Every command lists the variables that it reads, and every variable is read by a command.

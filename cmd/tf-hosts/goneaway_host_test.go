@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/terminal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // An apply can restart the node that serves the state. The connection through it must come back.

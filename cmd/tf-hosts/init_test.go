@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 // A system whose name is a host in ~/.ssh/config needs no address. ssh finds this file by the user's

@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Situations that once lost a state, in a fleet that serves its own state. Each row checks the exit code

@@ -7,7 +7,7 @@ package main
 import (
 	"os"
 
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
 )
 
 func main() {

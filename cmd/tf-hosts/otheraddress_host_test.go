@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // The project in the address has a typing error. No host is connected to, and the server gets no

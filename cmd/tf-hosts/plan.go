@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {

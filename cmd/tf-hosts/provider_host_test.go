@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
-	"fediversity.eu/tf-hosts/provider"
 )
 
 // OpenTofu without tf-hosts uses the provider that "tf-hosts provider install" wrote.

@@ -22,12 +22,12 @@ import (
 	"github.com/creack/pty"
 	"github.com/rogpeppe/go-internal/testscript"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // asMain makes the test binary run as the program itself, also if a provisioner starts it.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func newRollbackCommand(p *program) *cobra.Command {

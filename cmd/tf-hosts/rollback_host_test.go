@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // A rollback activates the previous system and taints the node, so that the next apply deploys it

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // awaySeconds is how long the state server is down while its node is redeployed.

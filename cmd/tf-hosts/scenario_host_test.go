@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // TestScenario runs the scenarios of spec 004 on real hosts.

@@ -26,11 +26,11 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/steps"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // processes collects the command lines of every process of this machine until stop

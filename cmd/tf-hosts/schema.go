@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/setup"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 func newSchemaCommand(p *program) *cobra.Command {

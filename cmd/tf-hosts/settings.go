@@ -8,13 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/terminal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
-	"fediversity.eu/tf-hosts/remote"
-	"fediversity.eu/tf-hosts/setup"
 )
 
 // isSet reports whether a variable is 1.

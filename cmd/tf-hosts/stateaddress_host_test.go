@@ -14,10 +14,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // eavesdropper is a state server of somebody else. It records what it is sent.

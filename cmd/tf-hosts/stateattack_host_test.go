@@ -18,7 +18,7 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/provider"
+	"fediversity.eu/tf-hosts/internal/provider"
 )
 
 // Another user of the project writes a state with steps that no configuration has. Before an apply is

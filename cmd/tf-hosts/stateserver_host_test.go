@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // A system without the state server is rolled back on the node that serves the state. The state

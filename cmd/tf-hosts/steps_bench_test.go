@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
-	"fediversity.eu/tf-hosts/provider"
 )
 
 // stepPeers is a fleet on which tf-hosts and Ansible apply the same steps, each in its own

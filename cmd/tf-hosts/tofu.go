@@ -12,11 +12,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
-	"fediversity.eu/tf-hosts/setup"
 )
 
 // flow runs a verb on the graph: bootstrap.Run, or the same for every group.

@@ -7,7 +7,7 @@ import (
 	"os/exec"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // CommandError is a command that ran and failed.

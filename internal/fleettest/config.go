@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Config describes the hosts to boot. The zero Config boots one host.

@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // The cache has one file for each result of an evaluation. Its name is a hash of everything that the

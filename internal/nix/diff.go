@@ -6,7 +6,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // sizeShown is how many bytes a package must grow or shrink to be listed if its version is the same.

@@ -22,8 +22,8 @@ import (
 	"syscall"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/lines"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // DefaultStore is the directory that contains all store paths.

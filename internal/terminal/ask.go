@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Ask prints a question, reads the answer from stdin, and reports whether it is "yes". If ctx

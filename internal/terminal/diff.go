@@ -6,8 +6,8 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // diffShown is how many packages are listed. --json lists all of them.

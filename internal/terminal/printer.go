@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/lines"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Printer prints a run on stderr: events, errors with their hints, and OpenTofu's output,

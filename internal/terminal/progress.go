@@ -12,7 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 const (

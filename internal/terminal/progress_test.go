@@ -13,8 +13,8 @@ import (
 	"github.com/creack/pty"
 	"github.com/google/go-cmp/cmp"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/emulator"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func step(node, op string) tfhosts.Event {

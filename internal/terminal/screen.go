@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/term"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // screen is a terminal that text is written to. Other people may have written parts of the

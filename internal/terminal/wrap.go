@@ -5,7 +5,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // commandForm matches the begin of a command after a colon, as in "start it: tf-hosts ssh web1".

@@ -17,8 +17,8 @@ import (
 	"github.com/opentofu/tofudl"
 	"github.com/opentofu/tofudl/branding"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/backend/durable"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Pinned is the version that Get downloads. The tests use the same one: tools/tofu/go.mod.

@@ -14,7 +14,7 @@ import (
 	"github.com/hashicorp/hc-install/product"
 	tfjson "github.com/hashicorp/terraform-json"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // The oldest versions that work. Before 1.12.0, OpenTofu keeps the lock of an http backend when it

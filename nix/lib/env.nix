@@ -1,5 +1,5 @@
 let
-  schema = builtins.fromJSON (builtins.readFile ../../setup/schema.json);
+  schema = builtins.fromJSON (builtins.readFile ../../internal/setup/schema.json);
 in
 {
   /*

@@ -10,7 +10,7 @@ let
     "publishedNames"
     "nodes"
   ];
-  schema = builtins.fromJSON (builtins.readFile ../../setup/schema.json);
+  schema = builtins.fromJSON (builtins.readFile ../../internal/setup/schema.json);
   keys = builtins.attrNames (
     removeAttrs schema.properties [
       "$schema"

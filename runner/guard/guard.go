@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )

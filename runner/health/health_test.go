@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 

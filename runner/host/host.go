@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
-	"fediversity.eu/tf-hosts/remote"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Config describes one deploy of one node.

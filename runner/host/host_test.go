@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestIDsAreNamesOfUnits(t *testing.T) {

@@ -3,7 +3,7 @@ package host
 import (
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Limits are the time limits of the steps.

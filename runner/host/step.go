@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	tfhosts "fediversity.eu/tf-hosts"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // ErrInterrupted means that the deploy was interrupted before the activation.

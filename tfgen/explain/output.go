@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"fediversity.eu/tf-hosts/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/tfgen"
 )

@@ -15,8 +15,8 @@ import (
 	"strconv"
 	"syscall"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func main() {

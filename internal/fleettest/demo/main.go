@@ -24,8 +24,8 @@ import (
 
 	"github.com/creack/pty"
 
-	tfhosts "fediversity.eu/tf-hosts"
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func main() {

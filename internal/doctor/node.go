@@ -1,0 +1,177 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"sync"
+	"time"
+
+	"al.essio.dev/pkg/shellescape"
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
+)
+
+// link is the only connection to a node. The first check that needs it connects; the others wait
+// for the result.
+type link struct {
+	once sync.Once
+	conn *remote.Conn
+	err  error
+}
+
+func (r *run) connect(ctx context.Context, name string) (*remote.Conn, error) {
+	l, ok := r.links[name]
+	if !ok {
+		return nil, fmt.Errorf("connecting to %q: the setup has no such node", name)
+	}
+	l.once.Do(func() {
+		target, err := remote.TargetOf(name, r.Setup.Nodes[name].Node, r.Setup.Nodes[name].Runner)
+		if err != nil {
+			l.err = err
+			return
+		}
+		l.conn, l.err = r.Pool.Dial(ctx, target)
+	})
+	return l.conn, l.err
+}
+
+// forward connects to the backend through a node. The node's connection stays open until Run
+// ends.
+func (r *run) forward(ctx context.Context, node string, _ tfhosts.SetupNode) (state.Forward, error) {
+	conn, err := r.connect(ctx, node)
+	if err != nil {
+		return state.Forward{}, err
+	}
+	return state.Forward{Dial: conn.DialContext, Close: func() error { return nil }}, nil
+}
+
+// hangUp closes the connections that are still open.
+func (r *run) hangUp() {
+	for _, l := range r.links {
+		if l.conn != nil {
+			_ = l.conn.Close() // each command has reported its own error
+		}
+	}
+}
+
+// node is a node of the setup.
+type node struct {
+	subject
+	name   string
+	config tfhosts.Node
+}
+
+// ssh returns a command line that the user can paste.
+func (n node) ssh(command string) string { return host.SSH(n.config, command) }
+
+// sshRoot is ssh for a command that needs root.
+func (n node) sshRoot(command string) string { return host.SSHRoot(n.config, command) }
+
+func (r *run) checkNode(ctx context.Context, name string, s tfhosts.SetupNode) {
+	n := node{subject{run: r, prefix: "node " + name + " "}, name, s.Node}
+	target, err := remote.TargetOf(name, s.Node, s.Runner)
+	if err != nil {
+		n.add("ssh", Fail, err.Error(), "correct ssh_opts in the setup file")
+		return
+	}
+	settings, err := r.Pool.Resolve(ctx, target)
+	if err != nil {
+		n.add("ssh", Fail, err.Error(), "correct ssh_opts in the setup file, or the OpenSSH configuration")
+		return
+	}
+	n.checkPin()
+	if !n.checkKey(ctx, target, settings) {
+		return // the host would refuse the login
+	}
+	dialing, cancel := r.limited(ctx)
+	defer cancel()
+	start := time.Now()
+	conn, err := r.connect(dialing, name)
+	if err != nil {
+		n.add("ssh", Fail, err.Error(), n.connectHint(err))
+		return
+	}
+	if self := r.Setup.Self; self == nil || self.Node != name {
+		defer conn.Close()
+	}
+	n.add("ssh", OK, fmt.Sprintf("logged in as %s after %v", settings.User, time.Since(start).Round(10*time.Millisecond)), "")
+	n.checkHost(ctx, conn, settings.User)
+}
+
+func (n node) checkPin() {
+	if n.config.HostKey != "" {
+		n.add("pin", OK, "the host key is pinned", "")
+		return
+	}
+	n.add("pin", Warn, "no host key is pinned, so the key of the first connection is trusted",
+		"set host_key in the setup file to the content of /etc/ssh/ssh_host_ed25519_key.pub on the host; to compare: "+n.hostKeys())
+}
+
+// checkKey checks the keys for the login, and reports whether there is one.
+func (n node) checkKey(ctx context.Context, t remote.Target, s remote.Settings) bool {
+	const check = "key"
+	path := ""
+	if t.KeyFile != "" && len(s.IdentityFiles) > 0 {
+		path = s.IdentityFiles[0]
+	}
+	quoted := shellescape.Quote(path)
+	keys, err := n.Pool.CheckKeys(ctx, t)
+	switch {
+	case err == nil:
+	case path == "":
+		n.add(check, Fail, err.Error(), "set key_file in the setup file, or load a key: eval $(ssh-agent) && ssh-add")
+		return false
+	case errors.Is(err, fs.ErrNotExist):
+		n.add(check, Fail, err.Error(), fmt.Sprintf("set another key_file, or create this one: ssh-keygen -t ed25519 -f %s && ssh-copy-id -i %s %s", quoted, quoted, shellescape.Quote(s.User+"@"+s.HostName)))
+		return false
+	case errors.Is(err, fs.ErrPermission):
+		n.add(check, Fail, err.Error(), "let this user read it: ls -l "+quoted)
+		return false
+	default:
+		n.add(check, Fail, err.Error(), "load it into an agent: eval $(ssh-agent) && ssh-add "+quoted)
+		return false
+	}
+	mode := fs.FileMode(0)
+	if info, err := os.Stat(path); err == nil { // otherwise the agent has the key
+		mode = info.Mode().Perm()
+	}
+	switch {
+	case path == "":
+		n.add(check, OK, fmt.Sprintf("%s: %s", english.Plural(len(keys), "key", ""), keys[0]), "")
+	case mode&0o077 == 0:
+		n.add(check, OK, keys[0], "")
+	default:
+		level := Warn
+		if mode&0o007 != 0 {
+			level = Fail
+		}
+		n.add(check, level, fmt.Sprintf("%s has mode %04o, so others can read the private key", path, mode), "chmod 600 "+quoted)
+	}
+	return true
+}
+
+// hostKeys returns the command that prints the host key of the node.
+func (n node) hostKeys() string { return "tf-hosts host-keys " + shellescape.Quote(n.name) }
+
+func (n node) connectHint(err error) string {
+	var key *remote.HostKeyError
+	var option *remote.OptionError
+	switch {
+	case errors.As(err, &key) && key.GotKey != "":
+		return fmt.Sprintf("if the host was reinstalled, pin its new key: \"host_key\": %q; otherwise somebody may be intercepting the connection", key.GotKey)
+	case errors.As(err, &key):
+		return "if the host was reinstalled, pin its new key; to see it: " + n.hostKeys()
+	case errors.As(err, &option):
+		return "correct ssh_opts in the setup file, or the OpenSSH configuration"
+	case errors.Is(err, remote.ErrAuth):
+		return "add the key to the host: ssh-copy-id -i " + shellescape.Quote(n.config.KeyFile+".pub") + " " + shellescape.Quote(n.config.Username+"@"+n.config.Host) + "; to see why it is refused: " + n.ssh("true")
+	}
+	return "try to log in: " + n.ssh("true")
+}

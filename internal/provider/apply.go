@@ -1,0 +1,254 @@
+package provider
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/steps"
+)
+
+// create applies a new step. A step that fails is not stored: OpenTofu would mark it as tainted, and its
+// replacement would first remove what is on the host.
+func (r *resource) create(ctx context.Context, config, planned object, p *private) (object, diagnostics) {
+	p.receipt = newRevision()
+	result, _, diags := r.converge(ctx, config, planned, nil, p.receipt)
+	if diags.failed() {
+		return nil, diags
+	}
+	return result, diags
+}
+
+// update applies a changed step. If the plan knows the revision, nothing changes on the host, and no
+// connection is opened. After a failure that may have changed the host, what is there now is stored with a
+// new revision, so that handlers and triggers run.
+func (r *resource) update(ctx context.Context, config, planned, state object, p *private) (object, diagnostics) {
+	if !planned.isUnknown(attrRevision) {
+		return planned, nil
+	}
+	if p.receipt == "" {
+		p.receipt = newRevision()
+	}
+	result, touched, diags := r.converge(ctx, config, planned, state, p.receipt)
+	if diags.failed() && (!touched || r.kind.Acts) {
+		return state, diags // a command only runs again if it differs from its stored state
+	}
+	return result, diags
+}
+
+// converge runs a step on its host, and returns the instance to store. touched reports whether the host may
+// have changed.
+func (r *resource) converge(ctx context.Context, config, planned, state object, receipt string) (result object, touched bool, diags diagnostics) {
+	args, err := r.wanted(config)
+	var at instance
+	if err == nil {
+		at, err = r.instance(planned, args)
+	}
+	if err == nil && state != nil && !state.neverRan() {
+		at.step.Prior, err = state.values(r.kind)
+		at.step.PriorRevision = state.text(attrRevision)
+	}
+	if err != nil {
+		diags.fail("reading a "+r.kind.Name, err.Error())
+		return nil, false, diags
+	}
+	revision := newRevision()
+	at.step.Revision, at.step.Key, at.step.Triggered = revision, receipt, triggered(r.kind, planned, state)
+	r.hosts.host(at.login).changing.Store(true)
+	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.host(at.login).Converge(ctx, at.step) })
+	err = res.Err
+	touched = res.After.Revision == revision || res.Began && (isUnreachable(err) || res.After.Revision == "")
+	result = r.resultOf(planned, state, res.After, err != nil)
+	result[attrRevision] = text(revision)
+	if err == nil {
+		err = r.setHMAC(result, args)
+	}
+	if err != nil {
+		diags.fail(at.title(), err.Error())
+		return result, touched, diags
+	}
+	for _, name := range result.unread(res.After) {
+		diags.warn(fmt.Sprintf("%s: %s cannot be read", at.title(), name), "The value was set, but tf-hosts cannot read it back, so it cannot detect drift.")
+	}
+	return result, true, diags
+}
+
+// resultOf returns an instance after an apply: what was planned, and for unknown values what is on the host.
+// After a failure, it is what is on the host, as far as that is known.
+func (r *resource) resultOf(planned, state object, after steps.Reading, failed bool) object {
+	result := maps.Clone(planned)
+	if failed {
+		r.updateFrom(result, after, nil)
+	}
+	for _, a := range r.kind.Attributes {
+		if !result.isUnknown(a.Name) {
+			continue
+		}
+		read, ok := after.Values[a.Name]
+		switch {
+		case a.Name == attrUnobservable:
+			result[a.Name] = wireValue(append([]string{}, after.Unobservable...), a.Type)
+		case !ok && failed && state != nil:
+			result[a.Name] = state[a.Name]
+		default:
+			result[a.Name] = wireValue(read, a.Type)
+		}
+	}
+	return result
+}
+
+// setHMAC sets the HMACs of the write-only arguments after an apply.
+func (r *resource) setHMAC(result object, args steps.Values) error {
+	for _, a := range r.kind.Attributes {
+		switch {
+		case a.HMACOf == "":
+		case !args.Has(a.HMACOf):
+			if !result.isUnrecorded(a.Name) {
+				result[a.Name] = wireValue(nil, steps.String)
+			}
+		default:
+			key, err := r.hosts.keys.loadOrCreate("")
+			if err != nil {
+				return err
+			}
+			result[a.Name] = text(key.mac(r.kind.Subject(args), []byte(args.Text(a.HMACOf))))
+		}
+	}
+	return nil
+}
+
+// delete removes a step according to its on_remove. It returns the state that is left.
+func (r *resource) delete(ctx context.Context, state object, p private) (left object, diags diagnostics) {
+	if how := state.text("on_remove"); how == "" || how == steps.ForgetTarget || r.hosts.isTakenOver(r.kind, state.text(attrID)) {
+		return nil, nil // without a connection
+	}
+	at, err := r.storedInstance(state, p)
+	if err != nil {
+		diags.fail("reading the state of a "+r.kind.Name, err.Error())
+		return state, diags
+	}
+	allowed, err := r.hosts.configured.allow(at.login, at.step)
+	switch {
+	case err != nil:
+	case at.step.Revision == "": // every apply and import stores one
+		err = fmt.Errorf("%w: the state does not record which change the step made", steps.ErrNotOurs)
+	default:
+		err = r.hosts.host(allowed).Remove(ctx, at.step)
+	}
+	title := at.title() + ": not removed"
+	switch {
+	case err == nil:
+		return nil, nil
+	case errors.Is(err, steps.ErrNotOurs), errors.Is(err, errNoName): // no step of tf-hosts has such a name
+		diags.warn(title, "The host was not changed: "+err.Error())
+		return nil, diags
+	case errors.Is(err, errNoLogin):
+		diags.fail(title, "The configuration has no login for this host, and a login that is only in the state is not used.\n\n"+
+			loginHint(at.login)+` Apply, then remove the login again. To leave the host as it is instead, put the step back, set on_remove = "forget", and apply before you remove the step.`+
+			"\n\nIf you never wrote this step, somebody else changed the state. Remove the step from the state with state rm.")
+	case isUnreachable(err):
+		diags.fail(title, err.Error()+"\n\n"+
+			`If the host is gone for good, set on_remove = "forget" and apply, which opens no connection. Or remove the step from the state with state rm, or with a removed block that has destroy = false.`)
+	default:
+		diags.fail(title, err.Error()+"\n\nFix the problem on the host, then apply again. To leave the host as it is instead, remove the step from the state with state rm.")
+	}
+	return state, diags
+}
+
+// SetTakenOver sets which removed steps other steps of the same plan manage from now on, each as its resource type, a space and
+// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
+// new step from writing it again.
+func (h *Hosts) SetTakenOver(removed map[string]bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.takenOver = removed
+}
+
+func (h *Hosts) isTakenOver(kind *steps.Type, id string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.takenOver[steps.ResourcePrefix+kind.Name+" "+id]
+}
+
+// instance is a step on its host.
+type instance struct {
+	login login
+	step  *steps.Step
+}
+
+// instance returns the step of an object. args are the arguments that the step wants, or the stored attributes
+// of a step that is only read.
+func (r *resource) instance(o object, args steps.Values) (instance, error) {
+	l, err := readLogin(o)
+	return instance{login: l, step: r.kind.New(args)}, err
+}
+
+// storedInstance returns the step of a state, to read or to remove it.
+func (r *resource) storedInstance(state object, p private) (instance, error) {
+	args, err := state.values(r.kind)
+	if err != nil {
+		return instance{}, err
+	}
+	at, err := r.instance(state, args)
+	at.step.Revision, at.step.Key, at.step.Outdated = state.text(attrRevision), p.receipt, state.is(attrSkipped, true)
+	return at, err
+}
+
+// title starts a message about the instance, such as: package "nginx" on 203.0.113.10.
+func (i instance) title() string {
+	return titleOf(i.step.Type.Name, i.step.Name) + " on " + i.login.address()
+}
+
+// titleOf returns a type and what a subject names: package "nginx" for "package:nginx".
+func titleOf(kind, subject string) string {
+	prefix, name, hasName := strings.Cut(subject, ":")
+	switch isType := strings.ReplaceAll(prefix, "-", "_") == kind; {
+	case !isType:
+		name = subject
+	case !hasName: // such as a command
+		return kind
+	}
+	return fmt.Sprintf("%s %q", kind, name)
+}
+
+// private is what an instance stores besides its attributes.
+type private struct {
+	// receipt names the receipt on the host of a step without a target of its own.
+	receipt string
+	// imported is set until the first read after an import. If the host does not answer to that read, the
+	// import fails; otherwise OpenTofu would take over an instance that nobody has seen.
+	imported bool
+}
+
+// storedPrivate is private in the state. Each value is JSON, encoded in base64.
+type storedPrivate struct {
+	Imported []byte `json:"imported,omitempty"`
+	Receipt  []byte `json:"receipt,omitempty"`
+}
+
+func readPrivate(text []byte) (p private) {
+	var stored storedPrivate
+	if json.Unmarshal(text, &stored) != nil || json.Unmarshal(stored.Receipt, &p.receipt) != nil {
+		p.receipt = ""
+	}
+	p.imported = stored.Imported != nil
+	return p
+}
+
+func (p private) bytes() []byte {
+	if p == (private{}) {
+		return nil
+	}
+	var stored storedPrivate
+	if p.receipt != "" {
+		stored.Receipt = []byte(`"` + p.receipt + `"`)
+	}
+	if p.imported {
+		stored.Imported = []byte("true")
+	}
+	text, _ := json.Marshal(stored) // never fails for bytes
+	return text
+}

@@ -1,0 +1,435 @@
+package provider
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// HostsConfig configures the connections to hosts. The zero value works.
+type HostsConfig struct {
+	// KnownHosts is the file for the keys of unknown hosts. Default known_hosts in the user's state directory of
+	// tf-hosts.
+	KnownHosts string
+	// Events receives messages. It can be nil.
+	Events func(tfhosts.Event)
+	// Getenv reads the variables of the HMAC key. Default os.Getenv.
+	Getenv func(string) string
+	// Home is what ~ stands for. Default the user's home directory.
+	Home string
+	// Dir is the directory where relative paths in ssh blocks start. Default the working directory.
+	Dir string
+	// Node returns the node of the setup with this address, if there is one. What the ssh block of a step does not set
+	// is taken from that node. Nil means that there are no nodes.
+	Node func(host string, port int64, jumps []string) (Node, bool)
+	// Fault is that of steps.Config, for tests.
+	Fault func(op string) error
+}
+
+// Node describes how to connect to a node of the setup. Its owner closes the pool.
+type Node struct {
+	Target remote.Target
+	Pool   *remote.Pool
+}
+
+// Hosts are the hosts of a run: one connection for each login. configured has what the
+// configuration contains about them, and stored what the states contain. It is safe for concurrent
+// use.
+type Hosts struct {
+	cfg        HostsConfig
+	configured configured
+	stored     stored
+	handlers   handlers
+	units      serialUnits
+	keys       hmacKeys
+	warned     sync.Map    // what was printed in this walk
+	skip       atomic.Bool // hosts that do not answer are left out
+
+	mu        sync.Mutex
+	pools     map[string]*remote.Pool // by OpenSSH configuration
+	hosts     map[string]*host        // by login
+	tofuDir   string                  // see SetTofuDir
+	takenOver map[string]bool         // steps that are not removed from their hosts
+
+	dials sync.WaitGroup       // of connectAhead
+	slots chan struct{}        // of connectAhead
+	stops []context.CancelFunc // cancel the connections that connectAhead is opening
+}
+
+// host is one login on one host.
+type host struct {
+	*steps.Host
+	login login
+	// failed is the error of the last dial in this walk.
+	failed error
+	// changing is set before a step changes the host, which may have been created just now.
+	changing atomic.Bool
+}
+
+// NewHosts returns Hosts. It does not connect yet.
+func NewHosts(cfg HostsConfig) *Hosts {
+	if cfg.Home == "" {
+		cfg.Home, _ = os.UserHomeDir() // "" if it is not known
+	}
+	if cfg.Getenv == nil {
+		cfg.Getenv = os.Getenv
+	}
+	if cfg.KnownHosts == "" {
+		base := cfg.Getenv("XDG_STATE_HOME")
+		if !filepath.IsAbs(base) {
+			base = filepath.Join(cfg.Home, ".local/state")
+		}
+		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
+	}
+	h := &Hosts{cfg: cfg, slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
+	h.configured = configured{
+		node: cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),
+	}
+	h.stored = stored{
+		steps: make(map[string][]storedStep), ahead: make(map[string]login), data: make(map[string]steps.Values), fetches: make(map[string]*fetch),
+	}
+	h.keys = hmacKeys{getenv: cfg.Getenv, home: cfg.Home, events: cfg.Events}
+	return h
+}
+
+// Defaults of timeout. Reading a dead host must not delay the others for long.
+const (
+	dialTimeout   = 10 * time.Second
+	changeTimeout = 3 * time.Minute
+)
+
+// dial connects to a host. Before a change it tries again while the host does not answer, because the host may
+// still be starting. Other errors would not go away. retrying is called before the second attempt.
+func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Target, retrying func(limit time.Duration, err error)) (*remote.Conn, error) {
+	limit := one.login.timeout(changeTimeout)
+	end := time.Now().Add(limit)
+	for {
+		conn, err := pool.Dial(ctx, target)
+		var name *net.DNSError
+		if !one.changing.Load() || !errors.Is(err, remote.ErrUnreachable) || errors.As(err, &name) && name.IsNotFound || time.Until(end) < time.Second {
+			return conn, err
+		}
+		if retrying != nil {
+			retrying(limit, err)
+			retrying = nil
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// noteRetries prints one notice for each host that does not answer.
+func (h *Hosts) noteRetries(address string, limit time.Duration, err error) {
+	if !h.firstWarning(address + " retries") {
+		return
+	}
+	why := err.Error()
+	var errno syscall.Errno
+	if errors.As(err, &errno) {
+		why = errno.Error()
+	} else if _, detail, ok := strings.Cut(why, remote.ErrUnreachable.Error()+": "); ok {
+		why = detail
+	}
+	upTo := limit.String()
+	if limit%time.Minute == 0 {
+		upTo = english.Plural(int(limit/time.Minute), "minute", "")
+	}
+	tfhosts.Events(h.cfg.Events).Notice(fmt.Sprintf("%s does not answer (%s); retrying for up to %s. Press Ctrl-C to stop.", address, why, upTo))
+}
+
+// pool returns the pool for an OpenSSH configuration file. Without such a file, only known_hosts is read. The caller
+// holds h.mu.
+func (h *Hosts) pool(file string) *remote.Pool {
+	p, ok := h.pools[file]
+	if !ok {
+		config := "none"
+		if file != "" {
+			config = localPath(file, h.cfg.Home, h.cfg.Dir)
+		}
+		p = remote.NewPool(remote.Config{
+			KnownHosts: h.cfg.KnownHosts, OnlyKnownHosts: true, ConfigFile: config, Home: h.cfg.Home,
+			Events: h.cfg.Events, DialTimeout: dialTimeout,
+		})
+		h.pools[file] = p
+	}
+	return p
+}
+
+// host returns the host of a login. It does not connect yet.
+func (h *Hosts) host(l login) *host {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	key := l.key()
+	if known, ok := h.hosts[key]; ok {
+		return known
+	}
+	made := &host{login: l}
+	pool, target := h.reach(l)
+	made.Host = steps.NewHost(steps.Config{
+		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault,
+		Dial: func(ctx context.Context) (*remote.Conn, error) {
+			if err := os.MkdirAll(filepath.Dir(h.cfg.KnownHosts), 0o700); err != nil {
+				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)
+			}
+			conn, err := made.dial(ctx, pool, target, func(limit time.Duration, err error) { h.noteRetries(l.address(), limit, err) })
+			if err == nil || ctx.Err() == nil {
+				h.mu.Lock()
+				made.failed = err // also after a restart, when it answers again
+				h.mu.Unlock()
+			}
+			return conn, err
+		},
+	})
+	h.hosts[key] = made
+	return made
+}
+
+// reach returns how to connect with a login. The caller holds h.mu.
+func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
+	target := l.target(h.cfg.Home, h.cfg.Dir)
+	if h.cfg.Node == nil || l.values.Has("ssh_config_file") {
+		return h.pool(l.values.Text("ssh_config_file")), target
+	}
+	node, ok := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
+	if !ok {
+		return h.pool(""), target
+	}
+	if !l.values.Has("user") {
+		target.User = node.Target.User
+	}
+	if target.KeyFile == "" {
+		target.KeyFile = node.Target.KeyFile
+	}
+	if target.HostKey == "" {
+		target.HostKey = node.Target.HostKey
+	}
+	if len(target.Become.Argv) == 0 {
+		target.Become.Argv = node.Target.Become.Argv
+	}
+	if target.Become.PasswordFile == "" {
+		target.Become.PasswordFile = node.Target.Become.PasswordFile
+	}
+	target.Options = append(target.Options, node.Target.Options...) // the first option of a name counts
+	return node.Pool, target
+}
+
+// mayBeSame reports whether a host that now has another port can be the same one. If one of the ports has no recorded
+// key, it can.
+func (h *Hosts) mayBeSame(planned, stored login) bool {
+	if planned.unknown {
+		return false
+	}
+	old := planned.with(stored, "port", "host_key") // the rest of a login is never taken from the state
+	var keys [2][]string
+	for i, l := range []login{planned, old} {
+		h.mu.Lock()
+		pool, target := h.reach(l)
+		h.mu.Unlock()
+		var err error
+		if keys[i], err = pool.RecordedKeys(context.Background(), target); err != nil {
+			return false
+		}
+	}
+	return len(keys[0]) == 0 || len(keys[1]) == 0 || slices.ContainsFunc(keys[0], func(key string) bool { return slices.Contains(keys[1], key) })
+}
+
+// SetTofuDir sets the working directory of the OpenTofu process that is served next, where the relative paths of local
+// files start. The default is the working directory of this process.
+func (h *Hosts) SetTofuDir(dir string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.tofuDir = dir
+}
+
+// inTofuDir returns the path of a local file as this process can open it.
+func (h *Hosts) inTofuDir(path string) string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if path == "" || h.tofuDir == "" || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(h.tofuDir, path)
+}
+
+// Connect connects to a host by the ssh block of a plan or a state in JSON, and
+// returns its address.
+func (h *Hosts) Connect(ctx context.Context, ssh any) (address string, err error) {
+	l := jsonLogin(ssh)
+	allowed, err := h.configured.allow(l, nil)
+	if err != nil {
+		return l.address(), fmt.Errorf("%w. %s", err, loginHint(l))
+	}
+	return l.address(), h.host(allowed).Connect(ctx)
+}
+
+// loginHint returns a hint that shows how to add a login to the configuration without a step.
+func loginHint(l login) string {
+	port := ""
+	if l.port() != 0 {
+		port = fmt.Sprintf(", port = %d", l.port())
+	}
+	return fmt.Sprintf(`Add the login to the configuration: provider "conn3x" { logins = [{ host = %q%s, … }] }, with the arguments of an ssh block.`, l.values.Text("host"), port)
+}
+
+// Unreachable returns the addresses of the hosts that have not answered in this walk, sorted. A host that
+// refused the login, or has another key, did answer.
+func (h *Hosts) Unreachable() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var all []string
+	for _, one := range h.hosts {
+		if errors.Is(one.failed, remote.ErrUnreachable) {
+			all = append(all, one.login.address())
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// beginWalk drops what was read, and which hosts did not answer, because OpenTofu walks through the configuration again.
+// Connections stay open.
+func (h *Hosts) beginWalk() {
+	h.warned.Clear()
+	h.handlers.beginWalk()
+	h.units.beginWalk()
+	h.stored.beginWalk()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for key, one := range h.hosts {
+		if one.failed != nil {
+			if !h.skip.Load() {
+				delete(h.hosts, key) // it holds no connection
+			}
+			continue
+		}
+		one.DropCache()
+	}
+}
+
+// connectAhead connects to a host that a refresh is going to read. If the host cannot be
+// reached, the error is reported when it is read.
+func (h *Hosts) connectAhead(l login) {
+	h.mu.Lock()
+	ctx, stop := context.WithCancel(context.Background()) // the connection outlives the caller
+	h.stops = append(h.stops, stop)
+	h.mu.Unlock()
+	h.dials.Go(func() {
+		h.slots <- struct{}{}
+		defer func() { <-h.slots }()
+		_ = h.host(l).Connect(ctx)
+	})
+}
+
+// Close closes all connections.
+func (h *Hosts) Close() error {
+	h.mu.Lock()
+	for _, stop := range h.stops {
+		stop()
+	}
+	h.mu.Unlock()
+	h.dials.Wait()
+	h.mu.Lock()
+	hosts, pools := h.hosts, h.pools
+	h.hosts, h.pools = make(map[string]*host), make(map[string]*remote.Pool)
+	h.mu.Unlock()
+	var errs []error
+	for _, one := range hosts {
+		errs = append(errs, one.Close())
+	}
+	for _, p := range pools {
+		errs = append(errs, p.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// Trips returns how many scripts have run on all hosts. Each is a round trip.
+func (h *Hosts) Trips() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	n := 0
+	for _, one := range h.hosts {
+		n += one.Trips()
+	}
+	return n
+}
+
+// firstWarning returns true once in each walk for a host.
+func (h *Hosts) firstWarning(address string) bool {
+	_, warned := h.warned.LoadOrStore(address, true)
+	return !warned
+}
+
+// nameLogin records a login that the configuration has. If the state has steps with exactly
+// this login, it connects to their host at once, while tofu still checks the configuration.
+func (h *Hosts) nameLogin(l login) {
+	if l.unknown || l.values.Text("host") == "" {
+		return
+	}
+	h.configured.addLogin(l)
+	if expected, ahead := h.stored.takeAhead(l.key()); ahead {
+		h.connectAhead(expected)
+	}
+}
+
+// read returns what is on the host of a stored step. The first read of a walk reads all steps that the state has on
+// this host, in one round trip.
+func (h *Hosts) read(ctx context.Context, stored login, s *steps.Step) (steps.Reading, error) {
+	l, err := h.configured.allow(stored, s)
+	if err != nil {
+		return steps.Reading{}, err
+	}
+	one := h.host(l)
+	h.fetch(ctx, stored.key(), one)
+	return one.Read(ctx, s)
+}
+
+// fetch reads all steps that the state has with this login, and the facts of the host, if nobody has done so in
+// this walk.
+func (h *Hosts) fetch(ctx context.Context, storedLogin string, one *host) {
+	f := h.stored.fetch(storedLogin)
+	if len(f.steps)+len(f.facts) < 2 {
+		return
+	}
+	f.once.Do(func() {
+		all := slices.Clip(f.facts)
+		for _, s := range f.steps {
+			if _, err := h.configured.allow(s.login, s.step); err == nil {
+				all = append(all, s.step)
+			} else {
+				f.refused = append(f.refused, s)
+			}
+		}
+		// If this fails, each step is read on its own, and has its own error.
+		_ = one.Prefetch(ctx, all)
+		f.done.Store(true)
+	})
+}
+
+// isUnreachable reports whether a host could not be read because of its connection or login.
+func isUnreachable(err error) bool {
+	var key *remote.HostKeyError
+	for _, e := range []error{remote.ErrUnreachable, remote.ErrAuth, remote.ErrLost, remote.ErrTimeout, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
+		if errors.Is(err, e) {
+			return true
+		}
+	}
+	return errors.As(err, &key)
+}

@@ -1,0 +1,294 @@
+package provider
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/hex"
+	"maps"
+	"slices"
+
+	"github.com/hashicorp/terraform-plugin-go/tftypes"
+
+	"fediversity.eu/tf-hosts/internal/steps"
+)
+
+// plan returns what an apply would make of an instance, and which attributes replace it. It reads only the
+// configuration, the state, and the local files that the configuration names: the apply calls it again, and
+// must get the same answer.
+func (r *resource) plan(config, proposed, state object) (planned object, replace []*tftypes.AttributePath, diags diagnostics) {
+	planned = proposed
+	args, err := r.wanted(config)
+	if err != nil {
+		diags.fail("reading the arguments", err.Error())
+		return nil, nil, diags
+	}
+	if diags = r.wrongArguments(args); diags.failed() {
+		return nil, nil, diags
+	}
+	if r.losesSecret(config, state) {
+		diags.fail(attrSecret+" is not set", "But the file contains a secret. Perhaps a variable has no value. Without content_wo, the file would get the default mode, and everybody could read the secret. "+
+			"Set content_wo, content or source. To manage only the mode and owner of the file from now on, remove the step, apply, and add it again.", attrSecret)
+		return nil, nil, diags
+	}
+	for _, a := range r.kind.Attributes {
+		switch {
+		case a.WriteOnly:
+			planned[a.Name] = wireValue(nil, a.Type)
+		case !a.Computed && a.Type != steps.Any && config.isNull(a.Name):
+			planned[a.Name] = wireValue(args[a.Name], a.Type) // the default, or null
+		}
+	}
+	for _, a := range r.kind.Attributes {
+		if a.HMACOf == "" {
+			continue
+		}
+		if planned[a.Name], err = r.planHMAC(a, config, state, args); err != nil {
+			diags.fail("changes of "+a.HMACOf+" cannot be detected", err.Error(), a.HMACOf)
+			return nil, nil, diags
+		}
+	}
+	if err := r.planComputed(planned, state, args); err != nil {
+		diags.fail("planning "+titleOf(r.kind.Name, r.kind.Subject(args)), err.Error())
+		return nil, nil, diags
+	}
+	planned[attrID] = r.planID(planned, state, args)
+	r.planRevision(planned, state)
+	return planned, r.replacedBy(planned, state), r.unchecked(planned, state)
+}
+
+// wanted returns the arguments as they are configured, with defaults and write-only values.
+func (r *resource) wanted(config object) (steps.Values, error) {
+	configured, err := config.values(r.kind)
+	if err != nil {
+		return nil, err
+	}
+	args := r.kind.Defaults(configured)
+	for _, a := range r.kind.Attributes {
+		switch {
+		case a.Computed:
+			delete(args, a.Name)
+		case a.Local && args.Has(a.Name):
+			args[a.Name] = r.hosts.inTofuDir(args.Text(a.Name))
+		}
+	}
+	return args, nil
+}
+
+// planComputed sets the computed attributes, as far as they are known before the apply.
+func (r *resource) planComputed(planned, state object, args steps.Values) error {
+	var prior steps.Values
+	if state != nil && !state.is(attrSkipped, true) {
+		var err error
+		if prior, err = state.values(r.kind); err != nil {
+			return err
+		}
+	}
+	computed, err := r.kind.Predict(args, prior, triggered(r.kind, planned, state))
+	if err != nil {
+		return err
+	}
+	for _, a := range r.kind.Attributes {
+		if a.Computed && a.HMACOf == "" {
+			planned[a.Name] = wireValue(computed[a.Name], a.Type)
+		}
+	}
+	if planned.isUnknown(attrHMAC) { // the secret can have another length in the apply, see planHMAC
+		planned[attrSize] = wireValue(steps.Unknown{}, steps.Int)
+	}
+	return nil
+}
+
+// losesSecret reports whether the stored file has a secret content, and the configuration has no content.
+func (r *resource) losesSecret(config, state object) bool {
+	return !state.isNull(attrHMAC) && config.text("state") != "absent" && !slices.ContainsFunc([]string{attrSecret, attrContent, attrBase64, attrSource, attrSourcePath}, func(name string) bool { return !config.isNull(name) })
+}
+
+// triggered reports whether a value changed that steps.Values does not contain: a trigger of any type, or a
+// secret. A step whose last change was skipped still has to make it.
+func triggered(t *steps.Type, planned, state object) bool {
+	return state.is(attrSkipped, true) || state != nil && slices.ContainsFunc(t.Attributes, func(a steps.Attribute) bool {
+		return (a.Type == steps.Any || a.HMACOf != "") && !sameValue(a, planned[a.Name], state[a.Name])
+	})
+}
+
+// planHMAC returns the HMAC of a write-only argument. If it differs from the stored one, it is unknown: OpenTofu
+// reads an ephemeral value again for the apply, and the secret can be another one by then.
+func (r *resource) planHMAC(a steps.Attribute, config, state object, args steps.Values) (tftypes.Value, error) {
+	unknown := wireValue(steps.Unknown{}, steps.String)
+	switch {
+	case config.isNull(a.HMACOf) && state.isUnrecorded(a.Name):
+		return state[a.Name], nil
+	case config.isNull(a.HMACOf):
+		return wireValue(nil, steps.String), nil
+	case config.isUnknown(a.HMACOf), hasUnknown(r.kind, args):
+		return unknown, nil
+	}
+	key, err := r.hosts.keys.loadOrCreate(state.text(a.Name))
+	if err != nil {
+		return unknown, err
+	}
+	sum := text(key.mac(r.kind.Subject(args), []byte(args.Text(a.HMACOf))))
+	if state.isNull(a.Name) || !sameValue(a, sum, state[a.Name]) {
+		return unknown, nil
+	}
+	return sum, nil
+}
+
+// isUnrecorded reports whether an older version stored no HMAC, so that nobody knows whether there was a secret.
+func (o object) isUnrecorded(name string) bool { return !o.isNull(name) && o.text(name) == "" }
+
+// planID returns the id. The stored one stays as long as it means the same target, whatever its form.
+func (r *resource) planID(planned, state object, args steps.Values) tftypes.Value {
+	l, err := readLogin(planned)
+	if err != nil || l.values.IsUnknown("host") || l.values.IsUnknown("port") || hasUnknown(r.kind, args) {
+		return wireValue(steps.Unknown{}, steps.String)
+	}
+	if !state.isNull(attrID) && sameHost(planned, state) {
+		if prior, err := state.values(r.kind); err == nil && r.kind.Subject(prior) == r.kind.Subject(args) {
+			return state[attrID]
+		}
+	}
+	return text(l.address() + ":" + r.kind.Subject(args))
+}
+
+// hasUnknown reports whether an argument that can be part of a subject is unknown.
+func hasUnknown(t *steps.Type, args steps.Values) bool {
+	return slices.ContainsFunc(t.Attributes, func(a steps.Attribute) bool {
+		return (a.Identity || a.Required || t.OnlyNew) && args.IsUnknown(a.Name)
+	})
+}
+
+// replacedBy returns the changed attributes that mean another target, and so another instance.
+func (r *resource) replacedBy(planned, state object) (paths []*tftypes.AttributePath) {
+	if state == nil {
+		return nil
+	}
+	for _, a := range r.kind.Attributes {
+		if a.Identity && !sameValue(a, planned[a.Name], state[a.Name]) {
+			paths = append(paths, pathTo(a.Name))
+		}
+	}
+	if !sameSSH(planned, state, "host") {
+		paths = append(paths, pathTo(attrSSH, "host"))
+	}
+	a, errA := readLogin(planned)
+	b, errB := readLogin(state)
+	if errA == nil && errB == nil && (a.values.IsUnknown("port") || !samePort(a, b) && !r.hosts.mayBeSame(a, b)) {
+		paths = append(paths, pathTo(attrSSH, "port"))
+	}
+	return paths
+}
+
+// planRevision keeps the stored revision if the apply changes nothing on the host. Otherwise the revision
+// is unknown.
+func (r *resource) planRevision(planned, state object) {
+	_, listsUnobservable := r.kind.Attribute(attrUnobservable)
+	if changesHost(r.kind, planned, state) {
+		planned[attrRevision] = wireValue(steps.Unknown{}, steps.String)
+		if listsUnobservable {
+			planned[attrUnobservable] = wireValue(steps.Unknown{}, steps.StringList)
+		}
+		return
+	}
+	planned[attrRevision] = state[attrRevision]
+	if listsUnobservable {
+		planned[attrUnobservable] = state[attrUnobservable]
+	}
+}
+
+// newRevision returns 16 random hexadecimal digits (spec 000).
+func newRevision() string {
+	b := make([]byte, 8)
+	_, _ = rand.Read(b) // never fails (crypto/rand)
+	return hex.EncodeToString(b)
+}
+
+// changesHost reports whether an apply of the plan changes something on the host, as spec 000 defines it:
+// an attribute differs that is not inert. Values are compared by what they mean: the mode "640" is "0640",
+// and the port null is 22.
+//
+// A stored revision that is null counts as a change: the apply makes one, and OpenTofu does not accept that
+// if null was planned. If the last change was skipped, nobody knows what is on the host.
+func changesHost(t *steps.Type, planned, state object) bool {
+	if state.is(attrSkipped, true) {
+		return true
+	}
+	if t.OnlyNew {
+		return state == nil
+	}
+	if state == nil || state.isNull(attrRevision) {
+		return true
+	}
+	for _, a := range t.Attributes {
+		if !a.Inert && a.Name != attrUnobservable && !sameValue(a, planned[a.Name], state[a.Name]) {
+			return true
+		}
+	}
+	return !sameHost(planned, state) || !sameSSH(planned, state, "ssh_config_file") || !equal(planned[attrID], state[attrID])
+}
+
+// attrUnobservable lists what could not be read. That depends on the login, and does not count as a change of the host.
+const attrUnobservable = "unobservable"
+
+func equal(a, b tftypes.Value) bool {
+	if a.Type() == nil || b.Type() == nil {
+		return a.Type() == nil && b.Type() == nil
+	}
+	return a.Equal(b)
+}
+
+// sameValue reports whether the stored value of an attribute is what the plan wants. An unknown value equals nothing.
+func sameValue(a steps.Attribute, planned, stored tftypes.Value) bool {
+	if !planned.IsFullyKnown() || !stored.IsFullyKnown() {
+		return false
+	}
+	if equal(planned, stored) {
+		return true
+	}
+	if a.Type == steps.Any {
+		return sameAny(planned, stored)
+	}
+	if planned.IsNull() || stored.IsNull() {
+		return false
+	}
+	want, err := stepValue(planned, a.Type)
+	got, err2 := stepValue(stored, a.Type)
+	return err == nil && err2 == nil && a.Same(want, got)
+}
+
+// sameAny compares values of any type by what they contain. A list and a tuple can be the same, and so can a map
+// and an object.
+func sameAny(x, y tftypes.Value) bool {
+	var a, b []tftypes.Value
+	if x.As(&a) == nil && y.As(&b) == nil && !x.IsNull() && !y.IsNull() {
+		return slices.EqualFunc(a, b, sameAny)
+	}
+	var m, n map[string]tftypes.Value
+	if x.As(&m) == nil && y.As(&n) == nil && !x.IsNull() && !y.IsNull() {
+		return maps.EqualFunc(m, n, sameAny)
+	}
+	return x.IsNull() && y.IsNull() || equal(x, y)
+}
+
+// sameHost reports whether two resources are on one host. Unknown addresses and ports differ.
+func sameHost(x, y object) bool {
+	a, errA := readLogin(x)
+	b, errB := readLogin(y)
+	if errA != nil || errB != nil || slices.ContainsFunc([]login{a, b}, func(l login) bool {
+		return l.values.IsUnknown("host") || l.values.IsUnknown("port")
+	}) {
+		return false
+	}
+	return a.values.Text("host") == b.values.Text("host") && samePort(a, b)
+}
+
+func samePort(a, b login) bool {
+	return cmp.Or(a.port(), sshPort) == cmp.Or(b.port(), sshPort)
+}
+
+// sameSSH compares one setting of the ssh blocks.
+func sameSSH(x, y object, name string) bool {
+	a, errA := fields(x[attrSSH])
+	b, errB := fields(y[attrSSH])
+	return errA == nil && errB == nil && equal(a[name], b[name])
+}

@@ -1,0 +1,86 @@
+package provider
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"fediversity.eu/tf-hosts/internal/durable"
+)
+
+// record is the file format for what a configuration names. It is for processes that read hosts, but do not see the
+// whole configuration: "status", the apply of a saved plan, and the plugin of a bare OpenTofu, which checks the
+// configuration with one process, plans with the next, and applies with another.
+type record struct {
+	// Run identifies the OpenTofu process that the record belongs to. It is empty for tf-hosts.
+	Run    string           `json:"run,omitempty"`
+	Logins []map[string]any `json:"logins"`
+	Checks []string         `json:"checks"`
+	// Secrets are the paths of files with content_wo. SecretPaths is set if some are not known yet.
+	Secrets     []string `json:"secrets"`
+	SecretPaths bool     `json:"secret_paths"`
+}
+
+// SaveLogins writes the logins, checks and secret files of the configuration to a file that only this user can read.
+func (h *Hosts) SaveLogins(file, run string) error {
+	text, err := json.Marshal(h.configured.record(run))
+	if err != nil {
+		return fmt.Errorf("recording the logins of the configuration: %w", err)
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return fmt.Errorf("recording the logins of the configuration: %w", err)
+	}
+	return durable.Replace(file, text, 0o600, "provider.record", nil)
+}
+
+func (c *configured) record(run string) record {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r := record{Run: run, Checks: slices.Collect(maps.Keys(c.checks)), Secrets: slices.Collect(maps.Keys(c.secrets)), SecretPaths: c.secretPaths}
+	for _, named := range c.logins {
+		for _, l := range named {
+			r.Logins = append(r.Logins, l.values)
+		}
+	}
+	return r
+}
+
+// Configured reports whether OpenTofu has configured the provider. OpenTofu checks the whole configuration before that.
+func (h *Hosts) Configured() bool { return h.configured.complete.Load() }
+
+// LoadLogins reads what SaveLogins wrote for the same run. It ignores a missing file, and that of another run.
+func (h *Hosts) LoadLogins(file, run string) error {
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	var r record
+	if err == nil {
+		err = json.Unmarshal(text, &r)
+	}
+	if err != nil {
+		return fmt.Errorf("reading the logins of the configuration: %w", err)
+	}
+	if r.Run != run {
+		return nil
+	}
+	for _, values := range r.Logins {
+		h.nameLogin(jsonLogin(values))
+	}
+	c := &h.configured
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, check := range r.Checks {
+		c.checks[check] = true
+	}
+	for _, path := range r.Secrets {
+		c.secrets[path] = true
+	}
+	c.secretPaths = c.secretPaths || r.SecretPaths
+	return nil
+}

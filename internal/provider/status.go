@@ -1,0 +1,138 @@
+package provider
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// attrSatisfied is the result of a check on the host.
+const attrSatisfied = "satisfied"
+
+// hostsAtOnce is how many hosts are read at once.
+const hostsAtOnce = 32
+
+// FindDrift reads the steps of a state on their hosts, and compares each with what the last apply left there.
+// It changes nothing. If a step cannot be read, the reason is in its Error.
+func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.ObservedStep, error) {
+	file, err := readState(state)
+	if err != nil {
+		return nil, err
+	}
+	stored := file.steps()
+	seen := make([]tfhosts.ObservedStep, len(stored))
+	indexes, logins := make(map[string][]int), make(map[string]login) // by login
+	for i, s := range stored {
+		l, err := h.configured.allow(s.login, s.step)
+		if err != nil {
+			seen[i] = tfhosts.ObservedStep{Address: s.address, Host: s.login.address()}
+			switch {
+			case errors.Is(err, errNoCheck):
+				seen[i].Unobservable = []string{attrSatisfied}
+			case errors.Is(err, errNoLogin):
+				seen[i].Error = err.Error() + "; run tf-hosts plan once to record the logins of the circuits"
+			default:
+				seen[i].Error = err.Error()
+			}
+			continue
+		}
+		logins[l.key()] = l
+		indexes[l.key()] = append(indexes[l.key()], i)
+	}
+	keys := tfhosts.SortedNames(logins)
+	tfhosts.Each(len(keys), hostsAtOnce, func(n int) {
+		one := h.host(logins[keys[n]])
+		var all []*steps.Step
+		for _, i := range indexes[keys[n]] {
+			all = append(all, stored[i].step)
+		}
+		one.DropCache()
+		// If this fails, each step is read on its own, and has its own error.
+		_ = one.Prefetch(ctx, all)
+		for _, i := range indexes[keys[n]] {
+			seen[i] = h.compare(ctx, one.Host, stored[i])
+		}
+	})
+	return seen, context.Cause(ctx)
+}
+
+// compare reads one step, and compares it with the state.
+func (h *Hosts) compare(ctx context.Context, host *steps.Host, s storedStep) tfhosts.ObservedStep {
+	o := tfhosts.ObservedStep{Address: s.address, Host: s.login.address()}
+	wanted, err := wantedByState(s.step)
+	var reading steps.Reading
+	if err == nil {
+		reading, err = host.Read(ctx, s.step)
+	}
+	if err != nil {
+		o.Error = err.Error()
+		return o
+	}
+	reading = h.configured.withhold(s.login, s.step, reading)
+	if hmac := s.step.Args.Text(attrHMAC); hmac != "" && reading.Content != nil {
+		if key, err := h.keys.load(); err == nil && key.made(hmac) {
+			reading.Values = maps.Clone(reading.Values)
+			reading.Values[attrHMAC] = key.mac(s.step.Args.Text(attrPath), reading.Content)
+		}
+	}
+	plan, err := s.step.Plan(wanted, reading)
+	o.Drift, o.Unobservable = plan.Drift(), plan.Unobservable
+	o.Summary = summary(s, plan)
+	if len(o.Drift) == 0 && err != nil {
+		o.Error = err.Error()
+	}
+	return o
+}
+
+// summary describes what has changed on a host since a step was applied. It is empty if nothing has.
+func summary(s storedStep, plan steps.Plan) string {
+	names := plan.Drift()
+	what := s.step.Name + ": "
+	if s.step.Name == s.step.Type.Name { // commands have no name
+		what = s.address + ": "
+	}
+	switch {
+	case len(names) == 0:
+		return ""
+	case plan.Action == steps.Create:
+		return what + "does not exist"
+	case plan.Action == steps.Delete:
+		return what + "exists again"
+	}
+	for i, name := range names {
+		if slices.Contains([]string{attrSHA256, attrHMAC}, name) {
+			names[i] = "content"
+		}
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return what + english.WordSeries(names, "and") + english.PluralWord(len(names), " has", " have") + " changed"
+}
+
+// wantedByState returns what a stored step wants. If the state has the hash of a content and not the content
+// itself, the hash is compared.
+func wantedByState(stored *steps.Step) (steps.Wanted, error) {
+	step := *stored
+	step.Args = maps.Clone(stored.Args)
+	hashes := []string{attrHMAC}
+	for _, a := range step.Type.Attributes {
+		if a.Local && step.Args.Has(a.Name) {
+			delete(step.Args, a.Name) // the local file may have changed since then
+			hashes = append(hashes, attrSHA256)
+		}
+	}
+	step.Prior = step.Args // a command that ran is not due again
+	wanted, err := step.Wanted()
+	for _, name := range hashes {
+		if err == nil && stored.Args.Has(name) {
+			wanted.Values[name] = stored.Args[name]
+		}
+	}
+	return wanted, err
+}

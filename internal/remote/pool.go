@@ -1,0 +1,185 @@
+package remote
+
+import (
+	"context"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// Config configures a Pool. The zero value works.
+type Config struct {
+	// KnownHosts is the file in which the pool remembers the keys of hosts that no other
+	// known_hosts file contains. If it is empty, only this pool remembers them.
+	KnownHosts string
+	// OnlyKnownHosts refuses hosts whose key is unknown, as StrictHostKeyChecking=yes does, and jump hosts too.
+	OnlyKnownHosts bool
+	// HostKeyFlag is the flag for the key of an unknown host, for errors. Without one, they name the setting host_key.
+	HostKeyFlag string
+	// ConfigFile is the OpenSSH configuration, as for "ssh -F". If it is empty, the files of
+	// the user and of the system are used; "none" uses no file.
+	ConfigFile string
+	// Home replaces the home directory for "~" and the default files.
+	Home string
+	// Events gets warnings and notices, from several goroutines at once. It may be nil.
+	Events func(tfhosts.Event)
+
+	// DialTimeout limits the TCP connection (default 15 s), unless ConnectTimeout is
+	// configured. HandshakeTimeout limits the key exchange and the login (default 30 s), and
+	// CommandTimeout a command without a limit of its own (default 60 s).
+	DialTimeout, HandshakeTimeout, CommandTimeout time.Duration
+	// DeadAfter is how long a connection may receive nothing before it counts as lost
+	// (default 45 s). A slow answer does not end a connection, because it may wait behind an
+	// upload.
+	DeadAfter time.Duration
+	// KeepAlive is the time between probes of a silent host (default 15 s, and at most a
+	// third of DeadAfter).
+	KeepAlive time.Duration
+	// DialInterval is the shortest time between two connections to one address (default
+	// 1 s). OpenSSH locks out clients that connect too often (PerSourcePenalties).
+	DialInterval time.Duration
+	// MaxSessions limits the commands that run at a time on one connection (default 10, like
+	// sshd). Further commands wait.
+	MaxSessions int
+	// MaxOutput limits stdout and stderr of a command, each, in bytes (default 64 MiB).
+	MaxOutput int
+}
+
+func (c Config) withDefaults() Config {
+	for field, value := range map[*time.Duration]time.Duration{
+		&c.DialTimeout: 15 * time.Second, &c.HandshakeTimeout: 30 * time.Second, &c.CommandTimeout: 60 * time.Second,
+		&c.DeadAfter: 45 * time.Second, &c.KeepAlive: 15 * time.Second, &c.DialInterval: time.Second,
+	} {
+		if *field <= 0 {
+			*field = value
+		}
+	}
+	if c.MaxSessions <= 0 {
+		c.MaxSessions = 10
+	}
+	if c.MaxOutput <= 0 {
+		c.MaxOutput = 64 << 20
+	}
+	return c
+}
+
+// Pool makes connections. It spaces out the connections to each address, shares the
+// connection of a jump host between the hosts behind it, and remembers refused logins. It is
+// safe for concurrent use.
+type Pool struct {
+	cfg    Config
+	ctx    context.Context // of shared work; ended by Close
+	cancel context.CancelFunc
+	keys   *rememberedKeys
+	wg     sync.WaitGroup
+
+	asking   sync.Mutex // one question for a passphrase at a time
+	unlocked map[string]unlockedKey
+
+	warnOnce sync.Once
+
+	mu        sync.Mutex
+	closed    bool
+	nextDial  map[string]time.Time
+	jumpHosts map[string]*shared[*Conn]
+	refused   map[string]error
+	conns     map[*Conn]struct{}
+	answers   map[string]*shared[map[string][]string] // of "ssh -G", by arguments
+}
+
+// NewPool returns a Pool. It opens nothing.
+func NewPool(cfg Config) *Pool {
+	cfg = cfg.withDefaults()
+	ctx, cancel := context.WithCancel(context.Background())
+	return &Pool{
+		cfg: cfg, ctx: ctx, cancel: cancel,
+		keys:      &rememberedKeys{path: cfg.KnownHosts},
+		nextDial:  make(map[string]time.Time),
+		jumpHosts: make(map[string]*shared[*Conn]),
+		refused:   make(map[string]error),
+		conns:     make(map[*Conn]struct{}),
+		answers:   make(map[string]*shared[map[string][]string]),
+		unlocked:  make(map[string]unlockedKey),
+	}
+}
+
+// Close closes all connections, those to jump hosts last, and waits for the work on them.
+func (p *Pool) Close() error {
+	p.mu.Lock()
+	p.closed = true
+	var direct, jumps []*Conn
+	for c := range p.conns {
+		if c.jump {
+			jumps = append(jumps, c)
+		} else {
+			direct = append(direct, c)
+		}
+	}
+	p.mu.Unlock()
+	p.cancel()
+	for _, c := range slices.Concat(direct, jumps) {
+		_ = c.Close() // the user of the connection has had its errors
+	}
+	p.wg.Wait()
+	return nil
+}
+
+// waitForTurn waits until the address may be dialled again.
+func (p *Pool) waitForTurn(ctx context.Context, address string) error {
+	p.mu.Lock()
+	now := time.Now()
+	turn := p.nextDial[address]
+	if turn.Before(now) {
+		turn = now
+	}
+	p.nextDial[address] = turn.Add(p.cfg.DialInterval)
+	p.mu.Unlock()
+	select {
+	case <-time.After(turn.Sub(now)):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (p *Pool) emit(kind, node, op, message string) {
+	if p.cfg.Events != nil {
+		p.cfg.Events(tfhosts.Event{Time: time.Now(), Kind: kind, Node: node, Op: op, Message: message})
+	}
+}
+
+// shared is the result of work that several callers wait for.
+type shared[T any] struct {
+	done  chan struct{}
+	value T
+	err   error
+}
+
+// startShared starts such work; p.mu is held. The work belongs to the pool, so that one
+// caller can give up without failing the others.
+func startShared[T any](p *Pool, do func(context.Context) (T, error)) *shared[T] {
+	s := &shared[T]{done: make(chan struct{})}
+	if p.closed {
+		s.err = net.ErrClosed
+		close(s.done)
+		return s
+	}
+	p.wg.Go(func() {
+		s.value, s.err = do(p.ctx)
+		close(s.done)
+	})
+	return s
+}
+
+func (s *shared[T]) wait(ctx context.Context) (T, error) {
+	select {
+	case <-s.done:
+		return s.value, s.err
+	case <-ctx.Done():
+		var none T
+		return none, context.Cause(ctx)
+	}
+}

@@ -1,0 +1,205 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+)
+
+// Config describes how to reach a Host. The zero Config is this machine.
+type Config struct {
+	// Name is for messages.
+	Name string
+	// Dial connects. It is called when the first script runs, and again if the connection was lost
+	// before a read. After an error, it is not called again. If it is nil, the scripts run on this machine.
+	Dial func(ctx context.Context) (*remote.Conn, error)
+	// Become runs the scripts as root.
+	Become bool
+	// Fault is called with the name of each operation, "observe" or "file.create", right before it.
+	// An error fails the operation. For tests.
+	Fault func(op string) error
+}
+
+// Host is a machine that steps run on. It is safe for concurrent use.
+type Host struct {
+	cfg   Config
+	shell []string // runs scripts on this machine; tests replace it
+
+	dialing turn
+	reading turn // held by the call that reads for all waiting ones
+
+	mu       sync.Mutex
+	conn     *remote.Conn
+	dialErr  error
+	trips    int
+	targets  map[string]turn // a target is only changed by one step at a time
+	cache    map[string]Reading
+	requests []*readRequest
+}
+
+// NewHost returns a Host. It does not connect yet.
+func NewHost(cfg Config) *Host {
+	if cfg.Name == "" {
+		cfg.Name = "this machine"
+	}
+	return &Host{cfg: cfg, shell: []string{"/bin/sh"}, dialing: make(turn, 1), reading: make(turn, 1), targets: make(map[string]turn)}
+}
+
+// Name returns the host's name in messages.
+func (h *Host) Name() string { return h.cfg.Name }
+
+// Trips returns how many scripts have run on the host.
+func (h *Host) Trips() int {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.trips
+}
+
+// Close closes the connection.
+func (h *Host) Close() error {
+	h.mu.Lock()
+	conn := h.conn
+	h.conn = nil
+	h.mu.Unlock()
+	if conn == nil {
+		return nil
+	}
+	return conn.Close()
+}
+
+// turn is a lock. If the context is cancelled, it ends the wait for the lock.
+type turn chan struct{}
+
+func (t turn) take(ctx context.Context) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	select {
+	case t <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (t turn) release() { <-t }
+
+// lock waits until no other step changes the same target.
+func (h *Host) lock(ctx context.Context, s *Step) (unlock func(), err error) {
+	what := cacheKey(s) // a command has no target in common with other steps
+	if s.Type.lock != nil {
+		what = s.Type.lock(s.Args)
+	} else if target := s.Target(); target != "" {
+		what = s.Type.Name + "\x00" + target
+	}
+	h.mu.Lock()
+	t, ok := h.targets[what]
+	if !ok {
+		t = make(turn, 1)
+		h.targets[what] = t
+	}
+	h.mu.Unlock()
+	return t.release, t.take(ctx)
+}
+
+// Connect connects to the host, unless it is connected.
+func (h *Host) Connect(ctx context.Context) error {
+	if h.cfg.Dial == nil {
+		return nil
+	}
+	_, err := h.connection(ctx)
+	return err
+}
+
+func (h *Host) connection(ctx context.Context) (*remote.Conn, error) {
+	if err := h.dialing.take(ctx); err != nil {
+		return nil, err
+	}
+	defer h.dialing.release()
+	h.mu.Lock()
+	conn, dialErr := h.conn, h.dialErr
+	h.mu.Unlock()
+	if dialErr != nil {
+		return nil, dialErr
+	}
+	if conn != nil {
+		select {
+		case <-conn.Done():
+			_ = conn.Close()
+		default:
+			return conn, nil
+		}
+	}
+	conn, err := h.cfg.Dial(ctx)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err != nil {
+		if ctx.Err() == nil {
+			h.dialErr = err
+		}
+		return nil, err
+	}
+	h.conn = conn
+	return conn, nil
+}
+
+// script is a script to run on the host.
+type script struct {
+	text  string
+	input io.Reader // its stdin, or nil
+	limit time.Duration
+	// ownSession is for a script that can leave a program behind which keeps stderr open.
+	ownSession bool
+	// again runs the script once more if the connection was lost. It must only read.
+	again bool
+}
+
+func (h *Host) run(ctx context.Context, s script) (remote.Result, error) {
+	h.mu.Lock()
+	h.trips++
+	h.mu.Unlock()
+	if h.cfg.Dial == nil {
+		return runHere(ctx, s, h.shell)
+	}
+	for {
+		conn, err := h.connection(ctx)
+		if err != nil {
+			return remote.Result{}, err
+		}
+		run := conn.RunInPersistentShell
+		if s.ownSession {
+			run = conn.Run
+		}
+		res, err := run(ctx, remote.Command{Script: s.text, Input: s.input, Become: h.cfg.Become, Timeout: s.limit})
+		if !s.again || !errors.Is(err, remote.ErrLost) || ctx.Err() != nil {
+			return res, err
+		}
+		s.again = false
+	}
+}
+
+// ScriptError means that a script ended with an exit code other than 0.
+type ScriptError struct {
+	Host, What string
+	Code       int
+	// Output is the end of what the script printed on stderr.
+	Output string
+}
+
+// codeRefused is the exit code of a script that did nothing, and printed why.
+const codeRefused = 93
+
+func (e *ScriptError) Error() string {
+	switch {
+	case e.Output == "":
+		return fmt.Sprintf("%s on %q: exit code %d", e.What, e.Host, e.Code)
+	case e.Code == codeRefused:
+		return fmt.Sprintf("%s on %q: %s", e.What, e.Host, e.Output)
+	}
+	return fmt.Sprintf("%s on %q: %s (exit code %d)", e.What, e.Host, e.Output, e.Code)
+}

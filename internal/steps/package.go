@@ -1,0 +1,590 @@
+package steps
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func packageType() *Type {
+	return &Type{
+		Name: "package",
+		Doc:  "A package of the host's package manager.",
+		Attributes: []Attribute{
+			{Name: "name", Type: String, Required: true, Identity: true, check: checkPackage, Doc: "The name of the package in its package manager."},
+			{Name: "state", Type: String, Default: "present", OneOf: []string{"present", "latest", "absent"}, same: sameState, Doc: "present accepts any version. latest is the newest version in the package lists of the host (apt and dnf), which a plan does not update. absent removes the package."},
+			{Name: "version", Type: String, check: checkVersion, same: sameVersion, Doc: `The beginning of the version: "1.26" accepts 1.26.3-2, but not 1.260. You can leave out the epoch. If version is not set, any version is accepted.`},
+			{Name: "source", Type: String, check: checkPath, Doc: "A .deb or .rpm file on the host to install the package from. If the file no longer exists, any installed version is accepted. In a directory where anybody can create files, such as /tmp, the file must belong to root, or have source_sha256."},
+			{Name: "source_sha256", Type: String, check: checkSHA256, same: canonical(strings.ToLower), Doc: "The SHA-256 that source must have when it is installed."},
+			{Name: "manager", Type: String, Default: "auto", Identity: true, OneOf: append([]string{"auto"}, managers()...), Doc: "The package manager. auto finds it on the host, except on NixOS."},
+			{Name: "allow_downgrade", Type: Bool, Inert: true, Doc: "Whether an older version can replace a newer one. By default it can if version is set."},
+			{Name: "hold", Type: Bool, Doc: "Exclude the package from upgrades (apt)."},
+			{Name: "install_recommends", Type: Bool, Inert: true, Doc: "Install recommended packages too (apt). If it is not set, the configuration of the host decides."},
+			{Name: "target_release", Type: String, Inert: true, check: matches(`^[A-Za-z0-9][A-Za-z0-9._=,/-]*$`, "%q is not the name of a release"), Doc: `The release to install from, for example "bookworm-backports" (apt).`},
+			{Name: "enable_repositories", Type: StringList, Inert: true, check: checkRepository, Doc: "Repositories to enable for this installation (dnf)."},
+			{Name: "update_cache", Type: String, Default: "auto", Inert: true, OneOf: []string{"auto", "always", "never"}, Doc: "When to update the package lists before the package is installed or upgraded. auto updates them if the package or the version is unknown, or if they are older than a day."},
+			{Name: "lock_timeout", Type: String, Default: "5m", Inert: true, check: checkDuration, Doc: "How long to wait for another run of the package manager."},
+			onRemove("uninstalls the package, if the step installed it"),
+			{Name: "installed_version", Type: String, Computed: true, Doc: "The installed version."},
+			{Name: "latest_version", Type: String, Computed: true, Inert: true, Doc: "With state latest, the newest version in the package lists of the host."},
+			{Name: "manager_used", Type: String, Computed: true, Doc: "The package manager that the host has."},
+		},
+		named:   "name",
+		check:   checkPackageArguments,
+		predict: predictPackage,
+		upgrade: func(stored map[string]any) {
+			if stored["state"] == nil {
+				stored["state"] = "present"
+			}
+		},
+		lock: lockPackages,
+
+		want: func(s *Step) (Wanted, error) {
+			want := Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("version", "hold", "source")}
+			if s.Args.Text("state") == "latest" {
+				want.Values["state"] = "latest"
+			}
+			return want, nil
+		},
+		group:   func(args Values) string { return cmp.Or(args.Text("manager"), "auto") },
+		observe: observePackages,
+		apply:   applyPackage,
+		remove: func(s *Step, _ string) change {
+			return change{script: onlyIfMade + s.packageScript(cmp.Or(s.Args.Text("manager_used"), s.Args.Text("manager")), "remove", "", "")}
+		},
+	}
+}
+
+// lockPackages is the lock of all steps that run a package manager, because it runs once at a time.
+func lockPackages(Values) string { return "package" }
+
+func managers() []string { return []string{"apt", "dnf", "zypper", "apk", "pacman", "nix"} }
+
+func checkPackage(v any) string {
+	return matches(`^[A-Za-z0-9][A-Za-z0-9+._:@-]*$`, "%q is not a package name")(v)
+}
+
+func checkVersion(v any) string {
+	if v == "latest" {
+		return `"latest" is not a version; name one, or leave version out to accept any`
+	}
+	return matches(`^[A-Za-z0-9][A-Za-z0-9+.:~_^-]*$`, "%q is not a version")(v)
+}
+
+func checkPackageArguments(args Values, errs *ArgumentErrors) {
+	if args.Text("manager") == "pacman" && args.Has("version") {
+		errs.add("version", "pacman only installs the version in its package lists")
+	}
+	state := args.Text("state")
+	for _, name := range []string{"version", "source"} {
+		if args[name] != nil && state == "latest" {
+			errs.add(name, "cannot be used with state = %q", state)
+		}
+	}
+	if args["source"] != nil && args["version"] != nil {
+		errs.add("version", "cannot be used with source, which determines the version")
+	}
+	if args["source"] == nil && args["source_sha256"] != nil {
+		errs.add("source_sha256", "needs source")
+	}
+}
+
+func predictPackage(s *Step, computed Values) error {
+	state, version := s.Args.Text("state"), s.Args.Text("version")
+	installed, known := s.Prior["installed_version"].(string)
+	switch {
+	case state == "absent":
+		delete(computed, "installed_version")
+	case !known, s.Args.IsUnknown("state"), s.Args.IsUnknown("version"), version != "" && !sameVersion(version, installed),
+		state == "latest" && s.Prior.Text("state") != state,
+		s.Args["source"] != nil && (s.Args["source"] != s.Prior["source"] || s.Args["source_sha256"] != s.Prior["source_sha256"]):
+		computed["installed_version"] = Unknown{}
+	}
+	switch {
+	case s.Args.IsUnknown("state"), state == "latest" && !s.Prior.Has("latest_version"):
+		computed["latest_version"] = Unknown{}
+	case state != "latest":
+		delete(computed, "latest_version")
+	}
+	return nil
+}
+
+// sameState accepts the newest version where any is wanted.
+func sameState(want, got string) bool { return want == got || want == "present" && got == "latest" }
+
+// sameVersion reports whether a version begins as wanted: "1.26" is the beginning of "1:1.26.3-2", but not of
+// "1.260". The epoch only counts if it is wanted (salt 26340).
+func sameVersion(want, got string) bool {
+	want, got = strings.TrimPrefix(want, "0:"), strings.TrimPrefix(got, "0:")
+	if _, rest, has := strings.Cut(got, ":"); has && !strings.Contains(want, ":") {
+		got = rest
+	}
+	isDigit := func(c byte) bool { return c >= '0' && c <= '9' }
+	rest, begins := strings.CutPrefix(got, want)
+	if !begins || rest == "" || want == "" {
+		return begins && rest == ""
+	}
+	return !isDigit(want[len(want)-1]) || !isDigit(rest[0]) // "1.2" is not the beginning of "1.26"
+}
+
+// Reading
+
+// detectManager defines detect, which replaces m = auto by the package manager of the host, debfield, which prints a
+// field of a .deb file, and nixlist, which prints what nix has installed.
+const detectManager = `have() { command -v "$1" >/dev/null 2>&1; }
+detect() {
+	[ "${m:-auto}" = auto ] || return 0
+	if have dpkg-query && have apt-get; then m=apt
+	elif have rpm && have zypper; then m=zypper
+	elif have rpm && have dnf; then m=dnf
+	elif have apk; then m=apk
+	elif have pacman; then m=pacman
+	elif [ -e /etc/NIXOS ]; then m=nixos
+	else m=none
+	fi
+}
+debfield() { PATH=/usr/sbin:/usr/bin:/sbin:/bin dpkg-deb -f "$@"; } # with the tools that apt uses for it
+nixlist() { # an old nix has no --json
+	nix --extra-experimental-features 'nix-command flakes' profile list --json 2>/dev/null || cat "$HOME/.nix-profile/manifest.json" 2>/dev/null || echo '{}'
+}
+`
+
+// readPackages prints the manager that $1 means, then what that manager prints for the packages
+// in the other arguments.
+const readPackages = detectManager + `packages() {
+	m=$1
+	shift
+	detect
+	case $m in
+	apt) have dpkg-query || m=none ;;
+	dnf | zypper) have rpm && have "$m" || m=none ;;
+	apk | pacman | nix) have "$m" || m=none ;;
+	esac
+	echo "$m"
+	case $m in
+	apt)
+		echo "a $(dpkg --print-architecture)"
+		dpkg-query -W -f='p\t${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t${db:Status-Want}\n' "$@" 2>/dev/null || :
+		;;
+	dnf | zypper)
+		echo "a $(uname -m)"
+		facts='%{ARCH}\t%|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}\tinstalled\tinstall\n'
+		rpm -q --qf "p\t%{NAME}\t$facts" "$@" 2>/dev/null | while read -r line; do
+			case $line in
+			p*' is not installed') ;;
+			p*) printf '%s\n' "$line"; continue ;;
+			*) continue ;;
+			esac
+			line=${line#package } line=${line%% *}
+			rpm -q --whatprovides --qf "v\t$line\t$facts" "$line" 2>/dev/null | grep '^v	' | head -n 1
+		done
+		;;
+	apk) apk list -I "$@" 2>/dev/null | sed 's/^/k /' || : ;;
+	pacman) pacman -Q "$@" 2>/dev/null | sed 's/^/q /' || : ;;
+	nix) nixlist ;;
+	esac
+}
+# newest prints the newest versions that the package lists have in $release and $repositories.
+newest() {
+	case $m in
+	apt) apt-cache ${release:+"-oAPT::Default-Release=$release"} policy "$@" 2>/dev/null | awk '/^[^ ].*:$/ { sub(":$", ""); name = $0 } $1 == "Candidate:" { print "c\t" name "\t" $2 }' ;;
+	dnf) dnf -q $(printf ' --enablerepo=%s' $repositories | grep '=.') repoquery --upgrades --qf 'c\t%{name}\t%{evr}\n' "$@" 2>/dev/null | grep '^c	' || : ;;
+	esac
+}
+# infile prints the version of the package $1 in the file $2, or "?" if the file is from a stranger, and does not have
+# the SHA-256 $3.
+infile() (
+	locate "$2" f && [ -f "./$base" ] && open_file || return 0
+	if stranger; then
+		is=$(sha256sum </proc/self/fd/8)
+		[ "${is%% *}" = "$3" ] || { printf 'f\t%s\t?\n' "$1"; return 0; }
+	fi
+	case $m in
+	apt) version=$(debfield /proc/self/fd/8 Version 2>/dev/null) ;;
+	*) version=$(rpm -qp --qf '%|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}' /proc/self/fd/8 2>/dev/null) ;;
+	esac
+	printf 'f\t%s\t%s\n' "$1" "${version:-unknown}"
+)
+`
+
+var (
+	errNoManager = errors.New("the host does not have this package manager")
+	errNoLatest  = errors.New(`state = "latest" needs apt or dnf`)
+	errNixOS     = errors.New(`on NixOS, packages belong to the system configuration; to install into root's profile, set manager = "nix"`)
+)
+
+// observePackages reads packages of one manager.
+func observePackages(steps []*Step) query {
+	words, files := []string{"packages", steps[0].text("manager")}, ""
+	latest := make(map[string][]string) // by where they come from
+	for _, s := range steps {
+		args, name := s.Args, s.Args.Text("name")
+		words = append(words, name)
+		if args.Has("source") {
+			files += quoteAll([]string{"infile", name, args.Text("source"), strings.ToLower(args.Text("source_sha256"))}) + "\n"
+		}
+		if args.Text("state") == "latest" {
+			from := "release=" + quote(args.Text("target_release")) + " repositories=" + quote(strings.Join(args.List("enable_repositories"), " ")) + "\n"
+			latest[from] = append(latest[from], name)
+		}
+	}
+	script := readPackages + quoteAll(words) + "\n" + files
+	for _, from := range tfhosts.SortedNames(latest) {
+		script += from + "newest " + quoteAll(latest[from]) + "\n"
+	}
+	return query{script: script, read: func(out string) ([]Reading, error) {
+		manager, output, _ := strings.Cut(out, "\n")
+		return readingsOf(steps, slices.Repeat([]string{output}, len(steps)), func(s *Step, output string) Reading {
+			return parsePackage(manager, output, s.Args)
+		})
+	}}
+}
+
+// installed is an installed package.
+type installed struct{ name, arch, version, want string }
+
+// packageFacts are what a package manager prints about the package of a step, and about others.
+type packageFacts struct {
+	arch      string // of the host
+	installed []installed
+	newest    string // the version in the package lists
+	inFile    string // the version in the file that is the source of the package
+}
+
+// parsePackage returns the reading of a step from the output of its package manager.
+func parsePackage(manager, output string, args Values) Reading {
+	name, state := args.Text("name"), args.Text("state")
+	r := Reading{Values: Values{"manager_used": manager, "state": "absent"}}
+	switch {
+	case manager == "none":
+		r.Err = errNoManager
+		return r
+	case manager == "nixos":
+		r.Err = errNixOS
+		return r
+	case state == "latest" && manager != "apt" && manager != "dnf":
+		r.Err = errNoLatest
+		return r
+	}
+	facts := parsePackageFacts(output, name, state)
+	if manager == "nix" {
+		facts.installed = parseNix(output, name)
+	}
+	p, found := facts.find(manager, name)
+	if !found {
+		return r
+	}
+	r.Exists = true
+	r.Values["installed_version"], r.Values["version"], r.Values["state"] = p.version, p.version, "present"
+	if state == "latest" {
+		newest := cmp.Or(facts.newest, p.version) // dnf only lists upgrades
+		if newest == p.version {
+			r.Values["state"] = state
+		}
+		r.Values["latest_version"] = newest
+	}
+	switch facts.inFile {
+	case "", p.version:
+		r.Values["source"] = args["source"]
+	case "?": // any user of the host could cause an installation
+	default:
+		r.Values["source"] = nil
+	}
+	if p.arch != "" {
+		r.Also = map[string]string{"version": p.version + "." + p.arch}
+	}
+	if manager == "apt" {
+		r.Values["hold"] = p.want == "hold"
+	} else {
+		r.Fixed = map[string]string{"hold": "false"}
+	}
+	return r
+}
+
+// parsePackageFacts parses what readPackages prints, except for nix.
+func parsePackageFacts(output, name, state string) (facts packageFacts) {
+	add := func(p installed) { facts.installed = append(facts.installed, p) }
+	for line := range strings.Lines(output) {
+		line = strings.TrimRight(line, "\n")
+		w := strings.Split(line, "\t")
+		switch {
+		case strings.HasPrefix(line, "a "):
+			facts.arch = line[2:]
+		case w[0] == "p" && len(w) == 6 && w[4] == "installed":
+			add(installed{w[1], w[2], w[3], w[5]})
+		case w[0] == "v" && len(w) == 6 && w[1] == name && state != "absent": // another package provides it
+			add(installed{name, w[2], w[3], w[5]})
+		case w[0] == "c" && len(w) == 3 && w[1] == name && w[2] != "(none)":
+			facts.newest = w[2]
+		case w[0] == "f" && len(w) == 3 && w[1] == name:
+			facts.inFile = w[2]
+		case strings.HasPrefix(line, "k "): // NAME-VERSION ARCH …
+			id, _, _ := strings.Cut(line[2:], " ")
+			if version := versionIn(id, name); version != "" {
+				add(installed{name: name, version: version})
+			}
+		case strings.HasPrefix(line, "q "):
+			n, version, _ := strings.Cut(line[2:], " ")
+			add(installed{name: n, version: version})
+		}
+	}
+	return facts
+}
+
+// find returns the package with a name, which can end with an architecture. That of the host comes first.
+func (f packageFacts) find(manager, name string) (p installed, found bool) {
+	base, arch := name, ""
+	if manager == "apt" {
+		base, arch, _ = strings.Cut(name, ":")
+	}
+	match := func(p installed) bool {
+		return p.name == base && (arch == "" || p.arch == arch) || p.name+"."+p.arch == name
+	}
+	i := slices.IndexFunc(f.installed, func(p installed) bool { return match(p) && (p.arch == f.arch || p.arch == "all" || p.arch == "noarch") })
+	if i < 0 {
+		i = slices.IndexFunc(f.installed, match)
+	}
+	if i < 0 {
+		return installed{}, false
+	}
+	return f.installed[i], true
+}
+
+// versionIn returns the version in NAME-VERSION, or "" if id is that of another package.
+func versionIn(id, name string) string {
+	version, ok := strings.CutPrefix(id, name+"-")
+	if !ok || version == "" || version[0] < '0' || version[0] > '9' { // "nginx-light" is another package
+		return ""
+	}
+	return version
+}
+
+// parseNix finds a package in the output of "nix profile list --json", whose form depends on the version of nix.
+func parseNix(output, name string) []installed {
+	for _, path := range regexp.MustCompile(`"/nix/store/[^-"/]+-([^"/]+)"`).FindAllStringSubmatch(output, -1) {
+		if version := versionIn(path[1], name); version != "" {
+			return []installed{{name: name, version: version}}
+		}
+		if path[1] == name {
+			return []installed{{name: name}}
+		}
+	}
+	return nil
+}
+
+// Writing
+
+// aptUpdate defines fetch, which updates the package lists. It waits up to $wait seconds for another apt. Its
+// arguments are options of apt-get.
+const aptUpdate = `fetch() {
+	left=$wait
+	until said=$(apt-get -q "$@" update </dev/null 2>&1); do
+		case $said in
+		*"ould not get lock"*) ;;
+		*) printf '%s\n' "$said" >&2; return 1 ;;
+		esac
+		[ "$left" -gt 0 ] || { printf '%s\n' "$said" >&2; return 1; }
+		sleep 1
+		left=$((left - 1))
+	done
+}
+`
+
+// changePackage changes a package. Its variables are those of packageScript.
+const changePackage = detectManager + aptUpdate + `set -e
+detect
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l NEEDRESTART_SUSPEND=1 APT_LISTCHANGES_FRONTEND=none UCF_FORCE_CONFFOLD=1
+[ -z "$installs" ] || record_absence
+aptget() { apt-get -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit $code; }; }
+# holder prints which process holds the lock of dpkg.
+holder() {
+	for f in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock; do
+		inode=$(stat -c %i "$f" 2>/dev/null) || continue
+		while read -r _ _ _ _ pid at _; do
+			case $at in *:"$inode") echo "$f is held by process $pid ($(cat "/proc/$pid/comm" 2>/dev/null))" ;; esac
+		done </proc/locks
+	done
+}
+# lists asks the package lists of apt, and known finds the package in them.
+lists() { apt-cache ${release:+"-oAPT::Default-Release=$release"} "$@" 2>/dev/null; }
+known() { [ -n "$(lists show "$name${version:+=$version}")" ]; }
+# pick replaces $version by the first argument that begins with it, as sameVersion compares them.
+pick() {
+	for found; do
+		is=${found#0:} want=${version#0:}
+		case $want in *:*) ;; *) is=${is#*:} ;; esac
+		case $is in
+		"$want") ;;
+		"$want"[0-9]*) case $want in *[0-9]) continue ;; esac ;;
+		"$want"*) ;;
+		*) continue ;;
+		esac
+		version=$found
+		return
+	done
+}
+# complete_version replaces $version by a whole one, which apt needs.
+complete_version() {
+	[ -z "$version" ] || known || pick $(lists policy "$name" | sed -n 's/^  Candidate: //p') $(lists madison "$name" | cut -d'|' -f2)
+}
+stamp=` + stateDir + `/apt-updated
+are_old() { [ -z "$(find /var/lib/apt/lists /var/lib/apt/periodic/update-success-stamp "$stamp" -maxdepth 0 -mmin -1440 2>/dev/null)" ]; }
+update_lists() {
+	fetch || return
+	mkdir -p ` + stateDir + `
+	: >"$stamp"
+}
+# find_package updates the package lists if that is necessary, and ends the script if they do not have the package.
+find_package() {
+	complete_version
+	case $update in
+	always) update_lists ;;
+	never) ;;
+	*) if ! known || are_old; then update_lists || :; fi ;;
+	esac
+	[ -z "$source" ] || return 0
+	complete_version
+	known && return
+	if [ -n "$version" ] && [ -n "$(apt-cache show "$name" 2>/dev/null)" ]; then
+		fail "$name has no version $version; it has: $(apt-cache madison "$name" | cut -d'|' -f2 | tr -d ' ' | sort -u | tr '\n' ' ')"
+	fi
+	by=$(apt-cache showpkg "$name" 2>/dev/null | sed '1,/^Reverse Provides:/d' | cut -d' ' -f1 | sort -u | tr '\n' ' ')
+	[ -z "$by" ] || fail "$name is a virtual package; name one of the packages that provide it: $by"
+	fail "package \"$name\" not found"
+}
+# copy_source copies $source to a directory that only root can change, so that the file stays as it was checked.
+copy_source() {
+	locate "$source" f || fail "$why"
+	open_old
+	[ -n "$old" ] || fail "$source does not exist"
+	[ -n "$sum" ] || ! stranger || fail "any user of the host could have created $source, because everybody can write to its directory; set source_sha256, or use a directory that only root can change"
+	dir=$(mktemp -d /var/tmp/tf-hosts.XXXXXXXXXX)
+	trap 'rm -rf "$dir"' EXIT
+	chmod 755 "$dir"
+	file=$dir/$name.$1
+	cat "$old" >"$file"
+	chmod 644 "$file"
+	is=$(sha256sum <"$file")
+	[ -z "$sum" ] || [ "${is%% *}" = "$sum" ] || fail "$source has the SHA-256 ${is%% *}, not $sum"
+	if [ "$1" = deb ]; then is=$(debfield "$file" Package); else is=$(rpm -qp --qf '%{NAME}' "$file"); fi || fail "$source is not a .$1 file"
+	[ "$is" = "$name" ] || fail "$source contains the package $is, not $name"
+	[ "$1" = deb ] || version=$(rpm -qp --qf '%{VERSION}-%{RELEASE}' "$file")
+}
+if [ -n "$source" ] && [ "$do" = install ]; then
+	case $m in
+	apt) copy_source deb ;;
+	dnf) copy_source rpm ;;
+	*) fail "source needs apt or dnf" ;;
+	esac
+fi
+case $m.$do in
+apt.install)
+	find_package
+	receipt
+	set -- install
+	[ "$down" != d ] || set -- "$@" --allow-downgrades
+	[ -z "$release" ] || set -- "$@" -t "$release"
+	[ -z "$version$file" ] || set -- "$@" --allow-change-held-packages
+	case $recommends in true) set -- "$@" --install-recommends ;; false) set -- "$@" --no-install-recommends ;; esac
+	was=$(dpkg-query -W -f='${db:Status-Want}' "$name" 2>/dev/null || :)
+	aptget "$@" "${file:-$name${version:+=$version}}"
+	[ -n "$hold" ] || [ "$was" != hold ] || hold=true # apt removes the hold, which nobody asked for
+	;;
+apt.hold) receipt ;;
+apt.remove) receipt; aptget remove --allow-change-held-packages "$name" ;;
+dnf.install)
+	receipt
+	set --
+	for one in $repositories; do set -- "$@" "--enablerepo=$one"; done
+	[ -z "$version" ] || [ -n "$file" ] || pick $(dnf -q "$@" repoquery --qf '%{evr}\n' "$name" | sort -rV)
+	what=${file:-$name${version:+-$version}}
+	if [ "$down" != d ]; then dnf -y -q "$@" install "$what"
+	elif ! dnf -y -q "$@" install "$what" || ! rpm -q "$name-${version#*:}" >/dev/null 2>&1; then dnf -y -q "$@" downgrade "$what"
+	fi
+	[ -z "$latest" ] || dnf -y -q "$@" upgrade "$name"
+	;;
+dnf.remove) receipt; dnf -y -q remove "$name" ;;
+zypper.install)
+	receipt
+	set -- -n --quiet install
+	[ "$down" != d ] || set -- "$@" --oldpackage
+	[ -z "$version" ] || pick $(ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet search -s --match-exact -t package "$name" | tr -d ' ' | cut -d'|' -f4)
+	ZYPP_LOCK_TIMEOUT=$wait zypper "$@" "$name${version:+=$version}" || {
+		code=$?
+		case $code in 10[012367]) ;; *) exit $code ;; esac # only advice; 104 is "not found", 105 "interrupted"
+	}
+	;;
+zypper.remove) receipt; ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet remove "$name" ;;
+apk.install) receipt; apk add --wait "$wait" "$name${version:+=~$version}" ;;
+apk.remove) receipt; apk del --wait "$wait" "$name" ;;
+pacman.install)
+	[ -z "$version" ] || fail "pacman only installs the version in its package lists"
+	receipt
+	pacman -S --noconfirm --needed "$name"
+	;;
+pacman.remove) receipt; pacman -R --noconfirm "$name" ;;
+nix.install)
+	[ -z "$version" ] || fail "nix only installs the version in nixpkgs"
+	receipt
+	nix --extra-experimental-features 'nix-command flakes' profile install "nixpkgs#$name"
+	;;
+nix.remove)
+	receipt
+	# By store path: the meaning of a name depends on the version of nix.
+	at=$(nixlist | tr '"' '\n' | while read -r path; do
+		case ${path#/nix/store/????????????????????????????????-} in "$name" | "$name"-[0-9]*) echo "$path" ;; esac
+	done)
+	nix --extra-experimental-features 'nix-command flakes' profile remove $at
+	;;
+*) fail "$m does not support this: $do" ;;
+esac
+if [ "$m" = apt ]; then
+	case $hold in true) apt-mark hold "$name" >/dev/null ;; false) apt-mark unhold "$name" >/dev/null ;; esac
+fi
+`
+
+// packageLimit is for installing a package, without the time to wait for a lock.
+const packageLimit = 30 * time.Minute
+
+func applyPackage(ctx context.Context, h *Host, s *Step, before Reading, plan Plan) (*Reading, error) {
+	do, hold := "install", ""
+	if s.Args.Has("hold") {
+		hold = strconv.FormatBool(s.Args.Flag("hold"))
+	}
+	switch {
+	case plan.Action == Delete:
+		do, hold = "remove", ""
+	case plan.Action == Update && !slices.ContainsFunc(plan.Differences, func(d Difference) bool { return d.Name != "hold" }):
+		do = "hold"
+	}
+	return h.change(ctx, s, string(plan.Action), change{
+		script: s.packageScript(before.Values.Text("manager_used"), do, hold, flag(plan.Action == Create, "y")), ownSession: true,
+		limit: packageLimit + time.Duration(s.seconds("lock_timeout"))*time.Second,
+	})
+}
+
+// packageScript returns changePackage with its variables. do is install, hold or remove. hold is true, false or
+// empty. installs is set if the package is not there yet.
+func (s *Step) packageScript(manager, do, hold, installs string) string {
+	args := s.Args
+	recommends := ""
+	if args.Has("install_recommends") {
+		recommends = strconv.FormatBool(args.Flag("install_recommends"))
+	}
+	allow, set := args["allow_downgrade"].(bool)
+	return declare(map[string]string{
+		"m": manager, "do": do, "hold": hold, "installs": installs, "name": args.Text("name"), "version": args.Text("version"),
+		"latest":     flag(args.Text("state") == "latest", "l"),
+		"down":       flag((args.Has("version") || args.Has("source")) && (!set || allow), "d"),
+		"recommends": recommends, "source": args.Text("source"), "sum": strings.ToLower(args.Text("source_sha256")), "file": "",
+		"release": args.Text("target_release"), "repositories": strings.Join(args.List("enable_repositories"), " "),
+		"update": args.Text("update_cache"), "wait": strconv.Itoa(s.seconds("lock_timeout")),
+	}) + changePackage
+}

@@ -1,0 +1,245 @@
+package steps
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"al.essio.dev/pkg/shellescape"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// query is a script that reads steps of one type and changes nothing. read turns its output into
+// a reading for each of them.
+type query struct {
+	script string
+	args   []string
+	read   func(out string) ([]Reading, error)
+
+	steps []int // indexes
+}
+
+// each returns the observe of a type whose steps are read one by one. script defines the shell function look. It gets the
+// arguments that ask returns, or by default the target of the step, and parse makes a reading of its output. If the step
+// cannot be read, look prints "r " and the reason.
+func each(script string, ask func(s *Step) []string, parse func(s *Step, out string) Reading) func(steps []*Step) query {
+	return func(steps []*Step) query {
+		end := rand.Text()
+		var b strings.Builder
+		if steps[0].Type.paths != nil {
+			var paths []string
+			for _, s := range steps {
+				paths = append(paths, s.Type.paths(s.Args)...)
+			}
+			b.WriteString(lookAt(paths))
+		}
+		b.WriteString(script + "end() { echo " + end + "; }\n")
+		for _, s := range steps {
+			words := []string{s.Target()}
+			if ask != nil {
+				words = ask(s)
+			}
+			b.WriteString("look " + quoteAll(words) + "\nend\n")
+		}
+		return query{script: b.String(), read: func(out string) ([]Reading, error) {
+			answers := strings.Split(out, end+"\n")
+			if len(answers) != len(steps)+1 {
+				return nil, errAnswer
+			}
+			return readingsOf(steps, answers, parse)
+		}}
+	}
+}
+
+// together returns the observe of a type whose script runs once. parse gets its whole output for each step.
+func together(script string, parse func(s *Step, out string) Reading) func(steps []*Step) query {
+	return func(steps []*Step) query {
+		return query{script: script, read: func(out string) ([]Reading, error) {
+			return readingsOf(steps, slices.Repeat([]string{out}, len(steps)), parse)
+		}}
+	}
+}
+
+func readingsOf(steps []*Step, answers []string, parse func(s *Step, out string) Reading) ([]Reading, error) {
+	readings := make([]Reading, len(steps))
+	for i, s := range steps {
+		out := strings.TrimSuffix(answers[i], "\n")
+		if line, _, _ := strings.Cut(out, "\n"); strings.HasPrefix(line, "r ") {
+			readings[i].Err = errors.New(line[2:])
+		} else if readings[i] = parse(s, out); errors.Is(readings[i].Err, errAnswer) {
+			return nil, errAnswer
+		}
+	}
+	return readings, nil
+}
+
+// parseExists is for a script that prints 1 if the target is on the host as wanted, and 0 otherwise.
+func parseExists(_ *Step, out string) Reading { return Reading{Exists: out == "1"} }
+
+// parseContent returns the text that the shell function content printed, or nil if there is no regular file.
+func parseContent(line string) ([]byte, error) {
+	kind, rest, _ := strings.Cut(line, " ")
+	switch kind {
+	case "-", "x":
+		return nil, nil
+	case "r":
+		return nil, errors.New(rest)
+	}
+	text, err := base64.StdEncoding.DecodeString(rest)
+	if err != nil || kind != "f" {
+		return nil, errAnswer
+	}
+	return append([]byte{}, text...), nil
+}
+
+// maxQuery is how many steps one query reads: their names must fit into the arguments of a program.
+const maxQuery = 200
+
+// addQueries adds the scripts that read steps, and one for their receipts.
+func (b *batch) addQueries(steps []*Step) []query {
+	var groups []string
+	byGroup := make(map[string][]int)
+	for i, s := range steps {
+		group := s.Type.Name
+		if s.Type.group != nil {
+			group += " " + s.Type.group(s.Args)
+		}
+		if byGroup[group] == nil {
+			groups = append(groups, group)
+		}
+		byGroup[group] = append(byGroup[group], i)
+	}
+	var queries []query
+	for _, group := range groups {
+		for indexes := range slices.Chunk(byGroup[group], maxQuery) {
+			some := make([]*Step, len(indexes))
+			for i, index := range indexes {
+				some[i] = steps[index]
+			}
+			q := some[0].Type.observe(some)
+			q.steps = indexes
+			queries = append(queries, q)
+			b.add(section{script: q.script, args: q.args})
+		}
+	}
+	keys := make([]string, len(steps))
+	for i, s := range steps {
+		keys[i] = s.receiptKey()
+	}
+	b.add(section{script: receiptsScript, args: keys})
+	return queries
+}
+
+// readAnswers turns the answers to addQueries into readings.
+func readAnswers(queries []query, answers []answer, steps []*Step) ([]Reading, error) {
+	readings := make([]Reading, len(steps))
+	for i, q := range queries {
+		name := steps[q.steps[0]].Type.Name
+		if answers[i].code != 0 {
+			return nil, fmt.Errorf("reading %s: exit code %d", name, answers[i].code)
+		}
+		got, err := q.read(answers[i].out)
+		if err == nil && len(got) != len(q.steps) {
+			err = errAnswer
+		}
+		if err != nil {
+			return nil, fmt.Errorf("reading %s: %w", name, err)
+		}
+		for j, index := range q.steps {
+			readings[index] = got[j]
+		}
+	}
+	receipts := strings.Split(answers[len(queries)].out, "\n")
+	if len(receipts) < len(steps) {
+		return nil, fmt.Errorf("reading receipts: %w", errAnswer)
+	}
+	for i, s := range steps {
+		by, line, _ := strings.Cut(receipts[i], " ")
+		revision, file, _ := strings.Cut(line, " ")
+		readings[i].Revision, readings[i].WroteText = revision, file != "" && file == s.Type.TextFile(s.Args)
+		readings[i].ByAnother = by != "" && s.Key != "" && by != s.Key
+	}
+	return readings, nil
+}
+
+// batch is one script of several sections. A random mark separates their answers.
+type batch struct {
+	mark string
+	n    int
+	text strings.Builder
+}
+
+// section is a script that runs in a subshell with its own arguments.
+type section struct {
+	script string
+	args   []string
+	stdin  bool // the section gets the stdin of the batch
+}
+
+// preamble makes all hosts print in the same form.
+const preamble = `LC_ALL=C LANGUAGE=C LANG=C TZ=UTC PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/wrappers/bin:/run/current-system/sw/bin
+export LC_ALL LANGUAGE LANG TZ PATH
+unset POSIXLY_CORRECT GREP_OPTIONS CDPATH ENV
+umask 077
+fail() { printf '%s\n' "$1" >&2; exit 93; }
+` + pathScript
+
+func newBatch() *batch {
+	b := &batch{mark: rand.Text()}
+	b.text.WriteString(preamble)
+	return b
+}
+
+func (b *batch) add(s section) {
+	b.text.WriteString("(\nset -- " + quoteAll(s.args) + "\n" + s.script + "\n)")
+	if !s.stdin {
+		b.text.WriteString(" </dev/null")
+	}
+	fmt.Fprintf(&b.text, "\nprintf '\\n%%s %%s\\n' %s $?\n", b.mark)
+	b.n++
+}
+
+func quote(s string) string { return shellescape.Quote(s) }
+
+func quoteAll(words []string) string { return shellescape.QuoteCommand(words) }
+
+// answer is the output and the exit code of a section.
+type answer struct {
+	out  string
+	code int
+}
+
+var errAnswer = errors.New("the host's response is incomplete")
+
+// run runs the batch. The text of s is replaced.
+func (b *batch) run(ctx context.Context, h *Host, s script) ([]answer, remote.Result, error) {
+	s.text = b.text.String()
+	res, err := h.run(ctx, s)
+	if err != nil {
+		return nil, res, err
+	}
+	answers := make([]answer, 0, b.n)
+	rest := res.Stdout
+	for range b.n {
+		out, after, ok := bytes.Cut(rest, []byte("\n"+b.mark+" "))
+		code, after, ok2 := bytes.Cut(after, []byte("\n"))
+		n, err := strconv.Atoi(string(code))
+		if !ok || !ok2 || err != nil {
+			return nil, res, fmt.Errorf("%w: %s", errAnswer, endOf(string(res.Stderr), 3))
+		}
+		answers = append(answers, answer{string(out), n})
+		rest = after
+	}
+	return answers, res, nil
+}
+
+// endOf returns the last n lines of an output as one line.
+func endOf(output string, n int) string { return strings.Join(tfhosts.LastLines(output, n), " | ") }

@@ -1,0 +1,123 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+)
+
+func rebootType() *Type {
+	return &Type{
+		Name: "reboot", Acts: true,
+		Doc: "Reboots the host when the step is new or its triggers change, and waits until the host is back.",
+		Attributes: []Attribute{
+			triggersAttribute("When it changes, the host reboots again."),
+			{Name: "timeout", Type: String, Default: "10m", Inert: true, check: checkDuration, Doc: "How long the reboot can take."},
+			{Name: "only_if_required", Type: Bool, Default: false, Doc: "Reboot the host only if it reports that an upgrade needs a reboot."},
+			{Name: "command", Type: String, Inert: true, Doc: "A command line for /bin/sh that reboots the host. Default systemctl reboot, or shutdown -r now without systemd."},
+			{Name: "settle_command", Type: String, Inert: true, Doc: "A check for /bin/sh. The step waits until it exits with 0 after the reboot."},
+			{Name: "boot_id", Type: String, Computed: true, Doc: "Identifies the current boot."},
+		},
+		predict: func(s *Step, computed Values) error {
+			if s.isDue() {
+				computed["boot_id"] = Unknown{}
+			}
+			return nil
+		},
+		lock:    func(Values) string { return "reboot" },
+		upgrade: upgradeTriggers,
+
+		want: func(s *Step) (Wanted, error) {
+			switch {
+			case !s.Args.Flag("only_if_required"):
+				return Wanted{Act: s.isDue()}, nil
+			case s.Stateless || s.isDue():
+				return Wanted{Values: Values{"required": false}}, nil
+			}
+			return Wanted{}, nil
+		},
+		observe: together(readBoot, func(_ *Step, out string) Reading {
+			id, required, _ := strings.Cut(out, "\n")
+			return Reading{Exists: true, Values: Values{"boot_id": id, "required": required == "yes"}}
+		}),
+		apply: applyReboot,
+	}
+}
+
+// readBoot prints an identifier of the current boot, and whether the host needs a restart.
+const readBoot = `(` + remote.BootIDScript + `) || exit
+if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then echo yes
+elif command -v needs-restarting >/dev/null && ! needs-restarting -r >/dev/null 2>&1; then echo yes
+else echo no
+fi
+`
+
+var errOwnHost = errors.New("tf-hosts runs on this machine; reboot it by hand")
+
+// startReboot restarts the host with the command line $1, or as the system does it, after this script has ended.
+const startReboot = `receipt
+line=$1
+if [ -z "$line" ]; then
+	if command -v systemctl >/dev/null; then line='systemctl reboot'; else line='shutdown -r now'; fi
+fi
+(sleep 1; exec /bin/sh -c "$line") </dev/null >/dev/null 2>&1 &
+`
+
+func applyReboot(ctx context.Context, h *Host, s *Step, before Reading, _ Plan) (*Reading, error) {
+	if h.cfg.Dial == nil {
+		return nil, errOwnHost
+	}
+	if own, err := runHere(ctx, script{text: remote.BootIDScript, limit: time.Minute}, []string{"/bin/sh"}); err == nil && strings.TrimSpace(string(own.Stdout)) == before.Values.Text("boot_id") {
+		return nil, errOwnHost
+	}
+	limit := time.Duration(s.seconds("timeout")) * time.Second
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	conn, err := h.connection(ctx)
+	if err != nil {
+		return nil, err
+	}
+	boot, err := conn.BootID(ctx) // before.Values was read as root, who may see more of /proc
+	if err != nil {
+		return nil, err
+	}
+	if _, err := h.change(ctx, s, "start", change{script: startReboot, args: []string{s.Args.Text("command")}}); err != nil && !errors.Is(err, remote.ErrLost) {
+		return nil, err
+	}
+	conn, err = conn.WaitForRestart(ctx, boot)
+	h.mu.Lock()
+	h.conn, h.dialErr = conn, nil
+	h.mu.Unlock()
+	if err != nil {
+		return nil, fmt.Errorf("rebooting %q: the host did not come back within %v: %w", h.cfg.Name, limit, err)
+	}
+	after, err := h.readNow(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	return &after, h.awaitSettled(ctx, s)
+}
+
+// awaitSettled waits until settle_command succeeds.
+func (h *Host) awaitSettled(ctx context.Context, s *Step) error {
+	check := s.Args.Text("settle_command")
+	for check != "" {
+		b := newBatch()
+		b.add(section{script: "timeout 60 /bin/sh -c " + quote(check) + " 2>&1"})
+		answers, _, err := b.run(ctx, h, script{limit: 2 * time.Minute, again: true})
+		if err == nil && answers[0].code == 0 {
+			return nil
+		}
+		if err == nil {
+			err = fmt.Errorf("exit code %d: %s", answers[0].code, endOf(answers[0].out, 5))
+		}
+		if pause(ctx, 500*time.Millisecond) != nil {
+			return fmt.Errorf("rebooting %q: the host is back, but settle_command fails: %w", h.cfg.Name, err)
+		}
+	}
+	return nil
+}
