@@ -192,10 +192,10 @@ func TestSavedStateNeverReplacesAnotherRunWithTheSameSerial(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := workdir.MakePrivate(filepath.Join(work, "salvage")); err != nil {
+	if err := workdir.MakePrivate(filepath.Join(work, "runs", "dead")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(work, "salvage", "run.tfstate"), ours, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(work, "runs", "dead", workdir.ErroredState), ours, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	r.work = "other-machine"

@@ -80,44 +80,6 @@ func TestADamagedErroredStateIsReplaced(t *testing.T) {
 	}
 }
 
-// A working directory as tf-hosts left it before all states were in the journal: the
-// last known one in last.tfstate, and one that was not stored in salvage/.
-func TestAnOldWorkingDirectoryIsTakenOver(t *testing.T) {
-	r := newRig(t, 1)
-	r.wantCode(t, 0, "apply")
-	known := r.state(t)
-	r.change()
-	r.host.Fault(foreigntest.Post, foreigntest.Times(5, foreigntest.Fault{Status: 413})...)
-	r.wantCode(t, tfhosts.ExitSalvage, "apply")
-	r.host.Calm()
-	left := r.waiting(t)
-	if len(left) != 1 {
-		t.Fatalf("%q wait", left)
-	}
-	ledger, err := state.ReadLedger(r.workDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	salvaged := filepath.Join(r.workDir(), "salvage", ledger.Run.RunID+".tfstate")
-	if err := errors.Join(
-		workdir.MakePrivate(filepath.Dir(salvaged)),
-		os.Rename(left[0], salvaged),
-		os.RemoveAll(filepath.Join(r.workDir(), "journal")),
-		os.WriteFile(filepath.Join(r.workDir(), "last.tfstate"), known, 0o600),
-	); err != nil {
-		t.Fatal(err)
-	}
-	if out := r.wantCode(t, 0, "apply"); !cmp.Equal(out.deployed, []string{}) {
-		t.Errorf("the next apply deployed %q", out.deployed)
-	}
-	r.whole(t)
-	for _, path := range []string{salvaged, filepath.Join(r.workDir(), "last.tfstate")} {
-		if _, err := os.Stat(path); err == nil {
-			t.Errorf("%s is left over", path)
-		}
-	}
-}
-
 // smallDisk puts the working directory on a small disk. fill fills that disk completely, and free
 // makes room again.
 func (r *rig) smallDisk(t *testing.T) (fill, free func()) {

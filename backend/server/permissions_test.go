@@ -54,8 +54,8 @@ func TestUserCannotReleaseAnotherUsersLock(t *testing.T) {
 	}
 }
 
-// Locks of an earlier version have no owner.
-func TestLockFromBeforeTheUpdateCanBeReleased(t *testing.T) {
+// A lock that was taken while the server needed no login has no owner.
+func TestLockWithoutAnOwnerCanBeReleased(t *testing.T) {
 	f := newFixture(t, store.FilesConfig{}, server.Config{})
 	err := f.store.Update(t.Context(), "project1/example", func(tx store.Tx) error {
 		return tx.PutLock(store.Lock{Holder: &api.LockInfo{ID: "a"}})

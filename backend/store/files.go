@@ -114,8 +114,9 @@ func OpenFiles(dir string, cfg FilesConfig) (*Files, error) {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	marked, err := isStore(dir)
-	if err != nil {
+	_, err := os.Stat(markerPath(dir))
+	marked := err == nil
+	if !marked && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("opening state store: %w", err)
 	}
 	if !marked && !cfg.Init {
@@ -186,16 +187,6 @@ func (c *FilesConfig) mark(dir string) error {
 }
 
 func markerPath(dir string) string { return filepath.Join(dir, ".store") }
-
-// isStore reports whether dir has the marker, or states of a version that wrote no marker.
-func isStore(dir string) (bool, error) {
-	_, err := os.Stat(markerPath(dir))
-	if err == nil || !errors.Is(err, fs.ErrNotExist) {
-		return err == nil, err
-	}
-	states, err := fs.Glob(os.DirFS(dir), "*/*/versions")
-	return len(states) > 0, err
-}
 
 // Close lets other processes open the directory.
 func (s *Files) Close() error { return release(s.flk) }

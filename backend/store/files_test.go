@@ -1,7 +1,6 @@
 package store_test
 
 import (
-	"bytes"
 	"errors"
 	"io/fs"
 	"os"
@@ -194,46 +193,6 @@ func TestServiceDoesNotReplaceALostStore(t *testing.T) {
 	once = filepath.Join(dir, "initialized")
 	if err := errors.Join(os.RemoveAll(dir), start()); err == nil {
 		t.Error("a file that is lost with the store was accepted")
-	}
-}
-
-// An earlier version had no marker, and no lineage in the file names.
-func TestStoreFromBeforeTheMarkerIsTakenOver(t *testing.T) {
-	dir := t.TempDir()
-	s := open(t, dir, store.FilesConfig{Init: true})
-	storetest.Put(t, s, name, storetest.State(4, "l", "x"))
-	if err := errors.Join(s.Close(), os.Remove(filepath.Join(dir, ".store"))); err != nil {
-		t.Fatal(err)
-	}
-	files, err := filepath.Glob(filepath.Join(dir, name, "versions", "*-*-*.tfstate"))
-	if err != nil || len(files) != 1 {
-		t.Fatalf("versions: %q, %v", files, err)
-	}
-	old := files[0][:strings.LastIndexByte(files[0], '-')] + ".tfstate"
-	head := filepath.Join(dir, name, "head")
-	raw, err := os.ReadFile(head)
-	if err != nil {
-		t.Fatal(err)
-	}
-	raw = bytes.ReplaceAll(raw, []byte(filepath.Base(files[0])), []byte(filepath.Base(old)))
-	if err := errors.Join(os.Rename(files[0], old), os.WriteFile(head, raw, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 {
-		s = open(t, dir, store.FilesConfig{})
-		if got, err := s.Get(t.Context(), name); err != nil || got.Serial != 4 {
-			t.Errorf("Get() = serial %d, %v, want 4", got.Serial, err)
-		}
-		err := s.Update(t.Context(), name, func(tx store.Tx) error {
-			last, err := tx.Last("l")
-			if last.Serial != 4 {
-				t.Errorf("Last() = serial %d, want 4", last.Serial)
-			}
-			return err
-		})
-		if err := errors.Join(err, s.Close()); err != nil {
-			t.Error(err)
-		}
 	}
 }
 

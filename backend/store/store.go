@@ -62,8 +62,7 @@ type State struct {
 type Lock struct {
 	// Holder is nil if the state is not locked.
 	Holder *api.LockInfo `json:"holder"`
-	// User is the login of the holder. It is empty if the server needs no login, and in
-	// locks that an earlier version stored.
+	// User is the login of the holder. It is empty if the server needs no login.
 	User string `json:"user,omitempty"`
 	// Released is the ID of the lock that was released last. A client repeats the unlock
 	// if it did not get the response.

@@ -102,8 +102,7 @@ func (t *filesTx) Last(lineage string) (State, error) {
 	slices.SortStableFunc(entries, func(a, b versionEntry) int { return cmp.Compare(b.Serial, a.Serial) })
 	for _, e := range entries {
 		parts := strings.Split(strings.TrimSuffix(e.file, ".tfstate"), "-")
-		// An earlier version did not write the lineage into the name.
-		if len(parts) == 3 && parts[2] != lineageMark(lineage) {
+		if len(parts) != 3 || parts[2] != lineageMark(lineage) {
 			continue
 		}
 		body, err := os.ReadFile(filepath.Join(t.s.path(t.name), "versions", e.file))

@@ -1,8 +1,6 @@
 package module
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -187,27 +185,12 @@ func TestModuleOnThisMachine(t *testing.T) {
 	root, cache, shared := t.TempDir(), t.TempDir(), t.TempDir()
 	call := "module \"%s\" {\n  source = \"" + shared + "\"\n}\n"
 	write(t, root, map[string]string{"main.tf": fmt.Sprintf(call+call, "a", "b")}) // OpenTofu links a, and copies it to b
-	// Earlier versions moved the link into the cache, and wrote the record into the user's directory.
-	left := `{"Key":"a","Source":"file:///elsewhere","Dir":"."}`
-	sum := sha256.Sum256([]byte(`"` + shared + `"`))
-	if err := os.Symlink(shared, filepath.Join(cache, "module-"+hex.EncodeToString(sum[:16]))); err != nil {
-		t.Fatal(err)
-	}
 	for _, name := range []string{"first", "second"} {
-		write(t, shared, map[string]string{"main.tf": fmt.Sprintf(ready, name), recordFile: left})
+		write(t, shared, map[string]string{"main.tf": fmt.Sprintf(ready, name)})
 		_, got, _, err := writeTree(t, root, cache, false)
 		if want := []string{"module.a " + name, "module.b " + name}; err != nil || !slices.Equal(got, want) {
 			t.Errorf("the circuits are %q, want %q; %v", got, want, err)
 		}
-		if text, err := os.ReadFile(filepath.Join(shared, recordFile)); string(text) != left {
-			t.Errorf("a file in the user's directory was changed to %q, %v", text, err)
-		}
-	}
-	if err := os.Remove(filepath.Join(shared, recordFile)); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, _, err := writeTree(t, root, t.TempDir(), false); err != nil {
-		t.Error(err)
 	}
 	if files, err := os.ReadDir(shared); len(files) != 1 {
 		t.Errorf("the user's directory has %v, %v", files, err)

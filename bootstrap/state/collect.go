@@ -27,26 +27,12 @@ func (r *records) collect() error {
 	if err := r.collectLinked(); err != nil {
 		return err
 	}
-	last := oldLastPath(r.dir)
-	if body, err := os.ReadFile(last); err == nil {
-		if _, err := api.ParseMeta(body); err == nil {
-			if _, err := r.journal.addOnce("collect", seenRun, body); err != nil {
-				return err
-			}
-		}
-		if err := removeCollected(last); err != nil {
-			return err
-		}
-	}
 	paths, err := unstored(r.dir)
 	if err != nil {
 		return err
 	}
 	for _, path := range paths {
 		run := filepath.Base(filepath.Dir(path))
-		if base := filepath.Base(path); base != workdir.ErroredState {
-			run = base[:len(base)-len(filepath.Ext(base))]
-		}
 		if err := r.collectErrored(path, run); err != nil {
 			return err
 		}
@@ -54,22 +40,14 @@ func (r *records) collect() error {
 	return nil
 }
 
-// oldLastPath is where older versions kept the last known state. They saved states that were not
-// stored in salvage/.
-func oldLastPath(workDir string) string { return filepath.Join(workDir, "last.tfstate") }
-
 // unstored lists the files outside of the journal with states that were not stored. After collect,
 // these are damaged.
 func unstored(workDir string) ([]string, error) {
-	var all []string
-	for _, pattern := range []string{filepath.Join("salvage", "*.tfstate"), filepath.Join("runs", "*", workdir.ErroredState)} {
-		paths, err := filepath.Glob(filepath.Join(workDir, pattern))
-		if err != nil {
-			return nil, fmt.Errorf("looking for states that were not stored: %w", err)
-		}
-		all = append(all, paths...)
+	paths, err := filepath.Glob(filepath.Join(workDir, "runs", "*", workdir.ErroredState))
+	if err != nil {
+		return nil, fmt.Errorf("looking for states that were not stored: %w", err)
 	}
-	return all, nil
+	return paths, nil
 }
 
 // collectErrored moves the state of a run that has ended into the journal. A full disk or a crash

@@ -147,12 +147,12 @@ func lastMachines(workDir string, l *Ledger) (map[string]string, error) {
 	if l.known() && l.State.Resources == 0 {
 		return machines, nil
 	}
-	path := oldLastPath(workDir)
-	if l.Mode == ModeBootstrapping { // not on a backend yet
-		path = localPath(workDir)
-	} else if last, err := (journal{dir: workdir.Journal(workDir)}).find(l.State); err != nil {
-		return nil, err
-	} else if last != nil {
+	path := localPath(workDir)
+	if l.Mode != ModeBootstrapping { // the state is on a backend
+		last, err := (journal{dir: workdir.Journal(workDir)}).find(l.State)
+		if err != nil || last == nil {
+			return machines, err
+		}
 		path = last.path
 	}
 	body, err := readState(path)

@@ -13,10 +13,9 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 )
 
-// A state that could not be stored is always in the journal. States in other files are copied there
-// first: in errored.tfstate, which OpenTofu writes if a save fails, and in the files of older
-// versions of tf-hosts. The ledger names the runs whose last state may not be stored yet, and the
-// next run stores it.
+// A state that could not be stored is always in the journal. If a save fails, OpenTofu writes
+// errored.tfstate, which is copied there first. The ledger names the runs whose last state may not
+// be stored yet, and the next run stores it.
 
 // repair cleans up after earlier runs: it releases their locks and stores their states, before anything is
 // planned. A plan based on an older state would deploy everything again.

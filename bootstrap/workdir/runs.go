@@ -75,7 +75,7 @@ func (r Run) WhyAlive(other Run, recorded bool) string {
 		}
 		return ""
 	case r.BootID != "" && r.BootID == other.BootID:
-		return "its run was started in another container or by an older tf-hosts, so tf-hosts cannot check whether it has ended"
+		return "its run was started in another container, so tf-hosts cannot check whether it has ended"
 	case recorded && other.BootID != "" && other.MachineID != "" && other.MachineID == r.MachineID:
 		return ""
 	}

@@ -20,7 +20,7 @@ func TestSweep(t *testing.T) {
 	}
 	dead := living
 	dead.StartTime++
-	const old = "20260101T000000Z-"
+	const old = "20260101T000000.000Z-"
 	run := func(name string, id *Run) string {
 		d := &Dir{RunPath: runPath(path, name)}
 		if err := MakePrivate(d.RunPath); err != nil {
@@ -42,7 +42,7 @@ func TestSweep(t *testing.T) {
 	if err := os.WriteFile(errored, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	run("20991231T000000Z-young", &dead)
+	run("20991231T000000.000Z-young", &dead)
 	unfinished := func(name string, age time.Duration) {
 		dir := filepath.Join(Inits(path), name)
 		then := time.Now().Add(-age)
@@ -74,7 +74,7 @@ func TestSweep(t *testing.T) {
 		}
 		return names
 	}
-	if diff := cmp.Diff([]string{"errored", "living", "20991231T000000Z-young"}, list(filepath.Join(path, "runs"))); diff != "" {
+	if diff := cmp.Diff([]string{"errored", "living", "20991231T000000.000Z-young"}, list(filepath.Join(path, "runs"))); diff != "" {
 		t.Errorf("runs (-want +got):\n%s", diff)
 	}
 	if diff := cmp.Diff([]string{tempInit + "123", tempInit + "living-1"}, list(Inits(path))); diff != "" {

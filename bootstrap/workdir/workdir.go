@@ -191,15 +191,12 @@ func (d *Dir) Close() error {
 	return errors.Join(errs...)
 }
 
-// runStamp is the time in a run ID. Older versions wrote no milliseconds; time.Parse accepts both.
-const (
-	runStamp      = "20060102T150405Z"
-	runStampMilli = "20060102T150405.000Z"
-)
+// runStamp is the time in a run ID.
+const runStamp = "20060102T150405.000Z"
 
 // newRunID returns a unique ID. IDs sort by time, even those of two runs in one second.
 func newRunID(now time.Time) string {
-	return now.UTC().Format(runStampMilli) + "-" + strings.ToLower(rand.Text()[:8])
+	return now.UTC().Format(runStamp) + "-" + strings.ToLower(rand.Text()[:8])
 }
 
 func runPath(path, id string) string { return filepath.Join(path, "runs", id) }

@@ -98,7 +98,7 @@ func TestWorkDir(t *testing.T) {
 		{
 			"a state waits", func(t *testing.T, d string) {
 				w := writeLedger(t, d, address, state.Ledger{})
-				write(t, filepath.Join(w, "salvage", "one.tfstate"), testState, 0o600)
+				write(t, filepath.Join(w, "runs", "q", "errored.tfstate"), testState, 0o600)
 				write(t, filepath.Join(w, "journal", "20261129T231500.123456789Z_r_0000000007.tfstate"), testState, 0o600)
 				write(t, filepath.Join(w, "runs", "r", "errored.tfstate"), testState, 0o600)
 			}, map[string]want{salvage: {Warn, "2 states", "tf-hosts apply"}},

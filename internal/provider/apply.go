@@ -106,9 +106,7 @@ func (r *resource) setHMAC(result object, args steps.Values) error {
 		switch {
 		case a.HMACOf == "":
 		case !args.Has(a.HMACOf):
-			if !result.isUnrecorded(a.Name) {
-				result[a.Name] = wireValue(nil, steps.String)
-			}
+			result[a.Name] = wireValue(nil, steps.String)
 		default:
 			key, err := r.hosts.keys.loadOrCreate("")
 			if err != nil {

@@ -116,8 +116,6 @@ func triggered(t *steps.Type, planned, state object) bool {
 func (r *resource) planHMAC(a steps.Attribute, config, state object, args steps.Values) (tftypes.Value, error) {
 	unknown := wireValue(steps.Unknown{}, steps.String)
 	switch {
-	case config.isNull(a.HMACOf) && state.isUnrecorded(a.Name):
-		return state[a.Name], nil
 	case config.isNull(a.HMACOf):
 		return wireValue(nil, steps.String), nil
 	case config.isUnknown(a.HMACOf), hasUnknown(r.kind, args):
@@ -133,9 +131,6 @@ func (r *resource) planHMAC(a steps.Attribute, config, state object, args steps.
 	}
 	return sum, nil
 }
-
-// isUnrecorded reports whether an older version stored no HMAC, so that nobody knows whether there was a secret.
-func (o object) isUnrecorded(name string) bool { return !o.isNull(name) && o.text(name) == "" }
 
 // planID returns the id. The stored one stays as long as it means the same target, whatever its form.
 func (r *resource) planID(planned, state object, args steps.Values) tftypes.Value {

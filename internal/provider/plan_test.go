@@ -217,8 +217,6 @@ func TestPlanOfAChangedSecret(t *testing.T) {
 	if err := p.r.setHMAC(state, args("one")); err != nil {
 		t.Fatal(err)
 	}
-	old := maps.Clone(state)
-	old["stdin_hmac"] = text("")
 	rotated := maps.Clone(state)
 	rotated["stdin_hmac"] = text(hmacKey("another key").mac("command", []byte("one")))
 	for _, row := range []struct {
@@ -231,8 +229,6 @@ func TestPlanOfAChangedSecret(t *testing.T) {
 		{"another one", state, "two", true},
 		{"none any more", state, nil, true},
 		{"after another key", rotated, "one", false},
-		{"in the state of an older version", old, "one", false},
-		{"none in the state of an older version", old, nil, false},
 	} {
 		planned, replace, diags := p.plan(p.config("web1", args(row.secret)), row.state)
 		if len(diags)+len(replace) > 0 || planned.isUnknown(attrRevision) != row.changes || planned.isUnknown("stdout") != row.changes {

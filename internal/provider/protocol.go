@@ -213,7 +213,7 @@ func (p *protocol) ValidateResourceConfig(_ context.Context, req *tfprotov6.Vali
 	}, req.Config)}, nil
 }
 
-// UpgradeResourceState reads the JSON of a state, and converts its attributes to the current names and values.
+// UpgradeResourceState reads and checks the JSON of a state. OpenTofu calls it for every stored instance.
 func (p *protocol) UpgradeResourceState(_ context.Context, req *tfprotov6.UpgradeResourceStateRequest) (*tfprotov6.UpgradeResourceStateResponse, error) {
 	resp := &tfprotov6.UpgradeResourceStateResponse{}
 	resp.Diagnostics = answer("reading the state of a", p.resources, req.TypeName, func(r *resource, _ []object) (diags diagnostics) {

@@ -80,7 +80,7 @@ func (f stateFile) steps() []storedStep {
 			if i.Attributes == nil { // OpenTofu reports it
 				continue
 			}
-			kind.Upgrade(i.Attributes)
+			kind.NormalizeStored(i.Attributes)
 			l := jsonLogin(i.Attributes[attrSSH])
 			args := jsonValues(i.Attributes, kind)
 			if !l.values.Has("host") || i.Attributes[attrSkipped] == true {

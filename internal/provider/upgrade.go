@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 )
 
-// upgraded returns the JSON of an instance with the current names and values. Attributes that the schema lacks are
-// left out.
+// upgraded checks the types in the JSON of an instance, and returns it with the defaults of missing arguments. Attributes
+// that the schema lacks are left out.
 func (r *resource) upgraded(state []byte) ([]byte, error) {
 	var attributes map[string]any
 	decoder := json.NewDecoder(bytes.NewReader(state))
@@ -20,7 +20,7 @@ func (r *resource) upgraded(state []byte) ([]byte, error) {
 	if err := decoder.Decode(&attributes); err != nil || attributes == nil {
 		return nil, errors.New("the state has no valid attributes; " + restoreHint)
 	}
-	r.kind.Upgrade(attributes)
+	r.kind.NormalizeStored(attributes)
 	if attributes[attrSkipped] == nil {
 		attributes[attrSkipped] = false
 	}

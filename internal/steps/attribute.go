@@ -330,19 +330,6 @@ func triggersAttribute(doc string) Attribute {
 	return Attribute{Name: "triggers", Type: Any, Doc: "Any value. " + doc}
 }
 
-// upgradeTriggers turns triggers that were a map of strings into a value of any type.
-func upgradeTriggers(stored map[string]any) {
-	old, ok := stored["triggers"].(map[string]any)
-	if _, typed := old["type"]; !ok || typed && len(old) == 2 && old["value"] != nil {
-		return
-	}
-	types := map[string]any{}
-	for name := range old {
-		types[name] = "string"
-	}
-	stored["triggers"] = map[string]any{"type": []any{"object", types}, "value": old}
-}
-
 // Checks that several types use
 
 // matches returns a check for texts that match a regular expression. complaint is the error for

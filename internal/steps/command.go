@@ -51,18 +51,6 @@ func commandType() *Type {
 			return nil
 		},
 
-		upgrade: func(stored map[string]any) {
-			upgradeTriggers(stored)
-			if _, ok := stored["stdin_hmac"]; ok {
-				return
-			}
-			stored["stdin_hmac"] = "" // not recorded
-			stored["stderr"] = stored["stderr_tail"]
-			if stored["timeout"] == "10m" { // the default before
-				stored["timeout"] = nil
-			}
-		},
-
 		want: func(s *Step) (Wanted, error) {
 			if len(s.guards()) > 0 { // the guards decide, even if a trigger has changed
 				return Wanted{Values: Values{"satisfied": true}}, nil

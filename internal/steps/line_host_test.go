@@ -109,24 +109,13 @@ func TestSysctlOnARealHost(t *testing.T) {
 		if got := b.shell("cat /proc/sys/net/ipv4/ip_forward; ls /etc/sysctl.d | grep conn3x || echo none; cat /etc/sysctl.d/10-broken.conf"); got != "0\nnone\nno.such.key = 1\nthis is not a setting" {
 			t.Errorf("restored: %q", got)
 		}
-		// The file of an older version counts until the next change, which removes it.
-		const old, file = "/etc/sysctl.d/70-tf-hosts-net.ipv4.ip_default_ttl.conf", "/etc/sysctl.d/90-conn3x-net.ipv4.ip_default_ttl.conf"
-		b.shell("echo 61 >/proc/sys/net/ipv4/ip_default_ttl")
-		ttl := func(value string) *Step {
-			return newStep(t, "sysctl", Values{"name": "net.ipv4.ip_default_ttl", "value": value, "on_remove": DeleteTarget})
-		}
-		b.write(old, "net.ipv4.ip_default_ttl = 61\n", 0o644)
-		run(t, b.Host, ttl("61"), Converged)
-		if err := b.Remove(t.Context(), ttl("61")); err != nil {
+		ttl := newStep(t, "sysctl", Values{"name": "net.ipv4.ip_default_ttl", "value": "62", "on_remove": DeleteTarget})
+		twice(t, b.Host, ttl)
+		if err := b.Remove(t.Context(), ttl); err != nil {
 			t.Fatal(err)
 		}
-		if got := b.shell("ls /etc/sysctl.d | grep default_ttl || echo none"); got != "none" {
-			t.Errorf("after the removal: %s", got)
-		}
-		b.write(old, "net.ipv4.ip_default_ttl = 61\n", 0o644)
-		twice(t, b.Host, ttl("62"))
-		if got := b.shell("cd /etc/sysctl.d; ls $PWD/*default_ttl*; cat *default_ttl*"); got != file+"\nnet.ipv4.ip_default_ttl = 62" {
-			t.Errorf("after a change: %s", got)
+		if got := b.shell("cat /proc/sys/net/ipv4/ip_default_ttl; ls /etc/sysctl.d | grep default_ttl || echo none"); got != "62\nnone" {
+			t.Errorf("after the removal: %q", got)
 		}
 		for _, value := range []string{"4096 131072 6291456", " 4096\t131072  6291456 "} {
 			s := newStep(t, "sysctl", Values{"name": "net.ipv4.tcp_rmem", "value": value})

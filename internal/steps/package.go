@@ -39,12 +39,7 @@ func packageType() *Type {
 		named:   "name",
 		check:   checkPackageArguments,
 		predict: predictPackage,
-		upgrade: func(stored map[string]any) {
-			if stored["state"] == nil {
-				stored["state"] = "present"
-			}
-		},
-		lock: lockPackages,
+		lock:    lockPackages,
 
 		want: func(s *Step) (Wanted, error) {
 			want := Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("version", "hold", "source")}

@@ -28,8 +28,7 @@ func rebootType() *Type {
 			}
 			return nil
 		},
-		lock:    func(Values) string { return "reboot" },
-		upgrade: upgradeTriggers,
+		lock: func(Values) string { return "reboot" },
 
 		want: func(s *Step) (Wanted, error) {
 			switch {

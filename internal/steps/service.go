@@ -55,17 +55,6 @@ func serviceType() *Type {
 		observe: observeUnits,
 		change:  changeService,
 		remove:  removeService,
-		upgrade: func(stored map[string]any) {
-			if stored["state"] == "running" {
-				stored["state"] = "started"
-			}
-			if active, old := stored["active_state"].(string); old {
-				file, _ := stored["unit_file_state"].(string)
-				stored["running"], stored["is_enabled"] = isRunning(active), isEnabled(file)
-				stored["is_masked"] = strings.HasPrefix(file, "masked")
-				delete(stored, "active_state")
-			}
-		},
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 	"strconv"
-	"strings"
 )
 
 func serviceActionType() *Type {
@@ -38,11 +37,6 @@ func serviceActionType() *Type {
 			}
 		},
 		lock: func(args Values) string { return "service\x00" + unitName(args.Text("name")) },
-		upgrade: func(stored map[string]any) {
-			if stored["revision"] == nil { // there was none before, so nothing depends on it yet
-				stored["revision"] = strings.Repeat("0", 16)
-			}
-		},
 
 		// Without a state, nothing records that the action failed, but then the unit has failed, too.
 		want: func(s *Step) (Wanted, error) {

@@ -39,16 +39,10 @@ func sysctlType() *Type {
 		},
 		observe: each(readSysctl, func(s *Step) []string {
 			pattern := strings.NewReplacer(".", "[./]", "/", "[./]").Replace(s.Target())
-			return []string{s.Target(), sysctlFile(s.Args), pattern, oldSysctlFile(s.Args)}
+			return []string{s.Target(), sysctlFile(s.Args), pattern}
 		}, parseSysctl),
 		change: changeSysctl,
 		remove: removeSysctl,
-		upgrade: func(stored map[string]any) {
-			if key, old := stored["key"]; old {
-				stored["name"] = key
-				delete(stored, "key")
-			}
-		},
 	}
 }
 
@@ -78,15 +72,6 @@ func sysctlFile(args Values) string {
 	return "/etc/sysctl.d/90-conn3x-" + strings.ReplaceAll(args.Text("name"), "/", "_") + ".conf"
 }
 
-// oldSysctlFile returns the file that older versions wrote. It counts as the file of the step until the next change,
-// which removes it.
-func oldSysctlFile(args Values) string {
-	if args.Text("file") != "" {
-		return ""
-	}
-	return "/etc/sysctl.d/70-tf-hosts-" + strings.ReplaceAll(args.Text("name"), "/", "-") + ".conf"
-}
-
 func (s *Step) persists() bool { return s.Args["persist"] != false }
 
 func predictSysctl(s *Step, computed Values) error {
@@ -110,16 +95,14 @@ func predictSysctl(s *Step, computed Values) error {
 // Reading
 
 // readSysctl prints the current value of the parameter $1 in /proc/sys, its value in the file $2, and its
-// value in every other file, where it matches the pattern $3. $4 is an older name of the file $2.
+// value in every other file, where it matches the pattern $3.
 const readSysctl = `look() {
 	p=/proc/sys/$1
 	if [ -f "$p" ]; then
 		if v=$(cat "$p" 2>/dev/null); then echo "v $v" | tr '\n\t' '  '; echo; else echo u; fi
 	else echo -
 	fi
-	for f in "$4" "$2"; do
-		[ -n "$f" ] && locate "$f" && [ -f "./$base" ] && [ ! -L "./$base" ] && open_file && sed -n 's/^[^#;=]*=[[:space:]]*/f /p' <&8 | tail -n 1
-	done
+	locate "$2" && [ -f "./$base" ] && [ ! -L "./$base" ] && open_file && sed -n 's/^[^#;=]*=[[:space:]]*/f /p' <&8 | tail -n 1
 	for f in /etc/sysctl.d/*.conf /run/sysctl.d/*.conf /usr/local/lib/sysctl.d/*.conf /usr/lib/sysctl.d/*.conf /etc/sysctl.conf; do
 		[ "$f" != "$2" ] && [ -f "$f" ] || continue
 		sed -n "s|^[[:space:]]*-\{0,1\}$3[[:space:]]*=[[:space:]]*|o $f |p" "$f" | tail -n 1
@@ -159,7 +142,7 @@ func isLater(file, ours string) bool {
 // Writing
 
 // sysctlScript sets the parameter $1 to $2 if $3 is set. If $4 is a file, it writes the line $5 to that file, or
-// removes the file if the line is empty. $6 is an older name of the file.
+// removes the file if the line is empty.
 const sysctlScript = `set -e
 p=/proc/sys/$1
 if [ -f "$p" ] && saves; then cat "$p" >"$backup"; fi
@@ -168,7 +151,6 @@ if [ -n "$3" ] && [ -f "$p" ]; then
 	printf '%s\n' "$2" >"$p" || fail "the kernel refused the value"
 fi
 [ -n "$4" ] || exit 0
-[ -z "$6" ] || drop "$6"
 if [ -n "$5" ]; then
 	put "$4" "$5"
 	exit 0
@@ -193,20 +175,20 @@ func changeSysctl(s *Step, plan Plan) change {
 	if !s.persists() {
 		line = ""
 	}
-	return change{script: sysctlScript, args: []string{sysctlPath(key), value, run, file, line, oldSysctlFile(s.Args)}}
+	return change{script: sysctlScript, args: []string{sysctlPath(key), value, run, file, line}}
 }
 
-// removeSysctl deletes the file of the step, whatever its name is. For a restore, it sets the old value.
-func removeSysctl(s *Step, how string) change {
-	script := `for file; do
-	[ -n "$file" ] && locate_or_fail "$file" && exists "./$base" || continue
-	[ -L "./$base" ] || [ -f "./$base" ] || fail "$at/$base is not a regular file"
-	drop "$file"
-done
+// deleteSysctl deletes the file $1. If $2 is set, it first restores the old value of that parameter.
+const deleteSysctl = `set -e
+if [ -n "$2" ]; then
+	[ -f "$backup" ] || leave "there is no copy of the previous version"
+	cat "$backup" >"/proc/sys/$2"
+fi
+locate_or_fail "$1" && exists "./$base" || exit 0
+[ -L "./$base" ] || [ -f "./$base" ] || fail "$at/$base is not a regular file"
+drop "$1"
 `
-	if how == RestoreTarget {
-		script = `[ -f "$backup" ] || leave "there is no copy of the previous version"
-cat "$backup" >/proc/sys/` + quote(s.Target()) + "\n" + script
-	}
-	return change{script: "set -e\n" + script, args: []string{sysctlFile(s.Args), oldSysctlFile(s.Args)}}
+
+func removeSysctl(s *Step, how string) change {
+	return change{script: deleteSysctl, args: []string{sysctlFile(s.Args), flag(how == RestoreTarget, s.Target())}}
 }

@@ -46,11 +46,9 @@ type Type struct {
 	lock   func(args Values) string
 
 	// check finds what is wrong with arguments that are valid one by one. defaults fills in defaults that depend on other
-	// arguments. upgrade converts the attributes of a step in the JSON of a state to the current names and values; it may
-	// be called again for its own result.
+	// arguments.
 	check    func(args Values, errs *ArgumentErrors)
 	defaults func(configured, args Values)
-	upgrade  func(stored map[string]any)
 	// predict sets the computed attributes that the arguments determine. They start with the
 	// stored values, or Unknown for a new step.
 	predict func(s *Step, computed Values) error
@@ -81,25 +79,15 @@ type Type struct {
 	mustStay func(h *Host, s *Step) string
 }
 
-// Upgrade converts the attributes of a step in the JSON of a state, which an older version may have written, to the
-// current names and values.
-func (t *Type) Upgrade(stored map[string]any) {
-	if stored["on_remove"] == "remove" {
-		stored["on_remove"] = DeleteTarget
-	}
-	if ssh, ok := stored["ssh"].(map[string]any); ok && ssh["timeout"] == nil {
-		ssh["timeout"] = ssh["connect_timeout"]
-		delete(ssh, "connect_timeout")
-	}
-	if t.upgrade != nil {
-		t.upgrade(stored)
-	}
+// NormalizeStored prepares the attributes of a step in the JSON of a state. A missing argument gets its default, so that
+// a new argument of a type causes no change in a plan. Write-only arguments are removed: they never come from a state.
+func (t *Type) NormalizeStored(stored map[string]any) {
 	for _, a := range t.Attributes {
 		_, known := stored[a.Name]
 		switch {
-		case a.WriteOnly: // it was stored before it became write-only
+		case a.WriteOnly:
 			delete(stored, a.Name)
-		case !known && (a.Type == String || a.Type == Bool) && a.Default != nil: // the argument is new
+		case !known && (a.Type == String || a.Type == Bool) && a.Default != nil:
 			stored[a.Name] = a.Default
 		}
 	}

@@ -51,29 +51,7 @@ func ufwRuleType() *Type {
 			rule := ufwRuleOf(s.Args)
 			return change{script: deleteUFWRule, args: slices.Concat([]string{"--force"}, rule.prefix(), []string{"delete"}, rule.words())}
 		},
-		upgrade: upgradeUFWRule,
 	}
-}
-
-func upgradeUFWRule(stored map[string]any) {
-	rule, old := stored["rule"]
-	if !old {
-		return
-	}
-	proto, _ := stored["proto"].(string)
-	stored["action"] = rule
-	if port, ok := stored["to_port"].(string); ok {
-		stored["port"] = port
-		if proto != "any" {
-			stored["port"] = port + "/" + proto
-		}
-		proto = "any"
-	}
-	if proto == "any" {
-		delete(stored, "proto")
-	}
-	delete(stored, "rule")
-	delete(stored, "to_port")
 }
 
 func ufwActions() []string { return []string{"allow", "deny", "reject", "limit"} }

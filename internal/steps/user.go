@@ -33,9 +33,8 @@ func userType() *Type {
 			onRemove("removes the user, if the step created it, but not the home directory"),
 			unobservableAttribute(),
 		},
-		named:   "name",
-		check:   checkUser,
-		upgrade: func(stored map[string]any) { delete(stored, "ssh_authorized_keys") }, // authorized_key manages them now
+		named: "name",
+		check: checkUser,
 		predict: func(_ *Step, computed Values) error {
 			delete(computed, "password_hmac") // the provider sets it
 			computed["unobservable"] = []string{}

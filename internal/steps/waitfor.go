@@ -34,8 +34,6 @@ func waitForType() *Type {
 			return nil
 		},
 
-		upgrade: upgradeTriggers,
-
 		want:    func(*Step) (Wanted, error) { return Wanted{Values: Values{"satisfied": true}}, nil },
 		observe: each(readConditions, func(s *Step) []string { words, _ := s.condition(); return words }, parseSatisfied),
 		apply:   applyWaitFor,

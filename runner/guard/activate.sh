@@ -131,22 +131,10 @@ ended() { # $1 = what failed, $2 = its exit code
 	esac
 }
 
-# private makes the directory of the lock. Anyone who can open the lock file can hold the lock, so only root may enter the
-# directory. If it was open to others, it is replaced together with the lock, unless another activation is running that may
-# hold the lock, too.
-private() {
-	[ -e "$RUN" ] || mkdir -m 700 "$RUN" 2>/dev/null
-	[ -O "$RUN" ] && [ -n "$(find "$RUN" -prune -type d -perm 700)" ] && return
-	for other in "${D%/*}"/*/pid; do
-		[ "$other" != "$D/pid" ] && kill -0 "$(cat "$other")" && return
-	done 2>/dev/null
-	rm -rf "$RUN"
-	mkdir -m 700 "$RUN"
-}
-
 # lock waits for other activations of the host. i is how many seconds it waited.
 lock() { # $1 = seconds to wait at most
-	private
+	# Anyone who can open the lock file can hold the lock, so only root may enter its directory.
+	mkdir -m 700 "$RUN" 2>/dev/null || chmod 700 "$RUN"
 	command exec 9>>"$RUN/lock" || return 2 # exec alone would end the script
 	i=0
 	until flock -n 9; do
@@ -375,7 +363,7 @@ checked() {
 		elif [ "$code" != 1 ]; then
 			put verdict "check_failed $code"
 		elif printed '^Usage: .*switch-to-configuration' && ! printed '[[|]check[]|]'; then
-			return 0 # an older version that does not have this action
+			return 0 # an older NixOS, which does not have this action
 		elif [ "$(get action)" = switch ] && [ "$(get inhibitor)" = boot ]; then
 			note code refused
 			if commit; then succeed; else back "$reason"; fi

@@ -349,46 +349,6 @@ func TestActivateScriptKilled(t *testing.T) {
 	}
 }
 
-// The activation of an older version was killed, and this version finishes it. testdata has the
-// program of that version.
-func TestRecordOfAnOlderVersion(t *testing.T) {
-	fleettest.Tool(t, "dash")
-	older, err := os.ReadFile("testdata/activate.8357455")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, row := range []struct{ phase, verdict, has string }{
-		{"confirm", "rolled_back killed", asBefore},
-		{"boot", "deployed", asWanted},
-	} {
-		t.Run(row.phase, func(t *testing.T) {
-			t.Parallel()
-			s := newStand(t, "dash")
-			s.record("guard", "60")
-			for _, file := range []string{"check", "units"} { // it did not have these
-				s.must(os.Remove(s.root + "/var/lib/tf-hosts/runs/r/" + file))
-			}
-			s.behaviour("new", "", `[ $1 != boot ] || [ -e @root@/settling ] || sleep 60`)
-			s.write("script", string(older))
-			cmd := s.command("run")
-			s.must(cmd.Start())
-			s.until("confirm")
-			if row.phase == "boot" {
-				s.decide("confirmed")
-				s.until("boot")
-			}
-			s.must(cmd.Process.Kill())
-			_ = cmd.Wait() // it was killed
-			s.write("settling", "")
-			s.write("script", string(activateScript()))
-			s.must(s.command("settle", "killed").Run())
-			if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
-				t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.get("log"))
-			}
-		})
-	}
-}
-
 // After a power cut, a file system may have kept the phase and lost what the host had before. An
 // unknown profile must not be restored: that would remove the current one.
 func TestRecordLostInAPowerCut(t *testing.T) {
