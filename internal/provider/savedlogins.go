@@ -13,11 +13,11 @@ import (
 	"fediversity.eu/tf-hosts/internal/durable"
 )
 
-// record is the file format for what a configuration names. It is for processes that read hosts, but do not see the
+// savedLogins is the file format for what a configuration names. It is for processes that read hosts, but do not see the
 // whole configuration: "status", the apply of a saved plan, and the plugin of a bare OpenTofu, which checks the
 // configuration with one process, plans with the next, and applies with another.
-type record struct {
-	// Run identifies the OpenTofu process that the record belongs to. It is empty for tf-hosts.
+type savedLogins struct {
+	// Run identifies the OpenTofu process that the file belongs to. It is empty for tf-hosts.
 	Run    string           `json:"run,omitempty"`
 	Logins []map[string]any `json:"logins"`
 	Checks []string         `json:"checks"`
@@ -28,7 +28,7 @@ type record struct {
 
 // SaveLogins writes the logins, checks and secret files of the configuration to a file that only this user can read.
 func (h *Hosts) SaveLogins(file, run string) error {
-	text, err := json.Marshal(h.configured.record(run))
+	text, err := json.Marshal(h.configured.saved(run))
 	if err != nil {
 		return fmt.Errorf("recording the logins of the configuration: %w", err)
 	}
@@ -38,10 +38,10 @@ func (h *Hosts) SaveLogins(file, run string) error {
 	return durable.Replace(file, text, 0o600, "provider.record", nil)
 }
 
-func (c *configured) record(run string) record {
+func (c *configured) saved(run string) savedLogins {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := record{Run: run, Checks: slices.Collect(maps.Keys(c.checks)), Secrets: slices.Collect(maps.Keys(c.secrets)), SecretPaths: c.secretPaths}
+	r := savedLogins{Run: run, Checks: slices.Collect(maps.Keys(c.checks)), Secrets: slices.Collect(maps.Keys(c.secrets)), SecretPaths: c.secretPaths}
 	for _, named := range c.logins {
 		for _, l := range named {
 			r.Logins = append(r.Logins, l.values)
@@ -59,7 +59,7 @@ func (h *Hosts) LoadLogins(file, run string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	var r record
+	var r savedLogins
 	if err == nil {
 		err = json.Unmarshal(text, &r)
 	}
