@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
 )
 
@@ -65,5 +66,26 @@ func TestLockOfAKilledTofuIsReleased(t *testing.T) {
 		}
 	default:
 		t.Error("the lock that the backend gave is held by nobody")
+	}
+}
+
+// The backend refuses a write, and then the lock, because it still has our lock. That is not a conflict with another run.
+func TestRefusedWriteUnderOurOwnLockKeepsItsError(t *testing.T) {
+	g := newRig(t, &backend{}, relay.Config{})
+	g.do(200, "LOCK", "", lockJSON("a"))
+	g.server.Fault(foreigntest.Post, failed(400))
+	g.do(400, "POST", "?ID=a", state(1))
+	if err := g.relay.LastError(); !errors.Is(err, api.ErrBadRequest) || errors.Is(err, api.ErrLocked) {
+		t.Errorf("LastError() = %v, want only ErrBadRequest", err)
+	}
+}
+
+func TestUnlockThatIsRefusedOnceIsRepeated(t *testing.T) {
+	g := newRig(t, &backend{}, relay.Config{})
+	g.do(200, "LOCK", "", lockJSON("a"))
+	g.server.Fault(foreigntest.Unlock, failed(409))
+	g.do(200, "UNLOCK", "", lockJSON("a"))
+	if _, holder := g.backend.has(); holder != "" {
+		t.Errorf("the backend's lock is %q, want none", holder)
 	}
 }
