@@ -396,3 +396,17 @@ func TestRemovalOfASkippedDownload(t *testing.T) {
 		}
 	}
 }
+
+func TestWhiteSpaceAroundAHostKeyChangesNoStep(t *testing.T) {
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+	p := newPlanner(t, "command")
+	config := func(key string) object {
+		o := p.config("", steps.Values{"command": "true"})
+		o[attrSSH] = object{"host": text("web1"), "host_key": text(key)}.value(sshType())
+		return o
+	}
+	planned, replace, diags := p.plan(config(" "+key+"\r\n"), p.applied(config(key)))
+	if len(diags)+len(replace) > 0 || planned.isUnknown(attrRevision) {
+		t.Errorf("revision %v, replaced by %v, %v", planned[attrRevision], replace, diags)
+	}
+}

@@ -249,7 +249,7 @@ func TestPinnedKeyOfEachType(t *testing.T) {
 	for kind, pin := range h.hostKeys {
 		t.Run(kind, func(t *testing.T) {
 			target := h.target()
-			target.HostKey = pin
+			target.HostKey = "\n " + pin + "\r\n" // white space around a key does not count
 			c := dial(t, newTestPool(t, testConfig(t)), target)
 			if got := string(mustRun(t, c, Command{Script: "echo ok"}).Stdout); got != "ok\n" {
 				t.Errorf("Run = %q, want ok", got)

@@ -338,3 +338,29 @@ func TestLoadFindsTheFile(t *testing.T) {
 		t.Errorf("Load with TF_HOSTS_SETUP read %q, want %q", s.Path, o.Path)
 	}
 }
+
+// The tls provider and .pub files end a key with a line break. HostKey is a trigger, so it must be the same without one.
+func TestWhiteSpaceAroundAHostKey(t *testing.T) {
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+	sources := func(value string) map[string]setup.Options {
+		setting := `"host_key": "` + value + `"`
+		return map[string]setup.Options{
+			"the file":  write(t, `{"nodes": {"a": {"nixos_conf": "/nix/store/x", "host": "h", `+setting+`}}}`),
+			"SSH_NODES": write(t, minimal, `SSH_NODES={"a": {`+setting+`}}`),
+		}
+	}
+	for _, value := range []string{key, key + " ", key + `\n`, key + `\r\n`, `\n\t ` + key + ` \n\n`} {
+		for source, o := range sources(value) {
+			if got := load(t, o).Nodes["a"].HostKey; got != key {
+				t.Errorf("%s in %s: HostKey = %q, want only the key", value, source, got)
+			}
+		}
+	}
+	for _, value := range []string{`\n`, " ", key + `\n` + key} {
+		for source, o := range sources(value) {
+			if got := problemsOf(t, o); len(got) != 1 {
+				t.Errorf("%s in %s: problems = %v, want one", value, source, got)
+			}
+		}
+	}
+}

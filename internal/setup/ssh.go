@@ -112,7 +112,7 @@ func (l *loader) nodes(doc document) error {
 				Username:       id.username.value,
 				Host:           id.host.value,
 				KeyFile:        l.path(id.keyFile.where, id.keyFile.value),
-				HostKey:        id.hostKey.value,
+				HostKey:        strings.TrimSpace(id.hostKey.value), // a final line break must not change the trigger
 				SSHOpts:        tfhosts.EncodeOptions(id.options.options),
 			},
 			Group:  entry.Group,

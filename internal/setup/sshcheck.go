@@ -63,14 +63,15 @@ func hostProblem(s string) string {
 	return ""
 }
 
-// hostKeyProblem returns the reason why a public host key is invalid.
+// hostKeyProblem returns the reason why a public host key is invalid. White space around a key is
+// valid. White space alone is not, because an empty value accepts the first key that the host shows.
 func hostKeyProblem(s string) (text, hint string) {
 	const form = `copy the key from the output of tf-hosts host-keys, such as "ssh-ed25519 AAAA…"`
 	if s == "" {
 		return "", ""
 	}
 	words := strings.Fields(s)
-	if len(words) < 2 || strings.ContainsAny(s, "\n\r") {
+	if len(words) < 2 || strings.ContainsAny(strings.TrimSpace(s), "\n\r") {
 		return "invalid public host key", form
 	}
 	blob, err := base64.StdEncoding.DecodeString(words[1])
