@@ -345,7 +345,7 @@ func TestWhiteSpaceAroundAHostKey(t *testing.T) {
 	sources := func(value string) map[string]setup.Options {
 		setting := `"host_key": "` + value + `"`
 		return map[string]setup.Options{
-			"the file":  write(t, `{"nodes": {"a": {"nixos_conf": "/nix/store/x", "host": "h", `+setting+`}}}`),
+			"the file":  write(t, `{"version": 1, "nodes": {"a": {"nixos_conf": "/nix/store/x", "host": "h", `+setting+`}}}`),
 			"SSH_NODES": write(t, minimal, `SSH_NODES={"a": {`+setting+`}}`),
 		}
 	}
