@@ -103,13 +103,9 @@ func checkProcessor(h *host.Host, path, machine string) error {
 // rootScript protects the system $1 and the running system from the garbage collector, and prints
 // which of the paths on stdin the host does not have. It makes plain links: "nix-store --add-root"
 // would need the system to be there already.
-const rootScript = `
-roots=/nix/var/nix/gcroots/tf-hosts
-[ -d "$roots" ] || mkdir -p "$roots" || exit 1
-ln -sfn "$1" "$roots/new" || exit 1
-[ ! -e /run/current-system ] || ln -sfn "$(cd -P /run/current-system && pwd -P)" "$roots/old" || exit 1
-xargs -r -n 500 nix-store --check-validity --print-invalid
-`
+//
+//go:embed gcroots.sh
+var rootScript string
 
 // rootSystem protects the system on the host, and returns the paths of the closure that the host
 // does not have.
@@ -185,13 +181,9 @@ func freeSpace(h *host.Host) string {
 // receiveScript serves the host's store on its input and output. It records its process ID and the
 // name of the copy, $1, for stalecopy.sh. The directory is private for the reason that activate.sh
 // explains.
-const receiveScript = `
-copies=/run/tf-hosts/copy
-[ -d "$copies" ] || (umask 077 && mkdir -p "$copies")
-echo "$1" >"$copies/$$"
-for file in "$copies"/*; do [ -d "/proc/${file##*/}" ] || rm -f "$file"; done
-exec nix-daemon --stdio
-`
+//
+//go:embed receive.sh
+var receiveScript string
 
 //go:embed stalecopy.sh
 var staleCopyScript string
@@ -270,13 +262,9 @@ func endStaleCopy(ctx context.Context, h *host.Host, conn *remote.Conn, name str
 
 // deletePartialScript deletes those of the paths on stdin that a failed copy left incomplete.
 // Otherwise, a full disk would stay full.
-const deletePartialScript = `
-rm -f /nix/var/nix/gcroots/tf-hosts/new
-while read -r path; do
-	[ -e "$path" ] || continue
-	nix-store --check-validity "$path" 2>/dev/null || nix-store --delete "$path"
-done
-`
+//
+//go:embed deletepartial.sh
+var deletePartialScript string
 
 func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Path) error {
 	if errors.Is(err, remote.ErrBecome) || !strings.Contains(err.Error(), "No space left on device") {

@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"context"
+	_ "embed"
 	"errors"
 	"fmt"
 	"strconv"
@@ -17,22 +18,9 @@ import (
 )
 
 // factsScript prints lines of the form "key value" and changes nothing.
-const factsScript = `LC_ALL=C
-export LC_ALL
-say() { printf '%s %s\n' "$1" "$2"; }
-say now "$(date +%s)"
-[ -e /etc/NIXOS ] && say nixos yes
-[ -r /etc/os-release ] && say os "$(sed -n 's/^PRETTY_NAME=//p' /etc/os-release | tr -d '"')"
-[ -r /etc/os-release ] && grep -Eq '^ID=("?)nixos' /etc/os-release && say nixos yes
-say daemon "$(command -v nix-daemon)"
-say init "$(cat /proc/1/comm 2>/dev/null)"
-say system "$(systemctl is-system-running 2>/dev/null)"
-systemctl list-units --failed --plain --no-legend --no-pager 2>/dev/null | while read -r unit _; do say failed "$unit"; done
-free() { [ -d "$2" ] && df -Pk "$2" 2>/dev/null | { read -r _ && read -r _ _ _ kib _ && say "$1" "$kib"; }; }
-free store /nix/store
-free boot /boot
-say end yes
-`
+//
+//go:embed facts.sh
+var factsScript string
 
 // facts is the output of factsScript.
 type facts struct {

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"context"
+	_ "embed"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,13 +12,9 @@ import (
 // BootIDScript prints an identifier of the boot that a host runs, and fails if the host
 // has none. Containers share the boot_id of their kernel, so the start of process 1 is
 // part of it.
-const BootIDScript = `
-PATH=$PATH:/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin
-id=$(cat /proc/sys/kernel/random/boot_id) && [ -n "$id" ] || exit 1
-start=$(sed 's/.*) //' /proc/1/stat 2>/dev/null | cut -d' ' -f20)
-since=$(grep '^btime ' /proc/stat 2>/dev/null | cut -d' ' -f2)
-echo "$id-$start-$since"
-`
+//
+//go:embed bootid.sh
+var BootIDScript string
 
 // restartScript restarts the host. It returns before the host goes down.
 const restartScript = `
@@ -26,7 +23,7 @@ if [ -d /run/systemd/system ]; then systemctl --no-block reboot; else reboot; fi
 `
 
 // startedScript prints the identifier of the boot once the host has started completely.
-const startedScript = `
+var startedScript = `
 PATH=$PATH:/run/current-system/sw/bin
 case $(systemctl is-system-running 2>/dev/null) in initializing | starting | stopping) exit 0 ;; esac
 ` + BootIDScript

@@ -201,12 +201,7 @@ func parseKeySubject(subject string) (Values, bool) {
 
 // Reading
 
-// readKeys prints the authorized_keys of the user $1. A file of more than 1 MiB has no keys.
-const readKeys = entryFunction + `look() {
-	line=$(entry passwd "$1") || { echo -; return; }
-	content "$(printf '%s\n' "$line" | cut -d: -f6)/.ssh/authorized_keys" '' 1048576
-}
-`
+var readKeys = entryFunction + loadScript("authorizedkey/read.sh")
 
 func parseKeysOfUser(s *Step, out string) Reading {
 	content, err := parseContent(out)
@@ -291,35 +286,10 @@ func (h *Host) logsInWith(user, keys string) bool {
 	return h.conn != nil && h.conn.Settings().User == user && slices.ContainsFunc(parseKeys(keys), func(k publicKey) bool { return h.conn.Offered(k.id) })
 }
 
-// openKeys goes to the authorized_keys of the user $1.
-const openKeys = entryFunction + `set -e
-home=$(entry passwd "$1") || home=
-home=$(printf '%s\n' "$home" | cut -d: -f6)
-`
-
-// writeKeys writes stdin to the authorized_keys of the user $1, if that file has the SHA-256 $2.
-const writeKeys = openKeys + `[ -n "$home" ] || fail "the user $1 does not exist; create it in an earlier step"
-group=$(id -g "$1")
-enter "$home" && code=0 || code=$?
-[ "$code" != 1 ] || fail "the home directory $home, which the SSH keys need, does not exist"
-[ "$code" = 0 ] || fail "$why"
-if ! exists ./.ssh; then
-	makedir "$home/.ssh" 700
-	# Another directory could be there by now. If it belongs to root and is not empty, it stays root's.
-	[ ! -O . ] || [ -n "$(ls -A)" ] || chown "$1:$group" .
-	entered=
-fi
-locate "$home/.ssh/authorized_keys" || fail "$why"
-open_old
-is=$(if [ -n "$old" ] && [ "$(stat -L -c %s "$old")" -le 1048576 ]; then cat "$old"; fi | sha256sum)
-[ "${is%% *}" = "$2" ] || fail "$at/$base was changed in the meantime, so it was not overwritten"
-receipt
-open_new
-cat >&9
-chown "$1:$group" "$new"
-chmod 600 "$new"
-replace
-`
+var (
+	openKeys  = entryFunction + loadScript("authorizedkey/home.sh")
+	writeKeys = openKeys + loadScript("authorizedkey/write.sh")
+)
 
 func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan) (*Reading, error) {
 	replaced, end := replacedKeys(s.Args, s.Prior), ""
@@ -346,17 +316,4 @@ func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan)
 	})
 }
 
-// removeKey removes the key with the type $2 and the data $3 from the authorized_keys of the user $1.
-const removeKey = openKeys + `[ -n "$home" ] || exit 0
-locate_or_fail "$home/.ssh/authorized_keys" || exit 0
-open_old
-[ -n "$old" ] || exit 0
-open_new
-inherit
-awk -v kind="$2" -v data="$3" '
-	!/^[ \t]*#/ { for (i = 1; i < NF; i++) if ($i == kind && $(i + 1) == data) next }
-	{ print }
-' "$old" >&9
-chmod "$(stat -L -c %a "$old")" "$new"
-replace
-`
+var removeKey = openKeys + loadScript("authorizedkey/remove.sh")

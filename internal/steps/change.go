@@ -14,8 +14,8 @@ import (
 )
 
 // change is a script that changes the host. It calls the shell function receipt right before the
-// change becomes visible. receiptScript and pathScript define this function, and others for such
-// scripts.
+// change becomes visible. scripts/receipt/functions.sh and scripts/path.sh define this function, and
+// others for such scripts.
 type change struct {
 	script string
 	args   []string

@@ -119,7 +119,7 @@ func (s *Step) shellScript(command string) string {
 	fmt.Fprintf(&b, "cd %s || exit 93\numask 022\n", quote(cmp.Or(s.Args.Text("working_dir"), "/")))
 	user := s.Args.Text("run_as")
 	if user != "" {
-		fmt.Fprintf(&b, becomeUser, quote(user))
+		b.WriteString("set -- " + quote(user) + "\n" + becomeUser)
 	}
 	for _, name := range []string{"environment", "environment_wo"} {
 		env := s.Args.Map(name)
@@ -135,49 +135,14 @@ func (s *Step) shellScript(command string) string {
 	return b.String()
 }
 
-// becomeUser sets the variables of a login as the user %[1]s, which can be a name or an ID: programs keep files in
-// $HOME, and the user cannot enter that of root. Then $1 is the name of the user, which the variables of the step
-// cannot change.
-const becomeUser = `entry=$(getent passwd %[1]s 2>/dev/null || grep ^%[1]s: /etc/passwd) || fail "there is no user "%[1]s
-set -- "${entry%%%%:*}"
-HOME=${entry%%:*}
-export HOME="${HOME##*:}" USER="$1" LOGNAME="$1"
-`
+var becomeUser = loadScript("command/user.sh")
 
 // limited returns a command that runs argv for at most some seconds.
 func limited(seconds int, argv ...string) string {
 	return quoteAll(append([]string{"/bin/sh", "-c", limitTime, "sh", strconv.Itoa(seconds)}, argv...))
 }
 
-// limitTime runs the arguments after $1 for at most $1 seconds. Then it ends the whole process group, and exits with
-// 124. The timeout of BusyBox only ends the first process.
-const limitTime = `if timeout --version >/dev/null 2>&1 || ! command -v setsid >/dev/null; then exec timeout -k 5 "$@"; fi
-limit=$1 ended=
-shift
-trap ended=1 USR1
-exec 3<&0
-setsid "$@" <&3 3<&- &
-pid=$!
-(
-	sleep "$limit" &
-	nap=$!
-	trap 'kill $nap; exit' TERM
-	wait $nap
-	kill -USR1 $$
-	kill -TERM -$pid
-	trap - TERM
-	sleep 5
-	kill -KILL -$pid
-) >/dev/null 2>&1 3<&- </dev/null &
-watch=$!
-wait $pid
-code=$?
-if [ -n "$ended" ]; then
-	wait $pid
-	code=124
-fi
-kill $watch 2>/dev/null
-exit $code`
+var limitTime = loadScript("command/timeout.sh")
 
 // noLimit is for commands and guards of the user, which have no time limit. If the connection is
 // lost, they end earlier.
@@ -188,28 +153,10 @@ const killAfter = 5 * time.Second
 
 // Running
 
-// captured defines a function that prints the exit code of the last command, the sizes of its output and error output, and
-// both, as the commands $1 and $2 shorten them. The output is in files, because a daemon that the command has started may
-// keep it open.
-const captured = `tmp=$(mktemp -d) || exit 93
-trap 'rm -rf "$tmp"' EXIT
-captured() {
-	code=$?
-	trap '' PIPE # if the connection was lost, the output is still deleted
-	$1 "$tmp/out" >"$tmp/o"
-	$2 "$tmp/err" >"$tmp/e"
-	echo $code $(wc -c <"$tmp/o") $(wc -c <"$tmp/e")
-	cat "$tmp/o" "$tmp/e"
-}
-`
-
-// runCommand runs the script $1.
-const runCommand = captured + `receipt
-(
-eval "$1"
-) >"$tmp/out" 2>"$tmp/err"
-captured 'head -c 4096' 'tail -c 4096'
-`
+var (
+	captured   = loadScript("command/capture.sh")
+	runCommand = captured + loadScript("command/run.sh")
+)
 
 func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
 	argv := s.Args.List("argv")

@@ -39,19 +39,7 @@ func HostFacts() *Type {
 	}
 }
 
-// readFacts prints one fact per line.
-const readFacts = `f=/etc/os-release
-[ -r "$f" ] || f=/usr/lib/os-release
-os() { (ID= ID_LIKE= VERSION_ID=; . "$f" >/dev/null 2>&1; eval "printf '%s\n' \"\$$1\""); }
-memory=0
-while read -r name kb _; do
-	[ "$name" != MemTotal: ] || { memory=$((kb / 1024)); break; }
-done </proc/meminfo
-cpus=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN 2>/dev/null || grep -c ^processor /proc/cpuinfo)
-set -- $(ip -4 route get 1.1.1.1 2>/dev/null) # sends nothing
-while [ $# -gt 0 ] && [ "$1" != src ]; do shift; done
-printf '%s\n' "$(os ID)" "$(os ID_LIKE)" "$(os VERSION_ID)" "$(uname -m)" "$cpus" "$memory" "$2"
-`
+var readFacts = loadScript("data/host.sh")
 
 func parseFacts(out string) (Values, error) {
 	lines := strings.Split(out, "\n")
@@ -97,17 +85,14 @@ func commandData() *Type {
 			{Name: "stderr", Type: String, Computed: true, Sensitive: true, Doc: "The first 64 KiB of the error output."},
 		},
 		subject: func(args Values) string { return args.Text("command") },
-		observe: each(captured+`look() {
-	(cd / && umask 022 && exec /bin/sh -c "$1") >"$tmp/out" 2>"$tmp/err" </dev/null
-	(captured 'head -c 65536' 'head -c 65536')
-	echo
-}
-`, func(s *Step) []string { return []string{s.Args.Text("command")} }, func(_ *Step, out string) Reading {
+		observe: each(readCommandData, func(s *Step) []string { return []string{s.Args.Text("command")} }, func(_ *Step, out string) Reading {
 			code, stdout, stderr, err := parseOutput(out)
 			return Reading{Exists: true, Values: Values{"exit_code": int64(code), "stdout": stdout, "stderr": stderr}, Err: err}
 		}),
 	}
 }
+
+var readCommandData = captured + loadScript("data/command.sh")
 
 func fileData() *Type {
 	return &Type{
@@ -136,38 +121,18 @@ func fileData() *Type {
 	}
 }
 
-// readFileData prints a line with the facts of the file $1, its content, and a line break. It prints "-" if nothing is there.
-// $2 is the largest size.
-const readFileData = `look() {
-	locate_or_report "$1" f || return
-	if [ ! -e "./$base" ]; then echo -
-	elif [ ! -f "./$base" ]; then echo "r $1 is not a regular file"
-	else
-		(
-			path=$1 limit=$2
-			open_file || { refused; exit; }
-			set -- $(stat -L -c '%s %a %U %G' /proc/self/fd/8) $(sha256sum </proc/self/fd/8)
-			if [ "$1" -gt "$limit" ]; then echo "r $path has $1 bytes, and max_size is $limit"
-			else
-				echo "$1 $2 $3 $4 $5"
-				cat <&8
-				echo
-			fi
-		)
-	fi
-}
-`
+var readFileData = loadScript("data/file.sh")
 
 func parseFileData(_ *Step, out string) Reading {
 	if out == "-" {
 		return Reading{Values: Values{"exists": false}}
 	}
 	line, content, _ := strings.Cut(out, "\n")
-	words := strings.Fields(line)
-	if len(words) != 5 {
+	words := strings.SplitN(line, " ", 5) // the name of a group can contain spaces
+	if len(words) != 5 || words[0] == "" {
 		return Reading{Err: errAnswer}
 	}
-	values := Values{"exists": true, "size": int64(len(content)), "mode": fourDigits(words[1]), "owner": words[2], "group": words[3], "sha256": words[4]}
+	values := Values{"exists": true, "size": int64(len(content)), "mode": fourDigits(words[2]), "owner": words[3], "group": words[4], "sha256": words[0]}
 	if utf8.ValidString(content) {
 		values["content"] = content
 	}

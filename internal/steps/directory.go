@@ -47,7 +47,7 @@ const readDirectory = `look() { ! locate_or_report "$1" || stat -c '%f %a %u %g 
 `
 
 func parseDirectory(_ *Step, out string) Reading {
-	w := strings.Fields(out)
+	w := strings.SplitN(out, " ", 6) // the name of a group can contain spaces
 	switch {
 	case out == "-":
 		return Reading{}
@@ -68,34 +68,11 @@ func kindOf(mode string) string {
 	return cmp.Or(kinds[mode[:1]], "a special file")
 }
 
-// changeDirectory creates the directory $1, or changes it. The mode $2 has five digits, because
-// chmod would otherwise keep the setgid bit of a directory.
-const changeDirectory = `set -e
-locate_or_create "$1"
-mode=$2 owner=$3 group=$4 made=
-if ! exists "./$base"; then
-	mkdir -m 700 "./$base" || blocked "creating the directory $1 failed"
-	made=y
-	[ -n "$mode" ] || mode=755
-fi
-[ -d "./$base" ] || fail "$at/$base is not a directory"
-inside || fail "$why"
-receipt
-if [ -n "$made" ]; then
-	handover
-	relabel . "$1"
-fi
-attributes .
-`
+var (
+	changeDirectory = loadScript("directory/change.sh")
+	deleteDirectory = loadScript("directory/remove.sh")
+)
 
 func removeDirectory(s *Step, _ string) change {
-	return change{args: []string{s.Args.Text("path")}, script: `set -e
-locate_or_fail "$1" && exists "./$base" || exit 0
-[ ! -L "./$base" ] && [ -d "./$base" ] || fail "$at/$base is not a directory"
-rmdir "./$base" 2>/dev/null || {
-	[ -z "$(ls -A "./$base")" ] || fail "$at/$base is not empty, so it was not removed"
-	blocked "removing the directory failed"
-}
-receipt
-`}
+	return change{args: []string{s.Args.Text("path")}, script: deleteDirectory}
 }

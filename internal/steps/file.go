@@ -260,48 +260,7 @@ func wantFile(s *Step) (Wanted, error) {
 
 // Reading
 
-// readFiles prints a line for each file: what it is. Then follow a line of stat for each existing
-// file, and a line of sha256sum for each regular one that can be read. A path with an "f" in front
-// follows a symbolic link. The first letter of the line is
-//
-//   - nothing is there
-//     f u  a regular file, which can be read or not
-//     F U  the same, if another user can change the names: stat and sha256sum of the opened file follow here
-//     l    a symbolic link
-//     r    refused; the reason follows
-//     x    something else; its mode in hex follows
-const readFiles = `n=$# known=$sure
-facts='%a %u %g %s %h %U %G'
-for f; do
-	follow=${f%%/*} f=/${f#*/} sure=$known
-	locate_or_report "$f" "$follow" || continue
-	if [ -L "./$base" ]; then echo l
-	elif [ -f "./$base" ]; then
-		if [ -n "$other" ]; then
-			(
-				if [ ! -r "./$base" ]; then echo "U $(stat -c "$facts" "./$base")"
-				elif open_file; then echo "F $(stat -L -c "$facts" /proc/self/fd/8) $(sha256sum </proc/self/fd/8)"
-				else refused
-				fi
-			) || echo "r $f does not open"
-			continue
-		fi
-		if [ -r "./$base" ]; then echo f; else echo u; fi
-		set -- "$@" "$at/$base"
-	elif [ -e "./$base" ]; then echo "x $(stat -c %f "./$base")"
-	else echo -
-	fi
-done
-shift "$n"
-[ $# -gt 0 ] || exit 0
-stat -c "$facts" "$@" || :
-n=$#
-for f; do
-	[ ! -r "$f" ] || set -- "$@" "$f"
-done
-shift "$n"
-[ $# -eq 0 ] || sha256sum "$@" | sed 's/^\\//; s/ .*//' | grep -E '^[0-9a-f]{64}$' || :
-`
+var readFiles = loadScript("file/read.sh")
 
 // observeFiles reads steps whose target is a file.
 func observeFiles(steps []*Step) query {
@@ -398,9 +357,8 @@ func parseFiles(out string, n int) ([]Reading, error) {
 				sum, sums = sums[0], sums[1:]
 			}
 		case "F":
-			if w := strings.Fields(facts); len(w) > 7 {
-				sum = w[7]
-			}
+			facts, sum, _ = strings.Cut(facts, ":")
+			sum, _, _ = strings.Cut(sum, " ")
 		case "U":
 		case "x":
 			if len(facts) != 4 {
@@ -421,7 +379,7 @@ func parseFiles(out string, n int) ([]Reading, error) {
 
 // regularFile returns the reading of a file from the output of stat. sum is empty if the file cannot be read.
 func regularFile(facts, sum string) (Reading, error) {
-	w := strings.Fields(facts) // mode, user ID, group ID, size, links, user, group
+	w := strings.SplitN(facts, " ", 7) // mode, user ID, group ID, size, links, user, and group, which can contain spaces
 	if len(w) < 7 {
 		return Reading{}, errAnswer
 	}
@@ -484,59 +442,11 @@ func (h *Host) fetchContents(ctx context.Context, steps []*Step, readings []Read
 // A step can keep old files in two places. The function backup keeps one in stateDir, for on_remove = "restore". The
 // function copy keeps them beside the file, for the argument backup = true.
 
-// backupFunction defines backup, which keeps a copy of what is at ./$base before the first change of a step. If an
-// earlier step has left a copy, the copy is kept only if the file is still as that step wrote it. The state was then
-// probably lost.
-const backupFunction = `backup() {
-	[ -n "$restores" ] || return 0
-	if [ -n "$first" ] && [ -f "$backup.ours" ]; then
-		is=none
-		[ -z "$old" ] || is=$(sha256sum <"$old")
-		[ "${is%% *}" = "$(cat "$backup.ours")" ] || rm -f "$backup" "$backup.link" "$backup.none"
-	fi
-	[ ! -e "$backup.link" ] && [ ! -e "$backup.none" ] && saves || return 0
-	if [ -n "$old" ]; then
-		cp -p "$old" "$backup.new" # a partial copy must not look like a complete one
-		mv -f "$backup.new" "$backup"
-	elif [ -L "./$base" ]; then
-		(readlink "./$base" && echo x) >"$backup.new"
-		mv -f "$backup.new" "$backup.link"
-	else
-		: >"$backup.none"
-	fi
-}
-`
-
-// backupFile keeps a copy of the file $1, for a step that found the file as wanted.
-const backupFile = backupFunction + `set -e
-locate "$1" "$2" || fail "$why"
-open_old
-backup
-`
-
-// copyFunction defines copy, which keeps the file $old beside ./$base, and of such copies the newest $copies.
-// Programs that read all files of a directory, like cron, skip names that end in ~. A copy never has more permissions
-// than $mode, the mode of the new file, and never setuid. The new copy stays even if the clock was set back.
-const copyFunction = `copy() (
-	name=$base n=0
-	time=$(date -u +%Y%m%dT%H%M%SZ)
-	while [ -e "./$name.conn3x-$time.$n~" ]; do n=$((n + 1)); done
-	base=$name.conn3x-$time.$n~
-	open_new .old
-	cp -p "$old" "$new"
-	chmod "$(printf %o $((0$(stat -L -c %a "$new") & 0${mode:-777} & 0777)))" "$new"
-	replace
-	[ "$copies" != all ] || exit 0
-	set --
-	for old in "./$name".conn3x-????????T??????Z.*~; do
-		[ "$old" = "./$base" ] || set -- "$@" "$old"
-	done
-	while [ $# -ge "$copies" ]; do
-		rm -f "$1"
-		shift
-	done
+var (
+	backupFunction = loadScript("file/backup.sh")
+	backupFile     = backupFunction + loadScript("file/unchanged.sh")
+	copyFunction   = loadScript("file/copy.sh")
 )
-`
 
 // fillFromStdin defines fill, which writes the new content of a file to $new, open as descriptor 9.
 const fillFromStdin = "fill() { cat >&9; }\n"
@@ -570,70 +480,10 @@ func (f newFile) script() string {
 	}) + f.fill + fileScript
 }
 
-// fileScript writes a file: it fills a new file beside the old one, checks it, and then replaces the old one. The
-// functions for paths are in path.go, and receipt, saves and keeps in receipt.go.
-const fileScript = backupFunction + copyFunction + `set -e
-if [ -n "$replaced" ] && saves; then printf '%s\n' "$replaced" >"$backup"; fi
-locate_or_create "$path" "$follow" "$directories"
-open_old
-case $other in *' '*) # as in /tmp, where anybody can make the file first
-	[ -z "$old" ] || [ -n "$owner" ] || ! foreign "$(stat -L -c %U "$old")" || fail "$at/$base belongs to another user, who would own the new content; set owner, or remove the file"
-	;;
-esac
-[ -n "$replaced" ] || backup
-[ -n "$mode" ] || mode=$([ -z "$old" ] || stat -L -c %a "$old")
-[ -n "$mode" ] || mode=$fallback
-if [ -z "$sum" ]; then
-	[ -n "$old" ] || fail "$at/$base was removed in the meantime"
-	[ "$(stat -L -c %h "$old")" = 1 ] || fail "the file has other hard links, whose mode and owner would change too"
-	receipt
-	attributes "$old"
-	exit 0
-fi
-open_new
-inherit
-fill
-if [ -n "$was" ]; then
-	is=none
-	[ -z "$old" ] || is=$(sha256sum <"$old")
-	[ "${is%% *}" = "$was" ] || fail "$at/$base was changed in the meantime, so it was not overwritten"
-fi
-got=$(sha256sum <"$new")
-[ "${got%% *}" = "$sum" ] || fail "the SHA-256 of the new content is ${got%% *}, not $sum; the old file is unchanged"
-attributes "$new"
-relabel "$new" "$path"
-if [ -n "$check" ]; then
-	checked=$at/$tmp
-	if [ -n "$other" ]; then # another user could replace the file of that name
-		read -r self _ </proc/self/stat
-		checked=/proc/$self/fd/9
-	fi
-	said=$(TF_HOSTS_NEW=$checked /bin/sh -c "$check" </dev/null 2>&1) || {
-		[ -z "$secret" ] || said="its output is hidden, because it could contain the secret"
-		fail "validate refused the new file; the old one is unchanged: ${said:-the command printed no reason}"
-	}
-fi
-[ -z "$copies" ] || [ -z "$old" ] || copy
-if [ -n "$restores" ] && [ -z "$replaced" ] && keeps; then printf '%s\n' "$sum" >"$backup.ours"; fi
-receipt
-if [ "$inplace" = i ] && [ -n "$old" ]; then
-	cat "$new" >"$old" || blocked "writing the file failed"
-	attributes "$old"
-	sync "$old" 2>/dev/null || sync
-	exit 0
-fi
-replace
-`
-
-// fillFromHost defines fill, which copies the file $source on the host.
-const fillFromHost = `fill() {
-	(
-		locate "$source" f && [ -f "./$base" ] && open_file || fail "source_path cannot be read: ${why:-$source is not a regular file}"
-		! stranger || fail "source_path: any user of the host could have created $source, because everybody can write to its directory; use a directory that only root can change"
-		cat <&8 >&9
-	) || exit
-}
-`
+var (
+	fileScript   = backupFunction + copyFunction + loadScript("file/write.sh")
+	fillFromHost = loadScript("file/fill.sh")
+)
 
 // copyLimit is for copying a file to its host. A dead connection ends much earlier.
 const copyLimit = 2 * time.Hour
@@ -683,52 +533,11 @@ func validateCommand(args Values) string {
 
 // Removing
 
-// findFile goes to the file $1 and, if $2 is f, follows a symbolic link there. It stops a removal if
-// the file does not have the SHA-256 $3 of the state: after a plan without a refresh, nobody has seen
-// what would be lost.
-const findFile = `set -e
-locate_or_fail "$1" "$2" && code=0 || code=$?
-if [ "$code" = 0 ] && [ ! -L "./$base" ] && [ -e "./$base" ]; then
-	[ -f "./$base" ] || fail "$at/$base is not a regular file"
-	if [ -n "$3" ]; then
-		open_old
-		is=$(sha256sum <"$old")
-		[ "${is%% *}" = "$3" ] || exit 94
-	fi
-fi
-`
-
-// deleteFound deletes the file of findFile. If $4 is l, it also deletes a symbolic link. $5 is how many copies to keep.
-const deleteFound = copyFunction + `[ "$code" = 0 ] || exit 0
-if [ -L "./$base" ]; then
-	[ -n "$4" ] || fail "$at/$base is a symbolic link"
-elif [ ! -e "./$base" ]; then
-	exit 0
-elif [ -n "$5" ]; then
-	copies=$5 mode=
-	open_old
-	copy
-fi
-receipt
-rm -f "./$base" || blocked "removing the file failed"
-`
-
-// restoreFound brings back what was at the path before the step.
-const restoreFound = `[ "$code" = 0 ] || { [ -e "$backup.none" ] && exit 0; } || fail "the directory ${1%/*} does not exist any more"
-[ ! -L "./$base" ] || fail "$at/$base is a symbolic link"
-if [ -e "$backup" ]; then
-	open_new
-	cp -p "$backup" "$new"
-	replace
-elif [ -e "$backup.link" ]; then
-	link=$(cat "$backup.link")
-	relink "${link%?x}"
-elif [ -e "$backup.none" ]; then
-	rm -f "./$base"
-else
-	leave "there is no copy of the previous version"
-fi
-`
+var (
+	findFile     = loadScript("file/find.sh")
+	deleteFound  = copyFunction + loadScript("file/remove.sh")
+	restoreFound = loadScript("file/restore.sh")
+)
 
 func removeFile(s *Step, how string) change {
 	c := change{script: findFile + deleteFound, args: []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f"), s.Args.Text("sha256")}}

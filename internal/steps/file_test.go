@@ -483,3 +483,26 @@ func TestReaderSeesTheOldOrTheNewContent(t *testing.T) {
 		writes.Add(1)
 	}
 }
+
+// On hosts in a Windows domain, files belong to the group "domain users".
+func TestGroupWithASpaceInItsName(t *testing.T) {
+	for _, mode := range []os.FileMode{0o700, 0o777 | os.ModeSticky} { // files are read differently if others can replace them
+		dir := t.TempDir()
+		path, text := filepath.Join(dir, "group"), "domain users:x:0:\n"
+		if err := errors.Join(os.WriteFile(path, []byte(text), 0o644), os.Chmod(dir, mode)); err != nil {
+			t.Fatal(err)
+		}
+		h := privateHost(t)
+		h.shell = append(h.shell[:2:2], "/bin/sh", "-c", "mount --bind "+quote(path)+` /etc/group && exec "$@"`, "sh", "/bin/sh")
+		for name, s := range map[string]*Step{
+			"file":        newStep(t, "file", Values{"path": path}),
+			"directory":   newStep(t, "directory", Values{"path": dir}),
+			"data source": fileData().New(Values{"path": path}),
+		} {
+			r, err := h.Read(t.Context(), s)
+			if err != nil || r.Values["group"] != "domain users" || name != "directory" && r.Values["sha256"] != sumOf(text) {
+				t.Errorf("%s with %v: %+v, %v", name, mode, r, err)
+			}
+		}
+	}
+}

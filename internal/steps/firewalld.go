@@ -82,28 +82,8 @@ func checkFirewalldPort(v any) string {
 	return ""
 }
 
-// readFirewalld prints 1 if both configurations have an entry, and 0 otherwise. Each call of firewall-cmd takes up to a second.
-const readFirewalld = `runs=y
-look() {
-	[ -z "$runs" ] || firewall-cmd --quiet "$@" 2>/dev/null && has=0 || has=$?
-	case $runs,$has in
-	,* | *,127 | *,252) runs=; echo "r firewalld is not running; install and start it in an earlier step" ;;
-	*,0) if firewall-cmd --quiet --permanent "$@" 2>/dev/null; then echo 1; else echo 0; fi ;;
-	*) echo 0 ;;
-	esac
-}
-`
-
-// noteNewEntry records that neither configuration had the entry. Only then does a removal of the step remove the entry:
-// the one for SSH is usually from the distribution.
-const noteNewEntry = `if [ -n "$revision" ] && ! eval "firewall-cmd --quiet $is" 2>/dev/null && ! eval "firewall-cmd --quiet --permanent $is" 2>/dev/null; then
-	record_absence
-fi
-`
-
-// changeFirewalld changes both configurations. firewall-cmd accepts an entry that is already there.
-const changeFirewalld = `receipt
-for where in --permanent ''; do
-	said=$(firewall-cmd $where "$@" 2>&1 </dev/null) || fail "firewalld refused the rule: $said"
-done
-`
+var (
+	readFirewalld   = loadScript("firewalld/read.sh")
+	noteNewEntry    = loadScript("firewalld/new.sh")
+	changeFirewalld = loadScript("firewalld/change.sh")
+)

@@ -351,30 +351,4 @@ func removeLine(s *Step, how string) change {
 	return change{script: "how=" + quote(how) + "\n" + deleteLine, args: []string{s.Args.Text("path"), s.Args.Text("line")}}
 }
 
-// deleteLine deletes the line $2 from the file $1, or puts back the line that was there before. It
-// runs on the host because the file may be another one by now.
-const deleteLine = `set -e
-line=$2
-locate_or_fail "$1" f && [ -f "./$base" ] || exit 0
-before=-
-if [ "$how" = restore ]; then
-	[ -f "$backup" ] || leave "there is no copy of the previous version"
-	before=$(cat "$backup")
-fi
-open_old
-open_new
-inherit
-end=
-[ -n "$(tail -c 1 "$old")" ] || end=n
-# awk compares texts that look like numbers as numbers: "1.0" would be "1".
-LINE=$line OLD=$before END=$end awk '
-	function put(s) { if (any) printf "\n"; any = 1; printf "%s", s; cut = 0 }
-	BEGIN { line = ENVIRON["LINE"] ""; old = ENVIRON["OLD"] "" }
-	{ bare = $0 ""; cr = sub(/\r$/, "", bare) ? "\r" : "" }
-	bare == line { cut = 1; if (substr(old, 1, 1) == "=") put(substr(old, 2) cr); next }
-	{ put($0) }
-	END { if (any && (ENVIRON["END"] != "" || cut)) printf "\n" }
-' "$old" >&9
-chmod "$(stat -L -c %a "$old")" "$new"
-replace
-`
+var deleteLine = loadScript("line/remove.sh")

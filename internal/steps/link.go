@@ -33,14 +33,7 @@ func checkTarget(v any) string {
 	return checkOneLine(v)
 }
 
-// readLink prints "l" and the target of the link $1, "-" if nothing is there, or else the mode in hex.
-const readLink = `look() {
-	locate_or_report "$1" || return
-	if [ -L "./$base" ]; then printf 'l %s\n' "$(readlink -n "./$base" | tr '\n' '?')"
-	else stat -c %f "./$base" 2>/dev/null || echo -
-	fi
-}
-`
+var readLink = loadScript("link/read.sh")
 
 func parseLink(_ *Step, out string) Reading {
 	target, isLink := strings.CutPrefix(out, "l ")
@@ -55,17 +48,7 @@ func parseLink(_ *Step, out string) Reading {
 	return Reading{Err: errAnswer}
 }
 
-// changeLink makes the link $1 point to $2.
-const changeLink = `set -e
-locate_or_create "$1"
-[ -L "./$base" ] || ! exists "./$base" || fail "$at/$base is not a symbolic link, so it was not replaced"
-relink "$2"
-`
-
-// deleteLink removes the link $1, unless it points to something else than $2.
-const deleteLink = `set -e
-locate_or_fail "$1" && exists "./$base" || exit 0
-[ -L "./$base" ] || fail "$at/$base is not a symbolic link, and is left as it is"
-[ "$(readlink "./$base")" = "$2" ] || exit 94
-rm -f "./$base" || blocked "removing the link failed"
-`
+var (
+	changeLink = loadScript("link/change.sh")
+	deleteLink = loadScript("link/remove.sh")
+)

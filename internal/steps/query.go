@@ -184,13 +184,7 @@ type section struct {
 	stdin  bool // the section gets the stdin of the batch
 }
 
-// preamble makes all hosts print in the same form.
-const preamble = `LC_ALL=C LANGUAGE=C LANG=C TZ=UTC PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/wrappers/bin:/run/current-system/sw/bin
-export LC_ALL LANGUAGE LANG TZ PATH
-unset POSIXLY_CORRECT GREP_OPTIONS CDPATH ENV
-umask 077
-fail() { printf '%s\n' "$1" >&2; exit 93; }
-` + pathScript
+var preamble = "state_dir=" + stateDir + "\n" + loadScript("preamble.sh") + pathScript
 
 func newBatch() *batch {
 	b := &batch{mark: rand.Text()}

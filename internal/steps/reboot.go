@@ -47,24 +47,11 @@ func rebootType() *Type {
 	}
 }
 
-// readBoot prints an identifier of the current boot, and whether the host needs a restart.
-const readBoot = `(` + remote.BootIDScript + `) || exit
-if [ -e /run/reboot-required ] || [ -e /var/run/reboot-required ]; then echo yes
-elif command -v needs-restarting >/dev/null && ! needs-restarting -r >/dev/null 2>&1; then echo yes
-else echo no
-fi
-`
+var readBoot = "(" + remote.BootIDScript + ") || exit\n" + loadScript("reboot/read.sh")
 
 var errOwnHost = errors.New("tf-hosts runs on this machine; reboot it by hand")
 
-// startReboot restarts the host with the command line $1, or as the system does it, after this script has ended.
-const startReboot = `receipt
-line=$1
-if [ -z "$line" ]; then
-	if command -v systemctl >/dev/null; then line='systemctl reboot'; else line='shutdown -r now'; fi
-fi
-(sleep 1; exec /bin/sh -c "$line") </dev/null >/dev/null 2>&1 &
-`
+var startReboot = loadScript("reboot/start.sh")
 
 func applyReboot(ctx context.Context, h *Host, s *Step, before Reading, _ Plan) (*Reading, error) {
 	if h.cfg.Dial == nil {

@@ -9,16 +9,10 @@ import (
 	"strings"
 )
 
-// stateDir is where the hosts keep receipts, and copies of what was there before a step.
+// stateDir is where the hosts keep receipts, and copies of what was there before a step. Scripts call it $state_dir.
 const stateDir = "/var/lib/tf-hosts"
 
-// receiptsScript prints a line for each receipt: the Key of the step that wrote it, and its first line. Both are empty
-// without a receipt.
-const receiptsScript = `for key; do
-	line= by=
-	[ -z "$key" ] || [ ! -f ` + stateDir + `/receipts/"$key" ] || { read -r line && read -r _ && read -r by; } <` + stateDir + `/receipts/"$key" || :
-	printf '%s\n' "$by $line"
-done`
+var receiptsScript = loadScript("receipt/read.sh")
 
 // receiptKey names the receipt and the backup of a step on its host.
 func (s *Step) receiptKey() string {
@@ -54,43 +48,7 @@ func (s *Step) receiptFunctions() string {
 	return declare(variables) + receiptScript
 }
 
-// receiptScript is for scripts that change the host. $backup is the file for what was there before the step, and $untouched
-// is set until the first change of the step.
-const receiptScript = `untouched=untouched
-if [ -z "$first" ] && [ -f "$receipt" ]; then
-	untouched=
-	{ read -r _ && read -r untouched; } <"$receipt" || :
-fi
-# writable reports whether the login can write to the directory of the file $1, and creates the directory.
-writable() { { [ -d "${1%/*}" ] || mkdir -p "${1%/*}" 2>/dev/null; } && [ -w "${1%/*}" ]; }
-# receipt records the change, right before it becomes visible. If the disk is full, it ends the script. It does nothing for
-# a step without a revision, or if the login cannot write there. It also deletes a backup that the step no longer needs.
-receipt() {
-	[ -n "$receipt" ] && [ -n "$revision" ] && writable "$receipt" || return 0
-	[ "$1" = unchanged ] || untouched=
-	printf '%s\n' "$revision $text_file" "$untouched" "$author" >"$receipt.new" && mv -f "$receipt.new" "$receipt" ||
-		fail "the change was not made, because it could not be recorded in ${receipt%/*}; is the disk full?"
-	[ -z "$restores" ] || return 0
-	for one in "$backup" "$backup.link" "$backup.ours"; do [ ! -e "$one" ] || rm -f "$one"; done
-}
-# keeps reports whether the login can write to $backup.
-keeps() {
-	writable "$backup" && return
-	[ -z "$restores" ] || fail "on_remove = \"restore\" needs a copy of what is there, and this login cannot write to ` + stateDir + `; set become = true"
-	return 1
-}
-# saves reports whether the script has to write what is there now to $backup.
-saves() { [ -n "$restores" ] && [ -n "$untouched" ] && [ ! -e "$backup" ] && keeps; }
-# record_absence records that the target did not exist before the step. Only then does a removal delete a package or a
-# user.
-record_absence() {
-	[ -n "$revision" ] || return 0
-	mkdir -p "${backup%/*}"
-	: >"$backup.none"
-}
-# leave ends a removal that has nothing to remove, and prints why.
-leave() { printf '%s\n' "$1" >&2; exit 94; }
-`
+var receiptScript = loadScript("receipt/functions.sh")
 
 // noteUnchanged writes the receipt of a step that found its target as wanted.
 func (h *Host) noteUnchanged(ctx context.Context, s *Step) error {
@@ -125,12 +83,7 @@ var ErrNotOurs = errors.New("not removed")
 // codeNotOurs is the exit code of such a removal.
 const codeNotOurs = 94
 
-// guardRemoval stops a removal unless the receipt has the revision of the step. A login that cannot write receipts has
-// none, and is not stopped.
-const guardRemoval = `have=
-[ ! -f "$receipt" ] || read -r have _ <"$receipt" || :
-if [ -n "$revision" ] && [ "$have" != "$revision" ] && writable "$receipt"; then exit 94; fi
-`
+var guardRemoval = loadScript("receipt/check.sh")
 
 // onlyIfMade ends the removal of something that the step did not make.
 const onlyIfMade = `[ -e "$backup.none" ] || leave "it existed before the step, or there is no record that the step created it"

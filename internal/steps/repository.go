@@ -97,16 +97,7 @@ func sourceText(args Values, manager string) string {
 
 // Reading
 
-// readRepository prints the package manager, the source of a repository, and its key.
-const readRepository = detectManager + `m=auto
-detect
-look() {
-	echo "$m"
-	[ "$m" = apt ] || shift 2
-	content "$1" '' 1048576
-	content "$2" '' 1048576
-}
-`
+var readRepository = detectManager + loadScript("repository/read.sh")
 
 func parseRepository(s *Step, out string) Reading {
 	lines := append(strings.Split(out, "\n"), "", "")
@@ -173,39 +164,10 @@ func sourceLines(text string) []string {
 
 // Writing
 
-// ofManager leaves $1 and $2, the files of the repository and its key for the package manager of the host.
-const ofManager = detectManager + `set -e
-m=auto
-detect
-case $m in apt) ;; dnf) shift 2 ;; *) fail "a repository needs apt or dnf" ;; esac
-`
-
-// repositoryScript writes the source of the repository to $1, and $key to $2. If apt cannot use the repository, both files
-// get their old text.
-const repositoryScript = ofManager + aptUpdate + `source=$dnf_source
-[ "$m" = dnf ] || source=$apt_source
-text() { # of $1, or nothing
-	locate_or_fail "$1" && [ ! -L "./$base" ] && [ -f "./$base" ] || return 0
-	cat "./$base"
-}
-back() { # to the text $2 of the file $1
-	if [ -n "$2" ]; then put "$1" "$2"; else drop "$1"; fi
-}
-[ "$m" = dnf ] || [ -n "$suites" ] || fail "suites is required with apt"
-old_source=$(text "$1") old_key=$(text "$2")
-receipt
-put "$2" "$key"
-put "$1" "$source"
-[ "$m" = apt ] || exit 0
-# Only this source is updated, and any problem with it is an error. The second command finds contradictions with others.
-if said=$(fetch -o Dir::Etc::sourcelist="$1" -o Dir::Etc::sourceparts=- -o APT::Get::List-Cleanup=0 -o APT::Update::Error-Mode=any 2>&1) &&
-	said=$(apt-get indextargets 2>&1 >/dev/null); then
-	exit 0
-fi
-back "$1" "$old_source"
-back "$2" "$old_key"
-fail "apt cannot use the repository, so it was not added: $said"
-`
+var (
+	ofManager        = detectManager + loadScript("repository/manager.sh")
+	repositoryScript = ofManager + aptUpdate + loadScript("repository/change.sh")
+)
 
 func changeRepository(s *Step, _ Plan) change {
 	return change{args: s.Type.paths(s.Args), limit: packageLimit, script: declare(map[string]string{

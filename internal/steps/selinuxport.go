@@ -51,12 +51,7 @@ func checkSELinuxPort(v any) string {
 	return ""
 }
 
-// readSELinuxPorts prints the types of all ports, and then again those that were set on this host. semanage sorts by type,
-// so a port can first have the type of the policy.
-const readSELinuxPorts = `selinuxenabled 2>/dev/null || { echo off; exit 0; }
-command -v semanage >/dev/null || { echo "r the host has SELinux, but not semanage; install policycoreutils-python-utils in an earlier step"; exit 0; }
-semanage port --list --noheading && semanage port --list --locallist --noheading
-`
+var readSELinuxPorts = loadScript("selinuxport/read.sh")
 
 func parseSELinuxPort(s *Step, out string) Reading {
 	if out == "off" {
@@ -73,14 +68,7 @@ func parseSELinuxPort(s *Step, out string) Reading {
 	return r
 }
 
-// changeSELinuxPort gives the port $1 of the protocol $2 the type $3. A port of the policy can only be modified.
-const changeSELinuxPort = `receipt
-semanage port --add --type "$3" --proto "$2" "$1" 2>/dev/null || semanage port --modify --type "$3" --proto "$2" "$1"
-`
-
-// removeSELinuxPort removes the port $1 of the protocol $2, unless the policy defines it.
-const removeSELinuxPort = `selinuxenabled 2>/dev/null || exit 0
-if semanage port --list --locallist --noheading | grep -q "[[:space:]]$2[[:space:]].*\<$1\>"; then
-	semanage port --delete --proto "$2" "$1"
-fi
-`
+var (
+	changeSELinuxPort = loadScript("selinuxport/change.sh")
+	removeSELinuxPort = loadScript("selinuxport/remove.sh")
+)

@@ -84,17 +84,10 @@ func checkUnit(v any) string {
 
 // Reading
 
-// systemdAnswers waits until systemd answers. systemd does not answer while it executes itself
-// again, for example after an upgrade of libc.
-const systemdAnswers = `tries=0
-while [ "$tries" -lt 30 ] && [ -d /run/systemd/system ] && ! systemctl show -p Version >/dev/null 2>&1; do
-	tries=$((tries + 1))
-	sleep 1
-done
-`
+var systemdAnswers = loadScript("service/wait.sh")
 
 // readUnits prints the properties of each unit, separated by empty lines.
-const readUnits = `command -v systemctl >/dev/null || { echo none; exit 0; }
+var readUnits = `command -v systemctl >/dev/null || { echo none; exit 0; }
 show() { systemctl --no-pager show -p Id,LoadState,ActiveState,SubState,Result,Type,RemainAfterExit,UnitFileState -- "$@"; }
 show "$@" 2>/dev/null && exit
 ` + systemdAnswers + `show "$@"
@@ -169,68 +162,10 @@ func parseUnit(s *Step, block string) Reading {
 // unitLimit is for scripts that wait for systemd, which has a time limit for each unit.
 const unitLimit = 24 * time.Hour
 
-// unitFunctions defines functions for the unit $1: reread makes systemd reload unit files that changed,
-// up starts the unit, and settled waits until the unit has been up for $2 seconds.
-const unitFunctions = systemdAnswers + `set -e
-unit=$1 settle=$2
-ctl() { systemctl --no-ask-password --no-pager "$@"; }
-property() { systemctl show -p "$1" -- "$unit" | sed "s/^$1=//"; }
-disable() {
-	case $(property UnitFileState) in
-	enabled-runtime) ctl disable --runtime -- "$unit" ;;
-	enabled) ctl disable -- "$unit" ;;
-	esac
-}
-reread() { [ "$(property NeedDaemonReload)" != yes ] || ctl daemon-reload; }
-# fail_with_log ends the script with the error $1 and the last output of the unit. On a busy host, the output reaches the
-# journal later than the failure is known.
-fail_with_log() {
-	printf '%s\n' "$1; its last output:" >&2
-	timeout 10 journalctl --sync >/dev/null 2>&1 || :
-	journalctl -u "$unit" -n 20 --no-pager -o cat >&2 2>/dev/null || :
-	exit 93
-}
-# up starts or restarts the unit. Earlier starts do not count towards the start limit of systemd.
-up() {
-	ctl reset-failed -- "$unit" 2>/dev/null || :
-	ctl "$1" -- "$unit" || fail_with_log "${1}ing the unit failed"
-}
-look() { systemctl show -p ActiveState,MainPID,NRestarts,Result -- "$unit" | sed 's/=reloading$/=active/'; }
-settled() {
-	is=$(look)
-	if [ "$settle" != 0 ]; then
-		was=$is
-		sleep "$settle"
-		is=$(look)
-		# With RemainAfterExit, a process can end while its unit stays active.
-		case $is in *MainPID=0*) was=$(printf '%s\n' "$was" | sed 's/^MainPID=.*/MainPID=0/') ;; esac
-		[ "$was" = "$is" ] || fail_with_log "the unit did not stay up for $settle s: $(echo $is)"
-	fi
-	case $is in *ActiveState=failed*) fail_with_log "the unit failed: $(echo $is)" ;; esac
-	case $is in *Result=success*) ;; *Result=*) fail_with_log "the unit failed: $(echo $is)" ;; esac
-}
-`
-
-// serviceScript changes the unit. $3 is true or false for enabled, $4 the state, and $5 true or false for
-// masked; each can be empty.
-const serviceScript = unitFunctions + `enabled=$3 state=$4 masked=$5
-if saves; then printf '%s %s\n' "$(property ActiveState)" "$(property UnitFileState)" >"$backup"; fi
-receipt
-[ "$masked" != false ] || ctl unmask -- "$unit"
-reread
-case $enabled in
-true) ctl enable -- "$unit" ;;
-false) disable ;;
-esac
-case $state in
-started)
-	up start
-	settled
-	;;
-stopped) ctl stop -- "$unit" || fail_with_log "stopping the unit failed" ;;
-esac
-[ "$masked" != true ] || ctl mask -- "$unit"
-`
+var (
+	unitFunctions = systemdAnswers + loadScript("service/functions.sh")
+	serviceScript = unitFunctions + loadScript("service/change.sh")
+)
 
 func changeService(s *Step, plan Plan) change {
 	want := make(map[string]string)
@@ -243,24 +178,15 @@ func changeService(s *Step, plan Plan) change {
 	}
 }
 
+var (
+	stopService    = loadScript("service/remove.sh")
+	restoreService = loadScript("service/restore.sh")
+)
+
 func removeService(s *Step, how string) change {
-	script := `case $(property LoadState) in not-found) exit 0 ;; esac
-ctl stop -- "$unit"
-disable
-`
+	script := stopService
 	if how == RestoreTarget {
-		script = `[ -e "$backup" ] || leave "there is no copy of the previous version"
-read -r active file <"$backup"
-reread
-case $file in
-enabled) ctl enable -- "$unit" ;;
-disabled) disable ;;
-esac
-case $active in
-active) ctl start -- "$unit" ;;
-inactive | failed) ctl stop -- "$unit" ;;
-esac
-`
+		script = restoreService
 	}
 	return change{script: unitFunctions + script, args: []string{s.Target(), "0"}}
 }

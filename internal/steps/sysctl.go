@@ -94,21 +94,7 @@ func predictSysctl(s *Step, computed Values) error {
 
 // Reading
 
-// readSysctl prints the current value of the parameter $1 in /proc/sys, its value in the file $2, and its
-// value in every other file, where it matches the pattern $3.
-const readSysctl = `look() {
-	p=/proc/sys/$1
-	if [ -f "$p" ]; then
-		if v=$(cat "$p" 2>/dev/null); then echo "v $v" | tr '\n\t' '  '; echo; else echo u; fi
-	else echo -
-	fi
-	locate "$2" && [ -f "./$base" ] && [ ! -L "./$base" ] && open_file && sed -n 's/^[^#;=]*=[[:space:]]*/f /p' <&8 | tail -n 1
-	for f in /etc/sysctl.d/*.conf /run/sysctl.d/*.conf /usr/local/lib/sysctl.d/*.conf /usr/lib/sysctl.d/*.conf /etc/sysctl.conf; do
-		[ "$f" != "$2" ] && [ -f "$f" ] || continue
-		sed -n "s|^[[:space:]]*-\{0,1\}$3[[:space:]]*=[[:space:]]*|o $f |p" "$f" | tail -n 1
-	done
-}
-`
+var readSysctl = loadScript("sysctl/read.sh")
 
 func parseSysctl(s *Step, out string) Reading {
 	r := Reading{Exists: true, Values: Values{"persisted": nil, "overridden_by": nil}}
@@ -141,25 +127,7 @@ func isLater(file, ours string) bool {
 
 // Writing
 
-// sysctlScript sets the parameter $1 to $2 if $3 is set. If $4 is a file, it writes the line $5 to that file, or
-// removes the file if the line is empty.
-const sysctlScript = `set -e
-p=/proc/sys/$1
-if [ -f "$p" ] && saves; then cat "$p" >"$backup"; fi
-receipt
-if [ -n "$3" ] && [ -f "$p" ]; then
-	printf '%s\n' "$2" >"$p" || fail "the kernel refused the value"
-fi
-[ -n "$4" ] || exit 0
-if [ -n "$5" ]; then
-	put "$4" "$5"
-	exit 0
-fi
-locate_or_fail "$4" || exit 0
-open_old
-[ -z "$old" ] || [ "$(wc -l <"$old")" -le 1 ] || fail "$4 contains more than this step wrote; remove the parameter from that file by hand"
-drop "$4"
-`
+var sysctlScript = loadScript("sysctl/change.sh")
 
 func changeSysctl(s *Step, plan Plan) change {
 	run, file := "", ""
@@ -178,16 +146,7 @@ func changeSysctl(s *Step, plan Plan) change {
 	return change{script: sysctlScript, args: []string{sysctlPath(key), value, run, file, line}}
 }
 
-// deleteSysctl deletes the file $1. If $2 is set, it first restores the old value of that parameter.
-const deleteSysctl = `set -e
-if [ -n "$2" ]; then
-	[ -f "$backup" ] || leave "there is no copy of the previous version"
-	cat "$backup" >"/proc/sys/$2"
-fi
-locate_or_fail "$1" && exists "./$base" || exit 0
-[ -L "./$base" ] || [ -f "./$base" ] || fail "$at/$base is not a regular file"
-drop "$1"
-`
+var deleteSysctl = loadScript("sysctl/remove.sh")
 
 func removeSysctl(s *Step, how string) change {
 	return change{script: deleteSysctl, args: []string{sysctlFile(s.Args), flag(how == RestoreTarget, s.Target())}}

@@ -81,6 +81,7 @@ func TestPasswordOnARealHost(t *testing.T) {
 		if !drifted() {
 			t.Error("another password has not drifted")
 		}
+		const passwordsDir = stateDir + "/passwords"
 		b.shell("usermod -p '" + ours + "' p-ada; rm " + passwordsDir + "/p-ada")
 		if !drifted() {
 			t.Error("a password that was never compared has not drifted")

@@ -91,17 +91,7 @@ func timerTexts(args Values) (service, timer string) {
 
 // Reading
 
-// readTimer prints the two units of the timer $1, its properties, and the settings of drop-ins with their files after "set".
-const readTimer = systemdAnswers + `look() {
-	command -v systemctl >/dev/null || { echo "r the host does not run systemd"; return; }
-	content "/etc/systemd/system/$1.service"
-	content "/etc/systemd/system/$1.timer"
-	systemctl show -p ActiveState,UnitFileState -- "$1.timer"
-	for file in $(systemctl show -p DropInPaths -- "$1.service" "$1.timer" | sed -n 's/^DropInPaths=//p'); do
-		sed -n "s|^[[:space:]]*\([A-Za-z]*\)[[:space:]]*=.*|set \1 $file|p" "$file"
-	done
-}
-`
+var readTimer = systemdAnswers + loadScript("timer/read.sh")
 
 func parseTimer(s *Step, out string) Reading {
 	lines := append(strings.Split(out, "\n"), "")
@@ -136,21 +126,7 @@ func parseTimer(s *Step, out string) Reading {
 
 // Writing
 
-// changeTimer writes the units of the timer $1, which runs at $3: the service $4 and the timer $5.
-const changeTimer = unitFunctions + `if command -v systemd-analyze >/dev/null; then
-	why=$(systemd-analyze calendar -- "$3" 2>&1) || fail "on_calendar is not valid: $(printf '%s\n' "$why" | head -n 1)"
-fi
-receipt
-put "/etc/systemd/system/${1%.timer}.service" "$4"
-put "/etc/systemd/system/$1" "$5"
-ctl daemon-reload
-ctl --quiet enable -- "$unit"
-up restart
-`
-
-// removeTimer removes the timer $1 and the files after $2.
-const removeTimer = unitFunctions + `ctl --quiet disable --now -- "$unit" 2>/dev/null || :
-shift 2
-for file; do drop "$file"; done
-ctl daemon-reload
-`
+var (
+	changeTimer = unitFunctions + loadScript("timer/change.sh")
+	removeTimer = unitFunctions + loadScript("timer/remove.sh")
+)

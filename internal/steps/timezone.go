@@ -28,11 +28,4 @@ func timezoneType() *Type {
 	}
 }
 
-// changeTimezone links /etc/localtime to the time zone $1. Debian also has the name in a file.
-const changeTimezone = `set -e
-zone=/usr/share/zoneinfo/$1
-[ -f "$zone" ] || fail "$zone does not exist; install the package tzdata, or correct the name (on NixOS, set time.timeZone in the system configuration)"
-locate_or_fail /etc/localtime || fail "$why"
-relink "$zone"
-[ ! -f ./timezone ] || put /etc/timezone "$1"
-`
+var changeTimezone = loadScript("timezone/change.sh")

@@ -278,29 +278,7 @@ func (r ufwRule) String() string { return strings.Join(append(r.prefix(), r.word
 
 // Reading
 
-// readUFW prints each rule from the files of ufw after 4 or 6, "u" and the name of a file that cannot be read,
-// and v6 if rules also apply to IPv6. If $1 is set, it prints whether the firewall is on. It reads the files
-// because the command ufw is slow, and shows no rules while the firewall is off.
-const readUFW = `if command -v ufw >/dev/null; then
-	dir=/etc/ufw
-	[ -e $dir/user.rules ] || dir=/lib/ufw
-	for v in 4 6; do
-		f=$dir/user.rules
-		[ $v = 4 ] || f=$dir/user6.rules
-		if [ -r "$f" ]; then sed -n "s/^### tuple ### /$v /p" "$f"
-		elif [ -e "$dir" ]; then echo "u $f"
-		fi
-	done
-	if grep -q "^IPV6=[\"']\{0,1\}[yY]" /etc/default/ufw 2>/dev/null; then echo v6; fi
-	if [ -n "$1" ]; then
-		case $(ufw status 2>/dev/null) in
-		*"Status: active"*) echo on ;;
-		*"Status: inactive"*) echo off ;;
-		esac
-	fi
-fi
-echo .
-`
+var readUFW = loadScript("ufw/read.sh")
 
 func observeUFW(steps []*Step) query {
 	state := flag(slices.ContainsFunc(steps, func(s *Step) bool { return s.Args.Has("enable") }), "state")
@@ -411,56 +389,11 @@ func (h ufwHost) reading(s *Step) Reading {
 
 // Writing
 
-// sshAllowed defines reachable, which reads rules from a file of ufw. It fails if they block the port $port of SSH.
-const sshAllowed = `reachable() {
-	rules=$(sed -n 's/^### tuple ### //p')
-	for port in $(sshd -T 2>/dev/null | sed -n 's/^port //p') ${SSH_CONNECTION##* }; do
-		printf '%s\n' "$rules" | awk -v port="$port" '
-			$1 ~ /^(allow|limit)(_|$)/ && ($2 == "tcp" || $2 == "any") && $5 == "any" && $0 ~ / in(_[^ ]*)?( comment=[0-9a-f]*)?$/ {
-				n = split($3, list, ",")
-				for (i = 1; i <= n; i++) {
-					two = split(list[i], ends, ":")
-					if (list[i] == "any" || ends[1] + 0 <= port + 0 && port + 0 <= ends[two] + 0) found = 1
-				}
-			}
-			END { exit !found }' || return
-	done
-}
-`
-
-// ufwScript runs ufw with the other arguments, if there are any, and then turns the firewall on or off if $1 is
-// on or off.
-const ufwScript = sshAllowed + `command -v ufw >/dev/null || fail "ufw is not installed; install it in an earlier step"
-state=$1
-shift
-receipt
-if [ $# -gt 0 ]; then
-	said=$(ufw "$@" 2>&1 </dev/null) || fail "ufw refused the rule: $(printf '%s\n' "$said" | grep -m 1 . )"
-fi
-case $state in
-on)
-	file=/etc/ufw/user.rules
-	[ -e "$file" ] || file=/lib/ufw/user.rules
-	reachable <"$file" || fail "the firewall stays off: no rule allows port $port, which SSH uses"
-	said=$(ufw --force enable 2>&1 </dev/null) || fail "turning the firewall on failed: $said"
-	;;
-off) said=$(ufw disable 2>&1 </dev/null) || fail "turning the firewall off failed: $said" ;;
-esac
-`
-
-// deleteUFWRule does not delete the last rule that allows SSH while the firewall is on.
-const deleteUFWRule = sshAllowed + `command -v ufw >/dev/null || exit 0
-case $(ufw status 2>/dev/null) in
-*"Status: active"*)
-	after=$(ufw --dry-run "$@" 2>/dev/null </dev/null) || after=
-	[ -z "$after" ] || reachable <<E || leave "without this rule, the firewall would block port $port, which SSH uses"
-$after
-E
-	;;
-esac
-receipt
-said=$(ufw "$@" 2>&1 </dev/null) || fail "ufw did not delete the rule: $said"
-`
+var (
+	sshAllowed    = loadScript("ufw/reachable.sh")
+	ufwScript     = sshAllowed + loadScript("ufw/change.sh")
+	deleteUFWRule = sshAllowed + loadScript("ufw/remove.sh")
+)
 
 func changeUFW(s *Step, plan Plan) change {
 	args := []string{""}

@@ -65,7 +65,7 @@ func userType() *Type {
 			return change{script: entryFunction + "name=$1\n" + notePassword, args: []string{s.Args.Text("name")}}
 		},
 		remove: func(s *Step, _ string) change {
-			return change{args: []string{s.Args.Text("name")}, script: onlyIfMade + entryFunction + `rm -f ` + passwordsDir + `/"$1"
+			return change{args: []string{s.Args.Text("name")}, script: onlyIfMade + entryFunction + `rm -f "$state_dir/passwords/$1"
 ! entry passwd "$1" >/dev/null || userdel -- "$1"
 `}
 		},
@@ -118,15 +118,7 @@ const setByHand = "changed on the host"
 
 func samePassword(want, got string) bool { return got != setByHand && sameSecret(want, got) }
 
-// passwordsDir has a file for each user with a password_wo: the SHA-256 of the hash that was in /etc/shadow after the
-// last apply. Only root can read it.
-const passwordsDir = stateDir + "/passwords"
-
-// notePassword writes the file of the user $name.
-const notePassword = `mkdir -p ` + passwordsDir + `
-hash=$(entry shadow "$name" | cut -d: -f2)
-printf %s "${hash#!}" | sha256sum >` + passwordsDir + `/"$name"
-`
+var notePassword = loadScript("user/password.sh")
 
 // Reading
 
@@ -135,17 +127,7 @@ printf %s "${hash#!}" | sha256sum >` + passwordsDir + `/"$name"
 const entryFunction = `entry() { getent "$1" "$2" 2>/dev/null || grep "^$2:" "/etc/$1"; }
 `
 
-// readUser prints three lines about the user $1: the line in passwd, the groups, and the hash of the password with what
-// notePassword wrote. It prints only "-" if the user does not exist.
-const readUser = entryFunction + `look() {
-	line=$(entry passwd "$1") || { echo -; return; }
-	printf '%s\n' "$line" # not echo, because the user can change a part of the line
-	echo "$(id -gn "$1")|$(id -g "$1")|$(id -Gn "$1")"
-	noted=
-	[ ! -r ` + passwordsDir + `/"$1" ] || read -r noted _ <` + passwordsDir + `/"$1" || :
-	if [ -r /etc/shadow ]; then echo "h$(entry shadow "$1" | cut -d: -f2) $noted"; else echo u; fi
-}
-`
+var readUser = entryFunction + loadScript("user/read.sh")
 
 func parseUser(s *Step, out string) Reading {
 	if out == "-" {
@@ -191,22 +173,7 @@ func parseUser(s *Step, out string) Reading {
 
 // Writing
 
-// userScript creates or updates the user $name; $do is create or update. Its arguments are for
-// useradd or usermod. receipt and record_absence are in receipt.go.
-const userScript = entryFunction + `set -e
-receipt
-case $do in
-create)
-	record_absence
-	# useradd refuses to create a group that exists.
-	if [ -z "$group" ] && entry group "$name" >/dev/null; then set -- -g "$name" "$@"; fi
-	useradd -m "$@" -- "$name"
-	;;
-update) [ $# = 0 ] || usermod "$@" -- "$name" ;;
-esac
-[ -z "$hash" ] || printf '%s:%s\n' "$name" "$hash" | chpasswd -e
-case $lock in true) usermod -L -- "$name" ;; false) usermod -U -- "$name" ;; esac
-`
+var userScript = entryFunction + loadScript("user/change.sh")
 
 func changeUser(s *Step, plan Plan) change {
 	args := s.Args

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	_ "embed"
 	"errors"
 	"fmt"
 	"io"
@@ -42,16 +43,9 @@ func questionOf(c tfhosts.HealthCheck) (question, error) {
 // commandScript runs the command "$2 …" for at most $1 seconds, so that it ends on the host even
 // if the connection does. Its output goes to a file: a child process that it leaves behind would
 // keep our output open.
-const commandScript = `
-limit=$1
-shift
-output=$(umask 077 && mktemp) || exit
-trap 'rm -f "$output"' EXIT
-timeout -k 2 "$limit" "$@" >"$output" 2>&1 </dev/null
-code=$?
-tail -c 4000 "$output"
-exit "$code"
-`
+//
+//go:embed command.sh
+var commandScript string
 
 func askCommand(argv []string) question {
 	return func(ctx context.Context, conn *remote.Conn) (string, error) {

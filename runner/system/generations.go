@@ -2,6 +2,7 @@ package system
 
 import (
 	"context"
+	_ "embed"
 	"fmt"
 	"strings"
 
@@ -9,16 +10,9 @@ import (
 )
 
 // listGenerations prints the running system, and then the newest different one that the profile had before.
-const listGenerations = `profile=/nix/var/nix/profiles/system
-running=$(readlink -f /run/current-system) && [ -n "$running" ] || { echo "no system runs" >&2; exit 1; }
-echo "$running"
-current=$(readlink "$profile" | sed -n 's/^system-\([0-9]*\)-link$/\1/p')
-ls "${profile%/*}" | sed -n 's/^system-\([0-9]*\)-link$/\1/p' | sort -rn | while read -r n; do
-	[ "$n" -le "${current:-$n}" ] || continue
-	system=$(readlink -f "$profile-$n-link")
-	[ "$system" = "$running" ] || { echo "$system"; break; }
-done
-`
+//
+//go:embed generations.sh
+var listGenerations string
 
 // Generations returns the running system, and the newest different one that the host had before, or "".
 func Generations(ctx context.Context, h *host.Host) (running, earlier string, err error) {

@@ -1,0 +1,19 @@
+# Creates the directory $1, or changes it. The mode $2 has five digits, because chmod would otherwise keep the setgid
+# bit of a directory.
+
+set -e
+locate_or_create "$1"
+mode=$2 owner=$3 group=$4 made=
+if ! exists "./$base"; then
+	mkdir -m 700 "./$base" || blocked "creating the directory $1 failed"
+	made=y
+	[ -n "$mode" ] || mode=755
+fi
+[ -d "./$base" ] || fail "$at/$base is not a directory"
+inside || fail "$why"
+receipt
+if [ -n "$made" ]; then
+	handover
+	relabel . "$1"
+fi
+attributes .

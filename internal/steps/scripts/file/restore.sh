@@ -1,0 +1,16 @@
+# Brings back what was at the path before the step.
+
+[ "$code" = 0 ] || { [ -e "$backup.none" ] && exit 0; } || fail "the directory ${1%/*} does not exist any more"
+[ ! -L "./$base" ] || fail "$at/$base is a symbolic link"
+if [ -e "$backup" ]; then
+	open_new
+	cp -p "$backup" "$new"
+	replace
+elif [ -e "$backup.link" ]; then
+	link=$(cat "$backup.link")
+	relink "${link%?x}"
+elif [ -e "$backup.none" ]; then
+	rm -f "./$base"
+else
+	leave "there is no copy of the previous version"
+fi

@@ -1,0 +1,156 @@
+# Changes a package. packageScript in package.go sets its variables.
+
+set -e
+detect
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l NEEDRESTART_SUSPEND=1 APT_LISTCHANGES_FRONTEND=none UCF_FORCE_CONFFOLD=1
+[ -z "$installs" ] || record_absence
+aptget() { apt-get -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit $code; }; }
+# holder prints which process holds the lock of dpkg.
+holder() {
+	for f in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock; do
+		inode=$(stat -c %i "$f" 2>/dev/null) || continue
+		while read -r _ _ _ _ pid at _; do
+			case $at in *:"$inode") echo "$f is held by process $pid ($(cat "/proc/$pid/comm" 2>/dev/null))" ;; esac
+		done </proc/locks
+	done
+}
+# lists asks the package lists of apt, and known finds the package in them.
+lists() { apt-cache ${release:+"-oAPT::Default-Release=$release"} "$@" 2>/dev/null; }
+known() { [ -n "$(lists show "$name${version:+=$version}")" ]; }
+# pick replaces $version by the first argument that begins with it, as sameVersion compares them.
+pick() {
+	for found; do
+		is=${found#0:} want=${version#0:}
+		case $want in *:*) ;; *) is=${is#*:} ;; esac
+		case $is in
+		"$want") ;;
+		"$want"[0-9]*) case $want in *[0-9]) continue ;; esac ;;
+		"$want"*) ;;
+		*) continue ;;
+		esac
+		version=$found
+		return
+	done
+}
+# complete_version replaces $version by a whole one, which apt needs.
+complete_version() {
+	# shellcheck disable=SC2046 # one argument for each version
+	[ -z "$version" ] || known || pick $(lists policy "$name" | sed -n 's/^  Candidate: //p') $(lists madison "$name" | cut -d'|' -f2)
+}
+stamp=$state_dir/apt-updated
+are_old() { [ -z "$(find /var/lib/apt/lists /var/lib/apt/periodic/update-success-stamp "$stamp" -maxdepth 0 -mmin -1440 2>/dev/null)" ]; }
+update_lists() {
+	fetch || return
+	mkdir -p "$state_dir"
+	: >"$stamp"
+}
+# find_package updates the package lists if that is necessary, and ends the script if they do not have the package.
+find_package() {
+	complete_version
+	case $update in
+	always) update_lists ;;
+	never) ;;
+	*) if ! known || are_old; then update_lists || :; fi ;;
+	esac
+	[ -z "$source" ] || return 0
+	complete_version
+	known && return
+	if [ -n "$version" ] && [ -n "$(apt-cache show "$name" 2>/dev/null)" ]; then
+		fail "$name has no version $version; it has: $(apt-cache madison "$name" | cut -d'|' -f2 | tr -d ' ' | sort -u | tr '\n' ' ')"
+	fi
+	by=$(apt-cache showpkg "$name" 2>/dev/null | sed '1,/^Reverse Provides:/d' | cut -d' ' -f1 | sort -u | tr '\n' ' ')
+	[ -z "$by" ] || fail "$name is a virtual package; name one of the packages that provide it: $by"
+	fail "package \"$name\" not found"
+}
+# copy_source copies $source to a directory that only root can change, so that the file stays as it was checked.
+copy_source() {
+	locate "$source" f || fail "$why"
+	open_old
+	[ -n "$old" ] || fail "$source does not exist"
+	[ -n "$sum" ] || ! stranger || fail "any user of the host could have created $source, because everybody can write to its directory; set source_sha256, or use a directory that only root can change"
+	dir=$(mktemp -d /var/tmp/tf-hosts.XXXXXXXXXX)
+	trap 'rm -rf "$dir"' EXIT
+	chmod 755 "$dir"
+	file=$dir/$name.$1
+	cat "$old" >"$file"
+	chmod 644 "$file"
+	is=$(sha256sum <"$file")
+	[ -z "$sum" ] || [ "${is%% *}" = "$sum" ] || fail "$source has the SHA-256 ${is%% *}, not $sum"
+	if [ "$1" = deb ]; then is=$(debfield "$file" Package); else is=$(rpm -qp --qf '%{NAME}' "$file"); fi || fail "$source is not a .$1 file"
+	[ "$is" = "$name" ] || fail "$source contains the package $is, not $name"
+	[ "$1" = deb ] || version=$(rpm -qp --qf '%{VERSION}-%{RELEASE}' "$file")
+}
+if [ -n "$source" ] && [ "$do" = install ]; then
+	case $m in
+	apt) copy_source deb ;;
+	dnf) copy_source rpm ;;
+	*) fail "source needs apt or dnf" ;;
+	esac
+fi
+case $m.$do in
+apt.install)
+	find_package
+	receipt
+	set -- install
+	[ "$down" != d ] || set -- "$@" --allow-downgrades
+	[ -z "$release" ] || set -- "$@" -t "$release"
+	[ -z "$version$file" ] || set -- "$@" --allow-change-held-packages
+	case $recommends in true) set -- "$@" --install-recommends ;; false) set -- "$@" --no-install-recommends ;; esac
+	was=$(dpkg-query -W -f='${db:Status-Want}' "$name" 2>/dev/null || :)
+	aptget "$@" "${file:-$name${version:+=$version}}"
+	[ -n "$hold" ] || [ "$was" != hold ] || hold=true # apt removes the hold, which nobody asked for
+	;;
+apt.hold) receipt ;;
+apt.remove) receipt; aptget remove --allow-change-held-packages "$name" ;;
+dnf.install)
+	receipt
+	set --
+	for one in $repositories; do set -- "$@" "--enablerepo=$one"; done
+	# shellcheck disable=SC2046 # one argument for each version
+	[ -z "$version" ] || [ -n "$file" ] || pick $(dnf -q "$@" repoquery --qf '%{evr}\n' "$name" | sort -rV)
+	what=${file:-$name${version:+-$version}}
+	if [ "$down" != d ]; then dnf -y -q "$@" install "$what"
+	elif ! dnf -y -q "$@" install "$what" || ! rpm -q "$name-${version#*:}" >/dev/null 2>&1; then dnf -y -q "$@" downgrade "$what"
+	fi
+	[ -z "$latest" ] || dnf -y -q "$@" upgrade "$name"
+	;;
+dnf.remove) receipt; dnf -y -q remove "$name" ;;
+zypper.install)
+	receipt
+	set -- -n --quiet install
+	[ "$down" != d ] || set -- "$@" --oldpackage
+	# shellcheck disable=SC2046 # one argument for each version
+	[ -z "$version" ] || pick $(ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet search -s --match-exact -t package "$name" | tr -d ' ' | cut -d'|' -f4)
+	ZYPP_LOCK_TIMEOUT=$wait zypper "$@" "$name${version:+=$version}" || {
+		code=$?
+		case $code in 10[012367]) ;; *) exit $code ;; esac # only advice; 104 is "not found", 105 "interrupted"
+	}
+	;;
+zypper.remove) receipt; ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet remove "$name" ;;
+apk.install) receipt; apk add --wait "$wait" "$name${version:+=~$version}" ;;
+apk.remove) receipt; apk del --wait "$wait" "$name" ;;
+pacman.install)
+	[ -z "$version" ] || fail "pacman only installs the version in its package lists"
+	receipt
+	pacman -S --noconfirm --needed "$name"
+	;;
+pacman.remove) receipt; pacman -R --noconfirm "$name" ;;
+nix.install)
+	[ -z "$version" ] || fail "nix only installs the version in nixpkgs"
+	receipt
+	nix --extra-experimental-features 'nix-command flakes' profile install "nixpkgs#$name"
+	;;
+nix.remove)
+	receipt
+	# By store path: the meaning of a name depends on the version of nix.
+	at=$(nixlist | tr '"' '\n' | while read -r path; do
+		case ${path#/nix/store/????????????????????????????????-} in "$name" | "$name"-[0-9]*) echo "$path" ;; esac
+	done)
+	# shellcheck disable=SC2086 # one argument for each store path
+	nix --extra-experimental-features 'nix-command flakes' profile remove $at
+	;;
+*) fail "$m does not support this: $do" ;;
+esac
+if [ "$m" = apt ]; then
+	case $hold in true) apt-mark hold "$name" >/dev/null ;; false) apt-mark unhold "$name" >/dev/null ;; esac
+fi

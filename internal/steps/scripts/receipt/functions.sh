@@ -1,0 +1,37 @@
+# Functions for scripts that change the host. $backup is the file for what was there before the step, and $untouched is
+# set until the first change of the step.
+
+untouched=untouched
+if [ -z "$first" ] && [ -f "$receipt" ]; then
+	untouched=
+	{ read -r _ && read -r untouched; } <"$receipt" || :
+fi
+# writable reports whether the login can write to the directory of the file $1, and creates the directory.
+writable() { { [ -d "${1%/*}" ] || mkdir -p "${1%/*}" 2>/dev/null; } && [ -w "${1%/*}" ]; }
+# receipt records the change, right before it becomes visible. If the disk is full, it ends the script. It does nothing for
+# a step without a revision, or if the login cannot write there. It also deletes a backup that the step no longer needs.
+receipt() {
+	[ -n "$receipt" ] && [ -n "$revision" ] && writable "$receipt" || return 0
+	[ "$1" = unchanged ] || untouched=
+	printf '%s\n' "$revision $text_file" "$untouched" "$author" >"$receipt.new" && mv -f "$receipt.new" "$receipt" ||
+		fail "the change was not made, because it could not be recorded in ${receipt%/*}; is the disk full?"
+	[ -z "$restores" ] || return 0
+	for one in "$backup" "$backup.link" "$backup.ours"; do [ ! -e "$one" ] || rm -f "$one"; done
+}
+# keeps reports whether the login can write to $backup.
+keeps() {
+	writable "$backup" && return
+	[ -z "$restores" ] || fail "on_remove = \"restore\" needs a copy of what is there, and this login cannot write to $state_dir; set become = true"
+	return 1
+}
+# saves reports whether the script has to write what is there now to $backup.
+saves() { [ -n "$restores" ] && [ -n "$untouched" ] && [ ! -e "$backup" ] && keeps; }
+# record_absence records that the target did not exist before the step. Only then does a removal delete a package or a
+# user.
+record_absence() {
+	[ -n "$revision" ] || return 0
+	mkdir -p "${backup%/*}"
+	: >"$backup.none"
+}
+# leave ends a removal that has nothing to remove, and prints why.
+leave() { printf '%s\n' "$1" >&2; exit 94; }

@@ -1,0 +1,19 @@
+# Changes the unit. $3 is true or false for enabled, $4 the state, and $5 true or false for masked; each can be empty.
+
+enabled=$3 state=$4 masked=$5
+if saves; then printf '%s %s\n' "$(property ActiveState)" "$(property UnitFileState)" >"$backup"; fi
+receipt
+[ "$masked" != false ] || ctl unmask -- "$unit"
+reread
+case $enabled in
+true) ctl enable -- "$unit" ;;
+false) disable ;;
+esac
+case $state in
+started)
+	up start
+	settled
+	;;
+stopped) ctl stop -- "$unit" || fail_with_log "stopping the unit failed" ;;
+esac
+[ "$masked" != true ] || ctl mask -- "$unit"

@@ -1,0 +1,171 @@
+package steps
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"mvdan.cc/sh/v3/syntax"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+)
+
+// scriptSources returns the files of the directory scripts, with their comments.
+func scriptSources(t *testing.T) map[string]string {
+	sources := map[string]string{}
+	err := fs.WalkDir(scriptFiles, "scripts", func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		text, err := scriptFiles.ReadFile(path)
+		sources[strings.TrimPrefix(path, "scripts/")] = string(text)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return sources
+}
+
+// A line in a quoted text or in a here-document can look like a comment.
+func TestLoadScriptRemovesOnlyComments(t *testing.T) {
+	for name, source := range scriptSources(t) {
+		program := func(text string) string {
+			var b strings.Builder
+			file, err := syntax.NewParser(syntax.Variant(syntax.LangPOSIX)).Parse(strings.NewReader(text), name)
+			if err == nil {
+				err = syntax.NewPrinter(syntax.Minify(true)).Print(&b, file)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			return b.String()
+		}
+		if diff := cmp.Diff(program(source), program(loadScript(name))); diff != "" {
+			t.Errorf("%s (-file +sent):\n%s", name, diff)
+		}
+		if !strings.HasSuffix(source, "\n") {
+			t.Errorf("%s does not end with a line break, so the next script would continue its last line", name)
+		}
+	}
+}
+
+// scriptVariants returns arguments that make a type send each of its scripts. Most types need none.
+func scriptVariants(kind *Type) []Values {
+	switch kind.Name {
+	case "authorized_key":
+		return []Values{{"key": "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"}}
+	case "file":
+		return []Values{{"content": "a"}, {"source_path": "/b"}}
+	case "line":
+		return []Values{{"line": "a"}}
+	case "package":
+		return []Values{{"state": "latest", "source": "/a.deb"}}
+	case "user":
+		return []Values{{"password_wo": "a"}}
+	case "wait_for":
+		return []Values{{"timeout": "0s"}}
+	}
+	return []Values{{}}
+}
+
+// sentScripts returns the scripts that steps of a type send to a host.
+func sentScripts(t *testing.T, kind *Type) []string {
+	// This host records each script and does not run it, so all operations fail.
+	log := filepath.Join(t.TempDir(), "scripts")
+	h := NewHost(Config{})
+	h.shell = []string{"/bin/sh", "-c", `{ cat <&3; printf '\0'; } >>"$0"`, log}
+	for _, args := range scriptVariants(kind) {
+		for _, a := range kind.Attributes {
+			if a.Required && a.Type == String && !args.Has(a.Name) {
+				args[a.Name] = "/a"
+			}
+		}
+		s := kind.New(kind.Defaults(args))
+		s.Revision = "0123456789abcdef"
+		if kind.change != nil || kind.apply != nil {
+			before := Reading{Content: []byte("a\n"), Values: Values{"source_sha256": sumOf("a")}}
+			for _, action := range []Action{Create, Update, Delete} {
+				attempt := *s
+				attempt.onlyIfAbsent = kind.dashIfMissing
+				_, _ = h.apply(t.Context(), &attempt, before, Plan{Action: action, Differences: []Difference{{Name: "sha256"}}})
+			}
+		}
+		if kind.Name == "reboot" { // its apply refuses this machine
+			_, _ = h.change(t.Context(), s, "start", change{script: startReboot})
+		}
+		onRemove, _ := kind.Attribute("on_remove")
+		for _, how := range onRemove.OneOf {
+			s.Args["on_remove"] = how
+			_ = h.Remove(t.Context(), s)
+			if kind.note != nil {
+				_ = h.noteUnchanged(t.Context(), s)
+			}
+		}
+		if _, err := os.Stat(log); err != nil { // otherwise, each change has included a reading
+			_, _ = h.readNow(t.Context(), s)
+		}
+	}
+	text, err := os.ReadFile(log)
+	if err != nil {
+		t.Fatalf("%s sent no script: %v", kind.Name, err)
+	}
+	return strings.Split(strings.TrimSuffix(string(text), "\x00"), "\x00")
+}
+
+// ignoredChecks report what these scripts do on purpose. Other exceptions are directives in the files.
+const ignoredChecks = "SC1007," + // "a= b=" clears two variables
+	"SC1097," + // declare does not quote a value that begins with "="
+	"SC2015," + // "A && B || fail"
+	"SC2030,SC2031," + // each section of a batch is a subshell, and they use the same names
+	"SC2119,SC2120," + // functions with optional arguments
+	"SC2317,SC2329" // a script does not call all shared functions
+
+// The files share functions and variables, so shellcheck reads them as a host gets them.
+func TestScriptsPassShellcheck(t *testing.T) {
+	t.Parallel()
+	scripts := map[string][]string{
+		"passed as arguments": {limitTime, closeFiles, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
+	}
+	for _, kind := range slices.Concat(Types(), DataTypes()) {
+		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)
+	}
+	var comments []string
+	everything := fmt.Sprint(scripts)
+	for name, source := range scriptSources(t) {
+		if !strings.Contains(everything, loadScript(name)) {
+			t.Errorf("no step has sent %s; add the arguments that it needs to scriptVariants", name)
+		}
+		comments = append(comments, loadScript(name), source)
+	}
+	if testing.Short() {
+		return // shellcheck needs half a second for each script
+	}
+	shellcheck := fleettest.Tool(t, "shellcheck")
+	withComments := strings.NewReplacer(comments...) // some are directives for shellcheck
+	values := regexp.MustCompile(`(?m)[A-Z2-7]{26}|^\(\nset -- .*|^\w+=('[^']*'|\w*)$`)
+	for name, texts := range scripts {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			distinct := map[string]string{} // shellcheck is slow, and many scripts differ only in their values
+			for _, text := range texts {
+				distinct[values.ReplaceAllString(text, "")] = text
+			}
+			for _, text := range distinct {
+				os.WriteFile(fmt.Sprintf("/tmp/a/s/%s.%s", name[:3], sumOf(text)[:4]), []byte(withComments.Replace(text)), 0o600)
+				cmd := exec.CommandContext(t.Context(), shellcheck, "--shell=dash", "--exclude="+ignoredChecks, "-")
+				cmd.Stdin = strings.NewReader(withComments.Replace(text))
+				if out, err := cmd.CombinedOutput(); err != nil {
+					t.Errorf("shellcheck: %v\n%s", err, out)
+				}
+			}
+		})
+	}
+}
