@@ -1,4 +1,4 @@
-# Does the action $3. If $4 is set, it clears the failed state first.
+# Runs the action $3. If $4 is set, it clears the failed state first.
 
 if [ "$3" = daemon-reload ]; then
 	ctl daemon-reload
