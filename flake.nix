@@ -13,9 +13,9 @@
         lib.genAttrs [ "x86_64-linux" "aarch64-linux" "aarch64-darwin" ] (
           system: f nixpkgs.legacyPackages.${system}
         );
-      packageOf = pkgs: pkgs.callPackage ./nix/package.nix { };
       library = import ./nix/lib {
-        packageFor = system: self.packages.${system}.tf-hosts;
+        # The library adds its own OpenTofu, with providers.
+        packageFor = system: self.packages.${system}.tf-hosts-unwrapped;
       };
     in
     {
@@ -23,7 +23,8 @@
       lib = library;
 
       packages = eachSystem (pkgs: rec {
-        tf-hosts = packageOf pkgs;
+        tf-hosts-unwrapped = pkgs.callPackage ./nix/package.nix { };
+        tf-hosts = pkgs.callPackage ./nix/wrapper.nix { inherit tf-hosts-unwrapped; };
         default = tf-hosts;
       });
 
@@ -43,7 +44,7 @@
 
       checks = eachSystem (
         pkgs:
-        { package = packageOf pkgs; }
+        { package = self.packages.${pkgs.stdenv.hostPlatform.system}.tf-hosts; }
         // lib.optionalAttrs pkgs.stdenv.hostPlatform.isLinux (
           import ./nixos-tests { inherit self pkgs lib; }
         )

@@ -80,7 +80,7 @@ func (h *deploySocket) accept(ctx context.Context) {
 		}
 		h.mu.Lock()
 		if h.closed {
-			conn.Close() //nolint:errcheck // nothing was sent
+			conn.Close()
 		} else {
 			h.running.Go(func() { h.serve(ctx, conn) })
 		}
@@ -100,12 +100,12 @@ func (h *deploySocket) serve(ctx context.Context, conn net.Conn) {
 	gone := make(chan struct{})
 	go func() { // the client sends nothing after its request, so Copy returns when the client disconnects
 		defer close(gone)
-		io.Copy(io.Discard, conn) //nolint:errcheck // only its end matters
+		_, _ = io.Copy(io.Discard, conn) // only its end matters
 		cancel()
 	}()
 	verdict := h.deploy(ctx, req.Name, req.Node)
-	json.NewEncoder(conn).Encode(verdict) //nolint:errcheck // a client that is gone does not need it
-	conn.Close()                          //nolint:errcheck // ends the read above
+	_ = json.NewEncoder(conn).Encode(verdict) // a client that is gone does not need it
+	conn.Close()                              // ends the read above
 	<-gone
 }
 
@@ -136,7 +136,7 @@ func HandOver(ctx context.Context, socket, name string, node tfhosts.Node) (tfho
 	conn, err := dialer.DialContext(ctx, "unix", socket)
 	if err == nil {
 		defer conn.Close()
-		stop := context.AfterFunc(ctx, func() { conn.Close() }) //nolint:errcheck // ends the read below
+		stop := context.AfterFunc(ctx, func() { conn.Close() }) // ends the read below
 		defer stop()
 		err = json.NewEncoder(conn).Encode(request{name, node})
 	}

@@ -46,7 +46,7 @@ func (r *rig) onTerminalBy(t *testing.T, code int, columns, rows int, verb strin
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(&shown, master) //nolint:errcheck // ends with EIO when the tty is closed
+		_, _ = io.Copy(&shown, master) // ends with EIO when the tty is closed
 	}()
 	screen := terminal.Filter(tty)
 	p := terminal.NewPrinter(screen)

@@ -619,7 +619,7 @@ func (r *rig) signalTofu(s syscall.Signal, done func() bool) {
 		r.tb.Errorf("no tofu runs: %v", err)
 		return
 	}
-	syscall.Kill(pid, s) //nolint:errcheck // it may have ended
+	_ = syscall.Kill(pid, s) // it may have ended
 	for deadline := time.Now().Add(time.Minute); pid != 0 && err == nil && !done(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			r.tb.Errorf("tofu ignores signal %q", s)
@@ -682,7 +682,7 @@ func (r *rig) process(t testing.TB, op string, change func(*order)) (int, string
 		mu.Lock()
 		defer mu.Unlock()
 		req := runner.Request{Name: what[0], Node: tfhosts.Node{ConfigIdentity: what[1]}}
-		json.NewEncoder(w).Encode(r.deploy(context.Background(), req).Status) //nolint:errcheck // the process may be dead
+		_ = json.NewEncoder(w).Encode(r.deploy(context.Background(), req).Status) // the process may be dead
 	})
 	control := httptest.NewServer(mux)
 	defer control.Close()
@@ -701,7 +701,7 @@ func (r *rig) process(t testing.TB, op string, change func(*order)) (int, string
 	cmd.Env = append(append(os.Environ(), r.environ...), asProcess+"="+string(b))
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	cmd.Run() //nolint:errcheck // the exit code is enough
+	_ = cmd.Run() // the exit code is enough
 	return cmd.ProcessState.ExitCode(), out.String()
 }
 
@@ -741,7 +741,7 @@ func processMain() int {
 			return
 		}
 		defer resp.Body.Close()
-		json.NewDecoder(resp.Body).Decode(answer) //nolint:errcheck // then the answer stays as it is
+		_ = json.NewDecoder(resp.Body).Decode(answer) // then the answer stays as it is
 	}
 	fault := func(op string) error {
 		post("/op", op, nil)
@@ -751,7 +751,7 @@ func processMain() int {
 		case o.Fail:
 			return errors.New("the test fails this operation")
 		}
-		syscall.Kill(os.Getpid(), syscall.SIGKILL) //nolint:errcheck // never comes back
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // never comes back
 		select {}
 	}
 	hosts := &modelHosts{

@@ -117,6 +117,29 @@ func TestFlakeCommands(t *testing.T) {
 	}
 }
 
+// The package runs OpenTofu on a machine that has none. State servers do not get it.
+func TestPackageBringsOpenTofu(t *testing.T) {
+	s := newScene(t)
+	dir := t.TempDir()
+	link := filepath.Join(dir, "result")
+	must(t, s.clone, "nix", "build", "--out-link", link, ".")
+	if err := os.WriteFile(filepath.Join(dir, "tf-hosts.json"), []byte(`{"version": 1, "nodes": {}}`), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	for explicit, want := range map[string]int{"": 0, "/nonexistent": tfhosts.ExitFailed} {
+		res := run(dir, nil, "-i", "HOME="+dir, "PATH=/nonexistent", "TF_HOSTS_NO_DOWNLOAD=1", "TF_HOSTS_TOFU="+explicit,
+			filepath.Join(link, "bin/tf-hosts"), "plan")
+		if res.code != want {
+			t.Errorf("TF_HOSTS_TOFU=%s: exit %d, want %d:\n%s", explicit, res.code, want, res.stderr)
+		}
+	}
+	for name, want := range map[string]bool{".#tf-hosts": true, ".#tf-hosts-unwrapped": false} {
+		if closure := must(t, s.clone, "nix", "path-info", "--recursive", name); strings.Contains(closure, "-opentofu") != want {
+			t.Errorf("OpenTofu in the closure of %s: want %v:\n%s", name, want, closure)
+		}
+	}
+}
+
 // TestVerbTable compares the verbs of the library with those of the program.
 func TestVerbTable(t *testing.T) {
 	type verb struct {
@@ -160,7 +183,7 @@ func TestVerbTable(t *testing.T) {
 // TestVendorHash compares the vendorHash of the package with the hash of "go mod vendor".
 func TestVendorHash(t *testing.T) {
 	s := newScene(t)
-	source := strings.TrimSpace(must(t, s.clone, "nix", "eval", "--raw", ".#tf-hosts.src"))
+	source := strings.TrimSpace(must(t, s.clone, "nix", "eval", "--raw", ".#tf-hosts-unwrapped.src"))
 	dir := t.TempDir()
 	if err := copyTree(source, dir); err != nil {
 		t.Fatal(err)

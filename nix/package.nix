@@ -1,4 +1,4 @@
-# The program with its man pages and completions.
+# The program with its man pages and completions. State servers run it as it is; wrapper.nix adds OpenTofu.
 {
   lib,
   buildGoModule,
@@ -27,6 +27,7 @@ buildGoModule {
         !(builtins.elem name [
           ".ci"
           ".git"
+          ".github"
           "docs"
           "nix"
           "nixos-tests"
@@ -36,7 +37,7 @@ buildGoModule {
       else
         builtins.match ".*[.](go|mod|sum|sh|json|tmpl)" name != null
         || folder == "closure" # internal/fleettest embeds it
-        || folder == "setup"; # it embeds a Nix function
+        || folder == "setup"; # internal/setup embeds a Nix function
   };
 
   # `make update` writes it.

@@ -28,7 +28,7 @@ func TestClientCertificates(t *testing.T) {
 	pool := x509.NewCertPool()
 	pool.AppendCertsFromPEM(cert)
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		w.Write([]byte(`{"version":4,"serial":1,"lineage":"a","resources":[]}`)) //nolint:errcheck // the client checks the answer
+		w.Write([]byte(`{"version":4,"serial":1,"lineage":"a","resources":[]}`))
 	}))
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {

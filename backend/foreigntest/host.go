@@ -154,7 +154,7 @@ func (h *Host) Start() {
 	h.server, h.ended, h.close, h.current = server, ended, end, handler
 	go func() {
 		defer close(ended)
-		server.Serve(l) //nolint:errcheck // ends with Stop
+		_ = server.Serve(l) // ends with Stop
 	}()
 }
 
@@ -165,7 +165,7 @@ func (h *Host) Stop() {
 	if h.server == nil {
 		return
 	}
-	h.server.Close() //nolint:errcheck // like a power cut
+	_ = h.server.Close() // like a power cut
 	<-h.ended
 	if err := h.close(); err != nil {
 		h.tb.Errorf("stopping the state server: %v", err)
@@ -276,7 +276,7 @@ func (h *Host) serve(server http.Handler, w http.ResponseWriter, r *http.Request
 			w.Header().Set("Location", f.Location)
 		}
 		w.WriteHeader(f.Status)
-		io.WriteString(w, f.Body) //nolint:errcheck // the client may be gone
+		io.WriteString(w, f.Body)
 		return
 	}
 	rec := httptest.NewRecorder()
@@ -295,12 +295,12 @@ func (h *Host) serve(server http.Handler, w http.ResponseWriter, r *http.Request
 	if f.Truncate {
 		w.Header().Set("Content-Length", strconv.Itoa(len(answer)))
 		w.WriteHeader(rec.Code)
-		w.Write(answer[:len(answer)/2])       //nolint:errcheck // cut off next
-		http.NewResponseController(w).Flush() //nolint:errcheck // cut off next
+		w.Write(answer[:len(answer)/2])
+		_ = http.NewResponseController(w).Flush() // cut off next
 		panic(http.ErrAbortHandler)
 	}
 	w.WriteHeader(rec.Code)
-	w.Write(answer) //nolint:errcheck // the client may be gone
+	w.Write(answer)
 }
 
 func (h *Host) note(op Op, status int, body []byte) {

@@ -113,7 +113,7 @@ func (g *GitLab) get(w http.ResponseWriter) {
 	}
 	switch {
 	case last != nil:
-		w.Write(last) //nolint:errcheck // the client may be gone
+		w.Write(last)
 	case g.exists: // by a lock
 		w.WriteHeader(http.StatusNoContent)
 	default:
@@ -192,7 +192,7 @@ func (n *Nimbolus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(http.StatusNotFound)
 			return
 		}
-		w.Write(state) //nolint:errcheck // the client may be gone
+		w.Write(state)
 	case http.MethodPost:
 		if !held || holder.ID != r.URL.Query().Get("ID") {
 			w.WriteHeader(http.StatusBadRequest)
@@ -225,5 +225,5 @@ func (n *Nimbolus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func writeJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	json.NewEncoder(w).Encode(v) //nolint:errcheck // the client may be gone
+	_ = json.NewEncoder(w).Encode(v) // the client may be gone
 }

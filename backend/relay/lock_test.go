@@ -47,7 +47,7 @@ func TestLockOfAKilledTofuIsReleased(t *testing.T) {
 	go func() {
 		defer close(gone)
 		if resp, err := tofu.RoundTrip(req); err == nil {
-			resp.Body.Close() //nolint:errcheck // the answer does not matter
+			resp.Body.Close()
 		}
 	}()
 	<-up.begun

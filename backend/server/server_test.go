@@ -252,7 +252,7 @@ func TestShutdownFinishesWrites(t *testing.T) {
 		if err != nil {
 			break
 		}
-		conn.Close() //nolint:errcheck // nothing was sent
+		conn.Close()
 	}
 	select {
 	case err := <-served:

@@ -134,11 +134,11 @@ func TestAnswers(t *testing.T) {
 		case group == "c":
 			return errors.New("fails")
 		case cfg.Verb.Name == "state-list":
-			fmt.Fprintf(cfg.Stdout, "x\ny\n") //nolint:errcheck // a buffer
+			_, _ = fmt.Fprintf(cfg.Stdout, "x\ny\n") // a buffer
 		case cfg.Verb.Name == "plan":
-			fmt.Fprintf(cfg.Stdout, "{\"n\": 1.10}\n{}\n") //nolint:errcheck // a buffer
+			_, _ = fmt.Fprintf(cfg.Stdout, "{\"n\": 1.10}\n{}\n") // a buffer
 		default:
-			fmt.Fprintf(cfg.Stdout, `{"name": %q, "n": 1.10}`, group) //nolint:errcheck // a buffer
+			_, _ = fmt.Fprintf(cfg.Stdout, `{"name": %q, "n": 1.10}`, group) // a buffer
 		}
 		return nil
 	}
@@ -298,7 +298,7 @@ func TestVerdictsInOneTable(t *testing.T) {
 	r.run = func(cfg bootstrap.Config) error {
 		node := cfg.Setup.Group + "1"
 		cfg.Verdicts(map[string]tfhosts.Verdict{node: {Node: node, Status: tfhosts.Deployed}})
-		fmt.Fprintf(cfg.Stderr, "Creating\n") //nolint:errcheck // a buffer
+		_, _ = fmt.Fprintf(cfg.Stderr, "Creating\n") // a buffer
 		return nil
 	}
 	if err := r.verb("apply"); err != nil {

@@ -36,7 +36,7 @@ func printResults(cfg *bootstrap.Config, groups []*group) (err error) {
 			if asJSON {
 				out = lines.New(func(line []byte) error { return printObject(cfg, g.name, line) })
 			}
-			out.Write(g.stdout.Bytes()) //nolint:errcheck // Flush returns the error
+			out.Write(g.stdout.Bytes())
 			if err = out.Flush(); err != nil {
 				break
 			}

@@ -64,7 +64,7 @@ func TestLockThatArrivesLateIsReleased(t *testing.T) {
 					if err != nil {
 						break
 					}
-					conn.Close() //nolint:errcheck // nothing was sent
+					conn.Close()
 				}
 			}
 			return lock.Read(b)

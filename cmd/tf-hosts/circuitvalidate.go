@@ -151,8 +151,8 @@ func tofuValidates(ctx context.Context, p *program, parsed *circuit.Program, tre
 		}
 		var explained bytes.Buffer
 		lines := explain.Output(&explained, tree.Files(), tree.Generated, tree.SourcePaths)
-		lines.Write(text) //nolint:errcheck // it never fails
-		lines.Flush()     //nolint:errcheck // it never fails
+		_, _ = lines.Write(text) // it never fails
+		_ = lines.Flush()        // it never fails
 		return fmt.Errorf("downloading modules (tofu init): %w: %s", err, bytes.TrimSpace(explained.Bytes()))
 	}
 	if err := tree.Write(parsed); err != nil {

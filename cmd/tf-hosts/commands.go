@@ -17,7 +17,7 @@ func newRootCommand(p *program) *cobra.Command {
 		Use:           "tf-hosts",
 		Short:         "deploy NixOS systems and configure Linux hosts with OpenTofu",
 		Long:          `tf-hosts deploys NixOS systems and configures other Linux hosts over SSH.`,
-		Version:       version,
+		Version:       programVersion(),
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		Args:          cobra.ArbitraryArgs,

@@ -148,7 +148,7 @@ func (r *cutRig) cell(version int, op string, kind cutKind) cutCell {
 		happened = true
 		if kind == dies {
 			for _, pid := range append(tofusIn(r.folder()), cmd.Process.Pid) {
-				syscall.Kill(pid, syscall.SIGKILL) //nolint:errcheck // the exit code says it
+				_ = syscall.Kill(pid, syscall.SIGKILL) // the exit code says it
 			}
 			return
 		}
@@ -163,7 +163,7 @@ func (r *cutRig) cell(version int, op string, kind cutKind) cutCell {
 	cmd, stderr = asked.start("apply")
 	r.runner["limits"] = map[string]any{"connect": 4} // the others are too short for an apply on a busy machine
 	close(started)
-	cmd.Wait() //nolint:errcheck // the exit code says it
+	_ = cmd.Wait() // the exit code says it
 	c.code = cmd.ProcessState.ExitCode()
 	if !happened {
 		t.Errorf("%s: the operation never came:\n%s", where, stderr)

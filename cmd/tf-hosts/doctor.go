@@ -122,9 +122,9 @@ func printProblems(w io.Writer, columns int, results []doctor.Result) error {
 func printChecks(w io.Writer, results []doctor.Result) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', tabwriter.StripEscape)
 	for _, r := range results {
-		fmt.Fprintf(t, "%s\t%s\t%s\n", r.Level, r.Check, tfhosts.Printable(r.Message)) //nolint:errcheck // tabwriter keeps the error for Flush
+		_, _ = fmt.Fprintf(t, "%s\t%s\t%s\n", r.Level, r.Check, tfhosts.Printable(r.Message)) // tabwriter keeps the error for Flush
 		if r.Hint != "" {
-			fmt.Fprintf(t, "\t\thint: %s\n", tfhosts.Printable(r.Hint)) //nolint:errcheck // as above
+			_, _ = fmt.Fprintf(t, "\t\thint: %s\n", tfhosts.Printable(r.Hint)) // as above
 		}
 	}
 	if err := t.Flush(); err != nil {

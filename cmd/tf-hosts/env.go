@@ -29,9 +29,9 @@ func runEnv(ctx context.Context, p *program) error {
 		p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Message: "ignoring the setup file: " + err.Error()})
 	}
 	t := tabwriter.NewWriter(p.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "VARIABLE\tVALUE\tORIGIN\tFLAG") //nolint:errcheck // tabwriter keeps the error for Flush
+	_, _ = fmt.Fprintln(t, "VARIABLE\tVALUE\tORIGIN\tFLAG") // tabwriter keeps the error for Flush
 	for _, o := range origins {
-		fmt.Fprintf(t, "%s\t%s\t%s\t--%s\n", o.Name, o.Value, o.From, o.Flag) //nolint:errcheck // as above
+		_, _ = fmt.Fprintf(t, "%s\t%s\t%s\t--%s\n", o.Name, o.Value, o.From, o.Flag) // as above
 	}
 	if err := t.Flush(); err != nil {
 		return fmt.Errorf("printing the variables: %w", err)

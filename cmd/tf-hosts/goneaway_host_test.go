@@ -72,11 +72,11 @@ func TestStdoutClosesDuringTheSwitch(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	write.Close() //nolint:errcheck // the program has it
+	_ = write.Close() // the program has it
 	if _, err := bufio.NewReader(read).ReadString('\n'); err != nil {
 		t.Error(err)
 	}
-	read.Close() //nolint:errcheck // that is the test
+	_ = read.Close() // that is the test
 	if err := cmd.Wait(); err != nil {
 		t.Errorf("apply without a reader: %v", err)
 	}

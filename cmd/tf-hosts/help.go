@@ -60,7 +60,7 @@ func addHelp(root *cobra.Command, all *bool) {
 		if c == root {
 			text = rootHelp(c, *all)
 		}
-		io.WriteString(c.OutOrStdout(), text) //nolint:errcheck // there is nobody to tell
+		_, _ = io.WriteString(c.OutOrStdout(), text) // there is nobody to tell
 	})
 }
 

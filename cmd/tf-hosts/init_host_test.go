@@ -15,6 +15,7 @@ import (
 	"github.com/creack/pty"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
 // newcomer is an ordinary user of this machine, who has a flake in a Git repository and nothing else.
@@ -44,14 +45,10 @@ func newNewcomer(t *testing.T, fleet *fleettest.Fleet) *newcomer {
 	if err != nil {
 		t.Fatal(err)
 	}
-	engine, err := exec.Command("../../tools/deps", "engine").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
 	for _, argv := range [][]string{
 		{"chmod", "755", top},
 		{"install", "-D", self, filepath.Join(bin, "tf-hosts")},
-		{"install", strings.TrimSpace(string(engine)), filepath.Join(bin, "tofu")},
+		{"install", tofutest.Engine(t).Path, filepath.Join(bin, "tofu")},
 		{"install", "-D", "-m600", fleet.KeyFile(), filepath.Join(home, ".ssh/id_ed25519")},
 		{"mkdir", n.repo},
 	} {
@@ -139,7 +136,7 @@ func (n *newcomer) typesOnTerminal(line string, answers ...[2]string) string {
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(&shown, master) //nolint:errcheck // ends with EIO when the program does
+		_, _ = io.Copy(&shown, master) // ends with EIO when the program does
 	}()
 	answered := 0
 	for _, a := range answers {

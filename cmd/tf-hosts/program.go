@@ -20,9 +20,6 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// version is set by the linker.
-var version = "dev"
-
 // program is what the verbs get from outside.
 type program struct {
 	stdin          io.Reader

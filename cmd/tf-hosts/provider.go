@@ -41,7 +41,7 @@ func installProvider(p *program, dir string) error {
 	if err != nil {
 		return err
 	}
-	plugin, v, err := provider.Install(dir, self, version)
+	plugin, v, err := provider.Install(dir, self, programVersion())
 	if err != nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, "use a directory that you can write to", err)
 	}

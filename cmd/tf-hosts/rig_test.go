@@ -382,7 +382,7 @@ func (r *rig) onTerminal(answer string, args ...string) (code int, shown string)
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(&text, master) //nolint:errcheck // ends with EIO when the program does
+		_, _ = io.Copy(&text, master) // ends with EIO when the program does
 	}()
 	if answer != "" {
 		eventually(r.t, 2*time.Minute, "the question", func() bool { return strings.Contains(text.String(), `"yes"`) })
@@ -390,7 +390,7 @@ func (r *rig) onTerminal(answer string, args ...string) (code int, shown string)
 			r.t.Fatal(err)
 		}
 	}
-	cmd.Wait() //nolint:errcheck // the exit code is the result
+	_ = cmd.Wait() // the exit code is the result
 	<-read
 	return cmd.ProcessState.ExitCode(), text.String()
 }

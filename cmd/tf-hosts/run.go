@@ -78,7 +78,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 	}
 	if verdict.Status == tfhosts.DryRun {
 		for _, line := range verdict.Log {
-			fmt.Fprintln(p.stdout, tfhosts.Printable(line)) //nolint:errcheck // a reader that went away does not make the deploy fail
+			_, _ = fmt.Fprintln(p.stdout, tfhosts.Printable(line)) // a reader that went away does not make the deploy fail
 		}
 	}
 	if socket != "" { // runAlone has printed it

@@ -212,7 +212,7 @@ func TestTwoDeployers(t *testing.T) {
 				cmd.Stderr = stderr
 				go func() {
 					defer wg.Done()
-					cmd.Run() //nolint:errcheck // the exit code says it
+					_ = cmd.Run() // the exit code says it
 					results[i] = result{cmd.ProcessState.ExitCode(), stdout.String(), stderr.String()}
 				}()
 			}

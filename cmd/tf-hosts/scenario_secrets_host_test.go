@@ -603,8 +603,8 @@ func unzipped(b []byte) string {
 	var all strings.Builder
 	for _, f := range r.File {
 		if rc, err := f.Open(); err == nil {
-			io.Copy(&all, rc) //nolint:errcheck // what can be read is looked into
-			rc.Close()        //nolint:errcheck // only read
+			_, _ = io.Copy(&all, rc) // what can be read is looked into
+			rc.Close()
 		}
 	}
 	return all.String()
@@ -629,7 +629,7 @@ func relayLetsNobodyIn(t *testing.T, port int, user string) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			resp.Body.Close() //nolint:errcheck // nothing was read
+			resp.Body.Close()
 			if resp.StatusCode != http.StatusUnauthorized {
 				t.Errorf("%s at the relay as %q: %s, want 401", method, c[0], resp.Status)
 			}

@@ -46,7 +46,7 @@ func (f *front) answers(status int, header, value, body string) {
 	h := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(header, value)
 		w.WriteHeader(status)
-		fmt.Fprint(w, body) //nolint:errcheck // a client that is gone needs no answer
+		_, _ = fmt.Fprint(w, body) // a client that is gone needs no answer
 	})
 	f.fault.Store(&h)
 }
@@ -72,7 +72,7 @@ func TestUnreachableBackendStartsNoSecondState(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			cmd.Wait() //nolint:errcheck // the exit code says it
+			_ = cmd.Wait() // the exit code says it
 		}()
 		eventually(t, 2*time.Minute, "the program to give up", func() bool {
 			select {
@@ -81,7 +81,7 @@ func TestUnreachableBackendStartsNoSecondState(t *testing.T) {
 			default:
 			}
 			if strings.Contains(stderr.String(), "[cycle 1/2]") { // it would wait for its backend
-				cmd.Process.Kill() //nolint:errcheck // it may have ended
+				_ = cmd.Process.Kill() // it may have ended
 				<-ended
 				return true
 			}

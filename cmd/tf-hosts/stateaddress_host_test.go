@@ -88,10 +88,10 @@ func besideEavesdropper(t *testing.T, host string, users []server.User, do func(
 		served := make(chan struct{})
 		go func() {
 			defer close(served)
-			hs.Serve(l) //nolint:errcheck // ends with Close
+			_ = hs.Serve(l) // ends with Close
 		}()
 		do(e)
-		hs.Close() //nolint:errcheck // the test is over
+		_ = hs.Close() // the test is over
 		<-served
 	}()
 	<-ended

@@ -122,7 +122,7 @@ func scripted(answers map[string]http.HandlerFunc) http.Handler {
 func answer(status int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(status)
-		io.WriteString(w, body) //nolint:errcheck // the client sees it
+		io.WriteString(w, body)
 	}
 }
 
@@ -142,7 +142,7 @@ func lenient(second int, holder bool, unlock int) http.Handler {
 			}
 			w.WriteHeader(second)
 			if holder {
-				w.Write(held) //nolint:errcheck // the client sees it
+				w.Write(held)
 			}
 		},
 		"UNLOCK": answer(unlock, ""),

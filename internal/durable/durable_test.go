@@ -36,7 +36,7 @@ func TestSweepBesideAReplace(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				Replace(filepath.Join(dir, "file.json"), nil, 0o600, "", nil) //nolint:errcheck // Sweep may remove its temporary file
+				_ = Replace(filepath.Join(dir, "file.json"), nil, 0o600, "", nil) // Sweep may remove its temporary file
 			}
 		}
 	}()

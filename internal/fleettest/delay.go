@@ -88,7 +88,7 @@ func (d *delayLine) forward(from, to *os.File, delay time.Duration) {
 	d.wg.Go(func() {
 		for f := range queue {
 			time.Sleep(time.Until(f.due))
-			to.Write(f.data) //nolint:errcheck // a link that is down loses the frame
+			_, _ = to.Write(f.data) // a link that is down loses the frame
 		}
 	})
 }

@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// SkipText is the message of tests that are skipped because the machine cannot boot hosts. The CI
-// script looks for it.
+// SkipText is the message of tests that are skipped because the machine cannot boot hosts.
 const SkipText = "real hosts need root, systemd-nspawn and the base image (make deps)"
 
 // Require skips the test if -short is set, or if this machine cannot boot hosts because root, a

@@ -25,7 +25,7 @@ func TestPrefix(t *testing.T) {
 		var got writes
 		w := Prefix(&got, "n: ")
 		for _, piece := range tt.in {
-			w.Write([]byte(piece)) //nolint:errcheck // it never fails
+			_, _ = w.Write([]byte(piece)) // it never fails
 		}
 		if err := w.Flush(); err != nil || !slices.Equal(got, tt.want) {
 			t.Errorf("%s: got %q, %v, want %q", name, got, err, tt.want)
@@ -42,7 +42,7 @@ func TestLongLineIsPassedOn(t *testing.T) {
 	})
 	piece := []byte(strings.Repeat("x", 1<<20))
 	for range longest>>20 + 1 {
-		w.Write(piece) //nolint:errcheck // it never fails
+		_, _ = w.Write(piece) // it never fails
 	}
 	if out.Len() != longest || len(w.rest) != len(piece) {
 		t.Errorf("%d bytes passed on and %d held back, want %d and %d", out.Len(), len(w.rest), longest, len(piece))

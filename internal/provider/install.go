@@ -27,8 +27,8 @@ func IsPlugin(argv0 string) bool {
 // program's version, or 0.0.1, because OpenTofu ignores pre-releases. After an error, the mirror is unchanged or
 // has the complete plugin.
 func Install(dir, executable, programVersion string) (plugin, version string, err error) {
-	version = "0.0.1"
-	if v := regexp.MustCompile(`^v?([0-9]+\.[0-9]+\.[0-9]+)`).FindStringSubmatch(programVersion); v != nil {
+	version = "0.0.1" // Go gives a commit without a tag the version 0.0.0, which OpenTofu does not accept
+	if v := regexp.MustCompile(`^v?([0-9]+\.[0-9]+\.[0-9]+)`).FindStringSubmatch(programVersion); v != nil && v[1] != "0.0.0" {
 		version = v[1]
 	}
 	folder := filepath.Join(dir, filepath.FromSlash(Source), version, runtime.GOOS+"_"+runtime.GOARCH)

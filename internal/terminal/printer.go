@@ -348,6 +348,6 @@ func (p *Printer) print(text []byte) {
 	if p.progress.w != nil {
 		p.progress.draw(text)
 	} else if len(text) > 0 {
-		p.w.Write(text) //nolint:errcheck // see above
+		_, _ = p.w.Write(text) // see above
 	}
 }

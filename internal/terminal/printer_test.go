@@ -91,7 +91,7 @@ func testStoppedReader(t *testing.T) {
 		defer close(printed)
 		p.Event(step("prod.a", "activate.start"))
 		for n := range 100 {
-			fmt.Fprintf(p, "line %d\n", n) //nolint:errcheck // it has no error
+			_, _ = fmt.Fprintf(p, "line %d\n", n) // it has no error
 		}
 		p.Event(verdict("prod.a"))
 	}()
@@ -102,7 +102,7 @@ func testStoppedReader(t *testing.T) {
 	}
 	go func() {
 		p.Close()
-		w.Close() //nolint:errcheck // of a pipe
+		_ = w.Close() // of a pipe
 	}()
 	got, err := io.ReadAll(r)
 	if err != nil {

@@ -144,7 +144,7 @@ func (p *progress) draw(text []byte) {
 		b.WriteString(line + "\n")
 	}
 	p.drawn = lines
-	p.w.Write(b.Bytes()) //nolint:errcheck // a run does not end because nobody reads its messages
+	_, _ = p.w.Write(b.Bytes()) // a run does not end because nobody reads its messages
 }
 
 // lines returns the live lines. They are in ASCII, so that their length is known.

@@ -88,7 +88,7 @@ func terminalFor(t *testing.T, columns, rows int) (p *Printer, tty *os.File, rec
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(received, master) //nolint:errcheck // ends with EIO when the tty is closed
+		_, _ = io.Copy(received, master) // ends with EIO when the tty is closed
 	}()
 	p = NewPrinter(Filter(tty))
 	begin := time.Now()
@@ -100,7 +100,7 @@ func terminalFor(t *testing.T, columns, rows int) (p *Printer, tty *os.File, rec
 			t.Fatal(err)
 		}
 		<-read
-		master.Close() //nolint:errcheck // everything was read
+		_ = master.Close() // everything was read
 		s, err := emulator.Show(received.String(), columns, rows)
 		if err != nil {
 			t.Fatal(err)
@@ -124,10 +124,10 @@ func TestLiveLinesOnATerminal(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		io.WriteString(p, "terraform_data.x: Creat") //nolint:errcheck // never fails
+		_, _ = io.WriteString(p, "terraform_data.x: Creat") // never fails
 		p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Message: "a notice"})
 		p.Event(step(fmt.Sprintf("prod.%02d", n), "connect"))
-		io.WriteString(p, "ing...\n") //nolint:errcheck // never fails
+		_, _ = io.WriteString(p, "ing...\n") // never fails
 		want = append(want, "tf-hosts: a notice", "terraform_data.x: Creating...")
 	}
 	p.Event(verdict("prod.a"))

@@ -21,7 +21,7 @@ func shown(t *testing.T, pieces ...string) string {
 			t.Fatalf("wrote %d of %d bytes: %v", n, len(piece), err)
 		}
 	}
-	w.Close() //nolint:errcheck // of a pipe
+	_ = w.Close() // of a pipe
 	got, err := io.ReadAll(r)
 	if err != nil {
 		t.Fatal(err)

@@ -161,7 +161,7 @@ type transport struct {
 func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	resp, err := http.DefaultTransport.RoundTrip(req)
 	if err == nil && resp.StatusCode >= http.StatusBadRequest {
-		resp.Body.Close() //nolint:errcheck // the status is the error
+		resp.Body.Close()
 		err = fmt.Errorf("%s answered %q to %s", req.URL.Host, resp.Status, req.URL.Path)
 	}
 	if err != nil {

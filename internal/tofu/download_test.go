@@ -194,7 +194,7 @@ func TestDownloadSlowly(t *testing.T) {
 		http.DefaultTransport = &http.Transport{DialContext: n.dial, DisableKeepAlives: true}
 		server := &http.Server{Handler: rel.Config.Handler}
 		defer server.Close()
-		go server.Serve(n) //nolint:errcheck // ends with Close
+		go func() { _ = server.Serve(n) }() // ends with Close
 		if _, err := tofu.Get(t.Context(), cfg); err != nil || len(progress) == 0 {
 			t.Errorf("%v, progress %q", err, progress)
 		}

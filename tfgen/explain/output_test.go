@@ -71,7 +71,7 @@ no newline`
 
 	out.Reset()
 	w = Output(&out, nil, nil, nil)
-	w.Write([]byte(output)) //nolint:errcheck // it never fails
+	_, _ = w.Write([]byte(output)) // it never fails
 	if err := w.Flush(); err != nil || out.String() != output {
 		t.Errorf("without circuits, the output became %q, %v", out.String(), err)
 	}

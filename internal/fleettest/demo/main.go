@@ -254,7 +254,7 @@ func (d *demo) showOnTerminal(ctx context.Context, name string, args ...string) 
 	defer terminal.Close()
 	var shown bytes.Buffer
 	fmt.Fprintf(&shown, "$ tf-hosts %s\r\n", strings.Join(args, " "))
-	io.Copy(io.MultiWriter(os.Stdout, &shown), terminal) //nolint:errcheck // ends with EIO when the program does
+	_, _ = io.Copy(io.MultiWriter(os.Stdout, &shown), terminal) // ends with EIO when the program does
 	if err := cmd.Wait(); err != nil {
 		return fmt.Errorf("running tf-hosts %s on a terminal: %w", args[0], err)
 	}

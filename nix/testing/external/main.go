@@ -18,7 +18,7 @@ import (
 func main() {
 	if err := tf6server.Serve("registry.opentofu.org/hashicorp/external", func() tfprotov6.ProviderServer { return external{} }); err != nil {
 		fmt.Fprintln(os.Stderr, "external: error:", err)
-		os.Exit(1) //nolint:forbidigo // this is a main
+		os.Exit(1)
 	}
 }
 

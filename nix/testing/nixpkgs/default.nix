@@ -40,6 +40,10 @@ let
 
     runNamed = run;
 
+    runCommand =
+      name: attrs: script:
+      package (run name (removeAttrs attrs [ "meta" ]) script) (attrs.meta or { }) { };
+
     callPackage =
       file: args:
       let
