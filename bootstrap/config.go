@@ -14,7 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// Config is what a run needs. Setup, Verb, StateDir, Executable, Environ and Hosts are required.
+// Config is what a run needs. Setup, Verb, StateDir, Executable, Environ, Display and Hosts are required.
 type Config struct {
 	Setup *tfhosts.Setup
 	Verb  tfhosts.Verb
@@ -34,10 +34,10 @@ type Config struct {
 	Stdin          io.Reader
 	// Color keeps the colours of OpenTofu.
 	Color bool
-	// Width returns the number of columns if a person reads Stderr on a terminal. Nodes are then in
-	// tables, and OpenTofu's text about them is left out. It is nil for programs and logs, which get
-	// everything.
-	Width func() int
+	// Verbose passes on the whole text of OpenTofu. Otherwise, its text about nodes and steps is left out.
+	Verbose bool
+	// Display prints the tables.
+	Display Display
 	// Ask confirms a plan; nil never asks.
 	Ask    func(question string) (bool, error)
 	Events tfhosts.Events

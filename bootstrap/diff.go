@@ -58,7 +58,7 @@ func reason(c tofu.NodeChange, record *workdir.Record) string {
 // askLimit is how long a plan waits for the hosts to report which systems they run.
 const askLimit = 10 * time.Second
 
-// running returns the systems that the hosts of changed nodes run. For a person, it asks the hosts that this
+// running returns the systems that the hosts of changed nodes run. It asks the hosts that this
 // machine has not deployed last, and also returns their packages.
 func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *workdir.Record) (systems map[string]string, packages map[string][]nix.Path) {
 	systems, packages = map[string]string{}, map[string][]nix.Path{}
@@ -76,7 +76,7 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 		}
 		ask = append(ask, c.Name)
 	}
-	if f.Width == nil || len(ask) == 0 {
+	if len(ask) == 0 {
 		return systems, packages
 	}
 	f.Events.Step("ask", "asking the hosts which systems they run")
@@ -97,11 +97,11 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 // Reasons why there is no diff.
 const (
 	failsToBuild = "the new system does not build"
-	notBuilt     = "the new system is not built yet; to build it: tf-hosts plan --build"
+	notBuilt     = "the new system is not built yet"
 	hostBuilds   = "the new system will be built on the host itself"
 	missingNew   = "this machine does not have the new system"
 	missingOld   = "this machine does not have the system that the host runs"
-	unknownOld   = "this machine has no record of what the host runs; to ask the host: tf-hosts diff "
+	unknownOld   = "this machine has no record of what the host runs, and could not ask the host"
 )
 
 // systems returns the store paths of the systems to deploy, by config identity, as far as they are known.
@@ -175,7 +175,7 @@ func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string]
 	case packages[system] == nil:
 		d.Unavailable = missingNew
 	case old == "":
-		d.Unavailable = unknownOld + c.Name
+		d.Unavailable = unknownOld
 	case packages[old] == nil:
 		d.Unavailable = missingOld
 	default:

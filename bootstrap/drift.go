@@ -21,7 +21,7 @@ func (s *session) drift(ctx context.Context) error {
 	// Run OpenTofu first: it passes the logins of the hosts to the provider of the host steps.
 	compared, others := s.compareOthers(ctx, body)
 	s.Events.Step("observe", "checking the hosts")
-	var seen StatusResult
+	var seen tfhosts.StatusResult
 	if seen.Nodes, err = s.compareNodes(ctx, tfhosts.SortedNames(s.fleet.nodes), body); err != nil {
 		return err
 	}
@@ -31,11 +31,10 @@ func (s *session) drift(ctx context.Context) error {
 	if err := interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return err
 	}
-	switch {
-	case s.args.json:
-		err = seen.WriteJSON(s.Stdout, "")
-	case len(seen.Nodes)+len(seen.Steps) > 0:
-		err = seen.Write(s.Stdout)
+	if s.args.json {
+		err = tfhosts.WriteJSON(s.Stdout, seen, "")
+	} else {
+		err = s.Display.Status(s.Stdout, seen)
 	}
 	if err == nil {
 		_, err = s.Stdout.Write(compared)

@@ -45,7 +45,7 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 		err = errors.Join(err, s.printOutputs(ctx))
 	}
 	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(err), done.Nodes, done.notBegun))
-	if text := done.summary(); err == nil && text != "" && s.Width != nil {
+	if text := done.summary(); err == nil && text != "" {
 		_, err = fmt.Fprintln(s.Stderr, text)
 	}
 	return errors.Join(err, s.reportVerdicts())
@@ -54,11 +54,9 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 // reportVerdicts passes the verdicts to Config.Verdicts, or prints them.
 func (s *session) reportVerdicts() error {
 	all := s.fleet.allVerdicts()
-	if s.Width != nil {
-		for name, v := range all {
-			if s.fleet.built[s.fleet.nodes[name].ConfigIdentity].Err != nil { // the table of the plan explains it
-				all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
-			}
+	for name, v := range all {
+		if s.fleet.built[s.fleet.nodes[name].ConfigIdentity].Err != nil { // the table of the plan explains it
+			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
 		}
 	}
 	switch {
@@ -69,7 +67,7 @@ func (s *session) reportVerdicts() error {
 		return nil
 	}
 	s.Events.Phase("verdict", "")
-	return s.WriteVerdicts(all, nil)
+	return s.Display.Verdicts(s.Stderr, all, nil)
 }
 
 // deployError combines the failure of an apply with the nodes that failed. notBegun is the number
@@ -107,8 +105,7 @@ func countFailed(verdicts map[string]tfhosts.Verdict) int {
 
 // printOutputs prints the outputs as "tofu output -json" does, but sensitive values only with
 // -show-sensitive, because the log of a CI job has this text. They come from the state that OpenTofu
-// stored last, or from OpenTofu if that state is encrypted. A person sees only the values of the
-// outputs that the setup defines.
+// stored last, or from OpenTofu if that state is encrypted.
 func (s *session) printOutputs(ctx context.Context) error {
 	body := s.state.Served()
 	all := gjson.GetBytes(body, "outputs")
@@ -128,36 +125,13 @@ func (s *session) printOutputs(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("printing the outputs: %w", err)
 	}
-	if s.Width != nil {
-		doc = ownOutputs(doc)
-	}
-	if _, err := s.Stdout.Write(doc); err != nil {
+	if err := s.Display.Outputs(s.Stdout, doc); err != nil {
 		return fmt.Errorf("printing the outputs: %w", err)
 	}
 	return nil
 }
 
-// ownOutputs returns the values of the outputs that circuits define, as a JSON object with an output on
-// each line. It is empty if there are none.
-func ownOutputs(doc []byte) []byte {
-	var all []string
-	gjson.ParseBytes(doc).ForEach(func(name, out gjson.Result) bool {
-		value := `"(sensitive)"`
-		if out.Get("value").Exists() {
-			value = out.Get("value|@ugly").Raw
-		}
-		if name.Str != "nodes" {
-			all = append(all, name.Raw+": "+value)
-		}
-		return true
-	})
-	if len(all) == 0 {
-		return nil
-	}
-	return []byte("{" + strings.Join(all, ",\n ") + "}\n")
-}
-
-// summary describes for a person what was applied besides the nodes that have verdicts.
+// summary describes what was applied besides the nodes that have verdicts.
 func (a applied) summary() string {
 	left, steps, removed := 0, 0, 0
 	for _, c := range a.Nodes {

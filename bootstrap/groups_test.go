@@ -14,6 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -80,6 +81,7 @@ func TestAllSharesOneLimit(t *testing.T) {
 					return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
 				},
 			}}
+			cfg.Display = terminal.Tables{}
 			done := make(chan error, 1)
 			go func() {
 				done <- RunGroups(t.Context(), cfg, nil, func(ctx context.Context, cfg Config) error {

@@ -104,9 +104,9 @@ func wantDiffs(t *testing.T, out outcome, want ...string) {
 
 func TestPackageListsOutliveTheStore(t *testing.T) {
 	r := newDiffRig(t)
-	short := func(v string) string { return shortPath(systemOf(v)) }
+	short := func(v string) string { return nix.ShortPath(systemOf(v)) }
 	wantDiffs(t, r.want(0, "plan"), "unknown -> "+short("1")+": "+notBuilt)
-	wantDiffs(t, r.want(0, "apply"), "unknown -> "+short("1")+": "+unknownOld+"prod.app0")
+	wantDiffs(t, r.want(0, "apply"), "unknown -> "+short("1")+": "+unknownOld)
 	wantDiffs(t, r.want(0, "plan"))
 
 	r.version("2")
@@ -158,7 +158,7 @@ func TestPackageListsOutliveTheStore(t *testing.T) {
 		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Timeout, OldPath: systemOf("2")}
 	}
 	r.want(tfhosts.ExitNodesFailed, "apply")
-	wantDiffs(t, r.want(0, "plan"), "unknown -> "+short("3")+" (tainted): "+unknownOld+"prod.app0")
+	wantDiffs(t, r.want(0, "plan"), "unknown -> "+short("3")+" (tainted): "+unknownOld)
 	r.deploy = deploy
 	r.want(0, "apply")
 	wantDiffs(t, r.want(0, "plan", "-replace=prod.app0"), short("3")+" -> "+short("3")+" (requested): ")
@@ -261,10 +261,10 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 	}
 	r.buildPlan = true
 	out := r.want(tfhosts.ExitFailed, "plan", "-detailed-exitcode")
-	wantDiffs(t, out, "unknown -> "+shortPath(systemOf("1"))+": "+failsToBuild)
+	wantDiffs(t, out, "unknown -> "+nix.ShortPath(systemOf("1"))+": "+failsToBuild)
 	if out.err == nil || !strings.Contains(out.err.Error(), "1 of 1 systems do not build: the log of the build") {
 		t.Errorf("error = %v, want the build's", out.err)
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })
-	wantDiffs(t, r.want(0, "plan"), "unknown -> "+shortPath(systemOf("1"))+": "+hostBuilds)
+	wantDiffs(t, r.want(0, "plan"), "unknown -> "+nix.ShortPath(systemOf("1"))+": "+hostBuilds)
 }

@@ -53,8 +53,8 @@ func (r *rig) onTerminalBy(t *testing.T, code int, columns, rows int, verb strin
 	p.Brief()
 	r.onEvent = p.Event
 	r.configure = func(cfg *Config) {
-		cfg.Stdout, cfg.Stderr, cfg.Color = p, p, true
-		cfg.Width = func() int { return terminal.Columns(screen) }
+		cfg.Stdout, cfg.Stderr, cfg.Color, cfg.Verbose = p, p, true, false
+		cfg.Display = terminal.Tables{Columns: terminal.Columns(screen), Colour: true, FoldOutputs: true}
 	}
 	defer func() { r.onEvent, r.configure = nil, nil }()
 	v, _ := tfhosts.LookupVerb(verb)

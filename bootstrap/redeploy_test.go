@@ -126,12 +126,12 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 func TestAllDrift(t *testing.T) {
 	r := newGroupRig(t)
 	r.looking(nil, "prod.app4")
-	if out := r.wantAll(0, "drift"); strings.Contains(out.stdout, "drifted") || !strings.Contains(out.stdout, "[g1] prod.app4  not deployed") {
+	if out := r.wantAll(0, "drift"); strings.Contains(out.stdout, "drifted") || !strings.Contains(out.stdout, "[g1] prod.app4   not deployed") {
 		t.Errorf("drift before the first apply:\n%s", out.stdout)
 	}
 	r.wantAll(0, "apply")
 	out := r.wantAll(tfhosts.ExitChanges, "drift")
-	for _, line := range []string{"[g0] prod.app0  ok ", "[g0] prod.app3  ok ", "[g1] prod.app4  drifted: running ", "[g1] prod.app1  ok ", "[g2] prod.app5  ok "} {
+	for _, line := range []string{"[g0] prod.app0   ok ", "[g0] prod.app3   ok ", "[g1] prod.app4   drifted: running ", "[g1] prod.app1   ok ", "[g2] prod.app5   ok "} {
 		if !strings.Contains(out.stdout, line) {
 			t.Errorf("no line %q in:\n%s", line, out.stdout)
 		}
@@ -217,7 +217,7 @@ func TestDriftOnADetachedState(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	s.looking(nil, "prod.app0")
-	if out := s.want(tfhosts.ExitChanges, "drift"); !strings.Contains(out.stdout, "prod.app0   drifted: running") {
+	if out := s.want(tfhosts.ExitChanges, "drift"); !strings.Contains(out.stdout, "prod.app0    drifted: running") {
 		t.Errorf("drift on the backend's state:\n%s", out.stdout)
 	}
 	s.want(0, "destroy")

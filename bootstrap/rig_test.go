@@ -32,6 +32,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
@@ -451,7 +452,7 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 		Setup: r.setup, Verb: v, Args: args, StateDir: r.stateDir(), CallerDir: r.dir,
 		Bootstrap: r.boot, AllowLost: r.allowLost, ReclaimOwnLock: r.reclaim, Fault: r.fault, Wait: 20 * time.Second,
 		Executable: []string{self}, Engine: r.find, Environ: append(append(os.Environ(), asRun+"=1"), r.environ...),
-		Stdout: stdout, Stderr: stderr, Ask: r.ask, BuildPlan: r.buildPlan,
+		Stdout: stdout, Stderr: stderr, Display: terminal.Tables{}, Verbose: true, Ask: r.ask, BuildPlan: r.buildPlan,
 		Events: func(e tfhosts.Event) {
 			r.mu.Lock()
 			r.events = append(r.events, e)
@@ -787,7 +788,7 @@ func processMain() int {
 	cfg := Config{
 		Setup: o.Setup, StateDir: o.StateDir, CallerDir: o.Dir, Executable: []string{self}, Engine: tofu.FindConfig{Explicit: o.Tofu},
 		Environ: append(environ, asRun+"=1"), Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim, Wait: 20 * time.Second,
-		Stdout: os.Stdout, Stderr: os.Stderr, Fault: fault, Hosts: hosts,
+		Stdout: os.Stdout, Stderr: os.Stderr, Display: terminal.Tables{}, Verbose: true, Fault: fault, Hosts: hosts,
 		Events: func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "event:", e.Kind, e.Node, e.Op, e.Message) },
 	}
 	switch o.Verb {

@@ -103,7 +103,7 @@ func (s *session) rollback(ctx context.Context, node, to string) error {
 		}
 		err = errors.Join(err, tfhosts.WithExit(code, "", fmt.Errorf("the rollback of %q failed", node)))
 	}
-	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(err), nil, nil), s.WriteVerdicts(s.fleet.allVerdicts(), nil))
+	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(err), nil, nil), s.Display.Verdicts(s.Stderr, s.fleet.allVerdicts(), nil))
 	if tainted {
 		message := "the next apply will deploy the system of your setup again"
 		if !verdict.Failed() {

@@ -5,7 +5,8 @@
 // During an apply, OpenTofu starts "tf-hosts run" for each node. That process passes the node over a socket
 // to this one, which deploys it: see handover.go, fleet.deploy and runner.Deploy.
 //
-// It never prints: what OpenTofu prints goes to the writers of Config, and everything else is an event.
+// It does not know the output device: text goes to the writers of Config, tables to its Display, and
+// everything else is an event.
 package bootstrap
 
 import (
@@ -32,9 +33,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if s.Verb.Name == "validate" { // needs no state
 		s.state, err = state.OpenLocal(s.dir, s.stateConfig())
 	} else {
-		if s.Width != nil { // a server that does not answer is asked for some seconds
-			s.Events.Step("state", "looking for the state")
-		}
+		s.Events.Step("state", "looking for the state") // a server that does not answer is asked for some seconds
 		s.state, err = state.Open(ctx, s.dir, s.stateConfig())
 	}
 	if err != nil {

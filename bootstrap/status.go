@@ -30,10 +30,10 @@ type wanted struct {
 // Status compares nodes with the state, and also the host steps of the state. It takes no lock and
 // changes nothing. If the state cannot be read, it warns and compares the nodes with the verdicts
 // of this machine.
-func Status(ctx context.Context, cfg Config, names []string) (StatusResult, error) {
+func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResult, error) {
 	all, body, err := cfg.wantedNow(ctx, names)
 	if err != nil {
-		return StatusResult{}, err
+		return tfhosts.StatusResult{}, err
 	}
 	nodes, inGraph := map[string]tfhosts.Node{}, cfg.Setup.GraphNodes()
 	for _, name := range names {
@@ -43,10 +43,10 @@ func Status(ctx context.Context, cfg Config, names []string) (StatusResult, erro
 	var failures map[string]error
 	var evaluating sync.WaitGroup
 	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, nodes) })
-	seen := StatusResult{Nodes: cfg.observe(ctx, names, all)}
+	seen := tfhosts.StatusResult{Nodes: cfg.observe(ctx, names, all)}
 	evaluating.Wait()
 	if ctx.Err() != nil {
-		return StatusResult{}, context.Cause(ctx)
+		return tfhosts.StatusResult{}, context.Cause(ctx)
 	}
 	if err := evaluationError(nodes, failures); err != nil {
 		cfg.Events.Warn("identify", fmt.Sprintf("cannot check whether a deploy is pending: %v", err))

@@ -1,13 +1,10 @@
 package bootstrap
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -71,94 +68,5 @@ func TestWantedSystems(t *testing.T) {
 		if diff := cmp.Diff(c.want, got); diff != "" || len(warned) > 0 != c.warns {
 			t.Errorf("%s: warned %q (-want +got):\n%s", c.name, warned, diff)
 		}
-	}
-}
-
-func TestObservedTable(t *testing.T) {
-	at := time.Date(2026, 1, 2, 3, 4, 0, 0, time.Local)
-	const one, two = "/nix/store/0123456789abcdefghijklmnopqrstuv-one", "/nix/store/zyxwvutsrqponmlkjihgfedcba987654-two"
-	seen := []tfhosts.Observed{
-		{Node: "a", Wanted: one, Running: one, Default: one, Booted: two, NeedsReboot: true, Since: at},
-		{Node: "b", Wanted: one, Running: two, Booted: two, Drift: []string{"running", "units"}, FailedUnits: []string{"x.service", "y\x1b.service"}, Pending: two},
-		{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
-		{Node: "d", Tainted: true, Pending: one},
-		{Node: "e", Pending: one},
-		{Node: "f", Wanted: one, Running: one, Pending: two},
-		{Node: "g"},
-	}
-	var b bytes.Buffer
-	if err := (StatusResult{Nodes: seen}).Write(&b); err != nil {
-		t.Fatal(err)
-	}
-	want := `NODE  STATE                           RUNNING        DEFAULT  BOOTED                       SINCE             FAILED UNITS
-a     ok                              01234567…-one  same     zyxwvuts…-two, needs reboot  2026-01-02 03:04  -
-b     drifted: running,units; pending  zyxwvuts…-two  -        same                         -                 x.service y�.service
-c     auth_failed                     -              -        -                            -                 -
-d     tainted                         -              -        -                            -                 -
-e     unknown; pending                -              -        -                            -                 -
-f     pending                         01234567…-one  -        -                            -                 -
-g     unknown                         -              -        -                            -                 -
-`
-	if diff := cmp.Diff(strings.Fields(want), strings.Fields(b.String())); diff != "" {
-		t.Errorf("(-want +got):\n%s\n%s", diff, b.String())
-	}
-	if lines := strings.Split(b.String(), "\n"); strings.Index(lines[0], "RUNNING") != len("b     drifted: running,units; pending  ") {
-		t.Errorf("the columns are not aligned:\n%s", b.String())
-	}
-	for _, c := range []struct {
-		of   []tfhosts.Observed
-		want int
-	}{
-		{seen, tfhosts.ExitNodesFailed}, {seen[:2], tfhosts.ExitChanges}, {seen[3:], tfhosts.ExitOK}, {nil, tfhosts.ExitOK},
-	} {
-		if got := (StatusResult{Nodes: c.of}).Code(); got != c.want {
-			t.Errorf("Code of %d nodes = %d, want %d", len(c.of), got, c.want)
-		}
-	}
-	b.Reset()
-	if err := (StatusResult{Nodes: seen}).WriteJSON(&b, ""); err != nil || !json.Valid(b.Bytes()) || strings.Count(b.String(), "\n") != 1 {
-		t.Errorf("as JSON: %v\n%s", err, b.String())
-	}
-}
-
-func TestObservedSteps(t *testing.T) {
-	seen := StatusResult{Nodes: []tfhosts.Observed{{Node: "a"}}, Steps: []tfhosts.ObservedStep{
-		{Address: `conn3x_file.web__x["deb1/a"]`, Host: "h1", Drift: []string{"mode", "sha256"}, Summary: "/etc/x: content and mode have changed"},
-		{Address: "conn3x_file.y\x1b", Host: "h2"},
-		{Address: "conn3x_file.z", Host: "h1", Error: "nobody answers"},
-		{Address: "conn3x_file.u", Host: "h1", Error: "nobody answers"},
-	}}
-	var b bytes.Buffer
-	if err := seen.Write(&b); err != nil {
-		t.Fatal(err)
-	}
-	_, got, _ := strings.Cut(b.String(), "HOST")
-	want := `  ADDRESS  STEPS  STATE
-deb1  h1       3      1 drifted; 2 not checked
-h2    h2       1      ok
-deb1: /etc/x: content and mode have changed
-To see the differences: tf-hosts plan
-`
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("(-want +got):\n%s", diff)
-	}
-	b.Reset()
-	cfg := Config{Stdout: &b, Width: func() int { return 80 }}
-	if err := cfg.WriteStatus(StatusResult{Steps: seen.Steps}); err != nil || !strings.HasPrefix(b.String(), "HOST") {
-		t.Errorf("a person sees a table of nodes, but there are none (%v):\n%s", err, b.String())
-	}
-	var reported []string
-	seen.ReportErrors(func(e tfhosts.Event) { reported = append(reported, e.Message) })
-	if diff := cmp.Diff([]string{"steps on h1: conn3x_file.z: nobody answers"}, reported); diff != "" {
-		t.Errorf("reported (-want +got):\n%s", diff)
-	}
-	for n, want := range []int{tfhosts.ExitOK, tfhosts.ExitChanges, tfhosts.ExitChanges, tfhosts.ExitNodesFailed} {
-		if got := (StatusResult{Steps: seen.Steps[:n]}).Code(); got != want {
-			t.Errorf("Code of %d steps = %d, want %d", n, got, want)
-		}
-	}
-	b.Reset()
-	if err := (StatusResult{Steps: seen.Steps[:1]}).Write(&b); err != nil || strings.Contains(b.String(), "NODE") {
-		t.Errorf("a fleet without nodes (%v):\n%s", err, b.String())
 	}
 }

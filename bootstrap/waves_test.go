@@ -101,7 +101,7 @@ func TestWavesRunInOrder(t *testing.T) {
 			t.Errorf("%s: %+v", name, n)
 		}
 	}
-	if len(record.Nodes) != 5 || !strings.Contains(out.stderr, "prod.app3  deployed") {
+	if len(record.Nodes) != 5 || !strings.Contains(out.stderr, "prod.app3   deployed") {
 		t.Errorf("%d verdicts\n%s", len(record.Nodes), out.stderr)
 	}
 	if out := r.want(0, "apply"); plans(out) != 1 || len(waveEvents(out)) != 0 {

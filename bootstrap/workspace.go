@@ -156,7 +156,7 @@ type flusher interface {
 // isBrief reports whether a person sees only what a command of OpenTofu prints about other resources
 // than nodes and steps.
 func (w *workspace) isBrief(name string) bool {
-	return w.Width != nil && (name == "plan" || name == "apply" || name == "taint") // a rollback taints its node
+	return !w.Verbose && (name == "plan" || name == "apply" || name == "taint") // a rollback taints its node
 }
 
 // explained returns a writer to out for the output of a command of OpenTofu. It replaces places in
@@ -190,7 +190,7 @@ func (w *workspace) showCircuits(planned *tofu.Planned) error {
 	if len(text) == 0 {
 		return nil
 	}
-	_, err := fmt.Fprintln(w.Stderr, tfhosts.Printable("\n"+strings.Join(text, "\n")))
+	_, err := fmt.Fprintln(w.planOutput(), tfhosts.Printable("\n"+strings.Join(text, "\n")))
 	return err
 }
 

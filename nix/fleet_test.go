@@ -226,7 +226,7 @@ func TestFleetOfTheTemplate(t *testing.T) {
 	f.edit("hosts/app1.nix", "echo hello", "echo hello again")
 	f.edit("hosts/default.nix", `username = "root"; # "deploy", once the hosts have that user`, `username = "deploy";`)
 	f.commit()
-	res = f.nixRun(0, []string{"TF_VERB=plan"}, ".#tf-hosts")
+	res = f.nixRun(0, []string{"TF_VERB=plan"}, ".#tf-hosts", "--", "--verbose")
 	wantText(t, "the plan", res.stdout, []string{appReplaced}, []string{stateReplaced})
 	f.nixRun(2, nil, ".#plan", "--", "-detailed-exitcode")
 	if got := greeting(); got != "hello" {
@@ -245,7 +245,7 @@ func TestFleetOfTheTemplate(t *testing.T) {
 
 	// DEPLOYMENT turns a node off. Its host stays as it is.
 	off := []string{`DEPLOYMENT={"disabled": ["prod.app1"]}`}
-	wantText(t, "the plan of a submission", f.nixRun(0, off, ".#tf-hosts", "--", "plan").stdout, []string{appLeaves}, nil)
+	wantText(t, "the plan of a submission", f.nixRun(0, off, ".#tf-hosts", "--", "plan", "--verbose").stdout, []string{appLeaves}, nil)
 	f.nixRun(0, off, ".#tf-hosts")
 	wantText(t, "the state", f.nixRun(0, nil, ".#state-list").stdout, []string{"prod.state"}, []string{"prod.app1"})
 	if got := greeting(); got != "hello again" {

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -38,7 +39,7 @@ func newRig(t *testing.T) *rig {
 	}
 	r.cfg = bootstrap.Config{
 		Setup: &tfhosts.Setup{Nodes: nodes, Backend: tfhosts.HTTPBackend{Address: "http://h/s"}}, StateDir: t.TempDir(),
-		Stdout: &r.stdout, Stderr: &r.stderr,
+		Stdout: &r.stdout, Stderr: &r.stderr, Display: terminal.Tables{},
 	}
 	return r
 }

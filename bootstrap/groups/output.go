@@ -22,14 +22,18 @@ import (
 func printResults(cfg *bootstrap.Config, groups []*group) (err error) {
 	asJSON := bootstrap.IsFlagOn(cfg.Args, "json", false)
 	switch verb := cfg.Verb.Name; {
-	case verb == "apply" && cfg.Width == nil || verb == "state-pull" || asJSON && slices.Contains([]string{"output", "show", "validate"}, verb):
+	case verb == "apply" || verb == "state-pull" || asJSON && slices.Contains([]string{"output", "show", "validate"}, verb):
 		results := map[string]json.RawMessage{}
 		for _, g := range groups {
 			if json.Valid(g.stdout.Bytes()) { // a group that failed has none
 				results[g.name] = g.stdout.Bytes()
 			}
 		}
-		err = tfhosts.WriteJSON(cfg.Stdout, results, "  ")
+		if len(results) == 0 { // the display may fold it away, like the outputs of the groups
+			err = cfg.Display.Outputs(cfg.Stdout, []byte("{}\n"))
+		} else {
+			err = tfhosts.WriteJSON(cfg.Stdout, results, "  ")
+		}
 	default:
 		for _, g := range groups {
 			out := lines.Prefix(cfg.Stdout, "["+g.name+"] ")
@@ -77,7 +81,7 @@ func printVerdicts(cfg *bootstrap.Config, groups []*group) error {
 		maps.Copy(all, g.verdicts)
 	}
 	if len(all) > 0 {
-		if err := cfg.WriteVerdicts(all, func(node string) string { return cfg.Setup.Nodes[node].Group }); err != nil {
+		if err := cfg.Display.Verdicts(cfg.Stderr, all, func(node string) string { return cfg.Setup.Nodes[node].Group }); err != nil {
 			return err
 		}
 	}

@@ -20,7 +20,6 @@ func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 		if ask || planning.whatRestarts {
 			cfg.Ask = p.ask(ctx)
 		}
-		p.printForPerson(&cfg, cfg.Args)
 		return run(ctx, cfg)
 	})
 	c.PreRunE = func(*cobra.Command, []string) error {

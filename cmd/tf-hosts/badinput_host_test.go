@@ -91,7 +91,7 @@ func TestOneBadNode(t *testing.T) {
 
 			// The node is tainted, so only this node is planned again, although nothing has
 			// changed.
-			if res := r.want(2, "plan", "-detailed-exitcode"); !strings.Contains(res.stdout, "tainted") || !strings.Contains(res.stdout, "1 to add") {
+			if res := r.want(2, "plan", "--verbose", "-detailed-exitcode"); !strings.Contains(res.stdout, "tainted") || !strings.Contains(res.stdout, "1 to add") {
 				t.Errorf("the failed node is not planned again, or not alone:\n%s", res.stdout)
 			}
 			row.fix(r)

@@ -178,8 +178,8 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 
 	planned := r.want(2, "plan", "--", "-detailed-exitcode")
 	for _, want := range []string{"circuit web", "+ config: file /etc/nginx/nginx.conf", "! handler reload on web1: reload nginx, because of config"} {
-		if !strings.Contains(planned.stderr, want) {
-			t.Errorf("the plan does not tell %q:\n%s", want, planned.stderr)
+		if !strings.Contains(planned.stdout, want) {
+			t.Errorf("the plan does not tell %q:\n%s", want, planned.stdout)
 		}
 	}
 	if strings.Contains(planned.stdout, "tofu apply") {
@@ -205,7 +205,7 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 
 	change(`"one\n"`, `"two\n"`)
 	planned = r.want(0, "plan")
-	wantInOrder(t, planned.stderr, "circuit web", "  web1", "~ config: file /etc/nginx/nginx.conf", "-one", "+two", "  web2", "! handler reload on web1: reload nginx, because of config", "! handler reload on web2")
+	wantInOrder(t, planned.stdout, "circuit web", "  web1", "~ config: file /etc/nginx/nginx.conf", "-one", "+two", "  web2", "! handler reload on web1: reload nginx, because of config", "! handler reload on web2")
 	r.want(0, "apply")
 	r.wantRan("content of both", map[string]string{"web1": "2/1", "web2": "2/1"})
 
@@ -224,7 +224,7 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 	r.on("web1", edit)
 	r.want(0, "plan", "--", "-refresh=false", "-detailed-exitcode")
 	planned = r.want(2, "plan", "--", "-detailed-exitcode")
-	wantInOrder(t, planned.stderr, "-edited", "+three")
+	wantInOrder(t, planned.stdout, "-edited", "+three")
 	r.want(0, "apply")
 	r.wantRan("a hand edit", map[string]string{"web1": "4/1", "web2": "2/1"})
 	if got := r.on("web1", "cat /etc/nginx/nginx.conf"); got != "three\n" {
@@ -233,7 +233,7 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 
 	// Change only the settings of the handler.
 	change(`action = "reload"`, `action = "restart"`)
-	if out := r.want(0, "apply"); !strings.Contains(out.stderr, "0 added, 2 changed, 0 destroyed") {
+	if out := r.want(0, "apply", "--verbose"); !strings.Contains(out.stderr, "0 added, 2 changed, 0 destroyed") {
 		t.Errorf("another action is not recorded in place:\n%s", out.stderr)
 	}
 	change(`"nginx"`, `"nginx.service"`)
@@ -261,9 +261,9 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 	if !strings.Contains(planned.stdout, r.hosts["web2"].Addr()) {
 		t.Errorf("no warning of web2:\n%s", planned.stdout)
 	}
-	wantInOrder(t, planned.stderr, "  web1", "-edited", "! handler reload on web1")
-	if strings.Contains(planned.stderr, "  web2") || strings.Contains(planned.stderr, "on web2") {
-		t.Errorf("something is planned on web2:\n%s", planned.stderr)
+	wantInOrder(t, planned.stdout, "  web1", "-edited", "! handler reload on web1")
+	if strings.Contains(planned.stdout, "  web2") || strings.Contains(planned.stdout, "on web2") {
+		t.Errorf("something is planned on web2:\n%s", planned.stdout)
 	}
 	r.want(0, "apply")
 	if now := revisions(); now["web2"] != before["web2"] {
@@ -854,7 +854,7 @@ moved {
   to   = circuit.www.host["one"]
 }
 `)
-	if res := r.want(0, "plan"); !strings.Contains(res.stdout, "0 to add, 0 to change, 0 to destroy") {
+	if res := r.want(0, "plan", "--verbose"); !strings.Contains(res.stdout, "0 to add, 0 to change, 0 to destroy") {
 		t.Errorf("the plan of the moves:\n%s", res.stdout)
 	}
 	r.want(0, "apply")
@@ -964,7 +964,7 @@ func TestRandomCircuitsConverge(t *testing.T) {
 		t.Errorf("the state contains %d instances, want those of both circuits", n)
 	}
 	r.converged()
-	if out := r.want(0, "apply").stderr; !strings.Contains(out, "No changes.") {
+	if out := r.want(0, "apply", "--verbose").stderr; !strings.Contains(out, "No changes.") {
 		t.Errorf("a second apply:\n%s", out)
 	}
 }

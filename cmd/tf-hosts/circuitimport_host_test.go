@@ -19,10 +19,10 @@ import {
   id = "{web1}:/etc/nginx/nginx.conf"
 }
 `)
-	if out := r.want(0, "plan"); !strings.Contains(out.stderr, "→ config: file /etc/nginx/nginx.conf (imported)") {
-		t.Errorf("the plan does not report the import:\n%s", out.stderr)
+	if out := r.want(0, "plan"); !strings.Contains(out.stdout, "→ config: file /etc/nginx/nginx.conf (imported)") {
+		t.Errorf("the plan does not report the import:\n%s", out.stdout)
 	}
-	if out := r.want(0, "apply"); !strings.Contains(out.stderr, "1 imported") {
+	if out := r.want(0, "apply", "--verbose"); !strings.Contains(out.stderr, "1 imported") {
 		t.Errorf("the apply does not report the import:\n%s", out.stderr)
 	}
 	if after := r.on("web1", "stat -c '%i %Y' /etc/nginx/nginx.conf"); after != before {

@@ -84,7 +84,7 @@ output "revisions" {
 `
 	r.write("main.tf", call)
 	planned := r.want(2, "plan", "--", "-detailed-exitcode")
-	wantInOrder(t, planned.stderr, "circuit motd of module.motd", "  web1", "+ text: file /etc/motd")
+	wantInOrder(t, planned.stdout, "circuit motd of module.motd", "  web1", "+ text: file /etc/motd")
 	r.want(0, "apply")
 	if got := r.on("web1", "cat /etc/motd"); got != "one end\n" {
 		t.Errorf("the file has %q", got)
@@ -96,7 +96,7 @@ output "revisions" {
 
 	r.on("web1", "echo edited >/etc/motd")
 	planned = r.want(2, "plan", "--", "-detailed-exitcode")
-	wantInOrder(t, planned.stderr, "~ text: file /etc/motd (changed on the host since the last apply)", "-edited", "+one end")
+	wantInOrder(t, planned.stdout, "~ text: file /etc/motd (changed on the host since the last apply)", "-edited", "+one end")
 	r.write("main.tf", strings.Replace(call, `"one"`, `"two"`, 1))
 	saved := filepath.Join(r.dir, "saved")
 	r.want(0, "plan", "--", "-out="+saved)
@@ -113,7 +113,7 @@ output "revisions" {
 
 	r.write("main.tf", "provider \"conn3x\" {\n  logins = [{ host = \"{web1}\", user = \"deploy\", become = true, private_key_file = \"{key}\" }]\n}\n")
 	planned = r.want(2, "plan", "--", "-detailed-exitcode")
-	wantInOrder(t, planned.stderr, "no longer in a circuit", `module.motd.conn3x_file.motd__text["web1"], which is removed from the host`)
+	wantInOrder(t, planned.stdout, "no longer in a circuit", `module.motd.conn3x_file.motd__text["web1"], which is removed from the host`)
 	r.want(0, "apply")
 	if got := r.on("web1", "ls /etc/motd 2>/dev/null || true"); got != "" {
 		t.Errorf("the file still exists: %q", got)
@@ -148,7 +148,7 @@ output "revisions" {
 	r.converged()
 	r.on("web1", "echo edited >/etc/motd")
 	planned = r.want(2, "plan", "--", "-detailed-exitcode")
-	wantInOrder(t, planned.stderr, "~ text: file /etc/motd (changed on the host since the last apply)")
+	wantInOrder(t, planned.stdout, "~ text: file /etc/motd (changed on the host since the last apply)")
 }
 
 // TestCircuitsInNestedModules has modules that are difficult for the logins of the provider: a
@@ -261,9 +261,9 @@ module "group" {
 	r.on("web1", "cd /srv; rm server-checked late-checked")
 	r.on("web2", "cd /srv; rm y.z-checked group-inner-checked; echo edited >y.z-a; echo edited >group-inner-a")
 	planned := r.want(2, "plan", "--", "-detailed-exitcode")
-	wantInOrder(t, planned.stderr, `of module.each["y.z"]`, "~ one/a: file", "~ check: command", "of module.group.module.file", "~ one/a: file", "~ check: command")
+	wantInOrder(t, planned.stdout, `of module.each["y.z"]`, "~ one/a: file", "~ check: command", "of module.group.module.file", "~ one/a: file", "~ check: command")
 	for _, circuit := range []string{"circuit server of module.server", "circuit file of module.late"} {
-		wantInOrder(t, planned.stderr, circuit, "~ check: command")
+		wantInOrder(t, planned.stdout, circuit, "~ check: command")
 	}
 	if strings.Contains(planned.stdout, "Warning") {
 		t.Errorf("the plan has warnings:\n%s", planned.stdout)

@@ -11,7 +11,6 @@ import (
 
 func newDestroyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
-		p.printForPerson(&cfg, cfg.Args)
 		if p.hasTerminal() && p.env.Getenv("CI") == "" {
 			cfg.Ask = p.ask(ctx)
 		}

@@ -7,6 +7,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/emulator"
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
@@ -79,6 +84,36 @@ func TestPlanOfACircuitOnATerminal(t *testing.T) {
 			if strings.Contains(shown, text) != want {
 				t.Errorf("%q has %q: %v, want %v:\n%s", row.args, text, !want, want, shown)
 			}
+		}
+	}
+}
+
+// A fresh CI runner has no record of what the hosts run, so it must ask them.
+func TestLogsShowWhatATerminalShows(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
+	r := newRig(t, fleet)
+	r.onHost("prod.app1", fleet.Hosts[0])
+	r.system("prod.app1", fleettest.ClosureSpec{Version: "1.0"})
+	applied := r.want(0, "apply")
+	if !gjson.Get(applied.stdout, "nodes.value").IsObject() || strings.Contains(applied.stderr, "terraform_data") || strings.Contains(applied.stderr, "\x1b") {
+		t.Errorf("want the outputs on stdout and only plain tables on stderr:\n%s\n%s", applied.stdout, applied.stderr)
+	}
+	r.system("prod.app1", fleettest.ClosureSpec{Version: "2.0"})
+	if err := os.Remove(workdir.RecordPath(r.workDir())); err != nil {
+		t.Fatal(err)
+	}
+	wantInOrder(t, r.want(0, "plan", "--build").stdout, "prod.app1", "1.0 → 2.0", "tf-hosts-demo")
+	wantInOrder(t, r.want(0, "plan", "--build", "--verbose").stdout, "terraform_data.nixos", "1.0 → 2.0", "tf-hosts-demo")
+	for _, args := range [][]string{{"plan", "--build"}, {"status"}} {
+		code, shown := r.onTerminal("", args...)
+		screen, err := emulator.Show(shown, 200, 50)
+		if err != nil {
+			t.Fatal(err)
+		}
+		logged := r.want(code, args...)
+		if diff := cmp.Diff(screen.String(), logged.stderr+logged.stdout); diff != "" {
+			t.Errorf("%q (-terminal +log):\n%s", args, diff)
 		}
 	}
 }

@@ -26,8 +26,7 @@ func newDoctorCommand(p *program) *cobra.Command {
 to fix each problem. It does not check the hosts of circuits. It changes
 nothing, but locks the state for a moment.
 
-On a terminal, it only counts the checks that passed. In a pipe, and with
---verbose, it prints them too.
+It only counts the checks that passed. With --verbose, it prints them too.
 
 The exit code is 1 if a check has failed, and 0 otherwise, even if there are
 warnings.`,
@@ -35,7 +34,7 @@ warnings.`,
 		RunE: func(c *cobra.Command, _ []string) error { return runDoctor(c.Context(), p, format) },
 	}
 	c.Flags().StringVar(&format, "format", "text", "print the results as `FORMAT`: text or json")
-	c.Flags().BoolVar(&p.verbose, "verbose", false, "on a terminal, also print the checks that passed")
+	c.Flags().BoolVar(&p.verbose, "verbose", false, "also print the checks that passed")
 	return c
 }
 
@@ -54,8 +53,8 @@ func runDoctor(ctx context.Context, p *program, format string) error {
 			OK     bool            `json:"ok"`
 			Checks []doctor.Result `json:"checks"`
 		}{doctor.Failed(results) == 0, results})
-	case p.forPerson():
-		err = printProblems(p.stdout, terminal.Columns(p.stdout), results)
+	case !p.verbose:
+		err = printProblems(p.stdout, p.tables(p.stdout).Width(), results)
 	default:
 		err = printChecks(p.stdout, results)
 	}

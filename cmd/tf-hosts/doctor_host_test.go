@@ -62,7 +62,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	res := r.want(0, "doctor")
+	res := r.want(0, "doctor", "--verbose")
 	for line := range strings.Lines(res.stdout) {
 		words := strings.Fields(line)
 		if words[0] != "ok" && words[0] != "hint:" && words[1] != "nix" { // the Nix of Debian 12 is too old for nixpkgs
@@ -151,7 +151,7 @@ func TestDoctorFindsTheGraphsOwnBackend(t *testing.T) {
 	s.pin(false)
 
 	// If no server runs, each address has its reason, and there is a hint.
-	res := s.want(tfhosts.ExitFailed, "doctor")
+	res := s.want(tfhosts.ExitFailed, "doctor", "--verbose")
 	for _, text := range []string{"fail  state server ", "fail  state server on prod.state ", "through node prod.state: ", "BOOTSTRAP=1 tf-hosts apply"} {
 		if !strings.Contains(res.stdout, text) {
 			t.Errorf("stdout does not say %q:\n%s", text, res.stdout)
@@ -167,7 +167,7 @@ func TestDoctorFindsTheGraphsOwnBackend(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := s.sshCount(s.state)
-	res = s.want(0, "doctor")
+	res = s.want(0, "doctor", "--verbose")
 	for _, text := range []string{"ok  state server on prod.state ", "through node prod.state", "ok  backend lock "} {
 		if !strings.Contains(strings.ReplaceAll(res.stdout, "ok    ", "ok  "), text) {
 			t.Errorf("stdout does not say %q:\n%s", text, res.stdout)

@@ -66,7 +66,7 @@ circuit "site" {
 		t.Errorf("the second plan:\n%s%s", res.stdout, res.stderr)
 	}
 	r.on("web2", "rm /srv/debian/b")
-	res = r.want(2, "plan", "--", "-detailed-exitcode")
+	res = r.want(2, "plan", "--verbose", "--", "-detailed-exitcode")
 	if !strings.Contains(res.stdout, `module.site.conn3x_command.site__fill["web2/b"]`) || !strings.Contains(res.stdout, "1 to change") {
 		t.Errorf("the check does not run:\n%s%s", res.stdout, res.stderr)
 	}

@@ -29,7 +29,7 @@ func TestInterruptedDeploy(t *testing.T) {
 	version := "1"
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
 		t.Run(sig.String(), func(t *testing.T) {
-			cmd, stderr := r.start("apply")
+			cmd, stderr := r.start("apply", "--verbose")
 			eventually(t, time.Minute, "both activations", func() bool {
 				return strings.Contains(stderr.String(), "prod.app1: activate.wait") && strings.Contains(stderr.String(), "prod.app2: activate.wait")
 			})
@@ -77,7 +77,7 @@ func TestInterruptBeforeTheActivation(t *testing.T) {
 	if err := h.SetRate(t.Context(), 20_000_000); err != nil { // the copy takes half a minute
 		t.Fatal(err)
 	}
-	cmd, stderr := r.start("apply")
+	cmd, stderr := r.start("apply", "--verbose")
 	interruptAfter(t, cmd, stderr.String, "prod.app1: copy", syscall.SIGINT)
 	wantExit(t, tfhosts.ExitInterrupted, cmd, stderr)
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Dropped})
@@ -131,7 +131,7 @@ func TestInterruptedPlanStoresNoState(t *testing.T) {
     "instances": [{"index_key": "a", "schema_version": 0, "attributes": {"path": "/etc/x", "ssh": {"host": "127.0.0.1", "port": %d}}}]}],
   "check_results": [{"object_kind": "resource", "config_addr": "conn3x_file.web__one", "status": "pass", "objects": [%s]}]}`, port, strings.Join(checks, ", ")))
 	r.want(0, "state-push", "steps.tfstate")
-	cmd, stderr := r.start("plan", "--", "-target=conn3x_file.web__one") // connects during the refresh, and not in advance
+	cmd, stderr := r.start("plan", "--verbose", "--", "-target=conn3x_file.web__one") // connects during the refresh, and not in advance
 	conn, err := mute.Accept()
 	if err != nil {
 		t.Fatal(err)
@@ -206,7 +206,7 @@ func TestInterruptWhileAHostIsDown(t *testing.T) {
       state = "started"
     }
   }`))
-	cmd, stderr := r.start("apply")
+	cmd, stderr := r.start("apply", "--verbose")
 	const retrying = " does not answer (connection refused); retrying for up to 90 minutes. Press Ctrl-C to stop."
 	interruptAfter(t, cmd, stderr.String, retrying, syscall.SIGINT)
 	wantExit(t, tfhosts.ExitInterrupted, cmd, stderr)

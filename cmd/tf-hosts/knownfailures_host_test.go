@@ -276,7 +276,7 @@ func TestKnownFailures(t *testing.T) {
 		}
 		r.onHost("prod.two", two)
 		r.nodes["prod.two"]["nixos_conf"] = c.Out
-		res := r.with("PATH="+t.TempDir()).want(2, "plan", "--", "-detailed-exitcode")
+		res := r.with("PATH="+t.TempDir()).want(2, "plan", "--verbose", "--", "-detailed-exitcode")
 		if !strings.Contains(res.stdout, c.Out) {
 			t.Errorf("the plan does not name %s:\n%s", c.Out, res.stdout)
 		}

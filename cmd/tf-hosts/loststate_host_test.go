@@ -94,7 +94,7 @@ func TestNoStateIsLost(t *testing.T) {
 		}))
 		defer server.Close()
 		r.more, r.address = nil, server.URL+"/state/test/first"
-		cmd, _, _ = r.command("apply")
+		cmd, _, _ = r.command("apply", "--verbose")
 		cmd.Stderr = stderr
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)

@@ -15,7 +15,6 @@ func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
 		cfg.BuildPlan = build
-		p.printForPerson(&cfg, cfg.Args)
 		return run(ctx, cfg)
 	})
 	c.Long = `Compares your setup with the state, and shows what apply would do. For circuits,

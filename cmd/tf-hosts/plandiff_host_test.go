@@ -28,9 +28,10 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 	marker := fmt.Sprint(time.Now().UnixNano()) // no earlier test has built it
 	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1.0", Marker: marker})
 
-	first := r.want(0, "plan")
+	first := r.want(0, "plan", "--verbose")
 	wantInOrder(t, first.stderr, "prod.app1: unknown -> ", "-nixos-system-prod-app1-1.0\n",
-		"prod.app1:   ", "--build")
+		"prod.app1:   ")
+	wantInOrder(t, first.stdout, "tf-hosts plan --build")
 	if !strings.Contains(first.stdout, "\nPlan: 1 to add") || strings.Contains(first.stdout, "planned_change") {
 		t.Errorf("OpenTofu's text is not for a person:\n%s", first.stdout)
 	}
@@ -39,7 +40,7 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 	deploy := r.sshCount(h)
 	lists := filepath.Join(r.workDir(), "packages")
 	wantFiles(t, lists, one)
-	if res := r.want(0, "plan"); strings.Contains(res.stderr, "prod.app1") {
+	if res := r.want(0, "plan"); strings.Contains(res.stdout+res.stderr, "prod.app1") {
 		t.Errorf("a plan without changes prints:\n%s", res.stderr)
 	}
 
@@ -50,12 +51,12 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	arrow := "-nixos-system-prod-app1-1.0 -> "
-	wantInOrder(t, r.want(2, "plan", "-detailed-exitcode").stderr, arrow, "prod.app1:   ")
+	wantInOrder(t, r.want(2, "plan", "--verbose", "-detailed-exitcode").stderr, arrow, "prod.app1:   ")
 	if _, err := os.Stat(two.Out); err == nil {
 		t.Fatal("a plan built")
 	}
 
-	planned := diffText(r.want(0, "plan", "--build").stderr)
+	planned := diffText(r.want(0, "plan", "--verbose", "--build").stderr)
 	wantInOrder(t, planned, arrow, "-nixos-system-prod-app1-2.0\n",
 		"2 changed, 1 added, 0 removed, 0 rebuilt; +301 KiB to ",
 		"  ~ nixos-system-prod-app1: 1.0 → 2.0, +", "  ~ tf-hosts-demo: 1.0 → 2.0, +0 B\n",
@@ -91,7 +92,7 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 		t.Errorf("changed = %+v, want %+v as the second", d.Changed, demo)
 	}
 
-	if diff := cmp.Diff(planned, diffText(r.want(0, "apply").stderr)); diff != "" {
+	if diff := cmp.Diff(planned, diffText(r.want(0, "apply", "--verbose").stderr)); diff != "" {
 		t.Errorf("diff of the apply (-plan +apply):\n%s", diff)
 	}
 	r.wantRuns(h, two, marker)
@@ -99,7 +100,7 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 	delete(r.nodes, "prod.app1")
 	r.onHost("prod.app2", h)
 	r.system("prod.app2", fleettest.ClosureSpec{})
-	if res := r.want(0, "plan"); !strings.Contains(res.stderr, "tf-hosts: prod.app1: ") {
+	if res := r.want(0, "plan", "--verbose"); !strings.Contains(res.stderr, "tf-hosts: prod.app1: ") {
 		t.Errorf("the node that leaves is not named:\n%s", res.stderr)
 	}
 }
@@ -152,7 +153,7 @@ func TestWhatRestarts(t *testing.T) {
 	two := r.system("prod.app1", fleettest.ClosureSpec{Version: "2", Behaviour: map[string]fleettest.Behaviour{
 		"dry-activate": {Shell: "echo " + said},
 	}})
-	wantInOrder(t, r.want(0, "plan", "--what-restarts").stderr, "1 -> ", "prod.app1: "+said)
+	wantInOrder(t, r.want(0, "plan", "--verbose", "--what-restarts").stderr, "1 -> ", "prod.app1: "+said)
 	if after, err := h.System(t.Context()); err != nil || after != before {
 		t.Errorf("the host has %+v, %v, want it as it was: %+v", after, err, before)
 	}

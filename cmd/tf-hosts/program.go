@@ -34,7 +34,7 @@ type program struct {
 	dir string
 	// log prints on stderr.
 	log *terminal.Printer
-	// json is --json, and verbose is --verbose; see forPerson.
+	// json is --json, and verbose is --verbose; see setDisplay.
 	json, verbose bool
 	// fault, when set, is called before each operation on a node; for tests.
 	fault func(op string) error
@@ -46,6 +46,9 @@ func newProgram() *program {
 		env: setup.Environment{Getenv: os.Getenv}, environ: os.Environ(),
 	}
 	p.log = terminal.NewPrinter(p.stderr)
+	if !p.isScreen(p.stderr) {
+		p.log.NoAnimation()
+	}
 	return p
 }
 

@@ -138,7 +138,7 @@ func TestStepsOfAStateAreServed(t *testing.T) {
 	r.want(0, "state-list")
 	r.more = map[string]any{"circuits": []string{"logins.circuit.hcl"}}
 	r.writeFile("logins.circuit.hcl", fmt.Sprintf("provider \"conn3x\" {\n  logins = [{ host = %q, host_key = %q, private_key_file = %q }]\n}\n", h.Addr(), h.HostKey(), fleet.KeyFile()))
-	out := r.want(0, "plan", "--", "-target=conn3x_file.web__kept", "-target=conn3x_file.web__removed")
+	out := r.want(0, "plan", "--verbose", "--", "-target=conn3x_file.web__kept", "-target=conn3x_file.web__removed")
 	if !strings.Contains(out.stdout, "2 to destroy") {
 		t.Errorf("the plan:\n%s%s", out.stdout, out.stderr)
 	}

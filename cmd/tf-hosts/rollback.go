@@ -45,7 +45,6 @@ func runRollback(ctx context.Context, p *program, to string, args []string) erro
 			return err
 		}
 		cfg.Stdout = p.log // OpenTofu's message about the taint is not a result
-		p.printForPerson(&cfg, nil)
 		return bootstrap.Rollback(ctx, cfg, args[0], to)
 	})
 }

@@ -47,7 +47,7 @@ func TestRollbackNode(t *testing.T) {
 	r.runner = map[string]any{}
 	r.wantPlan(0)
 
-	res = r.want(0, "rollback", "prod.app")
+	res = r.want(0, "rollback", "--verbose", "prod.app")
 	r.wantRuns(h, one, "one")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.Deployed})
 	if !strings.Contains(res.stderr, "tainted") || res.stdout != "" {
@@ -85,7 +85,7 @@ func TestRollbackNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.runner["limits"] = map[string]any{"connect": 5, "guard": 5}
-	res = r.want(tfhosts.ExitNodesFailed, "rollback", "prod.app")
+	res = r.want(tfhosts.ExitNodesFailed, "rollback", "--verbose", "prod.app")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.RolledBack})
 	r.wantRuns(h, four, "four")
 	for _, text := range []string{four.Out, `"prod.app"`, "tainted"} {
@@ -115,7 +115,7 @@ func TestRollbackOfTheBackendNode(t *testing.T) {
 	s.want(0, "apply")
 	lineage := s.served().Get("lineage").Str
 
-	res := s.want(0, "rollback", stateNode)
+	res := s.want(0, "rollback", "--verbose", stateNode)
 	s.wantVerdicts(deployed(stateNode))
 	if now, err := s.state.System(t.Context()); err != nil || now != one {
 		t.Errorf("the host has %+v, %v, want %+v", now, err, one)

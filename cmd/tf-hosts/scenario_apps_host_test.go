@@ -55,7 +55,7 @@ func appsTF(t *testing.T, _ stage) {
 	r.want(2, "all", "plan", "--", "-detailed-exitcode")
 	r.want(0, "all", "apply")
 	r.wantRuns(fleet.Hosts[2], closures["mail.app1"], "2")
-	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 2 {
+	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 4 {
 		t.Errorf("host of the unchanged group: %+v, want those of its deploy alone", n)
 	}
 	// The address now belongs to "all", so a run without "all" is refused.

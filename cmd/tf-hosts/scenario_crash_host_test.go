@@ -62,7 +62,7 @@ func TestKilledWhileTofuKeepsRunning(t *testing.T) {
 	r.onHost("prod.app2", fleet.Hosts[1])
 	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1"})
 	two := r.system("prod.app2", fleettest.ClosureSpec{Version: "1", Behaviour: slowSwitch()})
-	cmd, stderr := r.start("apply")
+	cmd, stderr := r.start("apply", "--verbose")
 	eventually(t, 5*time.Minute, "the activation", func() bool {
 		return strings.Contains(stderr.String(), "prod.app2: activate.wait") && strings.Contains(stderr.String(), "prod.app1: deployed")
 	})
@@ -119,7 +119,7 @@ func TestSecondMachine(t *testing.T) {
 
 	// The first machine dies in cycle 2.
 	first := s.with("BOOTSTRAP=1")
-	cmd, stderr := first.start("apply")
+	cmd, stderr := first.start("apply", "--verbose")
 	eventually(t, 5*time.Minute, "cycle 2 to activate", func() bool { return strings.Contains(stderr.String(), "prod.app1: activate.wait") })
 	first.killAll(cmd.Process.Pid)
 	wantExit(t, -1, cmd, stderr)
@@ -265,7 +265,7 @@ func TestKilledInCycleOne(t *testing.T) {
 	s.switching = slowSwitch()
 	s.version("1")
 	boot := s.with("BOOTSTRAP=1")
-	cmd, stderr := boot.start("apply")
+	cmd, stderr := boot.start("apply", "--verbose")
 	eventually(t, 5*time.Minute, "cycle 1 to activate", func() bool { return strings.Contains(stderr.String(), stateNode+": activate.wait") })
 	if err := cmd.Process.Signal(syscall.SIGKILL); err != nil {
 		t.Fatal(err)

@@ -33,7 +33,7 @@ func integrationsPlanDoesNotApply(t *testing.T, st stage) {
 
 	s.system("prod.app1", fleettest.ClosureSpec{Version: "2"})
 	serials, ledger, app := s.serials(), s.stateFile("ledger.json").Raw, s.sshCount(s.apps[0])
-	res := s.with("TF_VERB=plan").want(0)
+	res := s.with("TF_VERB=plan").want(0, "--verbose")
 	if !strings.Contains(res.stdout, `terraform_data.nixos["prod.app1"] must be replaced`) || strings.Contains(res.stdout, `nixos["prod.state"] must`) {
 		t.Errorf("plan does not show the one change:\n%s", res.stdout)
 	}
@@ -123,7 +123,7 @@ func integrationsReclaimOwnLock(t *testing.T, _ stage) {
 	r := newRig(t, fleet)
 	r.onHost("prod.app1", fleet.Hosts[0])
 	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1", Behaviour: map[string]fleettest.Behaviour{"activate": {SleepSeconds: 3}}})
-	cmd, stderr := r.start("apply")
+	cmd, stderr := r.start("apply", "--verbose")
 	eventually(t, time.Minute, "the activation", func() bool { return strings.Contains(stderr.String(), "prod.app1: activate.wait") })
 	r.killAll(cmd.Process.Pid)
 	wantExit(t, -1, cmd, stderr)

@@ -324,7 +324,7 @@ func TestKeysAndPasswordsLeak(t *testing.T) {
 		seen = processes(s.dir, stop)
 	}()
 	noisy := s.with("BOOTSTRAP=1", "TF_LOG=TRACE")
-	cmd, stdout, _ := noisy.command("apply")
+	cmd, stdout, _ := noisy.command("apply", "--verbose")
 	stderr := &watched{}
 	cmd.Stderr = stderr
 	if err := cmd.Start(); err != nil {
@@ -460,13 +460,13 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"taint", command},
 		{"untaint", command},
 		{"taint", command},
-		{"plan", "-out=second.plan"},
-		{"apply", "second.plan"},
+		{"plan", "--verbose", "-out=second.plan"},
+		{"apply", "--verbose", "second.plan"},
 		append([]string{"pass", "pass.circuit.hcl"}, login...),
 		{"refresh"},
 		{"drift"},
 		{"status", "--json"},
-		{"doctor"},
+		{"doctor", "--verbose"},
 		{"state", "list"},
 		{"state", "show", file},
 		{"state", "mv", line, `conn3x_line.moved["web1"]`},
@@ -485,7 +485,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"diff", "prod.app1"},
 		{"exec", "--on", "prod.app1", "--sudo", "--", "true"},
 		{"ssh", "prod.app1", "--", "true"},
-		{"destroy", "-auto-approve", "-target=" + file},
+		{"destroy", "--verbose", "-auto-approve", "-target=" + file},
 		{"state-restore"}, // the backend has its state
 		{"state", "migrate"},
 	} {
@@ -493,7 +493,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 	}
 	do(alone, 0, "run")
 	do(s.rig, tfhosts.ExitLocked, "force-unlock", "no-such-lock")
-	do(s.rig, tfhosts.ExitNodesFailed, "rollback", "prod.app1", "--to", "/nix/store/00000000000000000000000000000000-nothing")
+	do(s.rig, tfhosts.ExitNodesFailed, "rollback", "--verbose", "prod.app1", "--to", "/nix/store/00000000000000000000000000000000-nothing")
 	grouped := *s.rig // neither circuits nor a state of a run without groups
 	grouped.more, grouped.address = nil, s.server.URL+"/state/test/all"
 	for _, node := range s.nodes {

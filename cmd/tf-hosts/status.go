@@ -82,7 +82,6 @@ func runStatus(ctx context.Context, p *program) error {
 	}
 	cfg := bootstrap.Config{
 		Setup: s, StateDir: stateDir, SelfBackend: self || s.Bootstrap, Events: p.log.Event, Hosts: conns.hosts,
-		Stdout: p.stdout, Color: colored(p.env, p.stdout),
 	}
 	if on == "" { // for the hosts of steps, use the logins in the setup, or those of the last plan on this machine
 		cfg.Steps = conns.steps
@@ -90,18 +89,21 @@ func runStatus(ctx context.Context, p *program) error {
 			return errors.Join(err, conns.close())
 		}
 	}
-	p.printForPerson(&cfg, nil)
+	out := p.stdout
+	if !p.verbose && !p.json {
+		out = p.brief()
+	}
 	seen, err := bootstrap.Status(ctx, cfg, names)
 	if err := errors.Join(err, conns.close()); err != nil {
 		return err
 	}
 	switch {
 	case p.json:
-		err = seen.WriteJSON(p.stdout, "  ")
+		err = printJSON(out, "the nodes", seen)
 	case len(seen.Nodes)+len(seen.Steps) == 0: // the setup has only circuits
 		p.log.Notice("no step of a circuit has been applied yet")
 	default:
-		err = cfg.WriteStatus(seen)
+		err = p.tables(p.stdout).Status(out, seen)
 	}
 	if err != nil {
 		return err

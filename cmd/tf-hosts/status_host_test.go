@@ -108,7 +108,7 @@ func TestStatus(t *testing.T) {
 	if len(lines) != 4 || !strings.HasPrefix(lines[0], "NODE ") {
 		t.Fatalf("stdout is not a table of three nodes:\n%s", res.stdout)
 	}
-	for i, want := range []string{"prod.byhand  drifted: profile ", "prod.cut     unreachable ", "prod.good    ok "} {
+	for i, want := range []string{"prod.byhand   drifted: profile ", "prod.cut      unreachable ", "prod.good     ok "} {
 		if !strings.HasPrefix(lines[i+1], want) {
 			t.Errorf("line %d of the table is %q, want %q…", i+1, lines[i+1], want)
 		}
@@ -227,7 +227,7 @@ func TestDriftAndRedeploy(t *testing.T) {
 
 	// A pending change does not count as drift.
 	r.system("prod.app2", fleettest.ClosureSpec{Version: "2"})
-	if res = r.want(0, "drift"); !strings.Contains(res.stdout, "prod.app2  pending") {
+	if res = r.want(0, "drift"); !strings.Contains(res.stdout, "prod.app2   pending") {
 		t.Errorf("stdout of drift with a pending change:\n%s", res.stdout)
 	}
 }

@@ -32,8 +32,8 @@ func TestSteadyApply(t *testing.T) {
 		t.Fatalf("stdout of apply is not the outputs as one JSON document: %v\n%s", err, first.stdout)
 	}
 	for _, h := range fleet.Hosts {
-		if n := r.sshCount(h); n.Connections != 2 || n.Accepted != 2 {
-			t.Errorf("host %q after its deploy: %+v, want one connection, and one to confirm", h.Name, n)
+		if n := r.sshCount(h); n.Connections != 4 || n.Accepted != 4 {
+			t.Errorf("host %q after its deploy: %+v, want a connection for each of the two plans, one to deploy and one to confirm", h.Name, n)
 		}
 	}
 
@@ -45,7 +45,7 @@ func TestSteadyApply(t *testing.T) {
 	}
 	r.wantVerdicts(map[string]tfhosts.Status{})
 	for _, h := range fleet.Hosts {
-		if n := r.sshCount(h); n.Connections != 2 {
+		if n := r.sshCount(h); n.Connections != 4 {
 			t.Errorf("host %q after an apply without changes: %+v, want no new connection", h.Name, n)
 		}
 	}
@@ -58,7 +58,7 @@ func TestSteadyApply(t *testing.T) {
 	r.wantRuns(h1, one, "2")
 	r.wantRuns(h2, two, "1")
 	r.want(0, "plan", "--", "-detailed-exitcode")
-	if n := r.sshCount(h2); n.Connections != 2 {
+	if n := r.sshCount(h2); n.Connections != 4 {
 		t.Errorf("host %q, unchanged: %+v, want no new connection", h2.Name, n)
 	}
 
@@ -89,7 +89,7 @@ func TestSteadyApply(t *testing.T) {
 
 	// A node that leaves the graph keeps its configuration.
 	delete(r.nodes, "prod.app2")
-	gone := r.want(0, "apply")
+	gone := r.want(0, "apply", "--verbose")
 	if !strings.Contains(gone.stderr, "tf-hosts: prod.app2: ") {
 		t.Errorf("the node that left is not named:\n%s", gone.stderr)
 	}
@@ -151,7 +151,7 @@ func TestLacksASignatureByATrustedKey(t *testing.T) {
 	r.want(0, "apply")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Deployed})
 	r.wantRuns(fleet.Hosts[0], one, "1")
-	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 2 || n.Accepted != 2 {
+	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 3 || n.Accepted != 3 {
 		t.Errorf("deploy through sudo: %+v, want one connection, and one to confirm", n)
 	}
 

@@ -61,6 +61,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, args []string,
 		return err
 	}
 	cfg.Args = args
+	p.setDisplay(&cfg)
 	if created && verb.Name == "apply" { // nobody has seen what it deploys
 		cfg.Ask = p.ask(ctx)
 	}
@@ -76,11 +77,8 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, args []string,
 func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap.Config, err error) {
 	cfg = bootstrap.Config{
 		Setup: s, Verb: verb, CallerDir: p.dir, Environ: p.environ,
-		Stdout: p.stdout, Stderr: p.log, Stdin: p.stdin, Events: p.log.Event, Color: colored(p.env, p.stdout),
+		Stdout: p.stdout, Stderr: p.log, Stdin: p.stdin, Events: p.log.Event,
 		Deployment: p.env.Value("DEPLOYMENT"),
-	}
-	if verb.Name == "apply" || verb.Name == "destroy" { // these print the plan on stderr
-		cfg.Color = colored(p.env, p.stderr)
 	}
 	// A verb that --on cannot limit refuses the flag and ignores the variable.
 	if on, from := p.env.Lookup("TF_HOSTS_ON"); on != "" && (verb.Selects || from == setup.FromFlag) {

@@ -122,7 +122,7 @@ func TestVerdictOfADegradedNode(t *testing.T) {
 
 	three := r.system("prod.app1", fleettest.ClosureSpec{Version: "3", Marker: "three", Files: newKernel})
 	boots := h.Boots()
-	res := r.want(0, "apply", "--reboot-if-needed")
+	res := r.want(0, "apply", "--verbose", "--reboot-if-needed")
 	r.wantRuns(h, three, "three")
 	if h.Boots() != boots+1 || !strings.Contains(res.stderr, "kernel") {
 		t.Errorf("%d restarts, stderr:\n%s", h.Boots()-boots, res.stderr)

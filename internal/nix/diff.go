@@ -2,7 +2,9 @@ package nix
 
 import (
 	"maps"
+	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize"
 
@@ -75,4 +77,14 @@ func SizeDelta(n int64) string {
 		return "-" + humanize.IBytes(uint64(-n))
 	}
 	return "+" + humanize.IBytes(uint64(n))
+}
+
+// ShortPath shortens a store path to the start of its hash and its name.
+func ShortPath(path string) string {
+	base := filepath.Base(path)
+	hash, name, ok := strings.Cut(base, "-")
+	if path == "" || !ok || len(hash) < 8 {
+		return path
+	}
+	return hash[:8] + "…-" + name
 }

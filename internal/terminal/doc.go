@@ -1,3 +1,3 @@
-// Package terminal shows a run to a person: events and OpenTofu's output as lines, running
-// deploys as live lines, and what a deploy changes as a list of packages.
+// Package terminal shows a run on a terminal or in a log: events and OpenTofu's output as lines,
+// running deploys as live lines or heartbeats, and results as tables.
 package terminal

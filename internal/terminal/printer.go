@@ -65,9 +65,14 @@ func (p *Printer) PrintJSON() {
 }
 
 // Brief leaves out what the tables of a run also show: the diffs and verdicts of nodes. Operations of
-// the whole run get a live line. Brief has an effect only on a terminal.
+// the whole run get a live line, or a part of the heartbeat.
 func (p *Printer) Brief() {
-	<-p.queue.add(func() { p.brief = p.progress.w != nil })
+	<-p.queue.add(func() { p.brief = true })
+}
+
+// NoAnimation prints heartbeats in place of live lines, even on a terminal.
+func (p *Printer) NoAnimation() {
+	<-p.queue.add(func() { p.progress.w = nil })
 }
 
 // Colour prints errors and warnings in colours.
@@ -179,7 +184,7 @@ func (p *Printer) message(kind, text string) {
 
 // wrap breaks long lines if the printer writes to a terminal.
 func (p *Printer) wrap(text string) string {
-	if p.progress.w == nil {
+	if p.progress.size == nil {
 		return text
 	}
 	columns, _ := p.progress.size()
@@ -245,12 +250,12 @@ func (p *Printer) isInTables(e tfhosts.Event) bool {
 	switch e.Kind {
 	case tfhosts.EventDiff:
 		return e.Op == "plan" // others are about systems that their hosts have built
-	case tfhosts.EventVerdict, tfhosts.EventStep:
+	case tfhosts.EventStep:
 		return true
-	case tfhosts.EventPhase:
-		return e.Op == "verdict"
+	case tfhosts.EventVerdict: // the log of a job that is killed must show which nodes have finished
+		return p.progress.w != nil
 	case tfhosts.EventNotice:
-		return p.progress.noted(e)
+		return e.Op == "plan" && e.Node != "" || p.progress.noted(e)
 	case tfhosts.EventWarning: // the verdict repeats why a new system was not confirmed
 		return (e.Op == "health.after" || e.Op == "activate.confirm") && p.progress.noted(e)
 	}

@@ -236,8 +236,11 @@ func doing(op string) string {
 }
 
 // heartbeat returns all running deploys, sorted by node, as in
-// "prod.app1 copy 12 MiB of 300 MiB 4.0 MiB/s, 12s".
+// "prod.app1 copy 12 MiB of 300 MiB 4.0 MiB/s, 12s". Without deploys, it returns what the run does.
 func (p *progress) heartbeat() string {
+	if len(p.nodes) == 0 && p.run != nil && !p.asking {
+		return p.run.text(p.now())
+	}
 	var all []string
 	for _, name := range tfhosts.SortedNames(p.nodes) {
 		n := p.nodes[name]

@@ -189,3 +189,17 @@ func waitFor(t *testing.T, done func() bool) {
 		}
 	}
 }
+
+// A log does not have the lines of a build, and CI systems kill jobs that print nothing.
+func TestHeartbeatDuringABuild(t *testing.T) {
+	var b strings.Builder
+	p := NewPrinter(&b)
+	p.Brief()
+	p.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "build", Message: "building 2 systems"})
+	<-p.queue.add(p.tick)
+	<-p.queue.add(p.tick)
+	p.Close()
+	if n := strings.Count(b.String(), "building 2 systems"); n != 2 {
+		t.Errorf("%d lines for two heartbeats:\n%s", n, b.String())
+	}
+}

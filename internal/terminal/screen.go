@@ -3,6 +3,7 @@ package terminal
 import (
 	"bytes"
 	"io"
+	"io/fs"
 	"os"
 	"regexp"
 	"sync"
@@ -47,13 +48,26 @@ func Is(stream any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Columns returns the width of a terminal, or 80 if it is unknown or the stream is not a terminal.
-func Columns(stream any) int {
-	if s, ok := stream.(*screen); ok {
+// Columns returns a function for the current width of a terminal from Filter, or nil for other streams.
+func Columns(stream any) func() int {
+	s, ok := stream.(*screen)
+	if !ok {
+		return nil
+	}
+	return func() int {
 		columns, _ := s.size()
 		return columns
 	}
-	return defaultColumns
+}
+
+// IsPipe reports whether another program reads a stream.
+func IsPipe(stream any) bool {
+	f, ok := stream.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := f.Stat()
+	return err == nil && info.Mode()&(fs.ModeNamedPipe|fs.ModeSocket) != 0
 }
 
 const defaultColumns, defaultRows = 80, 24

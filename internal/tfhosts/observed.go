@@ -1,6 +1,9 @@
 package tfhosts
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
 // Observed describes what a node runs, and how that differs from the last deploy. It is a
 // row of "tf-hosts status".
@@ -55,4 +58,52 @@ type ObservedStep struct {
 	Unobservable []string `json:"unobservable,omitempty"`
 	// Error explains why the step could not be checked.
 	Error string `json:"error,omitempty"`
+}
+
+// StatusResult is what the verbs status and drift have found.
+type StatusResult struct {
+	Nodes []Observed `json:"nodes"`
+	// Steps are the host steps of the state.
+	Steps []ObservedStep `json:"steps,omitempty"`
+}
+
+// Code returns the exit code: 6 if a node or a step could not be checked, otherwise 2 if one has drifted.
+func (seen StatusResult) Code() int {
+	code := ExitOK
+	add := func(unseen bool, drift []string) {
+		switch {
+		case unseen:
+			code = WorstExit(code, ExitNodesFailed)
+		case len(drift) > 0:
+			code = WorstExit(code, ExitChanges)
+		}
+	}
+	for _, o := range seen.Nodes {
+		add(o.Status != "", o.Drift)
+	}
+	for _, o := range seen.Steps {
+		add(o.Error != "", o.Drift)
+	}
+	return code
+}
+
+// ReportErrors reports why nodes and steps could not be checked. It reports the same error only
+// once for all steps of a host.
+func (seen StatusResult) ReportErrors(events func(Event)) {
+	for _, o := range seen.Nodes {
+		if o.Status == "" {
+			continue
+		}
+		events(Event{Kind: EventError, Node: o.Node, Message: Printable(fmt.Sprintf("%s: %s", o.Status, o.Error))})
+		if o.Hint != "" {
+			events(Event{Kind: EventHint, Node: o.Node, Message: Printable(o.Hint)})
+		}
+	}
+	reported := map[string]bool{}
+	for _, o := range seen.Steps {
+		if o.Error != "" && !reported[o.Host+"\x00"+o.Error] {
+			reported[o.Host+"\x00"+o.Error] = true
+			events(Event{Kind: EventError, Message: Printable(fmt.Sprintf("steps on %s: %s: %s", o.Host, o.Address, o.Error))})
+		}
+	}
 }

@@ -16,6 +16,6 @@ run 0 all plan -- -detailed-exitcode
 # A change in one group does not affect the other.
 groups "$APP1_2"
 run 2 all plan -- -detailed-exitcode
-run 0 all apply
+run 0 all apply --verbose
 runs "$APP1_HOST" "$APP1_2" 2
 silent err 'mail.app2: connect'

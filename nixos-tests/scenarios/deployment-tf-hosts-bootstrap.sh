@@ -13,6 +13,6 @@ on "$STATE_HOST" 'ls /var/lib/private/tf-hosts-states/test/fleet/versions' | gre
 [ "$(find work -name terraform.tfstate.migrated | wc -l)" = 1 ] || fail "no marker"
 [ "$(find work -maxdepth 2 -name terraform.tfstate | wc -l)" = 0 ] || fail "a local state is left"
 run 0 plan -- -detailed-exitcode
-run 0 apply
+run 0 apply --verbose
 silent err '[cycle 1/2]'
 silent err ': connect'

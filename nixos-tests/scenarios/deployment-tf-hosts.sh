@@ -25,7 +25,7 @@ run 0 state-list
 says out 'terraform_data.nixos["prod.app1"]'
 says out 'terraform_data.nixos["prod.app2"]'
 run 0 plan -- -detailed-exitcode
-run 0 apply
+run 0 apply --verbose
 silent err 'prod.app1: connect'
 
 # Each host uses its own certificate.

@@ -6,7 +6,7 @@ run 5 plan
 BOOTSTRAP=1 run 0 apply
 selfServed "$APP1_2"
 versions=$(on "$STATE_HOST" 'ls /var/lib/private/tf-hosts-states/test/fleet/versions')
-TF_VERB=plan run 0
+TF_VERB=plan run 0 --verbose
 says out 'terraform_data.nixos["prod.app1"] must be replaced'
 silent out 'terraform_data.nixos["prod.state"] must be replaced'
 run 2 plan -- -detailed-exitcode

@@ -2,7 +2,7 @@
 own
 node prod.app1 "$APP1_HOST" "$APP1_KEY" "$APP1_SLOW"
 setup "$OWN"
-"$TF_HOSTS" apply >out 2>err &
+"$TF_HOSTS" apply --verbose >out 2>err &
 program=$!
 until grep -q 'prod.app1: activate.wait' err; do
 	kill -0 "$program" || fail "the apply ended early: $(cat err)"

@@ -10,7 +10,7 @@ says err BOOTSTRAP_ALLOW_LOST_STATE=1
 run 0 plan
 says err 'has no state'
 run 0 state-restore
-run 0 apply
+run 0 apply --verbose
 silent err 'prod.app1: connect'
 rm -r states/test/fleet
 run 3 apply

@@ -1,16 +1,43 @@
-package bootstrap
+package terminal
 
 import (
 	"cmp"
 	"fmt"
 	"io"
-	"path/filepath"
+	"math"
 	"strings"
-	"text/tabwriter"
 	"unicode/utf8"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
+
+// Tables prints the results of verbs. The zero value prints them for a log: without colours, and with
+// lines of any length.
+type Tables struct {
+	// Columns returns the width of the terminal. It is nil for other devices.
+	Columns func() int
+	Colour  bool
+	// FoldOutputs shortens the outputs of an apply, whose JSON would push the plan off the screen.
+	FoldOutputs bool
+	// Verbose shows the store paths in the status.
+	Verbose bool
+}
+
+// Width returns the greatest length of a line.
+func (t Tables) Width() int {
+	if t.Columns == nil {
+		return math.MaxInt
+	}
+	return t.Columns()
+}
+
+// inGroup returns tables that leave room for the name of a group in front of each line.
+func (t Tables) inGroup(group string) Tables {
+	if width := t.Width; group != "" {
+		t.Columns = func() int { return width() - len("["+group+"] ") }
+	}
+	return t
+}
 
 // Colours of a terminal. The text must contain everything that a colour shows.
 const (
@@ -24,12 +51,21 @@ const (
 // cell is a part of a row, with its colour or "".
 type cell struct{ text, colour string }
 
+// cells returns a row in one colour.
+func cells(colour string, texts ...string) []cell {
+	row := make([]cell, len(texts))
+	for i, text := range texts {
+		row[i] = cell{text, colour}
+	}
+	return row
+}
+
 // gap is the space between two columns.
 const gap = "   "
 
-// writeRows prints rows with aligned columns for a person. What does not fit into the terminal is cut
-// off, so the most important columns come first.
-func (c *Config) writeRows(w io.Writer, rows [][]cell) error {
+// write prints rows with aligned columns, and notes below them. What does not fit into the terminal is
+// cut off the rows, so the most important columns come first.
+func (t Tables) write(w io.Writer, rows [][]cell, notes ...string) error {
 	var widths []int
 	for _, row := range rows {
 		for i, part := range row {
@@ -43,13 +79,16 @@ func (c *Config) writeRows(w io.Writer, rows [][]cell) error {
 	}
 	var b strings.Builder
 	for _, row := range rows {
-		left := c.Width()
+		for len(row) > 0 && row[len(row)-1].text == "" { // no spaces at the end of a line
+			row = row[:len(row)-1]
+		}
+		left := t.Width()
 		for i, part := range row {
 			text := tfhosts.Printable(part.text)
 			if i < len(row)-1 {
 				text += strings.Repeat(" ", widths[i]-utf8.RuneCountInString(text)) + gap
 			}
-			if text = cut(text, left); part.colour != "" && c.Color {
+			if text = cut(text, left); part.colour != "" && t.Colour {
 				text = part.colour + text + "\x1b[0m"
 			}
 			b.WriteString(text)
@@ -59,20 +98,14 @@ func (c *Config) writeRows(w io.Writer, rows [][]cell) error {
 		}
 		b.WriteString("\n")
 	}
+	for _, note := range notes {
+		b.WriteString(tfhosts.Printable(note) + "\n")
+	}
 	_, err := io.WriteString(w, b.String())
 	if err != nil {
 		return fmt.Errorf("printing the table: %w", err)
 	}
 	return nil
-}
-
-// writeTable prints rows with aligned columns for programs and logs. Nothing is cut off.
-func writeTable(w io.Writer, rows [][]string) error {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	for _, row := range rows {
-		fmt.Fprintln(t, tfhosts.Printable(strings.Join(row, "\t"))) //nolint:errcheck // tabwriter keeps the error for Flush
-	}
-	return t.Flush()
 }
 
 // cut shortens a text to a number of characters. It cuts a list after one of its items.
@@ -86,16 +119,6 @@ func cut(text string, width int) string {
 		text = text[:i+2]
 	}
 	return text + "…"
-}
-
-// shortPath shortens a store path to the start of its hash and its name.
-func shortPath(path string) string {
-	base := filepath.Base(path)
-	hash, name, ok := strings.Cut(base, "-")
-	if path == "" || !ok || len(hash) < 8 {
-		return path
-	}
-	return hash[:8] + "…-" + name
 }
 
 func orDash(text string) string {

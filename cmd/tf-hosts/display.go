@@ -1,0 +1,73 @@
+package main
+
+import (
+	"context"
+	"io"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/terminal"
+)
+
+// addVerbose adds --verbose to a verb that prints tables.
+func addVerbose(c *cobra.Command, verbose *bool) {
+	c.Flags().BoolVar(verbose, "verbose", false, "show everything: OpenTofu's own output, all packages and each operation")
+}
+
+// isScreen reports whether w is a terminal that somebody watches. Some CI systems record their logs
+// through a terminal. Only the look of the output may depend on the result.
+func (p *program) isScreen(w io.Writer) bool {
+	return terminal.Is(w) && p.env.Getenv("CI") == "" && p.env.Getenv("TERM") != "dumb"
+}
+
+// tables returns the look of tables on w.
+func (p *program) tables(w io.Writer) terminal.Tables {
+	t := terminal.Tables{Colour: colored(p.env, w) && !p.json, Verbose: p.verbose}
+	if p.isScreen(w) && !p.json && !p.verbose {
+		t.Columns = terminal.Columns(w)
+	}
+	return t
+}
+
+// setDisplay sets how much a run prints, which depends on its verb and flags, and how that looks, which
+// depends on the devices.
+func (p *program) setDisplay(cfg *bootstrap.Config) {
+	asJSON := bootstrap.IsFlagOn(cfg.Args, "json", false)
+	deploys := slices.Contains([]string{"apply", "destroy", "rollback"}, cfg.Verb.Name)
+	tables := p.tables(p.stdout)
+	if deploys || asJSON { // stdout is for JSON
+		tables = p.tables(p.stderr)
+	}
+	cfg.Verbose = p.verbose || p.json || asJSON || !deploys && cfg.Verb.Name != "plan"
+	tables.Colour = tables.Colour && !bootstrap.IsFlagOn(cfg.Args, "no-color", false)
+	tables.FoldOutputs = !cfg.Verbose && p.isScreen(p.stdout)
+	cfg.Display, cfg.Color = tables, tables.Colour
+	if !cfg.Verbose {
+		cfg.Stdout = p.brief()
+	}
+}
+
+// brief leaves out the events that tables show. It returns the writer for the result of the verb.
+func (p *program) brief() io.Writer {
+	p.log.Brief()
+	if colored(p.env, p.stderr) {
+		p.log.Colour()
+	}
+	if terminal.IsPipe(p.stdout) { // live lines would erase what tee or a pager prints
+		p.log.NoAnimation()
+	}
+	if terminal.Is(p.stdout) && terminal.Is(p.stderr) {
+		return p.log // keeps the result above the live lines
+	}
+	return p.stdout
+}
+
+// hasTerminal reports whether a question can be asked.
+func (p *program) hasTerminal() bool { return terminal.Is(p.stdin) && terminal.Is(p.stderr) }
+
+// ask returns a function that asks a question until ctx ends.
+func (p *program) ask(ctx context.Context) func(question string) (bool, error) {
+	return func(question string) (bool, error) { return p.log.Ask(ctx, p.stdin, question) }
+}

@@ -1,0 +1,175 @@
+package terminal
+
+import (
+	"fmt"
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// unchangedShown is how many unchanged nodes have a line of their own in a plan.
+const unchangedShown = 5
+
+// Plan prints a line for each node that changes, then the unchanged nodes, then a summary of the other
+// resources.
+func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
+	t = t.inGroup(plan.Group)
+	if len(plan.Nodes) == 0 && !plan.ChangesOthers {
+		return t.write(w, nil, tfhosts.Wrap(plan.IfEmpty, t.Width()))
+	}
+	var rows [][]cell
+	if plan.ChangesOthers { // OpenTofu's text about them is above
+		rows = append(rows, nil)
+	}
+	for _, n := range plan.Nodes {
+		rows = append(rows, planRow(n))
+	}
+	if n := len(plan.Unchanged); n > unchangedShown || n > 0 && len(plan.Nodes) == 0 {
+		rows = append(rows, cells(dim, english.Plural(n, "node", "")+" unchanged"))
+	} else {
+		for _, name := range plan.Unchanged {
+			rows = append(rows, []cell{{name, ""}, {"unchanged", dim}})
+		}
+	}
+	return t.write(w, rows, t.planNotes(plan)...)
+}
+
+// planNotes explains why systems do not build, which commands show more, and what happens to the other
+// resources.
+func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
+	unbuilt, unknown := false, ""
+	for _, n := range plan.Nodes {
+		switch {
+		case n.Unbuilt:
+			unbuilt = true
+		case n.Diff.Unavailable != "" && n.Diff.Old == "" && unknown == "":
+			unknown = n.Name
+		}
+		if n.BuildErr != nil {
+			first, log, _ := strings.Cut(n.BuildErr.Error(), "\n")
+			notes = append(notes, tfhosts.Wrap(n.Name+" does not build: "+first, t.Width()))
+			for line := range strings.Lines(log) {
+				notes = append(notes, "  | "+strings.TrimRight(line, "\n"))
+			}
+		}
+	}
+	if unbuilt {
+		notes = append(notes, "To see which packages change: tf-hosts plan --build")
+	}
+	if unknown != "" {
+		notes = append(notes, "To compare with what the host runs now: tf-hosts diff "+unknown)
+	}
+	if plan.Others != "" {
+		notes = append(notes, "Other resources: "+plan.Others)
+	}
+	return notes
+}
+
+// planRow describes the change of a node: its versions, and how many and which packages change.
+func planRow(c tfhosts.PlannedNode) []cell {
+	if c.Leaves {
+		return []cell{{c.Name, bold}, {"will be removed from the state; the host keeps running", yellow}}
+	}
+	d := c.Diff
+	row := []cell{{c.Name, bold}, {versionChange(c), yellow}}
+	switch {
+	case c.BuildErr != nil:
+		return append(row, cell{"does not build", red})
+	case d.Unavailable != "" || d.Old == d.New:
+		return row
+	}
+	var counts []string
+	for _, c := range []struct {
+		n    int
+		what string
+	}{{len(d.Changed), "changed"}, {len(d.Added), "added"}, {len(d.Removed), "removed"}} {
+		if c.n > 0 {
+			counts = append(counts, fmt.Sprintf("%d %s", c.n, c.what))
+		}
+	}
+	if len(counts) == 0 {
+		counts = []string{fmt.Sprintf("%d rebuilt", d.Rebuilt)}
+	}
+	// Configuration files have no version, and are less interesting than packages.
+	var packages, files []string
+	for _, p := range slices.Concat(d.Changed, d.Added, d.Removed) {
+		switch {
+		case strings.HasPrefix(p.Name, "nixos-system-"):
+		case len(p.Old)+len(p.New) > 0:
+			packages = append(packages, p.Name)
+		default:
+			files = append(files, p.Name)
+		}
+	}
+	names := slices.Concat(packages, files)
+	if len(names) > diffShown {
+		names = append(names[:diffShown], "…")
+	}
+	return append(row, cell{strings.Join(counts, ", "), ""}, cell{nix.SizeDelta(d.SizeDelta), ""}, cell{strings.Join(names, ", "), ""})
+}
+
+// versionChange describes the change of a system by the versions in its name.
+func versionChange(c tfhosts.PlannedNode) string {
+	d := c.Diff
+	from, to := versionOf(d.Old), versionOf(d.New)
+	again := map[string]string{
+		"failed":      "because the last deploy or rollback failed",
+		"rolled_back": "because you rolled back",
+		"interrupted": "because the last apply was interrupted",
+		"tainted":     "because it is marked as tainted",
+		"requested":   "as requested",
+	}
+	switch {
+	case d.Old == "":
+		return "→ " + to
+	case from != to:
+		return from + " → " + to
+	case d.Old == d.New && c.Before.Host == "":
+		return "not in the state; the host already runs " + to
+	case d.Old == d.New && again[d.Reason] != "":
+		return to + " (again, " + again[d.Reason] + ")"
+	case d.Old == d.New:
+		return to + ", " + strings.Join(newSettings(c), ", ")
+	}
+	return to + ", new configuration"
+}
+
+// newSettings names the settings of a node that have changed, besides its system.
+func newSettings(c tfhosts.PlannedNode) []string {
+	var changed []string
+	if c.Before.Host != c.After.Host {
+		changed = append(changed, c.Before.Host+" → "+c.After.Host)
+	}
+	if c.Before.HostKey != c.After.HostKey {
+		changed = append(changed, "new host key")
+	}
+	if c.Before.SSHOpts != c.After.SSHOpts {
+		changed = append(changed, "new SSH options")
+	}
+	if changed == nil {
+		changed = []string{"new nixos_conf"}
+	}
+	return changed
+}
+
+var (
+	systemVersion = regexp.MustCompile(`^(?:.*-)?([0-9][^-]*(?:-git)?)$`)
+	revision      = regexp.MustCompile(`^([0-9]+\.[0-9]+\.[0-9]{8})\.[0-9a-z]+$`)
+)
+
+// versionOf returns the version in the name of a system's store path or derivation. The name is
+// nixos-system-HOST-VERSION, and VERSION often ends with a revision of nixpkgs, which is left out.
+func versionOf(path string) string {
+	_, name, _ := strings.Cut(strings.TrimSuffix(filepath.Base(path), ".drv"), "-")
+	if m := systemVersion.FindStringSubmatch(name); m != nil {
+		return revision.ReplaceAllString(m[1], "$1")
+	}
+	return name
+}

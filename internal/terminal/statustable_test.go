@@ -1,0 +1,97 @@
+package terminal
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func TestObservedTable(t *testing.T) {
+	at := time.Date(2026, 1, 2, 3, 4, 0, 0, time.Local)
+	const one, two = "/nix/store/0123456789abcdefghijklmnopqrstuv-one", "/nix/store/zyxwvutsrqponmlkjihgfedcba987654-two"
+	seen := []tfhosts.Observed{
+		{Node: "a", Wanted: one, Running: one, Default: one, Booted: two, NeedsReboot: true, Since: at},
+		{Node: "b", Wanted: one, Running: two, Booted: two, Drift: []string{"running", "units"}, FailedUnits: []string{"x.service", "y\x1b.service"}, Pending: two},
+		{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
+		{Node: "d", Tainted: true, Pending: one},
+		{Node: "e", Pending: one},
+		{Node: "f", Wanted: one, Running: one, Pending: two},
+		{Node: "g"},
+	}
+	var b bytes.Buffer
+	if err := (Tables{Verbose: true}).Status(&b, tfhosts.StatusResult{Nodes: seen}); err != nil {
+		t.Fatal(err)
+	}
+	want := `NODE  STATE                           RUNNING        DEFAULT  BOOTED                       SINCE             FAILED UNITS
+b     drifted: running,units; pending  zyxwvuts…-two  -        same                         -                 x.service y�.service
+c     auth_failed                     -              -        -                            -                 -
+d     tainted                         -              -        -                            -                 -
+e     unknown; pending                -              -        -                            -                 -
+f     pending                         01234567…-one  -        -                            -                 -
+g     unknown                         -              -        -                            -                 -
+a     ok                              01234567…-one  same     zyxwvuts…-two, needs reboot  2026-01-02 03:04  -
+`
+	if diff := cmp.Diff(strings.Fields(want), strings.Fields(b.String())); diff != "" {
+		t.Errorf("(-want +got):\n%s\n%s", diff, b.String())
+	}
+	if lines := strings.Split(b.String(), "\n"); strings.Index(lines[0], "RUNNING") != len("b      drifted: running,units; pending   ") {
+		t.Errorf("the columns are not aligned:\n%s", b.String())
+	}
+	for _, c := range []struct {
+		of   []tfhosts.Observed
+		want int
+	}{
+		{seen, tfhosts.ExitNodesFailed}, {seen[:2], tfhosts.ExitChanges}, {seen[3:], tfhosts.ExitOK}, {nil, tfhosts.ExitOK},
+	} {
+		if got := (tfhosts.StatusResult{Nodes: c.of}).Code(); got != c.want {
+			t.Errorf("Code of %d nodes = %d, want %d", len(c.of), got, c.want)
+		}
+	}
+	b.Reset()
+	if err := tfhosts.WriteJSON(&b, tfhosts.StatusResult{Nodes: seen}, ""); err != nil || !json.Valid(b.Bytes()) || strings.Count(b.String(), "\n") != 1 {
+		t.Errorf("as JSON: %v\n%s", err, b.String())
+	}
+}
+
+func TestObservedSteps(t *testing.T) {
+	seen := tfhosts.StatusResult{Nodes: []tfhosts.Observed{{Node: "a"}}, Steps: []tfhosts.ObservedStep{
+		{Address: `conn3x_file.web__x["deb1/a"]`, Host: "h1", Drift: []string{"mode", "sha256"}, Summary: "/etc/x: content and mode have changed"},
+		{Address: "conn3x_file.y\x1b", Host: "h2"},
+		{Address: "conn3x_file.z", Host: "h1", Error: "nobody answers"},
+		{Address: "conn3x_file.u", Host: "h1", Error: "nobody answers"},
+	}}
+	var b bytes.Buffer
+	if err := (Tables{}).Status(&b, seen); err != nil {
+		t.Fatal(err)
+	}
+	_, got, _ := strings.Cut(b.String(), "HOST")
+	want := `   ADDRESS   STEPS   STATE
+deb1   h1        3       1 drifted; 2 not checked
+h2     h2        1       ok
+deb1: /etc/x: content and mode have changed
+To see the differences: tf-hosts plan
+`
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+	var reported []string
+	seen.ReportErrors(func(e tfhosts.Event) { reported = append(reported, e.Message) })
+	if diff := cmp.Diff([]string{"steps on h1: conn3x_file.z: nobody answers"}, reported); diff != "" {
+		t.Errorf("reported (-want +got):\n%s", diff)
+	}
+	for n, want := range []int{tfhosts.ExitOK, tfhosts.ExitChanges, tfhosts.ExitChanges, tfhosts.ExitNodesFailed} {
+		if got := (tfhosts.StatusResult{Steps: seen.Steps[:n]}).Code(); got != want {
+			t.Errorf("Code of %d steps = %d, want %d", n, got, want)
+		}
+	}
+	b.Reset()
+	if err := (Tables{}).Status(&b, tfhosts.StatusResult{Steps: seen.Steps[:1]}); err != nil || strings.Contains(b.String(), "NODE") {
+		t.Errorf("a fleet without nodes (%v):\n%s", err, b.String())
+	}
+}

@@ -1,0 +1,26 @@
+package tfhosts
+
+// Plan is what the table of a plan shows.
+type Plan struct {
+	// Group is the group of nodes, with "tf-hosts all".
+	Group string
+	// Nodes are the nodes that change, and Unchanged the names of the others.
+	Nodes     []PlannedNode
+	Unchanged []string
+	// ChangesOthers is set if resources besides the nodes change. Others counts those that are not steps.
+	ChangesOthers bool
+	Others        string
+	// IfEmpty replaces the table if no resource changes.
+	IfEmpty string
+}
+
+// PlannedNode is a node that a plan deploys, or that leaves the state.
+type PlannedNode struct {
+	Name          string
+	Leaves        bool
+	Before, After Node
+	Diff          Diff
+	// Unbuilt is set if the packages are unknown only because the plan has built nothing.
+	Unbuilt  bool
+	BuildErr error
+}
