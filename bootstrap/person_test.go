@@ -46,15 +46,15 @@ func (r *rig) onTerminalBy(t *testing.T, code int, columns, rows int, verb strin
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(&shown, master) //nolint:errcheck // ends with EIO when the tty is closed
+		_, _ = io.Copy(&shown, master) // ends with EIO when the tty is closed
 	}()
 	screen := terminal.Filter(tty)
 	p := terminal.NewPrinter(screen)
 	p.Brief()
 	r.onEvent = p.Event
 	r.configure = func(cfg *Config) {
-		cfg.Stdout, cfg.Stderr, cfg.Color = p, p, true
-		cfg.Width = func() int { return terminal.Columns(screen) }
+		cfg.Stdout, cfg.Stderr, cfg.Color, cfg.Verbose = p, p, true, false
+		cfg.Display = terminal.Tables{Columns: terminal.Columns(screen), Colour: true, FoldOutputs: true}
 	}
 	defer func() { r.onEvent, r.configure = nil, nil }()
 	v, _ := tfhosts.LookupVerb(verb)

@@ -32,6 +32,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
@@ -451,7 +452,7 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 		Setup: r.setup, Verb: v, Args: args, StateDir: r.stateDir(), CallerDir: r.dir,
 		Bootstrap: r.boot, AllowLost: r.allowLost, ReclaimOwnLock: r.reclaim, Fault: r.fault, Wait: 20 * time.Second,
 		Executable: []string{self}, Engine: r.find, Environ: append(append(os.Environ(), asRun+"=1"), r.environ...),
-		Stdout: stdout, Stderr: stderr, Ask: r.ask, BuildPlan: r.buildPlan,
+		Stdout: stdout, Stderr: stderr, Display: terminal.Tables{}, Verbose: true, Ask: r.ask, BuildPlan: r.buildPlan,
 		Events: func(e tfhosts.Event) {
 			r.mu.Lock()
 			r.events = append(r.events, e)
@@ -619,7 +620,7 @@ func (r *rig) signalTofu(s syscall.Signal, done func() bool) {
 		r.tb.Errorf("no tofu runs: %v", err)
 		return
 	}
-	syscall.Kill(pid, s) //nolint:errcheck // it may have ended
+	_ = syscall.Kill(pid, s) // it may have ended
 	for deadline := time.Now().Add(time.Minute); pid != 0 && err == nil && !done(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			r.tb.Errorf("tofu ignores signal %q", s)
@@ -682,7 +683,7 @@ func (r *rig) process(t testing.TB, op string, change func(*order)) (int, string
 		mu.Lock()
 		defer mu.Unlock()
 		req := runner.Request{Name: what[0], Node: tfhosts.Node{ConfigIdentity: what[1]}}
-		json.NewEncoder(w).Encode(r.deploy(context.Background(), req).Status) //nolint:errcheck // the process may be dead
+		_ = json.NewEncoder(w).Encode(r.deploy(context.Background(), req).Status) // the process may be dead
 	})
 	control := httptest.NewServer(mux)
 	defer control.Close()
@@ -701,7 +702,7 @@ func (r *rig) process(t testing.TB, op string, change func(*order)) (int, string
 	cmd.Env = append(append(os.Environ(), r.environ...), asProcess+"="+string(b))
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	cmd.Run() //nolint:errcheck // the exit code is enough
+	_ = cmd.Run() // the exit code is enough
 	return cmd.ProcessState.ExitCode(), out.String()
 }
 
@@ -741,7 +742,7 @@ func processMain() int {
 			return
 		}
 		defer resp.Body.Close()
-		json.NewDecoder(resp.Body).Decode(answer) //nolint:errcheck // then the answer stays as it is
+		_ = json.NewDecoder(resp.Body).Decode(answer) // then the answer stays as it is
 	}
 	fault := func(op string) error {
 		post("/op", op, nil)
@@ -751,7 +752,7 @@ func processMain() int {
 		case o.Fail:
 			return errors.New("the test fails this operation")
 		}
-		syscall.Kill(os.Getpid(), syscall.SIGKILL) //nolint:errcheck // never comes back
+		_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // never comes back
 		select {}
 	}
 	hosts := &modelHosts{
@@ -787,7 +788,7 @@ func processMain() int {
 	cfg := Config{
 		Setup: o.Setup, StateDir: o.StateDir, CallerDir: o.Dir, Executable: []string{self}, Engine: tofu.FindConfig{Explicit: o.Tofu},
 		Environ: append(environ, asRun+"=1"), Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim, Wait: 20 * time.Second,
-		Stdout: os.Stdout, Stderr: os.Stderr, Fault: fault, Hosts: hosts,
+		Stdout: os.Stdout, Stderr: os.Stderr, Display: terminal.Tables{}, Verbose: true, Fault: fault, Hosts: hosts,
 		Events: func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "event:", e.Kind, e.Node, e.Op, e.Message) },
 	}
 	switch o.Verb {

@@ -324,7 +324,7 @@ func TestKeysAndPasswordsLeak(t *testing.T) {
 		seen = processes(s.dir, stop)
 	}()
 	noisy := s.with("BOOTSTRAP=1", "TF_LOG=TRACE")
-	cmd, stdout, _ := noisy.command("apply")
+	cmd, stdout, _ := noisy.command("apply", "--verbose")
 	stderr := &watched{}
 	cmd.Stderr = stderr
 	if err := cmd.Start(); err != nil {
@@ -460,13 +460,13 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"taint", command},
 		{"untaint", command},
 		{"taint", command},
-		{"plan", "-out=second.plan"},
-		{"apply", "second.plan"},
+		{"plan", "--verbose", "-out=second.plan"},
+		{"apply", "--verbose", "second.plan"},
 		append([]string{"pass", "pass.circuit.hcl"}, login...),
 		{"refresh"},
 		{"drift"},
 		{"status", "--json"},
-		{"doctor"},
+		{"doctor", "--verbose"},
 		{"state", "list"},
 		{"state", "show", file},
 		{"state", "mv", line, `conn3x_line.moved["web1"]`},
@@ -485,7 +485,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"diff", "prod.app1"},
 		{"exec", "--on", "prod.app1", "--sudo", "--", "true"},
 		{"ssh", "prod.app1", "--", "true"},
-		{"destroy", "-auto-approve", "-target=" + file},
+		{"destroy", "--verbose", "-auto-approve", "-target=" + file},
 		{"state-restore"}, // the backend has its state
 		{"state", "migrate"},
 	} {
@@ -493,7 +493,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 	}
 	do(alone, 0, "run")
 	do(s.rig, tfhosts.ExitLocked, "force-unlock", "no-such-lock")
-	do(s.rig, tfhosts.ExitNodesFailed, "rollback", "prod.app1", "--to", "/nix/store/00000000000000000000000000000000-nothing")
+	do(s.rig, tfhosts.ExitNodesFailed, "rollback", "--verbose", "prod.app1", "--to", "/nix/store/00000000000000000000000000000000-nothing")
 	grouped := *s.rig // neither circuits nor a state of a run without groups
 	grouped.more, grouped.address = nil, s.server.URL+"/state/test/all"
 	for _, node := range s.nodes {
@@ -603,8 +603,8 @@ func unzipped(b []byte) string {
 	var all strings.Builder
 	for _, f := range r.File {
 		if rc, err := f.Open(); err == nil {
-			io.Copy(&all, rc) //nolint:errcheck // what can be read is looked into
-			rc.Close()        //nolint:errcheck // only read
+			_, _ = io.Copy(&all, rc) // what can be read is looked into
+			rc.Close()
 		}
 	}
 	return all.String()
@@ -629,7 +629,7 @@ func relayLetsNobodyIn(t *testing.T, port int, user string) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			resp.Body.Close() //nolint:errcheck // nothing was read
+			resp.Body.Close()
 			if resp.StatusCode != http.StatusUnauthorized {
 				t.Errorf("%s at the relay as %q: %s, want 401", method, c[0], resp.Status)
 			}

@@ -88,7 +88,7 @@ func terminalFor(t *testing.T, columns, rows int) (p *Printer, tty *os.File, rec
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
-		io.Copy(received, master) //nolint:errcheck // ends with EIO when the tty is closed
+		_, _ = io.Copy(received, master) // ends with EIO when the tty is closed
 	}()
 	p = NewPrinter(Filter(tty))
 	begin := time.Now()
@@ -100,7 +100,7 @@ func terminalFor(t *testing.T, columns, rows int) (p *Printer, tty *os.File, rec
 			t.Fatal(err)
 		}
 		<-read
-		master.Close() //nolint:errcheck // everything was read
+		_ = master.Close() // everything was read
 		s, err := emulator.Show(received.String(), columns, rows)
 		if err != nil {
 			t.Fatal(err)
@@ -124,10 +124,10 @@ func TestLiveLinesOnATerminal(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		io.WriteString(p, "terraform_data.x: Creat") //nolint:errcheck // never fails
+		_, _ = io.WriteString(p, "terraform_data.x: Creat") // never fails
 		p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Message: "a notice"})
 		p.Event(step(fmt.Sprintf("prod.%02d", n), "connect"))
-		io.WriteString(p, "ing...\n") //nolint:errcheck // never fails
+		_, _ = io.WriteString(p, "ing...\n") // never fails
 		want = append(want, "tf-hosts: a notice", "terraform_data.x: Creating...")
 	}
 	p.Event(verdict("prod.a"))
@@ -187,5 +187,19 @@ func waitFor(t *testing.T, done func() bool) {
 		if time.Now().After(deadline) {
 			t.Fatal("timed out")
 		}
+	}
+}
+
+// A log does not have the lines of a build, and CI systems kill jobs that print nothing.
+func TestHeartbeatDuringABuild(t *testing.T) {
+	var b strings.Builder
+	p := NewPrinter(&b)
+	p.Brief()
+	p.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "build", Message: "building 2 systems"})
+	<-p.queue.add(p.tick)
+	<-p.queue.add(p.tick)
+	p.Close()
+	if n := strings.Count(b.String(), "building 2 systems"); n != 2 {
+		t.Errorf("%d lines for two heartbeats:\n%s", n, b.String())
 	}
 }
