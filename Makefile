@@ -1,6 +1,6 @@
 # Everybody can start with "make demo" and "make test". Both first install what they need.
 .DEFAULT_GOAL := help
-.PHONY: help build release deps test test-nixos unit demo fleet docs pictures macos lint bench faults update clean clean-cache
+.PHONY: help build release deps test test-slow test-race test-nixos unit demo fleet docs pictures macos lint bench update clean clean-cache
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 # As root, the tests on real hosts must run: if something is missing, they fail instead of being skipped.
@@ -11,11 +11,16 @@ TESTFLAGS ?=
 export CGO_ENABLED ?= 0
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 # The tests sync many small files, which is much quicker in memory. They need less than 4 GB there.
-test unit: export GOTMPDIR := $(or $(TMPDIR),/tmp)
-test unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
+test test-slow test-race unit: export GOTMPDIR := $(or $(TMPDIR),/tmp)
+test test-slow test-race unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
 	[ "$$(df -Pk /dev/shm | awk 'END { print $$4 }')" -gt 4000000 ]; then echo /dev/shm; else echo "$${TMPDIR:-/tmp}"; fi 2>/dev/null)
 # Without -buildvcs=false, a clone, a worktree and an archive of one commit would give different binaries.
 BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
+# "make test-slow" runs the tests that match this pattern, and "make test" runs all others.
+SLOW := ^TestSlow|OnEachHost$$/^(bookworm|busybox)$$
+# Tests on real hosts often wait, so run more of them than there are cores. The longest packages come first.
+TEST := n=$$(($$(getconf _NPROCESSORS_ONLN) + 1)); TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$n -parallel $$n -timeout 45m
+PACKAGES := ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./...
 
 help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -36,13 +41,20 @@ release: ## Build ./dist: the binaries for Linux and macOS, with checksums and l
 deps: ## Install what is missing: Debian packages, OpenTofu, the base image of the hosts
 	@tools/deps
 
-test: ## Run all tests; as root, also those on real hosts
+test: ## Test every feature; as root, also on real hosts
 	@tools/deps tests
 	go vet ./...
 	@files=$$(git ls-files -co --exclude-standard '*.go' | xargs gofmt -l); \
 	if [ -n "$$files" ]; then echo "not formatted by gofmt: $$files" >&2; exit 1; fi
-	@# Tests on real hosts often wait, so run one package more than there are cores. The longest packages come first.
-	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$(($$(nproc) + 1)) -timeout 75m $(TESTFLAGS) ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./...
+	$(TEST) -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+
+test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs, other distributions
+	@tools/deps tests
+	$(TEST) -run '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+
+test-race: ## Run the quick tests with the race detector
+	@tools/deps race
+	CGO_ENABLED=1 go test -race -short -skip '$(SLOW)' $(TESTFLAGS) ./...
 
 test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in TF_HOSTS_NIXPKGS
 	@tools/deps tests
@@ -50,7 +62,7 @@ test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in T
 
 unit: ## Run the quick tests: no root, no hosts, no OpenTofu
 	@# Many tests wait, so run more of them than there are cores.
-	cores=$$(getconf _NPROCESSORS_ONLN); go test -short -p $$((cores + 1)) -parallel $$((cores * 3)) $(TESTFLAGS) ./...
+	cores=$$(getconf _NPROCESSORS_ONLN); go test -short -skip '$(SLOW)' -p $$((cores + 1)) -parallel $$((cores * 3)) $(TESTFLAGS) ./...
 
 demo: deps build ## Boot a state server and two hosts, and deploy to them
 	go run ./internal/fleettest/demo
@@ -83,9 +95,6 @@ lint: ## Run golangci-lint (built once from tools/lint), and check the language 
 
 bench: deps ## Compare with bare OpenTofu; prints the ratios
 	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -run '^$$' -bench . -benchtime 1x -timeout 30m $(TESTFLAGS) ./...
-
-faults: deps ## Run the tests that stop the program at each of its named operations
-	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -v -run 'Fault|CutMatrix' -count=1 -timeout 30m $(TESTFLAGS) ./...
 
 update: ## Write the generated files that tests compare: goldens, reference and man pages, hashes
 	@dirs=$$(git grep -l 'flag.Bool("update"' -- '*_test.go' | xargs -rn1 dirname | sort -u | sed 's|^|./|'); \

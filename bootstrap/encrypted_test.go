@@ -71,10 +71,10 @@ func (r *rig) read(t *testing.T, path ...string) []byte {
 	return b
 }
 
-// TestFaultEncryptedState takes an encrypted state, which only tofu can read or write, through a
+// TestSlowFaultEncryptedState takes an encrypted state, which only tofu can read or write, through a
 // bootstrap, faults, salvage, restore and destroy. The state must always be the exact bytes that
 // tofu wrote.
-func TestFaultEncryptedState(t *testing.T) {
+func TestSlowFaultEncryptedState(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}

@@ -46,7 +46,7 @@ func faultRows() []faultRow {
 		f3 = append(f3, faultCell{name: fmt.Sprintf("POST %d", code), run: during(foreigntest.Post, always(salvage), to(code))})
 	}
 	onlyOurs := func(why string) map[string]string { return map[string]string{gitlab: why, nimbolus: why} }
-	walk := map[string]string{ours: "every operation of it: TestFaultWalk"}
+	walk := map[string]string{ours: "every operation of it: TestSlowFaultWalk"}
 	return []faultRow{
 		{name: "F1", cells: []faultCell{
 			{name: "LOCK answer lost", run: during(foreigntest.Lock, codes{}, lost)},
@@ -143,7 +143,7 @@ func faultRows() []faultRow {
 			{name: "held by another machine", run: foreignHolder},
 		}},
 		{name: "F13", cells: []faultCell{
-			{name: "encrypted", not: map[string]string{ours: "TestFaultEncryptedState", gitlab: "TestFaultEncryptedState", nimbolus: "TestFaultEncryptedState"}},
+			{name: "encrypted", not: map[string]string{ours: "TestSlowFaultEncryptedState", gitlab: "TestSlowFaultEncryptedState", nimbolus: "TestSlowFaultEncryptedState"}},
 		}},
 		{name: "reclaim", cells: []faultCell{
 			{name: "lock of a dead run", run: deadHolder},
@@ -156,11 +156,11 @@ func faultRows() []faultRow {
 	}
 }
 
-// TestFaultMatrix runs tf-hosts and a real tofu against our server, one with the rules of GitLab
+// TestSlowFaultMatrix runs tf-hosts and a real tofu against our server, one with the rules of GitLab
 // and one with those of nimbolus, and causes each fault of the table. Afterwards, there must be no
 // lock, each state must be stored once, there must be one lineage, and everything that was deployed
-// must be in the state. "make faults" prints the table.
-func TestFaultMatrix(t *testing.T) {
+// must be in the state. With -v, it prints the table.
+func TestSlowFaultMatrix(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes")
 	}

@@ -288,11 +288,11 @@ func scenarios() []scenario {
 	}
 }
 
-// TestFaultWalk stops tf-hosts at every named operation of bootstrap, apply, migration, salvage,
+// TestSlowFaultWalk stops tf-hosts at every named operation of bootstrap, apply, migration, salvage,
 // restore and destroy: by SIGKILL, and by an error. The same command must then end with the same
 // lineage and without a lock. No resource may be lost or duplicated, no system activated twice, and
-// no file left over. "make faults" prints the table.
-func TestFaultWalk(t *testing.T) {
+// no file left over. With -v, it prints the table.
+func TestSlowFaultWalk(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes")
 	}

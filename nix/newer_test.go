@@ -70,7 +70,7 @@ func TestEveryOutput(t *testing.T) {
 
 // This test runs some tests again on a host with a newer Nix. It runs after TestEveryOutput, to compare the
 // results.
-func TestNewerNix(t *testing.T) {
+func TestSlowNewerNix(t *testing.T) {
 	fleettest.Require(t)
 	s := newScene(t)
 	TestEveryOutput(t)

@@ -12,8 +12,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
-// TestNixOSScenario runs the scripts of the NixOS VM tests on other hosts, to find mistakes without VMs.
-func TestNixOSScenario(t *testing.T) {
+// TestSlowNixOSScenario runs the scripts of the NixOS VM tests on other hosts, to find mistakes without VMs.
+func TestSlowNixOSScenario(t *testing.T) {
 	s := newScene(t)
 	scripts, err := filepath.Glob(filepath.Join(s.clone, "nixos-tests/scenarios/*.sh"))
 	if err != nil || len(scripts) != 10 {

@@ -34,11 +34,11 @@ type cutCell struct {
 	next  tfhosts.Status // of the next run
 }
 
-// TestCutMatrix interrupts a deploy at each of its steps: it cuts the network for 5 s or for good, or
+// TestSlowCutMatrix interrupts a deploy at each of its steps: it cuts the network for 5 s or for good, or
 // kills the deployer. The host must then have either the old or the new system everywhere, without any
 // help. The next run must bring it to the new system, with a true verdict. To kill a deployer, the test
 // closes its connections and lets all its further steps fail.
-func TestCutMatrix(t *testing.T) {
+func TestSlowCutMatrix(t *testing.T) {
 	t.Parallel()
 	const hosts = 10
 	beds := newBeds(t, fleettest.Hosts(hosts)...)

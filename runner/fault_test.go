@@ -339,7 +339,7 @@ idle() { case $(systemctl is-active "tf-hosts-${D##*/}.service") in inactive | f
 `
 
 // Each step fails once. Afterwards the same deploy must succeed.
-func TestFaultAtEachOperation(t *testing.T) {
+func TestSlowFaultAtEachOperation(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -376,7 +376,7 @@ func TestFaultAtEachOperation(t *testing.T) {
 }
 
 // If a run fails before it has finished and read the record of a killed deployer, the next run does it.
-func TestFaultAtALeftRecord(t *testing.T) {
+func TestSlowFaultAtALeftRecord(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

@@ -14,10 +14,10 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-// TestRollbackKilled kills the deployer at each step of a rollback. The host must not change before the
+// TestSlowRollbackKilled kills the deployer at each step of a rollback. The host must not change before the
 // change was announced, must have one of the two systems everywhere, and must go back if nobody confirms
 // the rollback. The next deploy must report what it finds.
-func TestRollbackKilled(t *testing.T) {
+func TestSlowRollbackKilled(t *testing.T) {
 	t.Parallel()
 	const hosts = 7
 	beds := newBeds(t, fleettest.Hosts(hosts)...)

@@ -178,7 +178,7 @@ func TestRestartedHostThatIsNotBack(t *testing.T) {
 	}
 }
 
-func TestSlowHostsMakeRoomForOthers(t *testing.T) {
+func TestWaitingHostsMakeRoomForOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := New(Config{})
 		begun := time.Now()

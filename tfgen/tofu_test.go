@@ -283,7 +283,7 @@ func TestTofuSamePlanFromTwoCheckouts(t *testing.T) {
 	other.plan(nodes, 0)
 }
 
-func TestTofuPlansThousandNodes(t *testing.T) {
+func TestSlowTofuPlansThousandNodes(t *testing.T) {
 	c := newCheckout(t, stateServer(t))
 	nodes := make(map[string]tfhosts.Node)
 	for i := range 1000 {

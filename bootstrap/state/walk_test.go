@@ -13,7 +13,7 @@ import (
 )
 
 // TestEachOperationFails fails each named operation of a run. The same command again must then succeed, with
-// one lineage, all resources and no lock. bootstrap TestFaultWalk does the same with a real OpenTofu, and
+// one lineage, all resources and no lock. bootstrap TestSlowFaultWalk does the same with a real OpenTofu, and
 // also kills the program.
 func TestEachOperationFails(t *testing.T) {
 	applies := func(r *rig) error { return r.run("apply", r.apply, nil) }

@@ -946,7 +946,7 @@ func TestCircuitRenamesWithoutAMove(t *testing.T) {
 }
 
 // After one apply of any circuit, the next one has nothing to do.
-func TestRandomCircuitsConverge(t *testing.T) {
+func TestSlowRandomCircuitsConverge(t *testing.T) {
 	names := []string{"h1", "h2", "h3"}
 	r := newCircuitRig(t, names...)
 	at := place{login: fmt.Sprintf("    user = \"deploy\"\n    become = true\n    private_key_file = %q", r.fleet.KeyFile())}

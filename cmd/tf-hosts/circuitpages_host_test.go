@@ -107,7 +107,7 @@ echo 'deb [trusted=yes] file:/srv/repository ./' >/etc/apt/sources.list
 `
 
 // The examples on the how-to pages work as described.
-func TestCircuitPages(t *testing.T) {
+func TestSlowCircuitPages(t *testing.T) {
 	t.Parallel()
 	fleettest.Require(t)
 	host := func(name string, packages ...string) fleettest.HostConfig {

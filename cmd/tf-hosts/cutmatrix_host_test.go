@@ -34,11 +34,11 @@ type cutCell struct {
 	next  tfhosts.Status // of the next apply; empty if it had nothing to do
 }
 
-// TestApplyCutMatrix is TestCutMatrix of package runner with the whole program, a state server and
+// TestSlowApplyCutMatrix is TestSlowCutMatrix of package runner with the whole program, a state server and
 // a real OpenTofu. At each operation of a redeploy, it kills the program and its tofu, or cuts the
 // network for 5 s or for good. The next apply must end with a correct verdict, and the host, the
-// state and the setup must then agree. "make faults" prints the table.
-func TestApplyCutMatrix(t *testing.T) {
+// state and the setup must then agree. With -v, it prints the table.
+func TestSlowApplyCutMatrix(t *testing.T) {
 	t.Parallel()
 	ops := []string{
 		"connect", "observe", "root.link", "space.check", "copy", "copy.check", "activate.start",

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"regexp"
+	"slices"
+	"strings"
 	"testing"
 )
 
@@ -42,8 +44,8 @@ func specRows() []string {
 	return ids
 }
 
-// The page has one line for each requirement of the specification. Each line names a test, or
-// explains why there is none. TestDocsNameTestsThatExist checks that the tests exist.
+// The page has one line for each requirement of the specification. Each line names a test that
+// "make test" runs. TestDocsNameTestsThatExist checks that the tests exist.
 func TestSpecTableIsComplete(t *testing.T) {
 	text := readFile(t, filepath.Join(repository, "docs", "reference", "spec.md"))
 	row := regexp.MustCompile(`(?m)^\| ([A-Za-z][A-Za-z0-9.-]*) \|.*\| (.*) \|$`)
@@ -57,10 +59,15 @@ func TestSpecTableIsComplete(t *testing.T) {
 		}
 		shown[m[1]] = m[2]
 	}
-	test := regexp.MustCompile(`^[a-z][a-z/-]* Test[A-Z]|^not shown yet: `)
+	test := regexp.MustCompile(`\bTest[A-Z]\S*\w`)
+	_, pattern, _ := strings.Cut(readFile(t, filepath.Join(repository, "Makefile")), "\nSLOW := ")
+	pattern, _, _ = strings.Cut(pattern, "\n")
+	// go test matches the parts of a name one by one. This expression matches the whole name.
+	slow := regexp.MustCompile(strings.NewReplacer("$$/^", "/", "$$", "$").Replace(pattern))
+	isQuick := func(name string) bool { return !slow.MatchString(name) }
 	for _, id := range specRows() {
-		if !test.MatchString(shown[id]) {
-			t.Errorf("%s is shown by %q, want a test or a reason", id, shown[id])
+		if !slices.ContainsFunc(test.FindAllString(shown[id], -1), isQuick) {
+			t.Errorf("%s is shown by %q, want a test that make test runs", id, shown[id])
 		}
 		delete(shown, id)
 	}

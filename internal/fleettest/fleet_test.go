@@ -152,7 +152,7 @@ func closure(t *testing.T, spec fleettest.ClosureSpec) *fleettest.Closure {
 	return c
 }
 
-func TestTwentyHosts(t *testing.T) {
+func TestSlowTwentyHosts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("twenty hosts")
 	}

@@ -89,6 +89,13 @@ func ensureImage(ctx context.Context, cfg Config, suite string, packages []strin
 	if err != nil {
 		return img, err
 	}
+	lower, names := img.lower(), slices.Sorted(slices.Values(packages))
+	if len(names) > 0 {
+		img.packages = filepath.Join(filepath.Dir(img.base), "packages-"+hashOf(append([]string{filepath.Base(img.layer), packagesScript}, names...)...))
+	}
+	if exists(img.base) && exists(img.layer) && (len(names) == 0 || exists(img.packages)) {
+		return img, nil // without the lock, which the build of another image holds for minutes
+	}
 	if err := os.MkdirAll(filepath.Dir(img.base), 0o755); err != nil {
 		return img, fmt.Errorf("creating the directory of the images: %w", err)
 	}
@@ -109,18 +116,12 @@ func ensureImage(ctx context.Context, cfg Config, suite string, packages []strin
 			return img, fmt.Errorf("building image layer %q: %w", img.layer, err)
 		}
 	}
-	if len(packages) == 0 {
-		return img, nil
-	}
-	names := slices.Sorted(slices.Values(packages))
-	added := filepath.Join(filepath.Dir(img.base), "packages-"+hashOf(append([]string{filepath.Base(img.layer), packagesScript}, names...)...))
-	if !exists(added) {
+	if len(names) > 0 && !exists(img.packages) {
 		cfg.Events.Step("image.packages", "installing "+strings.Join(names, ", ")+" for the hosts, once")
-		if err := buildAtomically(added, func(dir string) error { return inOverlay(ctx, img.lower(), dir, packagesScript, names...) }); err != nil {
-			return img, fmt.Errorf("building image layer %q: %w", added, err)
+		if err := buildAtomically(img.packages, func(dir string) error { return inOverlay(ctx, lower, dir, packagesScript, names...) }); err != nil {
+			return img, fmt.Errorf("building image layer %q: %w", img.packages, err)
 		}
 	}
-	img.packages = added
 	return img, nil
 }
 

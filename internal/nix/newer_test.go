@@ -12,7 +12,7 @@ import (
 
 // The tests of this package run once more on a host, whose Nix is newer than
 // that of Debian 12.
-func TestNewerClient(t *testing.T) {
+func TestSlowNewerClient(t *testing.T) {
 	fleettest.Require(t)
 	file := filepath.Join(t.TempDir(), "nix.test")
 	cmd := exec.Command("go", "test", "-c", "-o", file, ".")
@@ -28,7 +28,7 @@ func TestNewerClient(t *testing.T) {
 	if err := h.WriteFile(t.Context(), "/root/nix.test", string(program), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	out, err := h.Shell(t.Context(), "nix --version; cd /root && ./nix.test -test.v -test.skip 'TestNewerClient|UnknownToGit' 2>&1") // it has no git
+	out, err := h.Shell(t.Context(), "nix --version; cd /root && ./nix.test -test.v -test.skip 'TestSlowNewerClient|UnknownToGit' 2>&1") // it has no git
 	if err != nil || strings.Contains(out, "SKIP") || !strings.Contains(out, "PASS: TestCopyToAnotherStore") {
 		t.Errorf("on the host: %v\n%s", err, out)
 	}

@@ -391,7 +391,7 @@ func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
 	})
 	on(t, h, `echo "default login ada password pw" >/etc/every-netrc
 mount -o remount,rw,bind /proc/sys; mount -o remount,rw,bind /proc/sys/net 2>/dev/null || : # the host's own network alone
-# There is no repository to update from. TestRepositoryOnARealHost has one.
+# There is no repository to update from. TestRepositoryOnEachHost has one.
 printf '%s\n' '#!/bin/sh' 'case " $* " in *" update "*) exit ;; esac' 'exec /usr/bin/apt-get "$@"' >/usr/local/bin/apt-get
 chmod 755 /usr/local/bin/apt-get
 printf 'before\n' >/srv/every-lines

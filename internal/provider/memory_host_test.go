@@ -12,12 +12,12 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
-// asServer marks the process that serves the provider in TestThreeThousandInstances. It is a separate process, so that its
+// asServer marks the process that serves the provider in TestSlowThreeThousandInstances. It is a separate process, so that its
 // peak is that of the provider.
 const asServer = "TF_HOSTS_TEST_AS_SERVER"
 
 // The process that serves two plans of 3,100 steps on two hosts needs less than 150 MB.
-func TestThreeThousandInstances(t *testing.T) {
+func TestSlowThreeThousandInstances(t *testing.T) {
 	const steps, keys, limit = 31, 100, 150_000_000
 	if os.Getenv(asServer) == "" {
 		fleettest.Require(t)
@@ -25,7 +25,7 @@ func TestThreeThousandInstances(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cmd := exec.Command(self, "-test.run=^TestThreeThousandInstances$", "-test.v", "-test.timeout=10m")
+		cmd := exec.Command(self, "-test.run=^TestSlowThreeThousandInstances$", "-test.v", "-test.timeout=10m")
 		cmd.Env = append(os.Environ(), asServer+"=1")
 		out, err := cmd.CombinedOutput()
 		if err != nil {

@@ -9,7 +9,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 )
 
-func TestCommandOnARealHost(t *testing.T) {
+func TestCommandOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("useradd -M c-user || :; mkdir -p /tmp/c && chmod 777 /tmp/c")
@@ -95,7 +95,7 @@ func TestCommandOnARealHost(t *testing.T) {
 }
 
 // ansible 29688: a secret in the process list.
-func TestSecretsAreInNoProcessList(t *testing.T) {
+func TestSecretsAreInNoProcessListOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		const secret = "hunter2-in-no-argv"
@@ -114,7 +114,7 @@ func TestSecretsAreInNoProcessList(t *testing.T) {
 }
 
 // The output of a command can contain a secret. If nobody is there to read it, it does not stay on the host.
-func TestOutputOfALostCommandIsDeleted(t *testing.T) {
+func TestOutputOfALostCommandIsDeletedOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("rm -f /srv/lost; touch /srv/hold")

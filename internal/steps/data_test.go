@@ -55,7 +55,7 @@ func dataType(name string) *Type {
 	panic(name)
 }
 
-func TestDataOnARealHost(t *testing.T) {
+func TestDataOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("mkdir -p /srv/data; cd /srv/data; printf 'a\\nb' >text; chmod 640 text; ln -sf text link; head -c 70000 /dev/zero | tr '\\0' x >long; printf '\\377' >bytes; : >empty")

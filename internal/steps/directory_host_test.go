@@ -2,7 +2,7 @@ package steps
 
 import "testing"
 
-func TestDirectoryAndLinkOnARealHost(t *testing.T) {
+func TestDirectoryAndLinkOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("id d-user >/dev/null 2>&1 || useradd -m d-user; groupadd -f d-group; mkdir -p /srv/d-top; chmod 2755 /srv/d-top; chgrp d-group /srv/d-top")

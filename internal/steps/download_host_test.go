@@ -22,7 +22,7 @@ func serve(t *testing.T, handler http.HandlerFunc) *httptest.Server {
 
 // The hosts have curl, the wget of GNU, and the wget and tar of BusyBox. In alice's directory, root unpacks as alice: she
 // can put links in the way.
-func TestDownloadAndArchiveOnARealHost(t *testing.T) {
+func TestDownloadAndArchiveOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		text := archiveOf(t, "app/bin", "app/conf")

@@ -18,7 +18,7 @@ func oddNames() []string {
 }
 
 // ansible 6013, 17396; pyinfra 603: a blank, a quote or a newline in a name.
-func TestBlankOrQuoteInANameBreaksTheStep(t *testing.T) {
+func TestBlankOrQuoteInANameBreaksTheStepOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		for _, name := range oddNames() {
@@ -41,7 +41,7 @@ func TestBlankOrQuoteInANameBreaksTheStep(t *testing.T) {
 }
 
 // ansible 9196, 18321: the mode 755 becomes a decimal number, d-wxrw--wt.
-func TestModeIsTakenForADecimalNumber(t *testing.T) {
+func TestModeIsTakenForADecimalNumberOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		for written, want := range map[string]string{"755": "755", "0755": "755", "0640": "640", "400": "400", "1777": "1777"} {
@@ -60,7 +60,7 @@ func TestModeIsTakenForADecimalNumber(t *testing.T) {
 }
 
 // ansible 13476, 7855, 12199, 12200; akuity 318: a missing line break at the end is "changed" in every run.
-func TestContentWithoutItsLastNewlineIsChangedForEver(t *testing.T) {
+func TestContentWithoutItsLastNewlineIsChangedForEverOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		for _, content := range []string{"", "\n", "x", "x\n", "x\n\n", "\r\n", "x\r", " ", "ü\u00a0\n", "\ttab\n  "} {
@@ -89,7 +89,7 @@ func TestBinaryContent(t *testing.T) {
 }
 
 // A package brings a sample configuration, and a later version of it.
-func TestFileFromAnotherOneOnTheHost(t *testing.T) {
+func TestFileFromAnotherOneOnTheHostOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("mkdir -p /srv/f-from/dir; cd /srv/f-from; rm -f copy; printf 'one\\0' >sample; chmod 600 sample; ln -sfn sample link; useradd -m f-eve 2>/dev/null || :")
@@ -117,7 +117,7 @@ func TestFileFromAnotherOneOnTheHost(t *testing.T) {
 }
 
 // Several changes in one second have a copy each.
-func TestCopiesOfWhatChanges(t *testing.T) {
+func TestCopiesOfWhatChangesOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("rm -rf /srv/f-copies; mkdir /srv/f-copies; echo 0 >/srv/f-copies/conf; chmod 640 /srv/f-copies/conf; chown 12 /srv/f-copies/conf")
@@ -150,7 +150,7 @@ func TestCopiesOfWhatChanges(t *testing.T) {
 }
 
 // ansible 33010: a template for a masked unit, a link to /dev/null, deleted /dev/null.
-func TestFileOverALinkToDevNull(t *testing.T) {
+func TestFileOverALinkToDevNullOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`mkdir -p /srv/f-taken/dir; cd /srv/f-taken
@@ -182,7 +182,7 @@ perl -MIO::Socket::UNIX -e 'IO::Socket::UNIX->new(Local => "socket", Listen => 1
 }
 
 // ansible 28655, 15238: a link is followed although it should be replaced, or the reverse.
-func TestLinkIsSilentlyFollowedOrReplaced(t *testing.T) {
+func TestLinkIsSilentlyFollowedOrReplacedOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`mkdir -p "/srv/f-links/a b"; cd /srv/f-links; echo theirs >"a b/real"; ln -sfn "a b/real" link; ln -sfn link twice`)
@@ -203,7 +203,7 @@ func TestLinkIsSilentlyFollowedOrReplaced(t *testing.T) {
 
 // on_remove undoes the changes of the step, also through a link. It does not touch what somebody
 // else has written since.
-func TestRemovalOfAFile(t *testing.T) {
+func TestRemovalOfAFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		state := func() string {
@@ -239,7 +239,7 @@ func TestRemovalOfAFile(t *testing.T) {
 }
 
 // ansible 48886: an immutable file ends in a traceback and leaves a temporary file behind.
-func TestImmutableFile(t *testing.T) {
+func TestImmutableFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`mkdir -p /srv/f-fixed; echo theirs >/srv/f-fixed/file; mkdir -p /srv/f-fixed/dir; chattr +i /srv/f-fixed/file /srv/f-fixed/dir`)
@@ -255,7 +255,7 @@ func TestImmutableFile(t *testing.T) {
 }
 
 // ansible 16691: everybody can read the temporary file, or it is in /tmp.
-func TestTemporaryFileThatOthersCanRead(t *testing.T) {
+func TestTemporaryFileThatOthersCanReadOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("mkdir -p /srv/f-temp; echo theirs >/srv/f-temp/open; chmod 666 /srv/f-temp/open")
@@ -327,7 +327,7 @@ chmod 755 /usr/local/bin/matchpathcon /usr/local/bin/chcon`)
 }
 
 // A reader sees the old content or the new one, and never a part of one (spec 003).
-func TestReaderSeesHalfAFile(t *testing.T) {
+func TestReaderSeesHalfAFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		content := func(c string) string { return strings.Repeat(c, 1<<16) }
@@ -358,7 +358,7 @@ print $log join(" ", sort keys %seen), "\n"; close $log; rename "/srv/f-half-see
 }
 
 // A source of 2 GiB is copied without being held in memory.
-func TestSourceLargerThanTheMemory(t *testing.T) {
+func TestSlowSourceLargerThanTheMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it carries 2 GiB")
 	}
@@ -433,7 +433,7 @@ func TestASessionForEachStepTripsLimits(t *testing.T) {
 
 // What a file step of Conn3x does: it creates missing directories, replaces a link and leaves what the link points to, and
 // removes a file with state = "absent".
-func TestFileWithoutItsDirectory(t *testing.T) {
+func TestFileWithoutItsDirectoryOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`id f-user >/dev/null 2>&1 || useradd -m f-user
@@ -455,7 +455,7 @@ rm -rf /srv/f-none /srv/f-real /home/f-user/*; echo real >/srv/f-real; mkdir /sr
 }
 
 // In /tmp, a user can make the file before root writes a secret to it.
-func TestSecretInAFileOfAnotherUser(t *testing.T) {
+func TestSecretInAFileOfAnotherUserOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("id f-early >/dev/null 2>&1 || useradd -M f-early; rm -f /tmp/f-early; echo theirs >/tmp/f-early; chown f-early /tmp/f-early")

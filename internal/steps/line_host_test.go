@@ -9,7 +9,7 @@ import (
 )
 
 // salt 30150, 38452, 20931: editing a line changes the mode and owner of the file.
-func TestLineKeepsWhatTheFileIs(t *testing.T) {
+func TestLineKeepsWhatTheFileIsOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("useradd -M l-user || :")
@@ -51,7 +51,7 @@ func TestLineKeepsWhatTheFileIs(t *testing.T) {
 }
 
 // Removing a line changes nothing else: no line that awk takes for the same number, no end of the file, and no link.
-func TestRemovalOfALine(t *testing.T) {
+func TestRemovalOfALineOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		for _, row := range []struct{ how, line, regexp, file, left string }{
@@ -87,7 +87,7 @@ func TestRemovalOfALine(t *testing.T) {
 
 // ansible 2004; puppet-sysctl 60, 40: white space is "changed" in every run.
 // ansible 33974: a broken setting in another file makes the step fail.
-func TestSysctlOnARealHost(t *testing.T) {
+func TestSysctlOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("mount -o remount,rw,bind /proc/sys; mount -o remount,rw,bind /proc/sys/net 2>/dev/null || :") // the host's own network alone
@@ -136,7 +136,7 @@ func TestSysctlOnARealHost(t *testing.T) {
 }
 
 // ansible 12305, 43486, 23937: wait_for ignores its limit, needs IPv6, fails at once.
-func TestWaitForOnARealHost(t *testing.T) {
+func TestWaitForOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		run(t, b.Host, newStep(t, "wait_for", Values{"port": int64(22)}), Converged)
@@ -163,7 +163,7 @@ func TestWaitForOnARealHost(t *testing.T) {
 }
 
 // The hosts have curl, the wget of GNU, and that of BusyBox.
-func TestWaitForURLOnARealHost(t *testing.T) {
+func TestWaitForURLOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		var asked atomic.Int64

@@ -98,7 +98,8 @@ func realHost(t *testing.T, name string) *bed {
 	return b
 }
 
-// onEachHost runs a test on a host of each release of Debian, and on one with the shell and tools of BusyBox.
+// onEachHost runs a test on a host of each release of Debian, and on one with the shell and tools of BusyBox. If the
+// name of the test ends with OnEachHost, "make test" uses only the first host, and "make test-slow" the others.
 func onEachHost(t *testing.T, test func(t *testing.T, b *bed)) {
 	for _, name := range []string{"h1", "bookworm", "busybox"} {
 		t.Run(name, func(t *testing.T) {

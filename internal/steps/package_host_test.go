@@ -50,7 +50,7 @@ func (b *bed) useApt() {
 	b.shell(aptRepository)
 }
 
-func TestPackageOnARealHost(t *testing.T) {
+func TestPackageOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.useApt()

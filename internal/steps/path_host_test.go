@@ -26,7 +26,7 @@ func aliceSteps(t *testing.T, user, path string, n int) map[string]*Step {
 }
 
 // Alice links her ~/.ssh to that of root, so that her key would become one of root's.
-func TestHostUserCannotBecomeRoot(t *testing.T) {
+func TestHostUserCannotBecomeRootOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`id p-root >/dev/null 2>&1 || useradd -m p-root
@@ -52,7 +52,7 @@ setpriv --reuid=p-root --regid=p-root --clear-groups ln -s /srv/p-root/.ssh /hom
 
 // Alice links her authorized_keys to /etc/shadow, to see that file in a plan, or to have it changed. She tries a
 // symbolic link, and a hard link if the kernel allows it.
-func TestHostUserReadsTheShadowFileThroughAPlan(t *testing.T) {
+func TestHostUserReadsTheShadowFileThroughAPlanOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`id p-shadow >/dev/null 2>&1 || useradd -m p-shadow
@@ -118,7 +118,7 @@ until (-e "/srv/stop-planting") {
 
 // Alice plants links in a tight loop while root writes her files, 200 times on one host. Nothing outside of her
 // directories may change, whether the steps succeed or not.
-func TestLinksPlantedWhileRootWrites(t *testing.T) {
+func TestSlowLinksPlantedWhileRootWrites(t *testing.T) {
 	// This test is not parallel, because no other test may change the hosts meanwhile.
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`id p-loop >/dev/null 2>&1 || useradd -m p-loop
@@ -167,7 +167,7 @@ while systemctl is-active --quiet 'planter-*'; do sleep 0.1; done`)
 
 // Root writes a file only if at most one other user can change the directories above it. In a sticky directory, the
 // owner of the directory inside it counts.
-func TestFoldersAboveAFileThatOthersCanChange(t *testing.T) {
+func TestFoldersAboveAFileThatOthersCanChangeOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`for user in p-alice p-bob; do id $user >/dev/null 2>&1 || useradd -M $user; done
@@ -208,7 +208,7 @@ ln -s "/srv/p-dirs/none/in/../in" "$(printf 'odd\nlink')"`)
 }
 
 // If a FIFO replaces a file between the check and the open, the step does not hang.
-func TestFIFOInThePlaceOfAFile(t *testing.T) {
+func TestFIFOInThePlaceOfAFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("mkdir -p /srv/p-fifo; rm -f /srv/p-fifo/f; mkfifo /srv/p-fifo/f")

@@ -78,7 +78,7 @@ printf 'Filename: p-served.deb\nSize: %s\nSHA256: %s\n' "$(stat -c %s p-served.d
 	return "http://" + listener.Addr().String(), key
 }
 
-func TestRepositoryOnARealHost(t *testing.T) {
+func TestRepositoryOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, testRepository)
 }

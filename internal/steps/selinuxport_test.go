@@ -26,7 +26,7 @@ grep -v "	$proto	$port\$" $local >$local.new
 mv $local.new $local
 `
 
-func TestSELinuxPort(t *testing.T) {
+func TestSELinuxPortOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		port := func(port, setype string) *Step {

@@ -13,7 +13,7 @@ func unit(b *bed, name, text string) {
 
 const sleeper = "[Service]\nExecStart=/bin/sleep infinity\nExecReload=/bin/true\n[Install]\nWantedBy=multi-user.target\n"
 
-func TestServiceOnARealHost(t *testing.T) {
+func TestServiceOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-plain.service", sleeper)
@@ -56,7 +56,7 @@ func TestServiceOnARealHost(t *testing.T) {
 }
 
 // ansible 75538, 75464, 46247, 29506: alias, static and @ units are "changed" in every run.
-func TestAliasAndStaticUnitsConverge(t *testing.T) {
+func TestAliasAndStaticUnitsConvergeOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-real.service", sleeper+"Alias=s-alias.service\n")
@@ -72,7 +72,7 @@ func TestAliasAndStaticUnitsConverge(t *testing.T) {
 }
 
 // ansible 24450: the start succeeds, but the program exits a second later.
-func TestUnitThatExitsASecondLater(t *testing.T) {
+func TestUnitThatExitsASecondLaterOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-dies.service", "[Service]\nExecStart=/bin/sh -c 'echo last words; sleep 0.5; exit 3'\n")
@@ -84,7 +84,7 @@ func TestUnitThatExitsASecondLater(t *testing.T) {
 }
 
 // On a busy host, the last output of a unit reaches the journal after its failure is known.
-func TestOutputThatReachesTheJournalLate(t *testing.T) {
+func TestOutputThatReachesTheJournalLateOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-late.service", "[Service]\nType=oneshot\nExecStart=/bin/sh -c 'echo last words; exit 3'\n")
@@ -96,7 +96,7 @@ kill -STOP $journald
 }
 
 // ansible 23508: "active (exited)" of an init script does not mean that the service runs.
-func TestInitScriptThatExitedIsNotRunning(t *testing.T) {
+func TestInitScriptThatExitedIsNotRunningOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-sysv.service", "[Service]\nType=forking\nRemainAfterExit=yes\nExecStart=/bin/true\n")
@@ -115,7 +115,7 @@ func TestInitScriptThatExitedIsNotRunning(t *testing.T) {
 	})
 }
 
-func TestServiceThatOnlyHasToExist(t *testing.T) {
+func TestServiceThatOnlyHasToExistOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		fails(t, b.Host, newStep(t, "service", Values{"name": "s-exists"}), "does not exist")
@@ -145,7 +145,7 @@ func TestTemplateUnitNeedsAnInstance(t *testing.T) {
 	}
 }
 
-func TestServiceActionActsOnceAndFailsWhereItCannot(t *testing.T) {
+func TestServiceActionActsOnceAndFailsWhereItCannotOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-act.service", sleeper)
@@ -223,7 +223,7 @@ func TestServiceActionActsOnceAndFailsWhereItCannot(t *testing.T) {
 
 // Handlers exceeded the start limit of systemd, which left the service down. A pass, which has no state, then reported
 // that nothing had to be done.
-func TestHandlerRunsIntoTheStartLimit(t *testing.T) {
+func TestHandlerRunsIntoTheStartLimitOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-limit.service", "[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=1\n"+sleeper)
@@ -243,7 +243,7 @@ func TestHandlerRunsIntoTheStartLimit(t *testing.T) {
 	})
 }
 
-func TestRemovalOfAService(t *testing.T) {
+func TestRemovalOfAServiceOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-gone.service", sleeper)

@@ -8,7 +8,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 )
 
-func TestUserOnARealHost(t *testing.T) {
+func TestUserOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("groupadd -f u-one; groupadd -f u-two; groupadd -f u-three")
@@ -52,7 +52,7 @@ func TestUserOnARealHost(t *testing.T) {
 	})
 }
 
-func TestPasswordOnARealHost(t *testing.T) {
+func TestPasswordOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		const shadow = "getent shadow p-ada | cut -d: -f2"
@@ -102,7 +102,7 @@ func TestPasswordOnARealHost(t *testing.T) {
 	})
 }
 
-func TestPasswordOnlyForANewUser(t *testing.T) {
+func TestPasswordOnlyForANewUserOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		const shadow = "getent shadow p-new | cut -d: -f2"
@@ -133,7 +133,7 @@ func TestPasswordOnlyForANewUser(t *testing.T) {
 	})
 }
 
-func TestGroupOnARealHost(t *testing.T) {
+func TestGroupOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		twice(t, b.Host, newStep(t, "group", Values{"name": "g-app", "gid": int64(4400)}))
@@ -158,7 +158,7 @@ func TestGroupOnARealHost(t *testing.T) {
 	})
 }
 
-func TestHostnameAndTimezoneOnARealHost(t *testing.T) {
+func TestHostnameAndTimezoneOnEachHost(t *testing.T) {
 	onEachHost(t, func(t *testing.T, b *bed) {
 		was := b.shell("uname -n")
 		twice(t, b.Host, newStep(t, "hostname", Values{"name": "other.example.org"}))
@@ -180,7 +180,7 @@ func TestHostnameAndTimezoneOnARealHost(t *testing.T) {
 	})
 }
 
-func TestAuthorizedKeyOnARealHost(t *testing.T) {
+func TestAuthorizedKeyOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("id k-ada >/dev/null 2>&1 || useradd -m k-ada")

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestTimerOnARealHost(t *testing.T) {
+func TestTimerOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		args := Values{"name": "t-job", "on_calendar": "yearly", "command": `/bin/sh -c 'echo "100% of $$USER" >/srv/t-job'`, "user": "root", "description": "50% done", "persistent": true}
