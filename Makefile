@@ -11,7 +11,7 @@ TESTFLAGS ?=
 export CGO_ENABLED ?= 0
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 # The tests sync many small files, which is much quicker in memory. They need less than 4 GB there.
-test test-slow test-race unit: export GOTMPDIR := $(or $(TMPDIR),/tmp)
+# Do not set GOTMPDIR: t.TempDir prefers it to TMPDIR.
 test test-slow test-race unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
 	[ "$$(df -Pk /dev/shm | awk 'END { print $$4 }')" -gt 4000000 ]; then echo /dev/shm; else echo "$${TMPDIR:-/tmp}"; fi 2>/dev/null)
 # Without -buildvcs=false, a clone, a worktree and an archive of one commit would give different binaries.

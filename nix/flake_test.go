@@ -123,12 +123,12 @@ func TestPackageBringsOpenTofu(t *testing.T) {
 	dir := t.TempDir()
 	link := filepath.Join(dir, "result")
 	must(t, s.clone, "nix", "build", "--out-link", link, ".")
-	if err := os.WriteFile(filepath.Join(dir, "tf-hosts.json"), []byte(`{"version": 1, "nodes": {}}`), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "tf-hosts.json"), []byte(`{"version": 1, "nodes": {"a": {"nixos_conf": ".#a", "host": "192.0.2.1"}}}`), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	for explicit, want := range map[string]int{"": 0, "/nonexistent": tfhosts.ExitFailed} {
 		res := run(dir, nil, "-i", "HOME="+dir, "PATH=/nonexistent", "TF_HOSTS_NO_DOWNLOAD=1", "TF_HOSTS_TOFU="+explicit,
-			filepath.Join(link, "bin/tf-hosts"), "plan")
+			filepath.Join(link, "bin/tf-hosts"), "validate")
 		if res.code != want {
 			t.Errorf("TF_HOSTS_TOFU=%s: exit %d, want %d:\n%s", explicit, res.code, want, res.stderr)
 		}

@@ -298,7 +298,7 @@ func TestUnitsThatFail(t *testing.T) {
 	}
 }
 
-func TestLinkDropsDuringTheSwitch(t *testing.T) {
+func TestSlowLinkDropsDuringTheSwitch(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name string

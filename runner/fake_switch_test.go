@@ -216,7 +216,7 @@ chmod 755 /usr/local/bin/systemctl`
 
 // Before each deploy, the running system, the profile and the boot default are three different systems.
 // Afterwards all three must be the new system, or each must be what it was.
-func TestFakeSwitches(t *testing.T) {
+func TestSlowFakeSwitches(t *testing.T) {
 	t.Parallel()
 	workers := make(chan struct{}, 4) // of the machine's few cores
 	for _, row := range fakeSwitches() {

@@ -70,7 +70,7 @@ func TestRebootIfNeeded(t *testing.T) {
 }
 
 // A deploy fails if something goes wrong after the restart.
-func TestRebootThatGoesWrong(t *testing.T) {
+func TestSlowRebootThatGoesWrong(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

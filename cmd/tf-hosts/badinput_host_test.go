@@ -14,7 +14,7 @@ import (
 
 // One of two nodes cannot be deployed. Its host does not change, and the next apply deploys it again.
 // The other node is deployed.
-func TestOneBadNode(t *testing.T) {
+func TestSlowOneBadNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "good"}, {Name: "bad"}, {Name: "small", StoreMiB: 24}}})
 	good, bad, small := fleet.Hosts[0], fleet.Hosts[1], fleet.Hosts[2]

@@ -151,10 +151,10 @@ output "revisions" {
 	wantInOrder(t, planned.stdout, "~ text: file /etc/motd (changed on the host since the last apply)")
 }
 
-// TestCircuitsInNestedModules has modules that are difficult for the logins of the provider: a
+// TestSlowCircuitsInNestedModules has modules that are difficult for the logins of the provider: a
 // module with instances, a module that waits for steps, and modules that pass their hosts on.
 // Nothing is written beside the modules.
-func TestCircuitsInNestedModules(t *testing.T) {
+func TestSlowCircuitsInNestedModules(t *testing.T) {
 	r := newCircuitRig(t, "web1", "web2")
 	const variables = "variable \"hosts\" {\n  type = any\n}\nvariable \"name\" {\n  type = string\n}\nvariable \"content\" {\n  type    = string\n  default = \"one\"\n}\n"
 	const ssh = "  ssh {\n    user             = \"deploy\"\n    become           = true\n    private_key_file = \"{key}\"\n  }\n"

@@ -69,7 +69,7 @@ func says(file *ast.File, subtest string) (found bool) {
 func TestDeclares(t *testing.T) {
 	for name, want := range map[string]bool{
 		"TestDeclares": true, "TestDeclares/a_name_of_its_own": true,
-		"TestDeclare": false, "TestDeclares/another_name": false, "TestFakeSwitches/a_name_of_its_own": false,
+		"TestDeclare": false, "TestDeclares/another_name": false, "TestSlowFakeSwitches/a_name_of_its_own": false,
 	} {
 		if got := declares(t, ".", name); got != want {
 			t.Errorf("declares(%q) = %v, want %v", name, got, want)

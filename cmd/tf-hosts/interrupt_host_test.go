@@ -16,7 +16,7 @@ import (
 
 // Ctrl-C while two nodes activate: both activations are finished and recorded, and the lock is
 // released.
-func TestInterruptedDeploy(t *testing.T) {
+func TestSlowInterruptedDeploy(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	r := newRig(t, fleet)

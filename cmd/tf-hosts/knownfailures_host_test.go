@@ -21,7 +21,7 @@ import (
 
 // Rows of docs/reference/known-failures.md that can share hosts. The names are what users of other tools
 // saw.
-func TestKnownFailures(t *testing.T) {
+func TestSlowKnownFailures(t *testing.T) {
 	t.Parallel()
 	const password = "sudo-secret-that-must-not-show"
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{

@@ -24,7 +24,7 @@ import (
 
 // Situations that once lost a state, in a fleet that serves its own state. Each row checks the exit code
 // and the hint.
-func TestNoStateIsLost(t *testing.T) {
+func TestSlowNoStateIsLost(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})

@@ -100,7 +100,7 @@ func TestRollbackNode(t *testing.T) {
 }
 
 // The rollback restarts the server of the state. Neither the taint nor the lock is lost.
-func TestRollbackOfTheBackendNode(t *testing.T) {
+func TestSlowRollbackOfTheBackendNode(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})

@@ -19,7 +19,7 @@ const awaySeconds = 60
 
 // An apply redeploys the node that serves its own state, and ten others. The server is down for a
 // minute.
-func TestBackendNodeIsRedeployedMidApply(t *testing.T) {
+func TestSlowBackendNodeIsRedeployedMidApply(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(11)})
@@ -109,7 +109,7 @@ func (r *rig) activations(h *fleettest.Host) int {
 
 // A machine with an empty working directory continues after the bootstrap of another machine, and
 // after its crash in cycle 2.
-func TestSecondMachine(t *testing.T) {
+func TestSlowSecondMachine(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
@@ -164,7 +164,7 @@ func TestSecondMachine(t *testing.T) {
 
 // Two machines start an apply of the same state at the same time. Only one of them writes, and
 // readers do not wait.
-func TestTwoDeployers(t *testing.T) {
+func TestSlowTwoDeployers(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	whole := newRig(t, fleet)
@@ -257,7 +257,7 @@ func (r *rig) activates(h *fleettest.Host) bool {
 }
 
 // tf-hosts is killed in cycle 1 of a bootstrap. OpenTofu continues, but cannot store its state.
-func TestKilledInCycleOne(t *testing.T) {
+func TestSlowKilledInCycleOne(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
@@ -290,7 +290,7 @@ func TestKilledInCycleOne(t *testing.T) {
 
 // The machine that serves the state is lost. The node gets another machine, and the state is restored
 // from the working directory.
-func TestBackendMachineIsLostForGood(t *testing.T) {
+func TestSlowBackendMachineIsLostForGood(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(3)})

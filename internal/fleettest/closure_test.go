@@ -82,7 +82,7 @@ func TestDemoServiceAnswersHTTP(t *testing.T) {
 	}
 }
 
-func TestSwitchBehaviour(t *testing.T) {
+func TestSlowSwitchBehaviour(t *testing.T) {
 	f := fleettest.New(t, fleettest.Config{})
 	h := f.Hosts[0]
 	before, err := h.System(t.Context())
