@@ -2,13 +2,11 @@ package bootstrap
 
 import (
 	"context"
-	"errors"
 	"io"
 	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/durable"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -93,12 +91,4 @@ func (c *Config) ClaimGroups(ctx context.Context, addresses map[string]string) e
 		return err
 	}
 	return state.ClaimGroups(ctx, state.Config{Setup: c.Setup, Verb: c.Verb, StateDir: c.StateDir, Events: c.Events, Fault: c.Fault}, addresses, args.wait)
-}
-
-// warn reports an error that does not stop the run. It ignores errors that come from an interrupt
-// or from a missing Nix.
-func (c *Config) warn(op string, err error) {
-	if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, nix.ErrNotInstalled) {
-		c.Events.Warn(op, err.Error())
-	}
 }

@@ -79,12 +79,12 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 	if len(ask) == 0 {
 		return systems, packages
 	}
-	f.Events.Step("ask", "asking the hosts which systems they run")
+	f.events.Step("ask", "asking the hosts which systems they run")
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
 	var mu sync.Mutex
-	tfhosts.Each(len(ask), f.Setup.Runner.AtOnce(), func(i int) {
-		system, closure, err := f.Hosts.Running(ctx, f.request(ask[i]))
+	tfhosts.Each(len(ask), f.settings.AtOnce(), func(i int) {
+		system, closure, err := f.hosts.Running(ctx, f.request(ask[i]))
 		if err == nil { // otherwise the plan shows how to compare them later
 			mu.Lock()
 			defer mu.Unlock()
@@ -123,7 +123,7 @@ func (f *fleet) systems(ctx context.Context, changes []tofu.NodeChange) map[stri
 		}
 	}
 	if len(ask) > 0 {
-		outs, err := f.Hosts.Outputs(ctx, ask)
+		outs, err := f.hosts.Outputs(ctx, ask)
 		f.warn("plan", err)
 		maps.Copy(systems, outs)
 	}
@@ -149,13 +149,13 @@ func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, ru
 	for _, system := range systems {
 		ask = append(ask, system)
 	}
-	have, err := f.Hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
+	have, err := f.hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
 	f.warn("plan", err)
 	maps.Copy(known, have)
-	if f.Verb.Writes {
+	if f.verb.Writes {
 		for _, system := range systems {
 			if list := have[system]; list != nil {
-				f.warn("packages", writeList(f.dir.Path, system, list, f.Fault))
+				f.warn("packages", writeList(f.dir.Path, system, list, f.fault))
 			}
 		}
 	}
@@ -164,13 +164,14 @@ func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, ru
 // diff compares the system that a node runs with the new one. Either is "" if it is not known.
 func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string][]nix.Path) tfhosts.Diff {
 	d := tfhosts.Diff{Old: old, New: cmp.Or(system, c.After.ConfigIdentity)}
+	built, tried := f.built[c.After.ConfigIdentity]
 	switch {
-	case f.built[c.After.ConfigIdentity].Err != nil:
+	case built.Err != nil:
 		d.Unavailable = failsToBuild
 	case old == system && system != "":
-	case packages[system] == nil && f.Setup.Nodes[c.Name].Runner.BuildOn == "target":
+	case packages[system] == nil && f.setup.Nodes[c.Name].Runner.BuildOn == "target":
 		d.Unavailable = hostBuilds
-	case packages[system] == nil && f.Verb.Name == "plan" && !f.BuildPlan:
+	case packages[system] == nil && !tried:
 		d.Unavailable = notBuilt
 	case packages[system] == nil:
 		d.Unavailable = missingNew
@@ -188,18 +189,18 @@ func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string]
 // showRestarts reports what the activation of each new system would stop, start and restart. It
 // copies the systems to the hosts, which changes nothing that runs there.
 func (f *fleet) showRestarts(ctx context.Context, changes []tofu.NodeChange) error {
-	if !f.WhatRestarts {
+	if !f.whatRestarts {
 		return nil
 	}
-	if err := f.Fault.At("plan.restarts"); err != nil {
+	if err := f.fault.At("plan.restarts"); err != nil {
 		return err
 	}
-	tfhosts.Each(len(changes), f.Setup.Runner.AtOnce(), func(i int) {
+	tfhosts.Each(len(changes), f.settings.AtOnce(), func(i int) {
 		c := changes[i]
 		if !c.Deploys || f.built[c.After.ConfigIdentity].Err != nil {
 			return
 		}
-		settings := f.Setup.DeploySettings(c.Name)
+		settings := f.setup.DeploySettings(c.Name)
 		settings.Goal = "dry-activate"
 		v := f.activate(ctx, c.Name, f.nodes[c.Name], settings)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan.restarts"}
@@ -207,7 +208,7 @@ func (f *fleet) showRestarts(ctx context.Context, changes []tofu.NodeChange) err
 			event.Kind, v.Log = tfhosts.EventWarning, []string{"cannot list the units that would restart: " + v.Sentence}
 		}
 		for _, event.Message = range v.Log {
-			f.Events.Send(event)
+			f.events.Send(event)
 		}
 	})
 	return nil

@@ -34,10 +34,15 @@ func (c *Config) planOutput() io.Writer {
 	return c.Stderr
 }
 
+func (c *Config) showPlan(plan tfhosts.Plan) error {
+	plan.Group = c.Setup.Group
+	return c.Display.Plan(c.planOutput(), plan)
+}
+
 // show reports what a plan with these flags changes on the nodes, as events and as a table.
 func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string) error {
 	plan := tfhosts.Plan{
-		Group: f.Setup.Group, Unchanged: f.unchanged(planned.Nodes, flags), IfEmpty: f.describeEmpty(planned, flags),
+		Unchanged: f.unchanged(planned.Nodes, flags), IfEmpty: f.describeEmpty(planned, flags),
 		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false),
 	}
 	diffs := f.diffs(ctx, planned.Nodes)
@@ -49,16 +54,16 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 			if c.Reason != "" {
 				message += " (" + c.Reason + ")"
 			}
-			f.Events.Send(tfhosts.Event{Kind: tfhosts.EventDiff, Node: c.Name, Op: "plan", Message: message, Diff: &d})
+			f.events.Send(tfhosts.Event{Kind: tfhosts.EventDiff, Node: c.Name, Op: "plan", Message: message, Diff: &d})
 		case c.Leaves:
-			f.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed from the state; the host keeps running"})
+			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed from the state; the host keeps running"})
 		}
 		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{
 			Name: c.Name, Leaves: c.Leaves, Before: c.Before, After: c.After, Diff: d,
 			Unbuilt: d.Unavailable == notBuilt, BuildErr: f.built[c.After.ConfigIdentity].Err,
 		})
 	}
-	if err := f.Display.Plan(f.planOutput(), plan); err != nil {
+	if err := f.showPlan(plan); err != nil {
 		return err
 	}
 	return f.showRestarts(ctx, planned.Nodes)
@@ -67,9 +72,9 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 // describeEmpty returns what it means if a plan with these flags changes no resource.
 func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) string {
 	switch {
-	case f.Verb.Name == "destroy" && slices.ContainsFunc(flags, narrows):
+	case f.verb.Name == "destroy" && slices.ContainsFunc(flags, narrows):
 		return "There is nothing to remove."
-	case f.Verb.Name == "destroy":
+	case f.verb.Name == "destroy":
 		return "There is nothing to remove: the state is empty."
 	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Was != "" }):
 		return "Only addresses in the state change. Your hosts stay as they are."

@@ -6,13 +6,17 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // finish ends an apply or destroy. It prints the outputs and the verdicts, records the verdicts,
@@ -183,4 +187,41 @@ func outputs(all gjson.Result, showSensitive bool) ([]byte, error) {
 	var b bytes.Buffer
 	err := tfhosts.WriteJSON(&b, values, "  ")
 	return b.Bytes(), err
+}
+
+// record adds the verdicts of this run to verdict.json, and removes what no verdict needs any more.
+// notBegun are the nodes of the waves that did not begin.
+func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) error {
+	r, err := workdir.ReadRecord(f.dir.Path)
+	if err != nil { // it is only a report
+		f.events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
+		path := workdir.RecordPath(f.dir.Path)
+		if err := os.Rename(path, path+".broken"); err != nil {
+			return fmt.Errorf("renaming the damaged verdict.json: %w", err)
+		}
+		r = &workdir.Record{Nodes: map[string]workdir.NodeRecord{}}
+	}
+	f.warn("roots", f.releaseRoots(r))
+	r.Version, r.Run, r.Verb, r.ExitCode, r.Started, r.Ended = 1, f.dir.Run.RunID, f.verb.Name, code, f.dir.Started, time.Now()
+	r.NotBegun = notBegun
+	for _, c := range changes {
+		if c.Leaves {
+			delete(r.Nodes, c.Name)
+		}
+	}
+	for name, v := range f.allVerdicts() {
+		last, node := r.Nodes[name], f.nodes[name]
+		if v.Status == tfhosts.Unreachable && !last.Restarted.IsZero() {
+			v.Sentence += last.NotBack()
+			f.addVerdict(v)
+		}
+		next := last.Next(f.dir.Run.RunID, v)
+		next.Machine, next.Identity, next.Built = state.Machine(node), node.ConfigIdentity, f.built[node.ConfigIdentity].Out
+		r.Nodes[name] = next
+	}
+	if err := r.Write(f.dir.Path, f.fault); err != nil {
+		return err
+	}
+	f.warn("packages", sweepLists(f.dir.Path, r))
+	return nil
 }

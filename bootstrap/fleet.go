@@ -14,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -22,8 +23,17 @@ import (
 
 // fleet is the nodes of the graph during a run: their systems, and the verdicts of their deploys.
 type fleet struct {
-	*Config
-	dir *workdir.Dir
+	verb     tfhosts.Verb
+	settings tfhosts.RunnerSettings
+	setup    *tfhosts.Setup
+	dir      *workdir.Dir
+	hosts    Hosts
+	slots    chan struct{} // see Config.DeploySlots
+	events   tfhosts.Events
+	fault    durable.Fault
+	// showPlan prints the table of a plan. With whatRestarts, the units that would restart follow it.
+	showPlan     func(tfhosts.Plan) error
+	whatRestarts bool
 
 	mu       sync.Mutex // several nodes are deployed at once
 	nodes    map[string]tfhosts.Node
@@ -32,7 +42,19 @@ type fleet struct {
 }
 
 func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
-	return &fleet{Config: cfg, dir: dir, nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}}
+	return &fleet{
+		verb: cfg.Verb, settings: cfg.Setup.Runner, setup: cfg.Setup, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
+		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
+		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{},
+	}
+}
+
+// warn reports an error that does not stop the run. It ignores errors that come from an interrupt
+// or from a missing Nix.
+func (f *fleet) warn(op string, err error) {
+	if err != nil && !errors.Is(err, context.Canceled) && !errors.Is(err, nix.ErrNotInstalled) {
+		f.events.Warn(op, err.Error())
+	}
 }
 
 // identify finds the config identity of every node, which OpenTofu needs for a plan. The error names all
@@ -41,8 +63,8 @@ func (f *fleet) identify(ctx context.Context) error {
 	if len(f.nodes) == 0 {
 		return nil
 	}
-	f.Events.Step("identify", "reading the configuration of "+english.Plural(len(f.nodes), "node", ""))
-	identities, failures := f.Hosts.Identities(ctx, f.nodes)
+	f.events.Step("identify", "reading the configuration of "+english.Plural(len(f.nodes), "node", ""))
+	identities, failures := f.hosts.Identities(ctx, f.nodes)
 	if err := interrupted(ctx, "before the plan"); err != nil {
 		return err
 	}
@@ -94,7 +116,7 @@ func Identity(ctx context.Context, hosts Hosts, name string, node tfhosts.Node) 
 
 // request returns a request to look at the host of a node.
 func (f *fleet) request(node string) runner.Request {
-	return runner.Request{Name: node, Node: f.nodes[node], Settings: f.Setup.DeploySettings(node)}
+	return runner.Request{Name: node, Node: f.nodes[node], Settings: f.setup.DeploySettings(node)}
 }
 
 // buildLimit limits a build if runner.limits.build does not.
@@ -107,7 +129,7 @@ func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	seen := map[string]bool{}
 	for _, c := range changes {
 		id := c.After.ConfigIdentity
-		if _, built := f.built[id]; built || !c.Deploys || seen[id] || f.Setup.Nodes[c.Name].Runner.BuildOn == "target" {
+		if _, built := f.built[id]; built || !c.Deploys || seen[id] || f.setup.Nodes[c.Name].Runner.BuildOn == "target" {
 			continue
 		}
 		seen[id] = true
@@ -116,11 +138,11 @@ func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	if len(identities) == 0 {
 		return nil
 	}
-	limit := cmp.Or(time.Duration(f.Setup.Runner.Limits.Build)*time.Second, buildLimit)
+	limit := cmp.Or(time.Duration(f.settings.Limits.Build)*time.Second, buildLimit)
 	limited, cancel := context.WithTimeoutCause(ctx, limit, tfhosts.WithExit(tfhosts.ExitFailed, "raise runner.limits.build, or build the systems before the apply",
 		fmt.Errorf("the build did not finish within %s", limit)))
 	defer cancel()
-	built, err := f.Hosts.Build(limited, identities)
+	built, err := f.hosts.Build(limited, identities)
 	if err := interrupted(ctx, "during the build; nothing was changed"); err != nil {
 		return err
 	}
@@ -151,17 +173,17 @@ func (f *fleet) deploy(ctx context.Context, name string, node tfhosts.Node) tfho
 	f.mu.Lock()
 	node.ConfigIdentity = f.nodes[name].ConfigIdentity
 	f.mu.Unlock()
-	v := f.activate(ctx, name, node, f.Setup.DeploySettings(name))
+	v := f.activate(ctx, name, node, f.setup.DeploySettings(name))
 	f.addVerdict(v)
 	return v
 }
 
-// activate brings a node to its system when one of the DeploySlots is free.
+// activate brings a node to its system when one of the slots is free.
 func (f *fleet) activate(ctx context.Context, name string, node tfhosts.Node, settings tfhosts.NodeSettings) tfhosts.Verdict {
-	if f.DeploySlots != nil {
+	if f.slots != nil {
 		select {
-		case f.DeploySlots <- struct{}{}:
-			defer func() { <-f.DeploySlots }()
+		case f.slots <- struct{}{}:
+			defer func() { <-f.slots }()
 		case <-ctx.Done():
 		}
 	}
@@ -171,7 +193,7 @@ func (f *fleet) activate(ctx context.Context, name string, node tfhosts.Node, se
 	f.mu.Lock()
 	built := f.built[node.ConfigIdentity]
 	f.mu.Unlock()
-	return f.Hosts.Deploy(ctx, runner.Request{Name: name, Node: node, Settings: settings, Built: built.Out, BuildErr: built.Err})
+	return f.hosts.Deploy(ctx, runner.Request{Name: name, Node: node, Settings: settings, Built: built.Out, BuildErr: built.Err})
 }
 
 func (f *fleet) addVerdict(v tfhosts.Verdict) {

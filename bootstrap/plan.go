@@ -165,7 +165,7 @@ func (s *session) showNodeChanges(ctx context.Context, file string, planned *tof
 	if s.BuildPlan || s.WhatRestarts {
 		notBuilt = s.fleet.build(ctx, changes)
 	}
-	s.warn("roots", s.fleet.savePlanned(changes)) // also after a failed build, because their derivations are GC roots
+	s.fleet.warn("roots", s.fleet.savePlanned(changes)) // also after a failed build, because their derivations are GC roots
 	if notBuilt != nil {
 		return notBuilt
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -51,7 +53,7 @@ func TestStatusOfGroups(t *testing.T) {
 		}
 		states := map[string]string{}
 		for _, o := range seen.Nodes {
-			states[o.Node] = stateWord(o)
+			states[o.Node] = stateWord(t, o)
 		}
 		want := map[string]string{
 			"prod.app0": "ok", "prod.app1": "ok", "prod.app2": "ok", "prod.app3": "ok", "prod.app4": "drifted: running", "prod.app5": "ok",
@@ -117,7 +119,7 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen, err := Status(t.Context(), cfg, tfhosts.SortedNames(r.setup.Nodes))
-	if err != nil || len(seen.Nodes) != 1 || stateWord(seen.Nodes[0]) != "ok" {
+	if err != nil || len(seen.Nodes) != 1 || stateWord(t, seen.Nodes[0]) != "ok" {
 		t.Errorf("status = %+v, %v", seen, err)
 	}
 }
@@ -241,4 +243,14 @@ func TestDriftWithoutNodes(t *testing.T) {
 	if out := r.want(0, "drift"); strings.Contains(out.stdout, "NODE") || !strings.Contains(out.stdout, "No changes") {
 		t.Errorf("want the text of OpenTofu without a table:\n%s", out.stdout)
 	}
+}
+
+// stateWord returns the column STATE of a node.
+func stateWord(t *testing.T, o tfhosts.Observed) string {
+	t.Helper()
+	var b strings.Builder
+	if err := (terminal.Tables{}).Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.Observed{o}}); err != nil {
+		t.Fatal(err)
+	}
+	return regexp.MustCompile(`  +`).Split(strings.Split(b.String(), "\n")[1], -1)[1]
 }

@@ -59,7 +59,7 @@ func (f *fleet) systemBefore(ctx context.Context, node string) (string, error) {
 		return "", err
 	}
 	last := record.Nodes[node]
-	running, before, err := f.Hosts.Generations(ctx, f.request(node))
+	running, before, err := f.hosts.Generations(ctx, f.request(node))
 	switch {
 	case systemPath.MatchString(last.Before) && (err != nil || running == last.RunningSystem()):
 		before = last.Before // if the host cannot be reached, the rollback reports the reason

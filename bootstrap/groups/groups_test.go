@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -310,7 +311,7 @@ func TestVerdictsInOneTable(t *testing.T) {
 		t.Errorf("summaries (-want +got):\n%s", diff)
 	}
 	stderr := r.stderr.String()
-	if strings.Count(stderr, "GROUP") != 1 || !strings.Contains(stderr, "[b] Creating\n") || !strings.Contains(stderr, "c      c1    deployed") {
+	if strings.Count(stderr, "GROUP") != 1 || !strings.Contains(stderr, "[b] Creating\n") || !regexp.MustCompile(`(?m)^c1 +deployed .* c$`).MatchString(stderr) {
 		t.Errorf("printed:\n%s\nwant one table, and the group before each line", stderr)
 	}
 }

@@ -9,51 +9,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/durable"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
-
-// record adds the verdicts of this run to verdict.json, and removes what no verdict needs any more.
-// notBegun are the nodes of the waves that did not begin.
-func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) error {
-	r, err := workdir.ReadRecord(f.dir.Path)
-	if err != nil { // it is only a report
-		f.Events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
-		path := workdir.RecordPath(f.dir.Path)
-		if err := os.Rename(path, path+".broken"); err != nil {
-			return fmt.Errorf("renaming the damaged verdict.json: %w", err)
-		}
-		r = &workdir.Record{Nodes: map[string]workdir.NodeRecord{}}
-	}
-	f.warn("roots", f.releaseRoots(r))
-	r.Version, r.Run, r.Verb, r.ExitCode, r.Started, r.Ended = 1, f.dir.Run.RunID, f.Verb.Name, code, f.dir.Started, time.Now()
-	r.NotBegun = notBegun
-	for _, c := range changes {
-		if c.Leaves {
-			delete(r.Nodes, c.Name)
-		}
-	}
-	for name, v := range f.allVerdicts() {
-		last, node := r.Nodes[name], f.nodes[name]
-		if v.Status == tfhosts.Unreachable && !last.Restarted.IsZero() {
-			v.Sentence += last.NotBack()
-			f.addVerdict(v)
-		}
-		next := last.Next(f.dir.Run.RunID, v)
-		next.Machine, next.Identity, next.Built = state.Machine(node), node.ConfigIdentity, f.built[node.ConfigIdentity].Out
-		r.Nodes[name] = next
-	}
-	if err := r.Write(f.dir.Path, f.Fault); err != nil {
-		return err
-	}
-	f.warn("packages", sweepLists(f.dir.Path, r))
-	return nil
-}
 
 // releaseRoots removes the GC roots of systems that were applied or superseded, also by plans that
 // were never applied. The system of a failed node keeps its root until the next deploy.
@@ -82,7 +42,7 @@ func (f *fleet) releaseRoots(before *workdir.Record) error {
 	}
 	done = slices.DeleteFunc(append(done, planned...), func(p string) bool { return p == "" || needed[p] })
 	if len(done) > 0 {
-		if err := f.Hosts.Release(done...); err != nil {
+		if err := f.hosts.Release(done...); err != nil {
 			return err
 		}
 	}
@@ -107,7 +67,7 @@ func (f *fleet) savePlanned(changes []tofu.NodeChange) error {
 	if len(planned) == 0 {
 		return nil
 	}
-	return writeJSON(plannedDir(f.dir.Path), f.dir.Run.RunID+".json", planned, "planned", f.Fault)
+	return writeJSON(plannedDir(f.dir.Path), f.dir.Run.RunID+".json", planned, "planned", f.fault)
 }
 
 // superseded returns the systems of plans that no node needs any more: they were applied, or the
