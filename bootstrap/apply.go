@@ -152,7 +152,7 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	unbuilt := s.fleet.countUnbuilt(planned.Nodes)
 	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() {
 		for _, c := range planned.Nodes { // they get their verdicts; applying the plan would only taint them
-			s.fleet.deploy(ctx, c.Name, s.fleet.nodes[c.Name])
+			s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[c.Name]))
 		}
 		return done, tfhosts.WithExit(tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again", errNothingBuilds)
 	}
@@ -189,7 +189,7 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	if err := s.tofu.showCircuits(planned); err != nil {
 		return nil, err
 	}
-	s.fleet.followPlan(planned.Nodes)
+	s.fleet.nodes.FollowPlan(planned.Nodes)
 	if err := s.fleet.build(ctx, planned.Nodes); err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/module"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -91,7 +92,7 @@ func (w *workspace) writeCircuits(ctx context.Context, state []byte) (shape []by
 	w.tree = &module.Tree{Config: module.Config{
 		Dir: w.dir.RunPath, DataDir: dataDir, SetupDir: w.Setup.Dir, CallerDir: w.CallerDir, Steps: steps.CircuitModules(),
 		Options: tfgen.CircuitOptions{Source: w.stepSource(), Unchained: w.Verb.Name == "validate"}, // validate reports all errors at once
-		Nodes:   func() (map[string]tfgen.CircuitNode, error) { return CircuitNodes(w.Setup) },
+		Nodes:   nodes.Of(w.Setup).ForCircuits,
 		Cache:   workdir.Inits(w.dir.Path), Upgrade: w.upgrade,
 		Use: func() error {
 			return w.dir.UseModules(ctx, w.upgrade, workdir.Options{Wait: w.args.wait, Notice: w.Events.Notice})

@@ -24,7 +24,11 @@ func (s *session) connectTofu(ctx context.Context) error {
 	}
 	w := s.tofu
 	w.state = s.state
-	if err := w.setEnviron(endpoint, s.fleet.nodes); err != nil {
+	entries, err := s.fleet.nodes.Entries()
+	if err != nil {
+		return err
+	}
+	if err := w.setEnviron(endpoint, entries); err != nil {
 		return err
 	}
 	if err := w.writeConfiguration(ctx, known); err != nil {

@@ -12,6 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // diffs returns, for each node that is deployed, the system that the host runs as far as that is
@@ -62,7 +63,7 @@ const askLimit = 10 * time.Second
 // machine has not deployed last, and also returns their packages.
 func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *workdir.Record) (systems map[string]string, packages map[string][]nix.Path) {
 	systems, packages = map[string]string{}, map[string][]nix.Path{}
-	var ask []string
+	var ask []runner.Request
 	for _, c := range changes {
 		last := record.Nodes[c.Name]
 		systems[c.Name] = last.RunningSystem()
@@ -74,7 +75,9 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 		} else if systems[c.Name] != "" {
 			continue
 		}
-		ask = append(ask, c.Name)
+		if req, err := f.nodes[c.Name].Request(); err == nil { // a host without an address cannot be asked
+			ask = append(ask, req)
+		}
 	}
 	if len(ask) == 0 {
 		return systems, packages
@@ -84,11 +87,11 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 	defer cancel()
 	var mu sync.Mutex
 	tfhosts.Each(len(ask), f.settings.AtOnce(), func(i int) {
-		system, closure, err := f.hosts.Running(ctx, f.request(ask[i]))
+		system, closure, err := f.hosts.Running(ctx, ask[i])
 		if err == nil { // otherwise the plan shows how to compare them later
 			mu.Lock()
 			defer mu.Unlock()
-			systems[ask[i]], packages[system] = system, closure
+			systems[ask[i].Name], packages[system] = system, closure
 		}
 	})
 	return systems, packages
@@ -169,7 +172,7 @@ func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string]
 	case built.Err != nil:
 		d.Unavailable = failsToBuild
 	case old == system && system != "":
-	case packages[system] == nil && f.setup.Nodes[c.Name].Runner.BuildOn == "target":
+	case packages[system] == nil && f.nodes[c.Name].Settings.BuildOn == "target":
 		d.Unavailable = hostBuilds
 	case packages[system] == nil && !tried:
 		d.Unavailable = notBuilt
@@ -200,9 +203,9 @@ func (f *fleet) showRestarts(ctx context.Context, changes []tofu.NodeChange) err
 		if !c.Deploys || f.built[c.After.ConfigIdentity].Err != nil {
 			return
 		}
-		settings := f.setup.DeploySettings(c.Name)
-		settings.Goal = "dry-activate"
-		v := f.activate(ctx, c.Name, f.nodes[c.Name], settings)
+		node := f.nodes[c.Name]
+		node.Settings.Goal = "dry-activate"
+		v := f.activate(ctx, node)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan.restarts"}
 		if v.Status != tfhosts.DryRun {
 			event.Kind, v.Log = tfhosts.EventWarning, []string{"cannot list the units that would restart: " + v.Sentence}

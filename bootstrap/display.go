@@ -59,7 +59,7 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed from the state; the host keeps running"})
 		}
 		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{
-			Name: c.Name, Leaves: c.Leaves, Before: c.Before, After: c.After, Diff: d,
+			Name: c.Name, Leaves: c.Leaves, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
 			Unbuilt: d.Unavailable == notBuilt, BuildErr: f.built[c.After.ConfigIdentity].Err,
 		})
 	}

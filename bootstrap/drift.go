@@ -74,7 +74,7 @@ func (s *session) compareNodes(ctx context.Context, names []string, body []byte)
 	if err != nil {
 		return nil, err
 	}
-	seen := s.observe(ctx, names, all)
+	seen := s.observe(ctx, s.fleet.nodes, names, all)
 	if err := interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return nil, err
 	}

@@ -216,7 +216,10 @@ func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) e
 			f.addVerdict(v)
 		}
 		next := last.Next(f.dir.Run.RunID, v)
-		next.Machine, next.Identity, next.Built = state.Machine(node), node.ConfigIdentity, f.built[node.ConfigIdentity].Out
+		if entry, err := node.Entry(); err == nil {
+			next.Machine = state.Machine(entry)
+		}
+		next.Identity, next.Built = node.ConfigIdentity, f.built[node.ConfigIdentity].Out
 		r.Nodes[name] = next
 	}
 	if err := r.Write(f.dir.Path, f.fault); err != nil {

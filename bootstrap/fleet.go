@@ -13,19 +13,18 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // fleet is the nodes of the graph during a run: their systems, and the verdicts of their deploys.
 type fleet struct {
 	verb     tfhosts.Verb
 	settings tfhosts.RunnerSettings
-	setup    *tfhosts.Setup
 	dir      *workdir.Dir
 	hosts    Hosts
 	slots    chan struct{} // see Config.DeploySlots
@@ -36,14 +35,14 @@ type fleet struct {
 	whatRestarts bool
 
 	mu       sync.Mutex // several nodes are deployed at once
-	nodes    map[string]tfhosts.Node
+	nodes    nodes.Set
 	built    map[string]nix.BuildResult // by config identity
 	verdicts map[string]tfhosts.Verdict
 }
 
 func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 	return &fleet{
-		verb: cfg.Verb, settings: cfg.Setup.Runner, setup: cfg.Setup, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
+		verb: cfg.Verb, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
 		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{},
 	}
@@ -88,7 +87,7 @@ func (f *fleet) identify(ctx context.Context) error {
 
 // evaluationError returns the errors of evaluations. Nodes that share modules often fail for the same
 // reason, which is then reported once.
-func evaluationError(nodes map[string]tfhosts.Node, failures map[string]error) error {
+func evaluationError(set nodes.Set, failures map[string]error) error {
 	same := map[string][]string{}
 	for _, name := range tfhosts.SortedNames(failures) {
 		reason := failures[name].Error()
@@ -99,7 +98,7 @@ func evaluationError(nodes map[string]tfhosts.Node, failures map[string]error) e
 		switch all := same[failures[name].Error()]; {
 		case all[0] != name: // already reported with the first of these nodes
 		case len(all) == 1:
-			errs = append(errs, fmt.Errorf("evaluating %q (nixos_conf %q): %w", name, nodes[name].NixosConf, failures[name]))
+			errs = append(errs, fmt.Errorf("evaluating %q (nixos_conf %q): %w", name, set[name].NixosConf, failures[name]))
 		default:
 			errs = append(errs, fmt.Errorf("evaluating %q and %s: %w", name, english.Plural(len(all)-1, "other node", ""), failures[name]))
 		}
@@ -108,15 +107,10 @@ func evaluationError(nodes map[string]tfhosts.Node, failures map[string]error) e
 }
 
 // Identity returns the config identity of one node.
-func Identity(ctx context.Context, hosts Hosts, name string, node tfhosts.Node) (string, error) {
-	nodes := map[string]tfhosts.Node{name: node}
-	identities, failures := hosts.Identities(ctx, nodes)
-	return identities[name], evaluationError(nodes, failures)
-}
-
-// request returns a request to look at the host of a node.
-func (f *fleet) request(node string) runner.Request {
-	return runner.Request{Name: node, Node: f.nodes[node], Settings: f.setup.DeploySettings(node)}
+func Identity(ctx context.Context, hosts Hosts, node nodes.Node) (string, error) {
+	set := nodes.Set{node.Name: node}
+	identities, failures := hosts.Identities(ctx, set)
+	return identities[node.Name], evaluationError(set, failures)
 }
 
 // buildLimit limits a build if runner.limits.build does not.
@@ -129,7 +123,7 @@ func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	seen := map[string]bool{}
 	for _, c := range changes {
 		id := c.After.ConfigIdentity
-		if _, built := f.built[id]; built || !c.Deploys || seen[id] || f.setup.Nodes[c.Name].Runner.BuildOn == "target" {
+		if _, built := f.built[id]; built || !c.Deploys || seen[id] || f.nodes[c.Name].Settings.BuildOn == "target" {
 			continue
 		}
 		seen[id] = true
@@ -155,31 +149,26 @@ func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	return nil
 }
 
-// followPlan takes the nodes from a plan. Those of a saved plan may have changed in the setup since.
-func (f *fleet) followPlan(changes []tofu.NodeChange) {
-	for _, c := range changes {
-		if c.Deploys && c.After.Host != "" {
-			n := f.nodes[c.Name]
-			n.NixosConf, n.Host, n.ConfigIdentity = c.After.NixosConf, c.After.Host, c.After.ConfigIdentity
-			n.HostKey, n.SSHOpts = c.After.HostKey, c.After.SSHOpts
-			f.nodes[c.Name] = n
-		}
-	}
-}
-
 // deploy deploys the node of a provisioner. When ctx ends, the deploy stops, unless the host is
 // already activating the system.
-func (f *fleet) deploy(ctx context.Context, name string, node tfhosts.Node) tfhosts.Verdict {
+func (f *fleet) deploy(ctx context.Context, name string, entry tfhosts.Node) tfhosts.Verdict {
 	f.mu.Lock()
-	node.ConfigIdentity = f.nodes[name].ConfigIdentity
+	node := f.nodes[name].With(entry)
+	if node.Name = name; !f.nodes[name].Known() {
+		f.nodes[name] = node
+	}
 	f.mu.Unlock()
-	v := f.activate(ctx, name, node, f.setup.DeploySettings(name))
+	v := f.activate(ctx, node)
 	f.addVerdict(v)
 	return v
 }
 
 // activate brings a node to its system when one of the slots is free.
-func (f *fleet) activate(ctx context.Context, name string, node tfhosts.Node, settings tfhosts.NodeSettings) tfhosts.Verdict {
+func (f *fleet) activate(ctx context.Context, node nodes.Node) tfhosts.Verdict {
+	req, err := node.Request()
+	if err != nil {
+		return tfhosts.Verdict{Node: node.Name, Status: tfhosts.Unreachable, Code: tfhosts.Unreachable.ExitCode(), Sentence: err.Error()}
+	}
 	if f.slots != nil {
 		select {
 		case f.slots <- struct{}{}:
@@ -188,12 +177,13 @@ func (f *fleet) activate(ctx context.Context, name string, node tfhosts.Node, se
 		}
 	}
 	if ctx.Err() != nil {
-		return droppedVerdict(name)
+		return droppedVerdict(node.Name)
 	}
 	f.mu.Lock()
 	built := f.built[node.ConfigIdentity]
 	f.mu.Unlock()
-	return f.hosts.Deploy(ctx, runner.Request{Name: name, Node: node, Settings: settings, Built: built.Out, BuildErr: built.Err})
+	req.Built, req.BuildErr = built.Out, built.Err
+	return f.hosts.Deploy(ctx, req)
 }
 
 func (f *fleet) addVerdict(v tfhosts.Verdict) {

@@ -87,7 +87,7 @@ func TestAllSharesOneLimit(t *testing.T) {
 				done <- RunGroups(t.Context(), cfg, nil, func(ctx context.Context, cfg Config) error {
 					f := newFleet(&cfg, nil)
 					names := tfhosts.SortedNames(f.nodes)
-					tfhosts.Each(len(names), len(names), func(i int) { f.deploy(ctx, names[i], f.nodes[names[i]]) })
+					tfhosts.Each(len(names), len(names), func(i int) { f.deploy(ctx, names[i], tfhosts.Node{Host: names[i]}) })
 					return nil
 				})
 			}()

@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -17,7 +18,7 @@ import (
 type Hosts interface {
 	// Identities returns the config identities of nodes, which change when their systems change, or
 	// the errors of their evaluation.
-	Identities(ctx context.Context, nodes map[string]tfhosts.Node) (map[string]string, map[string]error)
+	Identities(ctx context.Context, set nodes.Set) (map[string]string, map[string]error)
 	// Names evaluates published_names_expr for a submission, which is a JSON file. An error without
 	// an exit code is that of the expression or the submission.
 	Names(ctx context.Context, expr, submission string) ([]string, error)
@@ -42,7 +43,7 @@ type Hosts interface {
 	// Generations returns the system that a node runs, and the one that it had before, or "".
 	Generations(ctx context.Context, req runner.Request) (running, earlier string, err error)
 	// Forward connects to a node, to dial through it.
-	Forward(ctx context.Context, name string, node tfhosts.SetupNode) (state.Forward, error)
+	Forward(ctx context.Context, node nodes.Node) (state.Forward, error)
 
 	// With returns the same Hosts with other events.
 	With(events func(tfhosts.Event)) Hosts
@@ -84,11 +85,11 @@ func (h *sshHosts) With(events func(tfhosts.Event)) Hosts {
 	return NewHosts(cfg)
 }
 
-func (h *sshHosts) Identities(ctx context.Context, nodes map[string]tfhosts.Node) (map[string]string, map[string]error) {
-	names := tfhosts.SortedNames(nodes)
+func (h *sshHosts) Identities(ctx context.Context, set nodes.Set) (map[string]string, map[string]error) {
+	names := tfhosts.SortedNames(set)
 	systems := make([]nix.System, len(names))
 	for i, name := range names {
-		systems[i] = nix.System{Node: name, Conf: nodes[name].NixosConf, Identity: nodes[name].ConfigIdentity}
+		systems[i] = nix.System{Node: name, Conf: set[name].NixosConf, Identity: set[name].ConfigIdentity}
 	}
 	found, failed := h.Client.Identities(ctx, h.cfg.Dir, systems)
 	identities, failures := map[string]string{}, map[string]error{}
@@ -122,8 +123,8 @@ func (h *sshHosts) Generations(ctx context.Context, req runner.Request) (running
 	return h.quiet.Generations(ctx, req)
 }
 
-func (h *sshHosts) Forward(ctx context.Context, name string, n tfhosts.SetupNode) (state.Forward, error) {
-	target, err := remote.TargetOf(name, n.Node, n.Runner)
+func (h *sshHosts) Forward(ctx context.Context, node nodes.Node) (state.Forward, error) {
+	target, err := node.Target()
 	if err != nil {
 		return state.Forward{}, err
 	}
@@ -133,6 +134,11 @@ func (h *sshHosts) Forward(ctx context.Context, name string, n tfhosts.SetupNode
 		return state.Forward{}, err
 	}
 	return state.Forward{Dial: f.dial, Close: f.close, ConnectLimit: conn.Settings().ConnectTimeout}, nil
+}
+
+// forward connects to a node of the setup, for the tunnel to the state server.
+func (c *Config) forward(ctx context.Context, name string) (state.Forward, error) {
+	return c.Hosts.Forward(ctx, nodes.Of(c.Setup)[name])
 }
 
 // forward dials through the connection to a node. An apply may restart that node while it serves

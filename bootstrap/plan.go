@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -153,12 +152,8 @@ func (s *session) showNodeChanges(ctx context.Context, file string, planned *tof
 	if err != nil {
 		return err
 	}
-	deployed, err := state.Nodes(s.state.Served())
-	if err != nil && !errors.Is(err, state.ErrEncrypted) {
+	if err := s.fleet.nodes.Complete(changes, s.state.Served()); err != nil {
 		return err
-	}
-	for i, c := range changes {
-		changes[i].Before, changes[i].After = deployed[c.Name].Triggers, s.fleet.nodes[c.Name]
 	}
 	planned.Nodes = changes
 	var notBuilt error

@@ -29,6 +29,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -290,9 +291,9 @@ type modelHosts struct {
 
 func (m *modelHosts) With(func(tfhosts.Event)) Hosts { return m }
 
-func (m *modelHosts) Identities(_ context.Context, nodes map[string]tfhosts.Node) (map[string]string, map[string]error) {
+func (m *modelHosts) Identities(_ context.Context, set nodes.Set) (map[string]string, map[string]error) {
 	identities, failures := map[string]string{}, map[string]error{}
-	for name, node := range nodes {
+	for name, node := range set {
 		if message, wrong := strings.CutPrefix(node.ConfigIdentity, "error: "); wrong {
 			failures[name] = errors.New(message)
 		} else if node.ConfigIdentity == "" {
@@ -366,9 +367,9 @@ func (m *modelHosts) Generations(_ context.Context, req runner.Request) (running
 }
 
 // Forward connects to a node on which nothing listens, unless forward is set.
-func (m *modelHosts) Forward(_ context.Context, name string, _ tfhosts.SetupNode) (state.Forward, error) {
+func (m *modelHosts) Forward(_ context.Context, node nodes.Node) (state.Forward, error) {
 	if m.forward != nil {
-		return m.forward(name)
+		return m.forward(node.Name)
 	}
 	return dials("", nil)()
 }

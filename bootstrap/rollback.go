@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"regexp"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // VerbRollback is the verb "rollback": it taints the resource of a node.
@@ -32,8 +34,12 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
+	req, err := nodes.Of(s.Setup)[node].Request()
+	if err != nil {
+		return err
+	}
 	if to == "" {
-		if to, err = s.fleet.systemBefore(ctx, node); err != nil {
+		if to, err = s.fleet.systemBefore(ctx, req); err != nil {
 			return err
 		}
 	}
@@ -46,20 +52,21 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	if err := s.connectTofu(ctx); err != nil {
 		return err
 	}
-	return s.rollback(ctx, node, to)
+	return s.rollback(ctx, req, to)
 }
 
 // systemBefore returns the system that a node ran before the last deploy that changed it. If
 // another machine has deployed the node since, or this machine has no record, systemBefore asks the
 // host. It never returns a system whose last deploy failed, such as the one that an earlier
 // rollback left.
-func (f *fleet) systemBefore(ctx context.Context, node string) (string, error) {
+func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, error) {
+	node := req.Name
 	record, err := workdir.ReadRecord(f.dir.Path)
 	if err != nil {
 		return "", err
 	}
 	last := record.Nodes[node]
-	running, before, err := f.hosts.Generations(ctx, f.request(node))
+	running, before, err := f.hosts.Generations(ctx, req)
 	switch {
 	case systemPath.MatchString(last.Before) && (err != nil || running == last.RunningSystem()):
 		before = last.Before // if the host cannot be reached, the rollback reports the reason
@@ -78,8 +85,8 @@ func (f *fleet) systemBefore(ctx context.Context, node string) (string, error) {
 }
 
 // rollback activates a system that is on the host of a node.
-func (s *session) rollback(ctx context.Context, node, to string) error {
-	req := s.fleet.request(node)
+func (s *session) rollback(ctx context.Context, req runner.Request, to string) error {
+	node := req.Name
 	req.Settings.Goal, req.Built = "switch", to
 	tainted, unlock := false, func() error { return nil }
 	var refused error

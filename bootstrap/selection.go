@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -49,8 +50,8 @@ func CheckNotInCircuit(s *tfhosts.Setup, name string) error {
 }
 
 // NodeNamed returns a node of the setup. The hint of its error has the most similar name, or all names.
-func NodeNamed(s *tfhosts.Setup, name string) (tfhosts.SetupNode, error) {
-	node, ok := s.Nodes[name]
+func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
+	node, ok := nodes.Of(s)[name]
 	if ok {
 		return node, nil
 	}

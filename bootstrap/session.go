@@ -65,10 +65,10 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 
 func (s *session) stateConfig() state.Config {
 	return state.Config{
-		Setup: s.Setup, Nodes: s.graphNodes(), Verb: s.Verb, StateDir: s.StateDir,
+		Setup: s.Setup, Nodes: s.graphNodes().KnownEntries(), Verb: s.Verb, StateDir: s.StateDir,
 		Force: s.Verb.Name == "state-push" && IsFlagOn(s.args.flags, "force", false), ExitCodeMatters: s.args.detailedExitcode,
 		Bootstrap: s.Bootstrap, AllowLost: s.AllowLost, ReclaimOwnLock: s.ReclaimOwnLock, SelfServed: s.servesItself(),
-		Engine: s.tofu.engine.Resolved, Wait: s.Wait, Forward: s.Hosts.Forward,
+		Engine: s.tofu.engine.Resolved, Wait: s.Wait, Forward: s.forward,
 		Events: s.Events, Fault: s.Fault, LastResort: s.Stderr,
 	}
 }

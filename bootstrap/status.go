@@ -7,16 +7,17 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // wanted is what a node should run.
@@ -35,20 +36,18 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	if err != nil {
 		return tfhosts.StatusResult{}, err
 	}
-	nodes, inGraph := map[string]tfhosts.Node{}, cfg.Setup.GraphNodes()
-	for _, name := range names {
-		nodes[name] = inGraph[name]
-	}
+	set := nodes.Of(cfg.Setup)
+	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !slices.Contains(names, name) })
 	var identities map[string]string
 	var failures map[string]error
 	var evaluating sync.WaitGroup
-	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, nodes) })
-	seen := tfhosts.StatusResult{Nodes: cfg.observe(ctx, names, all)}
+	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, set) })
+	seen := tfhosts.StatusResult{Nodes: cfg.observe(ctx, set, names, all)}
 	evaluating.Wait()
 	if ctx.Err() != nil {
 		return tfhosts.StatusResult{}, context.Cause(ctx)
 	}
-	if err := evaluationError(nodes, failures); err != nil {
+	if err := evaluationError(set, failures); err != nil {
 		cfg.Events.Warn("identify", fmt.Sprintf("cannot check whether a deploy is pending: %v", err))
 	}
 	cfg.addPending(ctx, seen.Nodes, all, identities)
@@ -116,7 +115,7 @@ func (c *Config) wantedInGroup(ctx context.Context, group string, names []string
 // the state in the working directory, if there is one.
 func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 	e, err := state.Examine(ctx, state.Config{
-		Setup: c.Setup, Nodes: c.graphNodes(), StateDir: c.StateDir, Forward: c.Hosts.Forward, Events: c.Events, Fault: c.Fault,
+		Setup: c.Setup, Nodes: c.graphNodes().KnownEntries(), StateDir: c.StateDir, Forward: c.forward, Events: c.Events, Fault: c.Fault,
 	})
 	switch {
 	case errors.Is(err, api.ErrUnreachable) && e.Body != nil:
@@ -137,20 +136,20 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 	if rerr != nil {
 		return nil, rerr
 	}
-	var nodes map[string]state.Node
+	var stored map[string]state.Node
 	if err == nil {
-		nodes, err = state.Nodes(body)
+		stored, err = state.Nodes(body)
 	}
 	if err != nil {
 		c.Events.Warn("state", fmt.Sprintf("%v; comparing with what this machine deployed last", err))
-		nodes = map[string]state.Node{}
+		stored = map[string]state.Node{}
 		for name, n := range record.Nodes {
-			nodes[name] = state.Node{Triggers: tfhosts.Node{ConfigIdentity: n.Identity}, Tainted: n.Failed()}
+			stored[name] = state.Node{Triggers: tfhosts.Node{ConfigIdentity: n.Identity}, Tainted: n.Failed()}
 		}
 	}
 	all := map[string]wanted{}
 	for _, name := range names {
-		if n, ok := nodes[name]; ok {
+		if n, ok := stored[name]; ok {
 			w := wanted{Node: n, last: record.Nodes[name]}
 			if !n.Tainted {
 				w.system = c.systemOf(ctx, w.last, n.Triggers.ConfigIdentity)
@@ -178,12 +177,16 @@ func (c *Config) systemOf(ctx context.Context, last workdir.NodeRecord, identity
 }
 
 // observe checks nodes, several at the same time.
-func (c *Config) observe(ctx context.Context, names []string, all map[string]wanted) []tfhosts.Observed {
+func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all map[string]wanted) []tfhosts.Observed {
 	seen := make([]tfhosts.Observed, len(names))
 	tfhosts.Each(len(names), c.Setup.Runner.AtOnce(), func(i int) {
-		n := c.Setup.Nodes[names[i]]
 		w, deployed := all[names[i]]
-		seen[i] = c.Hosts.Observe(ctx, runner.Request{Name: names[i], Node: n.Node, Settings: n.Runner, Built: w.system})
+		if req, err := set[names[i]].Request(); err != nil {
+			seen[i] = tfhosts.Observed{Node: names[i], Status: tfhosts.Unreachable, Error: err.Error()}
+		} else {
+			req.Built = w.system
+			seen[i] = c.Hosts.Observe(ctx, req)
+		}
 		seen[i].Tainted, seen[i].New = w.Tainted, !deployed
 		if seen[i].Status == tfhosts.Unreachable {
 			seen[i].Error += w.last.NotBack()

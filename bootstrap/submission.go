@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -125,12 +127,8 @@ func (c *Config) checkNames(names []string) (map[string]bool, error) {
 }
 
 // graphNodes returns the nodes that are in the graph.
-func (c *Config) graphNodes() map[string]tfhosts.Node {
-	nodes := c.Setup.GraphNodes()
-	for name := range nodes {
-		if !c.Setup.InGraph(name) || c.kept != nil && !c.kept[name] {
-			delete(nodes, name)
-		}
-	}
-	return nodes
+func (c *Config) graphNodes() nodes.Set {
+	set := nodes.Of(c.Setup)
+	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !c.Setup.InGraph(name) || c.kept != nil && !c.kept[name] })
+	return set
 }

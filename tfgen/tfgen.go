@@ -32,12 +32,6 @@ func nodeFields() []string {
 	return []string{"nixos_conf", "config_identity", "username", "host", "key_file", "host_key", "ssh_opts"}
 }
 
-// triggerFields returns the fields that deploy a node again if they change (FR-002). key_file and username are
-// not among them, because they can differ between machines, and a plan must not.
-func triggerFields() []string {
-	return []string{"nixos_conf", "host", "config_identity", "host_key", "ssh_opts"}
-}
-
 // runFields returns the fields that "tf-hosts run" gets as environment variables (FR-003), besides the name of the
 // node.
 func runFields() []string {
@@ -65,8 +59,8 @@ func graph(o Options) map[string]any {
 	for _, f := range nodeFields() {
 		types = append(types, f+" = string")
 	}
-	for _, f := range triggerFields() {
-		triggers = append(triggers, eachValue(f))
+	for _, f := range new(tfhosts.Node).Triggers() {
+		triggers = append(triggers, eachValue(f.Name))
 	}
 	environment := map[string]string{"node": "${each.key}"}
 	for _, f := range runFields() {
@@ -112,8 +106,8 @@ func eachValue(field string) string { return "${each.value." + field + "}" }
 
 func outputNodes() string {
 	var fields []string
-	for i, f := range triggerFields()[:3] { // not the host key and the SSH options
-		fields = append(fields, fmt.Sprintf("%s = node.triggers_replace[%d]", f, i))
+	for i, f := range new(tfhosts.Node).Triggers()[:3] { // not the host key and the SSH options
+		fields = append(fields, fmt.Sprintf("%s = node.triggers_replace[%d]", f.Name, i))
 	}
 	return "${{ for name, node in terraform_data.nixos : name => { " + strings.Join(fields, ", ") + " } }}"
 }

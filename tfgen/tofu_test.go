@@ -270,7 +270,11 @@ func TestTofuSamePlanFromTwoCheckouts(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return s.GraphNodes()
+		all := map[string]tfhosts.Node{}
+		for name, n := range s.Nodes {
+			all[name] = n.Node
+		}
+		return all
 	}
 	if got := mine.apply(load(mine.dir)); len(got) != 2 {
 		t.Fatalf("deploys of the first checkout = %q, want two", got)

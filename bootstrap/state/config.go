@@ -34,7 +34,7 @@ type Config struct {
 	Wait time.Duration
 	// Forward opens a connection to a node and dials through it. It is nil if no node can be
 	// reached.
-	Forward func(ctx context.Context, name string, node tfhosts.SetupNode) (Forward, error)
+	Forward func(ctx context.Context, name string) (Forward, error)
 	Events  tfhosts.Events
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault

@@ -33,7 +33,7 @@ type finder struct {
 	// readOnly is set if localStore must not be created.
 	readOnly bool
 	// forward is Forward of Config.
-	forward func(ctx context.Context, name string, node tfhosts.SetupNode) (Forward, error)
+	forward func(ctx context.Context, name string) (Forward, error)
 	// limit is how long wait waits.
 	limit  time.Duration
 	events tfhosts.Events
@@ -282,14 +282,14 @@ type forwardError struct{ error }
 func (e *forwardError) Unwrap() error { return e.error }
 
 func (f *finder) openForward(ctx context.Context, name string) (Forward, error) {
-	node, ok := f.setup.Nodes[name]
+	_, ok := f.setup.Nodes[name]
 	switch {
 	case f.forward == nil:
 		return Forward{}, fmt.Errorf("no connection through node %q", name)
 	case !ok:
 		return Forward{}, fmt.Errorf("node %q is not in the setup", name)
 	}
-	forward, err := f.forward(ctx, name, node)
+	forward, err := f.forward(ctx, name)
 	if err != nil {
 		return forward, fmt.Errorf("connecting through node %q: %w", name, err)
 	}

@@ -25,7 +25,7 @@ func TestForwardKeepsTheConnectTimeoutOfTheNode(t *testing.T) {
 					Backend: tfhosts.HTTPBackend{Address: "http://state.test:8080/state/a/b"},
 					Nodes:   map[string]tfhosts.SetupNode{"prod.state": {Node: tfhosts.Node{Host: "state.test"}}},
 				},
-				Forward: func(context.Context, string, tfhosts.SetupNode) (Forward, error) {
+				Forward: func(context.Context, string) (Forward, error) {
 					return Forward{ConnectLimit: limit, Close: func() error { return nil }, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 						if at, ok := ctx.Deadline(); ok {
 							left = time.Until(at)
@@ -55,7 +55,7 @@ func TestUnreachableStateServerNamesItsNode(t *testing.T) {
 			Nodes:   map[string]tfhosts.SetupNode{"prod.state": {Node: tfhosts.Node{Host: "state.test"}}},
 			Self:    &tfhosts.SelfBackend{Node: "prod.state", Port: 8080, Path: "/state/a/b"},
 		},
-		Forward: func(context.Context, string, tfhosts.SetupNode) (Forward, error) {
+		Forward: func(context.Context, string) (Forward, error) {
 			return Forward{}, errors.New("no route to host")
 		},
 	}

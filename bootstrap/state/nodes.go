@@ -43,12 +43,8 @@ func Nodes(state []byte) (map[string]Node, error) {
 			if i.Get("deposed").Exists() {
 				continue
 			}
-			// [nixos_conf, host, config_identity, host_key, ssh_opts] (FR-002)
-			value := i.Get("attributes.triggers_replace.value")
-			nodes[i.Get("index_key").Str] = Node{Tainted: i.Get("status").Str == "tainted", Triggers: tfhosts.Node{
-				NixosConf: value.Get("0").Str, Host: value.Get("1").Str, ConfigIdentity: value.Get("2").Str,
-				HostKey: value.Get("3").Str, SSHOpts: value.Get("4").Str,
-			}}
+			triggers, _ := tfhosts.FromTriggers(i.Get("attributes.triggers_replace.value").Value())
+			nodes[i.Get("index_key").Str] = Node{Tainted: i.Get("status").Str == "tainted", Triggers: triggers}
 		}
 	}
 	return nodes, nil

@@ -158,7 +158,7 @@ func TestWhichAddressIsRefused(t *testing.T) {
 				setup.Nodes[name] = tfhosts.SetupNode{Node: tfhosts.Node{Host: host, SSHOpts: row.options}}
 			}
 			cfg := Config{
-				Setup: setup, Nodes: setup.GraphNodes(), Verb: verb, StateDir: dir, Events: func(e tfhosts.Event) { warned = warned || e.Kind == tfhosts.EventWarning },
+				Setup: setup, Nodes: entries(setup), Verb: verb, StateDir: dir, Events: func(e tfhosts.Event) { warned = warned || e.Kind == tfhosts.EventWarning },
 			}
 			known, err := openLedger(workdir.Path(dir, otherAddress), otherAddress, nil)
 			if err != nil {

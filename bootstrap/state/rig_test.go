@@ -99,7 +99,7 @@ func (r *rig) open(verb string, change func(*Config)) (*workdir.Dir, Config) {
 	}
 	r.events = nil
 	cfg := Config{
-		Setup: r.setup, Nodes: r.setup.GraphNodes(), Verb: v, StateDir: r.stateDir(), ReclaimOwnLock: true, Wait: 5 * time.Second, LastResort: r.Output(),
+		Setup: r.setup, Nodes: entries(r.setup), Verb: v, StateDir: r.stateDir(), ReclaimOwnLock: true, Wait: 5 * time.Second, LastResort: r.Output(),
 		Fault: func(op string) error {
 			if r.fault == nil {
 				return nil
@@ -256,4 +256,12 @@ func serveTo(s *State, do func(*client.Client) error) error {
 		err = errors.Join(s.Failure(), err)
 	}
 	return errors.Join(s.SaveRejected(), err, s.StopServing())
+}
+
+func entries(s *tfhosts.Setup) map[string]tfhosts.Node {
+	all := map[string]tfhosts.Node{}
+	for name, n := range s.Nodes {
+		all[name] = n.Node
+	}
+	return all
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -65,5 +65,5 @@ func nodesFor(ctx context.Context, env setup.Environment, program *circuit.Progr
 	if err != nil {
 		return nil, err
 	}
-	return bootstrap.CircuitNodes(s)
+	return nodes.Of(s).ForCircuits()
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -36,7 +37,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections 
 			Dir: s.Dir, Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: nixClient(p.env, s, workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: p.log.Event, Fault: p.fault, Node: bootstrap.StepNode(s, pool), Dir: bootstrap.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: bootstrap.CircuitDir(s),
 		}),
 	}
 }
@@ -68,7 +69,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 		pool: pool, temporary: temporary,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, Pool: pool, Nix: nixClient(p.env, s, ""), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: warnings, Node: bootstrap.StepNode(s, pool), Dir: bootstrap.CircuitDir(s),
+			KnownHosts: known, Events: warnings, Node: nodes.Of(s).ForSteps(pool), Dir: bootstrap.CircuitDir(s),
 		}),
 	}, nil
 }

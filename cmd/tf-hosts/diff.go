@@ -10,10 +10,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 func newDiffCommand(p *program) *cobra.Command {
@@ -51,7 +51,7 @@ func runDiff(ctx context.Context, p *program, build bool, args []string) error {
 	if err != nil {
 		return err
 	}
-	diff, err := compareSystems(ctx, conns.hosts, args[0], n, build)
+	diff, err := compareSystems(ctx, conns.hosts, n, build)
 	if err := errors.Join(err, conns.close()); err != nil {
 		return err
 	}
@@ -69,8 +69,8 @@ func runDiff(ctx context.Context, p *program, build bool, args []string) error {
 }
 
 // compareSystems compares the system that the host runs with the system of the setup.
-func compareSystems(ctx context.Context, hosts bootstrap.Hosts, name string, n tfhosts.SetupNode, build bool) (*tfhosts.Diff, error) {
-	system, err := systemOf(ctx, hosts, name, n, build)
+func compareSystems(ctx context.Context, hosts bootstrap.Hosts, n nodes.Node, build bool) (*tfhosts.Diff, error) {
+	system, err := systemOf(ctx, hosts, n, build)
 	if err != nil {
 		return nil, err
 	}
@@ -79,12 +79,16 @@ func compareSystems(ctx context.Context, hosts bootstrap.Hosts, name string, n t
 		return nil, err
 	}
 	if wanted[system] == nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "tf-hosts diff --build "+shellescape.Quote(name),
-			fmt.Errorf("comparing %q: the system in your setup, %s, is not built on this machine", name, system))
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "tf-hosts diff --build "+shellescape.Quote(n.Name),
+			fmt.Errorf("comparing %q: the system in your setup, %s, is not built on this machine", n.Name, system))
 	}
-	running, paths, err := hosts.Running(ctx, runner.Request{Name: name, Node: n.Node, Settings: n.Runner})
+	req, err := n.Request()
 	if err != nil {
-		return nil, fmt.Errorf("comparing %q: %w", name, err)
+		return nil, err
+	}
+	running, paths, err := hosts.Running(ctx, req)
+	if err != nil {
+		return nil, fmt.Errorf("comparing %q: %w", n.Name, err)
 	}
 	d := nix.Diff(paths, wanted[system])
 	d.Old, d.New = running, system
@@ -92,8 +96,8 @@ func compareSystems(ctx context.Context, hosts bootstrap.Hosts, name string, n t
 }
 
 // systemOf returns the store path of a node's system in the setup.
-func systemOf(ctx context.Context, hosts bootstrap.Hosts, name string, n tfhosts.SetupNode, build bool) (string, error) {
-	identity, err := bootstrap.Identity(ctx, hosts, name, n.Node)
+func systemOf(ctx context.Context, hosts bootstrap.Hosts, n nodes.Node, build bool) (string, error) {
+	identity, err := bootstrap.Identity(ctx, hosts, n)
 	if err != nil {
 		return "", err
 	}
@@ -103,7 +107,7 @@ func systemOf(ctx context.Context, hosts bootstrap.Hosts, name string, n tfhosts
 			err = built[identity].Err
 		}
 		if err != nil {
-			return "", fmt.Errorf("building %q: %w", name, err)
+			return "", fmt.Errorf("building %q: %w", n.Name, err)
 		}
 		return built[identity].Out, nil
 	}
@@ -112,8 +116,8 @@ func systemOf(ctx context.Context, hosts bootstrap.Hosts, name string, n tfhosts
 	}
 	outs, err := hosts.Outputs(ctx, []string{identity})
 	if err == nil && outs[identity] == "" {
-		err = tfhosts.WithExit(tfhosts.ExitFailed, "tf-hosts diff --build "+shellescape.Quote(name),
-			fmt.Errorf("comparing %q: this machine does not have the derivation %s", name, identity))
+		err = tfhosts.WithExit(tfhosts.ExitFailed, "tf-hosts diff --build "+shellescape.Quote(n.Name),
+			fmt.Errorf("comparing %q: this machine does not have the derivation %s", n.Name, identity))
 	}
 	return outs[identity], err
 }

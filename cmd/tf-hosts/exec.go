@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -91,9 +92,10 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 		return err
 	}
 	pool := remote.NewPool(remote.Config{KnownHosts: workdir.KnownHosts(workDir), Events: p.log.Event})
+	set := nodes.Of(s)
 	results, errs := make([]execResult, len(names)), make([]error, len(names))
 	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
-		results[i], errs[i] = execOn(ctx, p, pool, opts, argv, names[i], s.Nodes[names[i]])
+		results[i], errs[i] = execOn(ctx, p, pool, opts, argv, set[names[i]])
 	})
 	err = errors.Join(cmp.Or(errs...), pool.Close())
 	if ctx.Err() != nil {
@@ -152,16 +154,16 @@ exec "$@"`
 const noLimit = 10 * 365 * 24 * time.Hour
 
 // execOn runs the command on one node and prints its output. The error is one of printing.
-func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOptions, argv []string, name string, node tfhosts.SetupNode) (execResult, error) {
+func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOptions, argv []string, node nodes.Node) (execResult, error) {
 	cmd := remote.Command{Script: execScript, Args: argv, Become: opts.sudo, Timeout: cmp.Or(opts.timeout, noLimit)}
 	var stdout, stderr *lines.Writer
 	if !p.json {
-		stdout, stderr = lines.Prefix(p.stdout, name+": "), lines.Prefix(p.log, name+": ")
+		stdout, stderr = lines.Prefix(p.stdout, node.Name+": "), lines.Prefix(p.log, node.Name+": ")
 		cmd.Stdout, cmd.Stderr = stdout, stderr
 	}
-	res := execResult{Node: name}
+	res := execResult{Node: node.Name}
 	start := time.Now()
-	out, err := runOn(ctx, pool, name, node, cmd)
+	out, err := runOn(ctx, pool, node, cmd)
 	res.Seconds = time.Since(start).Seconds()
 	res.Stdout, res.Stderr = string(out.Stdout), string(out.Stderr)
 	if err == nil {
@@ -169,7 +171,7 @@ func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOption
 	} else {
 		res.Error = err.Error()
 		if ctx.Err() == nil {
-			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: name, Message: tfhosts.Printable(res.Error)})
+			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: node.Name, Message: tfhosts.Printable(res.Error)})
 		}
 	}
 	if !p.json {
@@ -183,11 +185,11 @@ func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOption
 	return res, err
 }
 
-func runOn(ctx context.Context, pool *remote.Pool, name string, node tfhosts.SetupNode, cmd remote.Command) (remote.Result, error) {
+func runOn(ctx context.Context, pool *remote.Pool, node nodes.Node, cmd remote.Command) (remote.Result, error) {
 	if ctx.Err() != nil {
 		return remote.Result{}, context.Cause(ctx)
 	}
-	target, err := remote.TargetOf(name, node.Node, node.Runner)
+	target, err := node.Target()
 	if err != nil {
 		return remote.Result{}, err
 	}

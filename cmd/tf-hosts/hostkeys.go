@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -63,12 +64,12 @@ func askForHostKeys(ctx context.Context, p *program, s *tfhosts.Setup, names []s
 	if err != nil {
 		return nil, nil, err
 	}
+	set := nodes.Of(s)
 	keys = make([]remote.HostKey, len(names))
 	failed = make([]error, len(names))
 	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
-		node := s.Nodes[names[i]]
 		var target remote.Target
-		if target, failed[i] = remote.TargetOf(names[i], node.Node, node.Runner); failed[i] == nil {
+		if target, failed[i] = set[names[i]].Target(); failed[i] == nil {
 			keys[i], failed[i] = conns.pool.HostKey(ctx, target)
 		}
 	})

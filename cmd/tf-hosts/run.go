@@ -11,12 +11,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // runGoals are the values of --goal. An apply can use the first two, whose results last.
@@ -119,15 +119,19 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 		return verdict, err
 	}
 	conns := p.newConnections(s, workDir)
-	verdict, err = buildAndDeploy(ctx, conns.hosts, node, s.Nodes[node.Host].Runner)
+	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host])
 	return verdict, errors.Join(err, conns.close())
 }
 
 // buildAndDeploy deploys one node. An interrupt stops it, unless the activation has begun.
-func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node tfhosts.Node, settings tfhosts.NodeSettings) (tfhosts.Verdict, error) {
-	identity, err := bootstrap.Identity(ctx, hosts, node.Host, node)
+func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node) (tfhosts.Verdict, error) {
+	req, err := node.Request()
+	if err != nil {
+		return tfhosts.Verdict{}, err
+	}
+	identity, err := bootstrap.Identity(ctx, hosts, node)
 	var built map[string]nix.BuildResult
-	if err == nil && settings.BuildOn != "target" {
+	if err == nil && node.Settings.BuildOn != "target" {
 		built, err = hosts.Build(ctx, []string{identity})
 	}
 	if ctx.Err() != nil {
@@ -136,7 +140,6 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node tfhosts.Nod
 	if err != nil {
 		return tfhosts.Verdict{}, err
 	}
-	node.ConfigIdentity = identity
-	system := built[identity]
-	return hosts.Deploy(ctx, runner.Request{Name: node.Host, Node: node, Settings: settings, Built: system.Out, BuildErr: system.Err}), nil
+	req.Node.ConfigIdentity, req.Built, req.BuildErr = identity, built[identity].Out, built[identity].Err
+	return hosts.Deploy(ctx, req), nil
 }

@@ -60,7 +60,7 @@ func runSSH(ctx context.Context, p *program, args []string) error {
 	if err != nil {
 		return err
 	}
-	target, err := remote.TargetOf(name, node.Node, node.Runner)
+	target, err := node.Target()
 	if err != nil {
 		return err
 	}

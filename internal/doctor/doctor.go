@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -74,8 +75,8 @@ func Run(ctx context.Context, cfg Config) []Result {
 		r.Limit = defaultLimit
 	}
 	if cfg.Setup != nil {
-		for name := range cfg.Setup.Nodes {
-			r.links[name] = &link{}
+		for name, node := range nodes.Of(cfg.Setup) {
+			r.links[name] = &link{node: node}
 		}
 	}
 	var wg sync.WaitGroup
@@ -88,7 +89,7 @@ func Run(ctx context.Context, cfg Config) []Result {
 	}
 	if cfg.Setup != nil {
 		names := tfhosts.SortedNames(cfg.Setup.Nodes)
-		tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i], cfg.Setup.Nodes[names[i]]) })
+		tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i]) })
 	}
 	wg.Wait()
 	r.hangUp()

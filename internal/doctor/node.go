@@ -12,6 +12,7 @@ import (
 	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -21,6 +22,7 @@ import (
 // link is the only connection to a node. The first check that needs it connects; the others wait
 // for the result.
 type link struct {
+	node nodes.Node
 	once sync.Once
 	conn *remote.Conn
 	err  error
@@ -32,7 +34,7 @@ func (r *run) connect(ctx context.Context, name string) (*remote.Conn, error) {
 		return nil, fmt.Errorf("connecting to %q: the setup has no such node", name)
 	}
 	l.once.Do(func() {
-		target, err := remote.TargetOf(name, r.Setup.Nodes[name].Node, r.Setup.Nodes[name].Runner)
+		target, err := l.node.Target()
 		if err != nil {
 			l.err = err
 			return
@@ -44,7 +46,7 @@ func (r *run) connect(ctx context.Context, name string) (*remote.Conn, error) {
 
 // forward connects to the backend through a node. The node's connection stays open until Run
 // ends.
-func (r *run) forward(ctx context.Context, node string, _ tfhosts.SetupNode) (state.Forward, error) {
+func (r *run) forward(ctx context.Context, node string) (state.Forward, error) {
 	conn, err := r.connect(ctx, node)
 	if err != nil {
 		return state.Forward{}, err
@@ -74,9 +76,15 @@ func (n node) ssh(command string) string { return host.SSH(n.config, command) }
 // sshRoot is ssh for a command that needs root.
 func (n node) sshRoot(command string) string { return host.SSHRoot(n.config, command) }
 
-func (r *run) checkNode(ctx context.Context, name string, s tfhosts.SetupNode) {
-	n := node{subject{run: r, prefix: "node " + name + " "}, name, s.Node}
-	target, err := remote.TargetOf(name, s.Node, s.Runner)
+func (r *run) checkNode(ctx context.Context, name string) {
+	s := r.links[name].node
+	entry, err := s.Entry()
+	n := node{subject{run: r, prefix: "node " + name + " "}, name, entry}
+	if err != nil {
+		n.add("ssh", Fail, err.Error(), "set host in the setup file")
+		return
+	}
+	target, err := s.Target()
 	if err != nil {
 		n.add("ssh", Fail, err.Error(), "correct ssh_opts in the setup file")
 		return

@@ -143,6 +143,9 @@ func versionChange(c tfhosts.PlannedNode) string {
 
 // newSettings names the settings of a node that have changed, besides its system.
 func newSettings(c tfhosts.PlannedNode) []string {
+	if c.Unknown {
+		return []string{"address not known yet"}
+	}
 	var changed []string
 	if c.Before.Host != c.After.Host {
 		changed = append(changed, c.Before.Host+" → "+c.After.Host)

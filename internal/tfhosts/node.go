@@ -27,6 +27,31 @@ type Node struct {
 	SSHOpts string `json:"ssh_opts"`
 }
 
+// Trigger is a field of a node that deploys the node again if it changes.
+type Trigger struct {
+	Name  string
+	Value *string
+}
+
+// Triggers returns the triggers of the node in the order of triggers_replace (FR-002). key_file and username
+// are not among them, because they can differ between machines, and a plan must not.
+func (n *Node) Triggers() []Trigger {
+	return []Trigger{{"nixos_conf", &n.NixosConf}, {"host", &n.Host}, {"config_identity", &n.ConfigIdentity}, {"host_key", &n.HostKey}, {"ssh_opts", &n.SSHOpts}}
+}
+
+// FromTriggers returns the node in a triggers_replace of a plan or a state. complete is false if a value is
+// missing, like one that a plan does not know yet.
+func FromTriggers(value any) (n Node, complete bool) {
+	list, _ := value.([]any)
+	triggers := n.Triggers()
+	complete = len(list) == len(triggers)
+	for i := range min(len(list), len(triggers)) {
+		text, ok := list[i].(string)
+		*triggers[i].Value, complete = text, complete && ok
+	}
+	return n, complete
+}
+
 // Options returns the OpenSSH options in SSHOpts.
 func (n Node) Options() ([]string, error) {
 	if n.SSHOpts == "" {

@@ -19,7 +19,9 @@ type PlannedNode struct {
 	Name          string
 	Leaves        bool
 	Before, After Node
-	Diff          Diff
+	// Unknown is set if the address of After is not known yet.
+	Unknown bool
+	Diff    Diff
 	// Unbuilt is set if the packages are unknown only because the plan has built nothing.
 	Unbuilt  bool
 	BuildErr error

@@ -46,15 +46,6 @@ func (s *Setup) IsLocal() bool { return s.LocalAddress != "" && s.Backend.Addres
 // InGraph reports whether a node belongs to the graph of the setup.
 func (s *Setup) InGraph(node string) bool { return s.Group == "" || s.Nodes[node].Group == s.Group }
 
-// GraphNodes returns the value of the OpenTofu variable "nodes".
-func (s *Setup) GraphNodes() map[string]Node {
-	nodes := make(map[string]Node, len(s.Nodes))
-	for name, n := range s.Nodes {
-		nodes[name] = n.Node
-	}
-	return nodes
-}
-
 // SetupNode is a node with the settings that are not part of the graph.
 type SetupNode struct {
 	Node

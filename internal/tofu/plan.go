@@ -20,9 +20,10 @@ type NodeChange struct {
 	Deploys bool
 	// Leaves is set if the resource is destroyed and not created again.
 	Leaves bool
-	// Before and After have the fields that are triggers of the resource: NixosConf, Host,
-	// ConfigIdentity, HostKey and SSHOpts.
+	// Before and After have the fields that are triggers of the resource.
 	Before, After tfhosts.Node
+	// Unknown is set if a trigger of After is known only during the apply.
+	Unknown bool
 	// Reason is why OpenTofu replaces it: "tainted", "requested", or empty.
 	Reason string
 }
@@ -222,9 +223,11 @@ func nodeChanges(plan *tfjson.Plan) ([]NodeChange, error) {
 		if a.NoOp() || a.Read() {
 			continue
 		}
+		before, _ := tfhosts.FromTriggers(object(rc.Change.Before)["triggers_replace"])
+		after, known := tfhosts.FromTriggers(object(rc.Change.After)["triggers_replace"])
 		byName[name] = NodeChange{
 			Name: name, Deploys: a.Create() || a.Replace(), Leaves: a.Delete(),
-			Before: triggers(rc.Change.Before), After: triggers(rc.Change.After), Reason: reasons[rc.ActionReason],
+			Before: before, After: after, Unknown: !known && rc.Change.After != nil, Reason: reasons[rc.ActionReason],
 		}
 	}
 	return inOrder(byName), nil
@@ -237,18 +240,4 @@ func inOrder(byName map[string]NodeChange) []NodeChange {
 		changes = append(changes, byName[name])
 	}
 	return changes
-}
-
-// triggers reads the node from the value of its resource: triggers_replace is
-// [nixos_conf, host, config_identity, host_key, ssh_opts] (FR-002).
-func triggers(value any) tfhosts.Node {
-	list, _ := object(value)["triggers_replace"].([]any)
-	if len(list) != 5 {
-		return tfhosts.Node{}
-	}
-	word := func(i int) string {
-		s, _ := list[i].(string)
-		return s
-	}
-	return tfhosts.Node{NixosConf: word(0), Host: word(1), ConfigIdentity: word(2), HostKey: word(3), SSHOpts: word(4)}
 }

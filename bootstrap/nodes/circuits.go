@@ -1,4 +1,4 @@
-package bootstrap
+package nodes
 
 import (
 	"cmp"
@@ -11,15 +11,14 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
-// CircuitNodes returns the nodes of a setup, in the form in which circuits use them as hosts.
-func CircuitNodes(s *tfhosts.Setup) (map[string]tfgen.CircuitNode, error) {
-	nodes := make(map[string]tfgen.CircuitNode, len(s.Nodes))
-	for name, n := range s.Nodes {
-		target, err := remote.TargetOf(name, n.Node, n.Runner)
+// ForCircuits returns the nodes in the form in which circuits use them as hosts.
+func (s Set) ForCircuits() (map[string]tfgen.CircuitNode, error) {
+	nodes := make(map[string]tfgen.CircuitNode, len(s))
+	for name, n := range s {
+		target, err := n.Target()
 		if err != nil {
 			return nil, err
 		}
@@ -28,7 +27,7 @@ func CircuitNodes(s *tfhosts.Setup) (map[string]tfgen.CircuitNode, error) {
 		if err != nil {
 			return nil, fmt.Errorf("reading the SSH settings of %q: %w", name, err)
 		}
-		node := tfgen.CircuitNode{Address: n.Host, HostKey: n.HostKey}
+		node := tfgen.CircuitNode{Address: target.Host, HostKey: target.HostKey}
 		if settings.Port != sshPort {
 			node.Port = settings.Port
 		}
@@ -58,11 +57,11 @@ func jumpHost(hop remote.Hop) string {
 	return host
 }
 
-// StepNode returns a function that finds the node at an address, so that the provider of the host
+// ForSteps returns a function that finds the node at an address, so that the provider of the host
 // steps can use the login and the connection of the node.
-func StepNode(s *tfhosts.Setup, pool *remote.Pool) func(host string, port int64, jumps []string) (provider.Node, bool) {
+func (s Set) ForSteps(pool *remote.Pool) func(host string, port int64, jumps []string) (provider.Node, bool) {
 	all := sync.OnceValue(func() map[string]tfgen.CircuitNode {
-		nodes, err := CircuitNodes(s)
+		nodes, err := s.ForCircuits()
 		if err != nil {
 			return nil // reading the circuits returns the same error
 		}
@@ -73,7 +72,7 @@ func StepNode(s *tfhosts.Setup, pool *remote.Pool) func(host string, port int64,
 			if n.Address != host || cmp.Or(int64(n.Port), sshPort) != cmp.Or(port, sshPort) || !slices.Equal(n.JumpHosts, jumps) {
 				continue
 			}
-			target, err := remote.TargetOf(name, s.Nodes[name].Node, s.Nodes[name].Runner)
+			target, err := s[name].Target()
 			return provider.Node{Target: target, Pool: pool}, err == nil
 		}
 		return provider.Node{}, false

@@ -1,0 +1,145 @@
+// Package nodes owns the addresses of nodes. Every verb gets its SSH targets here.
+//
+// An address comes from the setup. A plan replaces it, because an apply must deploy what was reviewed, even
+// if the setup has changed since. If the plan cannot know the address, it is not known until OpenTofu
+// hands the node over. The address in a state is only compared and shown: whoever can write the state
+// must not choose where tf-hosts logs in.
+package nodes
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+// ErrNotKnownYet is returned in place of an address that is not known yet.
+var ErrNotKnownYet = errors.New("its address is not known yet")
+
+// Node is a node and, if its address is known, how to log in to it.
+type Node struct {
+	Name string
+	// NixosConf and ConfigIdentity name its system, as in tfhosts.Node.
+	NixosConf, ConfigIdentity string
+	Settings                  tfhosts.NodeSettings
+
+	username, keyFile string
+	address           *address // nil if it is not known yet
+}
+
+// address has the triggers that identify a machine. They are known together or not at all, because an empty
+// host key accepts any machine.
+type address struct{ host, hostKey, sshOpts string }
+
+func addressOf(entry tfhosts.Node) *address {
+	if entry.Host == "" {
+		return nil
+	}
+	return &address{entry.Host, entry.HostKey, entry.SSHOpts}
+}
+
+// Set has nodes by name.
+type Set map[string]Node
+
+// Of returns all nodes of a setup.
+func Of(s *tfhosts.Setup) Set {
+	set := make(Set, len(s.Nodes))
+	for name, n := range s.Nodes {
+		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name)}.With(n.Node)
+	}
+	return set
+}
+
+// With returns the node with the values of an entry, such as the one that OpenTofu hands over for a deploy.
+// The config identity stays, because a provisioner does not get it (spec 004, FR-003).
+func (n Node) With(entry tfhosts.Node) Node {
+	n.NixosConf, n.username, n.keyFile, n.address = entry.NixosConf, entry.Username, entry.KeyFile, addressOf(entry)
+	return n
+}
+
+// Known reports whether the address of the node is known.
+func (n Node) Known() bool { return n.address != nil }
+
+// Entry returns the entry of the node in the OpenTofu variable "nodes".
+func (n Node) Entry() (tfhosts.Node, error) {
+	if !n.Known() {
+		return tfhosts.Node{}, fmt.Errorf("node %q: %w", n.Name, ErrNotKnownYet)
+	}
+	return tfhosts.Node{
+		NixosConf: n.NixosConf, ConfigIdentity: n.ConfigIdentity, Username: n.username, KeyFile: n.keyFile,
+		Host: n.address.host, HostKey: n.address.hostKey, SSHOpts: n.address.sshOpts,
+	}, nil
+}
+
+// Target returns how to log in to the node.
+func (n Node) Target() (remote.Target, error) {
+	entry, err := n.Entry()
+	if err != nil {
+		return remote.Target{}, err
+	}
+	return remote.TargetOf(n.Name, entry, n.Settings)
+}
+
+// Request returns a request for the runner to work on the node.
+func (n Node) Request() (runner.Request, error) {
+	entry, err := n.Entry()
+	return runner.Request{Name: n.Name, Node: entry, Settings: n.Settings}, err
+}
+
+// KnownEntries returns the entries of the nodes whose addresses are known.
+func (s Set) KnownEntries() map[string]tfhosts.Node {
+	entries := make(map[string]tfhosts.Node, len(s))
+	for name, n := range s {
+		if entry, err := n.Entry(); err == nil {
+			entries[name] = entry
+		}
+	}
+	return entries
+}
+
+// Entries returns the value of the OpenTofu variable "nodes". It fails if an address is not known yet,
+// because OpenTofu removes a node without an entry from the state.
+func (s Set) Entries() (map[string]tfhosts.Node, error) {
+	entries := make(map[string]tfhosts.Node, len(s))
+	for _, name := range tfhosts.SortedNames(s) {
+		var err error
+		if entries[name], err = s[name].Entry(); err != nil {
+			return nil, err
+		}
+	}
+	return entries, nil
+}
+
+// FollowPlan gives the nodes that a plan deploys the systems and addresses in the plan.
+func (s Set) FollowPlan(changes []tofu.NodeChange) {
+	for _, c := range changes {
+		if !c.Deploys {
+			continue
+		}
+		n := s[c.Name]
+		n.Name, n.NixosConf, n.ConfigIdentity = c.Name, cmp.Or(c.After.NixosConf, n.NixosConf), cmp.Or(c.After.ConfigIdentity, n.ConfigIdentity)
+		if n.address = addressOf(c.After); c.Unknown {
+			n.address = nil
+		}
+		s[c.Name] = n
+	}
+}
+
+// Complete adds the triggers to the changes of a plan that was not saved: the old ones from a state,
+// unless it is encrypted, and the new ones from the set.
+func (s Set) Complete(changes []tofu.NodeChange, body []byte) error {
+	deployed, err := state.Nodes(body)
+	if err != nil && !errors.Is(err, state.ErrEncrypted) {
+		return err
+	}
+	for i, c := range changes {
+		after, err := s[c.Name].Entry()
+		changes[i].Before, changes[i].After, changes[i].Unknown = deployed[c.Name].Triggers, after, c.Deploys && err != nil
+	}
+	return nil
+}
