@@ -217,8 +217,6 @@ func TestPlanOfAChangedSecret(t *testing.T) {
 	if err := p.r.setHMAC(state, args("one")); err != nil {
 		t.Fatal(err)
 	}
-	old := maps.Clone(state)
-	old["stdin_hmac"] = text("")
 	rotated := maps.Clone(state)
 	rotated["stdin_hmac"] = text(hmacKey("another key").mac("command", []byte("one")))
 	for _, row := range []struct {
@@ -231,8 +229,6 @@ func TestPlanOfAChangedSecret(t *testing.T) {
 		{"another one", state, "two", true},
 		{"none any more", state, nil, true},
 		{"after another key", rotated, "one", false},
-		{"in the state of an older version", old, "one", false},
-		{"none in the state of an older version", old, nil, false},
 	} {
 		planned, replace, diags := p.plan(p.config("web1", args(row.secret)), row.state)
 		if len(diags)+len(replace) > 0 || planned.isUnknown(attrRevision) != row.changes || planned.isUnknown("stdout") != row.changes {
@@ -398,5 +394,19 @@ func TestRemovalOfASkippedDownload(t *testing.T) {
 		if at, err := p.r.storedInstance(state, private{}); err != nil || at.step.Outdated != skipped {
 			t.Errorf("skipped %v: the removal gets Outdated = %v, %v", skipped, at.step.Outdated, err)
 		}
+	}
+}
+
+func TestWhiteSpaceAroundAHostKeyChangesNoStep(t *testing.T) {
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+	p := newPlanner(t, "command")
+	config := func(key string) object {
+		o := p.config("", steps.Values{"command": "true"})
+		o[attrSSH] = object{"host": text("web1"), "host_key": text(key)}.value(sshType())
+		return o
+	}
+	planned, replace, diags := p.plan(config(" "+key+"\r\n"), p.applied(config(key)))
+	if len(diags)+len(replace) > 0 || planned.isUnknown(attrRevision) {
+		t.Errorf("revision %v, replaced by %v, %v", planned[attrRevision], replace, diags)
 	}
 }

@@ -39,12 +39,7 @@ func packageType() *Type {
 		named:   "name",
 		check:   checkPackageArguments,
 		predict: predictPackage,
-		upgrade: func(stored map[string]any) {
-			if stored["state"] == nil {
-				stored["state"] = "present"
-			}
-		},
-		lock: lockPackages,
+		lock:    lockPackages,
 
 		want: func(s *Step) (Wanted, error) {
 			want := Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("version", "hold", "source")}
@@ -136,83 +131,10 @@ func sameVersion(want, got string) bool {
 
 // Reading
 
-// detectManager defines detect, which replaces m = auto by the package manager of the host, debfield, which prints a
-// field of a .deb file, and nixlist, which prints what nix has installed.
-const detectManager = `have() { command -v "$1" >/dev/null 2>&1; }
-detect() {
-	[ "${m:-auto}" = auto ] || return 0
-	if have dpkg-query && have apt-get; then m=apt
-	elif have rpm && have zypper; then m=zypper
-	elif have rpm && have dnf; then m=dnf
-	elif have apk; then m=apk
-	elif have pacman; then m=pacman
-	elif [ -e /etc/NIXOS ]; then m=nixos
-	else m=none
-	fi
-}
-debfield() { PATH=/usr/sbin:/usr/bin:/sbin:/bin dpkg-deb -f "$@"; } # with the tools that apt uses for it
-nixlist() { # an old nix has no --json
-	nix --extra-experimental-features 'nix-command flakes' profile list --json 2>/dev/null || cat "$HOME/.nix-profile/manifest.json" 2>/dev/null || echo '{}'
-}
-`
-
-// readPackages prints the manager that $1 means, then what that manager prints for the packages
-// in the other arguments.
-const readPackages = detectManager + `packages() {
-	m=$1
-	shift
-	detect
-	case $m in
-	apt) have dpkg-query || m=none ;;
-	dnf | zypper) have rpm && have "$m" || m=none ;;
-	apk | pacman | nix) have "$m" || m=none ;;
-	esac
-	echo "$m"
-	case $m in
-	apt)
-		echo "a $(dpkg --print-architecture)"
-		dpkg-query -W -f='p\t${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t${db:Status-Want}\n' "$@" 2>/dev/null || :
-		;;
-	dnf | zypper)
-		echo "a $(uname -m)"
-		facts='%{ARCH}\t%|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}\tinstalled\tinstall\n'
-		rpm -q --qf "p\t%{NAME}\t$facts" "$@" 2>/dev/null | while read -r line; do
-			case $line in
-			p*' is not installed') ;;
-			p*) printf '%s\n' "$line"; continue ;;
-			*) continue ;;
-			esac
-			line=${line#package } line=${line%% *}
-			rpm -q --whatprovides --qf "v\t$line\t$facts" "$line" 2>/dev/null | grep '^v	' | head -n 1
-		done
-		;;
-	apk) apk list -I "$@" 2>/dev/null | sed 's/^/k /' || : ;;
-	pacman) pacman -Q "$@" 2>/dev/null | sed 's/^/q /' || : ;;
-	nix) nixlist ;;
-	esac
-}
-# newest prints the newest versions that the package lists have in $release and $repositories.
-newest() {
-	case $m in
-	apt) apt-cache ${release:+"-oAPT::Default-Release=$release"} policy "$@" 2>/dev/null | awk '/^[^ ].*:$/ { sub(":$", ""); name = $0 } $1 == "Candidate:" { print "c\t" name "\t" $2 }' ;;
-	dnf) dnf -q $(printf ' --enablerepo=%s' $repositories | grep '=.') repoquery --upgrades --qf 'c\t%{name}\t%{evr}\n' "$@" 2>/dev/null | grep '^c	' || : ;;
-	esac
-}
-# infile prints the version of the package $1 in the file $2, or "?" if the file is from a stranger, and does not have
-# the SHA-256 $3.
-infile() (
-	locate "$2" f && [ -f "./$base" ] && open_file || return 0
-	if stranger; then
-		is=$(sha256sum </proc/self/fd/8)
-		[ "${is%% *}" = "$3" ] || { printf 'f\t%s\t?\n' "$1"; return 0; }
-	fi
-	case $m in
-	apt) version=$(debfield /proc/self/fd/8 Version 2>/dev/null) ;;
-	*) version=$(rpm -qp --qf '%|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}' /proc/self/fd/8 2>/dev/null) ;;
-	esac
-	printf 'f\t%s\t%s\n' "$1" "${version:-unknown}"
+var (
+	detectManager = loadScript("package/detect.sh")
+	readPackages  = detectManager + loadScript("package/read.sh")
 )
-`
 
 var (
 	errNoManager = errors.New("the host does not have this package manager")
@@ -381,174 +303,10 @@ func parseNix(output, name string) []installed {
 
 // Writing
 
-// aptUpdate defines fetch, which updates the package lists. It waits up to $wait seconds for another apt. Its
-// arguments are options of apt-get.
-const aptUpdate = `fetch() {
-	left=$wait
-	until said=$(apt-get -q "$@" update </dev/null 2>&1); do
-		case $said in
-		*"ould not get lock"*) ;;
-		*) printf '%s\n' "$said" >&2; return 1 ;;
-		esac
-		[ "$left" -gt 0 ] || { printf '%s\n' "$said" >&2; return 1; }
-		sleep 1
-		left=$((left - 1))
-	done
-}
-`
-
-// changePackage changes a package. Its variables are those of packageScript.
-const changePackage = detectManager + aptUpdate + `set -e
-detect
-export DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l NEEDRESTART_SUSPEND=1 APT_LISTCHANGES_FRONTEND=none UCF_FORCE_CONFFOLD=1
-[ -z "$installs" ] || record_absence
-aptget() { apt-get -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit $code; }; }
-# holder prints which process holds the lock of dpkg.
-holder() {
-	for f in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock; do
-		inode=$(stat -c %i "$f" 2>/dev/null) || continue
-		while read -r _ _ _ _ pid at _; do
-			case $at in *:"$inode") echo "$f is held by process $pid ($(cat "/proc/$pid/comm" 2>/dev/null))" ;; esac
-		done </proc/locks
-	done
-}
-# lists asks the package lists of apt, and known finds the package in them.
-lists() { apt-cache ${release:+"-oAPT::Default-Release=$release"} "$@" 2>/dev/null; }
-known() { [ -n "$(lists show "$name${version:+=$version}")" ]; }
-# pick replaces $version by the first argument that begins with it, as sameVersion compares them.
-pick() {
-	for found; do
-		is=${found#0:} want=${version#0:}
-		case $want in *:*) ;; *) is=${is#*:} ;; esac
-		case $is in
-		"$want") ;;
-		"$want"[0-9]*) case $want in *[0-9]) continue ;; esac ;;
-		"$want"*) ;;
-		*) continue ;;
-		esac
-		version=$found
-		return
-	done
-}
-# complete_version replaces $version by a whole one, which apt needs.
-complete_version() {
-	[ -z "$version" ] || known || pick $(lists policy "$name" | sed -n 's/^  Candidate: //p') $(lists madison "$name" | cut -d'|' -f2)
-}
-stamp=` + stateDir + `/apt-updated
-are_old() { [ -z "$(find /var/lib/apt/lists /var/lib/apt/periodic/update-success-stamp "$stamp" -maxdepth 0 -mmin -1440 2>/dev/null)" ]; }
-update_lists() {
-	fetch || return
-	mkdir -p ` + stateDir + `
-	: >"$stamp"
-}
-# find_package updates the package lists if that is necessary, and ends the script if they do not have the package.
-find_package() {
-	complete_version
-	case $update in
-	always) update_lists ;;
-	never) ;;
-	*) if ! known || are_old; then update_lists || :; fi ;;
-	esac
-	[ -z "$source" ] || return 0
-	complete_version
-	known && return
-	if [ -n "$version" ] && [ -n "$(apt-cache show "$name" 2>/dev/null)" ]; then
-		fail "$name has no version $version; it has: $(apt-cache madison "$name" | cut -d'|' -f2 | tr -d ' ' | sort -u | tr '\n' ' ')"
-	fi
-	by=$(apt-cache showpkg "$name" 2>/dev/null | sed '1,/^Reverse Provides:/d' | cut -d' ' -f1 | sort -u | tr '\n' ' ')
-	[ -z "$by" ] || fail "$name is a virtual package; name one of the packages that provide it: $by"
-	fail "package \"$name\" not found"
-}
-# copy_source copies $source to a directory that only root can change, so that the file stays as it was checked.
-copy_source() {
-	locate "$source" f || fail "$why"
-	open_old
-	[ -n "$old" ] || fail "$source does not exist"
-	[ -n "$sum" ] || ! stranger || fail "any user of the host could have created $source, because everybody can write to its directory; set source_sha256, or use a directory that only root can change"
-	dir=$(mktemp -d /var/tmp/tf-hosts.XXXXXXXXXX)
-	trap 'rm -rf "$dir"' EXIT
-	chmod 755 "$dir"
-	file=$dir/$name.$1
-	cat "$old" >"$file"
-	chmod 644 "$file"
-	is=$(sha256sum <"$file")
-	[ -z "$sum" ] || [ "${is%% *}" = "$sum" ] || fail "$source has the SHA-256 ${is%% *}, not $sum"
-	if [ "$1" = deb ]; then is=$(debfield "$file" Package); else is=$(rpm -qp --qf '%{NAME}' "$file"); fi || fail "$source is not a .$1 file"
-	[ "$is" = "$name" ] || fail "$source contains the package $is, not $name"
-	[ "$1" = deb ] || version=$(rpm -qp --qf '%{VERSION}-%{RELEASE}' "$file")
-}
-if [ -n "$source" ] && [ "$do" = install ]; then
-	case $m in
-	apt) copy_source deb ;;
-	dnf) copy_source rpm ;;
-	*) fail "source needs apt or dnf" ;;
-	esac
-fi
-case $m.$do in
-apt.install)
-	find_package
-	receipt
-	set -- install
-	[ "$down" != d ] || set -- "$@" --allow-downgrades
-	[ -z "$release" ] || set -- "$@" -t "$release"
-	[ -z "$version$file" ] || set -- "$@" --allow-change-held-packages
-	case $recommends in true) set -- "$@" --install-recommends ;; false) set -- "$@" --no-install-recommends ;; esac
-	was=$(dpkg-query -W -f='${db:Status-Want}' "$name" 2>/dev/null || :)
-	aptget "$@" "${file:-$name${version:+=$version}}"
-	[ -n "$hold" ] || [ "$was" != hold ] || hold=true # apt removes the hold, which nobody asked for
-	;;
-apt.hold) receipt ;;
-apt.remove) receipt; aptget remove --allow-change-held-packages "$name" ;;
-dnf.install)
-	receipt
-	set --
-	for one in $repositories; do set -- "$@" "--enablerepo=$one"; done
-	[ -z "$version" ] || [ -n "$file" ] || pick $(dnf -q "$@" repoquery --qf '%{evr}\n' "$name" | sort -rV)
-	what=${file:-$name${version:+-$version}}
-	if [ "$down" != d ]; then dnf -y -q "$@" install "$what"
-	elif ! dnf -y -q "$@" install "$what" || ! rpm -q "$name-${version#*:}" >/dev/null 2>&1; then dnf -y -q "$@" downgrade "$what"
-	fi
-	[ -z "$latest" ] || dnf -y -q "$@" upgrade "$name"
-	;;
-dnf.remove) receipt; dnf -y -q remove "$name" ;;
-zypper.install)
-	receipt
-	set -- -n --quiet install
-	[ "$down" != d ] || set -- "$@" --oldpackage
-	[ -z "$version" ] || pick $(ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet search -s --match-exact -t package "$name" | tr -d ' ' | cut -d'|' -f4)
-	ZYPP_LOCK_TIMEOUT=$wait zypper "$@" "$name${version:+=$version}" || {
-		code=$?
-		case $code in 10[012367]) ;; *) exit $code ;; esac # only advice; 104 is "not found", 105 "interrupted"
-	}
-	;;
-zypper.remove) receipt; ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet remove "$name" ;;
-apk.install) receipt; apk add --wait "$wait" "$name${version:+=~$version}" ;;
-apk.remove) receipt; apk del --wait "$wait" "$name" ;;
-pacman.install)
-	[ -z "$version" ] || fail "pacman only installs the version in its package lists"
-	receipt
-	pacman -S --noconfirm --needed "$name"
-	;;
-pacman.remove) receipt; pacman -R --noconfirm "$name" ;;
-nix.install)
-	[ -z "$version" ] || fail "nix only installs the version in nixpkgs"
-	receipt
-	nix --extra-experimental-features 'nix-command flakes' profile install "nixpkgs#$name"
-	;;
-nix.remove)
-	receipt
-	# By store path: the meaning of a name depends on the version of nix.
-	at=$(nixlist | tr '"' '\n' | while read -r path; do
-		case ${path#/nix/store/????????????????????????????????-} in "$name" | "$name"-[0-9]*) echo "$path" ;; esac
-	done)
-	nix --extra-experimental-features 'nix-command flakes' profile remove $at
-	;;
-*) fail "$m does not support this: $do" ;;
-esac
-if [ "$m" = apt ]; then
-	case $hold in true) apt-mark hold "$name" >/dev/null ;; false) apt-mark unhold "$name" >/dev/null ;; esac
-fi
-`
+var (
+	aptUpdate     = loadScript("package/aptupdate.sh")
+	changePackage = detectManager + aptUpdate + loadScript("package/change.sh")
+)
 
 // packageLimit is for installing a package, without the time to wait for a lock.
 const packageLimit = 30 * time.Minute

@@ -39,16 +39,10 @@ func sysctlType() *Type {
 		},
 		observe: each(readSysctl, func(s *Step) []string {
 			pattern := strings.NewReplacer(".", "[./]", "/", "[./]").Replace(s.Target())
-			return []string{s.Target(), sysctlFile(s.Args), pattern, oldSysctlFile(s.Args)}
+			return []string{s.Target(), sysctlFile(s.Args), pattern}
 		}, parseSysctl),
 		change: changeSysctl,
 		remove: removeSysctl,
-		upgrade: func(stored map[string]any) {
-			if key, old := stored["key"]; old {
-				stored["name"] = key
-				delete(stored, "key")
-			}
-		},
 	}
 }
 
@@ -78,15 +72,6 @@ func sysctlFile(args Values) string {
 	return "/etc/sysctl.d/90-conn3x-" + strings.ReplaceAll(args.Text("name"), "/", "_") + ".conf"
 }
 
-// oldSysctlFile returns the file that older versions wrote. It counts as the file of the step until the next change,
-// which removes it.
-func oldSysctlFile(args Values) string {
-	if args.Text("file") != "" {
-		return ""
-	}
-	return "/etc/sysctl.d/70-tf-hosts-" + strings.ReplaceAll(args.Text("name"), "/", "-") + ".conf"
-}
-
 func (s *Step) persists() bool { return s.Args["persist"] != false }
 
 func predictSysctl(s *Step, computed Values) error {
@@ -109,23 +94,7 @@ func predictSysctl(s *Step, computed Values) error {
 
 // Reading
 
-// readSysctl prints the current value of the parameter $1 in /proc/sys, its value in the file $2, and its
-// value in every other file, where it matches the pattern $3. $4 is an older name of the file $2.
-const readSysctl = `look() {
-	p=/proc/sys/$1
-	if [ -f "$p" ]; then
-		if v=$(cat "$p" 2>/dev/null); then echo "v $v" | tr '\n\t' '  '; echo; else echo u; fi
-	else echo -
-	fi
-	for f in "$4" "$2"; do
-		[ -n "$f" ] && locate "$f" && [ -f "./$base" ] && [ ! -L "./$base" ] && open_file && sed -n 's/^[^#;=]*=[[:space:]]*/f /p' <&8 | tail -n 1
-	done
-	for f in /etc/sysctl.d/*.conf /run/sysctl.d/*.conf /usr/local/lib/sysctl.d/*.conf /usr/lib/sysctl.d/*.conf /etc/sysctl.conf; do
-		[ "$f" != "$2" ] && [ -f "$f" ] || continue
-		sed -n "s|^[[:space:]]*-\{0,1\}$3[[:space:]]*=[[:space:]]*|o $f |p" "$f" | tail -n 1
-	done
-}
-`
+var readSysctl = loadScript("sysctl/read.sh")
 
 func parseSysctl(s *Step, out string) Reading {
 	r := Reading{Exists: true, Values: Values{"persisted": nil, "overridden_by": nil}}
@@ -158,26 +127,7 @@ func isLater(file, ours string) bool {
 
 // Writing
 
-// sysctlScript sets the parameter $1 to $2 if $3 is set. If $4 is a file, it writes the line $5 to that file, or
-// removes the file if the line is empty. $6 is an older name of the file.
-const sysctlScript = `set -e
-p=/proc/sys/$1
-if [ -f "$p" ] && saves; then cat "$p" >"$backup"; fi
-receipt
-if [ -n "$3" ] && [ -f "$p" ]; then
-	printf '%s\n' "$2" >"$p" || fail "the kernel refused the value"
-fi
-[ -n "$4" ] || exit 0
-[ -z "$6" ] || drop "$6"
-if [ -n "$5" ]; then
-	put "$4" "$5"
-	exit 0
-fi
-locate_or_fail "$4" || exit 0
-open_old
-[ -z "$old" ] || [ "$(wc -l <"$old")" -le 1 ] || fail "$4 contains more than this step wrote; remove the parameter from that file by hand"
-drop "$4"
-`
+var sysctlScript = loadScript("sysctl/change.sh")
 
 func changeSysctl(s *Step, plan Plan) change {
 	run, file := "", ""
@@ -193,20 +143,11 @@ func changeSysctl(s *Step, plan Plan) change {
 	if !s.persists() {
 		line = ""
 	}
-	return change{script: sysctlScript, args: []string{sysctlPath(key), value, run, file, line, oldSysctlFile(s.Args)}}
+	return change{script: sysctlScript, args: []string{sysctlPath(key), value, run, file, line}}
 }
 
-// removeSysctl deletes the file of the step, whatever its name is. For a restore, it sets the old value.
+var deleteSysctl = loadScript("sysctl/remove.sh")
+
 func removeSysctl(s *Step, how string) change {
-	script := `for file; do
-	[ -n "$file" ] && locate_or_fail "$file" && exists "./$base" || continue
-	[ -L "./$base" ] || [ -f "./$base" ] || fail "$at/$base is not a regular file"
-	drop "$file"
-done
-`
-	if how == RestoreTarget {
-		script = `[ -f "$backup" ] || leave "there is no copy of the previous version"
-cat "$backup" >/proc/sys/` + quote(s.Target()) + "\n" + script
-	}
-	return change{script: "set -e\n" + script, args: []string{sysctlFile(s.Args), oldSysctlFile(s.Args)}}
+	return change{script: deleteSysctl, args: []string{sysctlFile(s.Args), flag(how == RestoreTarget, s.Target())}}
 }
