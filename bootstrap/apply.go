@@ -123,7 +123,7 @@ func (s *session) checkReviewed(ctx context.Context, plan string, reviewed tofu.
 	if len(more) == 0 {
 		return nil
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "make and review a new one: tf-hosts plan -out="+s.args.operands[0],
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
 		fmt.Errorf("the saved plan is out of date, and a new one would make other changes to %s", strings.Join(more, ", ")))
 }
 
@@ -182,7 +182,7 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	}
 	for _, c := range planned.Nodes {
 		if c.Leaves && s.Verb.Name == "apply" && s.Setup.Self != nil && c.Name == s.Setup.Self.Node {
-			return nil, tfhosts.WithExit(tfhosts.ExitUsage, "put the node back into the setup file; to remove the whole fleet: tf-hosts destroy, which first moves the state to this machine",
+			return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put the node back into the setup file; to remove the whole fleet, which first moves the state to this machine", tfhosts.Cmd("destroy")),
 				fmt.Errorf("the plan removes %q, which runs the state server", c.Name))
 		}
 	}

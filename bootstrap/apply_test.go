@@ -126,8 +126,8 @@ func TestEvaluationErrorStopsThePlan(t *testing.T) {
 		n.ConfigIdentity = "error: cannot connect to socket at '/nix/var/nix/daemon-socket/socket': No such file or directory"
 	})
 	var exit *tfhosts.ExitError
-	if out := r.want(tfhosts.ExitFailed, "apply"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint, "systemctl start nix-daemon.socket") {
-		t.Errorf("without a Nix daemon: %v, hint %q", out.err, exit.Hint)
+	if out := r.want(tfhosts.ExitFailed, "apply"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "systemctl start nix-daemon.socket") {
+		t.Errorf("without a Nix daemon: %v, hint %q", out.err, exit.Hint.String())
 	}
 }
 

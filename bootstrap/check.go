@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -46,7 +45,7 @@ func (c *Config) readArguments() (*arguments, []wave, error) {
 // check refuses arguments and options that are wrong, or that cannot be combined.
 func (c *Config) check(args *arguments) error {
 	if c.Verb.Name == "apply" && c.Ask == nil && !IsFlagOn(c.Args, "auto-approve", true) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts apply --ask", errors.New("-auto-approve=false has no effect: apply asks only with --ask"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("apply", "--ask")), errors.New("-auto-approve=false has no effect: apply asks only with --ask"))
 	}
 	if err := c.checkOperands(args); err != nil {
 		return err
@@ -76,13 +75,13 @@ func (c *Config) checkOperands(args *arguments) error {
 	_, err := tfhosts.Select(c.Setup.Nodes, operands)
 	if err == nil {
 		nodes := strings.Join(operands, ",")
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts "+c.Verb.Command()+" --on "+shellescape.Quote(nodes),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(c.Verb.Command(), "--on", nodes)),
 			fmt.Errorf("%s selects nodes with --on, not with the argument %q", c.Verb.Command(), operands[0]))
 	}
-	hint := "to select nodes: tf-hosts " + c.Verb.Command() + " --on NODE"
+	hint := tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", "NODE"))
 	var exit *tfhosts.ExitError
-	if errors.As(err, &exit) && exit.Hint != "" {
-		hint += "; " + exit.Hint
+	if errors.As(err, &exit) {
+		hint = append(hint, exit.Hint...)
 	}
 	err = fmt.Errorf("%s accepts no arguments, but got %q", c.Verb.Command(), operands[0])
 	if c.Verb.Name == "apply" {
@@ -97,7 +96,7 @@ func (c *Config) checkCount(operands []string) error {
 	if len(operands) >= len(needed) || strings.HasPrefix(needed[0], "[") {
 		return nil
 	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts "+c.Verb.Command()+" "+c.Verb.Operands,
+	return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Command{Verb: c.Verb.Command(), Args: c.Verb.Operands}),
 		fmt.Errorf("%s needs %s, but got %d", c.Verb.Command(), english.Plural(len(needed), "argument", ""), len(operands)))
 }
 
@@ -106,24 +105,24 @@ func (c *Config) checkSavedPlan(args *arguments) error {
 	if args.savedPlan == "" {
 		return nil
 	}
-	refuse := func(option, again string) error {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "use it when you make the plan: tf-hosts plan "+again, fmt.Errorf("%s cannot change a saved plan", option))
+	refuse := func(option string, again ...string) error {
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use it when you make the plan", tfhosts.Cmd("plan", again...)), fmt.Errorf("%s cannot change a saved plan", option))
 	}
 	out := "-out=" + args.operands[0]
 	flag := slices.IndexFunc(args.flags, plansOnly)
 	switch {
 	case len(args.operands) > 1:
-		return tfhosts.WithExit(tfhosts.ExitUsage, "to select nodes: tf-hosts plan --on NODES "+out+"; then apply that plan", fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd("plan", "--on", "NODES", out)).Say("then apply that plan"), fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
 	case len(c.Redeploy) > 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --redeploy, or apply without the saved plan", fmt.Errorf("--redeploy cannot change the saved plan %q", args.operands[0]))
 	case c.OnFailed:
-		return refuse("--on-failed", "--on-failed "+out)
+		return refuse("--on-failed", "--on-failed", out)
 	case len(c.On) > 0:
-		return refuse("--on", "--on … "+out)
+		return refuse("--on", "--on", strings.Join(c.On, ","), out)
 	case c.SkipUnreachable:
-		return refuse("--skip-unreachable", "--skip-unreachable "+out)
+		return refuse("--skip-unreachable", "--skip-unreachable", out)
 	case flag >= 0:
-		return refuse(args.flags[flag], out+" "+args.flags[flag])
+		return refuse(args.flags[flag], out, args.flags[flag])
 	}
 	return nil
 }

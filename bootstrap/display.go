@@ -70,20 +70,20 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 }
 
 // describeEmpty returns what it means if a plan with these flags changes no resource.
-func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) string {
+func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) tfhosts.Hint {
 	switch {
 	case f.verb.Name == "destroy" && slices.ContainsFunc(flags, narrows):
-		return "There is nothing to remove."
+		return tfhosts.Say("There is nothing to remove.")
 	case f.verb.Name == "destroy":
-		return "There is nothing to remove: the state is empty."
+		return tfhosts.Say("There is nothing to remove: the state is empty.")
 	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Was != "" }):
-		return "Only addresses in the state change. Your hosts stay as they are."
+		return tfhosts.Say("Only addresses in the state change. Your hosts stay as they are.")
 	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Imported }):
-		return "Only the state changes. Your hosts stay as they are."
+		return tfhosts.Say("Only the state changes. Your hosts stay as they are.")
 	case len(f.nodes) > 0: // OpenTofu does not contact the nodes
-		return "No node has changed since the last apply. To look at the hosts: tf-hosts status"
+		return tfhosts.Advise("No node has changed since the last apply. To look at the hosts", tfhosts.Cmd("status"))
 	}
-	return "No resource has changed since the last apply." // an output may have changed
+	return tfhosts.Say("No resource has changed since the last apply.") // an output may have changed
 }
 
 // unchanged returns the nodes that a plan with these flags does not change. It returns none if the flags

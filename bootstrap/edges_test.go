@@ -77,7 +77,7 @@ func TestStaleSavedPlanDoesOnlyWhatWasReviewed(t *testing.T) {
 		r.want(0, "plan", "-out=reviewed")
 		r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "/nix/store/new-app.drv" })
 		var exit *tfhosts.ExitError
-		if out := r.want(tfhosts.ExitFailed, "apply", "reviewed"); len(out.deployed) != 0 || !errors.As(out.err, &exit) || !strings.Contains(exit.Hint, "-out=reviewed") {
+		if out := r.want(tfhosts.ExitFailed, "apply", "reviewed"); len(out.deployed) != 0 || !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "-out=reviewed") {
 			t.Errorf("deployed %q, %v; want a hint with the next command", out.deployed, out.err)
 		}
 	})
@@ -102,12 +102,12 @@ func TestApplyFailsIfProvisionersDoNotStart(t *testing.T) {
 func TestNoStateIsExplained(t *testing.T) {
 	r := newRig(t, 1)
 	var exit *tfhosts.ExitError
-	if out := r.want(tfhosts.ExitFailed, "state-list"); !errors.As(out.err, &exit) || exit.Hint == "" {
+	if out := r.want(tfhosts.ExitFailed, "state-list"); !errors.As(out.err, &exit) || exit.Hint.String() == "" {
 		t.Errorf("%v, without a hint", out.err)
 	}
 	r.want(0, "apply")
-	if out := r.want(tfhosts.ExitFailed, "taint", tfhosts.NodeAddress("prod.app7")); errors.As(out.err, &exit) && exit.Hint != "" {
-		t.Errorf("%v has the hint %q, but there is a state", out.err, exit.Hint)
+	if out := r.want(tfhosts.ExitFailed, "taint", tfhosts.NodeAddress("prod.app7")); errors.As(out.err, &exit) && exit.Hint.String() != "" {
+		t.Errorf("%v has the hint %q, but there is a state", out.err, exit.Hint.String())
 	}
 }
 

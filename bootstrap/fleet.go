@@ -73,14 +73,14 @@ func (f *fleet) identify(ctx context.Context) error {
 		f.nodes[name] = n
 	}
 	err := evaluationError(f.nodes, failures)
-	hint := "nothing was changed; fix the configuration, then run the same command again"
+	hint := tfhosts.Say("nothing was changed; fix the configuration, then run the same command again")
 	switch {
 	case err == nil:
 		return nil
 	case strings.Contains(err.Error(), "cannot connect to socket at"):
-		hint = "the Nix daemon does not answer on this machine: systemctl start nix-daemon.socket"
+		hint = tfhosts.Advise("the Nix daemon does not answer on this machine", tfhosts.Shell("systemctl start nix-daemon.socket"))
 	case len(tfhosts.ExitErrors(err)) > 0: // the error has a better hint
-		hint = ""
+		hint = nil
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, err)
 }

@@ -137,11 +137,11 @@ func TestAddressIsUsedPlainOrByAll(t *testing.T) {
 		t.Error(err)
 	}
 	var exit *tfhosts.ExitError
-	if out := r.want(tfhosts.ExitUsage, "state-list"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint, "tf-hosts all state list") {
+	if out := r.want(tfhosts.ExitUsage, "state-list"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "tf-hosts all state list") {
 		t.Errorf("%v; the hint has no command to paste", out.err)
 	}
 	err = state.CheckNoGroups(r.stateDir(), r.setup.Backend.Address, VerbRollback())
-	if !errors.As(err, &exit) || !strings.Contains(exit.Hint, "apply") || strings.Contains(exit.Hint, "rollback") {
+	if !errors.As(err, &exit) || !strings.Contains(exit.Hint.String(), "apply") || strings.Contains(exit.Hint.String(), "rollback") {
 		t.Errorf("%v; rollback does not work with groups, so the hint must not suggest it", err)
 	}
 	for _, verb := range []string{"apply", "plan"} {

@@ -55,6 +55,8 @@ type HostsConfig struct {
 	Dir  string
 	Pool *remote.Pool
 	Nix  *nix.Client
+	// Scope is for the commands in hints.
+	Scope tfhosts.Scope
 	// Events may be nil.
 	Events func(tfhosts.Event)
 	// Fault is for tests: its error fails the named operation on a node.
@@ -66,8 +68,8 @@ func NewHosts(cfg HostsConfig) Hosts {
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshHosts{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: client, Dir: cfg.Dir, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: cfg.Nix, Dir: cfg.Dir}),
+		Runner: runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
+		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: cfg.Nix, Dir: cfg.Dir, Scope: cfg.Scope}),
 	}
 }
 

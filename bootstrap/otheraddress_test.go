@@ -104,7 +104,7 @@ func TestScriptPlansOverALostState(t *testing.T) {
 	}
 	out := r.want(tfhosts.ExitLostState, "plan", "-detailed-exitcode")
 	var exit *tfhosts.ExitError
-	if !errors.As(out.err, &exit) || !strings.Contains(exit.Hint, "tf-hosts state restore") {
+	if !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "tf-hosts state restore") {
 		t.Errorf("no way out: %v", out.err)
 	}
 	r.want(0, "plan")

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"syscall"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
@@ -132,8 +131,8 @@ func mergePinned(pinned, chosen []byte) []byte {
 	return merged
 }
 
-func (w *workspace) pinnedHint() string {
-	return "if a pinned provider is the reason, remove its block from " + w.pinnedPath() + " and run the same command again, or run: tf-hosts init -upgrade"
+func (w *workspace) pinnedHint() tfhosts.Hint {
+	return tfhosts.Advise("if a pinned provider is the reason, remove its block from "+w.pinnedPath()+" and run the same command again, or run", tfhosts.Cmd("init", "-upgrade"))
 }
 
 // checkProviders refuses a state that needs a provider which the configuration does not
@@ -174,15 +173,15 @@ func (w *workspace) checkProviders(state []byte) error {
 	}
 	slices.Sort(unnamed)
 	unnamed = slices.Compact(unnamed)
-	hint := "if you removed these data sources, forget them: tf-hosts state rm " + shellescape.QuoteCommand(resources)
+	hint := tfhosts.Advise("if you removed these data sources, forget them", tfhosts.Cmd("state rm", resources...))
 	if destroys {
 		var entries []string
 		for _, needed := range unnamed {
 			entries = append(entries, fmt.Sprintf("%s = { source = %q }", needed[strings.LastIndexByte(needed, '/')+1:], needed))
 		}
-		hint = "if you removed these resources, add this to required_providers in a circuit file for one more apply: " + strings.Join(entries, ", ")
+		hint = tfhosts.Say("if you removed these resources, add this to required_providers in a circuit file for one more apply: " + strings.Join(entries, ", "))
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, hint+"; if nobody removed them, somebody else changed the state",
+	return tfhosts.WithExit(tfhosts.ExitFailed, hint.Say("if nobody removed them, somebody else changed the state"),
 		fmt.Errorf("required_providers does not list the %s %s, which the state needs for %s",
 			english.PluralWord(len(unnamed), "provider", ""), strings.Join(unnamed, ", "), strings.Join(resources, ", ")))
 }

@@ -407,7 +407,7 @@ func phases(o outcome) []string {
 func hintOf(err error) string {
 	var exit *tfhosts.ExitError
 	if errors.As(err, &exit) {
-		return exit.Hint
+		return exit.Hint.String()
 	}
 	return ""
 }

@@ -26,7 +26,8 @@ var systemPath = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+
 func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	cfg.Verb, cfg.Args = VerbRollback(), []string{node}
 	if to != "" && !systemPath.MatchString(to) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "use the store path of a system, as printed by: tf-hosts exec --on "+node+" -- readlink -f /nix/var/nix/profiles/system-1-link",
+		return tfhosts.WithExit(tfhosts.ExitUsage,
+			tfhosts.Advise("use the store path of a system, as printed by", tfhosts.Cmd("exec", "--on", node, "--", "readlink", "-f", "/nix/var/nix/profiles/system-1-link")),
 			fmt.Errorf("invalid system %q: must be a store path", to))
 	}
 	s, err := prepare(ctx, &cfg)
@@ -47,7 +48,7 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 		return err
 	}
 	if s.state.Place != state.OnBackend {
-		return tfhosts.WithExit(tfhosts.ExitLostState, "deploy the backend first: BOOTSTRAP=1 tf-hosts apply", errors.New("the state is not on the backend"))
+		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the backend first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")), errors.New("the state is not on the backend"))
 	}
 	if err := s.connectTofu(ctx); err != nil {
 		return err
@@ -76,7 +77,8 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, e
 	switch {
 	case before != "" && before == last.Broken:
 		return "", tfhosts.WithExit(tfhosts.ExitFailed,
-			"list the systems of the host: tf-hosts exec --on "+node+" -- ls -l /nix/var/nix/profiles; then choose one: tf-hosts rollback "+node+" --to SYSTEM",
+			tfhosts.Advise("list the systems of the host", tfhosts.Cmd("exec", "--on", node, "--", "ls", "-l", "/nix/var/nix/profiles")).
+				Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "SYSTEM")),
 			fmt.Errorf("the system before the current one is %s, whose last deploy failed; nothing was changed", before))
 	case systemPath.MatchString(before):
 		return before, nil

@@ -41,7 +41,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	}
 	place := s.state.Place
 	if s.Verb.Name == "apply" && place == state.InFile {
-		return tfhosts.WithExit(tfhosts.ExitLostState, "deploy the fleet and its state server again: BOOTSTRAP=1 tf-hosts apply",
+		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the fleet and its state server again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
 			errors.New("the last destroy moved the state from its server to this machine"))
 	}
 	if s.Verb.NeedsNodes {

@@ -101,7 +101,7 @@ func TestOnIsRefused(t *testing.T) {
 			t.Errorf("%s: code %d, %v; want 64, %q", tt.name, out.code, out.err, tt.text)
 		}
 		var exit *tfhosts.ExitError
-		if errors.As(out.err, &exit) && exit.Hint == "" {
+		if errors.As(out.err, &exit) && exit.Hint.String() == "" {
 			t.Errorf("%s: no hint", tt.name)
 		}
 	}

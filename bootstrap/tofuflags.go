@@ -204,11 +204,11 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		case flag.refused != "":
 			errs = append(errs, fmt.Errorf("-%s is not supported: %s", arg.Flag, flag.refused))
 		case arg.Flag == "destroy" && verb.Name == "apply" && arg.IsOn():
-			errs = append(errs, errors.New("-destroy is not supported: use tf-hosts destroy"))
+			errs = append(errs, errors.New("-destroy is not supported: use the command destroy"))
 		case arg.Flag == "v", arg.Flag == "version": // OpenTofu would print its version instead of running the verb
-			errs = append(errs, fmt.Errorf("-%s is not supported: to see everything, use --verbose; to see the version, use tf-hosts --version", arg.Flag))
+			errs = append(errs, fmt.Errorf("-%s is not supported: to see everything, use --verbose; to see the version, use --version without a command", arg.Flag))
 		case arg.Flag == "dry-run" && verb.Selects:
-			errs = append(errs, errors.New("-dry-run is not supported: use tf-hosts plan"))
+			errs = append(errs, errors.New("-dry-run is not supported: use the command plan"))
 		case arg.Flag == "lock" && arg.IsOn():
 			a.lock = true
 		case arg.Flag == "lock" && verb.Writes:

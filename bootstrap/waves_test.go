@@ -282,7 +282,7 @@ func TestWavesAreChecked(t *testing.T) {
 	} {
 		out := run()
 		var exit *tfhosts.ExitError
-		if out.code != tfhosts.ExitUsage || !errors.As(out.err, &exit) || !strings.Contains(exit.Hint, "@canary") ||
+		if out.code != tfhosts.ExitUsage || !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "@canary") ||
 			!strings.Contains(out.err.Error(), "@cannary") {
 			t.Errorf("code %d, %v, hint %+v", out.code, out.err, exit)
 		}

@@ -12,8 +12,6 @@ import (
 	"strconv"
 	"strings"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/state"
@@ -235,15 +233,15 @@ func (w *workspace) failure(ctx context.Context, name string, code int) error {
 	if why != nil {
 		return why
 	}
-	hint := w.decryptHint()
+	hint := tfhosts.Say(w.decryptHint())
 	if w.state.Served() == nil && w.Verb.Addresses != 0 && !w.Verb.NeedsNodes { // OpenTofu suggests its flag -state
-		hint = "nothing has been applied yet, so there is no state"
+		hint = tfhosts.Say("nothing has been applied yet, so there is no state")
 	}
-	if hint == "" && (name == "apply" || name == "plan") {
+	if hint == nil && (name == "apply" || name == "plan") {
 		hint = w.skipHint()
 	}
-	if hint == "" && name == "apply" && w.args.savedPlan != "" && w.state.StoredCount() == 0 {
-		hint = "if your configuration has changed since the plan, make and review a new one: tf-hosts plan -out=" + shellescape.Quote(w.args.operands[0])
+	if hint == nil && name == "apply" && w.args.savedPlan != "" && w.state.StoredCount() == 0 {
+		hint = tfhosts.Advise("if your configuration has changed since the plan, make and review a new one", tfhosts.Cmd("plan", "-out="+w.args.operands[0]))
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, &tofuError{name, code})
 }
@@ -257,16 +255,16 @@ func (w *workspace) decryptHint() string {
 }
 
 // skipHint returns a hint if hosts of circuits did not answer.
-func (w *workspace) skipHint() string {
+func (w *workspace) skipHint() tfhosts.Hint {
 	plans := w.Verb.Name == "plan" || w.Verb.Name == "apply"
 	if !plans || w.circuits == nil || w.SkipUnreachable || w.Steps == nil {
-		return ""
+		return nil
 	}
 	dead := w.Steps.Unreachable()
 	if len(dead) == 0 {
-		return ""
+		return nil
 	}
-	return "to leave out the hosts that do not answer (" + strings.Join(dead, ", ") + "): tf-hosts " + w.Verb.Name + " --skip-unreachable"
+	return tfhosts.Advise("to leave out the hosts that do not answer ("+strings.Join(dead, ", ")+")", tfhosts.Cmd(w.Verb.Name, "--skip-unreachable"))
 }
 
 func (w *workspace) close() error {
@@ -276,7 +274,7 @@ func (w *workspace) close() error {
 	}
 	if w.Steps.Configured() {
 		if err := w.Steps.SaveLogins(workdir.StepLogins(w.dir.Path), ""); err != nil {
-			w.Events.Warn("steps", "tf-hosts status may not be able to check the circuits, because their SSH settings could not be saved: "+err.Error())
+			w.Events.Warn("steps", "the command status may not be able to check the circuits, because their SSH settings could not be saved: "+err.Error())
 		}
 	}
 	return w.steps.Close()

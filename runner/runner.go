@@ -40,6 +40,8 @@ type Config struct {
 	Fault func(op string) error
 	// RunID names the run in units and records on the hosts. The default is the time.
 	RunID string
+	// Scope is for the commands in hints.
+	Scope tfhosts.Scope
 }
 
 // Runner deploys nodes.
@@ -76,7 +78,7 @@ type Request struct {
 func (r *Runner) host(req Request) *host.Host {
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, RunID: r.cfg.RunID,
-		Dial: r.cfg.Dial, Events: r.cfg.Events, Fault: r.cfg.Fault,
+		Dial: r.cfg.Dial, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }
 

@@ -53,7 +53,7 @@ func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure
 	}
 	if err != nil {
 		f := failureOf(h, err)
-		return "", nil, tfhosts.WithExit(tfhosts.ExitNodesFailed, f.hint, f)
+		return "", nil, f.withExit()
 	}
 	return closures[0].System, closures[0].Paths, nil
 }
@@ -68,7 +68,12 @@ func (r *Runner) Generations(ctx context.Context, req Request) (running, earlier
 	}
 	if err != nil {
 		f := failureOf(h, err)
-		return "", "", tfhosts.WithExit(tfhosts.ExitNodesFailed, f.hint, f)
+		return "", "", f.withExit()
 	}
 	return running, earlier, nil
+}
+
+// withExit returns a failure with an exit code. Its hint may end with a command, so it must stay in one line.
+func (f *failure) withExit() error {
+	return tfhosts.WithExit(tfhosts.ExitNodesFailed, tfhosts.Advise("", tfhosts.Shell(f.hint)), f)
 }

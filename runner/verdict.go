@@ -310,7 +310,7 @@ func hintFor(h *host.Host, s tfhosts.Status, err error) string {
 		}
 		return "correct username or key_file in the setup file, or add your public key to the host; to test the login: " + h.SSH("true")
 	case tfhosts.HostKeyChanged:
-		return "if the host is new or was reinstalled, copy its new key to your setup file; to see it: tf-hosts host-keys " + shellescape.Quote(h.Name)
+		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to your setup file; to see it", tfhosts.Cmd("host-keys", h.Name)).In(h.Scope).String()
 	case tfhosts.BuildFailed:
 		if h.Node.ConfigIdentity == "" {
 			return "fix the build, then run the same command again"

@@ -26,7 +26,7 @@ func missingNodes(p *circuit.Program, nodes map[string]CircuitNode) (problems ci
 			if _, ok := nodes[h.Node]; ok || h.Node == "" {
 				continue
 			}
-			hint := "set the path of the setup file with this node: tf-hosts --setup FILE"
+			hint := "use --setup FILE to name the setup file with this node"
 			if names := tfhosts.SortedNames(nodes); len(names) > 0 {
 				hint = cmp.Or(tfhosts.Suggest(h.Node, names), "nodes are: "+strings.Join(names[:min(len(names), 10)], ", "))
 			}

@@ -173,7 +173,7 @@ func TestErrorsNameTheirGroup(t *testing.T) {
 		case "a":
 			return tfhosts.Exit(tfhosts.ExitChanges)
 		case "b":
-			return errors.Join(errors.New("one"), tfhosts.WithExit(tfhosts.ExitLocked, "tf-hosts force-unlock 1, or ask whoever runs tf-hosts there", errors.New("two")))
+			return errors.Join(errors.New("one"), tfhosts.WithExit(tfhosts.ExitLocked, tfhosts.Advise("", tfhosts.Cmd("force-unlock", "1")).Say("or ask whoever runs tf-hosts there"), errors.New("two")))
 		}
 		return nil
 	}
@@ -182,8 +182,8 @@ func TestErrorsNameTheirGroup(t *testing.T) {
 		t.Errorf("exit code %d, %v", tfhosts.ExitCodeOf(err), err)
 	}
 	for _, exit := range tfhosts.ExitErrors(err) {
-		if exit.Hint != "" && exit.Hint != "tf-hosts all --group b force-unlock 1, or ask whoever runs tf-hosts there" {
-			t.Errorf("hint %q, want its command for the group", exit.Hint)
+		if exit.Hint.String() != "" && exit.Hint.String() != "tf-hosts all --group b force-unlock 1; or ask whoever runs tf-hosts there" {
+			t.Errorf("hint %q, want its command for the group", exit.Hint.String())
 		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -138,19 +137,7 @@ func inGroup(group string, err error) error {
 		return nil
 	}
 	for _, exit := range tfhosts.ExitErrors(err) {
-		exit.Hint = hintFor(group, exit.Hint)
+		exit.Hint = exit.Hint.In(tfhosts.Scope{Group: group})
 	}
 	return &groupError{group, err}
-}
-
-var command = regexp.MustCompile(`\btf-hosts ([a-z-]+)`)
-
-func hintFor(group, hint string) string {
-	return command.ReplaceAllStringFunc(hint, func(command string) string {
-		verb := strings.TrimPrefix(command, "tf-hosts ")
-		if _, ok := tfhosts.LookupVerb(verb); !ok && verb != bootstrap.VerbRestore().Name {
-			return command
-		}
-		return "tf-hosts all --group " + group + " " + verb
-	})
 }

@@ -94,7 +94,7 @@ func (r *records) collectLinked() error {
 		}
 		body, err := e.Read()
 		if err != nil {
-			return tfhosts.WithExit(tfhosts.ExitSalvage, "if that state is lost, continue without it: rm "+shellescape.Quote(e.Path),
+			return tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("if that state is lost, continue without it", tfhosts.Shell("rm "+shellescape.Quote(e.Path))),
 				fmt.Errorf("reading the state that was saved in %s: %w", target, err))
 		}
 		if _, err := r.journal.add("collect", e.RunID, body); err != nil {
@@ -134,7 +134,8 @@ func damagedState(path string) error {
 		return nil
 	}
 	return tfhosts.WithExit(tfhosts.ExitSalvage,
-		"if the run printed its state, store that: tf-hosts state push FILE; to continue without it: "+shellescape.QuoteCommand([]string{"mv", path, path + damagedSuffix}),
+		tfhosts.Advise("if the run printed its state, store that", tfhosts.Cmd("state push", "FILE")).
+			Advise("to continue without it", tfhosts.Shell(shellescape.QuoteCommand([]string{"mv", path, path + damagedSuffix}))),
 		fmt.Errorf("the state in %s was never stored, is damaged, and has no copy in the journal", path))
 }
 
@@ -159,7 +160,7 @@ func (r *records) saveElsewhere(run string, body []byte, why error, lastResort i
 		}
 		r.events.Warn("journal", fmt.Sprintf("the state was saved in %s, because it could not be written to the working directory: %v", path, why))
 		if err := r.journal.link(run, body, path); err != nil {
-			r.events.Warn("journal", err.Error()+"; the next run will not find this state, so store it yourself: tf-hosts state push "+shellescape.Quote(path))
+			r.events.Warn("journal", err.Error(), tfhosts.Advise("the next run will not find this state, so store it yourself", tfhosts.Cmd("state push", path))...)
 		}
 		return path, nil
 	}
@@ -169,13 +170,13 @@ func (r *records) saveElsewhere(run string, body []byte, why error, lastResort i
 	}
 	line.WriteByte('\n')
 	_, err := lastResort.Write(line.Bytes())
-	return "", tfhosts.WithExit(tfhosts.ExitSalvage, "copy the state that is printed above into a file, free some space, then store it: tf-hosts state push FILE",
+	return "", tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("copy the state that is printed above into a file, free some space, then store it", tfhosts.Cmd("state push", "FILE")),
 		fmt.Errorf("the state could not be saved anywhere: %w", errors.Join(append(errs, err)...)))
 }
 
 // notStored explains that a state waits in the journal (exit code 7).
 func notStored(path string, why error) error {
-	hint := "fix this error, then run the same command again; or store the state yourself: tf-hosts state push " + shellescape.Quote(path)
+	hint := tfhosts.Advise("fix this error, then run the same command again; or store the state yourself", tfhosts.Cmd("state push", path))
 	var e *tfhosts.ExitError
 	if errors.As(why, &e) && e.Code == tfhosts.ExitLocked {
 		hint = e.Hint

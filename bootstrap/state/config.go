@@ -58,14 +58,6 @@ const (
 	push        = "state-push"
 )
 
-// command returns a command for the user that works on the same state as this run.
-func (c Config) command(verb string) string {
-	if c.Setup.Group != "" {
-		return "tf-hosts all --group " + c.Setup.Group + " " + verb
-	}
-	return "tf-hosts " + verb
-}
-
 // atAddress describes an address in a sentence. A state on this machine has the path of its setup file.
 func atAddress(address string) string {
 	if filepath.IsAbs(address) {

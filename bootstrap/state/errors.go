@@ -4,8 +4,6 @@ import (
 	"errors"
 	"fmt"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -21,26 +19,26 @@ func (c Config) explain(err error) error {
 }
 
 // hint returns what to do about an error of the backend.
-func (c Config) hint(err error) string {
+func (c Config) hint(err error) tfhosts.Hint {
 	switch {
 	case errors.Is(err, api.ErrUnavailable) && c.Setup.IsLocal():
-		return "fix the error above in " + LocalStore(workdir.Path(c.StateDir, c.Setup.Backend.Address)) + ", then run the same command again"
+		return tfhosts.Say("fix the error above in " + LocalStore(workdir.Path(c.StateDir, c.Setup.Backend.Address)) + ", then run the same command again")
 	case errors.Is(err, api.ErrUnreachable), errors.Is(err, api.ErrUnavailable):
-		return unreachableHint(c.Setup.Backend)
+		return tfhosts.Say(unreachableHint(c.Setup.Backend))
 	case errors.Is(err, api.ErrUnauthorized), errors.Is(err, api.ErrForbidden):
-		return "set http_backend.username and http_backend.password_file, or TF_HTTP_USERNAME and TF_HTTP_PASSWORD"
+		return tfhosts.Say("set http_backend.username and http_backend.password_file, or TF_HTTP_USERNAME and TF_HTTP_PASSWORD")
 	case errors.Is(err, api.ErrBadRequest):
-		return "correct http_backend.address or TF_HTTP_ADDRESS; on the state server of tf-hosts, a state has the path /state/PROJECT/NAME"
+		return tfhosts.Say("correct http_backend.address or TF_HTTP_ADDRESS; on the state server of tf-hosts, a state has the path /state/PROJECT/NAME")
 	case errors.Is(err, api.ErrRedirect):
-		return "set http_backend.address to the address that the server redirects to; a redirect would lose states"
+		return tfhosts.Say("set http_backend.address to the address that the server redirects to; a redirect would lose states")
 	case errors.Is(err, api.ErrNoState):
-		return "the server at this address is not a state server; correct http_backend.address or TF_HTTP_ADDRESS"
+		return tfhosts.Say("the server at this address is not a state server; correct http_backend.address or TF_HTTP_ADDRESS")
 	case errors.Is(err, api.ErrTLS):
-		return "set http_backend.ca_file to the CA of the server"
+		return tfhosts.Say("set http_backend.ca_file to the CA of the server")
 	case errors.Is(err, api.ErrGone):
-		return "the server lost this state; restore it: tf-hosts state restore"
+		return tfhosts.Advise("the server lost this state; restore it", tfhosts.Cmd("state restore"))
 	}
-	return ""
+	return nil
 }
 
 func unreachableHint(b tfhosts.HTTPBackend) string {
@@ -71,22 +69,23 @@ func (e *stoppedError) Unwrap() error { return e.err }
 // ever had a state.
 func (c Config) unreachableError(err error, known bool) error {
 	if down, ok := errors.AsType[*stoppedError](err); ok && !c.Bootstrap {
-		hint := "the first apply starts it: BOOTSTRAP=1 tf-hosts apply"
+		hint := tfhosts.Advise("the first apply starts it", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 		if known {
-			hint = "start it: tf-hosts ssh " + shellescape.Quote(down.node) + " -- systemctl start " + tfhosts.StateServerUnit +
-				"; if that unit no longer exists: tf-hosts state restore --local, then BOOTSTRAP=1 tf-hosts apply"
+			hint = tfhosts.Advise("start it", tfhosts.Cmd("ssh", down.node, "--", "systemctl", "start", tfhosts.StateServerUnit)).
+				Advise("if that unit no longer exists", tfhosts.Cmd("state restore", "--local")).
+				Advise("then", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 		}
 		return tfhosts.WithExit(tfhosts.ExitUnreachable, hint, down)
 	}
-	hint := unreachableHint(c.Setup.Backend)
+	hint := tfhosts.Say(unreachableHint(c.Setup.Backend))
 	if _, ok := errors.AsType[*forwardError](err); ok && c.Setup.Self != nil {
-		hint = "make sure that you can log in to the node that runs the state server: tf-hosts ssh " + shellescape.Quote(c.Setup.Self.Node)
+		hint = tfhosts.Advise("make sure that you can log in to the node that runs the state server", tfhosts.Cmd("ssh", c.Setup.Self.Node))
 	}
 	if c.SelfServed && !known && !c.Bootstrap {
-		hint += "; if you have not deployed the state server yet: BOOTSTRAP=1 tf-hosts apply"
+		hint = hint.Advise("if you have not deployed the state server yet", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 	}
 	if c.Bootstrap && c.Setup.Self == nil {
-		hint += "; or set self_backend to the node that runs the state server, so that tf-hosts asks only this node"
+		hint = hint.Say("or set self_backend to the node that runs the state server, so that tf-hosts asks only this node")
 	}
 	if err == nil {
 		err = api.ErrUnreachable

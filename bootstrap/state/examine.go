@@ -1,12 +1,12 @@
 package state
 
 import (
-	"cmp"
 	"context"
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Examination describes the backend as a run would find it.
@@ -22,7 +22,8 @@ type Examination struct {
 	// Gone is set if the server reports that it lost the state.
 	Gone bool
 	// Lost is why a writing verb would end with exit code 3, and LostHint what to do.
-	Lost, LostHint string
+	Lost     string
+	LostHint tfhosts.Hint
 
 	server *server
 }
@@ -57,10 +58,10 @@ func Examine(ctx context.Context, cfg Config) (*Examination, error) {
 		return e, err
 	}
 	if e.Lost = d.lost; e.Lost != "" {
-		e.LostHint = cmp.Or(d.hint, l.records.lostHint(l.backend.state()))
+		e.LostHint = l.records.lostHint(d, l.backend.state())
 		sit.bootstrap = true
 		if !d.elsewhere && l.SelfServed && decide(sit).lost == "" { // a bootstrap was interrupted
-			e.LostHint = "continue the bootstrap: BOOTSTRAP=1 tf-hosts apply"
+			e.LostHint = tfhosts.Advise("continue the bootstrap", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 		}
 	}
 	if sit.backendErr != nil {

@@ -65,7 +65,7 @@ func TestUnreachableStateServerNamesItsNode(t *testing.T) {
 	}
 	_, err = l.finder.find(t.Context(), nil)
 	var exit *tfhosts.ExitError
-	if !errors.As(cfg.unreachableError(err, true), &exit) || !strings.Contains(exit.Hint, "tf-hosts ssh prod.state") {
+	if !errors.As(cfg.unreachableError(err, true), &exit) || !strings.Contains(exit.Hint.String(), "tf-hosts ssh prod.state") {
 		t.Errorf("%v, want a hint about the node", exit)
 	}
 	if errors.Is(err, client.ErrPlainHTTP) || !errors.Is(err, api.ErrUnreachable) {
@@ -78,7 +78,7 @@ func TestHintOfAnAddressWithoutAName(t *testing.T) {
 	r.host.Start()
 	r.setup.Backend.Address = r.host.URL() + "/state/prod"
 	var exit *tfhosts.ExitError
-	if err := r.run("apply", r.apply, nil); !errors.As(err, &exit) || !strings.Contains(exit.Hint, "/state/PROJECT/NAME") {
+	if err := r.run("apply", r.apply, nil); !errors.As(err, &exit) || !strings.Contains(exit.Hint.String(), "/state/PROJECT/NAME") {
 		t.Errorf("apply = %v, want a hint with the form of the path", err)
 	}
 }
@@ -90,7 +90,7 @@ func TestLockIDIsQuotedInHints(t *testing.T) {
 	if !errors.As(lockedError(&api.LockedError{Holder: holder}), &exit) {
 		t.Fatal("no exit code")
 	}
-	for _, hint := range []string{exit.Hint, LockHint(holder)} {
+	for _, hint := range []string{exit.Hint.String(), LockHint(holder).String()} {
 		if !strings.HasSuffix(hint, "tf-hosts force-unlock 'x; rm -rf ~'") {
 			t.Errorf("hint %q, want the ID quoted", hint)
 		}

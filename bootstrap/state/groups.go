@@ -46,11 +46,11 @@ func CheckNoGroups(stateDir, address string, verb tfhosts.Verb) error {
 	if err != nil || len(used) == 0 {
 		return err
 	}
-	hint := fmt.Sprintf("use tf-hosts all %s, or for one group: tf-hosts all --group %s %[1]s", verb.Command(), used[0])
+	hint := tfhosts.Advise("for all groups", tfhosts.Cmd("all "+verb.Command())).Advise("for one group", tfhosts.Cmd(verb.Command()))
 	if verb.Name == "rollback" { // does not work with groups
-		hint = fmt.Sprintf("undo the change in your configuration, then deploy it: tf-hosts all --group %s apply", used[0])
+		hint = tfhosts.Advise("undo the change in your configuration, then deploy it", tfhosts.Cmd("apply"))
 	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, hint,
+	return tfhosts.WithExit(tfhosts.ExitUsage, hint.In(tfhosts.Scope{Group: used[0]}),
 		fmt.Errorf(`the fleet at %s is deployed with "tf-hosts all" (group %q); without "all", its nodes would be in two states`, address, used[0]))
 }
 
@@ -87,7 +87,7 @@ func ClaimGroups(ctx context.Context, cfg Config, addresses map[string]string, w
 		return err
 	}
 	if used {
-		return tfhosts.WithExit(tfhosts.ExitUsage, `run the command without "all"; or first remove these nodes from that state: tf-hosts destroy; or use another address`,
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise(`run the command without "all"; or first remove these nodes from that state`, tfhosts.Cmd("destroy")).Say("or use another address"),
 			fmt.Errorf(`the state %s contains nodes that were deployed without "all"`, atAddress(address)))
 	}
 	have, err := groupAddresses(dir)
@@ -105,7 +105,8 @@ func ClaimGroups(ctx context.Context, cfg Config, addresses map[string]string, w
 		return err
 	}
 	for _, name := range left {
-		cfg.Events.Warn("groups", fmt.Sprintf("the group %q is no longer in the setup, but its state %s still contains nodes; to remove them, put the group back and run: tf-hosts all --group %[1]s destroy", name, atAddress(old[name])))
+		cfg.Events.Warn("groups", fmt.Sprintf("the group %q is no longer in the setup, but its state %s still contains nodes", name, atAddress(old[name])),
+			tfhosts.Advise("to remove them, put the group back and run", tfhosts.Cmd("destroy")).In(tfhosts.Scope{Group: name})...)
 	}
 	if !cfg.Verb.Writes || maps.Equal(now, have) {
 		return nil

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/relay"
@@ -113,12 +111,12 @@ func lockedError(err error) error {
 }
 
 // LockHint returns what to do about the lock of another run.
-func LockHint(holder api.LockInfo) string {
-	const wait = "wait until it ends, then run the command again"
+func LockHint(holder api.LockInfo) tfhosts.Hint {
+	wait := tfhosts.Say("wait until it ends, then run the command again")
 	if holder.ID == "" {
-		return wait + "; or release the lock on the server"
+		return wait.Say("or release the lock on the server")
 	}
-	return wait + "; if it died, release its lock: tf-hosts force-unlock " + shellescape.Quote(holder.ID) // whoever may lock chooses the ID
+	return wait.Advise("if it died, release its lock", tfhosts.Cmd("force-unlock", holder.ID)) // whoever may lock chooses the ID
 }
 
 // recorder records the locks of a backend in the ledger.

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"cmp"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -97,7 +96,7 @@ type decision struct {
 	// lost is why a writing verb is refused with exit code 3. A reading verb shows it as a warning.
 	lost string
 	// hint says what to do about lost. If it is empty, refuse chooses one.
-	hint string
+	hint tfhosts.Hint
 	// elsewhere is set if the state is not lost but at another address. Then reading verbs are refused, too.
 	elsewhere bool
 	// unreachable is set if the verb needs the backend, which does not answer (exit code 5).
@@ -173,15 +172,15 @@ func (s *State) carryOut(sit situation, d decision) (Place, error) {
 
 // refuse returns the error of a lost state, with exit code 3.
 func (s *State) refuse(d decision) error {
-	return tfhosts.WithExit(tfhosts.ExitLostState, cmp.Or(d.hint, s.records.lostHint(s.backend.state())), fmt.Errorf("refusing to run %s: %s", s.Verb.Command(), d.lost))
+	return tfhosts.WithExit(tfhosts.ExitLostState, s.records.lostHint(d, s.backend.state()), fmt.Errorf("refusing to run %s: %s", s.Verb.Command(), d.lost))
 }
 
 // decideMoved refuses to use the old copy of a state that was moved away.
 func decideMoved(to string) decision {
-	hint := `name the state server in the setup file: "http_backend": { "address": "` + to + `" }; ` +
-		"or, to use the old copy on this machine: BOOTSTRAP_ALLOW_LOST_STATE=1 tf-hosts apply"
+	hint := tfhosts.Say(`name the state server in the setup file: "http_backend": { "address": "`+to+`" }`).
+		Advise("or, to use the old copy on this machine", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 	if filepath.IsAbs(to) {
-		hint = "use that setup file, or move the state here: tf-hosts state migrate"
+		hint = tfhosts.Advise("use that setup file, or move the state here", tfhosts.Cmd("state migrate"))
 	}
 	return decision{elsewhere: true, lost: "the state was moved to " + to, hint: hint}
 }
@@ -198,7 +197,7 @@ func decideLocal(s situation) decision {
 	case s.backend == nil && s.bootstrap:
 		return decision{place: Unmoved}
 	case s.backend == nil:
-		return decision{hint: migrateHint, lost: fmt.Sprintf("the backend has no state, and this machine has a local one with serial %d that was never moved there", s.local.Serial)}
+		return decision{hint: migrateHint(), lost: fmt.Sprintf("the backend has no state, and this machine has a local one with serial %d that was never moved there", s.local.Serial)}
 	}
 	switch s.backend.Compare(*s.local) {
 	case api.Unrelated:
@@ -207,12 +206,14 @@ func decideLocal(s situation) decision {
 		if s.bootstrap {
 			return decision{place: Unmoved}
 		}
-		return decision{hint: migrateHint, lost: fmt.Sprintf("the state on the backend has serial %d, but the local one, which was never moved there, has %d", s.backend.Serial, s.local.Serial)}
+		return decision{hint: migrateHint(), lost: fmt.Sprintf("the state on the backend has serial %d, but the local one, which was never moved there, has %d", s.backend.Serial, s.local.Serial)}
 	}
 	return decision{place: alreadyMoved, notice: "the local state was already moved to the backend"}
 }
 
-const migrateHint = "move it there: tf-hosts state migrate"
+func migrateHint() tfhosts.Hint {
+	return tfhosts.Advise("move it there", tfhosts.Cmd("state migrate"))
+}
 
 // decideBackend decides about a backend that answers, if no local state has to be moved to it.
 func decideBackend(s situation) decision {
@@ -294,21 +295,25 @@ func (c Config) runsOnLostState(sit situation, d decision) bool {
 
 // lostHint returns what to do about a lost state, if the backend has the state stored. It suggests
 // state-restore only if the backend is empty, since state-restore does not replace another state.
-func (r *records) lostHint(stored []byte) string {
+func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
+	if d.hint != nil {
+		return d.hint
+	}
 	if stored == nil {
-		return "restore the last known state: tf-hosts state restore; or start with a new state: BOOTSTRAP_ALLOW_LOST_STATE=1 tf-hosts apply"
+		return tfhosts.Advise("restore the last known state", tfhosts.Cmd("state restore")).
+			Advise("or start with a new state", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 	}
 	if !r.known() {
-		return "check the address (http_backend, TF_HTTP_ADDRESS); to use that state: BOOTSTRAP_ALLOW_LOST_STATE=1 tf-hosts apply"
+		return tfhosts.Advise("check the address (http_backend, TF_HTTP_ADDRESS); to use that state", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 	}
 	path := r.journal.dir
 	if last, err := r.lastKnown(); err == nil {
 		path = last.path
 	}
 	path = shellescape.Quote(path)
-	hint := "compare the output of tf-hosts state pull with " + path
+	hint := tfhosts.Advise("compare "+path+" with the output of", tfhosts.Cmd("state pull"))
 	if have, err := api.ParseMeta(stored); err == nil && have.Compare(r.State) == api.Older {
-		hint += "; to restore the newer one: tf-hosts state push " + path
+		hint = hint.Advise("to restore the newer one", tfhosts.Command{Verb: "state push", Args: path})
 	}
-	return hint + "; to continue with the one on the backend: BOOTSTRAP_ALLOW_LOST_STATE=1 tf-hosts apply"
+	return hint.Advise("to continue with the one on the backend", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 }

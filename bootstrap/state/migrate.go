@@ -23,7 +23,7 @@ func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config) (err error) {
 		}
 		return s.FinishMove()
 	case s.backend.body == nil:
-		return tfhosts.WithExit(tfhosts.ExitFailed, "deploy the fleet: "+s.command("apply"), errors.New("this machine keeps no state of this setup, so there is nothing to move"))
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("deploy the fleet", tfhosts.Cmd("apply")), errors.New("this machine keeps no state of this setup, so there is nothing to move"))
 	}
 	s.Events.Notice("nothing to move: the state is already where the setup expects it")
 	return nil

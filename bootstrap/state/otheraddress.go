@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -56,16 +55,17 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 	default:
 		d.lost = fmt.Sprintf("the state %s contains other nodes, but %s", place, holds)
 	}
-	d.hint = "if the address is wrong, correct http_backend.address or TF_HTTP_ADDRESS"
+	d.hint = tfhosts.Say("if the address is wrong, correct http_backend.address or TF_HTTP_ADDRESS")
 	if c.Setup.Group == "" {
-		d.hint += "; to try the other one: TF_HTTP_ADDRESS=" + shellescape.Quote(other.Address) + " tf-hosts plan"
+		d.hint = d.hint.Advise("to try the other one", tfhosts.Cmd("plan").With("TF_HTTP_ADDRESS", other.Address))
 	}
 	if d.elsewhere = filepath.IsAbs(other.Address); d.elsewhere { // kept on this machine for another setup file
-		d.hint = "if the setup file was moved or copied, move the state: " + c.command("state migrate")
+		d.hint = tfhosts.Advise("if the setup file was moved or copied, move the state", tfhosts.Cmd("state migrate"))
 	} else if c.Verb.Name == migrate {
-		d.hint = "to copy it: TF_HTTP_ADDRESS=" + shellescape.Quote(other.Address) + " " + c.command("state pull") + " >moved.tfstate; then: " + c.command("state push moved.tfstate")
+		d.hint = tfhosts.Advise("to copy it", tfhosts.Command{Verb: "state pull", Args: ">moved.tfstate"}.With("TF_HTTP_ADDRESS", other.Address)).
+			Advise("then", tfhosts.Cmd("state push", "moved.tfstate"))
 	}
-	d.hint += "; to start a new state here: BOOTSTRAP_ALLOW_LOST_STATE=1 tf-hosts apply"
+	d.hint = d.hint.Advise("to start a new state here", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 	return d, nil
 }
 
@@ -221,17 +221,17 @@ func (c Config) keptElsewhere(sit situation, other bool) decision {
 	refused := decision{
 		elsewhere: true,
 		lost:      "the setup names a state server, but the state is still on this machine",
-		hint:      "move it there: " + c.command("state migrate"),
+		hint:      tfhosts.Advise("move it there", tfhosts.Cmd("state migrate")),
 	}
 	switch {
 	case c.Setup.IsLocal():
 		refused.lost = "the state was not moved completely"
-		refused.hint = "continue: " + c.command("state migrate")
+		refused.hint = tfhosts.Advise("continue", tfhosts.Cmd("state migrate"))
 	case other:
 		refused.lost += ", and the server has another one"
-		refused.hint = "to use the one on the server instead of the one on this machine: BOOTSTRAP_ALLOW_LOST_STATE=1 " + c.command("apply")
+		refused.hint = tfhosts.Advise("to use the one on the server instead of the one on this machine", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 	case c.SelfServed && !sit.reachable:
-		refused.hint = "deploy the state server and move the state there: BOOTSTRAP=1 " + c.command("apply")
+		refused.hint = tfhosts.Advise("deploy the state server and move the state there", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 	}
 	return refused
 }

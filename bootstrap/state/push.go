@@ -11,16 +11,16 @@ import (
 // PushError adds a hint to the error of a state-push that the backend refused. Nothing waits to be
 // stored then, since the user has the file.
 func (s *State) PushError(err error) error {
-	var hint string
+	var hint tfhosts.Hint
 	switch {
 	case errors.Is(err, api.ErrStale) && s.Force && s.Place != OnBackend:
-		hint = "the state is only on this machine now, and its lineage cannot be changed"
+		hint = tfhosts.Say("the state is only on this machine now, and its lineage cannot be changed")
 	case errors.Is(err, api.ErrStale) && s.Force:
-		hint = "only a user with \"admin\": true can replace a newer or unrelated state: set http_backend.username or TF_HTTP_USERNAME"
+		hint = tfhosts.Say("only a user with \"admin\": true can replace a newer or unrelated state: set http_backend.username or TF_HTTP_USERNAME")
 	case errors.Is(err, api.ErrStale):
-		hint = "to replace a newer or unrelated state: tf-hosts state push -force FILE"
+		hint = tfhosts.Advise("to replace a newer or unrelated state", tfhosts.Cmd("state push", "-force", "FILE"))
 	case errors.Is(err, api.ErrTooLarge):
-		hint = "raise the limit of the state server, or of a proxy in front of it"
+		hint = tfhosts.Say("raise the limit of the state server, or of a proxy in front of it")
 	default:
 		return err
 	}

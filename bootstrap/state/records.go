@@ -66,7 +66,7 @@ func (r *records) localState() (local *api.Meta, marker bool, err error) {
 	if body != nil {
 		meta, err := api.ParseMeta(body)
 		if err != nil {
-			return nil, false, tfhosts.WithExit(tfhosts.ExitSalvage, "restore it from the journal: tf-hosts state restore --local",
+			return nil, false, tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("restore it from the journal", tfhosts.Cmd("state restore", "--local")),
 				fmt.Errorf("reading the local state %q (%d bytes): %w", r.localPath(), len(body), err))
 		}
 		local = &meta
@@ -203,7 +203,8 @@ func (r *records) lastKnown() (*entry, error) {
 		}
 	}
 	if best == nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "if the server is tf-hosts backend serve, it keeps old versions: curl --user USER "+shellescape.Quote(r.Address+"/versions")+"; to store one: tf-hosts state push FILE",
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed,
+			tfhosts.Advise("if the server is tf-hosts backend serve, it keeps old versions", tfhosts.Shell("curl --user USER "+shellescape.Quote(r.Address+"/versions"))).Advise("to store one", tfhosts.Cmd("state push", "FILE")),
 			fmt.Errorf("this machine has no state for %s", r.Address))
 	}
 	return best, nil

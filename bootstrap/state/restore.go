@@ -27,7 +27,7 @@ func Restore(ctx context.Context, dir *workdir.Dir, cfg Config, local bool) (err
 	last, err := s.records.lastKnown()
 	switch {
 	case local && s.Setup.IsLocal():
-		return tfhosts.WithExit(tfhosts.ExitUsage, "restore it: "+s.command("state restore"),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("restore it", tfhosts.Cmd("state restore")),
 			errors.New("--local is for the state of a state server, and this setup has none"))
 	case err != nil:
 		return err
@@ -51,7 +51,7 @@ func (r *records) restore(last *entry) error {
 	if err := r.putInFile("restore", ModeBootstrapping, last.body); err != nil {
 		return err
 	}
-	r.events.Notice("now deploy the backend again: BOOTSTRAP=1 tf-hosts apply")
+	r.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Hint: tfhosts.Advise("now deploy the backend again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))})
 	return nil
 }
 
@@ -62,7 +62,7 @@ func (s *State) restoreBackend(ctx context.Context, last *entry) (err error) {
 		if errors.As(err, &exit) {
 			return err
 		}
-		return tfhosts.WithExit(api.ExitCode(err), s.hint(err)+"; if its machine is gone: tf-hosts state restore --local", err)
+		return tfhosts.WithExit(api.ExitCode(err), s.hint(err).Advise("if its machine is gone", tfhosts.Cmd("state restore", "--local")), err)
 	}
 	if err := s.locks.reclaim(ctx, s.backend.client); err != nil {
 		return err
@@ -75,7 +75,7 @@ func (s *State) restoreBackend(ctx context.Context, last *entry) (err error) {
 		if err != nil {
 			return err
 		}
-		return tfhosts.WithExit(tfhosts.ExitLostState, "compare the output of tf-hosts state pull with "+shellescape.Quote(last.path),
+		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("compare "+shellescape.Quote(last.path)+" with the output of", tfhosts.Cmd("state pull")),
 			fmt.Errorf("the backend is not empty: it has serial %d of lineage %s; the last known state has serial %d of lineage %s", have.Serial, have.Lineage, last.meta.Serial, last.meta.Lineage))
 	default:
 		s.Events.Step("restore", fmt.Sprintf("storing the state with serial %d on the backend", last.meta.Serial))

@@ -37,7 +37,7 @@ func TestDirectoryThatCannotBeCreated(t *testing.T) {
 	}
 	_, err := Lock(t.Context(), filepath.Join(file, "x"), Options{Verb: "apply"})
 	var exit *tfhosts.ExitError
-	if !errors.As(err, &exit) || !strings.Contains(exit.Hint, "BOOTSTRAP_STATE_DIR") {
+	if !errors.As(err, &exit) || !strings.Contains(exit.Hint.String(), "BOOTSTRAP_STATE_DIR") {
 		t.Errorf("Lock = %v, want a hint about another directory", err)
 	}
 }

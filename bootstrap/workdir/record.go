@@ -95,7 +95,7 @@ func ReadRecord(path string) (*Record, error) {
 	file := RecordPath(path)
 	r := Record{Version: 1}
 	if _, err := ReadJSON(file, &r); err != nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "the next apply writes a new file; to continue without it: mv "+shellescape.Quote(file)+" /tmp",
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("the next apply writes a new file; to continue without it", tfhosts.Shell("mv "+shellescape.Quote(file)+" /tmp")),
 			fmt.Errorf("reading the verdicts: %w", err))
 	}
 	if r.Nodes == nil {

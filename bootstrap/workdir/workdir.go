@@ -70,7 +70,7 @@ const ErroredState = "errored.tfstate"
 // MakePrivate creates a directory that only this user can enter, with its parents.
 func MakePrivate(path string) error {
 	if err := durable.MkdirAll(path, 0o700); err != nil {
-		return tfhosts.WithExit(tfhosts.ExitFailed, "make it writable for your user, or use another directory: export BOOTSTRAP_STATE_DIR=/path", err)
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make it writable for your user, or use another directory", tfhosts.Shell("export BOOTSTRAP_STATE_DIR=/path")), err)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	c.PreRunE = func(*cobra.Command, []string) error {
 		if planning.whatRestarts && !ask && !p.hasTerminal() {
 			// Without a confirmation, the units would restart before anybody has read the list.
-			return tfhosts.WithExit(tfhosts.ExitUsage, "to list the restarts without deploying: tf-hosts plan --what-restarts",
+			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to list the restarts without deploying", tfhosts.Cmd("plan", "--what-restarts")),
 				errors.New("--what-restarts needs a terminal, because it asks before it deploys"))
 		}
 		return nil

@@ -61,7 +61,7 @@ http://ADDRESS/state/PROJECT/NAME.`,
 // runServe serves until the first interrupt.
 func runServe(ctx context.Context, p *program, opts *serveOptions) error {
 	if opts.dir == "" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts backend serve --dir /var/lib/tf-hosts-states", errors.New("--dir is missing"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("backend serve", "--dir", "/var/lib/tf-hosts-states")), errors.New("--dir is missing"))
 	}
 	cfg := server.Config{
 		Insecure: opts.insecure, AllowUnlockedWrites: opts.unlocked, BehindProxy: opts.behindProxy,
@@ -92,9 +92,9 @@ func runServe(ctx context.Context, p *program, opts *serveOptions) error {
 		Init: opts.init, InitOnce: opts.initOnce, KeepVersions: opts.keepVersions, ProjectBytes: int64(limit), Logger: cfg.Logger,
 	})
 	if errors.Is(err, store.ErrNoStore) {
-		hint := "if the server is new and its disk is mounted, add --init"
+		hint := tfhosts.Say("if the server is new and its disk is mounted, add --init")
 		if opts.initOnce != "" {
-			hint = "mount the disk or restore the states; to start without them: rm " + shellescape.Quote(opts.initOnce)
+			hint = tfhosts.Advise("mount the disk or restore the states; to start without them", tfhosts.Shell("rm "+shellescape.Quote(opts.initOnce)))
 		}
 		return tfhosts.WithExit(tfhosts.ExitFailed, hint, err)
 	}

@@ -124,7 +124,7 @@ func tofuValidates(ctx context.Context, p *program, parsed *circuit.Program, tre
 	}
 	engine, err := tofu.Get(ctx, find)
 	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitCodeOf(err), "tf-hosts circuit validate --no-tofu", err)
+		return tfhosts.WithExit(tfhosts.ExitCodeOf(err), tfhosts.Advise("", tfhosts.Cmd("circuit validate", "--no-tofu")), err)
 	}
 	server, err := provider.NewServer(provider.NewHosts(provider.HostsConfig{}))
 	if err != nil {

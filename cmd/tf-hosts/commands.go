@@ -32,9 +32,11 @@ func newRootCommand(p *program) *cobra.Command {
 	root.PersistentFlags().Lookup("all").Hidden = true
 	root.PersistentPreRunE = func(c *cobra.Command, _ []string) error {
 		if *all {
-			return tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" --help --all; to run a command for every group of nodes: tf-hosts all COMMAND",
+			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Say(c.CommandPath()+" --help --all").
+				Advise("to run a command for every group of nodes", tfhosts.Cmd("all", "COMMAND")),
 				errors.New("--all works only with --help"))
 		}
+		p.log.UseSetup(p.scope().Setup)
 		if p.json {
 			p.log.PrintJSON()
 		}
@@ -126,7 +128,7 @@ func runBare(c *cobra.Command, env setup.Environment, args []string) error {
 	}
 	verb := commandNamed(c, name)
 	if _, ok := tfhosts.LookupVerb(name); !ok || verb == nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts --help", fmt.Errorf("TF_VERB: unknown command %q", name))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("--help")), fmt.Errorf("TF_VERB: unknown command %q", name))
 	}
 	verb.SetContext(c.Context())
 	return verb.RunE(verb, nil)
@@ -134,15 +136,23 @@ func runBare(c *cobra.Command, env setup.Environment, args []string) error {
 
 func noVerbError(c *cobra.Command, word string) error {
 	others := map[string]string{"version": "--version", "fmt": "circuit fmt", "build": "plan --build"} // of OpenTofu and colmena
-	hint := c.CommandPath() + " --help"
+	hint := tfhosts.Say(c.CommandPath() + " --help")
 	near := c.SuggestionsFor(word)
 	switch {
 	case commandNamed(c.Root(), word) != nil: // such as "tf-hosts all status"
-		hint = "did you mean: " + c.Root().Name() + " " + word
+		hint = tfhosts.Advise("did you mean", tfhosts.Cmd(word))
 	case others[word] != "":
-		hint = "did you mean: " + c.Root().Name() + " " + others[word]
+		hint = tfhosts.Advise("did you mean", tfhosts.Cmd(others[word]))
 	case len(near) > 0:
-		hint = "did you mean: " + c.CommandPath() + " " + strings.Join(near, ", "+c.CommandPath()+" ")
+		hint = tfhosts.Advise("did you mean", commandOf(c, near[0]))
+		for _, name := range near[1:] {
+			hint = hint.Advise("or", commandOf(c, name))
+		}
 	}
 	return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("unknown command %q", word))
+}
+
+// commandOf returns a command, with more words, for a hint.
+func commandOf(c *cobra.Command, more ...string) tfhosts.Command {
+	return tfhosts.Cmd(strings.Join(append(strings.Fields(c.CommandPath())[1:], more...), " "))
 }

@@ -34,7 +34,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections 
 	return &connections{
 		pool: pool,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
-			Dir: s.Dir, Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: nixClient(p.env, s, workdir.Roots(workDir)),
+			Dir: s.Dir, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: nixClient(p.env, s, workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: p.log.Event, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: bootstrap.CircuitDir(s),
@@ -67,7 +67,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings})
 	return &connections{
 		pool: pool, temporary: temporary,
-		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, Pool: pool, Nix: nixClient(p.env, s, ""), Events: events}),
+		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, Scope: p.scope(), Pool: pool, Nix: nixClient(p.env, s, ""), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: warnings, Node: nodes.Of(s).ForSteps(pool), Dir: bootstrap.CircuitDir(s),
 		}),

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
@@ -37,7 +36,7 @@ The exit code is 6 if tf-hosts cannot log in to the host.`,
 
 func runDiff(ctx context.Context, p *program, build bool, args []string) error {
 	if len(args) != 1 {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts diff NODE", errors.New("diff needs the name of one node"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("diff", "NODE")), errors.New("diff needs the name of one node"))
 	}
 	s, err := loadWithoutSecrets(ctx, p.env)
 	if err != nil {
@@ -79,7 +78,7 @@ func compareSystems(ctx context.Context, hosts bootstrap.Hosts, n nodes.Node, bu
 		return nil, err
 	}
 	if wanted[system] == nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "tf-hosts diff --build "+shellescape.Quote(n.Name),
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("diff", "--build", n.Name)),
 			fmt.Errorf("comparing %q: the system in your setup, %s, is not built on this machine", n.Name, system))
 	}
 	req, err := n.Request()
@@ -116,7 +115,7 @@ func systemOf(ctx context.Context, hosts bootstrap.Hosts, n nodes.Node, build bo
 	}
 	outs, err := hosts.Outputs(ctx, []string{identity})
 	if err == nil && outs[identity] == "" {
-		err = tfhosts.WithExit(tfhosts.ExitFailed, "tf-hosts diff --build "+shellescape.Quote(n.Name),
+		err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("diff", "--build", n.Name)),
 			fmt.Errorf("comparing %q: this machine does not have the derivation %s", n.Name, identity))
 	}
 	return outs[identity], err

@@ -108,6 +108,9 @@ func fieldsDoc(t *testing.T, file, name string, typ reflect.Type) string {
 	var rows [][]string
 	for _, field := range fields.List {
 		for _, ident := range field.Names {
+			if member(ident.Name) == "-" {
+				continue
+			}
 			text := field.Doc.Text() + field.Comment.Text()
 			for _, other := range reflect.VisibleFields(typ) { // Replace the names of Go fields with those of the JSON members.
 				word := regexp.MustCompile(`\b` + other.Name + `\b`)

@@ -13,7 +13,6 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/doctor"
 	"fediversity.eu/tf-hosts/internal/nix"
-	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -40,7 +39,7 @@ warnings.`,
 
 func runDoctor(ctx context.Context, p *program, format string) error {
 	if format != "text" && format != "json" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts doctor --format json", fmt.Errorf("unknown --format %q: must be text or json", format))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("doctor", "--format", "json")), fmt.Errorf("unknown --format %q: must be text or json", format))
 	}
 	cfg, done, err := doctorConfig(ctx, p)
 	if err != nil {
@@ -73,7 +72,7 @@ func runDoctor(ctx context.Context, p *program, format string) error {
 // doctorConfig returns what to check; done must be called after the checks.
 func doctorConfig(ctx context.Context, p *program) (cfg doctor.Config, done func() error, err error) {
 	done = func() error { return nil }
-	cfg.Environ = p.environ
+	cfg.Environ, cfg.Scope = p.environ, p.scope()
 	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
 		return cfg, done, err
 	}
@@ -105,9 +104,9 @@ func printProblems(w io.Writer, columns int, results []doctor.Result) error {
 			passed++
 			continue
 		}
-		fmt.Fprintln(&b, terminal.Wrap(fmt.Sprintf("%-4s  %s: %s", r.Level, r.Check, tfhosts.Printable(r.Message)), columns))
+		fmt.Fprintln(&b, tfhosts.Wrap(fmt.Sprintf("%-4s  %s: %s", r.Level, r.Check, tfhosts.Printable(r.Message)), columns))
 		if r.Hint != "" {
-			fmt.Fprintln(&b, terminal.Wrap("  hint: "+tfhosts.Printable(r.Hint), columns))
+			fmt.Fprintln(&b, "  hint: "+tfhosts.Printable(r.Hint)) // in one line, because it has commands
 		}
 	}
 	fmt.Fprintf(&b, "%s passed\n", english.Plural(passed, "check", ""))

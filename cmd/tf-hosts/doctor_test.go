@@ -19,7 +19,7 @@ func TestPersonSeesOnlyProblems(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := "fail  node web1 ssh: the host does not\n  answer on port 22\n  hint: see why:\n  ssh -v root@web1.example.org true\n2 checks passed\n"
+	want := "fail  node web1 ssh: the host does not\n  answer on port 22\n  hint: see why: ssh -v root@web1.example.org true\n2 checks passed\n"
 	if diff := cmp.Diff(want, b.String()); diff != "" {
 		t.Errorf("stdout (-want +got):\n%s", diff)
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
@@ -69,7 +68,7 @@ type execResult struct {
 
 func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) error {
 	usage := func(err error) error {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts exec --on '*' -- uptime", err)
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("exec", "--on", "*", "--", "uptime")), err)
 	}
 	switch {
 	case len(opts.on) == 0:
@@ -127,11 +126,11 @@ func execCode(results []execResult) int {
 
 // shellHint returns a hint if the whole command was quoted as one word, as for ssh. Without a shell, that is the name
 // of a program, which the host does not find (exit code 127).
-func shellHint(code int, on, argv []string) string {
+func shellHint(code int, on, argv []string) tfhosts.Hint {
 	if code != 127 || len(argv) != 1 || !strings.ContainsAny(argv[0], " \t\n") {
-		return ""
+		return nil
 	}
-	return "the command runs without a shell; to start one: tf-hosts exec --on " + shellescape.Quote(strings.Join(on, ",")) + " -- sh -c " + shellescape.Quote(argv[0])
+	return tfhosts.Advise("the command runs without a shell; to start one", tfhosts.Cmd("exec", "--on", strings.Join(on, ","), "--", "sh", "-c", argv[0]))
 }
 
 func failedOn(results []execResult) int {

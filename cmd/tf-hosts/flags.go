@@ -148,7 +148,7 @@ func flagError(c *cobra.Command, err error) error {
 	}
 	name := unknown.GetSpecifiedName()
 	if name == "on" && strings.Contains(c.Use, "NODE") {
-		return tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" NODE",
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", commandOf(c, "NODE")),
 			fmt.Errorf("%s has no flag --on: name the node as an argument", c.CommandPath()))
 	}
 	if others := commandsWith(c, name); len(others) > 0 {

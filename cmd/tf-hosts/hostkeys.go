@@ -109,7 +109,7 @@ func printHostKeys(p *program, names []string, keys []remote.HostKey, failed []e
 	var errs []error
 	if changed > 0 {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitFailed,
-			"before you pin it, compare it with the key on the host: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub",
+			tfhosts.Advise("before you pin it, compare it with the key on the host", tfhosts.Shell("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub")),
 			fmt.Errorf("%s changed", english.Plural(changed, "host key has", "host keys have"))))
 	}
 	if unreached > 0 {

@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
@@ -66,7 +65,7 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 	if err := createSetup(ctx, p, path, opts); err != nil {
 		return err
 	}
-	p.log.Notice("next: tf-hosts apply --ask")
+	p.log.Notice("", tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
 	return nil
 }
 
@@ -99,7 +98,7 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 		return err
 	}
 	if _, err := os.Stat(filepath.Join(filepath.Dir(path), setup.FlakeFile)); errors.Is(err, fs.ErrNotExist) {
-		p.log.Notice("nothing to add to " + path + ", because there is no flake.nix next to it; next: tf-hosts plan")
+		p.log.Notice("nothing to add to "+path+", because there is no flake.nix next to it", tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
 		return nil
 	}
 	draft, err := readFlake(ctx, p, path, file)
@@ -110,7 +109,7 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 		return err
 	}
 	if len(draft.Nodes) == 0 {
-		p.log.Notice("nothing to add to " + path + "; next: tf-hosts plan")
+		p.log.Notice("nothing to add to "+path, tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
 		return nil
 	}
 	if err := pinHostKeys(ctx, p, draft, path, file.With(draft.Nodes)); err != nil {
@@ -119,7 +118,7 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 	if err := file.Write(file.With(draft.Nodes)); err != nil { // now with the host keys
 		return err
 	}
-	p.log.Notice(fmt.Sprintf("added %s to %s; next: tf-hosts apply --ask", strings.Join(tfhosts.SortedNames(draft.Nodes), ", "), path))
+	p.log.Notice(fmt.Sprintf("added %s to %s", strings.Join(tfhosts.SortedNames(draft.Nodes), ", "), path), tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
 	return nil
 }
 
@@ -184,13 +183,13 @@ const hiveFlake = `{
 // prints the flake that is missing.
 func explainMissingFlake(stdout io.Writer, dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, setup.HiveFile)); err != nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, `run tf-hosts init in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`,
+		return tfhosts.WithExit(tfhosts.ExitUsage, `run the same command in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`,
 			fmt.Errorf("there is no flake.nix in %q", dir))
 	}
 	if _, err := fmt.Fprint(stdout, hiveFlake); err != nil {
 		return fmt.Errorf("printing a flake: %w", err)
 	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, "save the text above as flake.nix, run git add flake.nix if you use Git, and run tf-hosts init again",
+	return tfhosts.WithExit(tfhosts.ExitUsage, "save the text above as flake.nix, run git add flake.nix if you use Git, and run the same command again",
 		errors.New("tf-hosts can read hive.nix only through a flake with colmenaHive"))
 }
 
@@ -223,8 +222,8 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 			return err
 		}
 	} else if len(draft.Others) > 0 {
-		p.log.Notice("skipped " + strings.Join(tfhosts.SortedNames(draft.Others), ", ") + ": no address in the flake" +
-			"; to add one: tf-hosts init --host NAME=ADDRESS")
+		p.log.Notice("skipped "+strings.Join(tfhosts.SortedNames(draft.Others), ", ")+": no address in the flake",
+			tfhosts.Advise("to add one", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
 	}
 	return completeAddresses(ctx, p, draft, opts.hosts, username)
 }
@@ -247,12 +246,12 @@ func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, give
 	if !p.hasTerminal() {
 		var flags []string
 		for _, host := range given {
-			flags = append(flags, " --host "+shellescape.Quote(host))
+			flags = append(flags, "--host", host)
 		}
 		for _, name := range missing {
-			flags = append(flags, " --host "+name+"=ADDRESS")
+			flags = append(flags, "--host", name+"=ADDRESS")
 		}
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts init"+strings.Join(flags, "")+"; to leave a system out: --on '!"+missing[0]+"'",
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("init", flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
 			fmt.Errorf("the flake has no address for %s", strings.Join(missing, ", ")))
 	}
 	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], or nothing to leave it out; the default user is " + username)
@@ -300,7 +299,7 @@ func askForAddress(ctx context.Context, p *program, draft *setup.Draft, name str
 func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) error {
 	s, err := setup.Load(ctx, setup.Options{Path: path, Text: text, Env: p.env, WithoutSecrets: true, CheckOptions: remote.CheckOptions})
 	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "correct the flake or the setup file, or leave a system out: tf-hosts init --on '!NAME'",
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
 			fmt.Errorf("using the hosts of the flake: %w", err))
 	}
 	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the host keys"})
@@ -332,10 +331,10 @@ func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path strin
 		p.log.Event(e)
 	}
 	if isNew {
-		p.log.Notice("to compare the new keys, run this on each host: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub")
+		p.log.Notice("", tfhosts.Advise("to compare the new keys, run this on each host", tfhosts.Shell("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"))...)
 	}
 	if len(unpinned) > 0 {
-		p.log.Notice("to pin the missing keys later, copy them to " + path + ": tf-hosts host-keys " + strings.Join(unpinned, " "))
+		p.log.Notice("", tfhosts.Advise("to pin the missing keys later, copy them to "+path, tfhosts.Cmd("host-keys", unpinned...))...)
 	}
 	return nil
 }

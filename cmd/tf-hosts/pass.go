@@ -72,7 +72,7 @@ skipped, 2 if --check found a difference, and 64 if a circuit is invalid.`,
 
 func runPass(ctx context.Context, p *program, opts *passOptions, args []string) error {
 	if len(args) == 0 {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts pass FILE"+circuit.Suffix, errors.New("pass needs a circuit"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("pass", "FILE"+circuit.Suffix)), errors.New("pass needs a circuit"))
 	}
 	sources, err := circuit.Read(args...)
 	if err != nil {

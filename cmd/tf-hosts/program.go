@@ -8,12 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"os/signal"
-	"regexp"
 	"slices"
-	"strings"
 	"syscall"
-
-	"al.essio.dev/pkg/shellescape"
 
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/terminal"
@@ -59,31 +55,18 @@ func (p *program) main(args []string) int {
 		if colored(p.env, p.stderr) {
 			p.log.Colour()
 		}
-		p.nameSetup(err)
+		p.log.UseSetup(p.scope().Setup) // wrong arguments end a command before it sets up the printer
 		p.log.Error(err)
 	}
 	return tfhosts.ExitCodeOf(err)
 }
 
-var commandInHint = regexp.MustCompile(`\btf-hosts ([a-z-]+)`)
-
-// nameSetup adds --setup to the commands in the hints of an error, if this command has it. Without it, they would read
-// another file, or none.
-func (p *program) nameSetup(err error) {
-	file, from := p.env.Lookup("TF_HOSTS_SETUP")
-	if from != setup.FromFlag {
-		return
+// scope returns the flags of this command that the commands in hints need too.
+func (p *program) scope() (scope tfhosts.Scope) {
+	if file, from := p.env.Lookup("TF_HOSTS_SETUP"); from == setup.FromFlag {
+		scope.Setup = file
 	}
-	root := newRootCommand(&program{})
-	for _, exit := range tfhosts.ExitErrors(err) {
-		exit.Hint = commandInHint.ReplaceAllStringFunc(exit.Hint, func(text string) string {
-			name := strings.TrimPrefix(text, "tf-hosts ")
-			if c := commandNamed(root, name); c == nil || c.Flag("setup") == nil && name != "state" && name != "all" {
-				return text
-			}
-			return "tf-hosts --setup " + shellescape.Quote(file) + " " + name
-		})
-	}
+	return scope
 }
 
 // isReaderGone reports whether err only means that nobody reads stdout any more, as after "| head". Like other programs,

@@ -24,7 +24,7 @@ in ~/.terraform.d/plugins.
 You do not need this for tf-hosts, which includes the provider.`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts provider install DIR", errors.New("provider install needs one directory"))
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("provider install", "DIR")), errors.New("provider install needs one directory"))
 			}
 			return nil
 		},

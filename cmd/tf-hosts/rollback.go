@@ -38,7 +38,7 @@ You cannot roll back nodes that you deploy with "tf-hosts all".`,
 
 func runRollback(ctx context.Context, p *program, to string, args []string) error {
 	if len(args) != 1 {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts rollback NODE", errors.New("rollback needs the name of one node"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("rollback", "NODE")), errors.New("rollback needs the name of one node"))
 	}
 	return runGraph(ctx, p, bootstrap.VerbRollback(), nil, func(ctx context.Context, cfg bootstrap.Config) error {
 		if _, err := bootstrap.NodeNamed(cfg.Setup, args[0]); err != nil {

@@ -38,7 +38,7 @@ until the next boot. "dry-activate" only prints what an activation would do.`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 && commandNamed(c.Root(), args[0]) != nil { // as in "terragrunt run --all apply"
 				verb := strings.Join(args, " ")
-				return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts "+verb+"; for groups of nodes: tf-hosts all "+verb,
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(verb)).Advise("for groups of nodes", tfhosts.Cmd("all "+verb)),
 					fmt.Errorf("unexpected argument %q", args[0]))
 			}
 			return noArguments(c, args)
@@ -58,7 +58,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 		KeyFile: p.env.Getenv("key_file"), HostKey: p.env.Getenv("host_key"), SSHOpts: p.env.Getenv("ssh_opts"),
 	}
 	if node.NixosConf == "" || node.Host == "" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts run --help", errors.New("the environment variables nixos_conf and host are required"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("run", "--help")), errors.New("the environment variables nixos_conf and host are required"))
 	}
 	socket := p.env.Value("TF_HOSTS_SOCK")
 	var verdict tfhosts.Verdict
@@ -85,7 +85,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 		p.log.Notice(verdict.String())
 	}
 	if verdict.Failed() && verdict.Hint != "" {
-		p.log.Notice("hint: " + verdict.Hint)
+		p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Message: verdict.Hint})
 	}
 	return tfhosts.Exit(verdict.ExitCode())
 }

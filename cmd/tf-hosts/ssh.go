@@ -46,7 +46,7 @@ The exit code is that of ssh.`,
 
 func runSSH(ctx context.Context, p *program, args []string) error {
 	if len(args) == 0 {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts ssh NODE", errors.New("the name of the node is missing"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("ssh", "NODE")), errors.New("the name of the node is missing"))
 	}
 	name, command := args[0], args[1:]
 	if len(command) > 0 && command[0] == "--" { // pflag keeps it after an operand
@@ -70,7 +70,7 @@ func runSSH(ctx context.Context, p *program, args []string) error {
 	}
 	ssh, err := exec.LookPath("ssh")
 	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitFailed, "install the OpenSSH client, or use tf-hosts exec, which does not need it",
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("install the OpenSSH client, or run a command without it", tfhosts.Cmd("exec", "--on", name, "--", "COMMAND")),
 			fmt.Errorf("logging in to %q: ssh is not in PATH", name))
 	}
 	workDir, err := workDirOf(p.env, s)

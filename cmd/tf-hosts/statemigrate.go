@@ -22,7 +22,7 @@ It also moves the state if you have moved or renamed the setup file.`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 1 {
-				return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts state migrate "+args[0], errors.New("state migrate accepts only one address"))
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("state migrate", args[0])), errors.New("state migrate accepts only one address"))
 			}
 			if len(args) == 1 {
 				if err := c.Flags().Set("http-address", args[0]); err != nil {

@@ -20,6 +20,6 @@ func newStateRestoreCommand(p *program, each func(flow) flow) *cobra.Command {
 			}))
 		},
 	}
-	c.Flags().BoolVar(&local, "local", false, "restore it to this machine, if the machine with the state server is gone; then run BOOTSTRAP=1 tf-hosts apply")
+	c.Flags().BoolVar(&local, "local", false, "restore it to this machine, if the machine with the state server is gone; then apply with BOOTSTRAP=1")
 	return c
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
@@ -48,7 +47,7 @@ checked.`,
 			if len(args) == 0 {
 				return nil
 			}
-			return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts status --on "+shellescape.Quote(args[0]), fmt.Errorf("unexpected argument %q", args[0]))
+			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("status", "--on", args[0])), fmt.Errorf("unexpected argument %q", args[0]))
 		},
 		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p) },
 	}

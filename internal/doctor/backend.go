@@ -35,7 +35,7 @@ func (r *run) checkBackend(ctx context.Context) {
 	if len(groups) > 0 && groupsUsed {
 		r.add("backend", OK, `not checked: "tf-hosts all" is in use, so each group has its own state`, "")
 	} else {
-		subject{run: r}.checkState(ctx, "")
+		subject{run: r}.checkState(ctx)
 	}
 	if len(groups) > 0 && plainUsed && !groupsUsed {
 		r.add("backend groups", OK, `not checked: "tf-hosts all" is not in use`, "")
@@ -43,20 +43,20 @@ func (r *run) checkBackend(ctx context.Context) {
 	}
 	var wg sync.WaitGroup
 	for _, group := range groups {
-		wg.Go(func() { subject{r, "group " + group + " ", !groupsUsed}.checkState(ctx, group) })
+		wg.Go(func() { subject{r, "group " + group + " ", group, !groupsUsed}.checkState(ctx) })
 	}
 	wg.Wait()
 }
 
 // checkState looks for the state of the setup, or of one group, in the same way as a run does.
-func (s subject) checkState(ctx context.Context, group string) {
+func (s subject) checkState(ctx context.Context) {
 	all := *s.Setup
 	all.Backend.RetryMax = 0 // report the first error
 	cfg := state.Config{Setup: &all, StateDir: s.StateDir, SelfServed: s.SelfBackend || all.Bootstrap || all.Self != nil, Forward: s.forward}
-	if group != "" {
-		own, err := setup.ForGroup(&all, group)
+	if s.group != "" {
+		own, err := setup.ForGroup(&all, s.group)
 		if err != nil {
-			s.add("backend", Fail, err.Error(), hintOf(err, ""))
+			s.add("backend", Fail, err.Error(), s.hintOf(err, ""))
 			return
 		}
 		cfg.Setup, cfg.SelfServed = own, own.Self != nil && own.InGraph(own.Self.Node)
@@ -70,7 +70,7 @@ func (s subject) checkState(ctx context.Context, group string) {
 	}
 	switch {
 	case e.Lost != "":
-		s.add("backend state", Fail, e.Lost, e.LostHint)
+		s.add("backend state", Fail, e.Lost, s.text(e.LostHint))
 	case e.Client != nil, local && err == nil:
 		s.add("backend state", OK, describe(e), "")
 	}
@@ -108,7 +108,7 @@ func (s subject) addPlaces(ctx context.Context, e *state.Examination, err error)
 	}
 	if len(e.Tried) == 0 {
 		if err != nil {
-			s.add("backend", Fail, err.Error(), hintOf(err, "correct http_backend in the setup file"))
+			s.add("backend", Fail, err.Error(), s.hintOf(err, "correct http_backend in the setup file"))
 		} else {
 			s.add("backend", OK, "not checked: a destroy has moved the state to this machine", "")
 		}
@@ -127,7 +127,7 @@ func (s subject) addPlaces(ctx context.Context, e *state.Examination, err error)
 		case ctx.Err() != nil:
 			s.add(check, Fail, fmt.Sprintf("%s%s: %v", p.Address, through, err), "see what answers: curl -i "+shellescape.Quote(p.Address))
 		default: // the error contains the address
-			s.add(check, Fail, strings.TrimLeft(through+": "+p.Err.Error(), " :"), hintOf(err, "see what answers: curl -i "+shellescape.Quote(p.Address)))
+			s.add(check, Fail, strings.TrimLeft(through+": "+p.Err.Error(), " :"), s.hintOf(err, "see what answers: curl -i "+shellescape.Quote(p.Address)))
 		}
 	}
 }
@@ -159,7 +159,7 @@ func (s subject) checkLock(ctx context.Context, c *client.Client) {
 	mine, other := client.NewLockInfo("doctor", ""), client.NewLockInfo("doctor", "")
 	var locked *api.LockedError
 	if err := c.Lock(ctx, mine); errors.As(err, &locked) {
-		s.add(check, Warn, locked.Error(), holderHint(locked.Holder))
+		s.add(check, Warn, locked.Error(), s.holderHint(locked.Holder))
 		return
 	} else if err != nil {
 		s.add(check, Fail, err.Error(), serverHint)
@@ -179,7 +179,7 @@ func (s subject) checkLock(ctx context.Context, c *client.Client) {
 	case otherErr == nil:
 		s.add(check, Fail, "the server granted the lock twice, so two runs could overwrite each other's state", serverHint)
 	case err != nil:
-		s.add(check, Fail, "the lock cannot be released: "+err.Error(), "tf-hosts force-unlock "+mine.ID)
+		s.add(check, Fail, "the lock cannot be released: "+err.Error(), s.text(tfhosts.Advise("", tfhosts.Cmd("force-unlock", mine.ID))))
 	case !errors.As(otherErr, &locked):
 		s.add(check, Fail, "a second lock was refused with an unexpected error: "+otherErr.Error(), serverHint)
 	case locked.Holder.ID != mine.ID:
@@ -189,18 +189,18 @@ func (s subject) checkLock(ctx context.Context, c *client.Client) {
 	}
 }
 
-func holderHint(holder api.LockInfo) string {
+func (s subject) holderHint(holder api.LockInfo) string {
 	if why, err := state.WhyForeign(holder); err == nil && why == "" {
-		return "the run that holds it is dead; release the lock: TF_RECLAIM_OWN_LOCK=1 tf-hosts apply"
+		return s.text(tfhosts.Advise("the run that holds it is dead; release the lock", tfhosts.Cmd("apply").With("TF_RECLAIM_OWN_LOCK", "1")))
 	}
-	return state.LockHint(holder)
+	return s.text(state.LockHint(holder))
 }
 
 // hintOf returns the hint of an error, or fallback if it has none.
-func hintOf(err error, fallback string) string {
+func (s subject) hintOf(err error, fallback string) string {
 	for _, exit := range tfhosts.ExitErrors(err) {
-		if exit.Hint != "" {
-			return exit.Hint
+		if exit.Hint != nil {
+			return s.text(exit.Hint)
 		}
 	}
 	return fallback

@@ -58,6 +58,8 @@ type Config struct {
 	Pool *remote.Pool
 	// Limit bounds each check; zero is one minute.
 	Limit time.Duration
+	// Scope is for the commands in hints.
+	Scope tfhosts.Scope
 }
 
 // nodesAtOnce limits how many connections are opened at the same time. The sshd of a shared
@@ -130,6 +132,9 @@ func (r *run) add(check string, level Level, message, hint string) {
 	r.results = append(r.results, Result{Check: check, Level: level, Message: oneLine(message), Hint: oneLine(hint)})
 }
 
+// text returns a hint for a Result.
+func (r *run) text(hint tfhosts.Hint) string { return hint.In(r.Scope).String() }
+
 func oneLine(text string) string {
 	lines := strings.FieldsFunc(text, func(c rune) bool { return c == '\n' || c == '\r' })
 	for i := range lines {
@@ -143,8 +148,14 @@ type subject struct {
 	*run
 	// prefix begins the names of its checks, as in "node prod.app1 ".
 	prefix string
+	// group is empty unless the subject is the state of a group.
+	group string
 	// unused makes failures warnings, because nobody uses the subject.
 	unused bool
+}
+
+func (s subject) text(hint tfhosts.Hint) string {
+	return s.run.text(hint.In(tfhosts.Scope{Group: s.group}))
 }
 
 func (s subject) add(check string, level Level, message, hint string) {

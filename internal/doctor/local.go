@@ -20,12 +20,13 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 func (r *run) checkEnviron(context.Context) {
 	if err := bootstrap.CheckEnviron(r.Environ); err != nil {
-		r.add("environment", Fail, err.Error(), hintOf(err, "unset these variables"))
+		r.add("environment", Fail, err.Error(), subject{run: r}.hintOf(err, "unset these variables"))
 		return
 	}
 	r.add("environment", OK, "no variable interferes with OpenTofu", "")
@@ -111,11 +112,11 @@ func (r *run) checkSetup(context.Context) {
 	}
 	var problems *setup.ProblemsError
 	if !errors.As(r.SetupErr, &problems) {
-		r.add("setup", Fail, r.SetupErr.Error(), hintOf(r.SetupErr, "tf-hosts schema"))
+		r.add("setup", Fail, r.SetupErr.Error(), subject{run: r}.hintOf(r.SetupErr, r.text(tfhosts.Advise("", tfhosts.Cmd("schema")))))
 		return
 	}
 	for _, p := range problems.Problems {
-		hint := cmp.Or(p.Hint, "correct it in "+problems.Path+"; the schema: tf-hosts schema")
+		hint := cmp.Or(p.Hint, r.text(tfhosts.Advise("correct it in "+problems.Path+"; the schema", tfhosts.Cmd("schema"))))
 		r.add("setup", Fail, p.Path+": "+p.Text, hint)
 	}
 }
@@ -188,18 +189,19 @@ func (r *run) checkFree(check, dir string) {
 func (r *run) checkLedger(workDir string) {
 	w, err := state.ExamineWorkDir(workDir, r.Setup.Backend.Address)
 	if err != nil {
-		r.add("state location", Fail, err.Error(), hintOf(err, "see who can read it: ls -l "+shellescape.Quote(workDir)))
+		r.add("state location", Fail, err.Error(), subject{run: r}.hintOf(err, "see who can read it: ls -l "+shellescape.Quote(workDir)))
 		return
 	}
 	switch w.Mode {
 	case state.ModeBootstrapping:
-		hint := "tf-hosts state migrate"
+		hint := r.text(tfhosts.Advise("", tfhosts.Cmd("state migrate")))
 		if r.SelfBackend || r.Setup.Bootstrap {
-			hint = "BOOTSTRAP=1 tf-hosts apply"
+			hint = r.text(tfhosts.Advise("", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")))
 		}
 		r.add("state location", Warn, "the move to the backend is not complete: the state is still local", hint)
 	case state.ModeDetached:
-		r.add("state location", Warn, "a destroy has moved the state from the backend to this machine", "deploy the backend again: BOOTSTRAP=1 tf-hosts apply; or finish the destroy: tf-hosts destroy")
+		r.add("state location", Warn, "a destroy has moved the state from the backend to this machine", r.text(tfhosts.Advise("deploy the backend again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).
+			Advise("or finish the destroy", tfhosts.Cmd("destroy"))))
 	case "":
 		r.add("state location", OK, "no run on this machine has used the state yet", "")
 	default:
@@ -218,7 +220,7 @@ func (r *run) checkLedger(workDir string) {
 	case w.Holder != "": // the newest state of a running verb is in the journal
 	case len(w.Waiting) > 0:
 		r.add("unsaved states", Warn, fmt.Sprintf("%s not stored on the backend: %s", english.Plural(len(w.Waiting), "state", ""), strings.Join(w.Waiting, ", ")),
-			"the next apply stores it first: tf-hosts apply")
+			r.text(tfhosts.Advise("the next apply stores it first", tfhosts.Cmd("apply"))))
 	default:
 		r.add("unsaved states", OK, "every state is stored", "")
 	}

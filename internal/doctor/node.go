@@ -166,7 +166,7 @@ func (n node) checkKey(ctx context.Context, t remote.Target, s remote.Settings) 
 }
 
 // hostKeys returns the command that prints the host key of the node.
-func (n node) hostKeys() string { return "tf-hosts host-keys " + shellescape.Quote(n.name) }
+func (n node) hostKeys() string { return n.text(tfhosts.Advise("", tfhosts.Cmd("host-keys", n.name))) }
 
 func (n node) connectHint(err error) string {
 	var key *remote.HostKeyError

@@ -163,11 +163,11 @@ func TestNewFileOfAFlakeIsUnknownToGit(t *testing.T) {
 	}
 	_, err := c.Identity(t.Context(), dir, ".#nixosConfigurations.a", "")
 	hints := tfhosts.ExitErrors(err)
-	if len(hints) != 1 || !strings.HasPrefix(hints[0].Hint, "git ") {
+	if len(hints) != 1 || !strings.HasPrefix(hints[0].Hint.String(), "git ") {
 		t.Fatalf("Identity = %v, want an error with a command of git", err)
 	}
-	if out, err := exec.Command("sh", "-c", hints[0].Hint).CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v\n%s", hints[0].Hint, err, out)
+	if out, err := exec.Command("sh", "-c", hints[0].Hint.String()).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", hints[0].Hint.String(), err, out)
 	}
 	if _, err := c.Identity(t.Context(), dir, ".#nixosConfigurations.a", ""); err == nil || !strings.Contains(err.Error(), "system.nix") {
 		t.Errorf("Identity = %v, want that only system.nix is missing", err)

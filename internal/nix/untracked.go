@@ -32,7 +32,7 @@ func explainUntracked(dir, flake string, err error) error {
 	for top := flake; ; top = filepath.Dir(top) {
 		if _, gitErr := os.Lstat(filepath.Join(top, ".git")); gitErr == nil {
 			if _, fileErr := os.Lstat(filepath.Join(top, file)); fileErr == nil {
-				return tfhosts.WithExit(tfhosts.ExitFailed, fmt.Sprintf("git -C %s add -N %s", shellescape.Quote(top), shellescape.Quote(file)),
+				return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Shell(fmt.Sprintf("git -C %s add -N %s", shellescape.Quote(top), shellescape.Quote(file)))),
 					fmt.Errorf("git does not track %s, and a flake contains only tracked files (%w)", file, err))
 			}
 			return err
@@ -67,7 +67,6 @@ func (r *identification) warnUntracked(ctx context.Context, flake string) {
 	if len(quoted) == 0 {
 		return
 	}
-	r.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Op: "identify", Message: fmt.Sprintf(
-		"git does not track %s, so Nix ignores %s: git -C %s add -N %s", english.Plural(len(quoted), "new Nix file", ""),
-		english.PluralWord(len(quoted), "it", "them"), shellescape.Quote(flake), strings.Join(quoted, " "))})
+	text := fmt.Sprintf("git does not track %s, so Nix ignores %s", english.Plural(len(quoted), "new Nix file", ""), english.PluralWord(len(quoted), "it", "them"))
+	r.cfg.Events.Warn("identify", text, tfhosts.Advise("to fix this", tfhosts.Shell("git -C "+shellescape.Quote(flake)+" add -N "+strings.Join(quoted, " ")))...)
 }

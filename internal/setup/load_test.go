@@ -326,7 +326,7 @@ func TestLoadFindsTheFile(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
 	var exit *tfhosts.ExitError
-	if _, err = setup.Load(t.Context(), setup.Options{}); !errors.As(err, &exit) || !strings.Contains(exit.Hint, "--setup FILE") {
+	if _, err = setup.Load(t.Context(), setup.Options{}); !errors.As(err, &exit) || !strings.Contains(exit.Hint.String(), "--setup FILE") {
 		t.Errorf("Load in an empty folder = %v, want a hint to --setup", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "tf-hosts.json"), []byte(minimal), 0o600); err != nil {

@@ -76,11 +76,11 @@ func Load(ctx context.Context, o Options) (*tfhosts.Setup, error) {
 // read finds and reads the setup file.
 func read(ctx context.Context, o Options) (path string, data []byte, err error) {
 	name := cmp.Or(o.Path, o.Env.Value("TF_HOSTS_SETUP"))
-	hint := ""
+	var hint tfhosts.Hint
 	if name == "" {
-		name, hint = DefaultPath, "go to the directory of your setup file, or set its path: tf-hosts --setup FILE"
+		name, hint = DefaultPath, tfhosts.Advise("go to the directory of your setup file, or set its path", tfhosts.Cmd("--setup", "FILE"))
 		if HasFlake(".") {
-			hint = "create it from your flake: tf-hosts init"
+			hint = tfhosts.Advise("create it from your flake", tfhosts.Cmd("init"))
 		}
 	}
 	path, err = filepath.Abs(name)
@@ -96,7 +96,7 @@ func read(ctx context.Context, o Options) (path string, data []byte, err error) 
 		return "", nil, context.Cause(ctx)
 	case err != nil:
 		if !errors.Is(err, fs.ErrNotExist) {
-			hint = ""
+			hint = nil
 		}
 		return "", nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("reading setup %q: %w", name, bare(err)))
 	}

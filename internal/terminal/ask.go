@@ -21,7 +21,7 @@ func (p *Printer) Prompt(ctx context.Context, stdin io.Reader, question string) 
 	p.wait()
 	<-p.queue.add(func() {
 		p.progress.run, p.progress.asking = nil, true
-		p.print([]byte(p.wrap("tf-hosts: "+tfhosts.Printable(question)) + " "))
+		p.print([]byte(wrapHint("tf-hosts: ", tfhosts.Say(tfhosts.Printable(question)), p.width()) + " "))
 		p.asked = true
 	})
 	defer p.queue.add(func() { p.progress.asking = false })

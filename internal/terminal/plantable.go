@@ -22,7 +22,7 @@ const unchangedShown = 5
 func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 	t = t.inGroup(plan.Group)
 	if len(plan.Nodes) == 0 && !plan.ChangesOthers {
-		return t.write(w, nil, tfhosts.Wrap(plan.IfEmpty, t.Width()))
+		return t.write(w, nil, t.hint(plan.IfEmpty))
 	}
 	var rows [][]cell
 	if plan.ChangesOthers { // OpenTofu's text about them is above
@@ -61,10 +61,10 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 		}
 	}
 	if unbuilt {
-		notes = append(notes, "To see which packages change: tf-hosts plan --build")
+		notes = append(notes, t.hint(tfhosts.Advise("To see which packages change", tfhosts.Cmd("plan", "--build"))))
 	}
 	if unknown != "" {
-		notes = append(notes, "To compare with what the host runs now: tf-hosts diff "+unknown)
+		notes = append(notes, t.hint(tfhosts.Advise("To compare with what the host runs now", tfhosts.Cmd("diff", unknown))))
 	}
 	if plan.Others != "" {
 		notes = append(notes, "Other resources: "+plan.Others)

@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"slices"
+	"math"
 	"strings"
 	"time"
 
@@ -31,6 +31,8 @@ type Printer struct {
 	// clean replaces control characters; nil if w is not a terminal.
 	clean  func([]byte) []byte
 	asJSON bool
+	// setup is the value of --setup, for the commands in hints.
+	setup string
 	// brief is set by Brief, and colours by Colour.
 	brief, colours bool
 	progress       *progress
@@ -62,6 +64,11 @@ func NewPrinter(w io.Writer) *Printer {
 // PrintJSON makes every line a JSON object, without live lines.
 func (p *Printer) PrintJSON() {
 	<-p.queue.add(func() { p.asJSON, p.progress.w = true, nil })
+}
+
+// UseSetup adds --setup to the commands in hints, unless file is empty.
+func (p *Printer) UseSetup(file string) {
+	<-p.queue.add(func() { p.setup = file })
 }
 
 // Brief leaves out what the tables of a run also show: the diffs and verdicts of nodes. Operations of
@@ -108,8 +115,8 @@ func (p *Printer) Event(e tfhosts.Event) {
 }
 
 // Notice prints a message.
-func (p *Printer) Notice(message string) {
-	p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Message: message})
+func (p *Printer) Notice(message string, hint ...tfhosts.Advice) {
+	p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Message: message, Hint: hint})
 }
 
 // Error prints an error and its hints.
@@ -117,11 +124,11 @@ func (p *Printer) Error(err error) {
 	p.wait()
 	<-p.queue.add(func() {
 		for _, single := range joined(err) {
-			p.failure(tfhosts.EventError, single.Error())
+			p.failure(single.Error())
 		}
 		for _, exit := range tfhosts.ExitErrors(err) {
-			if exit.Hint != "" {
-				p.failure(tfhosts.EventHint, exit.Hint)
+			if exit.Hint.String() != "" {
+				p.event(tfhosts.Event{Time: time.Now(), Kind: tfhosts.EventHint, Hint: exit.Hint})
 			}
 		}
 	})
@@ -150,31 +157,27 @@ func joined(err error) []error {
 	return all
 }
 
-// failure prints an error or a hint. In JSON, each line is an event.
-func (p *Printer) failure(kind, message string) {
+// failure prints an error. In JSON, each line is an event.
+func (p *Printer) failure(message string) {
 	first := true
 	for line := range strings.SplitSeq(message, "\n") {
 		switch {
 		case line == "": // an error may be an exit code alone
 			continue
 		case p.asJSON:
-			p.object(tfhosts.Event{Time: time.Now(), Kind: kind, Message: line})
+			p.object(tfhosts.Event{Time: time.Now(), Kind: tfhosts.EventError, Message: line})
 		case first:
-			p.message(kind, "tf-hosts: "+kind+": "+line)
+			p.message(tfhosts.EventError, "tf-hosts: error: ", tfhosts.Say(line), p.width())
 		default:
-			p.message(tfhosts.EventNotice, "  "+strings.TrimPrefix(line, "  "))
+			p.message(tfhosts.EventNotice, "  ", tfhosts.Say(strings.TrimPrefix(line, "  ")), p.width())
 		}
 		first = false
 	}
 }
 
-// message prints a line, with a colour for "error:", "warning:" or "hint:". On a terminal, long lines are
-// wrapped. Without Brief, this does not apply to the steps of the run, which nobody has to read.
-func (p *Printer) message(kind, text string) {
-	text = tfhosts.Printable(text)
-	if p.brief || slices.Contains([]string{tfhosts.EventError, tfhosts.EventWarning, tfhosts.EventHint, tfhosts.EventNotice}, kind) {
-		text = p.wrap(text)
-	}
+// message prints a text after a prefix, with a colour for "error:", "warning:" or "hint:".
+func (p *Printer) message(kind, prefix string, body tfhosts.Hint, width int) {
+	text := tfhosts.Printable(wrapHint(prefix, body, width))
 	styles := map[string]string{tfhosts.EventError: "\x1b[1m\x1b[31m", tfhosts.EventWarning: "\x1b[1m\x1b[33m", tfhosts.EventHint: "\x1b[1m"}
 	if style := styles[kind]; p.colours && style != "" {
 		text = strings.Replace(text, kind+":", style+kind+":\x1b[0m", 1)
@@ -182,13 +185,13 @@ func (p *Printer) message(kind, text string) {
 	p.line(text)
 }
 
-// wrap breaks long lines if the printer writes to a terminal.
-func (p *Printer) wrap(text string) string {
+// width returns the length at which lines are broken. Only a terminal has one.
+func (p *Printer) width() int {
 	if p.progress.size == nil {
-		return text
+		return math.MaxInt
 	}
 	columns, _ := p.progress.size()
-	return Wrap(text, columns)
+	return columns
 }
 
 // What follows runs in the queue.
@@ -216,8 +219,10 @@ func (p *Printer) event(e tfhosts.Event) {
 	if len(p.progress.nodes) > 0 || p.progress.run != nil {
 		p.startTicks()
 	}
+	hint := e.Hint.In(tfhosts.Scope{Setup: p.setup, Group: e.Group})
 	switch {
 	case p.asJSON:
+		e.Message = append(tfhosts.Say(e.Message), hint...).String()
 		p.object(e)
 		return
 	case e.Kind == tfhosts.EventBytes, e.Kind == tfhosts.EventVerdict && e.Verdict == nil:
@@ -233,7 +238,15 @@ func (p *Printer) event(e tfhosts.Event) {
 	if e.Group != "" {
 		prefix = "[" + e.Group + "] " + prefix
 	}
-	p.message(e.Kind, prefix+text(e))
+	width := p.width()
+	if e.Kind == tfhosts.EventStep || e.Kind == tfhosts.EventHint && hint == nil { // the hint of a verdict is a text with commands
+		width = math.MaxInt
+	}
+	if head := text(e); e.Message == "" && head != "" && hint != nil {
+		p.message(e.Kind, prefix+head+" ", hint, width)
+	} else {
+		p.message(e.Kind, prefix, append(tfhosts.Say(head), hint...), width)
+	}
 	if e.Diff != nil {
 		lines := Diff(e.Diff)
 		if p.brief {

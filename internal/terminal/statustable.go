@@ -86,7 +86,7 @@ func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep) error {
 		}
 	}
 	if drifted != nil {
-		drifted = append(drifted, "To see the differences: tf-hosts plan")
+		drifted = append(drifted, t.hint(tfhosts.Advise("To see the differences", tfhosts.Cmd("plan"))))
 	}
 	return t.write(w, rows, drifted...)
 }

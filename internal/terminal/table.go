@@ -21,6 +21,8 @@ type Tables struct {
 	FoldOutputs bool
 	// Verbose shows the store paths in the status.
 	Verbose bool
+	// Scope is for the commands below the tables.
+	Scope tfhosts.Scope
 }
 
 // Width returns the greatest length of a line.
@@ -31,9 +33,12 @@ func (t Tables) Width() int {
 	return t.Columns()
 }
 
-// inGroup returns tables that leave room for the name of a group in front of each line.
+func (t Tables) hint(hint tfhosts.Hint) string { return wrapHint("", hint.In(t.Scope), t.Width()) }
+
+// inGroup returns tables for a group, with room for its name in front of each line.
 func (t Tables) inGroup(group string) Tables {
 	if width := t.Width; group != "" {
+		t.Scope.Group = group
 		t.Columns = func() int { return width() - len("["+group+"] ") }
 	}
 	return t

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -42,7 +41,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		}
 		rows, notes = append(rows, row), append(notes, t.explain(v)...)
 		if v.Status == tfhosts.Degraded && v.Failed() && group == nil { // groups have no rollback
-			notes = append(notes, "  to return to the previous system: tf-hosts rollback "+shellescape.Quote(v.Node))
+			notes = append(notes, t.hint(tfhosts.Advise("  to return to the previous system", tfhosts.Cmd("rollback", v.Node))))
 		}
 	}
 	return t.write(w, rows, notes...)

@@ -4,22 +4,41 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestWrapKeepsCommandsWhole(t *testing.T) {
-	for text, want := range map[string]string{
-		"tf-hosts: next: tf-hosts plan":                                                                            "tf-hosts: next: tf-hosts plan",
-		"tf-hosts: enter the address of each host, or nothing":                                                     "tf-hosts: enter the address of each\n  host, or nothing",
-		"tf-hosts: tf-hosts can read it if you change your flake":                                                  "tf-hosts: tf-hosts can read it if you\n  change your flake",
-		"tf-hosts: compare the new keys with those on the hosts: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub": "tf-hosts: compare the new keys with\n  those on the hosts:\n  ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub",
-		"tf-hosts: hint: start it: A=1 tf-hosts ssh git1 -- 'a; b' c d e f g; to leave it out: --on '!git1'":       "tf-hosts: hint: start it:\n  A=1 tf-hosts ssh git1 -- 'a; b' c d e f g\n  to leave it out: --on '!git1'",
-		"hint: check it: curl -i http://192.0.2.1, or set TF_HTTP_ADDRESS":                                         "hint: check it:\n  curl -i http://192.0.2.1\n  or set TF_HTTP_ADDRESS",
+	start := tfhosts.Cmd("ssh", "git1", "--", "a; b", "and some more words").With("A", "1")
+	for want, hint := range map[string]tfhosts.Hint{
+		"hint: next: tf-hosts plan":                                 tfhosts.Advise("next", tfhosts.Cmd("plan")),
+		"hint: enter the address of each host, or\n  nothing":       tfhosts.Say("enter the address of each host, or nothing"),
+		"hint:\n  ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub": tfhosts.Advise("", tfhosts.Shell("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub")),
+
+		"hint: start it:\n  A=1 tf-hosts ssh git1 -- 'a; b' 'and some more words'\n  or wait": tfhosts.Advise("start it", start).Say("or wait"),
 	} {
-		if diff := cmp.Diff(want, Wrap(text, 40)); diff != "" {
-			t.Errorf("%q (-want +got):\n%s", text, diff)
+		if diff := cmp.Diff(want, wrapHint("hint: ", hint, 40)); diff != "" {
+			t.Errorf("%q (-want +got):\n%s", hint, diff)
+		}
+	}
+}
+
+func TestCommandInAWarningHasItsScope(t *testing.T) {
+	for _, asJSON := range []bool{false, true} {
+		var b bytes.Buffer
+		p := NewPrinter(&b)
+		if asJSON {
+			p.PrintJSON()
+		}
+		p.UseSetup("a b.json")
+		p.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Group: "web", Message: "not stored", Hint: tfhosts.Advise("store it", tfhosts.Cmd("state push", "x"))})
+		p.Close()
+		if want := "not stored; store it: tf-hosts --setup 'a b.json' all --group web state push x"; !strings.Contains(b.String(), want) {
+			t.Errorf("printed %q, want %q in it", b.String(), want)
 		}
 	}
 }

@@ -34,6 +34,8 @@ type Event struct {
 	Op string `json:"op,omitempty"`
 	// Message is a line of text for people. It contains no secrets.
 	Message string `json:"message,omitempty"`
+	// Hint is printed as the end of Message.
+	Hint Hint `json:"-"`
 	// Done and Total count the bytes of a copy, or the systems of an evaluation.
 	Done    int64    `json:"done,omitempty"`
 	Total   int64    `json:"total,omitempty"`
@@ -111,6 +113,6 @@ func (f Events) Step(op, message string) {
 func (f Events) Notice(message string) { f.Send(Event{Kind: EventNotice, Message: message}) }
 
 // Warn reports something that the operator should act on.
-func (f Events) Warn(op, message string) {
-	f.Send(Event{Kind: EventWarning, Op: op, Message: message})
+func (f Events) Warn(op, message string, hint ...Advice) {
+	f.Send(Event{Kind: EventWarning, Op: op, Message: message, Hint: hint})
 }

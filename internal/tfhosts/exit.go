@@ -73,7 +73,7 @@ func WorstExit(codes ...int) int {
 type ExitError struct {
 	Code int
 	// Hint says what to do, with a command that can be pasted. It may be empty.
-	Hint string
+	Hint Hint
 	// Err is nil if the exit code is a result and not a failure, as with plan
 	// -detailed-exitcode. The program then prints no error.
 	Err error
@@ -88,12 +88,19 @@ func (e *ExitError) Error() string {
 
 func (e *ExitError) Unwrap() error { return e.Err }
 
-// WithExit wraps err with an exit code and a hint; nil stays nil.
-func WithExit(code int, hint string, err error) error {
+// WithExit wraps err with an exit code and a hint; nil stays nil. A hint without a command can be a string.
+func WithExit[H string | Hint](code int, hint H, err error) error {
 	if err == nil {
 		return nil
 	}
-	return &ExitError{Code: code, Hint: hint, Err: err}
+	exit := &ExitError{Code: code, Err: err}
+	switch hint := any(hint).(type) {
+	case string:
+		exit.Hint = Say(hint)
+	case Hint:
+		exit.Hint = hint
+	}
+	return exit
 }
 
 // Exit returns an error that sets the exit code and prints nothing. It is nil for ExitOK.

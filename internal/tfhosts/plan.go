@@ -11,7 +11,7 @@ type Plan struct {
 	ChangesOthers bool
 	Others        string
 	// IfEmpty replaces the table if no resource changes.
-	IfEmpty string
+	IfEmpty Hint
 }
 
 // PlannedNode is a node that a plan deploys, or that leaves the state.

@@ -57,7 +57,7 @@ func TestSelectRefuses(t *testing.T) {
 	} {
 		got, err := Select(fleet(), strings.Fields(selectors))
 		var exit *ExitError
-		if !errors.As(err, &exit) || exit.Code != ExitUsage || !strings.Contains(exit.Hint, hint) {
+		if !errors.As(err, &exit) || exit.Code != ExitUsage || !strings.Contains(exit.Hint.String(), hint) {
 			t.Errorf("Select(%q) = %q, %v; want a usage error with the hint %q", selectors, got, err, hint)
 		}
 	}

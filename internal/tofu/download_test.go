@@ -314,8 +314,8 @@ func TestDownloadFails(t *testing.T) {
 			}
 			path := filepath.Join(cfg.CacheDir, "tofu", "tofu-"+tofu.Pinned)
 			for _, part := range []string{rel.URL, ".tar.gz", path, "TF_HOSTS_TOFU"} {
-				if !strings.Contains(exit.Hint, part) {
-					t.Errorf("the hint %q does not name %s", exit.Hint, part)
+				if !strings.Contains(exit.Hint.String(), part) {
+					t.Errorf("the hint %q does not name %s", exit.Hint.String(), part)
 				}
 			}
 			if left, err := filepath.Glob(filepath.Join(cfg.CacheDir, "tofu", "*tofu*")); len(left) > 0 || err != nil {
