@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -102,7 +103,7 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen := cfg.observe(t.Context(), []string{"a"}, map[string]wanted{"a": {last: record.Nodes["a"]}})
+		seen := cfg.observe(t.Context(), nodes.Of(cfg.Setup), []string{"a"}, map[string]wanted{"a": {last: record.Nodes["a"]}})
 		if strings.Contains(seen[0].Error, since) != (run.says || run.ends.Status == tfhosts.Timeout) {
 			t.Errorf("after %s, status says %q", run.ends.Status, seen[0].Error)
 		}

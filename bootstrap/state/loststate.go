@@ -310,10 +310,9 @@ func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
 	if last, err := r.lastKnown(); err == nil {
 		path = last.path
 	}
-	path = shellescape.Quote(path)
-	hint := tfhosts.Advise("compare "+path+" with the output of", tfhosts.Cmd("state pull"))
+	hint := tfhosts.Advise("compare "+shellescape.Quote(path)+" with the output of", tfhosts.Cmd("state pull"))
 	if have, err := api.ParseMeta(stored); err == nil && have.Compare(r.State) == api.Older {
-		hint = hint.Advise("to restore the newer one", tfhosts.Command{Verb: "state push", Args: path})
+		hint = hint.Advise("to restore the newer one", tfhosts.Cmd("state push", path))
 	}
 	return hint.Advise("to continue with the one on the backend", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/terminal"
@@ -28,9 +29,9 @@ func TestForwardSurvivesItsConnection(t *testing.T) {
 	conns := p.newConnections(&tfhosts.Setup{Dir: dir}, dir)
 	defer conns.close()
 	ctx := context.Background()
-	f, err := conns.hosts.Forward(ctx, "prod.state", tfhosts.SetupNode{Node: tfhosts.Node{
+	f, err := conns.hosts.Forward(ctx, nodes.Node{Name: "prod.state"}.With(tfhosts.Node{
 		Host: h.Addr(), Username: "root", KeyFile: fleet.KeyFile(), HostKey: h.HostKey(), SSHOpts: "[]",
-	}})
+	}))
 	if err != nil {
 		t.Fatal(err)
 	}
