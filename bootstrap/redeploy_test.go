@@ -76,7 +76,7 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	const since = "nobody has reached it since"
-	cfg := &Config{Setup: &tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"a": {}}}, Hosts: &modelHosts{observe: func(runner.Request) tfhosts.Observed {
+	cfg := &Config{Setup: &tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"a": {Node: tfhosts.Node{Host: "a.test"}}}}, Hosts: &modelHosts{observe: func(runner.Request) tfhosts.Observed {
 		return tfhosts.Observed{Status: tfhosts.Unreachable, Error: "connection refused"}
 	}}}
 	for _, run := range []struct {

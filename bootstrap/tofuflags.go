@@ -204,11 +204,11 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		case flag.refused != "":
 			errs = append(errs, fmt.Errorf("-%s is not supported: %s", arg.Flag, flag.refused))
 		case arg.Flag == "destroy" && verb.Name == "apply" && arg.IsOn():
-			errs = append(errs, errors.New("-destroy is not supported: use the command destroy"))
+			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use", tfhosts.Cmd("destroy")), errors.New("-destroy is not supported")))
 		case arg.Flag == "v", arg.Flag == "version": // OpenTofu would print its version instead of running the verb
 			errs = append(errs, fmt.Errorf("-%s is not supported: to see everything, use --verbose; to see the version, use --version without a command", arg.Flag))
 		case arg.Flag == "dry-run" && verb.Selects:
-			errs = append(errs, errors.New("-dry-run is not supported: use the command plan"))
+			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use", tfhosts.Cmd("plan")), errors.New("-dry-run is not supported")))
 		case arg.Flag == "lock" && arg.IsOn():
 			a.lock = true
 		case arg.Flag == "lock" && verb.Writes:
