@@ -205,7 +205,7 @@ func TestWarningAboutFilesUnknownToGit(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		if e.Kind == tfhosts.EventWarning {
-			warnings = append(warnings, e.Message)
+			warnings = append(warnings, e.Hint.String())
 		}
 	})
 	for range 2 {
