@@ -12,6 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // diffs returns, for each node that is deployed, the system that the host runs as far as that is
@@ -62,7 +63,7 @@ const askLimit = 10 * time.Second
 // machine has not deployed last, and also returns their packages.
 func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *workdir.Record) (systems map[string]string, packages map[string][]nix.Path) {
 	systems, packages = map[string]string{}, map[string][]nix.Path{}
-	var ask []string
+	var ask []runner.Request
 	for _, c := range changes {
 		last := record.Nodes[c.Name]
 		systems[c.Name] = last.RunningSystem()
@@ -74,21 +75,23 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 		} else if systems[c.Name] != "" {
 			continue
 		}
-		ask = append(ask, c.Name)
+		if req, err := f.nodes[c.Name].Request(); err == nil { // a host without an address cannot be asked
+			ask = append(ask, req)
+		}
 	}
 	if len(ask) == 0 {
 		return systems, packages
 	}
-	f.Events.Step("ask", "asking the hosts which systems they run")
+	f.events.Step("ask", "asking the hosts which systems they run")
 	ctx, cancel := context.WithTimeout(ctx, askLimit)
 	defer cancel()
 	var mu sync.Mutex
-	tfhosts.Each(len(ask), f.Setup.Runner.AtOnce(), func(i int) {
-		system, closure, err := f.Hosts.Running(ctx, f.request(ask[i]))
+	tfhosts.Each(len(ask), f.settings.AtOnce(), func(i int) {
+		system, closure, err := f.hosts.Running(ctx, ask[i])
 		if err == nil { // otherwise the plan shows how to compare them later
 			mu.Lock()
 			defer mu.Unlock()
-			systems[ask[i]], packages[system] = system, closure
+			systems[ask[i].Name], packages[system] = system, closure
 		}
 	})
 	return systems, packages
@@ -123,7 +126,7 @@ func (f *fleet) systems(ctx context.Context, changes []tofu.NodeChange) map[stri
 		}
 	}
 	if len(ask) > 0 {
-		outs, err := f.Hosts.Outputs(ctx, ask)
+		outs, err := f.hosts.Outputs(ctx, ask)
 		f.warn("plan", err)
 		maps.Copy(systems, outs)
 	}
@@ -149,13 +152,13 @@ func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, ru
 	for _, system := range systems {
 		ask = append(ask, system)
 	}
-	have, err := f.Hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
+	have, err := f.hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
 	f.warn("plan", err)
 	maps.Copy(known, have)
-	if f.Verb.Writes {
+	if f.verb.Writes {
 		for _, system := range systems {
 			if list := have[system]; list != nil {
-				f.warn("packages", writeList(f.dir.Path, system, list, f.Fault))
+				f.warn("packages", writeList(f.dir.Path, system, list, f.fault))
 			}
 		}
 	}
@@ -164,13 +167,14 @@ func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, ru
 // diff compares the system that a node runs with the new one. Either is "" if it is not known.
 func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string][]nix.Path) tfhosts.Diff {
 	d := tfhosts.Diff{Old: old, New: cmp.Or(system, c.After.ConfigIdentity)}
+	built, tried := f.built[c.After.ConfigIdentity]
 	switch {
-	case f.built[c.After.ConfigIdentity].Err != nil:
+	case built.Err != nil:
 		d.Unavailable = failsToBuild
 	case old == system && system != "":
-	case packages[system] == nil && f.Setup.Nodes[c.Name].Runner.BuildOn == "target":
+	case packages[system] == nil && f.nodes[c.Name].Settings.BuildOn == "target":
 		d.Unavailable = hostBuilds
-	case packages[system] == nil && f.Verb.Name == "plan" && !f.BuildPlan:
+	case packages[system] == nil && !tried:
 		d.Unavailable = notBuilt
 	case packages[system] == nil:
 		d.Unavailable = missingNew
@@ -188,26 +192,26 @@ func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string]
 // showRestarts reports what the activation of each new system would stop, start and restart. It
 // copies the systems to the hosts, which changes nothing that runs there.
 func (f *fleet) showRestarts(ctx context.Context, changes []tofu.NodeChange) error {
-	if !f.WhatRestarts {
+	if !f.whatRestarts {
 		return nil
 	}
-	if err := f.Fault.At("plan.restarts"); err != nil {
+	if err := f.fault.At("plan.restarts"); err != nil {
 		return err
 	}
-	tfhosts.Each(len(changes), f.Setup.Runner.AtOnce(), func(i int) {
+	tfhosts.Each(len(changes), f.settings.AtOnce(), func(i int) {
 		c := changes[i]
 		if !c.Deploys || f.built[c.After.ConfigIdentity].Err != nil {
 			return
 		}
-		settings := f.Setup.DeploySettings(c.Name)
-		settings.Goal = "dry-activate"
-		v := f.activate(ctx, c.Name, f.nodes[c.Name], settings)
+		node := f.nodes[c.Name]
+		node.Settings.Goal = "dry-activate"
+		v := f.activate(ctx, node)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan.restarts"}
 		if v.Status != tfhosts.DryRun {
 			event.Kind, v.Log = tfhosts.EventWarning, []string{"cannot list the units that would restart: " + v.Sentence}
 		}
 		for _, event.Message = range v.Log {
-			f.Events.Send(event)
+			f.events.Send(event)
 		}
 	})
 	return nil

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -153,19 +152,15 @@ func (s *session) showNodeChanges(ctx context.Context, file string, planned *tof
 	if err != nil {
 		return err
 	}
-	deployed, err := state.Nodes(s.state.Served())
-	if err != nil && !errors.Is(err, state.ErrEncrypted) {
+	if err := s.fleet.nodes.Complete(changes, s.state.Served()); err != nil {
 		return err
-	}
-	for i, c := range changes {
-		changes[i].Before, changes[i].After = deployed[c.Name].Triggers, s.fleet.nodes[c.Name]
 	}
 	planned.Nodes = changes
 	var notBuilt error
 	if s.BuildPlan || s.WhatRestarts {
 		notBuilt = s.fleet.build(ctx, changes)
 	}
-	s.warn("roots", s.fleet.savePlanned(changes)) // also after a failed build, because their derivations are GC roots
+	s.fleet.warn("roots", s.fleet.savePlanned(changes)) // also after a failed build, because their derivations are GC roots
 	if notBuilt != nil {
 		return notBuilt
 	}

@@ -4,13 +4,16 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -51,7 +54,7 @@ func TestStatusOfGroups(t *testing.T) {
 		}
 		states := map[string]string{}
 		for _, o := range seen.Nodes {
-			states[o.Node] = stateWord(o)
+			states[o.Node] = stateWord(t, o)
 		}
 		want := map[string]string{
 			"prod.app0": "ok", "prod.app1": "ok", "prod.app2": "ok", "prod.app3": "ok", "prod.app4": "drifted: running", "prod.app5": "ok",
@@ -73,7 +76,7 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	const since = "nobody has reached it since"
-	cfg := &Config{Setup: &tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"a": {}}}, Hosts: &modelHosts{observe: func(runner.Request) tfhosts.Observed {
+	cfg := &Config{Setup: &tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"a": {Node: tfhosts.Node{Host: "a.test"}}}}, Hosts: &modelHosts{observe: func(runner.Request) tfhosts.Observed {
 		return tfhosts.Observed{Status: tfhosts.Unreachable, Error: "connection refused"}
 	}}}
 	for _, run := range []struct {
@@ -100,7 +103,7 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen := cfg.observe(t.Context(), []string{"a"}, map[string]wanted{"a": {last: record.Nodes["a"]}})
+		seen := cfg.observe(t.Context(), nodes.Of(cfg.Setup), []string{"a"}, map[string]wanted{"a": {last: record.Nodes["a"]}})
 		if strings.Contains(seen[0].Error, since) != (run.says || run.ends.Status == tfhosts.Timeout) {
 			t.Errorf("after %s, status says %q", run.ends.Status, seen[0].Error)
 		}
@@ -117,7 +120,7 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen, err := Status(t.Context(), cfg, tfhosts.SortedNames(r.setup.Nodes))
-	if err != nil || len(seen.Nodes) != 1 || stateWord(seen.Nodes[0]) != "ok" {
+	if err != nil || len(seen.Nodes) != 1 || stateWord(t, seen.Nodes[0]) != "ok" {
 		t.Errorf("status = %+v, %v", seen, err)
 	}
 }
@@ -241,4 +244,14 @@ func TestDriftWithoutNodes(t *testing.T) {
 	if out := r.want(0, "drift"); strings.Contains(out.stdout, "NODE") || !strings.Contains(out.stdout, "No changes") {
 		t.Errorf("want the text of OpenTofu without a table:\n%s", out.stdout)
 	}
+}
+
+// stateWord returns the column STATE of a node.
+func stateWord(t *testing.T, o tfhosts.Observed) string {
+	t.Helper()
+	var b strings.Builder
+	if err := (terminal.Tables{}).Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.Observed{o}}); err != nil {
+		t.Fatal(err)
+	}
+	return regexp.MustCompile(`  +`).Split(strings.Split(b.String(), "\n")[1], -1)[1]
 }

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"regexp"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // VerbRollback is the verb "rollback": it taints the resource of a node.
@@ -24,7 +26,8 @@ var systemPath = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+
 func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	cfg.Verb, cfg.Args = VerbRollback(), []string{node}
 	if to != "" && !systemPath.MatchString(to) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "use the store path of a system, as printed by: tf-hosts exec --on "+node+" -- readlink -f /nix/var/nix/profiles/system-1-link",
+		return tfhosts.WithExit(tfhosts.ExitUsage,
+			tfhosts.Advise("use the store path of a system, as printed by", tfhosts.Cmd("exec", "--on", node, "--", "readlink", "-f", "/nix/var/nix/profiles/system-1-link")),
 			fmt.Errorf("invalid system %q: must be a store path", to))
 	}
 	s, err := prepare(ctx, &cfg)
@@ -32,8 +35,12 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
+	req, err := nodes.Of(s.Setup)[node].Request()
+	if err != nil {
+		return err
+	}
 	if to == "" {
-		if to, err = s.fleet.systemBefore(ctx, node); err != nil {
+		if to, err = s.fleet.systemBefore(ctx, req); err != nil {
 			return err
 		}
 	}
@@ -41,25 +48,26 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 		return err
 	}
 	if s.state.Place != state.OnBackend {
-		return tfhosts.WithExit(tfhosts.ExitLostState, "deploy the backend first: BOOTSTRAP=1 tf-hosts apply", errors.New("the state is not on the backend"))
+		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the backend first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")), errors.New("the state is not on the backend"))
 	}
 	if err := s.connectTofu(ctx); err != nil {
 		return err
 	}
-	return s.rollback(ctx, node, to)
+	return s.rollback(ctx, req, to)
 }
 
 // systemBefore returns the system that a node ran before the last deploy that changed it. If
 // another machine has deployed the node since, or this machine has no record, systemBefore asks the
 // host. It never returns a system whose last deploy failed, such as the one that an earlier
 // rollback left.
-func (f *fleet) systemBefore(ctx context.Context, node string) (string, error) {
+func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, error) {
+	node := req.Name
 	record, err := workdir.ReadRecord(f.dir.Path)
 	if err != nil {
 		return "", err
 	}
 	last := record.Nodes[node]
-	running, before, err := f.Hosts.Generations(ctx, f.request(node))
+	running, before, err := f.hosts.Generations(ctx, req)
 	switch {
 	case systemPath.MatchString(last.Before) && (err != nil || running == last.RunningSystem()):
 		before = last.Before // if the host cannot be reached, the rollback reports the reason
@@ -69,7 +77,8 @@ func (f *fleet) systemBefore(ctx context.Context, node string) (string, error) {
 	switch {
 	case before != "" && before == last.Broken:
 		return "", tfhosts.WithExit(tfhosts.ExitFailed,
-			"list the systems of the host: tf-hosts exec --on "+node+" -- ls -l /nix/var/nix/profiles; then choose one: tf-hosts rollback "+node+" --to SYSTEM",
+			tfhosts.Advise("list the systems of the host", tfhosts.Cmd("exec", "--on", node, "--", "ls", "-l", "/nix/var/nix/profiles")).
+				Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "SYSTEM")),
 			fmt.Errorf("the system before the current one is %s, whose last deploy failed; nothing was changed", before))
 	case systemPath.MatchString(before):
 		return before, nil
@@ -78,8 +87,8 @@ func (f *fleet) systemBefore(ctx context.Context, node string) (string, error) {
 }
 
 // rollback activates a system that is on the host of a node.
-func (s *session) rollback(ctx context.Context, node, to string) error {
-	req := s.fleet.request(node)
+func (s *session) rollback(ctx context.Context, req runner.Request, to string) error {
+	node := req.Name
 	req.Settings.Goal, req.Built = "switch", to
 	tainted, unlock := false, func() error { return nil }
 	var refused error

@@ -34,7 +34,7 @@ type Config struct {
 	Wait time.Duration
 	// Forward opens a connection to a node and dials through it. It is nil if no node can be
 	// reached.
-	Forward func(ctx context.Context, name string, node tfhosts.SetupNode) (Forward, error)
+	Forward func(ctx context.Context, name string) (Forward, error)
 	Events  tfhosts.Events
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
@@ -57,14 +57,6 @@ const (
 	migrate     = "state-migrate"
 	push        = "state-push"
 )
-
-// command returns a command for the user that works on the same state as this run.
-func (c Config) command(verb string) string {
-	if c.Setup.Group != "" {
-		return "tf-hosts all --group " + c.Setup.Group + " " + verb
-	}
-	return "tf-hosts " + verb
-}
 
 // atAddress describes an address in a sentence. A state on this machine has the path of its setup file.
 func atAddress(address string) string {

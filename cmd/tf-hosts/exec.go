@@ -9,11 +9,11 @@ import (
 	"strings"
 	"time"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -68,7 +68,7 @@ type execResult struct {
 
 func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) error {
 	usage := func(err error) error {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts exec --on '*' -- uptime", err)
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("exec", "--on", "*", "--", "uptime")), err)
 	}
 	switch {
 	case len(opts.on) == 0:
@@ -91,9 +91,10 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 		return err
 	}
 	pool := remote.NewPool(remote.Config{KnownHosts: workdir.KnownHosts(workDir), Events: p.log.Event})
+	set := nodes.Of(s)
 	results, errs := make([]execResult, len(names)), make([]error, len(names))
 	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
-		results[i], errs[i] = execOn(ctx, p, pool, opts, argv, names[i], s.Nodes[names[i]])
+		results[i], errs[i] = execOn(ctx, p, pool, opts, argv, set[names[i]])
 	})
 	err = errors.Join(cmp.Or(errs...), pool.Close())
 	if ctx.Err() != nil {
@@ -125,11 +126,11 @@ func execCode(results []execResult) int {
 
 // shellHint returns a hint if the whole command was quoted as one word, as for ssh. Without a shell, that is the name
 // of a program, which the host does not find (exit code 127).
-func shellHint(code int, on, argv []string) string {
+func shellHint(code int, on, argv []string) tfhosts.Hint {
 	if code != 127 || len(argv) != 1 || !strings.ContainsAny(argv[0], " \t\n") {
-		return ""
+		return nil
 	}
-	return "the command runs without a shell; to start one: tf-hosts exec --on " + shellescape.Quote(strings.Join(on, ",")) + " -- sh -c " + shellescape.Quote(argv[0])
+	return tfhosts.Advise("the command runs without a shell; to start one", tfhosts.Cmd("exec", "--on", strings.Join(on, ","), "--", "sh", "-c", argv[0]))
 }
 
 func failedOn(results []execResult) int {
@@ -152,16 +153,16 @@ exec "$@"`
 const noLimit = 10 * 365 * 24 * time.Hour
 
 // execOn runs the command on one node and prints its output. The error is one of printing.
-func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOptions, argv []string, name string, node tfhosts.SetupNode) (execResult, error) {
+func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOptions, argv []string, node nodes.Node) (execResult, error) {
 	cmd := remote.Command{Script: execScript, Args: argv, Become: opts.sudo, Timeout: cmp.Or(opts.timeout, noLimit)}
 	var stdout, stderr *lines.Writer
 	if !p.json {
-		stdout, stderr = lines.Prefix(p.stdout, name+": "), lines.Prefix(p.log, name+": ")
+		stdout, stderr = lines.Prefix(p.stdout, node.Name+": "), lines.Prefix(p.log, node.Name+": ")
 		cmd.Stdout, cmd.Stderr = stdout, stderr
 	}
-	res := execResult{Node: name}
+	res := execResult{Node: node.Name}
 	start := time.Now()
-	out, err := runOn(ctx, pool, name, node, cmd)
+	out, err := runOn(ctx, pool, node, cmd)
 	res.Seconds = time.Since(start).Seconds()
 	res.Stdout, res.Stderr = string(out.Stdout), string(out.Stderr)
 	if err == nil {
@@ -169,7 +170,7 @@ func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOption
 	} else {
 		res.Error = err.Error()
 		if ctx.Err() == nil {
-			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: name, Message: tfhosts.Printable(res.Error)})
+			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: node.Name, Message: tfhosts.Printable(res.Error)})
 		}
 	}
 	if !p.json {
@@ -183,11 +184,11 @@ func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOption
 	return res, err
 }
 
-func runOn(ctx context.Context, pool *remote.Pool, name string, node tfhosts.SetupNode, cmd remote.Command) (remote.Result, error) {
+func runOn(ctx context.Context, pool *remote.Pool, node nodes.Node, cmd remote.Command) (remote.Result, error) {
 	if ctx.Err() != nil {
 		return remote.Result{}, context.Cause(ctx)
 	}
-	target, err := remote.TargetOf(name, node.Node, node.Runner)
+	target, err := node.Target()
 	if err != nil {
 		return remote.Result{}, err
 	}

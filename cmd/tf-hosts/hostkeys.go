@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -63,12 +64,12 @@ func askForHostKeys(ctx context.Context, p *program, s *tfhosts.Setup, names []s
 	if err != nil {
 		return nil, nil, err
 	}
+	set := nodes.Of(s)
 	keys = make([]remote.HostKey, len(names))
 	failed = make([]error, len(names))
 	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
-		node := s.Nodes[names[i]]
 		var target remote.Target
-		if target, failed[i] = remote.TargetOf(names[i], node.Node, node.Runner); failed[i] == nil {
+		if target, failed[i] = set[names[i]].Target(); failed[i] == nil {
 			keys[i], failed[i] = conns.pool.HostKey(ctx, target)
 		}
 	})
@@ -108,7 +109,7 @@ func printHostKeys(p *program, names []string, keys []remote.HostKey, failed []e
 	var errs []error
 	if changed > 0 {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitFailed,
-			"before you pin it, compare it with the key on the host: ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub",
+			tfhosts.Advise("before you pin it, compare it with the key on the host", tfhosts.Shell("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub")),
 			fmt.Errorf("%s changed", english.Plural(changed, "host key has", "host keys have"))))
 	}
 	if unreached > 0 {

@@ -11,12 +11,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // runGoals are the values of --goal. An apply can use the first two, whose results last.
@@ -38,7 +38,7 @@ until the next boot. "dry-activate" only prints what an activation would do.`,
 		Args: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 && commandNamed(c.Root(), args[0]) != nil { // as in "terragrunt run --all apply"
 				verb := strings.Join(args, " ")
-				return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts "+verb+"; for groups of nodes: tf-hosts all "+verb,
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(verb)).Advise("for groups of nodes", tfhosts.Cmd("all "+verb)),
 					fmt.Errorf("unexpected argument %q", args[0]))
 			}
 			return noArguments(c, args)
@@ -58,7 +58,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 		KeyFile: p.env.Getenv("key_file"), HostKey: p.env.Getenv("host_key"), SSHOpts: p.env.Getenv("ssh_opts"),
 	}
 	if node.NixosConf == "" || node.Host == "" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "tf-hosts run --help", errors.New("the environment variables nixos_conf and host are required"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("run", "--help")), errors.New("the environment variables nixos_conf and host are required"))
 	}
 	socket := p.env.Value("TF_HOSTS_SOCK")
 	var verdict tfhosts.Verdict
@@ -85,7 +85,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 		p.log.Notice(verdict.String())
 	}
 	if verdict.Failed() && verdict.Hint != "" {
-		p.log.Notice("hint: " + verdict.Hint)
+		p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Message: verdict.Hint})
 	}
 	return tfhosts.Exit(verdict.ExitCode())
 }
@@ -119,15 +119,19 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 		return verdict, err
 	}
 	conns := p.newConnections(s, workDir)
-	verdict, err = buildAndDeploy(ctx, conns.hosts, node, s.Nodes[node.Host].Runner)
+	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host])
 	return verdict, errors.Join(err, conns.close())
 }
 
 // buildAndDeploy deploys one node. An interrupt stops it, unless the activation has begun.
-func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node tfhosts.Node, settings tfhosts.NodeSettings) (tfhosts.Verdict, error) {
-	identity, err := bootstrap.Identity(ctx, hosts, node.Host, node)
+func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node) (tfhosts.Verdict, error) {
+	req, err := node.Request()
+	if err != nil {
+		return tfhosts.Verdict{}, err
+	}
+	identity, err := bootstrap.Identity(ctx, hosts, node)
 	var built map[string]nix.BuildResult
-	if err == nil && settings.BuildOn != "target" {
+	if err == nil && node.Settings.BuildOn != "target" {
 		built, err = hosts.Build(ctx, []string{identity})
 	}
 	if ctx.Err() != nil {
@@ -136,7 +140,6 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node tfhosts.Nod
 	if err != nil {
 		return tfhosts.Verdict{}, err
 	}
-	node.ConfigIdentity = identity
-	system := built[identity]
-	return hosts.Deploy(ctx, runner.Request{Name: node.Host, Node: node, Settings: settings, Built: system.Out, BuildErr: system.Err}), nil
+	req.Node.ConfigIdentity, req.Built, req.BuildErr = identity, built[identity].Out, built[identity].Err
+	return hosts.Deploy(ctx, req), nil
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -57,6 +58,8 @@ type Config struct {
 	Pool *remote.Pool
 	// Limit bounds each check; zero is one minute.
 	Limit time.Duration
+	// Scope is for the commands in hints.
+	Scope tfhosts.Scope
 }
 
 // nodesAtOnce limits how many connections are opened at the same time. The sshd of a shared
@@ -74,8 +77,8 @@ func Run(ctx context.Context, cfg Config) []Result {
 		r.Limit = defaultLimit
 	}
 	if cfg.Setup != nil {
-		for name := range cfg.Setup.Nodes {
-			r.links[name] = &link{}
+		for name, node := range nodes.Of(cfg.Setup) {
+			r.links[name] = &link{node: node}
 		}
 	}
 	var wg sync.WaitGroup
@@ -88,7 +91,7 @@ func Run(ctx context.Context, cfg Config) []Result {
 	}
 	if cfg.Setup != nil {
 		names := tfhosts.SortedNames(cfg.Setup.Nodes)
-		tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i], cfg.Setup.Nodes[names[i]]) })
+		tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i]) })
 	}
 	wg.Wait()
 	r.hangUp()
@@ -129,6 +132,9 @@ func (r *run) add(check string, level Level, message, hint string) {
 	r.results = append(r.results, Result{Check: check, Level: level, Message: oneLine(message), Hint: oneLine(hint)})
 }
 
+// text returns a hint for a Result.
+func (r *run) text(hint tfhosts.Hint) string { return hint.In(r.Scope).String() }
+
 func oneLine(text string) string {
 	lines := strings.FieldsFunc(text, func(c rune) bool { return c == '\n' || c == '\r' })
 	for i := range lines {
@@ -142,8 +148,14 @@ type subject struct {
 	*run
 	// prefix begins the names of its checks, as in "node prod.app1 ".
 	prefix string
+	// group is empty unless the subject is the state of a group.
+	group string
 	// unused makes failures warnings, because nobody uses the subject.
 	unused bool
+}
+
+func (s subject) text(hint tfhosts.Hint) string {
+	return s.run.text(hint.In(tfhosts.Scope{Group: s.group}))
 }
 
 func (s subject) add(check string, level Level, message, hint string) {
