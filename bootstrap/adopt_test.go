@@ -20,7 +20,7 @@ import (
 
 func TestFailedInitIsNotCached(t *testing.T) {
 	r := newRig(t, 1)
-	for _, op := range []string{"init.keep", "init.sync", "init.rename"} {
+	for _, op := range []string{"init.write", "init.sync", "init.rename"} {
 		r.fault = func(at string) error {
 			if at == op {
 				return errors.New("power cut")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -22,7 +23,7 @@ func (c *Config) Check() error {
 
 // readArguments returns the arguments of the verb and the waves of the setup, after all checks.
 func (c *Config) readArguments() (*arguments, []wave, error) {
-	if err := CheckEnviron(c.Environ); err != nil {
+	if err := workspace.CheckEnviron(c.Environ); err != nil {
 		return nil, nil, err
 	}
 	args, err := parseArguments(c.Verb, c.Args, c.CallerDir, c.Setup.Runner.AtOnce())
@@ -45,7 +46,7 @@ func (c *Config) readArguments() (*arguments, []wave, error) {
 // check refuses arguments and options that are wrong, or that cannot be combined.
 func (c *Config) check(args *arguments) error {
 	if c.Verb.Name == "apply" && c.Ask == nil && !IsFlagOn(c.Args, "auto-approve", true) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("apply", "--ask")), errors.New("-auto-approve=false has no effect: apply asks only with --ask"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("apply", "--ask")), errors.New("-auto-approve=false has no effect: apply asks about every plan only with --ask"))
 	}
 	if err := c.checkOperands(args); err != nil {
 		return err
@@ -90,9 +91,12 @@ func (c *Config) checkOperands(args *arguments) error {
 	return tfhosts.WithExit(tfhosts.ExitUsage, hint, err)
 }
 
-// checkCount refuses missing arguments, for which OpenTofu would print its whole help.
+// checkCount refuses a wrong number of arguments, for which OpenTofu would print its whole help.
 func (c *Config) checkCount(operands []string) error {
 	needed := strings.Fields(c.Verb.Operands)
+	if len(operands) > len(needed) && !c.Verb.Selects && c.Verb.Addresses >= 0 {
+		return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%s does not accept the argument %q", c.Verb.Command(), operands[len(needed)]))
+	}
 	if len(operands) >= len(needed) || strings.HasPrefix(needed[0], "[") {
 		return nil
 	}

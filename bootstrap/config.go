@@ -36,9 +36,10 @@ type Config struct {
 	Verbose bool
 	// Display prints the tables.
 	Display Display
-	// Ask confirms a plan; nil never asks.
-	Ask    func(question string) (bool, error)
-	Events tfhosts.Events
+	// Ask confirms every plan. AskIfNeeded confirms only plans that need consent; without either, these are refused. Both
+	// may be nil.
+	Ask, AskIfNeeded func(question string) (bool, error)
+	Events           tfhosts.Events
 
 	// Bootstrap is BOOTSTRAP=1, AllowLost BOOTSTRAP_ALLOW_LOST_STATE=1, ReclaimOwnLock
 	// TF_RECLAIM_OWN_LOCK=1, and SelfBackend BOOTSTRAP_SELF_BACKEND=1: the graph deploys the

@@ -73,7 +73,7 @@ func (s *session) firstCycle(ctx context.Context, flags []string) (done applied,
 			}
 		}
 	}
-	if err := s.tofu.disconnect(); err != nil {
+	if err := s.disconnectTofu(); err != nil {
 		return done, err
 	}
 	return done, s.state.AwaitBackend(ctx)
@@ -81,8 +81,7 @@ func (s *session) firstCycle(ctx context.Context, flags []string) (done applied,
 
 // applyOnce makes a plan with the given flags and applies it.
 func (s *session) applyOnce(ctx context.Context, flags []string) (applied, error) {
-	plan := s.tofu.newPlan("cycle-1")
-	changed, err := s.tofu.plan(ctx, plan, flags, s.Stderr)
+	plan, changed, err := s.makePlan(ctx, flags, s.Stderr)
 	if err != nil || !changed {
 		return applied{}, err
 	}
@@ -94,7 +93,7 @@ func (s *session) checkMoved(ctx context.Context, flags []string) error {
 	if err := s.Fault.At("migrate.plan"); err != nil {
 		return err
 	}
-	changed, err := s.tofu.plan(ctx, s.tofu.newPlan("migrated"), flags, s.Stderr)
+	_, changed, err := s.makePlan(ctx, flags, s.Stderr)
 	if err != nil || !changed {
 		return err
 	}

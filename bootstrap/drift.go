@@ -28,7 +28,7 @@ func (s *session) drift(ctx context.Context) error {
 	if seen.Steps, err = s.observeSteps(ctx, body); err != nil {
 		return err
 	}
-	if err := interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
+	if err := tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return err
 	}
 	if s.args.json {
@@ -54,18 +54,12 @@ func (s *session) compareOthers(ctx context.Context, body []byte) (text []byte, 
 		s.Events.Notice("the state has no resources: there is nothing else to compare")
 		return nil, nil
 	}
-	s.Events.Step("plan", "comparing the other resources")
 	var out bytes.Buffer
-	args := s.tofu.planArgs(append([]string{"-refresh-only"}, s.args.flags...))
-	code, err := s.tofu.run(ctx, command{args: args, stdout: &out})
-	switch {
-	case err != nil || code == 0:
-	case code == hasChanges:
+	summary, err := s.tofu.Plan(ctx, s.planOptions(s.args.flags), &out)
+	if err == nil && summary.Changes {
 		err = tfhosts.Exit(tfhosts.ExitChanges)
-	default:
-		err = s.tofu.failure(ctx, "plan", code)
 	}
-	return out.Bytes(), err
+	return out.Bytes(), s.explain(ctx, err)
 }
 
 // compareNodes compares hosts with a state.
@@ -75,7 +69,7 @@ func (s *session) compareNodes(ctx context.Context, names []string, body []byte)
 		return nil, err
 	}
 	seen := s.observe(ctx, s.fleet.nodes, names, all)
-	if err := interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
+	if err := tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return nil, err
 	}
 	identities := map[string]string{}

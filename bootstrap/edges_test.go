@@ -242,10 +242,10 @@ func TestAnInterruptEndsTheWaitForASilentBackend(t *testing.T) {
 func TestDamagedInitIsRepeated(t *testing.T) {
 	r := newRig(t, 1)
 	r.want(0, "apply")
-	kept := filepath.Join(r.workDir(), "init", "*", dataDir)
+	kept := filepath.Join(r.workDir(), "init", "backend-*")
 	for name, damage := range map[string]func(data string) error{
 		"removed": os.RemoveAll,
-		"empty":   func(data string) error { return os.Truncate(filepath.Join(data, "terraform.tfstate"), 0) },
+		"empty":   func(data string) error { return os.Truncate(data, 0) },
 	} {
 		found, err := filepath.Glob(kept)
 		if err != nil || len(found) != 1 {

@@ -80,7 +80,7 @@ func deployError(failure error, failed, deploys, notBegun int, others bool) erro
 	if failed == 0 || errors.Is(failure, errNothingBuilds) {
 		return failure
 	}
-	var end *tofuError
+	var end *tofu.ExitError
 	if errors.As(failure, &end) && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
 		if failure = nil; others {
 			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
@@ -117,11 +117,11 @@ func (s *session) printOutputs(ctx context.Context) error {
 		// Read the outputs even after an interrupt.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 		defer cancel()
-		var out bytes.Buffer
-		if err := s.tofu.runChecked(ctx, command{args: []string{"output", "-json"}, stdout: &out}); err != nil {
-			return err
+		out, err := s.tofu.Outputs(ctx)
+		if err != nil {
+			return s.explain(ctx, err)
 		}
-		all = gjson.ParseBytes(out.Bytes())
+		all = gjson.ParseBytes(out)
 	} else if len(body) > 0 && !json.Valid(body) {
 		return errors.New("printing the outputs: the state is not valid JSON")
 	}

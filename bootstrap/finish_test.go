@@ -14,7 +14,7 @@ import (
 )
 
 func TestEveryFailureOfAnApplyIsReported(t *testing.T) {
-	ended := tfhosts.WithExit(tfhosts.ExitFailed, "", &tofuError{"apply", 1})
+	ended := tfhosts.WithExit(tfhosts.ExitFailed, "", &tofu.ExitError{Command: "apply", Code: 1})
 	other := errors.New("closing the socket")
 	for _, row := range []struct {
 		name    string

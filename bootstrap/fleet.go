@@ -64,7 +64,7 @@ func (f *fleet) identify(ctx context.Context) error {
 	}
 	f.events.Step("identify", "reading the configuration of "+english.Plural(len(f.nodes), "node", ""))
 	identities, failures := f.hosts.Identities(ctx, f.nodes)
-	if err := interrupted(ctx, "before the plan"); err != nil {
+	if err := tfhosts.Interrupted(ctx, "before the plan"); err != nil {
 		return err
 	}
 	for name, identity := range identities {
@@ -137,7 +137,7 @@ func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 		fmt.Errorf("the build did not finish within %s", limit)))
 	defer cancel()
 	built, err := f.hosts.Build(limited, identities)
-	if err := interrupted(ctx, "during the build; nothing was changed"); err != nil {
+	if err := tfhosts.Interrupted(ctx, "during the build; nothing was changed"); err != nil {
 		return err
 	}
 	if err != nil {

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -52,9 +54,11 @@ type Hosts interface {
 // HostsConfig configures NewHosts. Pool and Nix are required.
 type HostsConfig struct {
 	// Dir is the directory of relative paths in nixos_conf.
-	Dir  string
-	Pool *remote.Pool
-	Nix  *nix.Client
+	Dir string
+	// RootModule is the setup's, or "".
+	RootModule string
+	Pool       *remote.Pool
+	Nix        *nix.Client
 	// Scope is for the commands in hints.
 	Scope tfhosts.Scope
 	// Events may be nil.
@@ -93,7 +97,12 @@ func (h *sshHosts) Identities(ctx context.Context, set nodes.Set) (map[string]st
 	for i, name := range names {
 		systems[i] = nix.System{Node: name, Conf: set[name].NixosConf, Identity: set[name].ConfigIdentity}
 	}
-	found, failed := h.Client.Identities(ctx, h.cfg.Dir, systems)
+	var found []string
+	var failed []error
+	err := workspace.WithoutGenerated(ctx, h.cfg.RootModule, h.cfg.Events, func() { found, failed = h.Client.Identities(ctx, h.cfg.Dir, systems) })
+	if err != nil {
+		failed = slices.Repeat([]error{err}, len(names))
+	}
 	identities, failures := map[string]string{}, map[string]error{}
 	for i, name := range names {
 		if failed[i] != nil {

@@ -248,7 +248,7 @@ resource "terraform_data" "site" {
 		v.Status, v.Sentence, v.Hint = tfhosts.Unreachable, "connecting to web01.test: no route to host", "check whether the host can be reached: ssh root@web01.test true"
 		return v
 	}
-	golden(t, "others-failed", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply"))
+	golden(t, "others-failed", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply", "-auto-approve"))
 }
 
 // What the second cycle of a bootstrap did is in the summary, too.

@@ -3,7 +3,6 @@ package bootstrap
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -18,8 +17,6 @@ import (
 	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/backend/client"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -63,7 +60,7 @@ func installed(t *testing.T, dir string) (all []string) {
 	err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		// It is a directory, or a link to one.
 		if version, ok := strings.CutSuffix(path, "/"+runtime.GOOS+"_"+runtime.GOARCH); ok {
-			_, version, _ = strings.Cut(version, "/"+dataDir+"/providers/")
+			_, version, _ = strings.Cut(version, "/providers/")
 			all = append(all, version)
 		}
 		return err
@@ -196,23 +193,6 @@ func TestTwoRunnersUseOneProviderVersion(t *testing.T) {
 	}
 }
 
-func TestMergePinned(t *testing.T) {
-	const head = "# This file is maintained automatically by \"tofu init\".\n# Manual edits may be lost in future updates.\n"
-	block := func(name, version string) string {
-		return "\nprovider \"" + name + "\" {\n  version = \"" + version + "\"\n  hashes = [\n    \"h1:x\",\n  ]\n}\n"
-	}
-	for name, row := range map[string]struct{ pinned, chosen, want string }{
-		"new":                        {"", head + block("a", "1"), head + block("a", "1")},
-		"the same":                   {head + block("a", "1"), head + block("a", "1"), head + block("a", "1")},
-		"no provider":                {"", head, ""},
-		"another setup's, beside it": {head + block("a", "1") + block("c", "1"), head + block("b", "2") + block("c", "2"), head + block("a", "1") + block("b", "2") + block("c", "2")},
-	} {
-		if got := string(mergePinned([]byte(row.pinned), []byte(row.chosen))); got != row.want {
-			t.Errorf("%s: %q, want %q", name, got, row.want)
-		}
-	}
-}
-
 // gitModule returns the directory of a new repository with a module.
 func gitModule(t *testing.T) string {
 	t.Helper()
@@ -254,21 +234,5 @@ func TestUpgradeDuringAnApply(t *testing.T) {
 	r.want(0, "apply")
 	if out := <-upgraded; out.code != 0 {
 		t.Errorf("after the apply: %v\n%s", out.err, out.stderr)
-	}
-}
-
-// Nix writes a setup as a file of its own, so that the store is its directory: what root
-// wrote there pinned the providers of all fleets of the machine.
-func TestNoLockFileIsWrittenToTheNixStore(t *testing.T) {
-	s := &workspace{Config: &Config{Setup: &tfhosts.Setup{Dir: nix.DefaultStore}}, dir: &workdir.Dir{RunPath: t.TempDir()}}
-	chosen := "provider \"example.org/a/b\" {\n  version = \"1.0.0\"\n}\n"
-	if err := os.WriteFile(s.file(lockFile), []byte(chosen), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if pinned, err := s.writePinned(nil); pinned != nil || err != nil {
-		t.Errorf("writePinned() = %q, %v; want nothing", pinned, err)
-	}
-	if _, err := os.Lstat(s.pinnedPath()); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("%s was written, and must be removed: %v", s.pinnedPath(), os.Remove(s.pinnedPath()))
 	}
 }

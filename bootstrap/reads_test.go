@@ -8,11 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/tidwall/gjson"
-
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // TestFileChangesAfterThePlan: a file changes between the reviewed plan and its apply.
@@ -84,44 +80,6 @@ func TestFileChangesAfterThePlan(t *testing.T) {
 	}
 }
 
-func TestReadsInAPlan(t *testing.T) {
-	want := map[string]string{"circuits/web/a.b": "0102"}
-	text, err := withReads([]byte(`{"encrypted_data":"x"}`), want)
-	if err != nil || gjson.GetBytes(text, "encrypted_data").Str != "x" {
-		t.Fatalf("%s, %v", text, err)
-	}
-	if got, err := readsOf(text); err != nil || got["circuits/web/a.b"] != "0102" {
-		t.Errorf("%v, %v, want %v", got, err, want)
-	}
-	if got, err := readsOf([]byte(`{"encrypted_data":"x"}`)); err != nil || got != nil {
-		t.Errorf("a plan of another program: %v, %v", got, err)
-	}
-}
-
-// TestPlanOfRemovedCircuits applies a plan whose circuits are no longer in the setup.
-func TestPlanOfRemovedCircuits(t *testing.T) {
-	engine, plan := filepath.Join(t.TempDir(), "tofu"), filepath.Join(t.TempDir(), "plan")
-	text, err := withReads([]byte(`{"encrypted_data":"x"}`), map[string]string{"circuits/web/motd": "0102"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	const version = "#!/bin/sh\necho '{\"terraform_version\":\"1.12.0\"}'\n"
-	if err := errors.Join(os.WriteFile(plan, text, 0o600), os.WriteFile(engine, []byte(version), 0o700)); err != nil {
-		t.Fatal(err)
-	}
-	dir, err := workdir.Open(t.Context(), t.TempDir(), workdir.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	w, err := newWorkspace(t.Context(), &Config{Setup: &tfhosts.Setup{}, Engine: tofu.FindConfig{Explicit: engine}}, &arguments{}, dir, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := w.checkReads(plan); err == nil || !strings.HasSuffix(err.Error(), "circuits/web/motd") {
-		t.Errorf("checkReads = %v, want an error that names the file", err)
-	}
-}
-
 // TestModuleSourceFromAFlag uses a variable in the source of a module, which OpenTofu also needs before a plan.
 func TestModuleSourceFromAFlag(t *testing.T) {
 	r := newRig(t, 0)
@@ -136,7 +94,7 @@ func TestModuleSourceFromAFlag(t *testing.T) {
 		}
 	}
 	for _, kind := range []string{"one", "two"} {
-		r.want(0, "apply", "-var=kind="+kind)
+		r.want(0, "apply", "-auto-approve", "-var=kind="+kind)
 		if got, want := strings.TrimSpace(r.want(0, "state-list").stdout), "module.m.terraform_data."+kind; got != want {
 			t.Errorf("the state has %q, want %q", got, want)
 		}

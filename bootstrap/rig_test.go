@@ -48,6 +48,9 @@ const (
 )
 
 func TestMain(m *testing.M) {
+	if tofu.IsLauncher() {
+		os.Exit(tofu.Launch())
+	}
 	if os.Getenv(asProcess) != "" {
 		os.Exit(processMain())
 	}
@@ -616,7 +619,7 @@ func (r *rig) endTofu(s syscall.Signal) { r.signalTofu(s, func() bool { return f
 // signalTofu sends a signal to the tofu of the run, and waits until done returns true or tofu has ended.
 func (r *rig) signalTofu(s syscall.Signal, done func() bool) {
 	run := r.ledger(r.tb).Run
-	pid, err := workdir.FindTofu(run.RunID, run.Engine)
+	pid, err := tofu.FindProcess(run.RunID, run.Engine)
 	if pid == 0 || err != nil {
 		r.tb.Errorf("no tofu runs: %v", err)
 		return
@@ -627,7 +630,7 @@ func (r *rig) signalTofu(s syscall.Signal, done func() bool) {
 			r.tb.Errorf("tofu ignores signal %q", s)
 			return
 		}
-		pid, err = workdir.FindTofu(run.RunID, run.Engine)
+		pid, err = tofu.FindProcess(run.RunID, run.Engine)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
@@ -15,7 +16,7 @@ import (
 
 // VerbRollback is the verb "rollback": it taints the resource of a node.
 func VerbRollback() tfhosts.Verb {
-	return tfhosts.Verb{Name: "rollback", Tofu: []string{"taint"}, Writes: true, Addresses: 1}
+	return tfhosts.Verb{Name: "rollback", Tofu: []string{"taint"}, Operands: "NODE", Writes: true, Addresses: 1}
 }
 
 var systemPath = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+$`)
@@ -24,7 +25,7 @@ var systemPath = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+
 // ran before the last deploy. It taints the resource right before the host changes, so that the
 // state is correct even if the run is killed. If the host refuses before that, nothing is tainted.
 func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
-	cfg.Verb, cfg.Args = VerbRollback(), []string{node}
+	cfg.Verb, cfg.Args = VerbRollback(), append(slices.Clip(cfg.Args), node)
 	if to != "" && !systemPath.MatchString(to) {
 		return tfhosts.WithExit(tfhosts.ExitUsage,
 			tfhosts.Advise("use the store path of a system, as printed by", tfhosts.Cmd("exec", "--on", node, "--", "readlink", "-f", "/nix/var/nix/profiles/system-1-link")),

@@ -12,7 +12,7 @@ package bootstrap
 import (
 	"context"
 	"errors"
-	"io"
+	"fmt"
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
@@ -52,14 +52,14 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	switch {
 	case place == state.NoBackend, place == state.Unmoved: // only with BOOTSTRAP=1, which is for apply
 		return s.runTwoCycles(ctx)
-	case s.Verb.Name == "destroy" && (place == state.InFile || s.destroysBackend()):
-		return s.destroyWithBackend(ctx)
+	case s.Verb.Name == "destroy":
+		return s.destroy(ctx)
 	}
 	if err := s.connectTofu(ctx); err != nil {
 		return err
 	}
 	switch s.Verb.Name {
-	case "apply", "destroy":
+	case "apply":
 		return s.apply(ctx, applied{})
 	case "plan":
 		return s.plan(ctx)
@@ -70,56 +70,44 @@ func Run(ctx context.Context, cfg Config) (err error) {
 }
 
 // runCommand runs a verb that is a single command of OpenTofu.
-func (s *session) runCommand(ctx context.Context) error {
-	args := slices.Clone(s.Verb.Tofu)
-	switch s.Verb.Name {
-	case "refresh":
-		args = append(args, "-input=false", s.args.lockTimeout, s.args.parallelism)
-	case "import":
-		args = append(args, "-input=false", s.args.lockTimeout)
-	case "taint", "untaint", "rollback", "state-rm", "state-mv", "state-push":
-		args = append(args, s.args.lockTimeout)
-	case "force-unlock":
-		args = append(args, "-force")
+func (s *session) runCommand(ctx context.Context) (err error) {
+	operands, isPush := slices.Clone(s.args.operands), s.Verb.Name == "state-push"
+	if isPush && (operands[0] == "-" || operands[0] == "/dev/stdin") {
+		if operands[0], err = s.tofu.Spool(s.Stdin, ""); err != nil {
+			return fmt.Errorf("reading the state from stdin: %w", err)
+		}
 	}
-	args = append(args, s.args.flags...)
-	var stdin io.Reader
-	for _, op := range s.args.operands {
-		if s.Verb.Name == "show" || s.Verb.Name == "state-push" {
-			op = absolute(s.CallerDir, op)
-		}
-		if op == "-" {
-			stdin = s.Stdin
-		}
-		args = append(args, op)
+	if len(operands) > 0 && (isPush || s.Verb.Name == "show") {
+		operands[0] = absolute(s.CallerDir, operands[0])
 	}
 	if err := s.Fault.At("verb." + s.Verb.Name); err != nil {
 		return err
 	}
-	if s.Verb.Name == "import" && s.tofu.serving != nil {
-		// OpenTofu does not check the configuration before an import, and the provider would not
-		// know which files have a secret content.
-		if err := s.tofu.runChecked(ctx, command{args: []string{"validate"}, stdout: io.Discard}); err != nil {
-			return err
-		}
-	}
-	code, err := s.tofu.run(ctx, command{args: args, stdout: s.Stdout, stdin: stdin})
-	if err != nil {
-		return err
-	}
+	err = s.tofu.RunVerb(ctx, s.args.flags, operands, s.args.parallelism, s.Stdout)
 	if err := s.state.SaveRejected(); err != nil {
 		return err
 	}
-	isPush := s.Verb.Name == "state-push"
-	if code != 0 {
-		err := s.tofu.failure(ctx, s.Verb.Command(), code)
-		if isPush {
-			err = s.state.PushError(err)
-		}
+	switch err = s.explain(ctx, err); {
+	case !isPush:
+		return err
+	case err != nil:
+		return s.state.PushError(err)
+	}
+	return s.state.GiveUpWaiting()
+}
+
+// UpgradeProviders pins the newest versions of the providers that the configuration allows, like "tofu init
+// -upgrade". It needs no state and no node.
+func UpgradeProviders(ctx context.Context, cfg Config) (err error) {
+	cfg.Verb, _ = tfhosts.LookupVerb("validate") // which needs the same parts of a run
+	s, err := prepare(ctx, &cfg)
+	if err != nil {
 		return err
 	}
-	if isPush {
-		return s.state.GiveUpWaiting()
+	defer func() { err = errors.Join(err, s.close()) }()
+	if s.state, err = state.OpenLocal(s.dir, s.stateConfig()); err != nil {
+		return err
 	}
-	return nil
+	s.args.upgrade = true
+	return s.connectTofu(ctx)
 }

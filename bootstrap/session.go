@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 )
 
 // session is one run of a verb.
@@ -19,9 +21,11 @@ type session struct {
 
 	dir   *workdir.Dir
 	state *state.State
-	tofu  *workspace
+	tofu  *workspace.Workspace
 	fleet *fleet
 
+	// jsonInto is the file of -json-into for all plans and applies of the run, or nil.
+	jsonInto io.WriteCloser
 	// selected are the nodes of --on and --on-failed; nil is all.
 	selected []string
 	// skipped are the hosts that --skip-unreachable left out, by address.
@@ -55,12 +59,53 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 			return nil, errors.Join(err, dir.Close())
 		}
 	}
-	fleet := newFleet(cfg, dir)
-	tofu, err := newWorkspace(ctx, cfg, args, dir, fleet.failed)
+	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir)}
+	s.tofu, err = workspace.Open(ctx, workspace.Config{
+		Setup: cfg.Setup, Verb: cfg.Verb, Dir: dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
+		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
+		Output: workspace.Output{Stderr: cfg.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: s.fleet.failed},
+	})
 	if err != nil {
 		return nil, errors.Join(err, dir.Close())
 	}
-	return &session{Config: cfg, args: args, waves: waves, dir: dir, tofu: tofu, fleet: fleet}, nil
+	if args.jsonInto != "" {
+		file, err := os.OpenFile(args.jsonInto, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("opening the file of -json-into: %w", err), s.close())
+		}
+		s.jsonInto = file
+	}
+	return s, nil
+}
+
+// connectTofu makes the state available to OpenTofu, and prepares the directory in which it runs.
+func (s *session) connectTofu(ctx context.Context) (err error) {
+	g := workspace.Graph{Upgrade: s.args.upgrade, RefreshesAll: s.refreshesAll()}
+	if g.Nodes, err = s.fleet.nodes.Entries(); err != nil {
+		return err
+	}
+	if g.State, err = s.state.Known(); err != nil {
+		return err
+	}
+	if g.Endpoint, err = s.state.Serve(ctx); err != nil {
+		return err
+	}
+	return s.explain(ctx, s.tofu.Connect(ctx, g))
+}
+
+// disconnectTofu undoes connectTofu. It records the last state and releases the lock if OpenTofu left it.
+func (s *session) disconnectTofu() error {
+	s.tofu.Disconnect()
+	return s.state.StopServing()
+}
+
+// refreshesAll reports whether OpenTofu is going to read every resource of the state, and not only
+// some of them.
+func (s *session) refreshesAll() bool {
+	if s.Verb.Name == "import" || s.args.savedPlan != "" || len(s.waves) > 0 {
+		return false
+	}
+	return IsFlagOn(s.args.flags, "refresh", true) && !slices.ContainsFunc(s.args.flags, narrows)
 }
 
 func (s *session) stateConfig() state.Config {
@@ -68,7 +113,7 @@ func (s *session) stateConfig() state.Config {
 		Setup: s.Setup, Nodes: s.graphNodes().KnownEntries(), Verb: s.Verb, StateDir: s.StateDir,
 		Force: s.Verb.Name == "state-push" && IsFlagOn(s.args.flags, "force", false), ExitCodeMatters: s.args.detailedExitcode,
 		Bootstrap: s.Bootstrap, AllowLost: s.AllowLost, ReclaimOwnLock: s.ReclaimOwnLock, SelfServed: s.servesItself(),
-		Engine: s.tofu.engine.Resolved, Wait: s.Wait, Forward: s.forward,
+		Engine: s.tofu.Engine(), Wait: s.Wait, Forward: s.forward,
 		Events: s.Events, Fault: s.Fault, LastResort: s.Stderr,
 	}
 }
@@ -79,17 +124,12 @@ func (s *session) servesItself() bool {
 }
 
 func (s *session) close() error {
-	err := s.tofu.close()
+	err := s.tofu.Close()
+	if s.jsonInto != nil {
+		err = errors.Join(err, s.jsonInto.Close())
+	}
 	if s.state != nil {
 		err = errors.Join(err, s.state.Close())
 	}
 	return errors.Join(err, s.dir.Close())
-}
-
-// interrupted returns an error with exit code 130 if ctx has ended, and nil otherwise.
-func interrupted(ctx context.Context, when string) error {
-	if ctx.Err() == nil {
-		return nil
-	}
-	return tfhosts.WithExit(tfhosts.ExitInterrupted, "run the same command again", fmt.Errorf("interrupted %s", when))
 }

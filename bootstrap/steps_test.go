@@ -1,8 +1,6 @@
 package bootstrap
 
 import (
-	"os"
-	"path/filepath"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -40,27 +38,5 @@ func TestRefreshesAll(t *testing.T) {
 				t.Errorf("got %t, want %t", got, tt.want)
 			}
 		})
-	}
-}
-
-// TestVariablesThatAreNotRead: OpenTofu reads terraform.tfvars automatically, but tf-hosts does
-// not.
-func TestVariablesThatAreNotRead(t *testing.T) {
-	dir := t.TempDir()
-	file := filepath.Join(dir, "terraform.tfvars")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, tt := range []struct {
-		flags    []string
-		warnings int
-	}{{nil, 1}, {[]string{"-var-file=" + file}, 0}} {
-		warnings := 0
-		w := &workspace{args: &arguments{flags: tt.flags}, Config: &Config{
-			Setup: &tfhosts.Setup{Dir: dir}, Verb: tfhosts.Verb{NeedsNodes: true}, Events: func(tfhosts.Event) { warnings++ },
-		}}
-		if w.warnOfVariables(); warnings != tt.warnings {
-			t.Errorf("with %q, there are %d warnings, want %d", tt.flags, warnings, tt.warnings)
-		}
 	}
 }

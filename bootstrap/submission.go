@@ -49,7 +49,7 @@ func (c *Config) ReadDeployment(ctx context.Context) error {
 // publishedNames evaluates published_names_expr for the submission.
 func (c *Config) publishedNames(ctx context.Context) ([]string, error) {
 	text, err := c.submission(ctx)
-	if err := interrupted(ctx, "before the plan"); err != nil {
+	if err := tfhosts.Interrupted(ctx, "before the plan"); err != nil {
 		return nil, err
 	}
 	if err != nil {
@@ -70,7 +70,7 @@ func (c *Config) publishedNames(ctx context.Context) ([]string, error) {
 	if err == nil {
 		return names, nil
 	}
-	if err := interrupted(ctx, "before the plan"); err != nil {
+	if err := tfhosts.Interrupted(ctx, "before the plan"); err != nil {
 		return nil, err
 	}
 	var exit *tfhosts.ExitError

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -39,14 +41,14 @@ var tofuFlags = map[string]tofuFlag{
 	"auto-approve":           {},
 	"backup":                 {value: true, refused: stateIsOurs},
 	"backup-out":             {value: true, refused: stateIsOurs},
-	"chdir":                  {value: true, refused: "tf-hosts generates OpenTofu's configuration; use --setup to choose another setup"},
+	"chdir":                  {value: true, refused: "OpenTofu runs in the root_module of the setup; use --setup to choose another setup"},
 	"compact-warnings":       {},
 	"concise":                {},
 	"config":                 {value: true},
 	"consolidate-errors":     {},
 	"consolidate-warnings":   {},
 	"deprecation":            {value: true},
-	"destroy":                {},
+	"destroy":                {plans: true},
 	"detailed-exitcode":      {},
 	"draw-cycles":            {},
 	"dry-run":                {},
@@ -171,25 +173,28 @@ type arguments struct {
 	// savedPlan is the absolute path of the plan to apply, or "".
 	savedPlan string
 
-	parallelism      string // the flag, for an apply
-	planParallelism  string // the flag, for a plan
-	lockTimeout      string // the flag
+	// variables are the flags -var and -var-file, which are not in flags.
+	variables []string
+
+	parallelism      int // of an apply
+	planParallelism  int
 	wait             time.Duration
 	lock             bool // -lock=true was given
 	detailedExitcode bool
 	autoApprove      bool
 	json             bool
 	out              string // absolute path of -out
+	jsonInto         string // absolute path of -json-into, if the verb plans
+	upgrade          bool   // of tf-hosts init
 }
 
 // parseArguments parses the words after a verb. It refuses flags that would bypass the relay or
 // the lock; the error names all of them and has exit code 64.
 func parseArguments(verb tfhosts.Verb, words []string, callerDir string, parallelism int) (*arguments, error) {
 	a := &arguments{
-		parallelism: fmt.Sprintf("-parallelism=%d", parallelism),
+		parallelism: parallelism,
 		// A plan changes nothing, and mostly waits for its hosts.
-		planParallelism: "-parallelism=50",
-		lockTimeout:     "-lock-timeout=" + defaultLockTimeout.String(),
+		planParallelism: 50,
 		wait:            defaultLockTimeout,
 	}
 	var errs []error
@@ -203,6 +208,8 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 			a.operands = append(a.operands, arg.Value)
 		case flag.refused != "":
 			errs = append(errs, fmt.Errorf("-%s is not supported: %s", arg.Flag, flag.refused))
+		case flag.value && !arg.hasValue && arg.Flag != "config": // show has -config without a value
+			errs = append(errs, fmt.Errorf("-%s needs a value", arg.Flag))
 		case arg.Flag == "destroy" && verb.Name == "apply" && arg.IsOn():
 			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use", tfhosts.Cmd("destroy")), errors.New("-destroy is not supported")))
 		case arg.Flag == "v", arg.Flag == "version": // OpenTofu would print its version instead of running the verb
@@ -213,18 +220,25 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 			a.lock = true
 		case arg.Flag == "lock" && verb.Writes:
 			errs = append(errs, fmt.Errorf("-lock=false is not supported: %s writes the state, which needs the lock", verb.Command()))
-		case arg.Flag == "lock":
+		case arg.Flag == "lock", arg.Flag == "input", arg.Flag == "no-color": // OpenTofu never asks, and Config has the colours
+		case arg.Flag == "var", arg.Flag == "var-file":
+			a.variables = append(a.variables, arg.String())
+		case arg.Flag == "json-into" && slices.Contains([]string{"plan", "apply", "destroy", "drift"}, verb.Name):
+			a.jsonInto = arg.Value
+		case arg.Flag == "json":
+			a.json = arg.IsOn()
 		case arg.Flag == "parallelism":
-			if n, err := strconv.Atoi(arg.Value); err != nil || n < 1 {
+			n, err := strconv.Atoi(arg.Value)
+			if err != nil || n < 1 {
 				errs = append(errs, fmt.Errorf("invalid -parallelism %q: must be at least 1", arg.Value))
 			}
-			a.parallelism, a.planParallelism = arg.String(), arg.String()
+			a.parallelism, a.planParallelism = n, n
 		case arg.Flag == "lock-timeout":
 			wait, err := time.ParseDuration(arg.Value)
 			if err != nil {
 				errs = append(errs, fmt.Errorf("invalid -lock-timeout %q: must be a duration such as 60s", arg.Value))
 			}
-			a.lockTimeout, a.wait = arg.String(), wait
+			a.wait = wait
 		case arg.Flag == "detailed-exitcode":
 			a.detailedExitcode = arg.IsOn()
 		case arg.Flag == "auto-approve":
@@ -232,11 +246,11 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		case arg.Flag == "out":
 			a.out = arg.Value
 		default:
-			if arg.Flag == "json" {
-				a.json = arg.IsOn()
-			}
 			a.flags = append(a.flags, arg.String())
 		}
+	}
+	if a.json {
+		a.flags = append(a.flags, "-json")
 	}
 	if verb.Name == "apply" && len(a.operands) > 0 {
 		a.savedPlan = absolute(callerDir, a.operands[0])
@@ -244,15 +258,21 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 	return a, tfhosts.WithExit(tfhosts.ExitUsage, "remove these flags", errors.Join(errs...))
 }
 
-// variables returns the flags that set variables. The source of a module can contain variables.
-func (a *arguments) variables() []string {
-	var all []string
-	for _, flag := range a.flags {
-		if name, _, _ := strings.Cut(flag, "="); name == "-var" || name == "-var-file" {
-			all = append(all, flag)
-		}
+// WithEnvArgs returns the words after a verb, behind those of TF_CLI_ARGS and TF_CLI_ARGS_name. As under tofu, relative
+// paths in these variables start in the root module, if there is one.
+func WithEnvArgs(verb tfhosts.Verb, words, environ []string, rootModule string) ([]string, error) {
+	if len(verb.Tofu) == 0 {
+		return words, nil
 	}
-	return all
+	extra, err := workspace.EnvArgs(environ, strings.TrimSuffix(strings.Join(verb.Tofu, " "), " -refresh-only"))
+	var all []string
+	for _, a := range SplitArguments(extra) {
+		if tofuFlags[a.Flag].file {
+			a.Value = absolute(rootModule, a.Value)
+		}
+		all = append(all, a.String())
+	}
+	return append(all, words...), err
 }
 
 func absolute(dir, path string) string {

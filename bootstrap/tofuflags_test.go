@@ -11,23 +11,23 @@ import (
 )
 
 func TestParseArguments(t *testing.T) {
-	defaults := arguments{parallelism: "-parallelism=10", planParallelism: "-parallelism=50", lockTimeout: "-lock-timeout=1m0s", wait: time.Minute}
+	defaults := arguments{parallelism: 10, planParallelism: 50, wait: time.Minute}
 	for _, tt := range []struct {
 		verb, words string
 		parallelism int
 		want        func(*arguments)
 	}{
 		{"apply", "", 0, func(*arguments) {}},
-		{"apply", "", 3, func(a *arguments) { a.parallelism = "-parallelism=3" }},
+		{"apply", "", 3, func(a *arguments) { a.parallelism = 3 }},
 		{"apply", "-parallelism 7 -lock-timeout=5s", 3, func(a *arguments) {
-			a.parallelism, a.planParallelism, a.lockTimeout, a.wait = "-parallelism=7", "-parallelism=7", "-lock-timeout=5s", 5*time.Second
+			a.parallelism, a.planParallelism, a.wait = 7, 7, 5*time.Second
 		}},
 		{"apply", "--target a --refresh=false saved", 0, func(a *arguments) {
 			a.flags, a.operands = []string{`-target=terraform_data.nixos["a"]`, "-refresh=false"}, []string{"saved"}
 			a.savedPlan = "/dir/saved"
 		}},
 		{"plan", "-out p -var-file=v -lock=false -json -quite-new", 0, func(a *arguments) {
-			a.out, a.flags, a.json = "/dir/p", []string{"-var-file=/dir/v", "-json", "-quite-new"}, true
+			a.out, a.variables, a.flags, a.json = "/dir/p", []string{"-var-file=/dir/v"}, []string{"-quite-new", "-json"}, true
 		}},
 		{"plan", "-lock -detailed-exitcode -auto-approve=false", 0, func(a *arguments) { a.lock, a.detailedExitcode = true, true }},
 		{"destroy", "-auto-approve=0 -detailed-exitcode=f", 0, func(*arguments) {}},

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 	"sync"
@@ -24,11 +23,7 @@ func (s *session) leaveOutUnreachable(ctx context.Context) error {
 		return nil
 	}
 	s.Steps.SkipUnreachable()
-	file := s.tofu.newPlan("all")
-	if _, err := s.tofu.plan(ctx, file, s.args.flags, io.Discard); err != nil {
-		return err
-	}
-	planned, err := s.tofu.readPlan(ctx, file)
+	_, planned, err := s.planQuietly(ctx, s.args.flags)
 	if err != nil {
 		return err
 	}
@@ -44,7 +39,7 @@ func (s *session) leaveOutUnreachable(ctx context.Context) error {
 	for _, address := range tfhosts.SortedNames(s.skipped) {
 		s.Events.Warn("skip", fmt.Sprintf("skipping host %s: %v", address, s.skipped[address]))
 	}
-	if err := interrupted(ctx, "while connecting to the hosts; nothing was changed"); err != nil || len(dead) == 0 {
+	if err := tfhosts.Interrupted(ctx, "while connecting to the hosts; nothing was changed"); err != nil || len(dead) == 0 {
 		return err
 	}
 	var targets []string
@@ -64,7 +59,7 @@ func (s *session) leaveOutUnreachable(ctx context.Context) error {
 	if len(targets) == 0 {
 		return tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host of the circuits answers"))
 	}
-	list := s.tofu.file("targets")
+	list := s.tofu.File("targets")
 	if err := os.WriteFile(list, []byte(strings.Join(targets, "\n")+"\n"), 0o600); err != nil {
 		return fmt.Errorf("writing the list of targets: %w", err)
 	}

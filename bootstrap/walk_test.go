@@ -195,6 +195,28 @@ func scenarios() []scenario {
 			run: func(o *order) { o.Verb = "apply" },
 		},
 		{
+			name: "root module", nodes: 3, all: []string{"apply"},
+			prepare: func(t *testing.T, w *walker) {
+				bootstrapped(t, w)
+				w.inProject("main.tf", `resource "terraform_data" "own" {}`)
+			},
+			run: func(o *order) { o.Verb = "apply" }, after: func(t *testing.T, w *walker) { w.wantProject(t, "main.tf") },
+		},
+		{
+			name: "copy of a root module", nodes: 3,
+			prepare: func(t *testing.T, w *walker) {
+				bootstrapped(t, w)
+				w.inProject("a.tofu", `circuit "a" { hosts = {} }`)
+				w.inProject("main.tf", `output "own" { value = 1 }`)
+			},
+			run: func(o *order) { o.Verb = "apply" },
+			after: func(t *testing.T, w *walker) {
+				if !w.onBackend().Get("outputs.own").Exists() {
+					t.Error("the copy lacks a file")
+				}
+			},
+		},
+		{
 			name: "waves", nodes: 3,
 			prepare: func(t *testing.T, w *walker) {
 				bootstrapped(t, w)

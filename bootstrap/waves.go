@@ -1,10 +1,11 @@
 package bootstrap
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -106,12 +107,15 @@ func targets(names []string) []string {
 // are those of the plan.
 func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tofu.Planned, flags []string) (applied, error) {
 	done := applied{Planned: tofu.Planned{Others: reviewed.Others}}
+	for _, address := range reviewed.Triggered() { // their trigger may be a node of an earlier stage
+		flags = append(slices.Clip(flags), "-replace="+address)
+	}
 	for i, part := range stages {
 		after, own := stages[i+1:], flags
 		if len(after) > 0 {
 			own = flagsFor(part.nodes, flags)
 		}
-		changes, err := s.applyStage(ctx, part, without(reviewed.Nodes, done.Nodes), own)
+		changes, err := s.applyStage(ctx, part, reviewed, own)
 		done.Nodes = append(done.Nodes, changes...)
 		if err != nil && ctx.Err() != nil {
 			for _, c := range without(reviewed.Nodes, done.Nodes) {
@@ -141,10 +145,9 @@ func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tof
 	return done, nil
 }
 
-// applyStage plans and applies one stage. The review has shown its changes; if there are others in
-// the meantime, it shows them and asks again.
-func (s *session) applyStage(ctx context.Context, part stage, reviewed []tofu.NodeChange, flags []string) ([]tofu.NodeChange, error) {
-	if err := interrupted(ctx, "before "+part.title); err != nil {
+// applyStage plans and applies one stage. The review has shown its changes.
+func (s *session) applyStage(ctx context.Context, part stage, reviewed *tofu.Planned, flags []string) ([]tofu.NodeChange, error) {
+	if err := tfhosts.Interrupted(ctx, "before "+part.title); err != nil {
 		return nil, err
 	}
 	if err := s.Fault.At("wave.begin"); err != nil {
@@ -152,38 +155,48 @@ func (s *session) applyStage(ctx context.Context, part stage, reviewed []tofu.No
 	}
 	s.Events.Phase(part.title, strings.Join(part.nodes, ", "))
 	for range 2 {
-		plan := s.tofu.newPlan("wave")
-		changed, err := s.tofu.plan(ctx, plan, flags, io.Discard)
-		if err != nil || !changed {
-			return nil, err
+		var text bytes.Buffer
+		plan, changed, err := s.makePlan(ctx, flags, &text)
+		if err != nil {
+			_, unprinted := text.WriteTo(s.Stderr)
+			return nil, errors.Join(err, unprinted)
 		}
-		planned, err := s.tofu.readPlan(ctx, plan)
+		if !changed {
+			return nil, nil
+		}
+		planned, err := s.readPlan(ctx, plan)
 		if err != nil {
 			return nil, err
 		}
-		changes := planned.Nodes
-		if err := s.fleet.build(ctx, changes); err != nil {
-			return nil, err
-		}
-		if more := beyond(reviewed, changes); len(more) > 0 {
-			shown := slices.DeleteFunc(slices.Clone(changes), func(c tofu.NodeChange) bool { return !slices.Contains(more, c.Name) })
-			if err := s.fleet.show(ctx, &tofu.Planned{Nodes: shown}, targets(more)); err != nil {
+		if more := planned.Beyond(reviewed); len(more) > 0 {
+			if _, err := text.WriteTo(s.Stderr); err != nil {
 				return nil, err
 			}
-			err := s.confirm(fmt.Sprintf("%s now also changes %s; continue?", part.title, strings.Join(more, ", ")))
-			if interrupted := interrupted(ctx, "before "+part.title); interrupted != nil {
-				return nil, interrupted
+			if _, err := s.review(ctx, plan, flags); err != nil {
+				return nil, err
 			}
-			if err != nil {
-				return nil, fmt.Errorf("%s was not confirmed; the earlier waves are deployed", part.title)
+			if err := s.confirmStage(ctx, part, more); err != nil {
+				return nil, err
 			}
 		}
 		if err := s.runApply(ctx, plan); !errors.Is(err, errStale) {
-			return changes, err
+			return planned.Nodes, err
 		}
 		s.Events.Notice(planAgain)
 	}
 	return nil, tfhosts.WithExit(tfhosts.ExitFailed, staleHint, fmt.Errorf("the state changed again during %s", part.title))
+}
+
+// confirmStage asks whether to apply changes that the first plan did not show. It refuses them if there is nobody to ask.
+func (s *session) confirmStage(ctx context.Context, part stage, more []string) error {
+	difference := fmt.Sprintf("%s now makes other changes to %s than the first plan showed", part.title, listResources(more))
+	if ask := s.asker(); ask != nil {
+		ok, err := ask(difference + "; continue?")
+		if err = cmp.Or(tfhosts.Interrupted(ctx, "before "+part.title), err); ok || err != nil {
+			return err
+		}
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier waves are deployed; to plan the rest anew, run the same command again", errors.New(difference))
 }
 
 // without returns the changes of nodes that are not in others.

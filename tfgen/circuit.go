@@ -1,6 +1,7 @@
 package tfgen
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"slices"
@@ -20,8 +21,11 @@ type CircuitOptions struct {
 	//
 	// Parent(DIR) must be the directory above it.
 	Folder func(file string) string
-	// Dir is the directory of the generated files, if it is not the one where OpenTofu runs.
-	Dir string
+	// InProject means that OpenTofu runs in the user's root module, whose Folder is ".". It reads the files there
+	// itself, unless they contain circuits.
+	InProject bool
+	// Up is the relative path from the generated files to the directory where OpenTofu runs.
+	Up string
 	// Root replaces path.root. The default is the directory of the file.
 	Root string
 	// Called means that this is not the root module, so it cannot configure the provider.
@@ -61,6 +65,13 @@ func Circuits(p *circuit.Program, o CircuitOptions) ([]Generated, error) {
 	var all []Generated
 	names := map[string]int{}
 	for _, f := range p.Files {
+		if o.InProject && o.Folder(f.Name) == "." && !strings.HasSuffix(f.Name, circuit.Suffix) {
+			if f.HasCircuits() { // OpenTofu ignores x.tf if there is x.tofu
+				text, m := c.file(f)
+				all = append(all, Generated{Name: strings.TrimSuffix(path.Base(f.Name), path.Ext(f.Name)) + ".tofu", Text: text, Map: m})
+			}
+			continue
+		}
 		base, ending := path.Base(f.Name), ".circuit.tf"
 		if short, ok := strings.CutSuffix(base, ".json"); ok {
 			base, ending = short, ending+".json"
@@ -68,7 +79,7 @@ func Circuits(p *circuit.Program, o CircuitOptions) ([]Generated, error) {
 		for _, suffix := range []string{".hcl", ".circuit", ".tofu", ".tf"} {
 			base = strings.TrimSuffix(base, suffix)
 		}
-		if base == "override" || strings.HasSuffix(base, "_override") { // it changes blocks of other files
+		if f.IsOverride() {
 			ending = strings.Replace(ending, ".circuit", ".circuit_override", 1)
 		}
 		names[base]++
@@ -114,7 +125,7 @@ func (c *compiler) onNodes(k *circuit.Circuit) bool { return len(c.options.Nodes
 // enter sets the directory where relative paths start.
 func (c *compiler) enter(file string) {
 	c.dir = ""
-	if c.options.Folder != nil {
+	if c.options.Folder != nil && c.options.Folder(file) != "." {
 		c.dir = c.options.Folder(file)
 	}
 }
@@ -127,11 +138,11 @@ func (c *compiler) file(f *circuit.File) ([]byte, SourceMap) {
 	copied := func(to circuit.Pos) {
 		w.span(string(f.Text[at:to.Byte]), circuit.Range{File: f.Name, Start: start, End: to}, true)
 	}
-	items := f.Items
 	if strings.HasSuffix(f.Name, ".json") {
-		items = nil // copy all of it
+		copied(circuit.Pos{Byte: len(f.Text)})
+		return []byte(strings.ReplaceAll(w.b.String(), "${path.module}", inQuotes(cmp.Or(c.dir, ".")))), w.m
 	}
-	for _, item := range items {
+	for _, item := range f.Items {
 		copied(item.Range.Start)
 		w.from = item.Range
 		switch {

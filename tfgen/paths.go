@@ -5,27 +5,27 @@ import (
 	"strings"
 )
 
-// Links is the directory with links to the directories of the root module's files.
+// Links is the directory with links to the directories of the circuits, if the setup has no root module.
 const Links = "circuits"
 
 // Above replaces "/.." after the name of such a link: OpenTofu does not find LINK/.. there.
 const Above = "^"
 
 // Parent returns the directory above one that Folder returned.
-func Parent(dir string) string {
-	if strings.HasPrefix(dir, Links+"/") && strings.Count(dir, "/") == 1 {
+func (o CircuitOptions) Parent(dir string) string {
+	if !o.InProject && strings.HasPrefix(dir, Links+"/") && strings.Count(dir, "/") == 1 {
 		return dir + Above
 	}
 	return path.Join(dir, "..")
 }
 
 // Join returns a directory relative to one that Folder returned.
-func Join(dir, relative string) string {
+func (o CircuitOptions) Join(dir, relative string) string {
 	for part := range strings.SplitSeq(path.Clean(relative), "/") {
 		switch part {
 		case ".":
 		case "..":
-			dir = Parent(dir)
+			dir = o.Parent(dir)
 		default:
 			dir = path.Join(dir, part)
 		}
@@ -34,11 +34,11 @@ func Join(dir, relative string) string {
 }
 
 // levels follows each "../" at the beginning of a path from dir, and returns the length of that part.
-func levels(dir, path string) (above string, size int) {
+func (o CircuitOptions) levels(dir, path string) (above string, size int) {
 	for {
 		switch rest := path[size:]; {
 		case strings.HasPrefix(rest, "../"):
-			dir = Parent(dir)
+			dir = o.Parent(dir)
 			size += len("../")
 		case strings.HasPrefix(rest, "./"):
 			size += len("./")

@@ -1,6 +1,7 @@
 package tfgen
 
 import (
+	"path"
 	"slices"
 	"strings"
 
@@ -48,7 +49,7 @@ func (c *compiler) edits(e circuit.Expr, m *meaning) []edit {
 				dir = c.options.Root
 			}
 			if at := ref.Ends[1] + len("}/"); strings.HasPrefix(e.Src[ref.Ends[1]:], "}/") { // "${path.module}/../motd"
-				above, size := levels(dir, e.Src[at:])
+				above, size := c.options.levels(dir, e.Src[at:])
 				dir = above
 				all = append(all, edit{at, at + size, ""})
 			}
@@ -66,16 +67,12 @@ func (c *compiler) edits(e circuit.Expr, m *meaning) []edit {
 	}
 	if c.dir != "" {
 		for _, at := range e.Files {
-			above, size := levels(c.dir, e.Src[at:])
+			above, size := c.options.levels(c.dir, e.Src[at:])
 			all = append(all, edit{at, at + size, inQuotes(below(above))})
 		}
 		if at := e.Source; at > 0 { // it begins in the directory of the generated file
-			above, size := levels(c.dir, e.Src[at:])
-			up := ""
-			if c.options.Dir != "" {
-				up = strings.Repeat("../", strings.Count(c.options.Dir, "/")+1)
-			}
-			all = append(all, edit{at, at + size, inQuotes(below(up + above))})
+			above, size := c.options.levels(c.dir, e.Src[at:])
+			all = append(all, edit{at, at + size, inQuotes(below(path.Join(c.options.Up, above)))})
 		}
 	}
 	slices.SortFunc(all, func(a, b edit) int { return a.start - b.start })

@@ -25,6 +25,8 @@ type Options struct {
 	DeployRunner []string
 	// Bash is the absolute path of the shell that runs DeployRunner.
 	Bash string
+	// NoOutput leaves out the output "nodes", so that a setup without nodes adds nothing to the state of the user.
+	NoOutput bool
 }
 
 // nodeFields returns the fields of a node in the variable "nodes".
@@ -38,7 +40,7 @@ func runFields() []string {
 	return []string{"nixos_conf", "username", "host", "key_file", "host_key", "ssh_opts"}
 }
 
-// Graph returns the content of main.tf.json. It is the same for equal options.
+// Graph returns the content of a .tf.json file. It is the same for equal options.
 func Graph(o Options) ([]byte, error) {
 	if len(o.DeployRunner) == 0 || o.DeployRunner[0] == "" {
 		return nil, errors.New("writing the graph: the command of the provisioner is empty")
@@ -51,7 +53,11 @@ func Graph(o Options) ([]byte, error) {
 			return nil, fmt.Errorf("writing the graph: %q contains a NUL byte", word)
 		}
 	}
-	return encode(graph(o))
+	all := graph(o)
+	if o.NoOutput {
+		delete(all, "output")
+	}
+	return encode(all)
 }
 
 func graph(o Options) map[string]any {

@@ -17,13 +17,14 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 	"fediversity.eu/tf-hosts/tfgen"
-	"github.com/google/go-cmp/cmp"
 )
 
 // stateServer keeps a state in memory. It grants every lock.
@@ -100,9 +101,10 @@ func (c *checkout) tofu(nodes map[string]tfhosts.Node, code int, args ...string)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	cmd := c.engine.Cmd(c.t.Context(), tofu.Command{Args: args, Dir: c.dir, Env: append(env,
+	cmd := exec.CommandContext(c.t.Context(), c.engine.Path, args...)
+	cmd.Dir, cmd.Env = c.dir, append(env,
 		"PATH="+os.Getenv("PATH"), "HOME="+c.dir, "TF_CLI_CONFIG_FILE=/dev/null", "TF_IN_AUTOMATION=1",
-		"TF_HTTP_ADDRESS="+c.state, "TF_HTTP_LOCK_ADDRESS="+c.state, "TF_HTTP_UNLOCK_ADDRESS="+c.state, "TF_HTTP_UPDATE_METHOD=POST")})
+		"TF_HTTP_ADDRESS="+c.state, "TF_HTTP_LOCK_ADDRESS="+c.state, "TF_HTTP_UNLOCK_ADDRESS="+c.state, "TF_HTTP_UPDATE_METHOD=POST")
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err = cmd.Run()

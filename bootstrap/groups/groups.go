@@ -62,7 +62,7 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 			return err
 		}
 	}
-	cfg.Ask = oneAtATime(cfg.Ask)
+	cfg.Ask, cfg.AskIfNeeded = oneAtATime(cfg.Ask), oneAtATime(cfg.AskIfNeeded)
 	cfg.DeploySlots = make(chan struct{}, parallelism(&cfg))
 	for _, batch := range inOrder(&cfg, groups) {
 		var running sync.WaitGroup
@@ -120,8 +120,8 @@ func (g *group) run(ctx context.Context, cfg bootstrap.Config, run func(context.
 // choose returns the groups to run, with their setups and arguments.
 func choose(cfg *bootstrap.Config, names []string) ([]*group, error) {
 	if len(cfg.Setup.Circuits) > 0 {
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `move the circuits to a separate setup file, or run the command without "all"`,
-			errors.New("circuits do not belong to a group"))
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `move them to a separate setup file, or run the command without "all"`,
+			errors.New("circuits and a root module do not belong to a group"))
 	}
 	known, err := setup.Groups(cfg.Setup)
 	if err != nil {

@@ -1,164 +1,132 @@
 package module
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/tfgen"
 )
 
-// recordFile is in the directory of a cached module, and has its entry of modules.json.
-const recordFile = ".tf-hosts-module.json"
+// manifest is the content of OpenTofu's modules.json. Its keys are names such as "dns.podman".
+type manifest map[string]record
 
-// downloads are the modules that OpenTofu downloads, by their keys in modules.json.
-type downloads struct {
-	*Config
-	// installed are the modules that OpenTofu has downloaded, and missing those that it still has
-	// to download.
-	installed map[string]record
-	missing   map[string]bool
-	// cacheNames has the names of these modules in the cache, or "".
-	cacheNames map[string]string
+// record is an entry of modules.json. Only the file has Key.
+type record struct {
+	Key     string
+	Source  string
+	Version string `json:",omitempty"`
+	Dir     string
 }
 
-// find returns the module that a module block calls. ok is false if OpenTofu has to download it first.
-func (d *downloads) find(key string, item circuit.Item) (r record, ok bool) {
-	d.cacheNames[key] = cacheName(item)
-	if r, ok = d.installed[key]; ok {
-		return r, true
-	}
-	if r, ok = d.cached(key); !ok {
-		d.missing[key] = true
-	}
-	return r, ok
+type manifestFile struct {
+	Modules []record
+	// Installing is set while OpenTofu may replace modules. OpenTofu drops it when it has finished.
+	Installing bool `json:",omitempty"`
 }
 
-// cacheName returns the name in the cache of the module that a module block calls. Like OpenTofu itself, tf-hosts
-// downloads it again only if the block changes, or for an upgrade.
-//
-// The name is "" if an equal block can call another module: if only OpenTofu can evaluate the source or the version, or
-// if the source is an absolute path. OpenTofu makes a link to that directory, and copies it for a second module block.
-func cacheName(item circuit.Item) string {
-	var words []string
-	for _, name := range []string{"source", "version"} {
-		if e := item.Argument(name); e != nil {
-			text, _ := e.Value.(string)
-			if !e.Known() || filepath.IsAbs(text) || strings.HasPrefix(text, "file:") {
-				return ""
-			}
-			words = append(words, e.Src)
-		}
-	}
-	sum := sha256.Sum256([]byte(strings.Join(words, "\x00")))
-	return "module-" + hex.EncodeToString(sum[:16])
-}
+func manifestPath(dataDir string) string { return filepath.Join(dataDir, "modules", "modules.json") }
 
-// dir returns the directory to which OpenTofu downloads the package of a module.
-func (d *downloads) dir(key string) string { return filepath.Join(d.DataDir, "modules", key) }
-
-// cached links a module of the cache to where OpenTofu would have downloaded it.
-func (d *downloads) cached(key string) (r record, ok bool) {
-	name := d.cacheNames[key]
-	if d.Cache == "" || d.Upgrade || name == "" {
-		return r, false
+func (m manifest) write(dataDir string, installing bool) error {
+	file := manifestFile{Installing: installing}
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		r := m[key]
+		r.Key = key
+		file.Modules = append(file.Modules, r)
 	}
-	from, to := filepath.Join(d.Cache, name), d.inDir(d.dir(key))
-	text, err := os.ReadFile(filepath.Join(from, recordFile))
-	if err != nil || json.Unmarshal(text, &r) != nil {
-		return r, false
-	}
-	if err := errors.Join(os.MkdirAll(filepath.Dir(to), 0o700), os.Symlink(from, to)); err != nil {
-		// An earlier Write may have made the link. A directory is from a download that failed, and can be incomplete.
-		if link, _ := os.Readlink(to); link != from {
-			return r, false // OpenTofu downloads it
-		}
-	}
-	r.Key, r.Dir = key, filepath.Join(d.dir(key), r.Dir)
-	d.installed[key] = r
-	return r, true
-}
-
-// cache moves the modules that were downloaded and compiled into the cache, and leaves links to them.
-func (d *downloads) cache() error {
-	for key, name := range d.cacheNames {
-		from, to := d.inDir(d.dir(key)), filepath.Join(d.Cache, name)
-		r, ok := d.installed[key]
-		if _, err := os.Readlink(from); err == nil || !ok || d.Cache == "" || name == "" {
-			continue
-		}
-		var err error
-		if r.Dir, err = filepath.Rel(d.dir(key), r.Dir); err != nil {
-			return err
-		}
-		text, err := json.Marshal(r)
-		if err != nil {
-			return err
-		}
-		// The package may already have a file or a link with this name.
-		if err := durable.Replace(filepath.Join(from, recordFile), text, 0o600, "module", nil); err != nil {
-			return err
-		}
-		if err := durable.SyncTree(from); err != nil {
-			return err
-		}
-		if d.Upgrade {
-			if err := discard(to); err != nil {
-				return err
-			}
-		}
-		if os.Rename(from, to) != nil {
-			continue // another run, or another module block, has already cached it
-		}
-		if err := os.Symlink(to, from); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// discard deletes a cached module. It is renamed first, because an interrupted run must not leave a part of the module
-// to the next one: the plan of that would remove everything that the missing files contain.
-// Later runs delete directories that begin with a dot.
-func discard(dir string) error {
-	old, err := os.MkdirTemp(filepath.Dir(dir), ".old-")
-	if err != nil {
+	text, err := json.Marshal(file)
+	if err = errors.Join(err, os.MkdirAll(filepath.Dir(manifestPath(dataDir)), 0o755)); err != nil {
 		return err
 	}
-	if err := os.Rename(dir, filepath.Join(old, "module")); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errors.Join(err, os.Remove(old))
-	}
-	return os.RemoveAll(old)
+	return durable.Replace(manifestPath(dataDir), text, 0o644, "modules", nil)
 }
 
-// read adds the modules that OpenTofu has downloaded since. found is false if there are none.
-func (d *downloads) read() (found bool, err error) {
-	text, err := os.ReadFile(d.manifest())
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+// downloads are the modules that only OpenTofu can find. They are where "tofu init" puts them, so that they have the same
+// versions and the same path.module.
+type downloads struct {
+	*Config
+	// installed are the modules that OpenTofu has downloaded or accepted in this run, and missing the keys of the others.
+	installed manifest
+	missing   []string
+}
+
+// installDir is the TF_DATA_DIR of an installation. With the user's own, OpenTofu would contact the backend that is
+// recorded there.
+const installDir = "tf-hosts-install"
+
+// install lets OpenTofu download the modules whose source or version has changed. current are the modules that are known
+// so far. found reports whether a missing module is now installed; only otherwise can there be an error, because OpenTofu
+// refuses circuits until they are compiled.
+func (d *downloads) install(current manifest) (found bool, err error) {
+	if err := d.Use(); err != nil {
+		return false, err
 	}
-	var list struct{ Modules []record }
-	if err == nil {
-		err = json.Unmarshal(text, &list)
+	shared, private := d.inDir(d.Downloads), filepath.Join(d.Private, installDir)
+	before, _ := d.read()
+	offered := maps.Clone(before)
+	maps.DeleteFunc(offered, func(key string, r record) bool {
+		_, checked := d.installed[key]
+		_, notLinked := os.Readlink(filepath.Join(shared, "modules", key))
+		isCopy := strings.HasPrefix(r.Source, "file:") && notLinked != nil // OpenTofu links a directory only for its first module block
+		return !checked && (d.Upgrade || isCopy)
+	})
+	maps.Copy(offered, current)
+	if err := errors.Join(offered.write(shared, true), link(filepath.Join(shared, "modules"), filepath.Join(private, "modules"))); err != nil {
+		return false, fmt.Errorf("preparing the download of modules: %w", err)
 	}
-	if err != nil {
-		return false, fmt.Errorf("reading the modules that OpenTofu downloaded: %w", err)
+	refused := d.Install(private)
+	after, finished := d.read()
+	if exit, ok := errors.AsType[*tofu.ExitError](refused); !finished && ok && exit.Code > 1 {
+		return false, refused // it was killed
+	} else if !finished {
+		return false, errors.Join(refused, before.write(shared, false))
 	}
-	for _, r := range list.Modules {
-		// A module that was downloaded can call others. Those in local directories are compiled with it.
-		if _, ok := d.installed[r.Key]; ok || r.Key == "" || isLocal(r.Source) && !d.missing[r.Key] {
-			continue
+	for key, r := range after {
+		_, absent := os.Stat(d.inDir(r.Dir))
+		missing, isNew := slices.Contains(d.missing, key), !isLocal(r.Source) && r.Source+r.Version != offered[key].Source+offered[key].Version
+		switch old, ok := d.installed[key]; {
+		case ok:
+			after[key] = old
+		case r.Dir == d.compiled(key), strings.HasPrefix(key, tfgen.LoginModule): // only for this run
+			delete(after, key)
+		case absent == nil && (missing || isNew): // OpenTofu may not have looked at the others
+			d.installed[key], found = r, found || missing
+			if isNew {
+				err = errors.Join(err, durable.SyncTree(filepath.Join(shared, "modules", key)))
+			}
 		}
-		if _, err := os.Stat(d.inDir(r.Dir)); err == nil { // the package has this directory
-			d.installed[r.Key], found = r, true
-		}
 	}
-	return found, nil
+	if err = errors.Join(err, after.write(shared, false)); err != nil {
+		return false, fmt.Errorf("recording the downloaded modules: %w", err)
+	}
+	if found {
+		return true, nil
+	}
+	return false, refused
+}
+
+// read returns the modules in Downloads. It returns none if their installation did not finish: a plan with half a module
+// would remove everything that the missing files define.
+func (d *downloads) read() (all manifest, finished bool) {
+	var file manifestFile
+	text, err := os.ReadFile(manifestPath(d.inDir(d.Downloads)))
+	if all = (manifest{}); err != nil || json.Unmarshal(text, &file) != nil || file.Installing {
+		return all, false
+	}
+	for _, r := range file.Modules {
+		for _, dir := range []string{installDir, physical(d.inDir(d.Downloads))} {
+			if _, rest, ok := strings.Cut(r.Dir, dir+"/modules/"); ok {
+				r.Dir = filepath.Join(d.Downloads, "modules", rest)
+			}
+		}
+		all[r.Key] = r
+	}
+	return all, true
 }

@@ -7,7 +7,6 @@
 package module
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -24,30 +23,52 @@ import (
 // compiledDir has the compiled modules.
 const compiledDir = "modules"
 
-// Config configures Write. Dir and Steps are required.
+// Config configures Write. Dir, Private, Downloads and Steps are required.
 type Config struct {
-	// Dir is the directory in which OpenTofu runs, and DataDir its TF_DATA_DIR relative to Dir.
-	Dir, DataDir string
+	// Root is the user's root module, or "". Dir is the directory in which OpenTofu runs: Root, a copy of it, or else Private.
+	// Dir and Private must not contain links.
+	Root, Dir string
+	// Private is the directory for generated files. See GeneratedDir and DataDir.
+	Private string
+	// Downloads is the directory that has the downloaded modules below modules/, such as .terraform. It is absolute, or
+	// relative to Dir.
+	Downloads string
 	// SetupDir is the directory of the setup, and CallerDir the one where relative names of files start.
 	SetupDir, CallerDir string
 	// Steps are the modules for steps and handlers.
 	Steps circuit.Modules
-	// Options are those for every module. Write sets Folder, Root, Called, Nodes and Logins.
+	// Options are those for every module. Write sets Folder, InProject, Up, Root, Called, Nodes and Logins.
 	Options tfgen.CircuitOptions
 	// Nodes returns the nodes of the setup. It is called if hosts may refer to them.
 	Nodes func() (map[string]tfgen.CircuitNode, error)
 	// Instances returns the keys of a resource in the state. The module is "" or "module.NAME…", without keys.
 	Instances func(module, resource string) []string
-	// Cache is the directory where downloaded modules are kept. If it is empty, they are not. If Upgrade is set, they
-	// are downloaded again.
-	Cache   string
+	// Upgrade downloads all modules again.
 	Upgrade bool
-	// Use is called before the cache is read, and keeps other runs from changing it. It can be nil.
+	// Use is called before Downloads is used. It creates that directory, and keeps other runs from changing it.
 	Use func() error
-	// Install runs OpenTofu with these arguments in Dir, to download the modules that are not in a
-	// local directory. Its error contains the output of OpenTofu. If Install is nil, these modules
-	// are left out.
-	Install func(args ...string) error
+	// Install runs tofu.Runner.InitModules in Dir with this TF_DATA_DIR. Its error contains the output of OpenTofu.
+	// If Install is nil, modules that are not in a local directory are left out.
+	Install func(dataDir string) error
+}
+
+// GeneratedDir returns the directory of the files that are generated for the root module. OpenTofu must find them in Dir.
+func (c *Config) GeneratedDir() string {
+	if c.Root == "" {
+		return c.Private
+	}
+	return filepath.Join(c.Private, circuit.GeneratedDir)
+}
+
+// DataDir returns the TF_DATA_DIR with which OpenTofu finds the compiled modules.
+func (c *Config) DataDir() string { return filepath.Join(c.Private, "tofu") }
+
+// compiled returns the directory of a compiled module as OpenTofu sees it.
+func (c *Config) compiled(key string) string {
+	if c.Root == "" {
+		return path.Join(compiledDir, key)
+	}
+	return path.Join(c.Private, compiledDir, key)
 }
 
 // Tree is the configuration of a root module and of the modules below it.
@@ -55,22 +76,14 @@ type Tree struct {
 	Config
 	// Modules are those with circuits or circuit files. The root module is the first.
 	Modules []tfgen.Module
-	// Generated has the files of all modules. Their names are relative to Dir.
+	// Generated has the files of all modules. They have the names by which OpenTofu reads them.
 	Generated []tfgen.Generated
 
 	files   circuit.Program   // has the files of all modules
 	folders map[string]string // the directories as OpenTofu sees them, by the directory in the names of files
-	records []record
+	records manifest
 
 	downloads downloads
-}
-
-// record is an entry of modules.json.
-type record struct {
-	Key     string
-	Source  string
-	Version string `json:",omitempty"`
-	Dir     string
 }
 
 // called is a module that is being compiled.
@@ -95,12 +108,13 @@ func (t *Tree) Files() *circuit.Program { return &t.files }
 // Write compiles the circuits of the root module and of all modules that it calls. The error is a
 // circuit.Diagnostics if a circuit is wrong.
 func (t *Tree) Write(root *circuit.Program) error {
-	installed := map[string]record{}
+	t.Options.InProject = t.Root != ""
+	t.downloads = downloads{Config: &t.Config, installed: manifest{}}
 	for {
-		t.Modules, t.Generated, t.records = nil, nil, []record{{Dir: "."}}
+		t.Modules, t.Generated, t.records = nil, nil, manifest{"": {Dir: "."}}
 		t.files, t.folders = circuit.Program{}, map[string]string{}
-		t.downloads = downloads{Config: &t.Config, installed: installed, missing: map[string]bool{}, cacheNames: map[string]string{}}
-		if err := t.link(root); err != nil {
+		t.downloads.missing = nil
+		if err := t.locate(root); err != nil {
 			return fmt.Errorf("writing the circuits: %w", err)
 		}
 		m := &called{program: root}
@@ -113,23 +127,14 @@ func (t *Tree) Write(root *circuit.Program) error {
 		if err := t.save(); err != nil {
 			return fmt.Errorf("writing the circuits: %w", err)
 		}
-		if err := t.downloads.cache(); err != nil {
-			return fmt.Errorf("caching the modules that OpenTofu downloaded: %w", err)
-		}
 		if t.Install == nil || len(t.downloads.missing) == 0 {
 			return nil
 		}
-		refused := t.Install(installArgs...)
-		if found, err := t.downloads.read(); err != nil || !found {
-			return errors.Join(refused, err)
+		if found, err := t.downloads.install(t.records); !found {
+			return err
 		}
-		// OpenTofu refuses circuits. Once the modules that it has downloaded are compiled, it refuses only real errors.
 	}
 }
-
-// installArgs make OpenTofu download modules. If a module has an error, such as a circuit, "tofu get" does not list the
-// modules that it downloaded, but "tofu init" does. It finds no providers in /dev/null, so that it installs none.
-var installArgs = []string{"init", "-no-color", "-input=false", "-backend=false", "-plugin-dir=/dev/null"}
 
 // prepare reads the modules that a module calls, and writes its login module. needs are the
 // variables that the login module needs, or nil.
@@ -142,12 +147,16 @@ func (t *Tree) prepare(m *called) (needs []string, err error) {
 	m.options = t.Options
 	m.options.Folder, m.options.Called, m.options.Logins = t.Folder, !isRoot, map[string][]string{}
 	if !isRoot {
-		m.options.Dir = path.Join(compiledDir, m.key)
-		m.options.Root = t.Folder(t.Modules[0].Program.Files[0].Name)
+		if m.options.Up, err = filepath.Rel(t.inDir(t.compiled(m.key)), t.Dir); err != nil {
+			return nil, err
+		}
+		if m.options.Root = "."; t.Root == "" {
+			m.options.Root = t.Folder(t.Modules[0].Program.Files[0].Name)
+		}
 	}
 	for _, f := range m.program.Files {
 		for _, item := range f.Items {
-			if item.Type != "module" || len(item.Labels) != 1 {
+			if item.Type != "module" || len(item.Labels) != 1 || !f.IsOverride() && isOverridden(m.program, item.Labels[0]) {
 				continue
 			}
 			if err := t.call(m, f, item); err != nil {
@@ -168,11 +177,20 @@ func (t *Tree) prepare(m *called) (needs []string, err error) {
 	}
 	logins, needs := tfgen.Logins(m.program, m.options)
 	if needs != nil {
-		dir := path.Join(compiledDir, m.key, "logins")
+		dir := path.Join(t.compiled(m.key), "logins")
 		t.add(dir, logins)
-		t.records = append(t.records, record{Key: loginKey(m.key), Source: "./logins", Dir: dir})
+		t.records[loginKey(m.key)] = record{Source: "./logins", Dir: dir}
 	}
 	return needs, nil
+}
+
+// isOverridden reports whether an override file has another source for a module block.
+func isOverridden(p *circuit.Program, name string) bool {
+	return slices.ContainsFunc(p.Files, func(f *circuit.File) bool {
+		return f.IsOverride() && slices.ContainsFunc(f.Items, func(i circuit.Item) bool {
+			return i.Type == "module" && slices.Equal(i.Labels, []string{name}) && i.Argument("source") != nil
+		})
+	})
 }
 
 // compile compiles the circuits of a module, and those of the modules that it calls.
@@ -187,7 +205,7 @@ func (t *Tree) compile(m *called) error {
 		}
 		dir := ""
 		if m.key != "" {
-			dir = path.Join(compiledDir, m.key)
+			dir = t.compiled(m.key)
 		}
 		t.add(dir, generated...)
 	}
@@ -283,36 +301,34 @@ func (t *Tree) call(m *called, f *circuit.File, item circuit.Item) (err error) {
 		return circuit.Diagnostics{t.files.Diagnose(argument.Range, "", format, args...)}
 	}
 	inner := &called{key: key, block: item, above: append(slices.Clip(m.above), m.dir)}
-	r := record{Key: key, Source: source}
+	r := record{Source: source}
 	if constant && isLocal(source) {
-		from := m.dir
-		if m.key == "" {
-			from = t.absolute(filepath.Dir(f.Name))
-		}
-		inner.name, inner.dir = filepath.Join(filepath.Dir(f.Name), source), filepath.Join(from, source)
-		r.Dir, r.Source = tfgen.Join(t.Folder(f.Name), source), normal(source)
+		r.Dir, r.Source = t.resolve(t.Options.Join(t.Folder(f.Name), source)), normal(source)
+		inner.name, inner.dir = filepath.Join(filepath.Dir(f.Name), source), physical(t.inDir(r.Dir))
 		if info, err := os.Stat(inner.dir); err != nil || !info.IsDir() {
 			return problem("module %q: there is no directory %q", item.Labels[0], inner.name)
 		}
 	} else {
-		if t.Use != nil {
-			if err := t.Use(); err != nil {
-				return err
-			}
-		}
 		var ok bool
-		if r, ok = t.downloads.find(key, item); !ok {
+		if r, ok = t.downloads.installed[key]; !ok {
+			t.downloads.missing = append(t.downloads.missing, key)
 			return nil
 		}
 		// The name has the directory within the package, so that "../beside" does not mean one of the user's directories.
-		inner.name, inner.dir = address(key)+strings.TrimPrefix(r.Dir, t.downloads.dir(key)), t.inDir(r.Dir)
+		inner.name, inner.dir = address(key)+strings.TrimPrefix(r.Dir, filepath.Join(t.Downloads, "modules", key)), physical(t.inDir(r.Dir))
 		if isLocal(r.Source) { // "./${var.kind}"
 			// OpenTofu has followed the links of Dir, but states must not contain the directories of this machine.
-			if m.key == "" || hasCircuits(m.program) {
-				r.Dir = path.Join(m.options.Dir, r.Source)
-			} else {
-				r.Dir = tfgen.Join(t.Folder(f.Name), r.Source)
+			switch {
+			case m.key == "":
+				r.Dir = path.Clean(r.Source)
+			case hasCircuits(m.program):
+				if r.Dir, err = filepath.Rel(t.Dir, t.inDir(path.Join(t.compiled(m.key), r.Source))); err != nil {
+					return err
+				}
+			default:
+				r.Dir = t.Options.Join(t.Folder(f.Name), r.Source)
 			}
+			r.Dir = t.resolve(r.Dir)
 			inner.name = t.SourcePath(r.Dir)
 		}
 	}
@@ -329,10 +345,10 @@ func (t *Tree) call(m *called, f *circuit.File, item circuit.Item) (err error) {
 		}
 		m.calls = append(m.calls, inner)
 		if hasCircuits(inner.program) {
-			r.Dir = path.Join(compiledDir, key)
+			r.Dir = t.compiled(key)
 		}
 	}
-	t.records = append(t.records, r)
+	t.records[key] = r
 	return nil
 }
 
@@ -378,14 +394,13 @@ func (t *Tree) absolute(name string) string {
 	return filepath.Join(t.CallerDir, name)
 }
 
-func (c *Config) manifest() string {
-	return c.inDir(filepath.Join(c.DataDir, "modules", "modules.json"))
-}
-
 // save writes the configuration, and the list of the modules.
 func (t *Tree) save() error {
 	for _, g := range t.Generated {
-		file := t.inDir(g.Name)
+		file := g.Name
+		if !filepath.IsAbs(file) {
+			file = filepath.Join(t.GeneratedDir(), file)
+		}
 		if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 			return err
 		}
@@ -393,15 +408,5 @@ func (t *Tree) save() error {
 			return err
 		}
 	}
-	if len(t.records) == 1 {
-		return nil
-	}
-	text, err := json.Marshal(map[string]any{"Modules": t.records})
-	if err != nil {
-		return err
-	}
-	if err := os.MkdirAll(filepath.Dir(t.manifest()), 0o700); err != nil {
-		return err
-	}
-	return os.WriteFile(t.manifest(), text, 0o600)
+	return t.records.write(t.DataDir(), false)
 }

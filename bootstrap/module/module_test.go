@@ -12,9 +12,17 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 	"fediversity.eu/tf-hosts/tfgen"
 )
+
+func TestMain(m *testing.M) {
+	if tofu.IsLauncher() {
+		os.Exit(tofu.Launch())
+	}
+	m.Run()
+}
 
 func TestFolderName(t *testing.T) {
 	const hash = "/nix/store/0c3k3h0p2v5x8zqsb4i1l7m9nfd6gj2a-"
@@ -57,7 +65,7 @@ func commit(t *testing.T, repository, tag string, files map[string]string) (sour
 }
 
 // writeTree writes the configuration of a directory with the real OpenTofu, and returns the circuits in its modules.
-// installs is the number of times that OpenTofu downloaded modules.
+// installs is the number of times that OpenTofu checked the modules.
 func writeTree(t *testing.T, root, cache string, upgrade bool) (tree *Tree, circuits []string, installs int, err error) {
 	t.Helper()
 	engine := tofutest.Engine(t)
@@ -70,18 +78,27 @@ func writeTree(t *testing.T, root, cache string, upgrade bool) (tree *Tree, circ
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	tofu := func(args ...string) error {
-		cmd := exec.Command(engine.Path, args...)
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "TF_DATA_DIR=data", "CHECKPOINT_DISABLE=1")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("tofu %s: %w: %s", args[0], err, out)
-		}
-		return nil
+	runner, err := tofu.NewRunner(engine, dir, dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	caller, err := filepath.Abs(root)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var stderr strings.Builder
+	call := func(dataDir string) tofu.Call {
+		stderr.Reset()
+		return tofu.Call{Env: append(os.Environ(), "TF_DATA_DIR="+dataDir), Stderr: &stderr}
 	}
 	tree = &Tree{Config: Config{
-		Dir: dir, DataDir: "data", SetupDir: root, CallerDir: root, Steps: steps.CircuitModules(), Cache: cache, Upgrade: upgrade,
+		Dir: dir, Private: dir, Downloads: "data", SetupDir: caller, CallerDir: caller, Steps: steps.CircuitModules(), Upgrade: upgrade,
 		Options: tfgen.CircuitOptions{Unchained: true, Source: "example.com/a/conn3x"}, // which nobody can download
-		Install: func(args ...string) error { installs++; return tofu(args...) },
+		Use:     func() error { return link(cache, filepath.Join(dir, "data")) },
+		Install: func(dataDir string) error {
+			installs++
+			return fmt.Errorf("%w: %s", runner.InitModules(t.Context(), call(dataDir)), &stderr)
+		},
 	}}
 	if err := tree.Write(program); err != nil {
 		return tree, nil, installs, err
@@ -91,8 +108,8 @@ func writeTree(t *testing.T, root, cache string, upgrade bool) (tree *Tree, circ
 			circuits = append(circuits, strings.TrimSpace(m.Address+" "+c.Name))
 		}
 	}
-	if err := tofu("providers"); err != nil { // OpenTofu compares the sources with modules.json
-		t.Error(err)
+	if err := runner.Print(t.Context(), call(tree.DataDir()), []string{"providers"}); err != nil { // OpenTofu compares the sources with modules.json
+		t.Error(err, &stderr)
 	}
 	return tree, circuits, installs, nil
 }
@@ -110,12 +127,6 @@ func TestDownloadedModules(t *testing.T) {
 		"beside/main.tf":     fmt.Sprintf(ready, "beside"),
 		"beside/versions.tf": "terraform {\n  required_version = \">= 1\"\n}\n",
 	}) + "//sub"
-	// Nothing may be written through a link in a package.
-	foreign := filepath.Join(t.TempDir(), "file")
-	if err := os.Symlink(foreign, filepath.Join(repository, recordFile)); err != nil {
-		t.Fatal(err)
-	}
-	commit(t, repository, "v1a", nil)
 	call := func(name, source string) string {
 		return "module \"" + name + "\" {\n  source = \"" + source + "\"\n}\n"
 	}
@@ -126,17 +137,14 @@ func TestDownloadedModules(t *testing.T) {
 		if err != nil {
 			t.Errorf("%s: %v", what, err)
 		} else if !slices.Equal(got, names) || n != installs {
-			t.Errorf("%s: OpenTofu downloaded modules %d times, and the circuits are %q; want %d and %q", what, n, got, installs, names)
+			t.Errorf("%s: OpenTofu checked the modules %d times, and the circuits are %q; want %d and %q", what, n, got, installs, names)
 		}
 	}
 	want("the first run", 1, false, "module.outer outer", "module.outer.module.inner inner", "module.outer.module.beside beside")
 	commit(t, repository, "v2", map[string]string{"beside/main.tf": fmt.Sprintf(ready, "newer")})
-	want("the second run", 0, false, "module.outer outer", "module.outer.module.inner inner", "module.outer.module.beside beside")
+	want("the second run", 2, false, "module.outer outer", "module.outer.module.inner inner", "module.outer.module.beside beside")
 	want("an upgrade", 1, true, "module.outer outer", "module.outer.module.inner inner", "module.outer.module.beside newer")
-	want("after the upgrade", 0, false, "module.outer outer", "module.outer.module.inner inner", "module.outer.module.beside newer")
-	if _, err := os.Stat(foreign); err == nil {
-		t.Error("tf-hosts wrote through a link in a module")
-	}
+	want("after the upgrade", 2, false, "module.outer outer", "module.outer.module.inner inner", "module.outer.module.beside newer")
 
 	broken := t.TempDir()
 	for what, row := range map[string]struct{ source, want string }{
@@ -253,83 +261,22 @@ module "plain" {
 	}
 }
 
-// TestCacheOfAHostileModule: a module can contain a link with the name of the file that the cache adds to it.
-func TestCacheOfAHostileModule(t *testing.T) {
-	dir := t.TempDir()
-	write(t, dir, map[string]string{"data/modules/m/main.tf": "", "bashrc": "mine", "cache/x": ""})
-	if err := os.Symlink(filepath.Join(dir, "bashrc"), filepath.Join(dir, "data/modules/m", recordFile)); err != nil {
+// A run is killed while OpenTofu replaces a module. With half of the module, a plan would remove what the rest defines.
+func TestKilledDownloadLeavesNoHalfModule(t *testing.T) {
+	root, cache := t.TempDir(), t.TempDir()
+	source := commit(t, t.TempDir(), "v1", map[string]string{"a.tf": fmt.Sprintf(ready, "a"), "b.tf": fmt.Sprintf(ready, "b")})
+	write(t, root, map[string]string{"main.tf": "module \"m\" {\n  source = \"" + source + "\"\n}\n"})
+	tree, want, _, err := writeTree(t, root, cache, false)
+	if err != nil {
 		t.Fatal(err)
 	}
-	tree := &downloads{Config: &Config{Dir: dir, DataDir: "data", Cache: filepath.Join(dir, "cache")}}
-	tree.installed, tree.cacheNames = map[string]record{"m": {Dir: "data/modules/m"}}, map[string]string{"m": "module-1"}
-	if err := tree.cache(); err != nil {
-		t.Error(err)
+	tree.Install = func(string) error {
+		return errors.Join(os.Remove(filepath.Join(cache, "modules/m/b.tf")), &tofu.ExitError{Command: "init", Code: 137})
 	}
-	if text, err := os.ReadFile(filepath.Join(dir, "bashrc")); err != nil || string(text) != "mine" {
-		t.Errorf("the file that the link leads to has %q, %v", text, err)
+	if err := tree.Write(tree.Modules[0].Program); err == nil {
+		t.Error("the killed download succeeded")
 	}
-	if _, cached := tree.cached("m"); !cached {
-		t.Error("the module is not cached")
-	}
-}
-
-// TestUpgradeNeverLeavesHalfAModule: a run that is killed while it replaces a cached module leaves the old one, the new
-// one or none.
-func TestUpgradeNeverLeavesHalfAModule(t *testing.T) {
-	dir := t.TempDir()
-	files := map[string]string{}
-	for i := range 2000 {
-		files[fmt.Sprintf("cache/module-1/%d.tf", i)] = ""
-	}
-	files["cache/module-1/"+recordFile] = "{}"
-	files["data/modules/m/new.tf"] = ""
-	write(t, dir, files)
-	half, done := make(chan int, 1), make(chan struct{})
-	go func() {
-		least := 2001
-		for {
-			select {
-			case <-done:
-				half <- least
-				return
-			default:
-			}
-			d, err := os.Open(filepath.Join(dir, "cache/module-1"))
-			if err != nil {
-				continue
-			}
-			found, err := d.Readdirnames(-1)
-			opened, err2 := d.Stat()
-			now, err3 := os.Stat(d.Name())
-			if errors.Join(err, err2, err3, d.Close()) == nil && os.SameFile(opened, now) && len(found) > 2 {
-				least = min(least, len(found))
-			}
-		}
-	}()
-	tree := &downloads{Config: &Config{Dir: dir, DataDir: "data", Cache: filepath.Join(dir, "cache"), Upgrade: true}}
-	tree.installed, tree.cacheNames = map[string]record{"m": {Dir: "data/modules/m"}}, map[string]string{"m": "module-1"}
-	err := tree.cache()
-	close(done)
-	if least := <-half; err != nil || least != 2001 {
-		t.Errorf("the cached module had %d of 2001 files, %v", least, err)
-	}
-	if found, err := os.ReadDir(filepath.Join(dir, "cache")); err != nil || len(found) != 1 {
-		t.Errorf("the cache has %v, %v, want one module", found, err)
-	}
-}
-
-// TestCacheBesideAFailedDownload: another run caches a module that this run could not download completely.
-func TestCacheBesideAFailedDownload(t *testing.T) {
-	dir := t.TempDir()
-	write(t, dir, map[string]string{"data/modules/half/a.tf": "", "cache/module-1/" + recordFile: `{"Dir": "."}`})
-	tree := &downloads{Config: &Config{Dir: dir, DataDir: "data", Cache: filepath.Join(dir, "cache")}}
-	tree.installed, tree.cacheNames = map[string]record{}, map[string]string{"half": "module-1", "new": "module-1"}
-	for _, c := range []struct {
-		key  string
-		want bool
-	}{{"half", false}, {"new", true}, {"new", true}} {
-		if _, got := tree.cached(c.key); got != c.want {
-			t.Errorf("cached(%q) = %v, want %v", c.key, got, c.want)
-		}
+	if _, got, _, err := writeTree(t, root, cache, false); err != nil || !slices.Equal(got, want) {
+		t.Errorf("the next run has the circuits %q, want %q; %v", got, want, err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // adoptPoll is how often to check whether a tofu has ended that is not a child of this process.
@@ -24,7 +25,7 @@ func (s *State) adopt(ctx context.Context) (adopted bool, err error) {
 	if !s.Verb.Writes || run == nil || run.Port == 0 || run.BootID != s.dir.Run.BootID {
 		return false, nil
 	}
-	pid, err := workdir.FindTofu(run.RunID, run.Engine)
+	pid, err := tofu.FindProcess(run.RunID, run.Engine)
 	if err != nil || pid == 0 {
 		return false, err
 	}
@@ -57,10 +58,7 @@ func (s *State) serveUntilEnd(ctx context.Context, upstream relay.Upstream, run 
 	})
 	interrupt := sync.OnceValue(func() error {
 		r.Interrupted()
-		if err := syscall.Kill(pid, syscall.SIGINT); err != nil && !errors.Is(err, syscall.ESRCH) {
-			return fmt.Errorf("interrupting tofu (pid %d): %w", pid, err)
-		}
-		return nil
+		return tofu.Interrupt(pid, workdir.RunPath(s.dir.Path, run.RunID))
 	})
 	tick := time.NewTicker(adoptPoll)
 	defer tick.Stop()
@@ -77,7 +75,7 @@ func (s *State) serveUntilEnd(ctx context.Context, upstream relay.Upstream, run 
 			err = interrupt()
 		}
 		if err == nil {
-			pid, err = workdir.FindTofu(run.RunID, run.Engine)
+			pid, err = tofu.FindProcess(run.RunID, run.Engine)
 		}
 	}
 	if err != nil { // the tofu may still be running and need its lock

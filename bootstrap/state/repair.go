@@ -30,7 +30,7 @@ func (s *State) repair(ctx context.Context, sit situation) (situation, error) {
 		}
 		return sit, nil
 	}
-	if err := errors.Join(s.records.collect(), s.dir.Sweep()); err != nil {
+	if err := errors.Join(s.dir.Salvage(), s.records.collect(), s.dir.Sweep()); err != nil {
 		return sit, err
 	}
 	file := s.records.localFile()

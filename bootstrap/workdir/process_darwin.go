@@ -1,13 +1,9 @@
 package workdir
 
 import (
-	"errors"
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"regexp"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 )
@@ -36,32 +32,4 @@ func startOf(pid int) (start uint64, ended bool, err error) {
 	}
 	const zombie = 5 // SZOMB in sys/proc.h
 	return uint64(info.Proc.P_starttime.Nano()), info.Proc.P_stat == zombie, nil
-}
-
-// processesIn returns the processes whose working directory has this name, as far as this user can
-// see them.
-func processesIn(name string) ([]process, error) {
-	// -w prints no warnings. The exit code is 1 if lsof could not see a process.
-	out, err := exec.Command("lsof", "-w", "-d", "cwd", "-F", "pcn").Output()
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) {
-		return nil, err
-	}
-	var found []process
-	var p process
-	for line := range strings.Lines(string(out)) {
-		switch value := strings.TrimSpace(line[1:]); line[0] {
-		case 'p':
-			if p.pid, err = strconv.Atoi(value); err != nil {
-				return nil, fmt.Errorf("reading the output of lsof: %w", err)
-			}
-		case 'c':
-			p.program = value
-		case 'n':
-			if filepath.Base(value) == name {
-				found = append(found, p)
-			}
-		}
-	}
-	return found, nil
 }

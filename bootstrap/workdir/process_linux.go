@@ -37,7 +37,7 @@ func (r *Run) lookUp() error {
 
 // startOf returns when a process started, and whether it has ended and only waits to be reaped.
 func startOf(pid int) (start uint64, ended bool, err error) {
-	stat, err := os.ReadFile(processFile(pid, "stat"))
+	stat, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
 		return 0, false, err
 	}
@@ -57,36 +57,4 @@ func parseStat(stat string) (start uint64, zombie bool, err error) {
 		return 0, false, fmt.Errorf("reading the start time of a process: %w", err)
 	}
 	return start, fields[0] == "Z" || fields[0] == "X", nil
-}
-
-// processesIn returns the processes whose working directory has this name, as far as this user can
-// see them.
-func processesIn(name string) ([]process, error) {
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil, err
-	}
-	var found []process
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		if dir, err := readLink(pid, "cwd"); err != nil || filepath.Base(dir) != name {
-			continue
-		}
-		if program, err := readLink(pid, "exe"); err == nil {
-			found = append(found, process{pid, program})
-		}
-	}
-	return found, nil
-}
-
-func readLink(pid int, name string) (string, error) {
-	path, err := os.Readlink(processFile(pid, name))
-	return strings.TrimSuffix(path, " (deleted)"), err // a program may have been upgraded meanwhile
-}
-
-func processFile(pid int, name string) string {
-	return filepath.Join("/proc", strconv.Itoa(pid), name)
 }

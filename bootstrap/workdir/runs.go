@@ -94,29 +94,7 @@ func (r Run) process() (int, error) {
 	case !errors.Is(syscall.Kill(r.PID, 0), syscall.ESRCH): // hidden by the mount option hidepid
 		return r.PID, nil
 	}
-	return FindTofu(r.RunID, "")
-}
-
-// FindTofu returns the PID of the tofu that an earlier run started, or 0 if it has ended. It
-// recognises the process by its directory, which is named after the run, and by its executable:
-// engine, or one with the name of an engine, since engine may be a wrapper that executes another.
-func FindTofu(runID, engine string) (int, error) {
-	processes, err := processesIn(runID)
-	if err != nil {
-		return 0, fmt.Errorf("looking for a running tofu: %w", err)
-	}
-	for _, p := range processes {
-		if engine != "" && p.program == engine || tofu.IsEngine(p.program) { // not a provisioner or a plugin
-			return p.pid, nil
-		}
-	}
-	return 0, nil
-}
-
-// process is a running program.
-type process struct {
-	pid     int
-	program string
+	return tofu.FindProcess(r.RunID, "")
 }
 
 // runFile holds, in the directory of a run, the identity of the run.
@@ -134,30 +112,34 @@ func readRun(path string) (run Run, ok bool) {
 	return run, err == nil && json.Unmarshal(b, &run) == nil
 }
 
+// Spool is a directory in the directory of a run, for secrets that must not outlive the run.
+const Spool = "spool"
+
 // runsKept is how long the directory of a run is kept.
 const runsKept = 14 * 24 * time.Hour
 
-// Sweep removes what old and dead runs left behind. A writing run must have copied their
-// states into the journal before.
-func (d *Dir) Sweep() error {
-	return errors.Join(d.sweepInits(), d.sweepRuns()) // sweepInits comes first, because it reads the directories of the runs
-}
-
-// sweepRuns removes the directories of old runs, except those of runs that are alive or that
+// Sweep removes the directories of old runs, except those of runs that are alive or that
 // have a state that is not in the journal yet.
-func (d *Dir) sweepRuns() error {
+func (d *Dir) Sweep() error {
 	entries, err := os.ReadDir(filepath.Join(d.Path, "runs"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("removing old runs: %w", err)
 	}
 	for _, e := range entries {
+		path := RunPath(d.Path, e.Name())
+		if spool := filepath.Join(path, Spool); exists(spool) {
+			if run, ok := readRun(path); ok && d.Run.WhyAlive(run, !d.Run.sees(run)) == "" {
+				if err := os.RemoveAll(spool); err != nil {
+					return fmt.Errorf("removing the secrets of a killed run: %w", err)
+				}
+			}
+		}
 		stamp, _, _ := strings.Cut(e.Name(), "-")
 		started, err := time.Parse(runStamp, stamp)
 		if err != nil || d.Started.Sub(started) < runsKept {
 			continue
 		}
-		path := runPath(d.Path, e.Name())
-		if _, err := os.Stat(filepath.Join(path, ErroredState)); err == nil {
+		if exists(filepath.Join(path, ErroredState)) || exists(filepath.Join(path, applyFile)) {
 			continue
 		}
 		if run, ok := readRun(path); ok && d.Run.sees(run) && d.Run.WhyAlive(run, false) != "" {
@@ -168,41 +150,4 @@ func (d *Dir) sweepRuns() error {
 		}
 	}
 	return nil
-}
-
-// tempInit begins the name of an unfinished init. The ID of the run follows.
-const tempInit = ".tmp-"
-
-// TempInit creates the directory in which an init is prepared until it is renamed.
-func (d *Dir) TempInit() (string, error) {
-	return os.MkdirTemp(Inits(d.Path), tempInit+d.Run.RunID+"-")
-}
-
-// sweepInits removes the unfinished inits of dead runs, and old ones that name no run.
-func (d *Dir) sweepInits() error {
-	entries, err := os.ReadDir(Inits(d.Path))
-	if err != nil {
-		return fmt.Errorf("removing unfinished inits: %w", err)
-	}
-	for _, e := range entries {
-		if !strings.HasPrefix(e.Name(), ".") || !d.isAbandoned(e) {
-			continue
-		}
-		if err := os.RemoveAll(filepath.Join(Inits(d.Path), e.Name())); err != nil {
-			return fmt.Errorf("removing unfinished inits: %w", err)
-		}
-	}
-	return nil
-}
-
-func (d *Dir) isAbandoned(e fs.DirEntry) bool {
-	if id, ok := strings.CutPrefix(e.Name(), tempInit); ok {
-		if end := strings.LastIndexByte(id, '-'); end > 0 {
-			if run, ok := readRun(runPath(d.Path, id[:end])); ok && d.Run.WhyAlive(run, false) == "" {
-				return true
-			}
-		}
-	}
-	info, err := e.Info()
-	return err == nil && d.Started.Sub(info.ModTime()) >= runsKept
 }

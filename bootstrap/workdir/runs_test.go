@@ -22,7 +22,7 @@ func TestSweep(t *testing.T) {
 	dead.StartTime++
 	const old = "20260101T000000.000Z-"
 	run := func(name string, id *Run) string {
-		d := &Dir{RunPath: runPath(path, name)}
+		d := &Dir{RunPath: RunPath(path, name)}
 		if err := MakePrivate(d.RunPath); err != nil {
 			t.Fatal(err)
 		}
@@ -43,20 +43,11 @@ func TestSweep(t *testing.T) {
 		t.Fatal(err)
 	}
 	run("20991231T000000.000Z-young", &dead)
-	unfinished := func(name string, age time.Duration) {
-		dir := filepath.Join(Inits(path), name)
-		then := time.Now().Add(-age)
-		if err := MakePrivate(filepath.Join(dir, "data")); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Chtimes(dir, then, then); err != nil {
+	for _, name := range []string{old + "living", "20991231T000000.000Z-young"} {
+		if err := MakePrivate(filepath.Join(RunPath(path, name), Spool)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	unfinished(tempInit+old+"dead-1", 0)
-	unfinished(tempInit+old+"living-1", 0)
-	unfinished(tempInit+"123", 0)
-	unfinished(tempInit+"124", 2*runsKept)
 
 	d, err := Open(t.Context(), path, Options{Verb: "plan", Notice: func(m string) { t.Error(m) }})
 	if err != nil {
@@ -77,8 +68,8 @@ func TestSweep(t *testing.T) {
 	if diff := cmp.Diff([]string{"errored", "living", "20991231T000000.000Z-young"}, list(filepath.Join(path, "runs"))); diff != "" {
 		t.Errorf("runs (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff([]string{tempInit + "123", tempInit + "living-1"}, list(Inits(path))); diff != "" {
-		t.Errorf("unfinished inits (-want +got):\n%s", diff)
+	if left, _ := filepath.Glob(filepath.Join(RunPath(path, "*"), Spool)); len(left) != 1 || !strings.Contains(left[0], "living") {
+		t.Errorf("secrets are left in %q, want only those of the living run", left)
 	}
 	if err := os.Remove(errored); err != nil {
 		t.Fatal(err)

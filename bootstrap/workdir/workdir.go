@@ -8,8 +8,9 @@
 //	terraform.tfstate.migrated  its last version before it was moved to the backend
 //	salvage/         what belonged to lost states that were given up
 //	runs/ID/         configuration, TF_DATA_DIR, plan and output of one run
-//	init/HASH/       the cached result of "tofu init"
+//	init/            providers, and the cached results of "tofu init"
 //	init/modules.lock           held by the runs that use downloaded modules
+//	project/         the copy of a root module in which OpenTofu cannot run
 //	roots/           GC roots of the systems that were built here
 //	planned/ID.json  the systems that a plan built, until an apply supersedes it
 //	packages/        the packages of the systems on the hosts
@@ -63,9 +64,8 @@ func Packages(path string) string { return filepath.Join(path, "packages") }
 // Inits returns the directory of the cached results of "tofu init".
 func Inits(path string) string { return filepath.Join(path, "init") }
 
-// ErroredState is the file in the directory of a run to which OpenTofu writes a state that
-// it could not store.
-const ErroredState = "errored.tfstate"
+// Projects returns the directory of the copies of root modules.
+func Projects(path string) string { return filepath.Join(path, "project") }
 
 // MakePrivate creates a directory that only this user can enter, with its parents.
 func MakePrivate(path string) error {
@@ -122,7 +122,7 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &Dir{Path: path, Run: run, RunPath: runPath(path, run.RunID), Started: now}
+	d := &Dir{Path: path, Run: run, RunPath: RunPath(path, run.RunID), Started: now}
 	for _, dir := range []string{path, Inits(path), d.RunPath} {
 		if err := MakePrivate(dir); err != nil {
 			return nil, err
@@ -133,7 +133,7 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 	}
 	if !opts.Writes {
 		// If a CI system only makes plans, no other run cleans up.
-		if err := d.Sweep(); err != nil && opts.Notice != nil {
+		if err := errors.Join(d.Salvage(), d.Sweep()); err != nil && opts.Notice != nil {
 			opts.Notice(err.Error())
 		}
 		return d, nil
@@ -199,4 +199,5 @@ func newRunID(now time.Time) string {
 	return now.UTC().Format(runStamp) + "-" + strings.ToLower(rand.Text()[:8])
 }
 
-func runPath(path, id string) string { return filepath.Join(path, "runs", id) }
+// RunPath returns the directory of a run.
+func RunPath(path, id string) string { return filepath.Join(path, "runs", id) }

@@ -35,6 +35,9 @@ func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 circuits, it runs the steps that have changed. It does not ask first, unless you
 use --ask.
 
+If the plan destroys or replaces one of your own OpenTofu resources, it asks on
+a terminal. Elsewhere, such a plan needs -auto-approve or a PLAN-FILE.
+
 If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. A node that fails does not stop the others. The next apply
 deploys it again.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -44,5 +44,5 @@ func circuitSources(ctx context.Context, p *program, paths []string) ([]circuit.
 	case len(s.Circuits) == 0:
 		return nil, err
 	}
-	return bootstrap.CircuitSources(s, p.dir)
+	return workspace.CircuitSources(s, p.dir)
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -16,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap/module"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -55,7 +55,11 @@ func runCircuitValidate(ctx context.Context, p *program, noTofu bool, args []str
 		return fmt.Errorf("creating a directory for OpenTofu: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	tree := treeToCheck(ctx, p.env, parsed, dir, p.dir)
+	real, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return err
+	}
+	tree := treeToCheck(ctx, p.env, parsed, real, p.dir)
 	if noTofu {
 		err = tree.Write(parsed)
 	} else {
@@ -107,7 +111,8 @@ func missingUsers(ctx context.Context, env setup.Environment, parsed *circuit.Pr
 // treeToCheck returns the configuration of circuits that is going to be checked in dir. here is the current directory.
 func treeToCheck(ctx context.Context, env setup.Environment, parsed *circuit.Program, dir, here string) *module.Tree {
 	return &module.Tree{Config: module.Config{
-		Dir: dir, DataDir: ".terraform", SetupDir: here, CallerDir: here, Steps: steps.CircuitModules(),
+		Dir: dir, Private: dir, Downloads: "data", Use: func() error { return nil },
+		SetupDir: here, CallerDir: here, Steps: steps.CircuitModules(),
 		Options: tfgen.CircuitOptions{Source: provider.Source, Unchained: true},
 		Nodes:   func() (map[string]tfgen.CircuitNode, error) { return nodesFor(ctx, env, parsed) },
 		// The items in a state do not affect whether circuits are valid.
@@ -136,24 +141,22 @@ func tofuValidates(ctx context.Context, p *program, parsed *circuit.Program, tre
 		return err
 	}
 	defer serving.Stop()
-	env := append(validateEnviron(p.environ), serving.Env)
-	run := func(args ...string) (stdout, stderr []byte, err error) {
-		var out, text bytes.Buffer
-		cmd := engine.Cmd(ctx, tofu.Command{Args: args, Dir: tree.Dir, Env: env})
-		cmd.Stdout, cmd.Stderr = &out, &text
-		err = cmd.Run()
-		return out.Bytes(), text.Bytes(), err
+	runner, err := tofu.NewRunner(engine, tree.Dir, tree.Private)
+	if err != nil {
+		return err
 	}
-	tree.Install = func(args ...string) error {
-		_, text, err := run(args...)
-		if err == nil {
-			return nil
+	// run runs a command, and adds what it has printed to its error.
+	run := func(dataDir string, command func(tofu.Call) error) error {
+		var text bytes.Buffer
+		stderr := explain.Output(&text, tree.Files(), tree.Generated, tree.SourcePaths)
+		env := append(workspace.Environ(p.environ, p.dir), serving.Env, "TF_DATA_DIR="+dataDir)
+		if err := errors.Join(command(tofu.Call{Env: env, Stderr: stderr}), stderr.Flush()); err != nil {
+			return fmt.Errorf("validating with OpenTofu: %s\n%w", bytes.TrimSpace(text.Bytes()), err)
 		}
-		var explained bytes.Buffer
-		lines := explain.Output(&explained, tree.Files(), tree.Generated, tree.SourcePaths)
-		_, _ = lines.Write(text) // it never fails
-		_ = lines.Flush()        // it never fails
-		return fmt.Errorf("downloading modules (tofu init): %w: %s", err, bytes.TrimSpace(explained.Bytes()))
+		return nil
+	}
+	tree.Install = func(dataDir string) error {
+		return run(dataDir, func(c tofu.Call) error { return runner.InitModules(ctx, c) })
 	}
 	if err := tree.Write(parsed); err != nil {
 		return err
@@ -165,34 +168,17 @@ func tofuValidates(ctx context.Context, p *program, parsed *circuit.Program, tre
 		}
 	}
 	// If init refuses a circuit, validate has the better error.
-	_, said, initErr := run("init", "-backend=false", "-get=false", "-input=false", "-no-color")
-	out, text, err := run("validate", "-json", "-no-color")
-	problems, parseErr := tofuProblems(tree, out)
-	switch {
-	case parseErr != nil:
-		return fmt.Errorf("validating with OpenTofu: %w: %s", errors.Join(parseErr, err), bytes.TrimSpace(text))
-	case initErr != nil && (err == nil || len(problems) == 0):
-		return fmt.Errorf("preparing OpenTofu's check (tofu init): %w: %s", initErr, bytes.TrimSpace(said))
-	case len(problems) > 0:
+	refused := run(tree.DataDir(), func(c tofu.Call) error { return runner.InitProviders(ctx, c, false) })
+	var found []tofu.Diagnostic
+	err = run(tree.DataDir(), func(c tofu.Call) (err error) {
+		c.Flags = []string{"-json"}
+		found, err = runner.Validate(ctx, c)
+		return err
+	})
+	if problems := tofuProblems(tree, found); len(problems) > 0 {
 		return problems
 	}
-	return err
-}
-
-// validateEnviron returns the environment for "tofu validate", without variables that change what it checks.
-func validateEnviron(environ []string) []string {
-	env := slices.DeleteFunc(slices.Clone(environ), func(kv string) bool {
-		name, _, _ := strings.Cut(kv, "=")
-		return strings.HasPrefix(name, "TF_CLI_ARGS") || name == "TF_WORKSPACE" || name == "TF_DATA_DIR" || name == "TF_REATTACH_PROVIDERS"
-	})
-	for i, kv := range env { // OpenTofu prints a warning for a missing file
-		if file, ok := strings.CutPrefix(kv, "TF_CLI_CONFIG_FILE="); ok && file != "" {
-			if _, err := os.Stat(file); err != nil {
-				env[i] = "TF_CLI_CONFIG_FILE=" + os.DevNull
-			}
-		}
-	}
-	return append(env, "TF_IN_AUTOMATION=1", "CHECKPOINT_DISABLE=1")
+	return cmp.Or(refused, err)
 }
 
 // needsNodes reports whether circuits refer to the nodes of the setup, which they do not declare. The check does not
@@ -207,25 +193,8 @@ func needsNodes(generated []tfgen.Generated) bool {
 }
 
 // tofuProblems returns the errors of "tofu validate -json" at their places in the circuits.
-func tofuProblems(tree *module.Tree, out []byte) (circuit.Diagnostics, error) {
-	var answer struct {
-		Diagnostics []struct {
-			Severity, Summary, Detail string
-			Range                     *struct {
-				Filename   string
-				Start, End circuit.Pos
-			}
-		}
-	}
-	// Warnings about the CLI configuration come first, as text.
-	if i := bytes.IndexByte(out, '{'); i > 0 {
-		out = out[i:]
-	}
-	if err := json.Unmarshal(out, &answer); err != nil {
-		return nil, fmt.Errorf("parsing the output of tofu validate: %w", err)
-	}
-	var found circuit.Diagnostics
-	for _, d := range answer.Diagnostics {
+func tofuProblems(tree *module.Tree, all []tofu.Diagnostic) (found circuit.Diagnostics) {
+	for _, d := range all {
 		if d.Severity != "error" {
 			continue
 		}
@@ -239,7 +208,7 @@ func tofuProblems(tree *module.Tree, out []byte) (circuit.Diagnostics, error) {
 					at.End.Column++
 				}
 			} else if file := tree.SourcePath(d.Range.Filename); file != d.Range.Filename { // OpenTofu reads the user's file itself
-				at = circuit.Range{File: file, Start: d.Range.Start, End: d.Range.End}
+				at = circuit.Range{File: file, Start: circuit.Pos(d.Range.Start), End: circuit.Pos(d.Range.End)}
 			}
 		}
 		one := tree.Files().Diagnose(at, strings.Join(strings.Fields(tree.SourcePaths(d.Detail)), " "), "%s", d.Summary)
@@ -250,5 +219,5 @@ func tofuProblems(tree *module.Tree, out []byte) (circuit.Diagnostics, error) {
 	slices.SortStableFunc(found, func(a, b circuit.Diagnostic) int {
 		return cmp.Or(cmp.Compare(a.Range.File, b.Range.File), cmp.Compare(a.Range.Start.Byte, b.Range.Start.Byte))
 	})
-	return found, nil
+	return found
 }

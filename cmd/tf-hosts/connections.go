@@ -9,6 +9,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -34,10 +35,10 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections 
 	return &connections{
 		pool: pool,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
-			Dir: s.Dir, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: nixClient(p.env, s, workdir.Roots(workDir)),
+			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: nixClient(p.env, s, workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: p.log.Event, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: bootstrap.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
 		}),
 	}
 }
@@ -67,9 +68,9 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings})
 	return &connections{
 		pool: pool, temporary: temporary,
-		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, Scope: p.scope(), Pool: pool, Nix: nixClient(p.env, s, ""), Events: events}),
+		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: nixClient(p.env, s, ""), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: warnings, Node: nodes.Of(s).ForSteps(pool), Dir: bootstrap.CircuitDir(s),
+			KnownHosts: known, Events: warnings, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
 		}),
 	}, nil
 }

@@ -24,7 +24,7 @@ of all other steps stay on the hosts. Other resources in your files, such as
 those of a cloud provider, are destroyed.
 
 On a terminal, it asks first, unless you set -auto-approve. In scripts and in
-CI, it does not ask.`
+CI, it does not ask, but it needs -auto-approve to destroy your own resources.`
 	addVerbose(c, &p.verbose)
 	return c
 }

@@ -8,9 +8,13 @@ import (
 	"os"
 
 	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 func main() {
+	if tofu.IsLauncher() {
+		os.Exit(tofu.Launch())
+	}
 	if provider.IsPlugin(os.Args[0]) {
 		os.Exit(servePlugin())
 	}

@@ -109,7 +109,7 @@ func untilSignal(log *terminal.Printer) (_ context.Context, stop func()) {
 				log.Notice("still stopping: waiting for running changes to finish and for the state to be stored")
 				continue
 			}
-			cancel(tfhosts.WithExit(tfhosts.ExitInterrupted, "", errors.New("interrupted")))
+			cancel(tfhosts.WithExit(tfhosts.ExitInterrupted, "", tfhosts.SignalError{Signal: s}))
 			log.Notice(fmt.Sprintf("%s: stopping as soon as it is safe", s))
 		}
 	}()

@@ -28,6 +28,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // asMain makes the test binary run as the program itself, also if a provisioner starts it.
@@ -38,7 +39,7 @@ const asMain = "TF_HOSTS_TEST_MAIN"
 const asksAt = "TF_HOSTS_TEST_ASKS"
 
 func TestMain(m *testing.M) {
-	if provider.IsPlugin(os.Args[0]) {
+	if tofu.IsLauncher() || provider.IsPlugin(os.Args[0]) {
 		main()
 	}
 	if os.Getenv(asMain) == "1" {

@@ -27,6 +27,8 @@ The next apply deploys the system of your setup again, so undo the change there
 too. Until then, OpenTofu calls the node "tainted". If the host refuses the
 rollback before anything is changed, the node is not tainted.
 
+If the encryption of your state needs variables, add -var or -var-file.
+
 You cannot roll back nodes that you deploy with "tf-hosts all".`,
 		Args: cobra.ArbitraryArgs, ValidArgsFunction: p.completeNodes,
 		RunE: func(c *cobra.Command, args []string) error { return runRollback(c.Context(), p, to, args) },
@@ -37,14 +39,22 @@ You cannot roll back nodes that you deploy with "tf-hosts all".`,
 }
 
 func runRollback(ctx context.Context, p *program, to string, args []string) error {
-	if len(args) != 1 {
+	var names, variables []string // an encryption block can need variables
+	for _, a := range bootstrap.SplitArguments(args) {
+		if a.Flag == "var" || a.Flag == "var-file" {
+			variables = append(variables, a.String())
+		} else {
+			names = append(names, a.String())
+		}
+	}
+	if len(names) != 1 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("rollback", "NODE")), errors.New("rollback needs the name of one node"))
 	}
-	return runGraph(ctx, p, bootstrap.VerbRollback(), nil, func(ctx context.Context, cfg bootstrap.Config) error {
-		if _, err := bootstrap.NodeNamed(cfg.Setup, args[0]); err != nil {
+	return runGraph(ctx, p, bootstrap.VerbRollback(), variables, func(ctx context.Context, cfg bootstrap.Config) error {
+		if _, err := bootstrap.NodeNamed(cfg.Setup, names[0]); err != nil {
 			return err
 		}
 		cfg.Stdout = p.log // OpenTofu's message about the taint is not a result
-		return bootstrap.Rollback(ctx, cfg, args[0], to)
+		return bootstrap.Rollback(ctx, cfg, names[0], to)
 	})
 }

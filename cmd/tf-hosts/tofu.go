@@ -14,6 +14,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -60,13 +61,18 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, args []string,
 	if err != nil {
 		return err
 	}
-	cfg.Args = args
+	if cfg.Args, err = bootstrap.WithEnvArgs(verb, args, p.environ, s.RootModule); err != nil {
+		return err
+	}
+	if input := p.env.Getenv("TF_INPUT"); p.hasTerminal() && p.env.Getenv("CI") == "" && input != "0" && input != "false" {
+		cfg.AskIfNeeded = p.ask(ctx)
+	}
 	p.setDisplay(&cfg)
 	if created && verb.Name == "apply" { // nobody has seen what it deploys
 		cfg.Ask = p.ask(ctx)
 	}
 	if p.env.Getenv("GOGC") == "" {
-		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/environ.go
+		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
 	}
 	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address))
 	cfg.Hosts, cfg.Steps = conns.hosts, conns.steps
@@ -141,10 +147,9 @@ func tofuHelp(ctx context.Context, p *program, verb tfhosts.Verb) error {
 	if err != nil {
 		return err
 	}
-	cmd := engine.Cmd(ctx, tofu.Command{Args: slices.Concat(verb.Tofu, []string{"-help"}), Dir: p.dir, Env: p.environ})
-	cmd.Stdout, cmd.Stderr = p.stdout, p.log
-	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("printing OpenTofu's help of %q: %w", verb.Command(), err)
+	runner, err := tofu.NewRunner(engine, p.dir, "")
+	if err != nil {
+		return err
 	}
-	return nil
+	return runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: workspace.Environ(p.environ, p.dir), Stdout: p.stdout, Stderr: p.log}, verb.Tofu)
 }

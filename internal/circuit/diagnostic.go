@@ -14,7 +14,7 @@ import (
 
 // Pos is a position in a file. Lines and columns start at 1, and columns count characters. Byte starts
 // at 0.
-type Pos struct{ Byte, Line, Column int }
+type Pos struct{ Line, Column, Byte int }
 
 // After returns the position at the end of a text that begins at p.
 func (p Pos) After(text string) Pos {
@@ -41,8 +41,8 @@ func (r Range) String() string {
 func rangeOf(r hcl.Range) Range {
 	return Range{
 		File:  r.Filename,
-		Start: Pos{r.Start.Byte, r.Start.Line, r.Start.Column},
-		End:   Pos{r.End.Byte, r.End.Line, r.End.Column},
+		Start: Pos(r.Start),
+		End:   Pos(r.End),
 	}
 }
 

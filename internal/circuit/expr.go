@@ -78,7 +78,7 @@ func (f *File) expr(e hclsyntax.Expression) Expr {
 	x.addRefs(r.Start.Byte, hclsyntax.Variables(e))
 	x.markTexts(r.Start.Byte, e)
 	x.addFiles(r.Start.Byte, e)
-	f.addReads(e)
+	f.addReads(e, true)
 	if canEvaluate(e) {
 		if v, diags := e.Value(nil); !diags.HasErrors() && v.IsWhollyKnown() {
 			if plain, err := plainOrNull(v); err == nil {
@@ -139,7 +139,7 @@ func (f *File) passed(b *hclsyntax.Block) Expr {
 		for _, a := range inOrder(body.Attributes) {
 			x.addRefs(r.Start.Byte, hclsyntax.Variables(a.Expr))
 			x.addFiles(r.Start.Byte, a.Expr)
-			f.addReads(a.Expr)
+			f.addReads(a.Expr, b.Type != "resource" && b.Type != "data" && b.Type != "output" || a.Name == "for_each") // these often name files that an apply writes
 			if b.Type == "module" && body == b.Body && a.Name == "source" {
 				f.addModule(a.Expr)
 				if source := f.expr(a.Expr); !source.Known() && strings.HasPrefix(source.Src, `".`) {
@@ -294,9 +294,10 @@ func blockRange(b *hclsyntax.Block) hcl.Range {
 	return hcl.RangeBetween(b.TypeRange, b.CloseBraceRange)
 }
 
-// addReads adds the files that an expression may read: the arguments of file functions, and every other
-// string that could be a path, because a function may get it through a variable.
-func (f *File) addReads(e hclsyntax.Expression) {
+// addReads adds the files that an expression may read: the arguments of file functions. With loose, or if there is such
+// a function, it adds every other string that could be a path, because a function may get it through a variable.
+func (f *File) addReads(e hclsyntax.Expression, loose bool) {
+	var others []string
 	_ = hclsyntax.VisitAll(e, func(n hclsyntax.Node) hcl.Diagnostics {
 		switch n := n.(type) {
 		case *hclsyntax.FunctionCallExpr:
@@ -308,13 +309,17 @@ func (f *File) addReads(e hclsyntax.Expression) {
 				pattern += "/" + strings.ReplaceAll(pathPattern(n.Args[1]), `\*`, "*")
 			}
 			f.addRead(pattern)
+			loose = true
 		case *hclsyntax.TemplateExpr:
 			if p := pathPattern(n); !strings.ContainsAny(p, "*\n") && !path.IsAbs(p) && !strings.HasPrefix(p, "~") {
-				f.addRead(p)
+				others = append(others, p)
 			}
 		}
 		return nil
 	})
+	for i := 0; loose && i < len(others); i++ {
+		f.addRead(others[i])
+	}
 }
 
 // addModule adds the directory of a module, if its source is a relative path.

@@ -7,6 +7,7 @@ package circuit
 
 import (
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -96,6 +97,16 @@ type File struct {
 	// an OpenTofu module.
 	Reads []string
 }
+
+// HasCircuits reports whether the file has blocks that OpenTofu cannot read.
+func (f *File) HasCircuits() bool {
+	return slices.ContainsFunc(f.Items, func(i Item) bool { return i.Circuit != nil || i.Move != nil })
+}
+
+var overrideName = regexp.MustCompile(`(^|[/_])override\.(circuit\.hcl|(tf|tofu)(\.json)?)$`)
+
+// IsOverride reports whether the file changes blocks of other files.
+func (f *File) IsOverride() bool { return overrideName.MatchString(f.Name) }
 
 // Item is a block of a file. Exactly one of the pointers is set, or none in a JSON file.
 type Item struct {

@@ -58,6 +58,7 @@ func filesAt(path string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return IsGenerated(path, e) })
 	var files []string
 	for _, e := range entries {
 		if !e.IsDir() && isRead(e.Name(), entries) {
@@ -83,4 +84,17 @@ func isRead(name string, beside []fs.DirEntry) bool {
 		}
 	}
 	return !slices.ContainsFunc(beside, func(e fs.DirEntry) bool { return e.Name() == instead })
+}
+
+// GeneratedDir is the name of the directory with the files that a run generates for a root module.
+const GeneratedDir = "tf-hosts-generated"
+
+// IsGenerated reports whether an entry of dir is a link into a GeneratedDir. A run adds such links to the root module
+// while OpenTofu reads it.
+func IsGenerated(dir string, e fs.DirEntry) bool {
+	if e.Type() != fs.ModeSymlink {
+		return false
+	}
+	target, err := os.Readlink(filepath.Join(dir, e.Name()))
+	return errors.Is(err, fs.ErrNotExist) || filepath.Base(filepath.Dir(target)) == GeneratedDir
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"golang.org/x/sys/unix"
 
-	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -25,7 +25,7 @@ import (
 )
 
 func (r *run) checkEnviron(context.Context) {
-	if err := bootstrap.CheckEnviron(r.Environ); err != nil {
+	if err := workspace.CheckEnviron(r.Environ); err != nil {
 		r.add("environment", Fail, err.Error(), subject{run: r}.hintOf(err, "unset these variables"))
 		return
 	}

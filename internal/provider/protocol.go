@@ -23,6 +23,8 @@ type protocol struct {
 	// loadLogins reads the logins that an earlier process has saved. It is nil if this process sees the whole
 	// configuration.
 	loadLogins func() error
+	// loaded is Server.Loaded.
+	loaded func()
 }
 
 func newProtocol(hosts *Hosts) *protocol {
@@ -138,6 +140,9 @@ func (r *resource) encode(o object) *tfprotov6.DynamicValue {
 }
 
 func (p *protocol) GetProviderSchema(context.Context, *tfprotov6.GetProviderSchemaRequest) (*tfprotov6.GetProviderSchemaResponse, error) {
+	if p.loaded != nil {
+		p.loaded()
+	}
 	resp := &tfprotov6.GetProviderSchemaResponse{
 		ServerCapabilities: &tfprotov6.ServerCapabilities{GetProviderSchemaOptional: true}, Provider: providerSchema(),
 		ResourceSchemas: make(map[string]*tfprotov6.Schema), DataSourceSchemas: make(map[string]*tfprotov6.Schema),

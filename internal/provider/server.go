@@ -26,6 +26,10 @@ const Source = "registry.opentofu.org/fediversity/conn3x"
 // Server serves the provider to all OpenTofu processes of one run, from this process. They share its
 // connections.
 type Server struct {
+	// Loaded is called when OpenTofu asks for the schema, and OpenTofu waits for it. By then OpenTofu has read the
+	// configuration, but has evaluated no resource. Set it before Start, or leave it nil.
+	Loaded func()
+
 	hosts    *Hosts
 	protocol func() tfprotov6.ProviderServer
 	dir      string
@@ -48,7 +52,13 @@ func NewServer(hosts *Hosts) (*Server, error) {
 	if err := errors.Join(os.Setenv(plugin.EnvUnixSocketDir, dir), quietSDK()); err != nil {
 		return nil, errors.Join(fmt.Errorf("preparing the provider's server: %w", err), os.RemoveAll(dir))
 	}
-	return &Server{hosts: hosts, protocol: func() tfprotov6.ProviderServer { return newProtocol(hosts) }, dir: dir}, nil
+	s := &Server{hosts: hosts, dir: dir}
+	s.protocol = func() tfprotov6.ProviderServer {
+		p := newProtocol(hosts)
+		p.loaded = s.Loaded
+		return p
+	}
+	return s, nil
 }
 
 // quietSDK keeps the plugin SDK from logging and from dumping requests.

@@ -5,15 +5,17 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
-	"github.com/google/go-cmp/cmp"
 )
 
 func manyNodes(n int) map[string]tfhosts.Node {
@@ -132,7 +134,8 @@ func TestNodesVariableReachesTofu(t *testing.T) {
 
 func run(t *testing.T, e *tofu.Engine, dir string, env []string, args ...string) []byte {
 	t.Helper()
-	cmd := e.Cmd(t.Context(), tofu.Command{Args: args, Dir: dir, Env: append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TF_CLI_CONFIG_FILE=/dev/null"}, env...)})
+	cmd := exec.CommandContext(t.Context(), e.Path, args...)
+	cmd.Dir, cmd.Env = dir, append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "TF_CLI_CONFIG_FILE=/dev/null"}, env...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {

@@ -16,6 +16,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -165,6 +166,7 @@ type document struct {
 	PublishedNamesExpr string               `json:"published_names_expr"`
 	DeployRunner       []string             `json:"deploy_runner"`
 	Bash               *string              `json:"bash"`
+	RootModule         string               `json:"root_module"`
 	Circuits           []string             `json:"circuits"`
 	Runner             runnerEntry          `json:"runner"`
 }
@@ -206,7 +208,7 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 		return fmt.Errorf("decoding setup %q: %w", l.setup.Path, err)
 	}
 	l.found.noNUL("$", value)
-	if object, ok := value.(map[string]any); ok && len(doc.Nodes) == 0 && len(doc.Circuits) == 0 {
+	if object, ok := value.(map[string]any); ok && len(doc.Nodes) == 0 && len(doc.Circuits) == 0 && doc.RootModule == "" {
 		if nodes, given := object["nodes"]; !given {
 			l.found.add("$.nodes", "missing", "")
 		} else if empty, ok := nodes.(map[string]any); ok && len(empty) == 0 {
@@ -298,9 +300,7 @@ func (l *loader) otherSettings(doc document) {
 			l.found.addf("$.bash", "must be an absolute path, not %q", s.Bash)
 		}
 	}
-	for i, path := range doc.Circuits {
-		s.Circuits = append(s.Circuits, l.path(element("$.circuits", i), path))
-	}
+	l.circuits(doc)
 	s.Runner = tfhosts.RunnerSettings{
 		NodeSettings: l.nodeSettings("$.runner", doc.Runner),
 		NixOptions:   doc.Runner.NixOptions,
@@ -312,6 +312,29 @@ func (l *loader) otherSettings(doc document) {
 	for name, n := range s.Nodes {
 		n.Runner = mergeSettings(s.Runner.NodeSettings, n.Runner)
 		s.Nodes[name] = n
+	}
+}
+
+// circuits sets the circuits and the root module. Without root_module, that is the only directory among the circuits.
+func (l *loader) circuits(doc document) {
+	s := l.setup
+	var dirs []string
+	for i, path := range doc.Circuits {
+		path = filepath.Clean(l.path(element("$.circuits", i), path))
+		if info, err := os.Stat(path); err == nil && info.IsDir() && !slices.Contains(dirs, path) {
+			dirs = append(dirs, path)
+		}
+		s.Circuits = append(s.Circuits, path)
+	}
+	switch {
+	case doc.RootModule != "":
+		s.RootModule = filepath.Clean(l.path("$.root_module", doc.RootModule))
+		if info, err := os.Stat(s.RootModule); err != nil || !info.IsDir() {
+			l.found.addf("$.root_module", "there is no directory %q", s.RootModule)
+		}
+		s.Circuits = append(s.Circuits, s.RootModule)
+	case len(dirs) == 1:
+		s.RootModule = dirs[0]
 	}
 }
 

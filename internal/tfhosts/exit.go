@@ -1,6 +1,11 @@
 package tfhosts
 
-import "errors"
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+)
 
 // Exit codes of the program. Scripts rely on them.
 const (
@@ -171,4 +176,18 @@ func ExitErrors(err error) []*ExitError {
 		}
 	}
 	return ExitErrors(errors.Unwrap(err))
+}
+
+// SignalError is the cause of a context that a signal has ended.
+type SignalError struct{ Signal os.Signal }
+
+func (SignalError) Error() string { return "interrupted" }
+
+// Interrupted returns an error with ExitInterrupted if ctx has ended, and nil otherwise. when completes the message, as in
+// "before the plan".
+func Interrupted(ctx context.Context, when string) error {
+	if ctx.Err() == nil {
+		return nil
+	}
+	return WithExit(ExitInterrupted, "run the same command again", fmt.Errorf("interrupted %s", when))
 }

@@ -32,7 +32,9 @@ type Setup struct {
 	DeployRunner []string
 	// Bash is the absolute path of the shell that runs the provisioner's command.
 	Bash string
-	// Circuits are the absolute paths of circuit files, or of directories with them.
+	// RootModule is the absolute path of the directory in which OpenTofu runs, or "" if the user has none.
+	RootModule string
+	// Circuits are the absolute paths of circuit files, or of directories with them. They include RootModule.
 	Circuits []string
 	Runner   RunnerSettings
 	// Group limits the graph to the nodes of one group, under "tf-hosts all". BaseAddress is

@@ -1,10 +1,6 @@
-// Package tofu finds OpenTofu, runs its commands and reads saved plans. No other package runs
-// OpenTofu.
+// Package tofu finds OpenTofu, runs its commands through terraform-exec, and reads plans. No other
+// package runs OpenTofu.
 //
-// terraform-exec is not used: it sets Pdeathsig, so OpenTofu would be killed in the middle of an
-// apply when tf-hosts dies; it kills OpenTofu 60 s after a cancel; and it starts OpenTofu once more
-// for each plan that it reads, to ask for the version.
-//
-// OpenTofu writes its output to files, which tf-hosts follows. With a pipe, SIGPIPE would kill
-// OpenTofu when tf-hosts dies.
+// On its own, terraform-exec ends OpenTofu when tf-hosts dies, which can lose the state. So it
+// starts OpenTofu through a launcher: see Launch.
 package tofu

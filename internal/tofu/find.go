@@ -1,6 +1,7 @@
 package tofu
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,17 +13,14 @@ import (
 	"github.com/hashicorp/go-version"
 	"github.com/hashicorp/hc-install/fs"
 	"github.com/hashicorp/hc-install/product"
-	tfjson "github.com/hashicorp/terraform-json"
+	"github.com/hashicorp/terraform-exec/tfexec"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// The oldest versions that work. Before 1.12.0, OpenTofu keeps the lock of an http backend when it
+// minTofu is the oldest version that works. Before 1.12.0, OpenTofu keeps the lock of an http backend when it
 // is interrupted at a prompt (opentofu#3624).
-const (
-	minTofu      = "1.12.0"
-	minTerraform = "1.11.0"
-)
+const minTofu = "1.12.0"
 
 // ErrNoEngine reports that no OpenTofu was found, or only one that is too old.
 var ErrNoEngine = errors.New("no usable OpenTofu")
@@ -140,36 +138,39 @@ func newEngine(path string) (*Engine, error) {
 	}, nil
 }
 
-// IsEngine reports whether a program has the name of OpenTofu, and not that of a plugin.
-func IsEngine(path string) bool {
-	base := strings.TrimPrefix(filepath.Base(path), ".") // Nix wraps programs as .NAME-wrapped
-	if strings.HasPrefix(base, "terraform-p") {          // terraform-provider-…, terraform-provisioner-…
-		return false
+// CheckVersion asks the engine for its version and refuses one that is too old. dir is any existing
+// directory.
+func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (string, error) {
+	if strings.HasPrefix(filepath.Base(e.Resolved), "terraform") { // it ignores .tofu files, and has no -json-into
+		return "", fmt.Errorf("checking %q: %w: Terraform is not supported", e.Path, ErrNoEngine)
 	}
-	return strings.HasPrefix(base, "tofu") || strings.HasPrefix(base, "terraform")
+	variables := map[string]string{}
+	for _, kv := range versionEnviron(env) {
+		name, value, _ := strings.Cut(kv, "=")
+		variables[name] = value
+	}
+	tf, err := tfexec.NewTerraform(dir, e.Path) // this command needs no launcher
+	if err == nil {
+		err = tf.SetEnv(variables)
+	}
+	var got *version.Version
+	if err == nil {
+		got, _, err = tf.Version(ctx, false)
+	}
+	if err != nil {
+		return "", fmt.Errorf("asking %q for its version: %w", e.Path, cmp.Or(context.Cause(ctx), err))
+	}
+	if got.Core().LessThan(version.Must(version.NewVersion(minTofu))) {
+		return "", fmt.Errorf("checking %q: %w: version %s, at least %s is needed", e.Path, errTooOld, got, minTofu)
+	}
+	return got.String(), nil
 }
 
-// CheckVersion asks the engine for its version and refuses one that is too old. dir is any existing
-// directory. The engine gets no variables of OpenTofu or tf-hosts, since some are secrets.
-func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (string, error) {
+// versionEnviron returns the environment of "tofu version": without the variables of OpenTofu and tf-hosts, since some
+// are secrets.
+func versionEnviron(env []string) []string {
 	env = slices.DeleteFunc(slices.Clone(env), func(kv string) bool {
 		return strings.HasPrefix(kv, "TF_") || strings.HasPrefix(kv, "CONN3X_")
 	})
-	var answer tfjson.VersionOutput
-	err := e.read(ctx, &answer, Command{Args: []string{"version", "-json"}, Dir: dir, Env: append(env, "TF_CLI_CONFIG_FILE="+os.DevNull)})
-	if err != nil {
-		return "", fmt.Errorf("asking %q for its version: %w", e.Path, err)
-	}
-	got, err := version.NewVersion(answer.Version)
-	if err != nil {
-		return "", fmt.Errorf("asking %q for its version: %w", e.Path, err)
-	}
-	want := minTofu
-	if strings.HasPrefix(filepath.Base(e.Path), "terraform") {
-		want = minTerraform
-	}
-	if got.Core().LessThan(version.Must(version.NewVersion(want))) {
-		return "", fmt.Errorf("checking %q: %w: version %s, at least %s is needed", e.Path, errTooOld, got, want)
-	}
-	return got.String(), nil
+	return append(env, "TF_CLI_CONFIG_FILE="+os.DevNull)
 }

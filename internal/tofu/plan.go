@@ -1,9 +1,7 @@
 package tofu
 
 import (
-	"context"
 	"fmt"
-	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -59,6 +57,8 @@ type Planned struct {
 	Others []Change
 	// Drift is what the refresh found changed since the last apply.
 	Drift []Change
+
+	all map[string]*tfjson.ResourceChange // see byAddress
 }
 
 // ChangesOthers reports whether the plan changes resources that are not nodes.
@@ -76,25 +76,6 @@ func (c Change) managed(attributes map[string]any) string {
 	}
 	kind, _, _ := strings.Cut(c.Resource, ".")
 	return kind + " " + id
-}
-
-// Continues reports whether the change has the action and the result of an earlier plan. A value that the earlier plan
-// did not know yet can be any value.
-func (c Change) Continues(earlier Change) bool {
-	if c.Action != earlier.Action {
-		return false
-	}
-	for name, value := range c.After {
-		if earlier.Unknown[name] == nil && !reflect.DeepEqual(value, earlier.After[name]) {
-			return false
-		}
-	}
-	for name := range c.Unknown {
-		if earlier.Unknown[name] == nil {
-			return false
-		}
-	}
-	return true
 }
 
 // TakenOver returns what one resource stops managing while another one begins to, in the form of Change.Managed. For
@@ -117,17 +98,12 @@ func (p *Planned) TakenOver() map[string]bool {
 	return taken
 }
 
-// ReadPlan reads a saved plan.
-func (e *Engine) ReadPlan(ctx context.Context, dir, planFile string, env []string) (*Planned, error) {
-	plan := new(tfjson.Plan)
-	if err := e.read(ctx, plan, Command{Args: []string{"show", "-json", "-no-color", planFile}, Dir: dir, Env: env}); err != nil {
-		return nil, fmt.Errorf("reading the plan %q: %w", planFile, err)
-	}
+func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	nodes, err := nodeChanges(plan)
 	if err != nil {
 		return nil, err
 	}
-	return &Planned{Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift)}, nil
+	return &Planned{Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift), all: byAddress(plan)}, nil
 }
 
 var reasons = map[tfjson.ActionReason]string{
@@ -170,7 +146,7 @@ func actionOf(a tfjson.Actions) string {
 	switch {
 	case a.Replace():
 		return "replace"
-	case a.Create():
+	case slices.Contains(a, tfjson.ActionCreate): // the old object may be forgotten first
 		return "create"
 	case a.Update():
 		return "update"

@@ -1,6 +1,9 @@
 package tofu_test
 
 import (
+	"context"
+	"crypto/rand"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,21 +26,79 @@ func (o *output) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestErrorsFollowThePlan: in a log, stdout and stderr are one file.
-func TestErrorsFollowThePlan(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
+func TestMain(m *testing.M) {
+	if tofu.IsLauncher() {
+		os.Exit(tofu.Launch())
+	}
+	m.Run()
+}
+
+// script returns a Runner for a shell script in place of OpenTofu, and its directory.
+func script(t *testing.T, text string) (*tofu.Runner, string) {
+	t.Helper()
+	dir := filepath.Join(t.TempDir(), rand.Text())
 	program := filepath.Join(dir, "tofu")
-	if err := os.WriteFile(program, []byte("#!/bin/sh\necho plan; echo error >&2\n"), 0o700); err != nil {
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(program, []byte("#!/bin/sh\n"+text), 0o700)); err != nil {
 		t.Fatal(err)
 	}
+	r, err := tofu.NewRunner(&tofu.Engine{Path: program}, dir, dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r, dir
+}
+
+// TestErrorsFollowThePlan: in a log, stdout and stderr are one file.
+func TestErrorsFollowThePlan(t *testing.T) {
+	r, _ := script(t, "echo plan; echo error >&2")
 	for range 10 {
 		var both output
-		code, err := (&tofu.Engine{Path: program}).Run(t.Context(), tofu.Command{
-			Args: []string{"plan"}, Dir: dir, StdoutFile: filepath.Join(dir, "out"), StderrFile: filepath.Join(dir, "err"), Stdout: &both, Stderr: &both,
-		})
-		if want := []string{"plan", "error"}; code != 0 || err != nil || !slices.Equal(both.parts, want) {
-			t.Fatalf("exit code %d, %v, output %q, want %q", code, err, both.parts, want)
+		err := r.Apply(t.Context(), tofu.Call{Stdout: &both, Stderr: &both}, "plan", 1, nil)
+		if want := []string{"plan", "error"}; err != nil || !slices.Equal(both.parts, want) {
+			t.Fatalf("%v, output %q, want %q", err, both.parts, want)
 		}
+	}
+}
+
+// terraform-exec refuses these variables, and has no option for these flags or for a second address.
+func TestLauncherPassesEverythingOn(t *testing.T) {
+	r, _ := script(t, `printf '%s|' "$@" "$TF_VAR_x" "$TF_LOG" "$TF_HOSTS_LAUNCH$TF_APPEND_USER_AGENT"; exit 3`)
+	var out strings.Builder
+	call := tofu.Call{Flags: []string{"-var=a=b c", "-var-file=f"}, Env: []string{"TF_VAR_x=old", "TF_VAR_x=a=1", "TF_LOG=info"}, Stdout: &out, Color: true}
+	if exit, ok := errors.AsType[*tofu.ExitError](r.StateRm(t.Context(), call, "one", "two")); !ok || exit.Code != 3 {
+		t.Errorf("the error is %v, want the exit code 3", exit)
+	}
+	if want := "state|rm|-lock-timeout=0s|-lock=true|-var=a=b c|-var-file=f|two|one|a=1|info||"; out.String() != want {
+		t.Errorf("OpenTofu got %q, want %q", &out, want)
+	}
+}
+
+// A wrapper may hide the failure of a plan too.
+func TestExitCodeAloneIsNotAnEmptyPlan(t *testing.T) {
+	r, _ := script(t, "exit 0")
+	if summary, err := r.Plan(t.Context(), tofu.Call{}, tofu.PlanOptions{}); err == nil {
+		t.Errorf("Plan() = %+v, want an error", summary)
+	}
+}
+
+type onWrite func()
+
+func (f onWrite) Write(p []byte) (int, error) {
+	f()
+	return len(p), nil
+}
+
+// By default, terraform-exec kills OpenTofu 60 s after it has interrupted it.
+func TestSlowExitAfterAnInterrupt(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes more than a minute")
+	}
+	r, dir := script(t, "trap 'echo interrupt >>log' INT; echo started; until [ -s log ]; do sleep 0.1; done; sleep 65; echo stored >>log; exit 1")
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := r.Apply(ctx, tofu.Call{Env: os.Environ(), Stdout: onWrite(cancel)}, "plan", 1, nil)
+	if log, _ := os.ReadFile(filepath.Join(dir, "log")); string(log) != "interrupt\nstored\n" {
+		t.Errorf("the log is %q, and the error %v", log, err)
 	}
 }

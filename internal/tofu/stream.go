@@ -1,74 +1,56 @@
 package tofu
 
 import (
-	"bufio"
-	"encoding/json"
+	"bytes"
 	"errors"
-	"fmt"
-	"io"
-	"os"
+
+	"github.com/tidwall/gjson"
 )
 
-// PlannedNodes reads the changes of the nodes from the output of "plan -json" or the file of
-// -json-into, sorted by name. Before and After are not in it.
-func PlannedNodes(file string) ([]NodeChange, error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil, fmt.Errorf("reading the planned changes: %w", err)
-	}
-	defer f.Close()
-	byName := map[string]NodeChange{}
-	lines := bufio.NewReader(f)
-	for {
-		line, err := lines.ReadBytes('\n')
-		if c, ok := plannedNode(line); ok {
-			byName[c.Name] = c
-		}
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return nil, fmt.Errorf("reading the planned changes: %w", err)
-		}
-	}
-	return inOrder(byName), nil
+// Summary is what OpenTofu reports about a plan while it makes it. That saves a second command to read the plan.
+type Summary struct {
+	// Changes is set if there is something to apply.
+	Changes bool
+	// Nodes are sorted by name, and have no Before and After.
+	Nodes []NodeChange
 }
 
-// plannedNode returns the change of a node in a line, if there is one.
-func plannedNode(line []byte) (NodeChange, bool) {
-	var message struct {
-		Type   string `json:"type"`
-		Change struct {
-			Resource struct {
-				Module string `json:"module"`
-				Type   string `json:"resource_type"`
-				Name   string `json:"resource_name"`
-				Key    any    `json:"resource_key"`
-			} `json:"resource"`
-			Action string `json:"action"`
-			Reason string `json:"reason"`
-		} `json:"change"`
+// summarize reads the messages of "plan -json". In a refresh-only plan, drift is a change.
+func summarize(stream []byte, refreshOnly bool) (Summary, error) {
+	var changes, complete bool
+	nodes := map[string]NodeChange{}
+	for line := range bytes.Lines(stream) {
+		switch message := gjson.ParseBytes(line); message.Get("type").Str {
+		case "change_summary":
+			complete = true
+		case "resource_drift":
+			changes = changes || refreshOnly
+		case "outputs":
+			for _, output := range message.Get("outputs").Map() {
+				changes = changes || output.Get("action").Str != "noop"
+			}
+		case "planned_change":
+			changes = true
+			if c := plannedNode(message.Get("change")); c.Deploys || c.Leaves {
+				nodes[c.Name] = c
+			}
+		}
 	}
-	if json.Unmarshal(line, &message) != nil || message.Type != "planned_change" {
-		return NodeChange{}, false
+	if !complete {
+		return Summary{}, errors.New("tofu plan ended without a plan")
 	}
-	r := message.Change.Resource
-	name, ok := r.Key.(string)
-	if !ok || !isNode(r.Module, r.Type, r.Name) {
-		return NodeChange{}, false
+	return Summary{Changes: changes, Nodes: inOrder(nodes)}, nil
+}
+
+// plannedNode returns the zero value if the change is not about a node.
+func plannedNode(change gjson.Result) NodeChange {
+	r, action := change.Get("resource"), change.Get("action").Str
+	if !isNode(r.Get("module").Str, r.Get("resource_type").Str, r.Get("resource_name").Str) {
+		return NodeChange{}
 	}
-	c := NodeChange{Name: name}
-	switch message.Change.Action {
-	case "create", "replace":
-		c.Deploys = true
-	case "delete":
-		c.Leaves = true
-	default:
-		return NodeChange{}, false
+	c := NodeChange{Name: r.Get("resource_key").Str, Deploys: action == "create" || action == "replace", Leaves: action == "delete"}
+	if reason := change.Get("reason").Str; reason == "tainted" || reason == "requested" {
+		c.Reason = reason
 	}
-	switch message.Change.Reason {
-	case "tainted", "requested":
-		c.Reason = message.Change.Reason
-	}
-	return c, true
+	return c
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"regexp"
-	"slices"
 	"strconv"
 
 	"fediversity.eu/tf-hosts/internal/circuit"
@@ -15,14 +14,11 @@ import (
 
 // Output returns a writer for the output of OpenTofu that passes it on to w. Places in generated
 // files become places in the circuits that these were generated from, and paths replaces other paths
-// in a text. It may be nil. Lines that contain one of the texts in hide are left out.
-func Output(w io.Writer, program *circuit.Program, generated []tfgen.Generated, paths func(string) string, hide ...string) *lines.Writer {
+// in a text. It may be nil.
+func Output(w io.Writer, program *circuit.Program, generated []tfgen.Generated, paths func(string) string) *lines.Writer {
 	t := &translator{program: program, generated: generated, paths: paths}
 	return lines.New(func(line []byte) error {
 		text, newline := bytes.CutSuffix(line, []byte("\n"))
-		if slices.ContainsFunc(hide, func(part string) bool { return bytes.Contains(text, []byte(part)) }) {
-			return nil
-		}
 		translated, ok := t.line(string(text))
 		if !ok {
 			return nil
@@ -50,10 +46,10 @@ type translator struct {
 //	on web.circuit.tf line 12, in resource "conn3x_file" "web__motd":
 //	12:   content = local.nothing
 var (
-	placeLine = regexp.MustCompile(`^(.*?\bon )(\S+\.circuit(?:_override)?\.tf) line (\d+)(?:, in [^:]*)?:(.*)$`)
+	placeLine = regexp.MustCompile(`^(.*?\bon )(\S+\.(?:tf|tofu)) line (\d+)(?:, in [^:]*)?:(.*)$`)
 	quoteLine = regexp.MustCompile(`^((?:\x1b\[[0-9;]*m|│|\s)*)(\d+):( .*|)$`)
 	// placeWord is a place in a sentence.
-	placeWord = regexp.MustCompile(`([^\s(]+\.circuit(?:_override)?\.tf):(\d+)(?:,\d+)?`)
+	placeWord = regexp.MustCompile(`([^\s(]+\.(?:tf|tofu)):(\d+)(?:,\d+)?`)
 	// hostLocal is what "host" is compiled to.
 	hostLocal = regexp.MustCompile(`local\.conn3x_[A-Za-z0-9_-]+__host\[each\.key\]`)
 )
@@ -67,6 +63,9 @@ func (t *translator) line(text string) (_ string, ok bool) {
 		t.file, t.quoted = m[2], ""
 		if r, ok := t.origin(t.file, m[3]); ok {
 			return fmt.Sprintf("%s%s line %d:%s", m[1], r.File, r.Start.Line, m[4]), true
+		}
+		if t.paths != nil {
+			text = t.paths(text)
 		}
 		return text, true
 	}
@@ -104,6 +103,3 @@ func (t *translator) origin(file, line string) (circuit.Range, bool) {
 	}
 	return tfgen.LineOrigin(t.generated, file, n)
 }
-
-// PlanFileHint is the beginning of OpenTofu's advice on how to apply a saved plan.
-const PlanFileHint = "To perform exactly these actions, run the following command to apply:"

@@ -41,12 +41,11 @@ func TestOutput(t *testing.T) {
 	}
 	number := func(s string) string { return strings.ReplaceAll(s, "LINE", strconv.Itoa(line)) }
 	var out bytes.Buffer
-	w := Output(&out, program, generated, func(s string) string { return strings.ReplaceAll(s, "circuits/circuits/", "") }, "secret-plan-file")
+	w := Output(&out, program, generated, func(s string) string { return strings.ReplaceAll(s, "circuits/circuits/", "") })
 	const output = `│   on web.circuit.tf line LINE, in resource "conn3x_file" "web__config":
 │   LINE:   content = local.nothing
 │ 
 │ Use of local.conn3x_web__host[each.key] at web.circuit.tf:LINE,20
-tofu apply "secret-plan-file"
 │   on circuits/circuits/plain/main.tf line 3, in output "a":
 │   3:   value = file("circuits/circuits/")
 │ no file exists at "circuits/circuits/motd"

@@ -1,8 +1,8 @@
-package bootstrap
+package workspace
 
 import (
 	"bytes"
-	"context"
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,20 +11,20 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// lockedProvider is a block of OpenTofu's dependency lock file.
-var lockedProvider = regexp.MustCompile(`(?ms)^provider "([^"]+)" \{\n.*?^\}\n`)
+const lockFile = ".terraform.lock.hcl"
+
+// lockedProvider is a block of OpenTofu's dependency lock file, with the address and the version.
+var lockedProvider = regexp.MustCompile(`(?ms)^provider "([^"]+)" \{.*?version\s*=\s*"([^"]+)".*?^\}\r?\n?`)
 
 // readLock returns the text of a lock file, which has the versions and hashes of the providers. It is nil
 // if there is no file.
@@ -39,77 +39,77 @@ func readLock(path string) ([]byte, error) {
 	return text, nil
 }
 
-// pinnedPath returns the lock file of the setup. It is beside the setup, so that it can be committed.
-func (w *workspace) pinnedPath() string { return filepath.Join(w.Setup.Dir, lockFile) }
+// lockPath returns the lock file that OpenTofu uses.
+func (w *Workspace) lockPath() string { return filepath.Join(w.tree.Dir, lockFile) }
+
+// pinnedPath returns the lock file that the user commits: in the root module, or else beside the setup.
+func (w *Workspace) pinnedPath() string {
+	return filepath.Join(cmp.Or(w.tree.Root, w.cfg.Setup.Dir), lockFile)
+}
+
+// useLock makes OpenTofu use the text of a lock file.
+func (w *Workspace) useLock(text []byte) error {
+	if old, err := readLock(w.lockPath()); err != nil || len(text) == 0 || bytes.Equal(old, text) {
+		return err
+	}
+	return durable.Replace(w.lockPath(), text, 0o644, "providers", nil)
+}
+
+// isInstalled reports whether dir has all providers of a lock file. Some are links into a mirror or a cache, which can
+// disappear.
+func isInstalled(dir string, lock []byte) bool {
+	return !slices.ContainsFunc(lockedProvider.FindAllStringSubmatch(string(lock), -1), func(block []string) bool {
+		files, _ := fs.Glob(os.DirFS(filepath.Join(dir, block[1], block[2])), "*/*") // the pattern is valid
+		return len(files) == 0
+	})
+}
+
+// keepFile has the text of keepPinned during an init.
+const keepFile = "tf-hosts.pinned_override.tf"
+
+// keepPinned returns a configuration that requires the providers of a lock file. Init does not see the state, so it would
+// drop the provider of the last resource that the user has removed, before that resource is destroyed.
+func keepPinned(lock []byte) []byte {
+	text := []byte("terraform {\n  required_providers {\n")
+	for i, block := range lockedProvider.FindAllSubmatch(lock, -1) {
+		if !bytes.HasPrefix(block[1], []byte(terraformRegistry)) {
+			text = fmt.Appendf(text, "    tf-hosts-pinned-%d = { source = %q }\n", i, block[1])
+		}
+	}
+	return append(text, "  }\n}\n"...)
+}
+
+// terraformRegistry begins the addresses of providers that OpenTofu installs from its own registry instead.
+const terraformRegistry = "registry.terraform.io/"
 
 // readPinned returns the lock file of the setup, or nil if there is none. If Nix wrote the setup as
 // a single file, the file is directly in the store, and has no lock file beside it.
-func (w *workspace) readPinned() ([]byte, error) {
-	if w.Setup.Dir == nix.DefaultStore {
+func (w *Workspace) readPinned() ([]byte, error) {
+	if filepath.Dir(w.pinnedPath()) == nix.DefaultStore {
 		return nil, nil
 	}
 	return readLock(w.pinnedPath())
 }
 
-// writePinned adds the versions that init chose to the lock file of the setup, and returns the new
-// text. If the file cannot be written, only the lock file in the working directory has them.
-func (w *workspace) writePinned(pinned []byte) ([]byte, error) {
-	chosen, err := readLock(w.file(lockFile))
-	if err != nil || chosen == nil { // OpenTofu installed no provider
-		return pinned, err
+// pin adds the versions that init has chosen to the user's lock file, and returns its new text. If the file cannot be
+// written, only the working directory has them, which is an error for an upgrade.
+func (w *Workspace) pin(pinned, chosen []byte, upgrade bool) ([]byte, error) {
+	text := chosen
+	if w.overlay == nil {
+		text = mergePinned(pinned, chosen)
 	}
-	merged := mergePinned(pinned, chosen)
-	inStore := strings.HasPrefix(w.Setup.Dir+"/", nix.DefaultStore+"/") // on some machines, root could write to the store
-	if bytes.Equal(merged, pinned) || inStore {
-		return pinned, nil
-	}
-	err = durable.Replace(w.pinnedPath(), merged, 0o644, "providers", w.Fault)
-	switch {
-	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
-		return pinned, nil
-	case err != nil:
-		return nil, fmt.Errorf("pinning the providers: %w", err)
-	}
-	w.Events.Notice("the versions of the providers are pinned in " + w.pinnedPath() + ": commit it with the setup")
-	return merged, nil
-}
-
-// UpgradeProviders pins the newest versions of the providers that the circuits allow, like "tofu init
-// -upgrade". It needs no state and no node.
-func UpgradeProviders(ctx context.Context, cfg Config) (err error) {
-	cfg.Verb, _ = tfhosts.LookupVerb("validate") // which needs the same parts of a run
-	s, err := prepare(ctx, &cfg)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, s.close()) }()
-	if s.state, err = state.OpenLocal(s.dir, s.stateConfig()); err != nil {
-		return err
-	}
-	w := s.tofu
-	before, err := w.readPinned()
-	if err != nil {
-		return err
-	}
-	w.upgrade = true
-	if err := s.connectTofu(ctx); err != nil {
-		return err
-	}
-	after, err := w.readPinned()
-	if err != nil {
-		return err
-	}
-	chosen, err := readLock(w.file(lockFile))
-	switch {
-	case err != nil:
-		return err
-	case !bytes.Equal(mergePinned(after, chosen), after):
-		return tfhosts.WithExit(tfhosts.ExitFailed, "run the command where you edit the setup file",
+	switch readOnly := isReadOnly(filepath.Dir(w.pinnedPath())); {
+	case bytes.Equal(text, pinned) && upgrade:
+		w.cfg.Events.Notice("no provider has a newer version that your configuration allows")
+	case bytes.Equal(text, pinned), readOnly && !upgrade:
+	case readOnly:
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "run the command where you edit the setup file",
 			fmt.Errorf("pinning the providers: %q cannot be written", w.pinnedPath()))
-	case bytes.Equal(before, after):
-		s.Events.Notice("no provider has a newer version that the circuits allow")
+	default:
+		w.cfg.Events.Notice("the versions of the providers are pinned in " + w.pinnedPath() + ": commit it with the setup")
+		return text, durable.Replace(w.pinnedPath(), text, 0o644, "providers", w.cfg.Fault)
 	}
-	return nil
+	return pinned, nil
 }
 
 // mergePinned returns the lock file chosen, and adds the providers that only pinned has: another
@@ -131,7 +131,7 @@ func mergePinned(pinned, chosen []byte) []byte {
 	return merged
 }
 
-func (w *workspace) pinnedHint() tfhosts.Hint {
+func (w *Workspace) pinnedHint() tfhosts.Hint {
 	return tfhosts.Advise("if a pinned provider is the reason, remove its block from "+w.pinnedPath()+" and run the same command again, or run", tfhosts.Cmd("init", "-upgrade"))
 }
 
@@ -139,20 +139,19 @@ func (w *workspace) pinnedHint() tfhosts.Hint {
 // name. Init has not installed such a provider, so OpenTofu could only fail and suggest to
 // install it. If the state is encrypted, the providers that it needs are not known here,
 // and OpenTofu reports the missing one.
-func (w *workspace) checkProviders(state []byte) error {
-	if !readsCircuits(w.Verb) || w.Verb.Name == "validate" {
+func (w *Workspace) checkProviders(state []byte) error {
+	if !needsConfiguration(w.cfg.Verb) || w.cfg.Verb.Name == "validate" {
 		return nil
 	}
-	installed, err := readLock(w.file(lockFile))
+	installed, err := readLock(w.lockPath())
 	if err != nil {
 		return err
 	}
 	var unnamed, resources []string
 	destroys := false // data sources are only removed from the state
 	for _, r := range gjson.GetBytes(state, "resources").Array() {
-		needed := installedFor(r, w.Environ)
-		// OpenTofu installs providers of Terraform's registry from its own.
-		other := strings.Replace(needed, "registry.terraform.io/", "registry.opentofu.org/", 1)
+		needed := installedFor(r, w.cfg.Environ)
+		other := strings.Replace(needed, terraformRegistry, "registry.opentofu.org/", 1)
 		if needed == "" || bytes.Contains(installed, []byte(`provider "`+needed+`"`)) || bytes.Contains(installed, []byte(`provider "`+other+`"`)) {
 			continue
 		}
@@ -179,7 +178,7 @@ func (w *workspace) checkProviders(state []byte) error {
 		for _, needed := range unnamed {
 			entries = append(entries, fmt.Sprintf("%s = { source = %q }", needed[strings.LastIndexByte(needed, '/')+1:], needed))
 		}
-		hint = tfhosts.Say("if you removed these resources, add this to required_providers in a circuit file for one more apply: " + strings.Join(entries, ", "))
+		hint = tfhosts.Say("if you removed these resources, add this to required_providers for one more apply: " + strings.Join(entries, ", "))
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint.Say("if nobody removed them, somebody else changed the state"),
 		fmt.Errorf("required_providers does not list the %s %s, which the state needs for %s",
@@ -197,9 +196,7 @@ func installedFor(resource gjson.Result, environ []string) string {
 	}
 	name := m[1] + m[2]
 	short := name[strings.IndexByte(name, '/')+1:]
-	debugged := slices.ContainsFunc(environ, func(kv string) bool {
-		return strings.HasPrefix(kv, "TF_REATTACH_PROVIDERS=") && strings.Contains(kv, short+`"`)
-	})
+	debugged := strings.Contains(getenv(environ, reattachVariable), short+`"`)
 	if debugged || name == provider.Source || strings.HasPrefix(name, "terraform.io/builtin/") {
 		return ""
 	}

@@ -1,4 +1,4 @@
-package bootstrap
+package workspace
 
 import (
 	"archive/zip"
@@ -19,7 +19,6 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/tfgen"
 )
 
 // When OpenTofu applies a plan, it reads the files of file("motd") and similar functions
@@ -32,7 +31,7 @@ const readsEntry = "tf-hosts-reads"
 
 // hashReads returns the hashes of the files that the circuits may read, except the plan itself.
 // The names are those in the workspace, which are the same on all machines.
-func (w *workspace) hashReads(except string) map[string]string {
+func (w *Workspace) hashReads(except string) map[string]string {
 	hashes := map[string]string{}
 	if w.circuits == nil {
 		return hashes
@@ -47,7 +46,7 @@ func (w *workspace) hashReads(except string) map[string]string {
 				}
 			}
 			for strings.HasPrefix(pattern, "../") {
-				base, pattern = tfgen.Parent(base), strings.TrimPrefix(pattern, "../")
+				base, pattern = w.tree.Options.Parent(base), strings.TrimPrefix(pattern, "../")
 			}
 			root := os.DirFS(w.readPath(base))
 			add := func(name string) {
@@ -89,12 +88,12 @@ func isConfiguration(path string) bool {
 }
 
 // readPath returns the path on this machine of a file that is named in a plan.
-func (w *workspace) readPath(name string) string {
+func (w *Workspace) readPath(name string) string {
 	if rest, ok := strings.CutPrefix(name, "~"); ok {
 		home, _ := os.UserHomeDir() // without a home the file does not exist
 		return filepath.Join(home, rest)
 	}
-	return absolute(w.dir.RunPath, name)
+	return absolute(w.tree.Dir, name)
 }
 
 // hashOf returns a hash of only 16 bits. That is enough to find a change, but not to
@@ -109,7 +108,7 @@ func hashOf(path string) string {
 }
 
 // addReads adds the hashes to a plan.
-func (w *workspace) addReads(plan string, hashes map[string]string) error {
+func (w *Workspace) addReads(plan string, hashes map[string]string) error {
 	if len(hashes) == 0 {
 		return nil
 	}
@@ -124,7 +123,7 @@ func (w *workspace) addReads(plan string, hashes map[string]string) error {
 	if err != nil {
 		return fmt.Errorf("adding hashes to the plan: %w", err)
 	}
-	return durable.Replace(plan, text, 0o600, "plan.reads", w.Fault)
+	return durable.Replace(plan, text, 0o600, "plan.reads", w.cfg.Fault)
 }
 
 // withReads adds the hashes to the text of a plan: a ZIP archive, or a JSON object where
@@ -172,8 +171,8 @@ func readsOf(plan []byte) (hashes map[string]string, err error) {
 	return hashes, err
 }
 
-// checkReads refuses a plan if a file that was read for it has changed since.
-func (w *workspace) checkReads(plan string) error {
+// CheckReads refuses a plan if a file that was read for it has changed since.
+func (w *Workspace) CheckReads(plan string) error {
 	text, err := os.ReadFile(plan)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // OpenTofu reports it

@@ -1,0 +1,177 @@
+package workspace
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"sync"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/bootstrap/module"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/tfgen"
+)
+
+// needsConfiguration reports whether OpenTofu needs the whole configuration for a verb. To show
+// resources it needs the providers that the configuration names.
+func needsConfiguration(verb tfhosts.Verb) bool {
+	return verb.NeedsNodes || slices.Contains([]string{"validate", "graph", "show", "state-show"}, verb.Name)
+}
+
+// CircuitSources reads the circuits of a setup. Files below the caller's directory have a relative name.
+func CircuitSources(s *tfhosts.Setup, callerDir string) ([]circuit.Source, error) {
+	sources, err := circuit.Read(s.Circuits...)
+	if err != nil {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `correct "circuits" or "root_module" in the setup file; they name *.circuit.hcl files, and directories with these or *.tf files`, err)
+	}
+	for i, source := range sources {
+		if relative, err := filepath.Rel(callerDir, source.Name); err == nil && filepath.IsLocal(relative) {
+			sources[i].Name = relative
+		}
+	}
+	return sources, nil
+}
+
+// readCircuits reads and checks the user's files. It returns nil if the verb only works on the state, and that needs
+// nothing from them. So a rollback works while they are broken.
+func (w *Workspace) readCircuits() (*circuit.Program, error) {
+	if len(w.cfg.Setup.Circuits) == 0 {
+		return nil, nil
+	}
+	sources, err := CircuitSources(w.cfg.Setup, w.cfg.CallerDir)
+	encrypts := slices.ContainsFunc(sources, func(s circuit.Source) bool { return encryptionBlock.Match(s.Text) })
+	if !needsConfiguration(w.cfg.Verb) && !encrypts && !usesModule.MatchString(getenv(w.cfg.Environ, "TF_ENCRYPTION")) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	parsed, err := circuit.Parse(sources, steps.CircuitModules())
+	if err != nil {
+		return nil, err
+	}
+	parsed.Warn(w.cfg.Events)
+	return parsed, nil
+}
+
+// Both patterns may match too much, which only costs time.
+var (
+	encryptionBlock = regexp.MustCompile(`(?m)^\s*encryption\b|"encryption"`)
+	// usesModule matches settings that depend on the root module: on its values, or on relative paths.
+	usesModule = regexp.MustCompile(`\b(var|local|path)\.|file|command`)
+)
+
+// MayEncrypt reports whether the user's files or TF_ENCRYPTION may configure encryption.
+func (w *Workspace) MayEncrypt() bool {
+	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" ||
+		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return encryptionBlock.Match(f.Text) })
+}
+
+// CircuitDir returns the directory of the setup's circuits, where relative paths in their ssh blocks start.
+func CircuitDir(s *tfhosts.Setup) string {
+	if len(s.Circuits) == 0 {
+		return s.Dir
+	}
+	first := s.Circuits[0]
+	if info, err := os.Stat(first); err == nil && info.IsDir() {
+		return first
+	}
+	return filepath.Dir(first)
+}
+
+// writeCircuits compiles the circuits. upgrade downloads all modules again.
+func (w *Workspace) writeCircuits(ctx context.Context, state []byte, upgrade bool) (err error) {
+	if w.circuits == nil {
+		return nil
+	}
+	t, unlock := w.tree, func() error { return nil }
+	defer func() { err = errors.Join(err, unlock()) }()
+	t.Config = module.Config{
+		Root: t.Root, Dir: t.Dir, Private: t.Private, Downloads: w.downloads(), Upgrade: upgrade,
+		SetupDir: w.cfg.Setup.Dir, CallerDir: w.cfg.CallerDir, Steps: steps.CircuitModules(), Nodes: nodes.Of(w.cfg.Setup).ForCircuits,
+		Options: tfgen.CircuitOptions{Unchained: w.cfg.Verb.Name == "validate"}, // validate reports all errors at once
+		Install: func(dataDir string) error { return w.downloadModules(ctx, dataDir) },
+		Use: sync.OnceValue(func() (err error) {
+			if err = w.prepareDownloads(ctx, upgrade); err == nil {
+				unlock, err = lockDir(ctx, absolute(t.Dir, t.Downloads), true, w.cfg.Events)
+			}
+			return err
+		}),
+	}
+	if w.cfg.Steps != nil {
+		t.Options.Source = provider.Source
+	}
+	if !isEncrypted(state) {
+		t.Instances = instancesIn(state)
+	}
+	if err := t.Write(w.circuits); err != nil {
+		return err
+	}
+	for _, m := range t.Modules[1:] { // readCircuits has sent the warnings of the root module
+		m.Program.Warn(w.cfg.Events)
+	}
+	return nil
+}
+
+// downloads returns module.Config.Downloads. In a root module, it is the data directory of plain tofu.
+func (w *Workspace) downloads() string {
+	if w.tree.Root == "" {
+		return "data"
+	}
+	return filepath.Clean(cmp.Or(getenv(w.cfg.Environ, "TF_DATA_DIR"), ".terraform"))
+}
+
+// prepareDownloads creates the directory for downloaded modules. Before an upgrade, it waits for the runs that use them.
+func (w *Workspace) prepareDownloads(ctx context.Context, upgrade bool) error {
+	err := w.cfg.Dir.UseModules(ctx, upgrade, workdir.Options{Wait: w.cfg.LockTimeout, Notice: w.cfg.Events.Notice})
+	dir := absolute(w.tree.Dir, w.downloads())
+	switch {
+	case err != nil || exists(dir):
+		return err
+	case w.tree.Root == "":
+		shared := filepath.Join(workdir.Inits(w.cfg.Dir.Path), "downloads")
+		return errors.Join(workdir.MakePrivate(shared), os.Symlink(shared, dir))
+	}
+	return errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(filepath.Join(dir, ".gitignore"), []byte("*\n"), 0o644))
+}
+
+// downloadModules is module.Config.Install.
+func (w *Workspace) downloadModules(ctx context.Context, dataDir string) error {
+	w.cfg.Events.Step("get", "downloading modules")
+	var stderr bytes.Buffer
+	err := w.run(ctx, "init", tofu.Call{Stderr: &stderr, Env: []string{"TF_DATA_DIR=" + dataDir}}, func(c tofu.Call) error { return w.runner.InitModules(ctx, c) })
+	if err != nil {
+		return fmt.Errorf("downloading modules: %s\n%w", bytes.TrimSpace(stderr.Bytes()), err)
+	}
+	return nil
+}
+
+// instancesIn returns a function that lists the instance keys of a resource in a state. The module
+// has no keys.
+func instancesIn(state []byte) func(module, resource string) []string {
+	return func(module, resource string) []string {
+		var keys []string
+		for _, r := range gjson.GetBytes(state, "resources").Array() {
+			if r.Get("mode").Str != "managed" || tofu.WithoutKeys(r.Get("module").Str) != module || r.Get("type").Str+"."+r.Get("name").Str != resource {
+				continue
+			}
+			for _, i := range r.Get("instances").Array() {
+				keys = append(keys, i.Get("index_key").String())
+			}
+		}
+		return keys
+	}
+}

@@ -1,0 +1,203 @@
+package workspace
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// run calls a method of the runner while the generated files are in the root module. It completes c.
+func (w *Workspace) run(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
+	if err := tfhosts.Interrupted(ctx, "before tofu "+name); err != nil {
+		return err
+	}
+	stdout := w.explained(ctx, name, c.Flags, c.Stdout, nil) // a plan must show the paths that it is going to write
+	stderr := w.explained(ctx, name, c.Flags, cmp.Or(c.Stderr, w.cfg.Stderr), w.tree.SourcePaths)
+	c = tofu.Call{
+		Flags: slices.Concat(w.cfg.Variables, c.Flags), Env: slices.Concat(w.env, c.Env), LockTimeout: w.cfg.LockTimeout,
+		Stdout: stdout, Stderr: stderr, Color: w.cfg.Color && c.Stderr == nil || w.isBrief(name),
+	}
+	return errors.Join(w.overlay.during(ctx, func() error { return method(c) }), stdout.Flush(), stderr.Flush())
+}
+
+// runQuietly is run for a command whose output matters only if it fails.
+func (w *Workspace) runQuietly(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
+	var out bytes.Buffer
+	c.Stdout = &out
+	err := w.run(ctx, name, c, method)
+	if err != nil {
+		_, unprinted := out.WriteTo(w.cfg.Stderr)
+		err = errors.Join(err, unprinted)
+	}
+	return err
+}
+
+const planFile = "plan"
+
+// NewPlan returns a path for a plan in the directory of the run.
+func (w *Workspace) NewPlan() string {
+	path := w.File(planFile)
+	for n := 2; IsFile(path); n++ {
+		path = w.File(planFile + "-" + strconv.Itoa(n))
+	}
+	return path
+}
+
+// PlanOptions are the options of Plan.
+type PlanOptions struct {
+	tofu.PlanOptions
+	Flags []string
+	// Shown is set if nobody is going to apply the plan in Out.
+	Shown bool
+}
+
+// Plan makes a plan. If stdout is nil, its text is shown only after a failure.
+//
+// Only this user can read the file of the plan, since it contains everything that the state contains. It also gets hashes
+// of the files that the configuration reads, so that an apply notices if they have changed.
+func (w *Workspace) Plan(ctx context.Context, o PlanOptions, stdout io.Writer) (summary tofu.Summary, err error) {
+	if err := w.cfg.Fault.At("plan"); err != nil {
+		return summary, err
+	}
+	w.cfg.Events.Step("plan", "planning")
+	var created bool
+	if o.Out != "" {
+		if created, err = privateFile(o.Out); err != nil {
+			return summary, fmt.Errorf("writing the plan: %w", err)
+		}
+	}
+	run := w.run
+	if stdout == nil {
+		run = w.runQuietly
+	}
+	err = run(ctx, "plan", tofu.Call{Flags: o.Flags, Stdout: stdout}, func(c tofu.Call) (err error) {
+		summary, err = w.runner.Plan(ctx, c, o.PlanOptions)
+		return err
+	})
+	switch {
+	case err != nil && created:
+		err = errors.Join(err, os.Remove(o.Out))
+	case err == nil && !o.Shown && IsFile(o.Out):
+		err = w.addReads(o.Out, w.hashReads(o.Out)) // only now, because data sources can write files
+	}
+	return summary, err
+}
+
+// IsFile reports whether a file exists and can be read more than once. A pipe cannot.
+func IsFile(path string) bool {
+	fi, err := os.Stat(path)
+	return err == nil && fi.Mode().IsRegular()
+}
+
+// privateFile makes sure that only this user can read a file that OpenTofu is going to write.
+func privateFile(path string) (created bool, err error) {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err == nil {
+		return true, f.Close()
+	}
+	if !errors.Is(err, fs.ErrExist) {
+		return false, err
+	}
+	if fi, err := os.Stat(path); err != nil || !fi.Mode().IsRegular() {
+		return false, err
+	}
+	return false, os.Chmod(path, 0o600)
+}
+
+// ReadPlan reads a saved plan.
+func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Planned, err error) {
+	err = w.run(ctx, "show", tofu.Call{}, func(c tofu.Call) (err error) {
+		c.Stdout = nil
+		planned, err = w.runner.ReadPlan(ctx, c, file)
+		return err
+	})
+	return planned, err
+}
+
+// ApplyOptions are the options of Apply.
+type ApplyOptions struct {
+	// Plan is the file of the plan, and Lineage the lineage of its state, or "".
+	Plan, Lineage string
+	// Socket is where provisioners hand over their nodes.
+	Socket      string
+	Flags       []string
+	Parallelism int
+	JSONInto    io.Writer
+}
+
+// Apply applies a plan. If OpenTofu cannot store the state, that is in the directory of the run afterwards.
+func (w *Workspace) Apply(ctx context.Context, o ApplyOptions) (err error) {
+	if w.overlay != nil {
+		if err := w.cfg.Dir.BeginApply(w.tree.Dir, o.Lineage, w.cfg.Fault); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, w.cfg.Dir.EndApply(w.cfg.Fault)) }()
+	}
+	call := tofu.Call{Flags: o.Flags, Stdout: w.cfg.Stderr, Env: []string{"TF_HOSTS_SOCK=" + o.Socket}}
+	return w.run(ctx, "apply", call, func(c tofu.Call) error { return w.runner.Apply(ctx, c, o.Plan, o.Parallelism, o.JSONInto) })
+}
+
+// Outputs returns the answer of "tofu output -json".
+func (w *Workspace) Outputs(ctx context.Context) ([]byte, error) {
+	var out bytes.Buffer
+	err := w.run(ctx, "output", tofu.Call{Flags: []string{"-json"}, Stdout: &out}, func(c tofu.Call) error { return w.runner.Output(ctx, c) })
+	return out.Bytes(), err
+}
+
+// RunVerb runs a verb that is a single command of OpenTofu. The number of operands must fit the verb.
+func (w *Workspace) RunVerb(ctx context.Context, flags, operands []string, parallelism int, stdout io.Writer) error {
+	r, name := w.runner, strings.Join(w.cfg.Verb.Tofu, " ")
+	validate := func(c tofu.Call) error {
+		_, err := r.Validate(ctx, c)
+		return err
+	}
+	if name == "import" && w.serving != nil {
+		// OpenTofu does not check the configuration before an import, and the provider would not
+		// know which files have a secret content.
+		if err := w.run(ctx, "validate", tofu.Call{}, validate); err != nil {
+			return err
+		}
+	}
+	return w.run(ctx, name, tofu.Call{Flags: flags, Stdout: stdout}, func(c tofu.Call) error {
+		switch name {
+		case "refresh":
+			return r.Refresh(ctx, c, parallelism)
+		case "output":
+			return r.Output(ctx, c, operands...)
+		case "show":
+			return r.Show(ctx, c, operands...)
+		case "validate":
+			return validate(c)
+		case "graph":
+			return r.Graph(ctx, c)
+		case "import":
+			return r.Import(ctx, c, operands[0], operands[1])
+		case "taint":
+			return r.Taint(ctx, c, operands[0])
+		case "untaint":
+			return r.Untaint(ctx, c, operands[0])
+		case "force-unlock":
+			return r.ForceUnlock(ctx, c, operands[0])
+		case "state rm":
+			return r.StateRm(ctx, c, operands[0], operands[1:]...)
+		case "state mv":
+			return r.StateMv(ctx, c, operands[0], operands[1])
+		case "state pull":
+			return r.StatePull(ctx, c)
+		case "state push":
+			return r.StatePush(ctx, c, operands[0])
+		}
+		return r.Print(ctx, c, w.cfg.Verb.Tofu, operands...)
+	})
+}

@@ -1,0 +1,142 @@
+package workspace
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// cached returns the file in the working directory with the result of a command, which depends on inputs.
+func (w *Workspace) cached(kind string, inputs ...string) string {
+	sum := sha256.Sum256([]byte(strings.Join(inputs, "\x00")))
+	return filepath.Join(workdir.Inits(w.cfg.Dir.Path), kind+"-"+hex.EncodeToString(sum[:16]))
+}
+
+// checkEngine asks an engine for its version once, and caches the answer.
+func (w *Workspace) checkEngine(ctx context.Context, engine *tofu.Engine) error {
+	checked := w.cached("engine", engine.Fingerprint)
+	if exists(checked) {
+		return nil
+	}
+	version, err := engine.CheckVersion(ctx, w.tree.Private, w.cfg.Environ)
+	if err != nil {
+		return err
+	}
+	return durable.Replace(checked, []byte(version+"\n"), 0o600, "engine", w.cfg.Fault)
+}
+
+// initialize does the work of "tofu init", or uses its cached result. flags are those of TF_CLI_ARGS_init.
+//
+// Init gets the address stateless, which has no state. Otherwise it would download every provider
+// that the state names, and the next command would run them: whoever can write the state could run
+// code here. Without the state it installs only the providers of the configuration, even if the
+// state is encrypted.
+func (w *Workspace) initialize(ctx context.Context, stateless string, flags []string, upgrade bool) error {
+	env := []string{"TF_HTTP_ADDRESS=" + stateless}
+	if err := w.initBackend(ctx, env); err != nil || w.circuits == nil { // the nodes need no provider
+		return err
+	}
+	return w.initProviders(ctx, tofu.Call{Flags: flags, Env: env}, upgrade)
+}
+
+// initBackend records the backend, which is the same for every address. It uses an empty directory: in the root module,
+// OpenTofu would try to move a terraform.tfstate of earlier days to the backend.
+func (w *Workspace) initBackend(ctx context.Context, env []string) error {
+	dir, cached := w.tree.DataDir(), w.cached("backend", w.engine.Fingerprint)
+	record, empty := filepath.Join(dir, "terraform.tfstate"), filepath.Join(dir, "backend")
+	if text, err := os.ReadFile(cached); err == nil && json.Valid(text) {
+		return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(record, text, 0o600))
+	}
+	const block = `{"terraform": {"backend": {"http": {}}}}`
+	if err := errors.Join(os.MkdirAll(empty, 0o700), os.WriteFile(filepath.Join(empty, "main.tf.json"), []byte(block), 0o600)); err != nil {
+		return fmt.Errorf("writing the configuration: %w", err)
+	}
+	runner, err := tofu.NewRunner(w.engine, empty, w.tree.Private)
+	if err != nil {
+		return err
+	}
+	w.cfg.Events.Step("init", "initializing OpenTofu")
+	if err := runner.InitBackend(ctx, tofu.Call{Env: slices.Concat(w.env, env, []string{"TF_ENCRYPTION="}), Stderr: w.cfg.Stderr}); err != nil {
+		return err
+	}
+	text, err := os.ReadFile(record)
+	if err != nil {
+		return fmt.Errorf("caching the init: %w", err)
+	}
+	return durable.Replace(cached, text, 0o600, "init", w.cfg.Fault)
+}
+
+// initProviders installs the providers into the working directory, where all runs share them.
+func (w *Workspace) initProviders(ctx context.Context, call tofu.Call, upgrade bool) error {
+	shared := filepath.Join(workdir.Inits(w.cfg.Dir.Path), "providers")
+	pinned, err := w.readPinned()
+	if err = errors.Join(err, workdir.MakePrivate(shared), os.Symlink(shared, filepath.Join(w.tree.DataDir(), "providers"))); err != nil {
+		return err
+	}
+	cached := func(pinned []byte) string {
+		return w.cached("providers", slices.Concat([]string{w.engine.Fingerprint, string(pinned)}, call.Flags, w.shape())...)
+	}
+	if chosen, err := os.ReadFile(cached(pinned)); err == nil && !upgrade && isInstalled(shared, chosen) {
+		return w.useLock(chosen)
+	}
+	if err := w.useLock(pinned); err != nil {
+		return err
+	}
+	if w.overlay != nil && !upgrade {
+		if err := w.generate(keepFile, keepPinned(pinned)); err != nil {
+			return err
+		}
+	}
+	w.cfg.Events.Step("init", "installing providers")
+	err = w.runQuietly(ctx, "init", call, func(c tofu.Call) error { return w.runner.InitProviders(ctx, c, upgrade) })
+	if err != nil && len(pinned) > 0 {
+		err = tfhosts.WithExit(tfhosts.ExitCodeOf(err), w.pinnedHint(), err)
+	}
+	chosen, unread := readLock(w.lockPath())
+	if err = errors.Join(err, unread, os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), keepFile))); err != nil {
+		return err
+	}
+	if pinned, err = w.pin(pinned, chosen, upgrade); err != nil {
+		return err
+	}
+	if err := durable.SyncTree(shared); err != nil && !errors.Is(err, fs.ErrNotExist) { // another run has temporary files there
+		return err
+	}
+	return durable.Replace(cached(pinned), chosen, 0o600, "init.providers", w.cfg.Fault)
+}
+
+// namesProvider matches what can make a block need another provider than its type does.
+var namesProvider = regexp.MustCompile(`\bprovider\s*(=|::).*`)
+
+// shape returns the parts of the configuration that determine its providers.
+func (w *Workspace) shape() (parts []string) {
+	for _, f := range w.tree.Files().Files {
+		if parts = append(parts, f.Name); strings.HasSuffix(f.Name, ".json") {
+			parts = append(parts, string(f.Text))
+		}
+		for _, item := range f.Items {
+			switch {
+			case item.Passed == nil:
+			case slices.Contains([]string{"resource", "data", "variable", "locals", "output"}, item.Type):
+				parts = append(parts, slices.Concat(item.Labels, namesProvider.FindAllString(item.Passed.Src, -1))...)
+			default:
+				parts = append(parts, item.Passed.Src)
+			}
+		}
+	}
+	return parts
+}

@@ -1,0 +1,180 @@
+package workspace
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// Spool saves what can be read only once in a private file, which Close removes.
+func (w *Workspace) Spool(r io.Reader, suffix string) (string, error) {
+	dir := w.File(workdir.Spool)
+	file := filepath.Join(dir, rand.Text()+suffix)
+	text, err := io.ReadAll(r)
+	return file, errors.Join(err, os.MkdirAll(dir, 0o700), os.WriteFile(file, text, 0o600))
+}
+
+const varFileFlag = "-var-file="
+
+// spoolVariables replaces variable files such as <(sops -d secrets.tfvars). They would be empty for the second command.
+func (w *Workspace) spoolVariables() error {
+	w.cfg.Variables = slices.Clone(w.cfg.Variables)
+	for i, flag := range w.cfg.Variables {
+		file, ok := strings.CutPrefix(flag, varFileFlag)
+		if !ok || IsFile(file) && file != "/dev/stdin" && !strings.HasPrefix(file, "/dev/fd/") {
+			continue
+		}
+		f, err := os.Open(file)
+		if err == nil {
+			file, err = w.Spool(f, filepath.Ext(file))
+			err = errors.Join(err, f.Close())
+		}
+		if err != nil {
+			return fmt.Errorf("reading a -var-file: %w", err)
+		}
+		w.cfg.Variables[i] = varFileFlag + file
+	}
+	return nil
+}
+
+// The files that OpenTofu reads in its directory without being asked.
+var (
+	variableFile = regexp.MustCompile(`(^terraform|\.auto)\.tfvars(\.json)?$`)
+	ownFile      = regexp.MustCompile(`^[^.].*\.(tf|tofu)(\.json)?$`)
+)
+
+// filesIn returns the paths of the files in dir whose names match.
+func filesIn(dir string, names *regexp.Regexp) (paths []string) {
+	entries, _ := os.ReadDir(dir) // whoever needs the directory reports the error
+	for _, e := range entries {
+		if !e.IsDir() && names.MatchString(e.Name()) && !circuit.IsGenerated(dir, e) {
+			paths = append(paths, filepath.Join(dir, e.Name()))
+		}
+	}
+	return paths
+}
+
+// checkInputs refuses what would mean something else than under tofu.
+func (w *Workspace) checkInputs() error {
+	if !needsConfiguration(w.cfg.Verb) {
+		return nil
+	}
+	errs := []error{w.checkReserved(), w.checkUnread()}
+	if w.tree.Root != "" {
+		file := filepath.Join(absolute(w.tree.Root, w.downloads()), "environment")
+		selected, _ := os.ReadFile(file) // most projects have none
+		if name := cmp.Or(getenv(w.cfg.Environ, "TF_WORKSPACE"), strings.TrimSpace(string(selected)), "default"); name != "default" {
+			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, "remove that file, and "+oneWorkspace,
+				fmt.Errorf("%s selects the workspace %q, but OpenTofu's http backend has no workspaces", file, name)))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// checkReserved refuses the names of the graph (spec 004) in the user's files and variables.
+func (w *Workspace) checkReserved() error {
+	var problems circuit.Diagnostics
+	for _, f := range cmp.Or(w.circuits, &circuit.Program{}).Files {
+		for _, item := range f.Items {
+			name := strings.Join(item.Labels, ".")
+			if !f.IsOverride() && slices.Contains([]string{"variable nodes", "output nodes", "resource terraform_data.nixos"}, item.Type+" "+name) {
+				problems = append(problems, w.circuits.Diagnose(item.Range, "rename it", "the %s %q is reserved for the nodes of the setup", item.Type, name))
+			}
+		}
+	}
+	if len(problems) > 0 {
+		return problems
+	}
+	for _, source := range slices.Concat(filesIn(w.tree.Root, variableFile), w.cfg.Variables) {
+		source = strings.TrimPrefix(source, varFileFlag)
+		if text, _ := os.ReadFile(source); strings.HasPrefix(source, "-var=nodes=") {
+			source = "-var"
+		} else if !circuit.SetsVariable(circuit.Source{Name: source, Text: text}, "nodes") {
+			continue
+		}
+		return tfhosts.WithExit(tfhosts.ExitUsage, "rename your variable", fmt.Errorf(`%s sets the variable "nodes", which is reserved for the nodes of the setup`, source))
+	}
+	return nil
+}
+
+// checkUnread looks for files that only have an effect in the root module. Beside circuits it refuses them, because a
+// variable would silently get its default. Beside the setup they may belong to something else, so it warns.
+func (w *Workspace) checkUnread() error {
+	read := map[string]bool{}
+	for _, f := range cmp.Or(w.circuits, &circuit.Program{}).Files {
+		file := absolute(w.cfg.CallerDir, f.Name)
+		read[file], read[filepath.Dir(file)] = true, true
+	}
+	unread := func(dir string, names *regexp.Regexp) []string {
+		return slices.DeleteFunc(filesIn(dir, names), func(file string) bool {
+			return w.isRoot(dir) || read[file] || sameFile(file, w.pinnedPath()) ||
+				slices.ContainsFunc(w.cfg.Variables, func(flag string) bool { return sameFile(file, strings.TrimPrefix(flag, varFileFlag)) })
+		})
+	}
+	inputs := regexp.MustCompile(variableFile.String() + "|^" + regexp.QuoteMeta(lockFile) + "$")
+	var ignored []string
+	for _, path := range slices.Sorted(maps.Keys(read)) {
+		ignored = append(ignored, unread(path, inputs)...)
+	}
+	if len(ignored) > 0 && w.cfg.Verb.NeedsNodes {
+		return tfhosts.WithExit(tfhosts.ExitUsage, `set "root_module" in the setup file to that directory, move the files to the root module, or name variable files with -var-file`,
+			fmt.Errorf("OpenTofu reads variable files and lock files only in the root module, and would ignore %s", strings.Join(ignored, ", ")))
+	}
+	dir := w.cfg.Setup.Dir
+	if dir == nix.DefaultStore {
+		return nil
+	}
+	if ignored = unread(dir, inputs); !slices.Contains(w.cfg.Setup.Circuits, dir) {
+		ignored = append(ignored, unread(dir, ownFile)...)
+	}
+	if len(ignored) > 0 {
+		w.cfg.Events.Warn("circuit", fmt.Sprintf(`ignoring %s: OpenTofu reads only what "root_module" and "circuits" name in the setup file`, strings.Join(ignored, ", ")))
+	}
+	return nil
+}
+
+// checkOwnState refuses to plan while plain tofu has left a state in the root module that is not part of the current one.
+// Its resources would be created a second time.
+func (w *Workspace) checkOwnState(current []byte) error {
+	if w.tree.Root == "" || !w.cfg.Verb.NeedsNodes {
+		return nil
+	}
+	// A verb that only reads may see the file of an apply that is running.
+	if file := filepath.Join(w.tree.Dir, workdir.ErroredState); w.cfg.Verb.Writes && exists(file) {
+		return tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("if it belongs to this setup, store it, then remove the file", tfhosts.Cmd("state push", file)),
+			fmt.Errorf("%s has a state that OpenTofu could not store", file))
+	}
+	file := filepath.Join(w.tree.Root, "terraform.tfstate")
+	left, _ := os.ReadFile(file) // most projects have none
+	// "state push" does not keep the lineage, so only the resources show that a state comes from that file.
+	theirs, ours := resourcesOf(left), resourcesOf(current)
+	unrelated := len(ours) > 0 && !slices.ContainsFunc(theirs, func(r string) bool { return slices.Contains(ours, r) })
+	if current == nil && isEncrypted(left) || len(theirs) > 0 && (current == nil || unrelated) {
+		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("if that file is out of date, rename it; otherwise take it over", tfhosts.Cmd("state push", file)),
+			fmt.Errorf("%s has a state that tf-hosts does not have, so its resources would be created again", file))
+	}
+	return nil
+}
+
+// resourcesOf returns a name for each resource of a state.
+func resourcesOf(state []byte) (names []string) {
+	for _, r := range gjson.GetBytes(state, "resources.#.[module,mode,type,name]").Array() {
+		names = append(names, r.Raw)
+	}
+	return names
+}

@@ -1,0 +1,232 @@
+// Package workspace is the directory in which OpenTofu runs, with its configuration and environment.
+//
+// If the setup has a root module, that is the user's own directory, so that every path and input means what it means
+// under tofu: see project.go. Otherwise it is the directory of the run.
+package workspace
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/backend/relay"
+	"fediversity.eu/tf-hosts/bootstrap/module"
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/tfgen"
+)
+
+const graphFile = "tf-hosts.graph.tf.json"
+
+// Config configures Open. Setup, Verb, Dir, Executable and Stderr are required.
+type Config struct {
+	Setup *tfhosts.Setup
+	Verb  tfhosts.Verb
+	Dir   *workdir.Dir
+	// CallerDir is the current directory, and Environ the environment of the caller.
+	CallerDir string
+	Environ   []string
+	// Executable is the command "tf-hosts run", for provisioners.
+	Executable []string
+	Engine     tofu.FindConfig
+	// Variables are the flags -var and -var-file, with absolute paths. Every command gets them: a plan does not contain
+	// ephemeral values, and encryption and the sources of modules can depend on variables.
+	Variables   []string
+	LockTimeout time.Duration
+	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
+	Steps *provider.Hosts
+	Output
+	Events tfhosts.Events
+	Fault  durable.Fault
+}
+
+// Workspace runs the commands of OpenTofu for one verb. A command that fails returns a *tofu.ExitError.
+type Workspace struct {
+	cfg    Config
+	engine *tofu.Engine // without a path if the verb does not run OpenTofu
+	runner *tofu.Runner
+	env    []string
+	// circuits are the user's files, or nil if the verb does not need them. tree is their configuration with that of all
+	// modules.
+	circuits *circuit.Program
+	tree     *module.Tree
+	overlay  *overlay // nil without a root module
+
+	initialized bool
+	// steps serves the provider of the host steps, and serving is its part for the current
+	// commands. Both are nil if nothing needs it.
+	steps   *provider.Server
+	serving *provider.Serving
+}
+
+// Open reads and checks the user's files and finds OpenTofu, as far as the verb needs them. You have to close the
+// workspace.
+func Open(ctx context.Context, cfg Config) (*Workspace, error) {
+	private, err := filepath.EvalSymlinks(cfg.Dir.RunPath)
+	if err != nil {
+		return nil, fmt.Errorf("opening the directory of the run: %w", err)
+	}
+	w := &Workspace{cfg: cfg, engine: &tofu.Engine{}, tree: &module.Tree{Config: module.Config{Dir: private, Private: private}}}
+	if len(cfg.Verb.Tofu) == 0 {
+		return w, nil
+	}
+	if w.circuits, err = w.readCircuits(); err != nil {
+		return nil, err
+	}
+	find := cfg.Engine
+	find.Check = w.checkEngine
+	if w.engine, err = tofu.Get(ctx, find); err != nil {
+		return nil, cmp.Or(tfhosts.Interrupted(ctx, "while looking for OpenTofu"), err)
+	}
+	if w.circuits != nil && cfg.Setup.RootModule != "" {
+		if err := w.enterProject(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if w.runner, err = tofu.NewRunner(w.engine, w.tree.Dir, private); err != nil {
+		return nil, err
+	}
+	if err := errors.Join(w.spoolVariables(), w.checkInputs()); err != nil {
+		return nil, errors.Join(err, w.Close())
+	}
+	return w, nil
+}
+
+// Engine returns the path of OpenTofu without links, or "".
+func (w *Workspace) Engine() string { return w.engine.Resolved }
+
+// File returns the path of a file in the directory of the run.
+func (w *Workspace) File(name string) string { return filepath.Join(w.tree.Private, name) }
+
+// Graph is what the commands work on.
+type Graph struct {
+	// Endpoint serves the state. State is its content, or nil.
+	Endpoint relay.Endpoint
+	State    []byte
+	Nodes    map[string]tfhosts.Node
+	// RefreshesAll is set if OpenTofu is going to read every resource of the state.
+	RefreshesAll bool
+	// Upgrade installs and pins the newest providers and modules, like "tofu init -upgrade".
+	Upgrade bool
+}
+
+// Connect writes the configuration and initializes OpenTofu. Commands can run until Disconnect.
+func (w *Workspace) Connect(ctx context.Context, g Graph) error {
+	if err := w.checkOwnState(g.State); err != nil {
+		return err
+	}
+	if err := w.setEnviron(g.Endpoint, g.Nodes); err != nil {
+		return err
+	}
+	graph, err := tfgen.Graph(tfgen.Options{
+		DeployRunner: slices.Concat(w.cfg.Setup.DeployRunner, w.cfg.Executable), Bash: w.cfg.Setup.Bash, NoOutput: len(w.cfg.Setup.Nodes) == 0,
+	})
+	if err != nil {
+		return err
+	}
+	if err := w.generate(graphFile, graph); err != nil {
+		return err
+	}
+	flags, err := initFlags(w.cfg.Environ)
+	if err != nil {
+		return err
+	}
+	upgrade := g.Upgrade || slices.Contains(flags, "-upgrade") || slices.Contains(flags, "-upgrade=true")
+	if err := w.writeCircuits(ctx, g.State, upgrade && !w.initialized); err != nil {
+		return err
+	}
+	if err := w.serveSteps(ctx, g); err != nil {
+		return err
+	}
+	if !w.initialized {
+		if err := w.initialize(ctx, g.Endpoint.Stateless, flags, upgrade); err != nil {
+			return err
+		}
+		w.initialized = true
+	}
+	return w.checkProviders(g.State)
+}
+
+// generate adds a file to the root module.
+func (w *Workspace) generate(name string, text []byte) error {
+	if err := os.WriteFile(filepath.Join(w.tree.GeneratedDir(), name), text, 0o600); err != nil {
+		return fmt.Errorf("writing the configuration: %w", err)
+	}
+	return nil
+}
+
+// serveSteps serves the provider of the host steps if the configuration or the state may need it.
+func (w *Workspace) serveSteps(ctx context.Context, g Graph) (err error) {
+	hosts := w.cfg.Steps
+	if hosts == nil || w.circuits == nil && !bytes.Contains(g.State, []byte(provider.Source)) && !isEncrypted(g.State) {
+		return nil
+	}
+	if w.steps == nil {
+		if w.steps, err = provider.NewServer(hosts); err != nil {
+			return err
+		}
+	}
+	if w.overlay != nil {
+		w.steps.Loaded = w.overlay.hide
+		if err := w.generate(loadedFile, []byte(loadedText)); err != nil {
+			return err
+		}
+	}
+	hosts.SetTofuDir(w.tree.Dir)
+	if w.serving, err = w.steps.Start(ctx); err != nil {
+		return err
+	}
+	w.env = append(w.env, withOwnProviders(w.serving.Env, w.cfg.Environ))
+	if w.cfg.Verb.NeedsNodes {
+		if err := hosts.PrepareRefresh(g.State, g.RefreshesAll); err != nil {
+			w.cfg.Events.Notice("reading the host steps one by one, because they could not be read together: " + err.Error())
+		}
+	}
+	return nil
+}
+
+func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_data").Exists() }
+
+// RecallLogins reads the logins of the last plan on this machine, for a saved plan. Some come from data sources, which
+// OpenTofu does not read again in an apply.
+func (w *Workspace) RecallLogins() error {
+	if w.steps == nil {
+		return nil
+	}
+	return w.cfg.Steps.LoadLogins(workdir.StepLogins(w.cfg.Dir.Path), "")
+}
+
+// Disconnect undoes Connect.
+func (w *Workspace) Disconnect() {
+	if w.serving != nil {
+		w.serving.Stop()
+		w.serving = nil
+	}
+}
+
+// Close saves the logins of the host steps for "tf-hosts status", and closes their connections.
+func (w *Workspace) Close() error {
+	w.Disconnect()
+	err := os.RemoveAll(w.File(workdir.Spool))
+	if w.steps == nil {
+		return err
+	}
+	if w.cfg.Steps.Configured() {
+		if err := w.cfg.Steps.SaveLogins(workdir.StepLogins(w.cfg.Dir.Path), ""); err != nil {
+			w.cfg.Events.Warn("steps", "the command status may not be able to check the circuits, because their SSH settings could not be saved: "+err.Error())
+		}
+	}
+	return errors.Join(err, w.steps.Close())
+}
