@@ -159,7 +159,6 @@ func TestScriptsPassShellcheck(t *testing.T) {
 				distinct[values.ReplaceAllString(text, "")] = text
 			}
 			for _, text := range distinct {
-				os.WriteFile(fmt.Sprintf("/tmp/a/s/%s.%s", name[:3], sumOf(text)[:4]), []byte(withComments.Replace(text)), 0o600)
 				cmd := exec.CommandContext(t.Context(), shellcheck, "--shell=dash", "--exclude="+ignoredChecks, "-")
 				cmd.Stdin = strings.NewReader(withComments.Replace(text))
 				if out, err := cmd.CombinedOutput(); err != nil {
