@@ -33,7 +33,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if s.Verb.Name == "validate" { // needs no state
 		s.state, err = state.OpenLocal(s.dir, s.stateConfig())
 	} else {
-		s.Events.Step("state", "looking for the state") // a server that does not answer is asked for some seconds
+		if !s.Verbose { // a server that does not answer is asked for some seconds
+			s.Events.Step("state", "looking for the state")
+		}
 		s.state, err = state.Open(ctx, s.dir, s.stateConfig())
 	}
 	if err != nil {

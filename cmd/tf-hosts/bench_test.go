@@ -43,11 +43,11 @@ func BenchmarkUnchanged(b *testing.B) {
 	setupNodes, graphNodes := map[string]any{}, map[string]tfhosts.Node{}
 	for i := range nodes {
 		n := tfhosts.Node{
-			NixosConf: system, ConfigIdentity: system, Username: "root", Host: fmt.Sprintf("10.0.0.%d", i), SSHOpts: "[]",
+			NixosConf: system, ConfigIdentity: system, Username: "root", Host: fmt.Sprintf("127.0.0.%d", i), SSHOpts: "[]",
 		}
 		name := fmt.Sprintf("prod.app%d", i)
 		graphNodes[name] = n
-		setupNodes[name] = map[string]any{"nixos_conf": n.NixosConf, "host": n.Host}
+		setupNodes[name] = map[string]any{"nixos_conf": n.NixosConf, "host": n.Host, "ssh_opts": []string{"Port=1"}}
 	}
 	c := newComparison(b, setupNodes, graphNodes)
 	c.measure(func() []*exec.Cmd { return []*exec.Cmd{c.ours("apply")} },
@@ -60,8 +60,8 @@ func BenchmarkUnchangedFlake(b *testing.B) {
 	f := newFlake(b, b.TempDir(), 20)
 	setupNodes, graphNodes := map[string]any{}, map[string]tfhosts.Node{}
 	for i, conf := range f.confs {
-		name, host := fmt.Sprintf("prod.app%d", i), fmt.Sprintf("10.0.0.%d", i)
-		setupNodes[name] = map[string]any{"nixos_conf": conf, "host": host}
+		name, host := fmt.Sprintf("prod.app%d", i), fmt.Sprintf("127.0.0.%d", i)
+		setupNodes[name] = map[string]any{"nixos_conf": conf, "host": host, "ssh_opts": []string{"Port=1"}}
 		graphNodes[name] = tfhosts.Node{
 			NixosConf: conf, ConfigIdentity: fmt.Sprintf("/nix/store/%032d-system.drv", i), Username: "root", Host: host, SSHOpts: "[]",
 		}

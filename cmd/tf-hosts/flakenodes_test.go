@@ -133,7 +133,7 @@ func TestUnchangedFlakeNodes(t *testing.T) {
 
 	one, two := newFlake(t, filepath.Join(r.dir, "one"), 20), newFlake(t, filepath.Join(r.dir, "two"), 2)
 	for i, conf := range append(one.confs, two.confs...) {
-		r.nodes[fmt.Sprintf("prod.app%d", i)] = map[string]any{"nixos_conf": conf, "host": fmt.Sprintf("10.0.0.%d", i)}
+		r.nodes[fmt.Sprintf("prod.app%d", i)] = map[string]any{"nixos_conf": conf, "host": fmt.Sprintf("127.0.0.%d", i+1), "ssh_opts": []string{"Port=1"}}
 	}
 	if evaluations, _ := run(2, "plan", "--", "-detailed-exitcode"); len(evaluations) < 2 {
 		t.Errorf("the first plan of two flakes: evaluations %q", evaluations)

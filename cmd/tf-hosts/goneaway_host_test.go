@@ -64,7 +64,7 @@ func TestStdoutClosesDuringTheSwitch(t *testing.T) {
 	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1", Behaviour: map[string]fleettest.Behaviour{
 		"activate": {Shell: "trap '' PIPE; for i in $(seq 40); do echo line $i && echo line $i >&2 || exit 101; sleep 0.05; done"},
 	}})
-	cmd, stdout, _ := r.command("apply")
+	cmd, stdout, _ := r.command("apply", "--verbose")
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)

@@ -29,7 +29,7 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1.0", Marker: marker})
 
 	first := r.want(0, "plan", "--verbose")
-	wantInOrder(t, first.stderr, "prod.app1: unknown -> ", "-nixos-system-prod-app1-1.0\n",
+	wantInOrder(t, first.stderr, "prod.app1: ", "-nixos-system-base-0 -> ", "-nixos-system-prod-app1-1.0\n",
 		"prod.app1:   ")
 	wantInOrder(t, first.stdout, "tf-hosts plan --build")
 	if !strings.Contains(first.stdout, "\nPlan: 1 to add") || strings.Contains(first.stdout, "planned_change") {

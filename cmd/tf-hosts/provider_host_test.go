@@ -115,7 +115,7 @@ func TestStepsOfAStateAreServed(t *testing.T) {
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]
 	r := newRig(t, fleet)
-	r.nodes["app"] = map[string]any{"host": "203.0.113.1", "nixos_conf": "/nix/store/00000000000000000000000000000000-none"}
+	r.nodes["app"] = map[string]any{"host": "127.0.0.1", "ssh_opts": []string{"Port=1"}, "nixos_conf": "/nix/store/00000000000000000000000000000000-none"}
 	var instances []string
 	for _, name := range []string{"kept", "removed"} {
 		if err := h.WriteFile(t.Context(), "/srv/"+name, name+"\n", 0o644); err != nil {

@@ -152,7 +152,7 @@ func TestLacksASignatureByATrustedKey(t *testing.T) {
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Deployed})
 	r.wantRuns(fleet.Hosts[0], one, "1")
 	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 3 || n.Accepted != 3 {
-		t.Errorf("deploy through sudo: %+v, want one connection, and one to confirm", n)
+		t.Errorf("deploy through sudo: %+v, want a connection each to plan, deploy and confirm", n)
 	}
 
 	r.nodes["prod.app1"]["username"] = "careful"

@@ -23,15 +23,16 @@ func TestWavesStopAtAFailure(t *testing.T) {
 	r.nodes["prod.canary"]["tags"] = []string{"canary"}
 	r.runner["waves"] = [][]string{{"@canary"}}
 	r.system("prod.canary", fleettest.ClosureSpec{Version: "1", Behaviour: map[string]fleettest.Behaviour{"test": {Exit: 2}}})
-	before := []fleettest.SSHCount{r.sshCount(two), r.sshCount(three)}
 
 	res := r.want(tfhosts.ExitNodesFailed, "apply")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.canary": tfhosts.RolledBack})
 	if !strings.Contains(res.stderr, "(prod.three, prod.two)") {
 		t.Errorf("stderr does not name what did not begin:\n%s", res.stderr)
 	}
-	if after := []fleettest.SSHCount{r.sshCount(two), r.sshCount(three)}; after[0] != before[0] || after[1] != before[1] {
-		t.Errorf("connections to hosts of a wave that did not begin: %+v, were %+v", after, before)
+	for _, h := range []*fleettest.Host{two, three} {
+		if n := r.sshCount(h); n.Connections != 1 {
+			t.Errorf("%q is in a wave that did not begin: %+v, want only the connection of the plan", h.Name, n)
+		}
 	}
 
 	systems["prod.canary"] = r.system("prod.canary", fleettest.ClosureSpec{Version: "1"})
