@@ -195,6 +195,28 @@ func scenarios() []scenario {
 			run: func(o *order) { o.Verb = "apply" },
 		},
 		{
+			name: "root module", nodes: 3, all: []string{"apply"},
+			prepare: func(t *testing.T, w *walker) {
+				bootstrapped(t, w)
+				w.inProject("main.tf", `resource "terraform_data" "own" {}`)
+			},
+			run: func(o *order) { o.Verb = "apply" }, after: func(t *testing.T, w *walker) { w.wantProject(t, "main.tf") },
+		},
+		{
+			name: "copy of a root module", nodes: 3,
+			prepare: func(t *testing.T, w *walker) {
+				bootstrapped(t, w)
+				w.inProject("a.tofu", `circuit "a" { hosts = {} }`)
+				w.inProject("main.tf", `output "own" { value = 1 }`)
+			},
+			run: func(o *order) { o.Verb = "apply" },
+			after: func(t *testing.T, w *walker) {
+				if !w.onBackend().Get("outputs.own").Exists() {
+					t.Error("the copy lacks a file")
+				}
+			},
+		},
+		{
 			name: "waves", nodes: 3,
 			prepare: func(t *testing.T, w *walker) {
 				bootstrapped(t, w)
@@ -288,11 +310,11 @@ func scenarios() []scenario {
 	}
 }
 
-// TestFaultWalk stops tf-hosts at every named operation of bootstrap, apply, migration, salvage,
+// TestSlowFaultWalk stops tf-hosts at every named operation of bootstrap, apply, migration, salvage,
 // restore and destroy: by SIGKILL, and by an error. The same command must then end with the same
 // lineage and without a lock. No resource may be lost or duplicated, no system activated twice, and
-// no file left over. "make faults" prints the table.
-func TestFaultWalk(t *testing.T) {
+// no file left over. With -v, it prints the table.
+func TestSlowFaultWalk(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes minutes")
 	}
