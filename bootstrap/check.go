@@ -80,8 +80,7 @@ func (c *Config) checkOperands(args *arguments) error {
 			fmt.Errorf("%s selects nodes with --on, not with the argument %q", c.Verb.Command(), operands[0]))
 	}
 	hint := tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", "NODE"))
-	var exit *tfhosts.ExitError
-	if errors.As(err, &exit) {
+	if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok {
 		hint = append(hint, exit.Hint...)
 	}
 	err = fmt.Errorf("%s accepts no arguments, but got %q", c.Verb.Command(), operands[0])

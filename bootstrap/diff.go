@@ -149,9 +149,7 @@ func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, ru
 		}
 		known[system] = list
 	}
-	for _, system := range systems {
-		ask = append(ask, system)
-	}
+	ask = slices.AppendSeq(ask, maps.Values(systems))
 	have, err := f.hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
 	f.warn("plan", err)
 	maps.Copy(known, have)

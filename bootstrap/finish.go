@@ -80,8 +80,7 @@ func deployError(failure error, failed, deploys, notBegun int, others bool) erro
 	if failed == 0 || errors.Is(failure, errNothingBuilds) {
 		return failure
 	}
-	var end *tofu.ExitError
-	if errors.As(failure, &end) && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
+	if end, ok := errors.AsType[*tofu.ExitError](failure); ok && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
 		if failure = nil; others {
 			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
 		}

@@ -120,13 +120,11 @@ const buildLimit = 2 * time.Hour
 // built before. A system that does not build only fails its own node.
 func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	var identities []string
-	seen := map[string]bool{}
 	for _, c := range changes {
 		id := c.After.ConfigIdentity
-		if _, built := f.built[id]; built || !c.Deploys || seen[id] || f.nodes[c.Name].Settings.BuildOn == "target" {
+		if _, built := f.built[id]; built || !c.Deploys || slices.Contains(identities, id) || f.nodes[c.Name].Settings.BuildOn == "target" {
 			continue
 		}
-		seen[id] = true
 		identities = append(identities, id)
 	}
 	if len(identities) == 0 {

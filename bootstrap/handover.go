@@ -23,9 +23,6 @@ type deploySocket struct {
 	listener *net.UnixListener
 	deploy   func(ctx context.Context, name string, node tfhosts.Node) tfhosts.Verdict
 	running  sync.WaitGroup
-
-	mu     sync.Mutex
-	closed bool
 }
 
 // maxSocketPath is below the limit for the path of a socket on every Unix.
@@ -78,13 +75,7 @@ func (h *deploySocket) accept(ctx context.Context) {
 			time.Sleep(acceptPause)
 			continue
 		}
-		h.mu.Lock()
-		if h.closed {
-			conn.Close()
-		} else {
-			h.running.Go(func() { h.serve(ctx, conn) })
-		}
-		h.mu.Unlock()
+		h.running.Go(func() { h.serve(ctx, conn) })
 	}
 }
 
@@ -111,9 +102,6 @@ func (h *deploySocket) serve(ctx context.Context, conn net.Conn) {
 
 // Close refuses new deploys, waits for the running ones and removes the socket.
 func (h *deploySocket) Close() error {
-	h.mu.Lock()
-	h.closed = true
-	h.mu.Unlock()
 	err := h.listener.Close()
 	h.running.Wait()
 	if err = errors.Join(err, os.RemoveAll(filepath.Dir(h.path))); err != nil {

@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,12 +39,8 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 	if err := cfg.ReadDeployment(ctx); err != nil {
 		return nil, err
 	}
-	if cfg.Stdout == nil {
-		cfg.Stdout = io.Discard
-	}
-	if cfg.Stderr == nil {
-		cfg.Stderr = io.Discard
-	}
+	cfg.Stdout = cmp.Or(cfg.Stdout, io.Discard)
+	cfg.Stderr = cmp.Or(cfg.Stderr, io.Discard)
 	args, waves, err := cfg.readArguments()
 	if err != nil {
 		return nil, err

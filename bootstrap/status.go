@@ -202,9 +202,7 @@ func (c *Config) addPending(ctx context.Context, seen []tfhosts.Observed, all ma
 		if id == "" || id == all[seen[i].Node].Triggers.ConfigIdentity && !seen[i].Tainted {
 			continue
 		}
-		if seen[i].Pending = c.systemOf(ctx, workdir.NodeRecord{}, id); seen[i].Pending == "" {
-			seen[i].Pending = id
-		}
+		seen[i].Pending = cmp.Or(c.systemOf(ctx, workdir.NodeRecord{}, id), id)
 	}
 }
 

@@ -73,8 +73,7 @@ func (c *Config) publishedNames(ctx context.Context) ([]string, error) {
 	if err := tfhosts.Interrupted(ctx, "before the plan"); err != nil {
 		return nil, err
 	}
-	var exit *tfhosts.ExitError
-	if errors.As(err, &exit) {
+	if errors.As(err, new(*tfhosts.ExitError)) {
 		return nil, err
 	}
 	return nil, tfhosts.WithExit(tfhosts.ExitUsage, "correct published_names_expr in the setup file, or DEPLOYMENT", err)

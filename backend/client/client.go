@@ -24,6 +24,7 @@ import (
 	"github.com/hashicorp/go-retryablehttp"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // maxBody limits the size of a response.
@@ -121,9 +122,7 @@ func (c *Client) Close() { c.http.HTTPClient.CloseIdleConnections() }
 func (c *Client) Get(ctx context.Context) ([]byte, error) {
 	a, err := c.do(ctx, http.MethodGet, c.state, nil)
 	for n := 0; errors.Is(err, errCutOff) && n < c.cfg.RetryMax; n++ {
-		select {
-		case <-time.After(c.cfg.RetryWaitMin):
-		case <-ctx.Done():
+		if tfhosts.Sleep(ctx, c.cfg.RetryWaitMin) != nil {
 			return nil, c.fail("reading state from", ctx.Err())
 		}
 		a, err = c.do(ctx, http.MethodGet, c.state, nil)
@@ -173,7 +172,7 @@ func (c *Client) Lock(ctx context.Context, info api.LockInfo) error {
 	case err != nil:
 	case a.status == http.StatusOK:
 		return nil
-	case a.status == http.StatusConflict: // GitLab, Gitea, terraform-backend-git
+	case a.status == http.StatusLocked, a.status == http.StatusConflict: // 409: GitLab, Gitea, terraform-backend-git
 		err = a.locked()
 		if a.ours(info.ID) {
 			return nil
@@ -181,9 +180,7 @@ func (c *Client) Lock(ctx context.Context, info api.LockInfo) error {
 	case a.status == http.StatusCreated || a.status == http.StatusNoContent:
 		err = fmt.Errorf("%w: unexpected status %d for a lock request", api.ErrNoState, a.status)
 	default:
-		if err = a.sentinel(); a.status == http.StatusLocked && a.ours(info.ID) {
-			return nil
-		}
+		err = a.sentinel()
 	}
 	return c.fail("locking state at", err)
 }

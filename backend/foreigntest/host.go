@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -60,11 +62,7 @@ type Fault struct {
 
 // Times returns n times the same fault.
 func Times(n int, f Fault) []Fault {
-	all := make([]Fault, n)
-	for i := range all {
-		all[i] = f
-	}
-	return all
+	return slices.Repeat([]Fault{f}, n)
 }
 
 // Page is the answer of an ordinary web server.
@@ -260,10 +258,8 @@ func (h *Host) serve(server http.Handler, w http.ResponseWriter, r *http.Request
 		panic(http.ErrAbortHandler)
 	}
 	if f.Delay > 0 {
-		timer := time.NewTimer(f.Delay)
-		defer timer.Stop()
 		select {
-		case <-timer.C:
+		case <-time.After(f.Delay):
 		case <-r.Context().Done():
 			panic(http.ErrAbortHandler)
 		}
@@ -288,9 +284,7 @@ func (h *Host) serve(server http.Handler, w http.ResponseWriter, r *http.Request
 	if f.DropAfter {
 		panic(http.ErrAbortHandler)
 	}
-	for name, values := range rec.Header() {
-		w.Header()[name] = values
-	}
+	maps.Copy(w.Header(), rec.Header())
 	answer := rec.Body.Bytes()
 	if f.Truncate {
 		w.Header().Set("Content-Length", strconv.Itoa(len(answer)))

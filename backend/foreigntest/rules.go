@@ -12,19 +12,15 @@ package foreigntest
 import (
 	"encoding/json"
 	"io"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"fediversity.eu/tf-hosts/backend/api"
 )
-
-// Forgetful is a server that can lose its locks, like a server that restarts and had them in memory.
-type Forgetful interface {
-	http.Handler
-	Forget()
-}
 
 // GitLab has one state, at any address. POST and DELETE to ADDRESS/lock lock and unlock it.
 //   - If the state is locked, every lock is refused, even with the same ID. The 409 has the ID, the
@@ -104,16 +100,10 @@ func (g *GitLab) unlock(w http.ResponseWriter, body []byte) {
 }
 
 func (g *GitLab) get(w http.ResponseWriter) {
-	var last []byte
-	var highest uint64
-	for serial, state := range g.states {
-		if last == nil || serial > highest {
-			last, highest = state, serial
-		}
-	}
 	switch {
-	case last != nil:
-		w.Write(last)
+	case len(g.states) > 0:
+		highest := slices.Max(slices.Collect(maps.Keys(g.states)))
+		w.Write(g.states[highest])
 	case g.exists: // by a lock
 		w.WriteHeader(http.StatusNoContent)
 	default:

@@ -36,8 +36,7 @@ func (s *Server) error(c *call, err error) {
 
 // error answers with the status of err, and with the holder if another lock is held.
 func (c *call) error(err error) {
-	var locked *api.LockedError
-	if errors.As(err, &locked) {
+	if locked, ok := errors.AsType[*api.LockedError](err); ok {
 		c.json(api.Status(err), locked.Holder)
 		return
 	}
@@ -47,6 +46,12 @@ func (c *call) error(err error) {
 // fail answers with a status and the body {"error": message}.
 func (c *call) fail(status int, message string) {
 	c.json(status, map[string]string{"error": message})
+}
+
+func (c *call) text(status int, line string) {
+	c.Header().Set("Content-Type", "text/plain")
+	c.WriteHeader(status)
+	_, _ = c.Write([]byte(line + "\n"))
 }
 
 func (c *call) json(status int, v any) {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 const (
@@ -66,14 +68,7 @@ func (g *guesses) admit(ctx context.Context, who guesser) bool {
 		g.waiting--
 		g.mu.Unlock()
 	}()
-	timer := time.NewTimer(g.delay)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return tfhosts.Sleep(ctx, g.delay) == nil
 }
 
 // fail remembers a failed login.
@@ -132,9 +127,5 @@ func (s *Server) clientAddr(r *http.Request) netip.Prefix {
 	if addr.Is6() {
 		bits = 64
 	}
-	prefix, err := addr.Prefix(bits)
-	if err != nil { // the number of bits fits the address
-		return netip.Prefix{}
-	}
-	return prefix
+	return netip.PrefixFrom(addr, bits).Masked()
 }

@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"errors"
+
+	"golang.org/x/sync/semaphore"
 )
 
 const (
@@ -18,39 +20,19 @@ var errBusy = errors.New("too many large requests from this user; try again late
 
 // memory limits the memory for the requests of one user. Otherwise one user could crash the
 // server for everybody, with many large uploads or with many downloads that are never read.
-type memory struct {
-	turn chan struct{} // held while parts are taken, so that two requests cannot block each other
-	free chan struct{}
-}
+type memory struct{ free *semaphore.Weighted }
 
 func newMemory() *memory {
-	return &memory{turn: make(chan struct{}, 1), free: make(chan struct{}, parts)}
+	return &memory{free: semaphore.NewWeighted(parts)}
 }
 
 // take waits until size bytes are free, and returns the function that releases them. largest is
 // the size limit of a state.
 func (m *memory) take(ctx context.Context, size, largest int64) (release func(), err error) {
 	share := max(largest*maxLargest/parts, 1)
-	need := int(min(max(size, 0)/share+1, parts))
-	taken := 0
-	release = func() {
-		for range taken {
-			<-m.free
-		}
-	}
-	select {
-	case m.turn <- struct{}{}:
-		defer func() { <-m.turn }()
-	case <-ctx.Done():
+	need := min(max(size, 0)/share+1, parts)
+	if m.free.Acquire(ctx, need) != nil {
 		return nil, errBusy
 	}
-	for ; taken < need; taken++ {
-		select {
-		case m.free <- struct{}{}:
-		case <-ctx.Done():
-			release()
-			return nil, errBusy
-		}
-	}
-	return release, nil
+	return func() { m.free.Release(need) }, nil
 }

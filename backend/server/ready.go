@@ -21,15 +21,12 @@ type readiness struct {
 // ready answers /readyz with 200 if the store can be written, and with 503 otherwise. The reason is
 // only in the log, because the request needs no login.
 func (s *Server) ready(c *call) {
-	c.Header().Set("Content-Type", "text/plain")
 	if s.draining.Load() || s.storeError(c.r.Context()) != nil {
 		c.Header().Set("Retry-After", "1")
-		c.WriteHeader(http.StatusServiceUnavailable)
-		_, _ = c.Write([]byte("not ready\n"))
+		c.text(http.StatusServiceUnavailable, "not ready")
 		return
 	}
-	c.WriteHeader(http.StatusOK)
-	_, _ = c.Write([]byte("ok\n"))
+	c.text(http.StatusOK, "ok")
 }
 
 func (s *Server) storeError(ctx context.Context) error {

@@ -115,13 +115,6 @@ func (c *call) WriteHeader(status int) {
 	c.ResponseWriter.WriteHeader(status)
 }
 
-func (c *call) Write(b []byte) (int, error) {
-	if c.status == 0 {
-		c.status = http.StatusOK
-	}
-	return c.ResponseWriter.Write(b)
-}
-
 // ServeHTTP implements http.Handler. It does not use http.ServeMux, which redirects paths that
 // are not clean.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -134,9 +127,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (s *Server) serve(c *call) {
 	if c.r.URL.Path == "/healthz" {
-		c.Header().Set("Content-Type", "text/plain")
-		c.WriteHeader(http.StatusOK)
-		_, _ = c.Write([]byte("ok\n"))
+		c.text(http.StatusOK, "ok")
 		return
 	}
 	if c.r.URL.Path == "/readyz" {

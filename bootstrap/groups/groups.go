@@ -41,9 +41,7 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 	if err := cfg.Check(); err != nil {
 		return err
 	}
-	if cfg.Stdout == nil {
-		cfg.Stdout = io.Discard
-	}
+	cfg.Stdout = cmp.Or(cfg.Stdout, io.Discard)
 	// Several groups print at the same time.
 	cfg.Stderr = lines.Prefix(cmp.Or(cfg.Stderr, io.Discard), "")
 	groups, err := choose(&cfg, names)
@@ -104,9 +102,7 @@ func (g *group) run(ctx context.Context, cfg bootstrap.Config, run func(context.
 	cfg.Verdicts = func(all map[string]tfhosts.Verdict) { g.verdicts = all }
 	cfg.Events = func(e tfhosts.Event) {
 		e.Group = cmp.Or(e.Group, g.name)
-		if events != nil {
-			events(e)
-		}
+		events.Send(e)
 	}
 	if cfg.Hosts != nil {
 		cfg.Hosts = cfg.Hosts.With(cfg.Events)

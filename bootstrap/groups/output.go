@@ -69,12 +69,7 @@ func printVerdicts(cfg *bootstrap.Config, groups []*group) error {
 	if cfg.Verb.Name != "apply" && cfg.Verb.Name != "destroy" {
 		return nil
 	}
-	event := func(e tfhosts.Event) {
-		if cfg.Events != nil {
-			cfg.Events(e)
-		}
-	}
-	event(tfhosts.Event{Kind: tfhosts.EventPhase, Op: "verdict"})
+	cfg.Events.Phase("verdict", "")
 	all := map[string]tfhosts.Verdict{}
 	for _, g := range groups {
 		maps.Copy(all, g.verdicts)
@@ -85,22 +80,20 @@ func printVerdicts(cfg *bootstrap.Config, groups []*group) error {
 		}
 	}
 	for _, g := range groups {
-		event(tfhosts.Event{Kind: tfhosts.EventNotice, Group: g.name, Op: "verdict", Message: g.summary()})
+		cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Group: g.name, Op: "verdict", Message: g.summary()})
 	}
 	return nil
 }
 
 // summary returns the result of a group, as in "exit 6: 2 deployed, 1 unreachable".
 func (g *group) summary() string {
+	counts := map[tfhosts.Status]int{}
+	for _, v := range g.verdicts {
+		counts[v.Status]++
+	}
 	var parts []string
 	for _, status := range tfhosts.Statuses() {
-		n := 0
-		for _, v := range g.verdicts {
-			if v.Status == status {
-				n++
-			}
-		}
-		if n > 0 {
+		if n := counts[status]; n > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", n, status))
 		}
 	}

@@ -41,10 +41,7 @@ func ThisRun(id string) (Run, error) {
 
 // Encode returns the JSON form, as it is stored in the Info of a lock.
 func (r Run) Encode() string {
-	b, err := json.Marshal(r)
-	if err != nil { // a struct of strings and numbers always marshals
-		return ""
-	}
+	b, _ := json.Marshal(r) // a struct of strings and numbers always marshals
 	return string(b)
 }
 

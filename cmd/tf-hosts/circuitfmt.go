@@ -42,8 +42,7 @@ func runCircuitFmt(ctx context.Context, p *program, check bool, args []string) e
 			continue
 		}
 		text, err := circuit.Format(s)
-		var problems circuit.Diagnostics
-		if errors.As(err, &problems) {
+		if problems, ok := errors.AsType[circuit.Diagnostics](err); ok {
 			wrong = append(wrong, problems...)
 			continue
 		}

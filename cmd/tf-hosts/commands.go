@@ -43,13 +43,11 @@ func newRootCommand(p *program) *cobra.Command {
 		return nil
 	}
 	root.AddCommand(newTofuCommands(p, asItIs)...)
-	for _, c := range []*cobra.Command{
+	root.AddCommand(
 		newRunCommand(p), newBackendCommand(p), newEnvCommand(p), newSchemaCommand(p),
 		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), newHostKeysCommand(p), newSSHCommand(p), newInitCommand(p),
 		newRollbackCommand(p), newDiffCommand(p), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
-	} {
-		root.AddCommand(c)
-	}
+	)
 	addVariableFlags(root)
 	addHelp(root, all)
 	return root

@@ -74,11 +74,7 @@ func runPass(ctx context.Context, p *program, opts *passOptions, args []string) 
 	if len(args) == 0 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("pass", "FILE"+circuit.Suffix)), errors.New("pass needs a circuit"))
 	}
-	sources, err := circuit.Read(args...)
-	if err != nil {
-		return err
-	}
-	program, err := circuit.Parse(sources, steps.CircuitModules())
+	program, err := parseCircuits(ctx, p, args)
 	if err != nil {
 		return err
 	}
@@ -244,11 +240,7 @@ func (o *passPrinter) done(r steps.PassResult) {
 }
 
 func indented(err error) string {
-	lines := strings.Split(err.Error(), "\n")
-	for i, line := range lines {
-		lines[i] = tfhosts.Printable(line)
-	}
-	return strings.Join(lines, "\n    ")
+	return strings.ReplaceAll(tfhosts.Printable(err.Error()), "\n", "\n    ")
 }
 
 // passJSON is the document of --json.

@@ -96,9 +96,7 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 	if err != nil {
 		return verdict, tfhosts.WithExit(tfhosts.ExitUsage, "correct TF_HOSTS_NODE_SETTINGS", err)
 	}
-	if goal != "" {
-		settings.Goal = goal
-	}
+	settings.Goal = cmp.Or(goal, settings.Goal)
 	s := &tfhosts.Setup{Dir: p.dir, Nodes: map[string]tfhosts.SetupNode{node.Host: {Node: node, Runner: settings}}}
 	if err := setReboot(p.env, s); err != nil {
 		return verdict, err

@@ -77,17 +77,13 @@ func runSSH(ctx context.Context, p *program, args []string) error {
 	if err != nil {
 		return err
 	}
-	trusted := []string{workdir.KnownHosts(workDir)}
+	trusted := append([]string{workdir.KnownHosts(workDir)}, settings.UserKnownHostsFiles...)
 	pins := filepath.Join(workDir, "pins")
-	if target.HostKey == "" {
-		trusted = append(trusted, settings.UserKnownHostsFiles...)
-	} else {
-		trusted = []string{filepath.Join(pins, name)}
-	}
 	if err := workdir.MakePrivate(pins); err != nil {
 		return err
 	}
 	if target.HostKey != "" {
+		trusted = []string{filepath.Join(pins, name)}
 		lines, err := remote.KnownHostsLines(name, target.HostKey)
 		if err != nil {
 			return err

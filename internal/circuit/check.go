@@ -3,6 +3,7 @@ package circuit
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -172,14 +173,12 @@ func (p *checker) wordHint(e Expr, name string) string {
 
 func (p *checker) checkNotify(c *Circuit) {
 	var names []string
-	known := map[string]bool{}
 	for _, h := range c.Handlers {
 		names = append(names, h.Name)
-		known[h.Name] = true
 	}
 	for _, s := range c.Steps {
 		for _, n := range s.Notify {
-			if known[n.Name] {
+			if c.Handler(n.Name) != nil {
 				continue
 			}
 			hint := cmp.Or(near(n.Name, names), fmt.Sprintf("add a block to the circuit: handler %q, with a service block", n.Name))
@@ -249,11 +248,7 @@ func (s *Step) claims() (keys []Claim, known bool) {
 		return nil, false
 	}
 	if known && s.Module.Claims != nil {
-		for name, v := range literal {
-			if v == nil {
-				delete(literal, name)
-			}
-		}
+		maps.DeleteFunc(literal, func(_ string, v any) bool { return v == nil })
 		return s.Module.Claims(literal), true
 	}
 	if s.Module.Claims != nil && slices.ContainsFunc(s.Module.Claims(map[string]any{}), func(c Claim) bool { return c.Shared }) {

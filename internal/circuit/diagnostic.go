@@ -1,6 +1,7 @@
 package circuit
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -173,10 +174,7 @@ func lineAt(text []byte, at int) string {
 	if at > len(text) {
 		return ""
 	}
-	start := at
-	for start > 0 && text[start-1] != '\n' {
-		start--
-	}
+	start := bytes.LastIndexByte(text[:at], '\n') + 1
 	if at-start > longLine {
 		return ""
 	}
@@ -187,42 +185,29 @@ func lineAt(text []byte, at int) string {
 // manyListed limits how many names a hint lists.
 const manyListed = 30
 
-// ansible returns the name that circuits have for a term of Ansible, or "".
-func ansible(word string) string {
-	switch word {
-	case "when":
-		return "only_if"
-	case "loop", "with_items":
-		return "for_each"
-	case "copy":
-		return "file"
-	case "apt", "dnf", "yum":
-		return "package"
-	case "cron":
-		return "timer"
-	case "get_url":
-		return "download"
-	case "lineinfile":
-		return "line"
-	case "shell":
-		return "command"
-	case "systemd":
-		return "service"
-	case "unarchive":
-		return "archive"
-	case "dest":
-		return "path"
-	case "src":
-		return "source"
-	case "become_user":
-		return "run_as"
-	}
-	return ""
+// ansible has the name that circuits have for a term of Ansible, or "".
+var ansible = map[string]string{
+	"when":        "only_if",
+	"loop":        "for_each",
+	"with_items":  "for_each",
+	"copy":        "file",
+	"apt":         "package",
+	"dnf":         "package",
+	"yum":         "package",
+	"cron":        "timer",
+	"get_url":     "download",
+	"lineinfile":  "line",
+	"shell":       "command",
+	"systemd":     "service",
+	"unarchive":   "archive",
+	"dest":        "path",
+	"src":         "source",
+	"become_user": "run_as",
 }
 
 // near returns a hint for an unknown name: the most similar one, or a list.
 func near(word string, known []string) string {
-	n := ansible(word)
+	n := ansible[word]
 	if !slices.Contains(known, n) {
 		n = tfhosts.Near(word, known)
 	}

@@ -204,8 +204,7 @@ func plainValue(v cty.Value) (any, error) {
 		return n, nil
 	case t.IsTupleType(), t.IsListType(), t.IsSetType():
 		list := []any{}
-		for it := v.ElementIterator(); it.Next(); {
-			_, e := it.Element()
+		for _, e := range v.Elements() {
 			plain, err := plainValue(e)
 			if err != nil {
 				return nil, err
@@ -215,8 +214,7 @@ func plainValue(v cty.Value) (any, error) {
 		return list, nil
 	case t.IsObjectType(), t.IsMapType():
 		m := map[string]any{}
-		for it := v.ElementIterator(); it.Next(); {
-			k, e := it.Element()
+		for k, e := range v.Elements() {
 			plain, err := plainValue(e)
 			if err != nil {
 				return nil, err

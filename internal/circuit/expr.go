@@ -182,13 +182,9 @@ func (x *Expr) addRefs(at int, all []hcl.Traversal) {
 		if !ok {
 			continue
 		}
-		ref := Ref{Names: []string{root.Name}, Start: root.SrcRange.Start.Byte - at, Ends: []int{root.SrcRange.End.Byte - at}}
-		for _, part := range t[1:] {
-			a, ok := part.(hcl.TraverseAttr)
-			if !ok {
-				break
-			}
-			ref.Names, ref.Ends = append(ref.Names, a.Name), append(ref.Ends, a.SrcRange.End.Byte-at)
+		ref := Ref{Names: namesOf(t), Start: root.SrcRange.Start.Byte - at}
+		for _, part := range t[:len(ref.Names)] {
+			ref.Ends = append(ref.Ends, part.SourceRange().End.Byte-at)
 		}
 		x.Refs = append(x.Refs, ref)
 	}

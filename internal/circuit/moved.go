@@ -80,17 +80,15 @@ func (p *parser) address(e hclsyntax.Expression) (Address, bool) {
 	switch n := len(words); {
 	case n == 1 && indexed < 0:
 		a.Circuit = words[0]
-		return a, true
 	case n == 3 && words[1] == AHost && (indexed < 0 || indexed == 2):
 		a.Circuit, a.Kind, a.Name = words[0], AHost, words[2]
-		return a, true
 	case n == 3 && indexed < 0 && (words[1] == AStep || words[1] == AHandler):
 		a.Circuit, a.Kind, a.Name = words[0], words[1], words[2]
-		return a, true
 	case n == 4 && indexed == 3 && (words[1] == AStep || words[1] == AHandler):
 		a.Circuit, a.Kind, a.Name, a.Instance, a.HasInstance = words[0], words[1], words[2], words[3], true
-		return a, true
+	default:
+		p.problem(e.Range(), forms, "this cannot be moved")
+		return Address{}, false
 	}
-	p.problem(e.Range(), forms, "this cannot be moved")
-	return Address{}, false
+	return a, true
 }

@@ -140,7 +140,6 @@ func header(b *hclsyntax.Block) Range {
 func (p *parser) circuit(f *File, b *hclsyntax.Block) *Circuit {
 	name, ok := p.label(b)
 	c := &Circuit{Name: name, Range: header(b)}
-	var hosts bool
 	for _, a := range inOrder(b.Body.Attributes) {
 		if a.Name != "hosts" {
 			hint := near(a.Name, []string{"hosts", "ssh", "step", "probe", "handler"})
@@ -150,10 +149,9 @@ func (p *parser) circuit(f *File, b *hclsyntax.Block) *Circuit {
 			p.problem(a.NameRange, hint, "unknown argument %q in a circuit", a.Name)
 			continue
 		}
-		hosts = true
 		p.hosts(f, c, a.Expr)
 	}
-	if !hosts {
+	if b.Body.Attributes["hosts"] == nil {
 		p.problem(b.TypeRange, `hosts = { web1 = "203.0.113.10" }`, "the circuit has no hosts")
 	}
 	ssh := false

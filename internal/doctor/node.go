@@ -170,13 +170,12 @@ func (n node) hostKeys() string { return n.text(tfhosts.Advise("", tfhosts.Cmd("
 
 func (n node) connectHint(err error) string {
 	var key *remote.HostKeyError
-	var option *remote.OptionError
 	switch {
 	case errors.As(err, &key) && key.GotKey != "":
 		return fmt.Sprintf("if the host was reinstalled, pin its new key: \"host_key\": %q; otherwise somebody may be intercepting the connection", key.GotKey)
 	case errors.As(err, &key):
 		return "if the host was reinstalled, pin its new key; to see it: " + n.hostKeys()
-	case errors.As(err, &option):
+	case errors.As(err, new(*remote.OptionError)):
 		return "correct ssh_opts in the setup file, or the OpenSSH configuration"
 	case errors.Is(err, remote.ErrAuth):
 		return "add the key to the host: ssh-copy-id -i " + shellescape.Quote(n.config.KeyFile+".pub") + " " + shellescape.Quote(n.config.Username+"@"+n.config.Host) + "; to see why it is refused: " + n.ssh("true")

@@ -276,18 +276,13 @@ func nix(ctx context.Context, argv ...string) (string, error) {
 	return runCommand(cmd)
 }
 
-// nixWord runs a Nix command that prints one word, and returns the word.
-func nixWord(ctx context.Context, argv ...string) (string, error) {
-	out, err := nix(ctx, argv...)
-	return strings.TrimSpace(out), err
-}
-
 // Instantiate evaluates the closure and sets Drv and Out. It builds nothing.
 func (c *Closure) Instantiate(ctx context.Context) error {
-	drv, err := nixWord(ctx, "nix-instantiate", c.PlainFile)
+	drv, err := nix(ctx, "nix-instantiate", c.PlainFile)
 	if err != nil {
 		return fmt.Errorf("evaluating closure %q: %w", c.Name, err)
 	}
+	drv = strings.TrimSpace(drv)
 	// The derivation begins with its output. Reading it here saves a call of nix-store for each
 	// system of the tests.
 	text, err := os.ReadFile(drv)

@@ -33,11 +33,7 @@ func runCommand(cmd *exec.Cmd) (string, error) {
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {
-		code := -1
-		if cmd.ProcessState != nil {
-			code = cmd.ProcessState.ExitCode()
-		}
-		return stdout.String(), &CommandError{Argv: cmd.Args, Code: code, Stderr: stderr.String(), Err: err}
+		return stdout.String(), &CommandError{Argv: cmd.Args, Code: cmd.ProcessState.ExitCode(), Stderr: stderr.String(), Err: err}
 	}
 	return stdout.String(), nil
 }

@@ -1,11 +1,13 @@
 package fleettest
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"time"
 
@@ -106,18 +108,14 @@ func (cfg Config) complete() (Config, error) {
 	if len(cfg.Hosts) > 200 {
 		return cfg, fmt.Errorf("reading fleet config: %d hosts do not fit into one subnet (at most 200)", len(cfg.Hosts))
 	}
-	hosts := make([]HostConfig, len(cfg.Hosts))
-	copy(hosts, cfg.Hosts)
-	cfg.Hosts = hosts
+	cfg.Hosts = slices.Clone(cfg.Hosts)
 	goodName := regexp.MustCompile(`^[a-z][a-z0-9-]{0,19}$`)
 	goodPackage := regexp.MustCompile(`^[a-z0-9][a-z0-9+.-]*$`)
 	seen := make(map[string]bool)
 	var errs []error
-	for i := range hosts {
-		h := &hosts[i]
-		if h.Name == "" {
-			h.Name = "h" + strconv.Itoa(i+1)
-		}
+	for i := range cfg.Hosts {
+		h := &cfg.Hosts[i]
+		h.Name = cmp.Or(h.Name, "h"+strconv.Itoa(i+1))
 		if !goodName.MatchString(h.Name) {
 			errs = append(errs, fmt.Errorf("reading fleet config: invalid host name %q", h.Name))
 		}
@@ -125,9 +123,7 @@ func (cfg Config) complete() (Config, error) {
 			errs = append(errs, fmt.Errorf("reading fleet config: two hosts named %q", h.Name))
 		}
 		seen[h.Name] = true
-		if h.Suite == "" {
-			h.Suite = suite
-		}
+		h.Suite = cmp.Or(h.Suite, suite)
 		for _, name := range append([]string{h.Suite}, h.Packages...) {
 			if !goodPackage.MatchString(name) {
 				errs = append(errs, fmt.Errorf("reading fleet config: host %q: invalid name of a suite or package %q", h.Name, name))

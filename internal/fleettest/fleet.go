@@ -68,10 +68,7 @@ func Start(ctx context.Context, cfg Config) (*Fleet, error) {
 // claim takes a free subnet and creates the directory of the fleet.
 func (f *Fleet) claim(ctx context.Context) error {
 	root := filepath.Join(f.cfg.CacheDir, "fleets")
-	if err := os.MkdirAll(root, 0o755); err != nil {
-		return fmt.Errorf("creating the directory of the fleets: %w", err)
-	}
-	unlock, err := lockFile(filepath.Join(root, ".lock"))
+	unlock, err := lockDir(root)
 	if err != nil {
 		return err
 	}
@@ -190,7 +187,7 @@ func (f *Fleet) Close() error {
 	}
 	// Lock the directory: a sweep could take a half-removed one for one that was just created, and
 	// remove it at the same time.
-	unlock, err := lockFile(filepath.Join(filepath.Dir(f.dir), ".lock"))
+	unlock, err := lockDir(filepath.Dir(f.dir))
 	if err != nil {
 		return fmt.Errorf("closing fleet %q: %w", f.bridge, err)
 	}

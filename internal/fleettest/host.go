@@ -147,28 +147,16 @@ func (h *Host) makeDelay(ctx context.Context) (string, error) {
 
 // writeFiles writes the files that differ between hosts into the upper layer.
 func (h *Host) writeFiles(ctx context.Context) error {
-	for _, d := range []struct {
-		path string
-		mode os.FileMode
-	}{
-		{"", 0o755},
-		{"work", 0o755},
-		{"root", 0o755},
-		{"upper", 0o755},
-		{"upper/etc", 0o755},
-		{"upper/etc/ssh", 0o755},
-		{"upper/etc/ssh/sshd_config.d", 0o755},
-		{"upper/root", 0o700},
-		{"upper/root/.ssh", 0o700},
-	} {
-		if err := os.Mkdir(filepath.Join(h.dir, d.path), d.mode); err != nil {
+	for _, dir := range []string{"work", "root", "upper/etc/ssh/sshd_config.d"} {
+		if err := os.MkdirAll(filepath.Join(h.dir, dir), 0o755); err != nil {
 			return err
 		}
 	}
-	id := make([]byte, 16)
-	if _, err := rand.Read(id); err != nil {
+	if err := os.MkdirAll(filepath.Join(h.dir, "upper/root/.ssh"), 0o700); err != nil {
 		return err
 	}
+	id := make([]byte, 16)
+	_, _ = rand.Read(id) // never fails
 	pub, err := os.ReadFile(h.fleet.KeyFile() + ".pub")
 	if err != nil {
 		return err

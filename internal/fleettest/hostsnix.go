@@ -11,11 +11,11 @@ import (
 // HostsNix returns [NixEnv] for the Nix of the hosts, which is newer than that of Debian 12. It
 // writes the commands of that Nix into dir. They run on this machine and use its store.
 func HostsNix(dir string) ([]string, error) {
-	cfg, err := Config{}.complete()
+	cache, err := CacheDir()
 	if err != nil {
 		return nil, err
 	}
-	img, err := imageIn(cfg.CacheDir, suite)
+	img, err := imageIn(cache, suite)
 	if err != nil {
 		return nil, err
 	}

@@ -1,7 +1,6 @@
 package fleettest
 
 import (
-	"bufio"
 	"context"
 	"crypto/sha256"
 	_ "embed"
@@ -13,7 +12,8 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"syscall"
+
+	"github.com/gofrs/flock"
 )
 
 const (
@@ -34,14 +34,8 @@ type image struct {
 
 // lower returns the layers in the form that overlayfs needs, the topmost one first.
 func (img image) lower() string {
-	lower := img.layer
-	if img.base != "" {
-		lower += ":" + img.base
-	}
-	if img.packages != "" {
-		lower = img.packages + ":" + lower
-	}
-	return lower
+	layers := []string{img.packages, img.layer, img.base}
+	return strings.Join(slices.DeleteFunc(layers, func(dir string) bool { return dir == "" }), ":")
 }
 
 func hashOf(parts ...string) string {
@@ -96,10 +90,7 @@ func ensureImage(ctx context.Context, cfg Config, suite string, packages []strin
 	if exists(img.base) && exists(img.layer) && (len(names) == 0 || exists(img.packages)) {
 		return img, nil // without the lock, which the build of another image holds for minutes
 	}
-	if err := os.MkdirAll(filepath.Dir(img.base), 0o755); err != nil {
-		return img, fmt.Errorf("creating the directory of the images: %w", err)
-	}
-	unlock, err := lockFile(filepath.Join(filepath.Dir(img.base), ".lock"))
+	unlock, err := lockDir(filepath.Dir(img.base))
 	if err != nil {
 		return img, err
 	}
@@ -158,9 +149,6 @@ func buildBase(ctx context.Context, suite, dir string) error {
 // buildLayer runs layer.sh in the base image, and saves the changes in dir.
 func buildLayer(ctx context.Context, base, dir string) error {
 	closureDir := filepath.Join(dir, "usr/share/tf-hosts/base")
-	if err := os.MkdirAll(closureDir, 0o755); err != nil {
-		return err
-	}
 	if _, err := NewClosure(closureDir, baseClosure()); err != nil {
 		return err
 	}
@@ -206,20 +194,10 @@ func inOverlay(ctx context.Context, lower, dir, script string, args ...string) e
 // mirror returns the package mirror in the machine's apt sources: the first one that serves Debian
 // itself.
 func mirror() string {
-	files, err := filepath.Glob("/etc/apt/sources.list.d/*")
-	if err != nil {
-		return defaultMirror
-	}
+	files, _ := filepath.Glob("/etc/apt/sources.list.d/*") // the pattern is valid
 	for _, name := range append([]string{"/etc/apt/sources.list"}, files...) {
-		f, err := os.Open(name)
-		if err != nil {
-			continue
-		}
-		uri := mirrorIn(bufio.NewScanner(f))
-		if err := f.Close(); err != nil {
-			continue
-		}
-		if uri != "" {
+		text, _ := os.ReadFile(name) // a file that cannot be read names no mirror
+		if uri := mirrorIn(string(text)); uri != "" {
 			return uri
 		}
 	}
@@ -227,9 +205,9 @@ func mirror() string {
 }
 
 // mirrorIn finds a mirror of Debian in an apt source file of either format.
-func mirrorIn(lines *bufio.Scanner) string {
-	for lines.Scan() {
-		fields := strings.Fields(lines.Text())
+func mirrorIn(text string) string {
+	for line := range strings.Lines(text) {
+		fields := strings.Fields(line)
 		if len(fields) < 2 || (fields[0] != "deb" && fields[0] != "URIs:") {
 			continue
 		}
@@ -242,40 +220,28 @@ func mirrorIn(lines *bufio.Scanner) string {
 	return ""
 }
 
-// lockFile takes an exclusive lock. The kernel releases it when the process ends.
-func lockFile(path string) (unlock func(), err error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
-	if err != nil {
-		return nil, fmt.Errorf("opening lock: %w", err)
+// lockDir creates a directory if it is missing, and takes its lock. The kernel releases it when the process ends.
+func lockDir(dir string) (unlock func(), err error) {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return nil, err
 	}
-	for {
-		err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
-		if !errors.Is(err, syscall.EINTR) {
-			break
-		}
+	lock := flock.New(filepath.Join(dir, ".lock"))
+	if err := lock.Lock(); err != nil {
+		return nil, fmt.Errorf("locking %q: %w", dir, err)
 	}
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("locking %q: %w", path, err), f.Close())
-	}
-	return func() { _ = f.Close() }, nil
+	return func() { _ = lock.Unlock() }, nil
 }
 
 // missingTools returns the commands that the hosts need and that this machine does not have.
 func missingTools() []string {
-	var missing []string
-	for _, tool := range []string{"systemd-nspawn", "ip", "unshare", "nsenter", "ssh-keygen"} {
-		found := false
-		for _, dir := range append(filepath.SplitList(os.Getenv("PATH")), "/usr/sbin", "/sbin") {
-			if st, err := os.Stat(filepath.Join(dir, tool)); err == nil && st.Mode()&0o111 != 0 {
-				found = true
-				break
-			}
-		}
-		if !found {
-			missing = append(missing, tool)
-		}
+	dirs := append(filepath.SplitList(os.Getenv("PATH")), "/usr/sbin", "/sbin")
+	isInstalled := func(tool string) bool {
+		return slices.ContainsFunc(dirs, func(dir string) bool {
+			st, err := os.Stat(filepath.Join(dir, tool))
+			return err == nil && st.Mode()&0o111 != 0
+		})
 	}
-	return missing
+	return slices.DeleteFunc([]string{"systemd-nspawn", "ip", "unshare", "nsenter", "ssh-keygen"}, isInstalled)
 }
 
 // nixSystem returns Nix's name for the platform on which this program runs.

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // process identifies a process, even if its PID is used again later.
@@ -71,11 +73,7 @@ func (r record) save(dir string) error {
 	if err != nil {
 		return err
 	}
-	tmp := filepath.Join(dir, ".fleet.json")
-	if err := os.WriteFile(tmp, b, 0o644); err != nil {
-		return fmt.Errorf("recording fleet: %w", err)
-	}
-	return os.Rename(tmp, filepath.Join(dir, "fleet.json"))
+	return durable.Replace(filepath.Join(dir, "fleet.json"), b, 0o644, "fleet", nil)
 }
 
 // Sweep removes what the fleets of dead owners left behind in the cache directory of cfg: hosts,
@@ -87,10 +85,7 @@ func Sweep(ctx context.Context, cfg Config) ([]string, error) {
 		return nil, err
 	}
 	root := filepath.Join(cfg.CacheDir, "fleets")
-	if err := os.MkdirAll(root, 0o755); err != nil {
-		return nil, fmt.Errorf("sweeping fleets: %w", err)
-	}
-	unlock, err := lockFile(filepath.Join(root, ".lock"))
+	unlock, err := lockDir(root)
 	if err != nil {
 		return nil, err
 	}
@@ -152,9 +147,7 @@ func (r record) teardown(ctx context.Context) error {
 	var errs []error
 	for _, h := range r.Hosts {
 		for _, p := range h.Processes {
-			if err := waitGone(ctx, p); err != nil {
-				errs = append(errs, err)
-			}
+			errs = append(errs, waitGone(ctx, p))
 		}
 		if cgroups != "" && h.Cgroup != "" {
 			removeCgroup(ctx, filepath.Join(cgroups, h.Cgroup))
@@ -164,26 +157,24 @@ func (r record) teardown(ctx context.Context) error {
 				errs = append(errs, err)
 			}
 		}
-		for _, link := range []string{h.Link, h.Bridge} {
-			if link == "" || !exists(filepath.Join("/sys/class/net", link)) {
-				continue
-			}
-			if _, err := command(ctx, "ip", "link", "delete", link); err != nil && exists(filepath.Join("/sys/class/net", link)) {
-				errs = append(errs, err)
-			}
-		}
+		errs = append(errs, deleteLink(ctx, h.Link), deleteLink(ctx, h.Bridge))
 		if h.Mount != "" && mounted(h.Mount) {
 			if err := syscall.Unmount(h.Mount, syscall.MNT_DETACH); err != nil {
 				errs = append(errs, fmt.Errorf("unmounting %q: %w", h.Mount, err))
 			}
 		}
 	}
-	if r.Bridge != "" && exists(filepath.Join("/sys/class/net", r.Bridge)) {
-		if _, err := command(ctx, "ip", "link", "delete", r.Bridge); err != nil {
-			errs = append(errs, err)
+	return errors.Join(append(errs, deleteLink(ctx, r.Bridge))...)
+}
+
+// deleteLink deletes a network interface, unless it is gone or disappears in the meantime.
+func deleteLink(ctx context.Context, link string) error {
+	if path := filepath.Join("/sys/class/net", link); link != "" && exists(path) {
+		if _, err := command(ctx, "ip", "link", "delete", link); exists(path) {
+			return err
 		}
 	}
-	return errors.Join(errs...)
+	return nil
 }
 
 func waitGone(ctx context.Context, p process) error {

@@ -30,9 +30,7 @@ var failedDrv = regexp.MustCompile(`(?:builder for|[Cc]annot build) '(/nix/store
 // cannot be built does not stop the others, and has its own error. The outputs are protected from
 // the garbage collector until Release.
 func (c *Client) Build(ctx context.Context, identities []string) (map[string]BuildResult, error) {
-	identities = slices.Clone(identities)
-	slices.Sort(identities)
-	identities = slices.Compact(identities)
+	identities = slices.Compact(slices.Sorted(slices.Values(identities)))
 	results := make(map[string]BuildResult, len(identities))
 	var wanted []string
 	for _, id := range identities {
@@ -63,8 +61,7 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 				failed = append(failed, m[1])
 			}
 		})
-		var ended *commandError
-		if buildErr != nil && !errors.As(buildErr, &ended) {
+		if buildErr != nil && !errors.As(buildErr, new(*commandError)) {
 			return nil, fmt.Errorf("building %s: %w", english.Plural(len(missing), "system", ""), buildErr)
 		}
 		if outs, missing, err = c.outputs(ctx, wanted); err != nil {
@@ -116,11 +113,7 @@ func (c *Client) outputs(ctx context.Context, identities []string) (outs map[str
 		return nil, nil, err
 	}
 	maps.Copy(outs, ofDrvs)
-	paths := make([]string, 0, len(outs))
-	for _, out := range outs {
-		paths = append(paths, out)
-	}
-	if invalid, err = c.invalid(ctx, paths); err != nil {
+	if invalid, err = c.invalid(ctx, slices.Collect(maps.Values(outs))); err != nil {
 		return nil, nil, err
 	}
 	for _, id := range identities {

@@ -92,9 +92,6 @@ func socketDir() (string, error) {
 		}
 		errs = append(errs, err)
 	}
-	if len(errs) == 0 {
-		errs = append(errs, errors.New("the path of every temporary directory is too long"))
-	}
 	return "", fmt.Errorf("creating a directory for the socket: %w", errors.Join(errs...))
 }
 

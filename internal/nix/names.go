@@ -28,8 +28,7 @@ g (builtins.fromJSON (builtins.readFile submission))`
 // is the absolute path of a JSON file. The error wraps ErrNames if expr is at fault.
 func (c *Client) Names(ctx context.Context, dir, expr, submission string) ([]string, error) {
 	fail := func(err error) ([]string, error) {
-		var ended *commandError
-		if errors.As(err, &ended) {
+		if errors.As(err, new(*commandError)) {
 			err = fmt.Errorf("%w: %w", ErrNames, err)
 		}
 		return nil, fmt.Errorf("evaluating the published names: %w", err)

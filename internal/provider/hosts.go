@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -128,10 +129,8 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 			retrying(limit, err)
 			retrying = nil
 		}
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+		if err := tfhosts.Sleep(ctx, time.Second); err != nil {
+			return nil, err
 		}
 	}
 }
@@ -142,8 +141,7 @@ func (h *Hosts) noteRetries(address string, limit time.Duration, err error) {
 		return
 	}
 	why := err.Error()
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		why = errno.Error()
 	} else if _, detail, ok := strings.Cut(why, remote.ErrUnreachable.Error()+": "); ok {
 		why = detail
@@ -215,18 +213,12 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	if !l.values.Has("user") {
 		target.User = node.Target.User
 	}
-	if target.KeyFile == "" {
-		target.KeyFile = node.Target.KeyFile
-	}
-	if target.HostKey == "" {
-		target.HostKey = node.Target.HostKey
-	}
+	target.KeyFile = cmp.Or(target.KeyFile, node.Target.KeyFile)
+	target.HostKey = cmp.Or(target.HostKey, node.Target.HostKey)
 	if len(target.Become.Argv) == 0 {
 		target.Become.Argv = node.Target.Become.Argv
 	}
-	if target.Become.PasswordFile == "" {
-		target.Become.PasswordFile = node.Target.Become.PasswordFile
-	}
+	target.Become.PasswordFile = cmp.Or(target.Become.PasswordFile, node.Target.Become.PasswordFile)
 	target.Options = append(target.Options, node.Target.Options...) // the first option of a name counts
 	return node.Pool, target
 }
@@ -425,11 +417,10 @@ func (h *Hosts) fetch(ctx context.Context, storedLogin string, one *host) {
 
 // isUnreachable reports whether a host could not be read because of its connection or login.
 func isUnreachable(err error) bool {
-	var key *remote.HostKeyError
 	for _, e := range []error{remote.ErrUnreachable, remote.ErrAuth, remote.ErrLost, remote.ErrTimeout, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
 		if errors.Is(err, e) {
 			return true
 		}
 	}
-	return errors.As(err, &key)
+	return errors.As(err, new(*remote.HostKeyError))
 }

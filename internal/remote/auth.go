@@ -15,6 +15,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/agent"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // maxKeys limits the keys that are offered. sshd closes a connection at the sixth refused key
@@ -222,7 +224,7 @@ func (p *Pool) readKey(ctx context.Context, path string, agentKeys []ssh.Signer)
 				return s, nil
 			}
 		}
-		return nil, withoutPath(err)
+		return nil, tfhosts.WithoutPath(err)
 	}
 	signer, err := ssh.ParsePrivateKey(text)
 	var encrypted *ssh.PassphraseMissingError
@@ -280,15 +282,6 @@ func (p *Pool) unlock(ctx context.Context, path string, text []byte) (ssh.Signer
 	}
 	p.unlocked[path] = u
 	return u.signer, u.err
-}
-
-// withoutPath removes the path from an error, for a message that already has it.
-func withoutPath(err error) error {
-	var p *fs.PathError
-	if errors.As(err, &p) {
-		return p.Err
-	}
-	return err
 }
 
 // readPublicKey returns the public key or certificate in a file, or nil.

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,9 +66,7 @@ func (c *Conn) Settings() Settings { return c.settings }
 
 // Offered reports whether the login used this public key, or could have used it: "ssh-ed25519 AAAA…".
 func (c *Conn) Offered(key string) bool {
-	return slices.ContainsFunc(c.offered, func(k ssh.PublicKey) bool {
-		return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(k))) == key
-	})
+	return slices.ContainsFunc(c.offered, func(k ssh.PublicKey) bool { return pinText(k) == key })
 }
 
 // Done is closed when the connection has ended.
@@ -156,10 +155,7 @@ func (c *Conn) probe() {
 
 // orLost returns the error of the connection if it has ended, and err otherwise.
 func (c *Conn) orLost(err error) error {
-	if lost := c.Err(); lost != nil {
-		return lost
-	}
-	return err
+	return cmp.Or(c.Err(), err)
 }
 
 // DialContext connects from the host to addr: "host:port" for the network "tcp", or a path

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,8 +66,7 @@ func (p *Pool) connect(ctx context.Context, r route) (*Conn, error) {
 
 	p.mu.Lock()
 	closed := p.closed
-	var changed *HostKeyError
-	if errors.Is(err, ErrAuth) || errors.As(err, &changed) {
+	if errors.Is(err, ErrAuth) || errors.As(err, new(*HostKeyError)) {
 		p.refused[r.key()] = err
 	}
 	if err == nil && !closed {
@@ -151,10 +151,7 @@ func (p *Pool) jumpHost(ctx context.Context, r route) (*Conn, error) {
 	}
 	next := route{target: t, settings: s, jump: true, behind: behind}
 	if !s.configuredKeys {
-		next.spareKey = r.target.KeyFile
-		if next.spareKey == "" {
-			next.spareKey = r.spareKey
-		}
+		next.spareKey = cmp.Or(r.target.KeyFile, r.spareKey)
 	}
 
 	key := next.key()
@@ -217,10 +214,7 @@ func (p *Pool) open(ctx context.Context, s Settings, through *Conn) (*wire, erro
 }
 
 func (p *Pool) openOnce(ctx context.Context, s Settings, through *Conn) (net.Conn, error) {
-	limit := p.cfg.DialTimeout
-	if s.ConnectTimeout > 0 {
-		limit = s.ConnectTimeout
-	}
+	limit := cmp.Or(s.ConnectTimeout, p.cfg.DialTimeout)
 	dialCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var (
@@ -300,13 +294,12 @@ func (p *Pool) handshake(ctx context.Context, s Settings, link *wire, conf *ssh.
 }
 
 func handshakeError(ctx context.Context, err error, inTime bool, limit time.Duration) error {
-	var mismatch *ssh.AlgorithmNegotiationError
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case !inTime || errors.Is(err, os.ErrDeadlineExceeded):
 		return fmt.Errorf("%w: the host accepted the connection, but the SSH handshake did not finish within %v", ErrUnreachable, limit)
-	case errors.As(err, &mismatch):
+	case errors.As(err, new(*ssh.AlgorithmNegotiationError)):
 		return fmt.Errorf("agreeing on algorithms: %w", err)
 	}
 	return fmt.Errorf("%w: %w", errHungUp, err)

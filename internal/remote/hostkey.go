@@ -262,11 +262,10 @@ func inRevocationList(file string, key ssh.PublicKey) (bool, error) {
 // host and not for its IP address, which is not known through a jump host.
 func (k *knownKeys) checkKnown(key ssh.PublicKey) error {
 	err := k.db.HostKeyCallback()(k.address, &net.TCPAddr{IP: net.IPv4zero}, key)
-	var wrong *xknownhosts.KeyError
 	switch {
 	case err == nil:
 		return nil
-	case errors.As(err, &wrong):
+	case errors.As(err, new(*xknownhosts.KeyError)):
 		return k.changed(key)
 	}
 	if _, ok := key.(*ssh.Certificate); ok { // it has expired, or is for another host
@@ -393,8 +392,7 @@ func (p *Pool) askForKey(ctx context.Context, r route) (HostKey, error) {
 		status = KeyChanged
 	case known.db != nil:
 		status = KeyKnown
-		var changed *HostKeyError
-		if err = known.checkKnown(key); errors.As(err, &changed) {
+		if err = known.checkKnown(key); errors.As(err, new(*HostKeyError)) {
 			status, err = KeyChanged, nil
 		}
 	}

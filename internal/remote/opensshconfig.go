@@ -156,7 +156,7 @@ func checkWriters(file string) error {
 	}
 	target, err := filepath.EvalSymlinks(path)
 	if err != nil {
-		return withoutPath(err)
+		return tfhosts.WithoutPath(err)
 	}
 	return cmp.Or(checkPath(path), checkPath(target))
 }
@@ -165,7 +165,7 @@ func checkPath(path string) error {
 	for forbidden := fs.FileMode(0o022); ; forbidden = 0o002 {
 		info, err := os.Stat(path)
 		if err != nil {
-			return withoutPath(err)
+			return tfhosts.WithoutPath(err)
 		}
 		owner := info.Sys().(*syscall.Stat_t).Uid
 		switch {

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"slices"
@@ -25,7 +26,7 @@ type Config struct {
 	// Home replaces the home directory for "~" and the default files.
 	Home string
 	// Events gets warnings and notices, from several goroutines at once. It may be nil.
-	Events func(tfhosts.Event)
+	Events tfhosts.Events
 
 	// DialTimeout limits the TCP connection (default 15 s), unless ConnectTimeout is
 	// configured. HandshakeTimeout limits the key exchange and the login (default 30 s), and
@@ -49,20 +50,14 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	for field, value := range map[*time.Duration]time.Duration{
-		&c.DialTimeout: 15 * time.Second, &c.HandshakeTimeout: 30 * time.Second, &c.CommandTimeout: 60 * time.Second,
-		&c.DeadAfter: 45 * time.Second, &c.KeepAlive: 15 * time.Second, &c.DialInterval: time.Second,
-	} {
-		if *field <= 0 {
-			*field = value
-		}
-	}
-	if c.MaxSessions <= 0 {
-		c.MaxSessions = 10
-	}
-	if c.MaxOutput <= 0 {
-		c.MaxOutput = 64 << 20
-	}
+	c.DialTimeout = cmp.Or(c.DialTimeout, 15*time.Second)
+	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 30*time.Second)
+	c.CommandTimeout = cmp.Or(c.CommandTimeout, 60*time.Second)
+	c.DeadAfter = cmp.Or(c.DeadAfter, 45*time.Second)
+	c.KeepAlive = cmp.Or(c.KeepAlive, 15*time.Second)
+	c.DialInterval = cmp.Or(c.DialInterval, time.Second)
+	c.MaxSessions = cmp.Or(c.MaxSessions, 10)
+	c.MaxOutput = cmp.Or(c.MaxOutput, 64<<20)
 	return c
 }
 
@@ -137,18 +132,11 @@ func (p *Pool) waitForTurn(ctx context.Context, address string) error {
 	}
 	p.nextDial[address] = turn.Add(p.cfg.DialInterval)
 	p.mu.Unlock()
-	select {
-	case <-time.After(turn.Sub(now)):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	return tfhosts.Sleep(ctx, turn.Sub(now))
 }
 
 func (p *Pool) emit(kind, node, op, message string) {
-	if p.cfg.Events != nil {
-		p.cfg.Events(tfhosts.Event{Time: time.Now(), Kind: kind, Node: node, Op: op, Message: message})
-	}
+	p.cfg.Events.Send(tfhosts.Event{Time: time.Now(), Kind: kind, Node: node, Op: op, Message: message})
 }
 
 // shared is the result of work that several callers wait for.

@@ -89,9 +89,8 @@ func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error)
 			last = err
 		}
 		pause := 500 * time.Millisecond
-		var changed *HostKeyError
 		switch {
-		case errors.As(err, &changed):
+		case errors.As(err, new(*HostKeyError)):
 			return nil, err
 		case errors.Is(err, ErrAuth), errors.Is(err, ErrShell), errors.Is(err, ErrBecome):
 			pause = refusedPause

@@ -3,6 +3,7 @@ package remote
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -240,10 +241,8 @@ func (c *Conn) openSession(ctx context.Context) (*ssh.Session, error) {
 				return nil, err
 			}
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+		if err := tfhosts.Sleep(ctx, pause); err != nil {
+			return nil, err
 		}
 	}
 }
@@ -314,11 +313,8 @@ func (s *Stream) await(t token, kind error) error {
 		if err = s.conn.orLost(err); errors.Is(err, ErrLost) || errors.Is(err, net.ErrClosed) {
 			return err
 		}
-		for _, text := range [][]byte{s.stderr.bytes(), dropped.bytes(), []byte("it ended without a message")} {
-			if reason := lastLine(text); reason != "" {
-				return fmt.Errorf("%w: %s", kind, reason)
-			}
-		}
+		reason := cmp.Or(lastLine(s.stderr.bytes()), lastLine(dropped.bytes()), "it ended without a message")
+		return fmt.Errorf("%w: %s", kind, reason)
 	}
 }
 
@@ -335,7 +331,6 @@ func (s *Stream) waitForEnd(ctx context.Context) {
 func (s *Stream) exitCode() (int, error) {
 	err := s.session.Wait()
 	var exit *ssh.ExitError
-	var missing *ssh.ExitMissingError
 	switch {
 	case err == nil:
 		return 0, nil
@@ -343,7 +338,7 @@ func (s *Stream) exitCode() (int, error) {
 		return exit.ExitStatus(), nil
 	case errors.Is(err, errOutput):
 		return -1, err
-	case errors.As(err, &missing):
+	case errors.As(err, new(*ssh.ExitMissingError)):
 		err = errors.New("the session ended without an exit code")
 	}
 	return -1, s.conn.orLost(fmt.Errorf("%w: %w", ErrLost, err))

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Become is how a user who is not root runs commands as root.
@@ -134,7 +136,7 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 func readPassword(file string) ([]byte, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
-		return nil, fmt.Errorf("%w: reading the password file %q: %w", ErrBecome, file, withoutPath(err))
+		return nil, fmt.Errorf("%w: reading the password file %q: %w", ErrBecome, file, tfhosts.WithoutPath(err))
 	}
 	password, _, _ := bytes.Cut(text, []byte("\n"))
 	if password = bytes.TrimSuffix(password, []byte("\r")); len(password) == 0 {

@@ -246,7 +246,7 @@ func (l *loader) secret(ctx context.Context, variable, inFile, key string) (valu
 	}
 	data, err := ReadInput(ctx, file)
 	if err != nil {
-		l.found.addf(where, "reading %q: %v", file, bare(err))
+		l.found.addf(where, "reading %q: %v", file, tfhosts.WithoutPath(err))
 		return "", file
 	}
 	value = strings.TrimSuffix(strings.TrimSuffix(string(data), "\n"), "\r")

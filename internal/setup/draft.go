@@ -213,10 +213,8 @@ func (n *DraftNode) SetAddress(text string) error {
 		}
 		host, port = h, p
 	}
-	for _, problem := range []string{wordProblem(host), hostProblem(host), wordProblem(user)} {
-		if problem != "" {
-			return fmt.Errorf("invalid address %q: %s", text, problem)
-		}
+	if problem := cmp.Or(wordProblem(host), hostProblem(host), wordProblem(user)); problem != "" {
+		return fmt.Errorf("invalid address %q: %s", text, problem)
 	}
 	if host == "" || hasUser && user == "" {
 		return fmt.Errorf("invalid address %q: must be [USER@]HOST[:PORT]", text)

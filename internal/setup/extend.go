@@ -47,7 +47,7 @@ func ReadFile(path string) (*File, error) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "add the systems to the Nix file from which mkSetup creates the setup",
 			fmt.Errorf("%q is in the Nix store, so init cannot add systems to it", path))
 	case err != nil:
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("reading setup %q: %w", path, bare(err)))
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("reading setup %q: %w", path, tfhosts.WithoutPath(err)))
 	case f.mode&0o222 == 0:
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%q is read-only, so init cannot add systems to it", path))
 	}

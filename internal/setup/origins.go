@@ -95,10 +95,7 @@ func valueAt(file any, key string) (string, bool) {
 	}
 	value := file
 	for part := range strings.SplitSeq(strings.TrimPrefix(key, "$."), ".") {
-		object, ok := value.(map[string]any)
-		if !ok {
-			return "", false
-		}
+		object, _ := value.(map[string]any)
 		value = object[part]
 	}
 	switch v := value.(type) {

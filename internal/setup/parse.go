@@ -26,8 +26,7 @@ func parse(root string, data []byte, found *problems) (any, bool) {
 		return nil, false
 	}
 	if err := json.Unmarshal(data, new(any)); err != nil {
-		var syntax *json.SyntaxError
-		if errors.As(err, &syntax) {
+		if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 			at := max(int(syntax.Offset)-1, 0) // Offset is after the invalid byte
 			if syntax.Error() == "unexpected end of JSON input" {
 				at = len(data)

@@ -2,7 +2,6 @@ package setup
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"regexp"
 	"slices"
@@ -89,11 +88,7 @@ func member(path, key string) string {
 	if plainKey.MatchString(key) {
 		return path + "." + key
 	}
-	quoted, err := json.Marshal(key)
-	if err != nil { // cannot happen for a string
-		panic(err)
-	}
-	return path + "[" + string(quoted) + "]"
+	return path + "[" + show(key) + "]"
 }
 
 // element returns the JSON path of an item in the list at path.

@@ -80,18 +80,15 @@ func (c *checker) report(e *jsonschema.ValidationError, root string, value any, 
 	case *kind.Const:
 		found.addf(path, "must be %v, not %s", k.Want, show(k.Got))
 	case *kind.Enum:
-		var want []string
+		var want, words []string
 		for _, w := range k.Want {
 			want = append(want, show(w))
+			if word, ok := w.(string); ok {
+				words = append(words, word)
+			}
 		}
 		hint := ""
 		if s, ok := k.Got.(string); ok {
-			var words []string
-			for _, w := range k.Want {
-				if word, ok := w.(string); ok {
-					words = append(words, word)
-				}
-			}
 			hint = tfhosts.Suggest(s, words)
 		}
 		found.add(path, fmt.Sprintf("must be one of %s, not %s", strings.Join(want, ", "), show(k.Got)), hint)

@@ -99,7 +99,7 @@ func read(ctx context.Context, o Options) (path string, data []byte, err error) 
 		if !errors.Is(err, fs.ErrNotExist) {
 			hint = nil
 		}
-		return "", nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("reading setup %q: %w", name, bare(err)))
+		return "", nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("reading setup %q: %w", name, tfhosts.WithoutPath(err)))
 	}
 	return path, data, nil
 }
@@ -146,15 +146,6 @@ func HasFlake(dir string) bool {
 	return false
 }
 
-// bare returns the reason of a file error, without the operation and the path.
-func bare(err error) error {
-	var e *fs.PathError
-	if errors.As(err, &e) {
-		return e.Err
-	}
-	return err
-}
-
 // document is the content of the setup file. Values with the wrong type are zero; the schema has
 // already reported them.
 type document struct {
@@ -182,7 +173,7 @@ type nodeEntry struct {
 
 type runnerEntry struct {
 	tfhosts.NodeSettings
-	Parallelism *int       `json:"parallelism"`
+	Parallelism int        `json:"parallelism"`
 	NixOptions  []string   `json:"nix_options"`
 	Waves       [][]string `json:"waves"`
 }
@@ -245,8 +236,7 @@ func (l *loader) embedded(where, fragment, text string, v any) error {
 // decode parses JSON that was checked before. It ignores values with the wrong type.
 func decode(data []byte, v any) error {
 	err := json.Unmarshal(data, v)
-	var wrongType *json.UnmarshalTypeError
-	if errors.As(err, &wrongType) {
+	if errors.As(err, new(*json.UnmarshalTypeError)) {
 		return nil
 	}
 	return err
@@ -303,11 +293,9 @@ func (l *loader) otherSettings(doc document) {
 	l.circuits(doc)
 	s.Runner = tfhosts.RunnerSettings{
 		NodeSettings: l.nodeSettings("$.runner", doc.Runner),
+		Parallelism:  doc.Runner.Parallelism,
 		NixOptions:   doc.Runner.NixOptions,
 		Waves:        doc.Runner.Waves,
-	}
-	if doc.Runner.Parallelism != nil {
-		s.Runner.Parallelism = *doc.Runner.Parallelism
 	}
 	for name, n := range s.Nodes {
 		n.Runner = mergeSettings(s.Runner.NodeSettings, n.Runner)

@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"strconv"
@@ -12,9 +13,7 @@ import (
 func (l *loader) checkIdentity(at string, id identity) {
 	if id.host.value == "" {
 		l.found.add(at+".host", "missing", "")
-	} else if text := wordProblem(id.host.value); text != "" {
-		l.found.add(id.host.where, text, "")
-	} else if text := hostProblem(id.host.value); text != "" {
+	} else if text := cmp.Or(wordProblem(id.host.value), hostProblem(id.host.value)); text != "" {
 		l.found.add(id.host.where, text, "")
 	}
 	if text := wordProblem(id.username.value); text != "" {

@@ -148,12 +148,10 @@ func (e Environment) secretFile(name string) (string, bool) {
 
 // source returns the name of the flag, or of the variable if the flag is not set.
 func (e Environment) source(name string) string {
-	v, ok := lookupVariable(name)
-	if !ok {
-		return name
-	}
-	if _, given := e.flag(v.Flag); given {
-		return "--" + v.Flag
+	if v, ok := lookupVariable(name); ok {
+		if _, given := e.flag(v.Flag); given {
+			return "--" + v.Flag
+		}
 	}
 	return name
 }

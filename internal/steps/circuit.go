@@ -185,8 +185,7 @@ func (l *loader) evaluate(e circuit.Expr, names map[string]any) any {
 		}
 	}
 	value, err := l.program.Evaluate(e, names)
-	var problems circuit.Diagnostics
-	if errors.As(err, &problems) {
+	if problems, ok := errors.AsType[circuit.Diagnostics](err); ok {
 		l.problems = append(l.problems, problems...)
 	} else if err != nil {
 		l.problem(e.Range, "%v", err)

@@ -1,11 +1,13 @@
 package steps
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -32,11 +34,11 @@ type Host struct {
 
 	dialing turn
 	reading turn // held by the call that reads for all waiting ones
+	trips   atomic.Int64
 
 	mu       sync.Mutex
 	conn     *remote.Conn
 	dialErr  error
-	trips    int
 	targets  map[string]turn // a target is only changed by one step at a time
 	cache    map[string]Reading
 	requests []*readRequest
@@ -44,9 +46,7 @@ type Host struct {
 
 // NewHost returns a Host. It does not connect yet.
 func NewHost(cfg Config) *Host {
-	if cfg.Name == "" {
-		cfg.Name = "this machine"
-	}
+	cfg.Name = cmp.Or(cfg.Name, "this machine")
 	return &Host{cfg: cfg, shell: []string{"/bin/sh"}, dialing: make(turn, 1), reading: make(turn, 1), targets: make(map[string]turn)}
 }
 
@@ -54,11 +54,7 @@ func NewHost(cfg Config) *Host {
 func (h *Host) Name() string { return h.cfg.Name }
 
 // Trips returns how many scripts have run on the host.
-func (h *Host) Trips() int {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.trips
-}
+func (h *Host) Trips() int { return int(h.trips.Load()) }
 
 // Close closes the connection.
 func (h *Host) Close() error {
@@ -160,9 +156,7 @@ type script struct {
 }
 
 func (h *Host) run(ctx context.Context, s script) (remote.Result, error) {
-	h.mu.Lock()
-	h.trips++
-	h.mu.Unlock()
+	h.trips.Add(1)
 	if h.cfg.Dial == nil {
 		return runHere(ctx, s, h.shell)
 	}

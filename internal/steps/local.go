@@ -53,8 +53,7 @@ func runHere(ctx context.Context, s script, shell []string) (remote.Result, erro
 	if ctx.Err() != nil {
 		return res, context.Cause(ctx)
 	}
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) && !errors.Is(err, exec.ErrWaitDelay) {
+	if err != nil && !errors.As(err, new(*exec.ExitError)) && !errors.Is(err, exec.ErrWaitDelay) {
 		return res, err
 	}
 	return res, nil

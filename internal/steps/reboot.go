@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func rebootType() *Type {
@@ -101,7 +102,7 @@ func (h *Host) awaitSettled(ctx context.Context, s *Step) error {
 		if err == nil {
 			err = fmt.Errorf("exit code %d: %s", answers[0].code, endOf(answers[0].out, 5))
 		}
-		if pause(ctx, 500*time.Millisecond) != nil {
+		if tfhosts.Sleep(ctx, 500*time.Millisecond) != nil {
 			return fmt.Errorf("rebooting %q: the host is back, but settle_command fails: %w", h.cfg.Name, err)
 		}
 	}

@@ -134,8 +134,7 @@ code=$?
 [ ! -w "${receipt%/*}" ] || rm -f "$receipt" "$backup" "$backup.link" "$backup.none" "$backup.ours"
 `
 	_, err = h.change(context.WithoutCancel(ctx), s, how, c)
-	var refused *ScriptError
-	if errors.As(err, &refused) && refused.Code == codeNotOurs {
+	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
 		return left(cmp.Or(refused.Output, "another step or somebody else has changed it since"))
 	}
 	return err

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func waitForType() *Type {
@@ -120,7 +122,7 @@ func applyWaitFor(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 		if ctx.Err() == nil {
 			last = err
 		}
-		if pause(ctx, interval) == nil {
+		if tfhosts.Sleep(ctx, interval) == nil {
 			continue
 		}
 		_, waitsFor := s.condition()
@@ -129,15 +131,5 @@ func applyWaitFor(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 			err = fmt.Errorf("%w; the last check failed: %w", err, last)
 		}
 		return nil, err
-	}
-}
-
-// pause returns an error if the context ends first.
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 }

@@ -142,17 +142,13 @@ func joined(err error) []error {
 	if list, ok := err.(interface{ Errors() []error }); ok {
 		return list.Errors()
 	}
-	several, ok := err.(interface{ Unwrap() []error })
-	if !ok {
+	parts := tfhosts.Joined(err)
+	if parts == nil {
 		return []error{err}
 	}
 	var all []error
-	var texts []string
-	for _, e := range several.Unwrap() {
-		all, texts = append(all, joined(e)...), append(texts, e.Error())
-	}
-	if strings.Join(texts, "\n") != err.Error() { // fmt.Errorf with several %w
-		return []error{err}
+	for _, part := range parts {
+		all = append(all, joined(part)...)
 	}
 	return all
 }

@@ -55,11 +55,9 @@ func (q *queue) addAndWait(job func()) {
 	if slow {
 		return
 	}
-	timer := time.NewTimer(maxWait)
-	defer timer.Stop()
 	select {
 	case <-done:
-	case <-timer.C:
+	case <-time.After(maxWait):
 		q.mu.Lock()
 		q.slow = q.running
 		q.mu.Unlock()

@@ -116,10 +116,7 @@ func (h stepHost) word() string {
 	if h.unseen > 0 {
 		words = append(words, fmt.Sprintf("%d not checked", h.unseen))
 	}
-	if words == nil {
-		return "ok"
-	}
-	return strings.Join(words, "; ")
+	return cmp.Or(strings.Join(words, "; "), "ok")
 }
 
 // stepHosts returns the hosts of steps in the order of the state.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 )
 
 // Exit codes of the program. Scripts rely on them.
@@ -51,23 +52,17 @@ func exitOrder() []int {
 // code of another program, such as a command of exec, ranks above ExitChanges and below
 // ExitNodesFailed.
 func WorstExit(codes ...int) int {
-	has := make(map[int]bool, len(codes))
 	other := 0
-	known := make(map[int]bool)
-	for _, c := range exitOrder() {
-		known[c] = true
-	}
 	for _, c := range codes {
-		has[c] = true
-		if !known[c] {
+		if !slices.Contains(exitOrder(), c) {
 			other = c
 		}
 	}
 	for _, c := range exitOrder() {
-		if (c == ExitChanges || c == ExitOK) && other != 0 {
+		if c == ExitChanges && other != 0 {
 			return other
 		}
-		if has[c] {
+		if slices.Contains(codes, c) {
 			return c
 		}
 	}
@@ -135,8 +130,7 @@ func ExitCodeOf(err error) int {
 	if inner := errors.Unwrap(err); inner != nil {
 		return ExitCodeOf(inner)
 	}
-	var e *ExitError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*ExitError](err); ok {
 		return e.Code
 	}
 	return ExitFailed
@@ -176,6 +170,14 @@ func ExitErrors(err error) []*ExitError {
 		}
 	}
 	return ExitErrors(errors.Unwrap(err))
+}
+
+// WithoutPath removes the operation and the path from a file error, for a message that already has them.
+func WithoutPath(err error) error {
+	if e, ok := errors.AsType[*os.PathError](err); ok {
+		return e.Err
+	}
+	return err
 }
 
 // SignalError is the cause of a context that a signal has ended.

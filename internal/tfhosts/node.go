@@ -3,7 +3,8 @@ package tfhosts
 import (
 	"encoding/json"
 	"fmt"
-	"sort"
+	"maps"
+	"slices"
 )
 
 // Node is an entry of the OpenTofu variable "nodes" (spec 004, "Node entry").
@@ -69,19 +70,13 @@ func EncodeOptions(opts []string) string {
 	if len(opts) == 0 {
 		return "[]"
 	}
-	b, err := json.Marshal(opts)
-	if err != nil { // a []string always marshals
-		panic(err)
-	}
+	b, _ := json.Marshal(opts) // a []string always marshals
 	return string(b)
 }
 
 // SortedNames returns the keys of a map in order.
 func SortedNames[V any](nodes map[string]V) []string {
-	names := make([]string, 0, len(nodes))
-	for name := range nodes {
-		names = append(names, name)
-	}
-	sort.Strings(names)
+	names := slices.AppendSeq(make([]string, 0, len(nodes)), maps.Keys(nodes))
+	slices.Sort(names)
 	return names
 }

@@ -2,7 +2,9 @@ package tfhosts
 
 import (
 	"cmp"
+	"context"
 	"sync"
+	"time"
 )
 
 // defaultParallelism is how many nodes a run works on at once if the setup does not set it.
@@ -24,4 +26,14 @@ func Each(n, atOnce int, do func(i int)) {
 		})
 	}
 	running.Wait()
+}
+
+// Sleep waits for d. If ctx ends first, it returns the cause.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }

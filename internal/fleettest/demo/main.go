@@ -18,12 +18,14 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"github.com/creack/pty"
 
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -71,9 +73,6 @@ func run(ctx context.Context, binary, dir, record string, keep bool) (err error)
 
 	say("booting two real systemd hosts (network namespaces on this machine)")
 	tell := func(e tfhosts.Event) { fmt.Printf("    %s\n", e.Message) }
-	if _, err := fleettest.Sweep(ctx, fleettest.Config{}); err != nil {
-		return err
-	}
 	hosts := []fleettest.HostConfig{{Name: "app1"}, {Name: "app2"}}
 	d.fleet, err = fleettest.Start(ctx, fleettest.Config{Hosts: hosts, Events: tell})
 	if err != nil {
@@ -143,11 +142,10 @@ func (d *demo) serve(ctx context.Context) (address string, stop func() error, er
 			return "", nil, fmt.Errorf("writing the credentials: %w", err)
 		}
 	}
-	port, err := freePort()
+	listen, err := freeAddress()
 	if err != nil {
 		return "", nil, err
 	}
-	listen := net.JoinHostPort("127.0.0.1", port)
 	args := []string{"backend", "serve", "--dir", filepath.Join(d.dir, "states"), "--init", "--listen", listen, "--users", filepath.Join(d.dir, "users.json")}
 	say("starting the state server")
 	fmt.Printf("$ tf-hosts %s\n", strings.Join(args, " "))
@@ -173,10 +171,8 @@ func (d *demo) serve(ctx context.Context) (address string, stop func() error, er
 		if derr == nil {
 			return "http://" + listen + "/state/demo/fleet", stop, conn.Close()
 		}
-		select {
-		case <-limit.Done():
+		if tfhosts.Sleep(limit, 50*time.Millisecond) != nil {
 			return "", nil, errors.Join(fmt.Errorf("starting the state server: %w", derr), stop())
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
@@ -268,26 +264,16 @@ func (d *demo) expect(ctx context.Context, versions map[string]string, deployed 
 	if len(matches) != 1 {
 		return fmt.Errorf("looking for verdict.json: %d found", len(matches))
 	}
-	b, err := os.ReadFile(matches[0])
+	record, err := workdir.ReadRecord(filepath.Dir(matches[0]))
 	if err != nil {
 		return err
 	}
-	var record struct {
-		Run   string
-		Nodes map[string]struct{ Run, Status string }
-	}
-	if err := json.Unmarshal(b, &record); err != nil {
-		return err
-	}
-	want := map[string]bool{}
-	for _, name := range deployed {
-		want["demo."+name] = true
-	}
 	for name, n := range record.Nodes {
-		if (n.Run == record.Run) != want[name] {
-			return fmt.Errorf("the last run deployed %q: %v, expected %v", name, n.Run == record.Run, want[name])
+		want := slices.Contains(deployed, strings.TrimPrefix(name, "demo."))
+		if (n.Run == record.Run) != want {
+			return fmt.Errorf("the last run deployed %q: %v, expected %v", name, n.Run == record.Run, want)
 		}
-		if n.Run == record.Run && n.Status != string(tfhosts.Deployed) {
+		if n.Run == record.Run && n.Status != tfhosts.Deployed {
 			return fmt.Errorf("%q ended as %q, expected %q", name, n.Status, tfhosts.Deployed)
 		}
 	}
@@ -304,14 +290,13 @@ func (d *demo) expect(ctx context.Context, versions map[string]string, deployed 
 	return nil
 }
 
-func freePort() (string, error) {
+func freeAddress() (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return "", fmt.Errorf("finding a free port: %w", err)
 	}
 	defer l.Close()
-	_, port, err := net.SplitHostPort(l.Addr().String())
-	return port, err
+	return l.Addr().String(), nil
 }
 
 func say(text string) { fmt.Printf("\n==> %s\n", text) }

@@ -13,6 +13,9 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6/tf6server"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
+	"github.com/zclconf/go-cty/cty/gocty"
+	"github.com/zclconf/go-cty/cty/msgpack"
 )
 
 func main() {
@@ -78,58 +81,40 @@ func (external) ReadDataSource(ctx context.Context, req *tfprotov6.ReadDataSourc
 	return &tfprotov6.ReadDataSourceResponse{State: state}, nil
 }
 
+// dataSource has the attributes of the schema.
+type dataSource struct {
+	Program []string          `cty:"program"`
+	Query   map[string]string `cty:"query"`
+	Result  map[string]string `cty:"result"`
+}
+
 // run runs the program of a configuration, and returns the configuration with the result.
 func run(ctx context.Context, config *tfprotov6.DynamicValue) (*tfprotov6.DynamicValue, error) {
-	object := schema().ValueType()
-	raw, err := config.Unmarshal(object)
+	object := cty.Object(map[string]cty.Type{"program": cty.List(cty.String), "query": cty.Map(cty.String), "result": cty.Map(cty.String)})
+	value, err := msgpack.Unmarshal(config.MsgPack, object)
 	if err != nil {
 		return nil, err
 	}
-	var values map[string]tftypes.Value
-	if err := raw.As(&values); err != nil {
+	var data dataSource
+	if err := gocty.FromCtyValue(value, &data); err != nil {
 		return nil, err
 	}
-	var words []tftypes.Value
-	if err := values["program"].As(&words); err != nil {
-		return nil, err
-	}
-	argv := make([]string, len(words))
-	for i, w := range words {
-		if err := w.As(&argv[i]); err != nil {
-			return nil, err
-		}
-	}
-	var given map[string]tftypes.Value
-	if err := values["query"].As(&given); err != nil {
-		return nil, err
-	}
-	query := make(map[string]string)
-	for name, v := range given {
-		var text string
-		if err := v.As(&text); err != nil {
-			return nil, err
-		}
-		query[name] = text
-	}
-	stdin, err := json.Marshal(query)
+	stdin, err := json.Marshal(data.Query)
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd := exec.CommandContext(ctx, data.Program[0], data.Program[1:]...)
 	cmd.Stdin, cmd.Stderr = bytes.NewReader(stdin), os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, err
 	}
-	var result map[string]string
-	if err := json.Unmarshal(out, &result); err != nil {
+	if err := json.Unmarshal(out, &data.Result); err != nil {
 		return nil, err
 	}
-	texts := make(map[string]tftypes.Value)
-	for name, text := range result {
-		texts[name] = tftypes.NewValue(tftypes.String, text)
+	if value, err = gocty.ToCtyValue(data, object); err != nil {
+		return nil, err
 	}
-	values["result"] = tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, texts)
-	state, err := tfprotov6.NewDynamicValue(object, tftypes.NewValue(object, values))
-	return &state, err
+	state, err := msgpack.Marshal(value, object)
+	return &tfprotov6.DynamicValue{MsgPack: state}, err
 }
