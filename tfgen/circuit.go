@@ -326,7 +326,6 @@ func (c *compiler) stepLocals(w *writer, k *circuit.Circuit) {
 		c.forEach(w, *s.ForEach)
 		w.gen(" : \"${conn3x_key}/${conn3x_item}\" => { host = conn3x_key, key = conn3x_item, value = conn3x_value }\n  }]...)\n")
 	}
-	w.from = from
 	if !c.options.Unchained && len(k.Steps) > 0 {
 		w.gen("\n")
 		for _, s := range k.Steps {
@@ -496,14 +495,10 @@ func (c *compiler) handler(w *writer, k *circuit.Circuit, h *circuit.Handler) {
 		c.attribute(w, a.Name, a.Range, a.Value, m)
 	}
 	w.gen("  triggers = [")
-	notifiers := k.Notifiers(h.Name)
-	for _, s := range notifiers {
+	for _, s := range k.Notifiers(h.Name) { // Parse drops a handler that has none
 		w.gen("\n    " + trigger(k, s) + ",")
 	}
-	if len(notifiers) > 0 {
-		w.gen("\n  ")
-	}
-	w.gen("]\n")
+	w.gen("\n  ]\n")
 	ssh(w, k, "each.key")
 	if n := len(k.Steps); n > 0 && !c.options.Unchained {
 		w.gen("\n  depends_on = [local." + afterStep(k, k.Steps[n-1]) + "]\n")

@@ -18,8 +18,8 @@ func (s *Server) done(c *call, err error) {
 	c.body(http.StatusOK, nil)
 }
 
-// error answers with the status of err. The text of an unexpected error goes only to the
-// log, because it may name files of this machine.
+// error answers with the status of err, and with the holder if another lock is held. The text of
+// an unexpected error goes only to the log, because it may name files of this machine.
 func (s *Server) error(c *call, err error) {
 	if errors.Is(err, errBusy) {
 		c.Header().Set("Retry-After", "1")
@@ -31,11 +31,6 @@ func (s *Server) error(c *call, err error) {
 		c.fail(http.StatusInternalServerError, "internal error; see the log of the state server")
 		return
 	}
-	c.error(err)
-}
-
-// error answers with the status of err, and with the holder if another lock is held.
-func (c *call) error(err error) {
 	if locked, ok := errors.AsType[*api.LockedError](err); ok {
 		c.json(api.Status(err), locked.Holder)
 		return

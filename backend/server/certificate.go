@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -15,9 +16,7 @@ import (
 // only one of them has been replaced, the old certificate stays in use and log gets a warning.
 // log may be nil.
 func LoadTLS(certFile, keyFile string, log *slog.Logger) (*tls.Config, error) {
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	p := &pair{certFile: certFile, keyFile: keyFile, log: log}
 	var err error
 	if p.seen, err = p.stat(); err == nil {

@@ -23,7 +23,7 @@ func (s *Server) ListenAndServe(ctx context.Context, addr string) error {
 }
 
 // Serve serves on ln until ctx ends, and closes ln. At the end it refuses new requests with 503
-// and Retry-After, and finishes the current ones within Config.ShutdownGrace. It returns
+// and Retry-After, and finishes the current ones within shutdownGrace. It returns
 // ErrNoCredentials if other machines could read the states without a login.
 func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	loopback := isLoopback(ln.Addr())
@@ -36,8 +36,8 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	hs := &http.Server{
 		Handler:           s,
 		ReadHeaderTimeout: 10 * time.Second,
-		ReadTimeout:       s.cfg.RequestTimeout,
-		WriteTimeout:      2 * s.cfg.RequestTimeout, // counts from the end of the headers
+		ReadTimeout:       requestTimeout,
+		WriteTimeout:      2 * requestTimeout, // counts from the end of the headers
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    32 << 10,
 		ErrorLog:          slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelWarn),
@@ -55,7 +55,7 @@ func (s *Server) Serve(ctx context.Context, ln net.Listener) error {
 	case <-ctx.Done():
 	}
 	s.draining.Store(true)
-	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.cfg.ShutdownGrace)
+	grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownGrace)
 	defer cancel()
 	err := hs.Shutdown(grace)
 	if err != nil {

@@ -31,6 +31,11 @@ import (
 	"fediversity.eu/tf-hosts/backend/store"
 )
 
+const (
+	shutdownGrace  = 30 * time.Second // how long Serve waits at the end for current requests
+	requestTimeout = 2 * time.Minute  // limits the time to read a request and to write an answer
+)
+
 // Config configures a Server. Store is required, and either Users or Insecure.
 type Config struct {
 	Store store.Store
@@ -48,16 +53,12 @@ type Config struct {
 	AllowUnlockedWrites bool
 	// TLS is for HTTPS; see LoadTLS.
 	TLS *tls.Config
-	// ShutdownGrace is how long Serve waits at the end for current requests (default 30 s).
-	ShutdownGrace time.Duration
 	// LoginDelay is how long a login waits after a failed one with the same name from the same
 	// address (default 1 s).
 	LoginDelay time.Duration
 	// BehindProxy takes the address of the client from X-Forwarded-For. Then only the proxy may
 	// be able to connect.
 	BehindProxy bool
-	// RequestTimeout limits the time to read a request and to write an answer (default 2 min).
-	RequestTimeout time.Duration
 }
 
 // Server is the http.Handler of the state server.
@@ -87,8 +88,6 @@ func New(cfg Config) (*Server, error) {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.MaxBytes = cmp.Or(cfg.MaxBytes, 64<<20)
-	cfg.ShutdownGrace = cmp.Or(cfg.ShutdownGrace, 30*time.Second)
-	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, 2*time.Minute)
 	cfg.LoginDelay = cmp.Or(cfg.LoginDelay, time.Second)
 	creds, err := digest(cfg.Users)
 	if err != nil {
@@ -152,7 +151,7 @@ func (s *Server) serve(c *call) {
 		return
 	case err != nil:
 		c.Header().Set("WWW-Authenticate", `Basic realm="tf-hosts state"`)
-		c.error(err)
+		s.error(c, err)
 		return
 	}
 	s.serveState(c)
@@ -173,7 +172,7 @@ func (s *Server) serveState(c *call) {
 	}
 	c.name = strings.Join(parts, "/")
 	if err := store.CheckName(c.name); err != nil {
-		c.error(err)
+		s.error(c, err)
 		return
 	}
 	if !c.user.may(parts[0]) {
@@ -208,7 +207,7 @@ func (s *Server) reserve(c *call) (release func(), err error) {
 	default:
 		return func() {}, nil
 	}
-	ctx, cancel := context.WithTimeout(c.r.Context(), s.cfg.RequestTimeout/2)
+	ctx, cancel := context.WithTimeout(c.r.Context(), requestTimeout/2)
 	defer cancel()
 	return c.user.memory.take(ctx, size, s.cfg.MaxBytes)
 }

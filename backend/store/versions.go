@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"fediversity.eu/tf-hosts/backend/api"
 )
@@ -58,7 +57,7 @@ func (s *Files) versions(name string) ([]versionEntry, error) {
 
 // Versions implements Store.
 func (s *Files) Versions(_ context.Context, name string) ([]Version, error) {
-	leave, err := s.enter(name, syscall.LOCK_SH)
+	leave, err := s.enter(name, reading)
 	if err != nil {
 		return nil, err
 	}
@@ -76,7 +75,7 @@ func (s *Files) Versions(_ context.Context, name string) ([]Version, error) {
 
 // Version implements Store.
 func (s *Files) Version(_ context.Context, name string, serial uint64) ([]byte, error) {
-	leave, err := s.enter(name, syscall.LOCK_SH)
+	leave, err := s.enter(name, reading)
 	if err != nil {
 		return nil, err
 	}

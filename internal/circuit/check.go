@@ -27,8 +27,7 @@ func (p *checker) warn(r Range, hint, format string, args ...any) {
 
 // check returns the problems between the blocks of a program. It adds its warnings to the program, and removes handlers
 // that never run.
-func check(program *Program) Diagnostics {
-	p := &checker{program: program}
+func (p *checker) check() {
 	p.checkNames()
 	for _, c := range p.program.Circuits {
 		p.checkWords(c)
@@ -37,7 +36,6 @@ func check(program *Program) Diagnostics {
 		p.checkOrder(c)
 		p.dropUnusedHandlers(c)
 	}
-	return p.problems
 }
 
 // checkNames reports two steps or handlers with the same resource address.

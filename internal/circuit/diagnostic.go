@@ -77,11 +77,10 @@ func (d Diagnostic) String() string {
 			if i >= d.Range.Start.Column-1 {
 				break
 			}
-			if c == '\t' {
-				indent.WriteRune(c)
-			} else {
-				indent.WriteByte(' ')
+			if c != '\t' {
+				c = ' '
 			}
+			indent.WriteRune(c)
 		}
 		width := len([]rune(d.Line)) - d.Range.Start.Column + 1
 		if d.Range.End.Line == d.Range.Start.Line {
@@ -185,7 +184,7 @@ func lineAt(text []byte, at int) string {
 // manyListed limits how many names a hint lists.
 const manyListed = 30
 
-// ansible has the name that circuits have for a term of Ansible, or "".
+// ansible has the name that circuits have for a term of Ansible.
 var ansible = map[string]string{
 	"when":        "only_if",
 	"loop":        "for_each",

@@ -79,10 +79,13 @@ type Program struct {
 
 // Circuit returns the circuit with this name, or nil.
 func (p *Program) Circuit(name string) *Circuit {
-	for _, c := range p.Circuits {
-		if c.Name == name {
-			return c
-		}
+	return find(p.Circuits, func(c *Circuit) bool { return c.Name == name })
+}
+
+// find returns the first element that matches, or nil.
+func find[T any](all []*T, matches func(*T) bool) *T {
+	if i := slices.IndexFunc(all, matches); i >= 0 {
+		return all[i]
 	}
 	return nil
 }
@@ -192,22 +195,12 @@ func SSHSettings() []string {
 
 // Step returns the step with this name, or nil.
 func (c *Circuit) Step(name string) *Step {
-	for _, s := range c.Steps {
-		if s.Name == name {
-			return s
-		}
-	}
-	return nil
+	return find(c.Steps, func(s *Step) bool { return s.Name == name })
 }
 
 // Handler returns the handler with this name, or nil.
 func (c *Circuit) Handler(name string) *Handler {
-	for _, h := range c.Handlers {
-		if h.Name == name {
-			return h
-		}
-	}
-	return nil
+	return find(c.Handlers, func(h *Handler) bool { return h.Name == name })
 }
 
 // Argument is an argument of a block.
@@ -362,7 +355,5 @@ type Unknown struct{}
 
 // inOrder returns the attributes in the order of the file.
 func inOrder(attributes hclsyntax.Attributes) []*hclsyntax.Attribute {
-	all := slices.Collect(maps.Values(attributes))
-	slices.SortFunc(all, func(a, b *hclsyntax.Attribute) int { return a.SrcRange.Start.Byte - b.SrcRange.Start.Byte })
-	return all
+	return slices.SortedFunc(maps.Values(attributes), func(a, b *hclsyntax.Attribute) int { return a.SrcRange.Start.Byte - b.SrcRange.Start.Byte })
 }

@@ -11,21 +11,20 @@ import (
 
 // parser reads files and collects their problems.
 type parser struct {
-	modules  Modules
-	program  *Program
-	problems Diagnostics
+	modules Modules
+	checker // has the program and its problems
 }
 
 // Parse reads circuits from files. The error is a Diagnostics with all problems.
 func Parse(sources []Source, modules Modules) (*Program, error) {
-	p := &parser{modules: modules, program: &Program{}}
+	p := &parser{modules: modules, checker: checker{program: &Program{}}}
 	var names []string
 	for _, s := range sources {
 		names = append(names, s.Name)
 		p.file(s)
 	}
-	if problems := append(p.problems, check(p.program)...); len(problems) > 0 {
-		return nil, problems.sorted(names)
+	if p.check(); len(p.problems) > 0 {
+		return nil, p.problems.sorted(names)
 	}
 	p.program.Warnings = p.program.Warnings.sorted(names)
 	return p.program, nil
@@ -33,10 +32,6 @@ func Parse(sources []Source, modules Modules) (*Program, error) {
 
 func (p *parser) problem(r hcl.Range, hint, format string, args ...any) {
 	p.at(rangeOf(r), hint, format, args...)
-}
-
-func (p *parser) at(r Range, hint, format string, args ...any) {
-	p.problems = append(p.problems, p.program.Diagnose(r, hint, format, args...))
 }
 
 // note adds the errors of HCL about a file.

@@ -273,7 +273,6 @@ func (p *parser) notify(e hclsyntax.Expression) []Name {
 		items = tuple.Exprs
 	}
 	var names []Name
-	seen := map[string]bool{}
 	for _, item := range items {
 		name, ok := literalText(item)
 		if t, diags := hcl.AbsTraversalForExpr(item); !ok && !diags.HasErrors() {
@@ -285,11 +284,10 @@ func (p *parser) notify(e hclsyntax.Expression) []Name {
 			p.problem(item.Range(), `notify = ["NAME"]`, "notify must be a list of handlers")
 			continue
 		}
-		if seen[name] {
+		if slices.ContainsFunc(names, func(n Name) bool { return n.Name == name }) {
 			p.problem(item.Range(), "", "duplicate handler %q", name)
 			continue
 		}
-		seen[name] = true
 		names = append(names, Name{Name: name, Range: rangeOf(item.Range())})
 	}
 	return names

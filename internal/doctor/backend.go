@@ -24,10 +24,7 @@ func (r *run) checkBackend(ctx context.Context) {
 	if r.Setup == nil {
 		return
 	}
-	groups, err := setup.Groups(r.Setup)
-	if err != nil { // "tf-hosts all" cannot be used
-		groups = nil
-	}
+	groups, _ := setup.Groups(r.Setup) // none if "tf-hosts all" cannot be used
 	plainUsed, groupsUsed, err := state.AddressesInUse(r.Setup, r.StateDir)
 	if err != nil { // checkWorkDir reports it
 		plainUsed, groupsUsed = false, false

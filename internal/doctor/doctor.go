@@ -6,6 +6,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -73,9 +74,7 @@ const defaultLimit = time.Minute
 // checks that it stops fail.
 func Run(ctx context.Context, cfg Config) []Result {
 	r := &run{Config: cfg, links: make(map[string]*link)}
-	if r.Limit <= 0 {
-		r.Limit = defaultLimit
-	}
+	r.Limit = cmp.Or(r.Limit, defaultLimit)
 	if cfg.Setup != nil {
 		for name, node := range nodes.Of(cfg.Setup) {
 			r.links[name] = &link{node: node}
@@ -89,10 +88,8 @@ func Run(ctx context.Context, cfg Config) []Result {
 			check(ctx)
 		})
 	}
-	if cfg.Setup != nil {
-		names := tfhosts.SortedNames(cfg.Setup.Nodes)
-		tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i]) })
-	}
+	names := tfhosts.SortedNames(r.links)
+	tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i]) })
 	wg.Wait()
 	r.hangUp()
 	slices.SortFunc(r.results, func(a, b Result) int {

@@ -34,12 +34,10 @@ func (r *run) connect(ctx context.Context, name string) (*remote.Conn, error) {
 		return nil, fmt.Errorf("connecting to %q: the setup has no such node", name)
 	}
 	l.once.Do(func() {
-		target, err := l.node.Target()
-		if err != nil {
-			l.err = err
-			return
+		var target remote.Target
+		if target, l.err = l.node.Target(); l.err == nil {
+			l.conn, l.err = r.Pool.Dial(ctx, target)
 		}
-		l.conn, l.err = r.Pool.Dial(ctx, target)
 	})
 	return l.conn, l.err
 }

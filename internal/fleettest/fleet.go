@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 //go:embed boot.sh
@@ -134,15 +136,11 @@ func (f *Fleet) boot(ctx context.Context) error {
 		f.Hosts = append(f.Hosts, newHost(f, i, hc))
 	}
 	errs := make([]error, len(f.Hosts))
-	var wg sync.WaitGroup
-	for i, h := range f.Hosts {
-		wg.Go(func() {
-			if err := h.create(ctx); err != nil {
-				errs[i] = fmt.Errorf("booting host %q: %w", h.Name, err)
-			}
-		})
-	}
-	wg.Wait()
+	tfhosts.Each(len(f.Hosts), len(f.Hosts), func(i int) {
+		if err := f.Hosts[i].create(ctx); err != nil {
+			errs[i] = fmt.Errorf("booting host %q: %w", f.Hosts[i].Name, err)
+		}
+	})
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}

@@ -353,10 +353,7 @@ func (h *Host) waitInit(ctx context.Context, nspawn int, gone <-chan struct{}) e
 
 // innerPID returns the PID of a process in its innermost PID namespace.
 func innerPID(pid int) string {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return ""
-	}
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // empty if the process has ended
 	for _, line := range strings.Split(string(b), "\n") {
 		if rest, ok := strings.CutPrefix(line, "NSpid:"); ok {
 			if f := strings.Fields(rest); len(f) > 1 {

@@ -210,10 +210,7 @@ func poll(ctx context.Context, limit time.Duration, what string, done func() (bo
 
 // cgroupMount returns where version 2 of cgroup is mounted, or "" if it is not mounted.
 func cgroupMount() string {
-	b, err := os.ReadFile("/proc/self/mounts")
-	if err != nil {
-		return ""
-	}
+	b, _ := os.ReadFile("/proc/self/mounts") // without it, no mount is known
 	for _, line := range strings.Split(string(b), "\n") {
 		if f := strings.Fields(line); len(f) > 2 && f[2] == "cgroup2" {
 			return f[1]

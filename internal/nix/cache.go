@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -208,8 +208,7 @@ func (r *identification) remember(ctx context.Context, systems []*evaluation) {
 	}
 }
 
-// writeCached replaces a result in one step, so that other runs never see half of it. After a power
-// failure it may be damaged.
+// writeCached replaces a result in one step, so that other runs never see half of it.
 func writeCached(dir, key string, entry cached) error {
 	text, err := json.Marshal(entry)
 	if err != nil {
@@ -218,18 +217,7 @@ func writeCached(dir, key string, entry cached) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	temporary, err := os.CreateTemp(dir, "new-")
-	if err != nil {
-		return err
-	}
-	_, err = temporary.Write(text)
-	if err = errors.Join(err, temporary.Close()); err == nil {
-		err = os.Rename(temporary.Name(), filepath.Join(dir, key))
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(temporary.Name()))
-	}
-	return nil
+	return durable.Replace(filepath.Join(dir, key), text, 0o600, "identity", nil)
 }
 
 // prune removes the results that were not used for the longest time. Other runs may do the same.

@@ -69,8 +69,8 @@ func (c *Client) Copy(ctx context.Context, req CopyRequest) (int64, error) {
 	_ = ln.Close()
 	wg.Wait()
 	if err != nil {
-		if dialErr := p.dialError(); dialErr != nil {
-			err = dialErr // Nix only reports a closed socket
+		if p.err != nil {
+			err = p.err // Nix only reports a closed socket
 		} else if strings.Contains(err.Error(), "is not valid") {
 			err = fmt.Errorf("%w: %w", ErrPathLost, err)
 		}
@@ -102,13 +102,7 @@ type pipes struct {
 	sent atomic.Int64
 
 	mu  sync.Mutex
-	err error
-}
-
-func (p *pipes) dialError() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.err
+	err error // of dial; complete when serve has returned
 }
 
 // serve accepts connections until the listener is closed, and waits for their end.

@@ -2,6 +2,7 @@ package provider
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -98,9 +99,7 @@ func (s *Server) Start(ctx context.Context) (*Serving, error) {
 		return &Serving{Env: reattach(config), Stop: stop}, nil
 	case err := <-failed:
 		stop()
-		if err == nil {
-			err = errors.New("the server stopped")
-		}
+		err = cmp.Or(err, errors.New("the server stopped"))
 		return nil, fmt.Errorf("serving the provider in %q: %w", filepath.Base(s.dir), err)
 	}
 }

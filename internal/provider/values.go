@@ -44,9 +44,7 @@ func (o object) value(t tftypes.Type) tftypes.Value {
 func (o object) text(name string) string {
 	var s string
 	if v, ok := o[name]; ok && v.IsKnown() && !v.IsNull() && v.Type().Is(tftypes.String) {
-		if err := v.As(&s); err != nil {
-			return ""
-		}
+		_ = v.As(&s) // never fails for a known string
 	}
 	return s
 }

@@ -140,9 +140,7 @@ func (p *Pool) resolve(ctx context.Context, t Target) (Settings, error) {
 	if err != nil {
 		return Settings{}, err
 	}
-	if t.User != "" {
-		s.User = t.User
-	}
+	s.User = cmp.Or(t.User, s.User)
 	me := p.account()
 	if err := s.expand(host, me); err != nil {
 		return Settings{}, err
@@ -188,9 +186,7 @@ func (p *Pool) account() account {
 	if me, err := user.Current(); err == nil {
 		a = account{name: me.Username, home: me.HomeDir}
 	}
-	if p.cfg.Home != "" {
-		a.home = p.cfg.Home
-	}
+	a.home = cmp.Or(p.cfg.Home, a.home)
 	return a
 }
 
@@ -239,12 +235,9 @@ func invalid(option string, err error) error {
 
 // expandHostName sets the address or name to connect to. It is host, unless HostName is configured.
 func (s *Settings) expandHostName(host string) error {
-	name := host
-	if s.HostName != "" {
-		var err error
-		if name, err = expandTokens(s.HostName, map[string]string{"%h": host}); err != nil {
-			return err
-		}
+	name, err := expandTokens(cmp.Or(s.HostName, "%h"), map[string]string{"%h": host})
+	if err != nil {
+		return err
 	}
 	if err := checkHost(name); err != nil {
 		return err

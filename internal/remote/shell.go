@@ -401,16 +401,12 @@ func programLine(cmd Command) (string, error) {
 
 // setArgs returns the command that sets $1, $2 and so on.
 func setArgs(cmd Command) (string, error) {
-	text := "set --"
 	for _, s := range append([]string{cmd.Script}, cmd.Args...) {
 		if strings.ContainsRune(s, 0) {
 			return "", errors.New("the script or an argument contains a NUL byte")
 		}
 	}
-	for _, a := range cmd.Args {
-		text += " " + shellescape.Quote(a)
-	}
-	return text, nil
+	return shellescape.QuoteCommand(append([]string{"set", "--"}, cmd.Args...)), nil
 }
 
 var errOutput = errors.New("the command printed too much output")

@@ -350,6 +350,13 @@ func checkOneLine(v any) string {
 	return ""
 }
 
+func checkNonEmptyLine(v any) string {
+	if v == "" {
+		return "must not be empty"
+	}
+	return checkOneLine(v)
+}
+
 func checkPath(v any) string {
 	p := v.(string)
 	switch {
@@ -387,9 +394,7 @@ func fourDigits(mode string) string {
 	return fmt.Sprintf("%04o", n)
 }
 
-func checkAccount(v any) string {
-	return matches(`^([A-Za-z_][A-Za-z0-9_.-]*\$?|[0-9]+)$`, "%q is neither a name nor an ID")(v)
-}
+var checkAccount = matches(`^([A-Za-z_][A-Za-z0-9_.-]*\$?|[0-9]+)$`, "%q is neither a name nor an ID")
 
 func checkPositive(v any) string {
 	if v.(int64) < 1 {
@@ -405,9 +410,7 @@ func checkDuration(v any) string {
 	return ""
 }
 
-func checkSHA256(v any) string {
-	return matches(`^[0-9a-fA-F]{64}$`, "%q is not a SHA-256: must be 64 hexadecimal digits")(v)
-}
+var checkSHA256 = matches(`^[0-9a-fA-F]{64}$`, "%q is not a SHA-256: must be 64 hexadecimal digits")
 
 // checkURL returns a check of URLs. An error for a URL with a login names what to use instead.
 func checkURL(instead string) func(v any) string {

@@ -80,11 +80,9 @@ type publicKey struct {
 // parseKeys returns the keys in a text. Empty lines and comments are left out.
 func parseKeys(text string) []publicKey {
 	var keys []publicKey
-	for line := range strings.Lines(text) {
-		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {
-			key, _ := parseKey(line)
-			keys = append(keys, key)
-		}
+	for _, line := range sourceLines(text) {
+		key, _ := parseKey(line)
+		keys = append(keys, key)
 	}
 	return keys
 }
@@ -156,9 +154,8 @@ func checkKeys(v any) string {
 	if text == "" {
 		return "must be a public key"
 	}
-	for line := range strings.Lines(text) {
-		line = strings.TrimSpace(line)
-		if _, ok := parseKey(line); ok || line == "" || line[0] == '#' {
+	for _, line := range sourceLines(text) {
+		if _, ok := parseKey(line); ok {
 			continue
 		}
 		if strings.Contains(line, "PRIVATE KEY") {

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,9 +62,7 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 		}
 	}
 	h.DropCache()
-	if c.limit == 0 {
-		c.limit = 5 * time.Minute
-	}
+	c.limit = cmp.Or(c.limit, 5*time.Minute)
 	b := newBatch()
 	guard := ""
 	if s.onlyIfAbsent {

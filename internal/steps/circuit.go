@@ -255,9 +255,7 @@ func (l *loader) addStep(c *circuit.Circuit, i int) {
 	}
 	for _, key := range tfhosts.SortedNames(items) {
 		withItem := map[string]any{"item": map[string]any{"key": key, "value": items[key]}}
-		if names != nil {
-			withItem["host"], withItem["each"] = names["host"], names["each"]
-		}
+		maps.Copy(withItem, names)
 		if l.runs(s, withItem) {
 			l.ofStep[s] = append(l.ofStep[s], l.add(fmt.Sprintf("%s[%q]", address, key), s.Range, s.Module, s.Args, withItem, before, before)...)
 		}

@@ -70,9 +70,7 @@ func firewalldOptions(args Values, do string) []string {
 	return options
 }
 
-func checkFirewalldName(v any) string {
-	return matches(`^[A-Za-z0-9_][A-Za-z0-9_./-]*$`, "%q is not a name in firewalld")(v)
-}
+var checkFirewalldName = matches(`^[A-Za-z0-9_][A-Za-z0-9_./-]*$`, "%q is not a name in firewalld")
 
 func checkFirewalldPort(v any) string {
 	ports, proto, _ := strings.Cut(v.(string), "/")

@@ -23,8 +23,8 @@ func lineType() *Type {
 			{Name: "regexp", Type: String, check: checkRegexp, Doc: "A regular expression (RE2). The last line that it matches is replaced. If there is none, the line is added, unless the file already has exactly this line."},
 			stateAttribute("Whether the line should be in the file. absent removes every line that regexp matches or, without regexp, that is equal to line."),
 			{Name: "backrefs", Type: Bool, Default: false, Doc: "In line, replace ${1} or ${name} with what a group of regexp matched, and $$ with a dollar sign. If no line matches, the file stays as it is. The new line must match regexp too, and must not change if it is replaced again; otherwise, each apply changes it."},
-			{Name: "insert_after", Type: String, check: checkPlace("EOF"), Doc: "Insert a new line after the last line that matches this expression, or at the end with EOF, which is the default."},
-			{Name: "insert_before", Type: String, check: checkPlace("BOF"), Doc: "Insert a new line before the first line that matches this expression, or at the beginning with BOF."},
+			{Name: "insert_after", Type: String, check: checkRegexp, Doc: "Insert a new line after the last line that matches this expression, or at the end with EOF, which is the default."},
+			{Name: "insert_before", Type: String, check: checkRegexp, Doc: "Insert a new line before the first line that matches this expression, or at the beginning with BOF."},
 			{Name: "create", Type: Bool, Default: false, Inert: true, Doc: "Create the file, and missing parent directories, if the file does not exist."},
 			{Name: "mode", Type: String, Inert: true, check: checkMode, same: canonical(fourDigits), Doc: "Mode of a file that the step creates. Default 0644."},
 			{Name: "owner", Type: String, Inert: true, check: checkAccount, Doc: "Owner of a file that the step creates."},
@@ -64,15 +64,6 @@ func checkRegexp(v any) string {
 		return err.Error()
 	}
 	return ""
-}
-
-func checkPlace(keyword string) func(any) string {
-	return func(v any) string {
-		if v == keyword {
-			return ""
-		}
-		return checkRegexp(v)
-	}
 }
 
 func checkLine(args Values, errs *ArgumentErrors) {

@@ -8,7 +8,7 @@ func linkType() *Type {
 		Doc:  "A symbolic link. An existing link is replaced atomically. Missing parent directories are created.",
 		Attributes: []Attribute{
 			{Name: "path", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path of the link. If something other than a link is there, the step fails."},
-			{Name: "target", Type: String, Required: true, check: checkTarget, Doc: "What the link points to. It can be relative to the directory of the link, and does not have to exist."},
+			{Name: "target", Type: String, Required: true, check: checkNonEmptyLine, Doc: "What the link points to. It can be relative to the directory of the link, and does not have to exist."},
 			onRemove("removes the link"),
 		},
 		named: "path",
@@ -24,13 +24,6 @@ func linkType() *Type {
 			return change{script: deleteLink, args: []string{s.Args.Text("path"), s.Args.Text("target")}}
 		},
 	}
-}
-
-func checkTarget(v any) string {
-	if v == "" {
-		return "must not be empty"
-	}
-	return checkOneLine(v)
 }
 
 var readLink = loadScript("link/read.sh")

@@ -62,9 +62,7 @@ func lockPackages(Values) string { return "package" }
 
 func managers() []string { return []string{"apt", "dnf", "zypper", "apk", "pacman", "nix"} }
 
-func checkPackage(v any) string {
-	return matches(`^[A-Za-z0-9][A-Za-z0-9+._:@-]*$`, "%q is not a package name")(v)
-}
+var checkPackage = matches(`^[A-Za-z0-9][A-Za-z0-9+._:@-]*$`, "%q is not a package name")
 
 func checkVersion(v any) string {
 	if v == "latest" {

@@ -53,13 +53,9 @@ func repositoryType() *Type {
 func aptKey(name string) string { return "/etc/apt/keyrings/conn3x-" + name + ".asc" }
 func dnfKey(name string) string { return "/etc/pki/rpm-gpg/RPM-GPG-KEY-conn3x-" + name }
 
-func checkRepository(v any) string {
-	return matches(`^[A-Za-z0-9][A-Za-z0-9._-]*$`, "%q is not the name of a repository; use letters, digits, dots, dashes and underscores")(v)
-}
+var checkRepository = matches(`^[A-Za-z0-9][A-Za-z0-9._-]*$`, "%q is not the name of a repository; use letters, digits, dots, dashes and underscores")
 
-func checkWord(v any) string {
-	return matches(`^[^\s#]+$`, "%q must be a single word, without spaces or #")(v)
-}
+var checkWord = matches(`^[^\s#]+$`, "%q must be a single word, without spaces or #")
 
 func checkArmor(v any) string {
 	if !strings.Contains(v.(string), "-----BEGIN PGP PUBLIC KEY BLOCK-----") {

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"regexp"
@@ -66,10 +67,7 @@ func sysctlPath(key string) string {
 }
 
 func sysctlFile(args Values) string {
-	if f := args.Text("file"); f != "" {
-		return f
-	}
-	return "/etc/sysctl.d/90-conn3x-" + strings.ReplaceAll(args.Text("name"), "/", "_") + ".conf"
+	return cmp.Or(args.Text("file"), "/etc/sysctl.d/90-conn3x-"+strings.ReplaceAll(args.Text("name"), "/", "_")+".conf")
 }
 
 func (s *Step) persists() bool { return s.Args["persist"] != false }
@@ -130,14 +128,8 @@ func isLater(file, ours string) bool {
 var sysctlScript = loadScript("sysctl/change.sh")
 
 func changeSysctl(s *Step, plan Plan) change {
-	run, file := "", ""
-	for _, d := range plan.Differences {
-		if d.Name == "running" {
-			run = "r"
-		} else {
-			file = sysctlFile(s.Args)
-		}
-	}
+	run := flag(plan.changes("running"), "r")
+	file := flag(plan.changes("persisted"), sysctlFile(s.Args))
 	key, value := s.Args.Text("name"), s.Args.Text("value")
 	line := key + " = " + value
 	if !s.persists() {

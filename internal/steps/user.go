@@ -25,7 +25,7 @@ func userType() *Type {
 			{Name: "shell", Type: String, check: checkPath, Doc: "The login shell."},
 			{Name: "system", Type: Bool, Default: false, Inert: true, Doc: "Create a system user, with an ID from the range for services."},
 			{Name: "locked", Type: Bool, Doc: "Whether the password is locked."},
-			{Name: "password_wo", Type: String, WriteOnly: true, check: checkPassword, same: isPasswordOf, Doc: "The password. The host only gets its hash, and the state only an HMAC. If somebody changes the password on the host, the next apply sets it again. Reading and setting it needs root. After an import, the next apply sets the password if it is different."},
+			{Name: "password_wo", Type: String, WriteOnly: true, check: checkNonEmptyLine, same: isPasswordOf, Doc: "The password. The host only gets its hash, and the state only an HMAC. If somebody changes the password on the host, the next apply sets it again. Reading and setting it needs root. After an import, the next apply sets the password if it is different."},
 			{Name: "password_on_create", Type: Bool, Default: false, Doc: "Set password_wo only if the step creates the user. Later, the password on the host stays as it is."},
 			{Name: "password_hmac", Type: String, Computed: true, HMACOf: "password_wo", same: samePassword, Doc: "An HMAC of password_wo, to detect changes."},
 			{Name: "password_hash_wo", Type: String, WriteOnly: true, check: checkOneLine, Doc: "The hash of the password, as in crypt(5). It is never stored, so a plan cannot detect changes. If you change the hash, also change password_hash_wo_version."},
@@ -83,13 +83,6 @@ func checkUser(args Values, errs *ArgumentErrors) {
 	if h := args.Text("password_hash_wo"); strings.Contains(h, ":") || h != "" && !strings.HasPrefix(h, "$") && h != "*" && h != "!" {
 		errs.add("password_hash_wo", "not a crypt(5) hash; create one with mkpasswd, and never write the password itself here")
 	}
-}
-
-func checkPassword(v any) string {
-	if v == "" {
-		return "must not be empty"
-	}
-	return checkOneLine(v)
 }
 
 // Passwords

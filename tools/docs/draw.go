@@ -6,6 +6,7 @@ import (
 	"html"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -15,7 +16,7 @@ type picture struct {
 	title         string
 	width, height int
 	style         string // CSS; default boxStyle
-	parts         []string
+	body          string
 }
 
 // Kinds of boxes, by their colours.
@@ -36,7 +37,7 @@ const boxStyle = `text{font:12px sans-serif;fill:#1b1f24}` +
 	`path{fill:none;stroke:#39424c;stroke-width:1.4}.back{stroke:#b5494a;stroke-dasharray:6 4}`
 
 func (p *picture) add(format string, args ...any) {
-	p.parts = append(p.parts, fmt.Sprintf(format, args...))
+	p.body += fmt.Sprintf(format, args...) + "\n"
 }
 
 // box draws a box with lines of text in its middle. In an area, the text is at the top.
@@ -63,13 +64,9 @@ func (p *picture) text(class string, x, y int, anchor string, lines ...string) {
 // arrow draws an arrow through points (x, y, x, y, …). class "both" has two heads, "back" is for
 // rollbacks.
 func (p *picture) arrow(class string, points ...int) {
-	var d strings.Builder
-	for i := 0; i+1 < len(points); i += 2 {
-		command := "L"
-		if i == 0 {
-			command = "M"
-		}
-		fmt.Fprintf(&d, "%s%d %d", command, points[i], points[i+1])
+	d := fmt.Sprintf("M%d %d", points[0], points[1])
+	for point := range slices.Chunk(points[2:], 2) {
+		d += fmt.Sprintf("L%d %d", point[0], point[1])
 	}
 	attributes := ` marker-end="url(#head)"`
 	if class == "both" {
@@ -78,7 +75,7 @@ func (p *picture) arrow(class string, points ...int) {
 	if class == "back" {
 		attributes += ` class="back"`
 	}
-	p.add(`<path d="%s"%s/>`, d.String(), attributes)
+	p.add(`<path d="%s"%s/>`, d, attributes)
 }
 
 // svg returns the picture as an SVG file.
@@ -95,9 +92,7 @@ func (p *picture) svg() []byte {
 	}
 	b.WriteString("</defs>\n")
 	fmt.Fprintf(&b, `<rect x="0" y="0" width="%d" height="%d" style="fill:#fff;stroke:none"/>`+"\n", p.width, p.height)
-	for _, part := range p.parts {
-		b.WriteString(part + "\n")
-	}
+	b.WriteString(p.body)
 	b.WriteString("</svg>\n")
 	return []byte(b.String())
 }
