@@ -103,8 +103,8 @@ func (s *session) checkSaved(ctx context.Context, plan string, reviewed *tofu.Pl
 		return err
 	}
 	if other := slices.Concat(planned.Beyond(reviewed), planned.Omits(reviewed)); len(other) > 0 {
-		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
-			fmt.Errorf("the saved plan is out of date, and a new one would make other changes to %s", listResources(other)))
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one, with the same flags as before", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
+			fmt.Errorf("the saved plan is out of date, and a new one differs in %s", listResources(other)))
 	}
 	return nil
 }

@@ -76,10 +76,10 @@ func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) tfhosts.Hin
 		return tfhosts.Say("There is nothing to remove.")
 	case f.verb.Name == "destroy":
 		return tfhosts.Say("There is nothing to remove: the state is empty.")
-	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Was != "" }):
-		return tfhosts.Say("Only addresses in the state change. Your hosts stay as they are.")
 	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Imported }):
 		return tfhosts.Say("Only the state changes. Your hosts stay as they are.")
+	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Was != "" }):
+		return tfhosts.Say("Only addresses in the state change. Your hosts stay as they are.")
 	case len(f.nodes) > 0: // OpenTofu does not contact the nodes
 		return tfhosts.Advise("No node has changed since the last apply. To look at the hosts", tfhosts.Cmd("status"))
 	}

@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -98,6 +99,23 @@ func TestOldSavedPlanDoesNotUndoANewerDeploy(t *testing.T) {
 	if out := r.want(1, "apply", "saved"); len(out.deployed) > 0 {
 		t.Errorf("deployed %q", out.deployed)
 	}
+}
+
+// A plan does not show the command of a provisioner.
+func TestOldSavedPlanRunsOnlyReviewedCommands(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 1)
+	const text = "variable \"v\" { default = \"\" }\nresource \"terraform_data\" \"x\" {\n  provisioner \"local-exec\" { command = \"touch %s${var.v}\" }\n}\n"
+	r.inProject("main.tf", fmt.Sprintf(text, "reviewed"))
+	r.want(0, "apply", "-target=prod.app0")
+	r.want(0, "plan", "-out=saved", "-var=v=1")
+	r.want(0, "apply", "-target=prod.app0", "-replace=prod.app0")
+	r.want(1, "apply", "saved")
+	r.inProject("main.tf", fmt.Sprintf(text, "other"))
+	r.want(1, "apply", "saved", "-var=v=1")
+	r.inProject("main.tf", fmt.Sprintf(text, "reviewed"))
+	r.want(0, "apply", "saved", "-var=v=1")
+	r.wantProject(t, "main.tf", "reviewed1")
 }
 
 func TestDestroyOfAnOwnResourceMovesTheStateFirst(t *testing.T) {

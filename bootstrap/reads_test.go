@@ -47,7 +47,7 @@ func TestFileChangesAfterThePlan(t *testing.T) {
 			}
 			write("module/main.tf", "output \"text\" {\n  value = file(\"${path.module}/inner\")\n}\n")
 			read := []string{"by-name", "absolute", "link/linked", "../above", "../shared/further", "module/inner", "loop", "variable"}
-			for _, file := range append(read, "beside") {
+			for _, file := range append(read, "beside", "module/beside") {
 				write(file, "hello\n")
 			}
 			if encrypted {
@@ -64,6 +64,7 @@ func TestFileChangesAfterThePlan(t *testing.T) {
 			plan := filepath.Join(r.dir, "web", "plan")
 			r.want(0, "plan", "-out="+plan)
 			write("beside", "hello, world\n")
+			write("module/beside", "hello, world\n")
 			for _, file := range read {
 				write(file, "hello, world\n")
 				out := r.run("apply", plan)

@@ -189,7 +189,7 @@ func (s *session) applyStage(ctx context.Context, part stage, reviewed *tofu.Pla
 
 // confirmStage asks whether to apply changes that the first plan did not show. It refuses them if there is nobody to ask.
 func (s *session) confirmStage(ctx context.Context, part stage, more []string) error {
-	difference := fmt.Sprintf("%s now makes other changes to %s than the first plan showed", part.title, listResources(more))
+	difference := fmt.Sprintf("%s now differs from the first plan in %s", part.title, listResources(more))
 	if ask := s.asker(); ask != nil {
 		ok, err := ask(difference + "; continue?")
 		if err = cmp.Or(tfhosts.Interrupted(ctx, "before "+part.title), err); ok || err != nil {

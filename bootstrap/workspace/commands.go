@@ -122,6 +122,15 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 		planned, err = w.runner.ReadPlan(ctx, c, file)
 		return err
 	})
+	if err != nil {
+		return nil, err
+	}
+	hashes, err := readHashes(file)
+	for name, hash := range hashes {
+		if isConfiguration(name) {
+			planned.Inputs[w.tree.SourcePath(name)] = hash
+		}
+	}
 	return planned, err
 }
 

@@ -168,6 +168,16 @@ func (w *Workspace) checkOwnState(current []byte) error {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("if that file is out of date, rename it; otherwise take it over", tfhosts.Cmd("state push", file)),
 			fmt.Errorf("%s has a state that tf-hosts does not have, so its resources would be created again", file))
 	}
+	if len(theirs) > 0 || isEncrypted(left) {
+		w.cfg.Events.Warn("state", "ignoring "+file+" and whatever plain tofu has applied since you moved it in; rename that file")
+	}
+	record := filepath.Join(absolute(w.tree.Root, w.downloads()), "terraform.tfstate")
+	text, _ := os.ReadFile(record)
+	if backend := gjson.GetBytes(text, "backend.type").Str; current == nil && backend != "" {
+		return tfhosts.WithExit(tfhosts.ExitLostState,
+			tfhosts.Advise(`to start without that state, remove the file; otherwise put the backend block back for "tofu state pull >FILE", then`, tfhosts.Cmd("state push", "FILE")),
+			fmt.Errorf("tf-hosts has no state yet, but %s shows that this project has one on a %q backend", record, backend))
+	}
 	return nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
+	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -29,16 +30,15 @@ import (
 // readsEntry is the entry of a plan with the hashes. OpenTofu ignores it.
 const readsEntry = "tf-hosts-reads"
 
-// hashReads returns the hashes of the files that the circuits may read, except the plan itself.
+// hashReads returns the hashes of the configuration and of the files that it may read, except the plan itself.
 // The names are those in the workspace, which are the same on all machines.
 func (w *Workspace) hashReads(except string) map[string]string {
 	hashes := map[string]string{}
 	if w.circuits == nil {
 		return hashes
 	}
-	plan, _ := os.Stat(except) // it exists
 	for _, f := range w.tree.Files().Files {
-		for _, pattern := range f.Reads {
+		for _, pattern := range append([]string{filepath.Base(f.Name), "*override.t*"}, f.Reads...) { // a new override file changes blocks too
 			base := w.tree.Folder(f.Name)
 			for _, other := range []string{"/", "~/"} {
 				if rest, ok := strings.CutPrefix(pattern, other); ok {
@@ -48,28 +48,15 @@ func (w *Workspace) hashReads(except string) map[string]string {
 			for strings.HasPrefix(pattern, "../") {
 				base, pattern = w.tree.Options.Parent(base), strings.TrimPrefix(pattern, "../")
 			}
-			root := os.DirFS(w.readPath(base))
-			add := func(name string) {
-				if hashes[filepath.Join(base, name)] != "" {
-					return
-				}
-				info, err := fs.Stat(root, name)
-				if err != nil || !info.Mode().IsRegular() || os.SameFile(info, plan) || isConfiguration(name) {
-					return // OpenTofu cannot read it either
-				}
-				name = filepath.Join(base, name)
-				hashes[name] = hashOf(w.readPath(name))
-			}
-			if module, ok := strings.CutSuffix(pattern, "/"); ok {
-				_ = fs.WalkDir(root, module, func(name string, _ fs.DirEntry, _ error) error { // skips what it cannot read
-					add(name)
-					return nil
-				})
-				continue
-			}
-			names, _ := fs.Glob(root, pattern) // an invalid pattern matches no file
+			names, _ := fs.Glob(os.DirFS(w.readPath(base)), pattern) // an invalid pattern matches no file
 			for _, name := range names {
-				add(name)
+				name = filepath.Join(base, name)
+				if info, err := os.Lstat(w.readPath(name)); err != nil || hashes[name] != "" || circuit.IsGenerated(filepath.Dir(w.readPath(name)), fs.FileInfoToDirEntry(info)) {
+					continue
+				}
+				if file := w.readPath(name); IsFile(file) && !sameFile(file, except) {
+					hashes[name] = hashOf(file)
+				}
 			}
 		}
 	}
@@ -171,22 +158,31 @@ func readsOf(plan []byte) (hashes map[string]string, err error) {
 	return hashes, err
 }
 
-// CheckReads refuses a plan if a file that was read for it has changed since.
-func (w *Workspace) CheckReads(plan string) error {
+// readHashes returns the hashes in the file of a plan.
+func readHashes(plan string) (map[string]string, error) {
 	text, err := os.ReadFile(plan)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // OpenTofu reports it
+		return nil, nil // OpenTofu reports it
 	}
 	var hashes map[string]string
 	if err == nil {
 		hashes, err = readsOf(text)
 	}
 	if err != nil {
-		return fmt.Errorf("reading the plan %q: %w", plan, err)
+		return nil, fmt.Errorf("reading the plan %q: %w", plan, err)
+	}
+	return hashes, nil
+}
+
+// CheckReads refuses a plan if a file that was read for it has changed since.
+func (w *Workspace) CheckReads(plan string) error {
+	hashes, err := readHashes(plan)
+	if err != nil {
+		return err
 	}
 	var changed []string
 	for _, name := range tfhosts.SortedNames(hashes) {
-		if hashOf(w.readPath(name)) != hashes[name] {
+		if !isConfiguration(name) && hashOf(w.readPath(name)) != hashes[name] {
 			changed = append(changed, w.tree.SourcePath(name))
 		}
 	}

@@ -60,7 +60,8 @@ func separateTofuFlags(root *cobra.Command, args []string) []string {
 func withTwoDashes(c *cobra.Command, args []string) []string {
 	args = slices.Clone(args)
 	for i, word := range args {
-		if name, ok := strings.CutPrefix(word, "-"); ok && len(name) > 1 && c.Flag(name) != nil {
+		flag, _, _ := strings.Cut(word, "=")
+		if name, ok := strings.CutPrefix(flag, "-"); ok && len(name) > 1 && c.Flag(name) != nil {
 			args[i] = "-" + word
 		}
 	}

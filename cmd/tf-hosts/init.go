@@ -25,6 +25,8 @@ import (
 type initOptions struct {
 	hosts   []string
 	upgrade bool
+	// variables are the flags -var and -var-file for an upgrade.
+	variables []string
 }
 
 func newInitCommand(p *program) *cobra.Command {
@@ -43,20 +45,26 @@ tf-hosts asks for it. In a script, set it with --host. To select systems, use
 init also pins the host keys in tf-hosts.json.
 
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
-providers in .terraform.lock.hcl.`,
+providers in .terraform.lock.hcl, and downloads all modules again.`,
 		Example: "  tf-hosts init\n  tf-hosts init --host web1=192.0.2.10 --host db1=admin@db1.example.org\n  tf-hosts init --on '!laptop'",
 		Args:    noArguments,
 		RunE:    func(c *cobra.Command, _ []string) error { return runInit(c.Context(), p, opts) },
 	}
 	c.Flags().StringArrayVar(&opts.hosts, "host", nil, "set the address of a system: `SYSTEM=ADDRESS`, where ADDRESS is [USER@]HOST[:PORT]; can be repeated")
-	c.Flags().BoolVar(&opts.upgrade, "upgrade", false, "update the providers to the newest versions that your circuits allow")
+	c.Flags().BoolVar(&opts.upgrade, "upgrade", false, "update the providers to the newest versions that your files allow")
+	for name, usage := range map[string]string{"var": "set a variable for --upgrade: `NAME=VALUE`", "var-file": "read variables for --upgrade from `FILE`"} {
+		c.Flags().Func(name, usage, func(value string) error {
+			opts.variables = append(opts.variables, "-"+name+"="+value)
+			return nil
+		})
+	}
 	return c
 }
 
 func runInit(ctx context.Context, p *program, opts *initOptions) error {
 	if opts.upgrade {
 		verb, _ := tfhosts.LookupVerb("validate") // UpgradeProviders needs the same settings
-		return runGraph(ctx, p, verb, nil, bootstrap.UpgradeProviders)
+		return runGraph(ctx, p, verb, opts.variables, bootstrap.UpgradeProviders)
 	}
 	path := cmp.Or(p.env.Value("TF_HOSTS_SETUP"), setup.DefaultPath)
 	if _, err := os.Lstat(path); err == nil {

@@ -165,7 +165,7 @@ func TestEveryVerbGetsTheEncryptionBlock(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, readFile(t, "testdata/projects/encryption.txtar"))
 	for _, command := range []string{
-		"plan -out=saved", "show saved", "apply saved", "output x", "show", "show -json", "validate", "validate -json", "graph", "refresh",
+		"init -upgrade", "plan -out=saved", "show saved", "apply saved", "output x", "show", "show -json", "validate", "validate -json", "graph", "refresh",
 		"state list", "state show terraform_data.x", "state pull", "taint terraform_data.x", "untaint terraform_data.x",
 		"state mv terraform_data.x terraform_data.y", "state rm terraform_data.y", "import terraform_data.x id", "destroy -auto-approve",
 	} {
@@ -200,6 +200,7 @@ func TestInputsAreNeverIgnored(t *testing.T) {
 		{"../web/prod.auto.tfvars", `v = 1`, tfhosts.ExitUsage},
 		{"../web/.terraform.lock.hcl", "", tfhosts.ExitUsage},
 		{"terraform.tfstate", state, tfhosts.ExitLostState},
+		{".terraform/terraform.tfstate", `{"backend": {"type": "s3"}}`, tfhosts.ExitLostState},
 		{"errored.tfstate", state, tfhosts.ExitSalvage},
 		{"../../beside.tf", "", tfhosts.ExitOK},
 	} {

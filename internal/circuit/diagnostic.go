@@ -119,7 +119,7 @@ func (d Diagnostics) Errors() []error {
 func (d Diagnostics) As(target any) bool {
 	exit, ok := target.(**tfhosts.ExitError)
 	if ok {
-		*exit = &tfhosts.ExitError{Code: tfhosts.ExitUsage, Hint: tfhosts.Say("correct the circuit"), Err: d}
+		*exit = &tfhosts.ExitError{Code: tfhosts.ExitUsage, Hint: tfhosts.Say("correct the file"), Err: d}
 	}
 	return ok
 }

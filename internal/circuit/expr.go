@@ -141,7 +141,6 @@ func (f *File) passed(b *hclsyntax.Block) Expr {
 			x.addFiles(r.Start.Byte, a.Expr)
 			f.addReads(a.Expr, b.Type != "resource" && b.Type != "data" && b.Type != "output" || a.Name == "for_each") // these often name files that an apply writes
 			if b.Type == "module" && body == b.Body && a.Name == "source" {
-				f.addModule(a.Expr)
 				if source := f.expr(a.Expr); !source.Known() && strings.HasPrefix(source.Src, `".`) {
 					x.Source = a.Expr.Range().Start.Byte - r.Start.Byte + 1
 				}
@@ -319,13 +318,6 @@ func (f *File) addReads(e hclsyntax.Expression, loose bool) {
 	})
 	for i := 0; loose && i < len(others); i++ {
 		f.addRead(others[i])
-	}
-}
-
-// addModule adds the directory of a module, if its source is a relative path.
-func (f *File) addModule(source hclsyntax.Expression) {
-	if pattern := pathPattern(source); strings.HasPrefix(pattern, ".") {
-		f.Reads = append(f.Reads, path.Clean(pattern)+"/")
 	}
 }
 

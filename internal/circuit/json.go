@@ -59,9 +59,6 @@ func (p *parser) json(f *File) {
 				}})
 				continue
 			}
-			if b.Type == "module" && a.Name == "source" {
-				f.addModule(e)
-			}
 			all = append(all, Argument{Name: a.Name, Range: rangeOf(a.NameRange), Value: f.expr(e)})
 		}
 		if b.Type == "locals" {

@@ -93,8 +93,7 @@ type File struct {
 	Text  []byte
 	Items []Item
 	// Reads has patterns (path.Match) for the local files that OpenTofu may read because of this file. They are
-	// relative to its directory, absolute, or begin with "~/". A pattern that ends with "/" is the directory of
-	// an OpenTofu module.
+	// relative to its directory, absolute, or begin with "~/".
 	Reads []string
 }
 

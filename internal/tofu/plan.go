@@ -57,6 +57,8 @@ type Planned struct {
 	Others []Change
 	// Drift is what the refresh found changed since the last apply.
 	Drift []Change
+	// Inputs has the values of the user's variables as "var.NAME". Callers add a hash for each file of the configuration.
+	Inputs map[string]any
 
 	all map[string]*tfjson.ResourceChange // see byAddress
 }
@@ -103,7 +105,13 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Planned{Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift), all: byAddress(plan)}, nil
+	inputs := map[string]any{}
+	for name, v := range plan.Variables {
+		if name != "nodes" && v != nil {
+			inputs["var."+name] = v.Value
+		}
+	}
+	return &Planned{Inputs: inputs, Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift), all: byAddress(plan)}, nil
 }
 
 var reasons = map[tfjson.ActionReason]string{

@@ -33,8 +33,11 @@ func (p *Planned) addresses(is func(key string, rc *tfjson.ResourceChange) bool)
 
 // Beyond returns the addresses of the resources that p changes in a way that reviewed did not show: with another action,
 // from other values, or to other values.
+//
+// If p changes more than nodes, the names of the Inputs that differ follow. They can change what a plan does not show, such
+// as the command of a provisioner or the account of a provider.
 func (p *Planned) Beyond(reviewed *Planned) []string {
-	return p.addresses(func(key string, rc *tfjson.ResourceChange) bool {
+	more := p.addresses(func(key string, rc *tfjson.ResourceChange) bool {
 		now, shown := rc.Change, reviewed.all[key]
 		switch {
 		case now.Actions.NoOp() && now.Importing == nil && rc.PreviousAddress == "":
@@ -48,6 +51,12 @@ func (p *Planned) Beyond(reviewed *Planned) []string {
 		return !less && !slices.Equal(now.Actions, then.Actions) || !reflect.DeepEqual(now.Before, then.Before) ||
 			!fits(now.After, then.After, now.AfterUnknown, then.AfterUnknown)
 	})
+	for _, name := range slices.Sorted(maps.Keys(p.Inputs)) {
+		if !reflect.DeepEqual(p.Inputs[name], reviewed.Inputs[name]) && p.ChangesOthers() {
+			more = append(more, name)
+		}
+	}
+	return more
 }
 
 // Omits returns the addresses of the resources that reviewed changes and p does not, although nobody has made these
