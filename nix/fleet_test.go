@@ -199,7 +199,7 @@ func TestFleetOfTheTemplate(t *testing.T) {
 		return strings.TrimSpace(text)
 	}
 
-	res := f.nixRun(0, []string{"BOOTSTRAP=1"}, ".#tf-hosts", "--", "--verbose")
+	res := f.nixRun(0, []string{"BOOTSTRAP=1"}, ".#tf-hosts", "--", "apply", "--verbose")
 	wantText(t, "the bootstrap", res.stderr, []string{
 		"[cycle 1/2]", "[migrate]", "[cycle 2/2]", "prod.state: deployed", "prod.app1: deployed", `health check "greets" passed`,
 	}, nil)
