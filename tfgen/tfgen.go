@@ -57,7 +57,11 @@ func Graph(o Options) ([]byte, error) {
 	if o.NoOutput {
 		delete(all, "output")
 	}
-	return encode(all)
+	var b bytes.Buffer
+	if err := tfhosts.WriteJSON(&b, all, "  "); err != nil {
+		return nil, fmt.Errorf("writing the graph: %w", err)
+	}
+	return b.Bytes(), nil
 }
 
 func graph(o Options) map[string]any {
@@ -121,12 +125,4 @@ func outputNodes() string {
 // literal escapes a string for an HCL template. Each string in a .tf.json file is a template.
 func literal(s string) string {
 	return strings.NewReplacer("${", "$${", "%{", "%%{").Replace(s)
-}
-
-func encode(v any) ([]byte, error) {
-	var b bytes.Buffer
-	if err := tfhosts.WriteJSON(&b, v, "  "); err != nil {
-		return nil, fmt.Errorf("writing the graph: %w", err)
-	}
-	return b.Bytes(), nil
 }

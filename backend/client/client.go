@@ -262,11 +262,8 @@ func (a response) locked() error {
 }
 
 func retryAfter(h http.Header) time.Duration {
-	d, err := time.ParseDuration(h.Get("Retry-After") + "s")
-	if err != nil || d < 0 {
-		return 0
-	}
-	return d
+	d, _ := time.ParseDuration(h.Get("Retry-After") + "s") // 0 unless it is a number
+	return max(d, 0)
 }
 
 // StatusError is a response with an error status. It wraps an error of package api.

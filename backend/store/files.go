@@ -14,9 +14,8 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"syscall"
 	"time"
-
-	"github.com/gofrs/flock"
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/durable"
@@ -51,7 +50,7 @@ import (
 type Files struct {
 	dir string
 	cfg FilesConfig
-	flk *flock.Flock
+	flk *os.File
 	// keys are the locks of the names. Several names share one, because otherwise anybody
 	// could fill the memory by asking for made-up names.
 	keys  [256]sync.RWMutex
@@ -132,15 +131,16 @@ func OpenFiles(dir string, cfg FilesConfig) (*Files, error) {
 	if err := durable.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("opening state store: %w", err)
 	}
-	f := flock.New(filepath.Join(dir, ".lock"), flock.SetFlag(os.O_CREATE|os.O_RDWR))
-	try := f.TryLock
-	if cfg.Shared {
-		try = f.TryRLock
-	}
-	if locked, err := try(); err != nil {
+	f, err := os.OpenFile(filepath.Join(dir, ".lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
 		return nil, fmt.Errorf("opening state store: %w", err)
-	} else if !locked {
-		return nil, fmt.Errorf("opening state store %q: another process has it open", dir)
+	}
+	how := syscall.LOCK_EX
+	if cfg.Shared {
+		how = syscall.LOCK_SH
+	}
+	if err := flock(f, how|syscall.LOCK_NB); err != nil {
+		return nil, errors.Join(fmt.Errorf("opening state store %q: another process has it open: %w", dir, err), f.Close())
 	}
 	if err := cfg.mark(dir); err != nil {
 		return nil, errors.Join(fmt.Errorf("opening state store: %w", err), f.Close())
@@ -189,26 +189,22 @@ func (c *FilesConfig) mark(dir string) error {
 func markerPath(dir string) string { return filepath.Join(dir, ".store") }
 
 // Close lets other processes open the directory.
-func (s *Files) Close() error { return s.flk.Unlock() }
+func (s *Files) Close() error { return release(s.flk) }
 
 // Ready implements Store. It writes a small file as it would write a state.
 func (s *Files) Ready(context.Context) error {
 	return durable.Replace(filepath.Join(s.dir, ".ready"), nil, 0o600, "store.ready", s.cfg.Fault)
 }
 
-// access is what an operation does with a state.
-type access bool
-
-const reading, writing access = false, true
-
-// enter waits until a state can be read or changed. The caller then calls leave.
-func (s *Files) enter(name string, how access) (leave func(), err error) {
+// enter waits until a state can be read (syscall.LOCK_SH) or changed (syscall.LOCK_EX). The
+// caller then calls leave.
+func (s *Files) enter(name string, how int) (leave func(), err error) {
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
 	key := &s.keys[maphash.String(s.seed, name)%uint64(len(s.keys))]
 	lock, unlock := key.RLock, key.RUnlock
-	if how == writing {
+	if how == syscall.LOCK_EX {
 		lock, unlock = key.Lock, key.Unlock
 	}
 	lock()
@@ -216,29 +212,41 @@ func (s *Files) enter(name string, how access) (leave func(), err error) {
 		return unlock, nil
 	}
 	// Each operation opens the file, because operations with the same descriptor share a lock.
-	turn := flock.New(filepath.Join(s.dir, ".turn"), flock.SetFlag(os.O_CREATE|os.O_RDWR))
-	take := turn.RLock
-	if how == writing {
-		take = turn.Lock
-	}
-	if err := take(); err != nil {
+	turn, err := os.OpenFile(filepath.Join(s.dir, ".turn"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
 		unlock()
 		return nil, fmt.Errorf("locking state store: %w", err)
 	}
-	if how == writing {
+	if err := flock(turn, how); err != nil {
+		unlock()
+		return nil, errors.Join(fmt.Errorf("locking state store: %w", err), turn.Close())
+	}
+	if how == syscall.LOCK_EX {
 		s.space.forget() // other processes write, too
 	}
 	return func() {
-		_ = turn.Unlock()
+		_ = release(turn)
 		unlock()
 	}, nil
 }
+
+func flock(f *os.File, how int) error {
+	for {
+		if err := syscall.Flock(int(f.Fd()), how); !errors.Is(err, syscall.EINTR) {
+			return err
+		}
+	}
+}
+
+// release closes a locked file. Closing alone is not enough, because a process that is being started has a
+// copy of the descriptor.
+func release(f *os.File) error { return errors.Join(flock(f, syscall.LOCK_UN), f.Close()) }
 
 func (s *Files) path(name string) string { return filepath.Join(s.dir, filepath.FromSlash(name)) }
 
 // Get implements Store.
 func (s *Files) Get(_ context.Context, name string) (State, error) {
-	leave, err := s.enter(name, reading)
+	leave, err := s.enter(name, syscall.LOCK_SH)
 	if err != nil {
 		return State{}, err
 	}
@@ -294,7 +302,7 @@ func (s *Files) read(name string) (State, error) {
 
 // Lock implements Store.
 func (s *Files) Lock(_ context.Context, name string) (Lock, error) {
-	leave, err := s.enter(name, reading)
+	leave, err := s.enter(name, syscall.LOCK_SH)
 	if err != nil {
 		return Lock{}, err
 	}
@@ -323,7 +331,7 @@ func (s *Files) readLock(name string) (Lock, error) {
 
 // Update implements Store.
 func (s *Files) Update(_ context.Context, name string, fn func(Tx) error) error {
-	leave, err := s.enter(name, writing)
+	leave, err := s.enter(name, syscall.LOCK_EX)
 	if err != nil {
 		return err
 	}

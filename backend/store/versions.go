@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"fediversity.eu/tf-hosts/backend/api"
 )
@@ -57,7 +58,7 @@ func (s *Files) versions(name string) ([]versionEntry, error) {
 
 // Versions implements Store.
 func (s *Files) Versions(_ context.Context, name string) ([]Version, error) {
-	leave, err := s.enter(name, reading)
+	leave, err := s.enter(name, syscall.LOCK_SH)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +76,7 @@ func (s *Files) Versions(_ context.Context, name string) ([]Version, error) {
 
 // Version implements Store.
 func (s *Files) Version(_ context.Context, name string, serial uint64) ([]byte, error) {
-	leave, err := s.enter(name, reading)
+	leave, err := s.enter(name, syscall.LOCK_SH)
 	if err != nil {
 		return nil, err
 	}

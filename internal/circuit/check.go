@@ -25,7 +25,7 @@ func (p *checker) warn(r Range, hint, format string, args ...any) {
 	p.program.Warnings = append(p.program.Warnings, p.program.Diagnose(r, hint, format, args...))
 }
 
-// check returns the problems between the blocks of a program. It adds its warnings to the program, and removes handlers
+// check finds the problems between the blocks of a program. It adds its warnings to the program, and removes handlers
 // that never run.
 func (p *checker) check() {
 	p.checkNames()

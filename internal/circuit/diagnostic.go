@@ -2,6 +2,7 @@ package circuit
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -127,10 +128,8 @@ func (d Diagnostics) As(target any) bool {
 // sorted sorts the problems by their positions. The files keep their order.
 func (d Diagnostics) sorted(files []string) Diagnostics {
 	slices.SortStableFunc(d, func(a, b Diagnostic) int {
-		if n := slices.Index(files, a.Range.File) - slices.Index(files, b.Range.File); n != 0 {
-			return n
-		}
-		return a.Range.Start.Byte - b.Range.Start.Byte
+		byFile := slices.Index(files, a.Range.File) - slices.Index(files, b.Range.File)
+		return cmp.Or(byFile, a.Range.Start.Byte-b.Range.Start.Byte)
 	})
 	return d
 }

@@ -34,12 +34,6 @@ func (p *parser) problem(r hcl.Range, hint, format string, args ...any) {
 	p.at(rangeOf(r), hint, format, args...)
 }
 
-// note adds the errors of HCL about a file.
-func (p *parser) note(file string, diags hcl.Diagnostics) {
-	beginning := Range{File: file, Start: Pos{Line: 1, Column: 1}}
-	p.problems = append(p.problems, p.program.diagnoseAll(diags, beginning)...)
-}
-
 func (p *parser) file(s Source) {
 	f := &File{Name: s.Name, Text: s.Text}
 	p.program.Files = append(p.program.Files, f)
@@ -48,7 +42,8 @@ func (p *parser) file(s Source) {
 		return
 	}
 	file, diags := hclsyntax.ParseConfig(s.Text, s.Name, hcl.InitialPos)
-	p.note(s.Name, diags)
+	beginning := Range{File: s.Name, Start: Pos{Line: 1, Column: 1}}
+	p.problems = append(p.problems, p.program.diagnoseAll(diags, beginning)...)
 	if diags.HasErrors() {
 		return // more errors would only be confusing
 	}

@@ -99,7 +99,7 @@ func (h *handlers) unchanged(planned object, kind *steps.Type) object {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	i := slices.IndexFunc(h.deleted, func(old object) bool { // several handlers can have the same unit
-		return old.text(attrID) == planned.text(attrID) && !slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !equal(old[a.Name], planned[a.Name]) })
+		return old.text(attrID) == planned.text(attrID) && !slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !old[a.Name].Equal(planned[a.Name]) })
 	})
 	if i < 0 {
 		return nil

@@ -219,25 +219,18 @@ func changesHost(t *steps.Type, planned, state object) bool {
 			return true
 		}
 	}
-	return !sameHost(planned, state) || !sameSSH(planned, state, "ssh_config_file") || !equal(planned[attrID], state[attrID])
+	return !sameHost(planned, state) || !sameSSH(planned, state, "ssh_config_file") || !planned[attrID].Equal(state[attrID])
 }
 
 // attrUnobservable lists what could not be read. That depends on the login, and does not count as a change of the host.
 const attrUnobservable = "unobservable"
-
-func equal(a, b tftypes.Value) bool {
-	if a.Type() == nil || b.Type() == nil {
-		return a.Type() == nil && b.Type() == nil
-	}
-	return a.Equal(b)
-}
 
 // sameValue reports whether the stored value of an attribute is what the plan wants. An unknown value equals nothing.
 func sameValue(a steps.Attribute, planned, stored tftypes.Value) bool {
 	if !planned.IsFullyKnown() || !stored.IsFullyKnown() {
 		return false
 	}
-	if equal(planned, stored) {
+	if planned.Equal(stored) {
 		return true
 	}
 	if a.Type == steps.Any {
@@ -262,7 +255,7 @@ func sameAny(x, y tftypes.Value) bool {
 	if x.As(&m) == nil && y.As(&n) == nil && !x.IsNull() && !y.IsNull() {
 		return maps.EqualFunc(m, n, sameAny)
 	}
-	return x.IsNull() && y.IsNull() || equal(x, y)
+	return x.IsNull() && y.IsNull() || x.Equal(y)
 }
 
 // sameHost reports whether two resources are on one host. Unknown addresses and ports differ.
@@ -285,5 +278,5 @@ func samePort(a, b login) bool {
 func sameSSH(x, y object, name string) bool {
 	a, errA := fields(x[attrSSH])
 	b, errB := fields(y[attrSSH])
-	return errA == nil && errB == nil && equal(a[name], b[name])
+	return errA == nil && errB == nil && a[name].Equal(b[name])
 }

@@ -58,6 +58,9 @@ func newConn(p *Pool, r route, client *ssh.Client, w *wire) *Conn {
 	return c
 }
 
+// Target returns the target of the connection.
+func (c *Conn) Target() Target { return c.target }
+
 // Settings returns the settings of the connection.
 func (c *Conn) Settings() Settings { return c.settings }
 

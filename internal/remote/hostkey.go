@@ -1,7 +1,6 @@
 package remote
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"errors"
@@ -523,10 +522,8 @@ func readKnownHosts(files []string) ([]byte, error) {
 // lines that it cannot read, such as an unknown key type. x/crypto would refuse the file.
 func parseKnownHosts(text []byte, marker string) (*knownhosts.HostKeyDB, error) {
 	var good bytes.Buffer
-	lines := bufio.NewScanner(bytes.NewReader(text))
-	lines.Buffer(nil, 1<<20)
-	for lines.Scan() {
-		line := bytes.TrimSpace(lines.Bytes())
+	for line := range bytes.Lines(text) {
+		line = bytes.TrimSpace(line)
 		found, _, _, _, _, err := ssh.ParseKnownHosts(line)
 		if err != nil || (found == "revoked") != (marker == "revoked") {
 			continue
@@ -534,9 +531,6 @@ func parseKnownHosts(text []byte, marker string) (*knownhosts.HostKeyDB, error) 
 		line = bytes.TrimPrefix(line, []byte("@revoked"))
 		good.Write(line)
 		good.WriteByte('\n')
-	}
-	if err := lines.Err(); err != nil {
-		return nil, fmt.Errorf("reading known hosts: %w", err)
 	}
 	if good.Len() == 0 {
 		return nil, nil

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // BootIDScript prints an identifier of the boot that a host runs, and fails if the host
@@ -95,9 +97,7 @@ func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error)
 		case errors.Is(err, ErrAuth), errors.Is(err, ErrShell), errors.Is(err, ErrBecome):
 			pause = refusedPause
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if tfhosts.Sleep(ctx, pause) != nil {
 			if conn != nil {
 				_ = conn.Close()
 			}

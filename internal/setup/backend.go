@@ -130,11 +130,9 @@ func (l *loader) lockAddresses(e backendEntry, address, lock, unlock field) {
 func (p *problems) checkAddress(f field) {
 	u, err := url.Parse(f.value)
 	switch {
-	case err != nil:
-		p.add(f.where, "must be an http or https URL", `such as "https://states.example.org/state/prod/fleet"`)
-	case u.User != nil:
+	case err == nil && u.User != nil:
 		p.add(f.where, "must not contain a user name or password", "use username and password_file, or TF_HTTP_USERNAME and TF_HTTP_PASSWORD")
-	case u.Scheme != "http" && u.Scheme != "https", u.Hostname() == "":
+	case err != nil, u.Scheme != "http" && u.Scheme != "https", u.Hostname() == "":
 		p.add(f.where, "must be an http or https URL", `such as "https://states.example.org/state/prod/fleet"`)
 	case u.Fragment != "":
 		p.add(f.where, "must not contain a fragment (#…)", "")

@@ -80,7 +80,7 @@ type publicKey struct {
 // parseKeys returns the keys in a text. Empty lines and comments are left out.
 func parseKeys(text string) []publicKey {
 	var keys []publicKey
-	for _, line := range sourceLines(text) {
+	for _, line := range contentLines(text) {
 		key, _ := parseKey(line)
 		keys = append(keys, key)
 	}
@@ -154,7 +154,7 @@ func checkKeys(v any) string {
 	if text == "" {
 		return "must be a public key"
 	}
-	for _, line := range sourceLines(text) {
+	for _, line := range contentLines(text) {
 		if _, ok := parseKey(line); ok {
 			continue
 		}

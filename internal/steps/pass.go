@@ -216,8 +216,7 @@ func (s PassSummary) String() string {
 
 // Unverified returns the differences that are left after the change.
 func (r PassResult) Unverified() []Difference {
-	var e *UnverifiedError
-	if errors.As(r.Err, &e) {
+	if e, ok := errors.AsType[*UnverifiedError](r.Err); ok {
 		return e.Differences
 	}
 	return nil

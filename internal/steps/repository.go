@@ -117,7 +117,7 @@ func parseRepository(s *Step, out string) Reading {
 	if key != nil {
 		r.Values["key"] = string(key)
 	}
-	got := sourceLines(string(source))
+	got := contentLines(string(source))
 	for _, line := range got {
 		field, value, _ := strings.Cut(line, map[string]string{"apt": ": ", "dnf": "="}[manager])
 		switch field {
@@ -136,7 +136,7 @@ func parseRepository(s *Step, out string) Reading {
 	// A step with these arguments would write the same lines.
 	same := maps.Clone(r.Values)
 	same["name"] = s.Args["name"]
-	written := sourceLines(sourceText(same, manager))
+	written := contentLines(sourceText(same, manager))
 	others := slices.DeleteFunc(slices.Clone(got), func(line string) bool { return slices.Contains(written, line) })
 	for _, line := range written {
 		if !slices.Contains(got, line) {
@@ -147,8 +147,8 @@ func parseRepository(s *Step, out string) Reading {
 	return r
 }
 
-// sourceLines returns the lines of a file with a source, without comments.
-func sourceLines(text string) []string {
+// contentLines returns the lines of a file that are neither blank nor comments.
+func contentLines(text string) []string {
 	lines := []string{}
 	for line := range strings.Lines(text) {
 		if line = strings.TrimSpace(line); line != "" && line[0] != '#' {

@@ -369,10 +369,7 @@ func (s *Step) text(name string) string {
 
 // seconds returns a duration argument, or its default, in seconds, rounded up.
 func (s *Step) seconds(name string) int {
-	d, err := time.ParseDuration(s.text(name))
-	if err != nil {
-		return 0
-	}
+	d, _ := time.ParseDuration(s.text(name)) // 0 if it is not set
 	return int((d + time.Second - 1) / time.Second)
 }
 

@@ -151,9 +151,8 @@ func checkUFWRule(args Values, errs *ArgumentErrors) {
 	case proto != "any" && proto != "tcp" && proto != "udp":
 		errs.add("from_port", "%s has no ports", proto)
 	}
-	from, err := netip.ParsePrefix(ufwPrefix(args.Text("from")))
-	to, err2 := netip.ParsePrefix(ufwPrefix(args.Text("to")))
-	if err == nil && err2 == nil && from.Addr().Is4() != to.Addr().Is4() {
+	from, to := cmp.Or(args.Text("from"), "any"), cmp.Or(args.Text("to"), "any")
+	if from != "any" && to != "any" && strings.Contains(from, ":") != strings.Contains(to, ":") {
 		errs.add("to", "from and to cannot mix IPv4 and IPv6")
 	}
 	switch {
@@ -162,14 +161,6 @@ func checkUFWRule(args Values, errs *ArgumentErrors) {
 	case args["out_interface"] != nil && !args.Flag("route") && !args.IsUnknown("route"):
 		errs.add("out_interface", `only for route = true; with direction = "out", use interface`)
 	}
-}
-
-// ufwPrefix returns an address as a network.
-func ufwPrefix(s string) string {
-	if a, err := netip.ParseAddr(s); err == nil {
-		return netip.PrefixFrom(a, a.BitLen()).String()
-	}
-	return s
 }
 
 func parseUFWSubject(subject string) (Values, bool) {

@@ -37,10 +37,6 @@ func schema() *tfprotov6.Schema {
 	}}}
 }
 
-func (external) GetMetadata(context.Context, *tfprotov6.GetMetadataRequest) (*tfprotov6.GetMetadataResponse, error) {
-	return &tfprotov6.GetMetadataResponse{DataSources: []tfprotov6.DataSourceMetadata{{TypeName: "external"}}}, nil
-}
-
 func (external) GetProviderSchema(context.Context, *tfprotov6.GetProviderSchemaRequest) (*tfprotov6.GetProviderSchemaResponse, error) {
 	return &tfprotov6.GetProviderSchemaResponse{
 		Provider: &tfprotov6.Schema{Block: &tfprotov6.SchemaBlock{}}, DataSourceSchemas: map[string]*tfprotov6.Schema{"external": schema()},
