@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -75,7 +77,7 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 	if err != nil || changed {
 		return plan, err
 	}
-	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.encryptAgain(ctx, plan))
+	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.applyUnchanged(ctx, plan))
 }
 
 // errStale is the error of a plan that OpenTofu refused, because the state has changed. Nothing was done then.
@@ -86,10 +88,14 @@ const planAgain = "the state has changed since the plan was made; planning again
 // staleHint is for a state that keeps changing.
 const staleHint = "stop other runs that change this state, then run the same command again"
 
-// encryptAgain applies a plan without changes if encryption is configured: OpenTofu then stores the
-// state again if it is not encrypted yet, or with an old key.
-func (s *session) encryptAgain(ctx context.Context, plan string) error {
-	if s.state.Served() == nil || !s.tofu.MayEncrypt() {
+// applyUnchanged applies a plan without changes if OpenTofu may still have something to store: a new encryption, or the
+// dependencies and lifecycle settings of the user's own resources, which decide how they are destroyed later.
+func (s *session) applyUnchanged(ctx context.Context, plan string) error {
+	state := s.state.Served()
+	isOwn := func(r gjson.Result) bool {
+		return r.Raw != `["terraform_data","nixos"]` && !strings.HasPrefix(r.Get("0").Str, steps.ResourcePrefix)
+	}
+	if state == nil || !s.tofu.MayEncrypt() && !slices.ContainsFunc(gjson.GetBytes(state, "resources.#.[type,name,module]").Array(), isOwn) {
 		return nil
 	}
 	return s.runApply(ctx, plan)

@@ -65,7 +65,8 @@ func TestWavesApplyOnlyWhatWasShown(t *testing.T) {
 	}
 }
 
-// The first plan does not know the new ID of a node, and the last plan no longer sees that the node is replaced.
+// The first plan does not know the new ID of a node, and the last plan no longer sees that the node is replaced. A
+// moved block must not be in the way either.
 func TestWavesWithResourcesThatFollowANode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
@@ -74,7 +75,9 @@ func TestWavesWithResourcesThatFollowANode(t *testing.T) {
 		resource "terraform_data" "follows" {
 			lifecycle { replace_triggered_by = [terraform_data.nixos["prod.app0"]] }
 		}`)
+	r.inProject("moved.tf", `resource "terraform_data" "old" {}`)
 	r.want(0, "apply")
+	r.inProject("moved.tf", "resource \"terraform_data\" \"new\" {}\nmoved {\n  from = terraform_data.old\n  to = terraform_data.new\n}")
 	id := func() string { return r.onBackend().Get(`resources.#(name=="follows").instances.0.attributes.id`).Str }
 	before := id()
 	r.setup.Runner.Waves = [][]string{{"prod.app0"}}

@@ -44,7 +44,7 @@ var tofuFlags = map[string]tofuFlag{
 	"chdir":                  {value: true, refused: "OpenTofu runs in the root_module of the setup; use --setup to choose another setup"},
 	"compact-warnings":       {},
 	"concise":                {},
-	"config":                 {value: true},
+	"config":                 {},
 	"consolidate-errors":     {},
 	"consolidate-warnings":   {},
 	"deprecation":            {value: true},
@@ -75,7 +75,7 @@ var tofuFlags = map[string]tofuFlag{
 	"refresh-only":           {plans: true},
 	"replace":                {value: true, plans: true},
 	"show-sensitive":         {},
-	"state":                  {value: true, refused: stateIsOurs},
+	"state":                  {refused: stateIsOurs},
 	"state-out":              {value: true, refused: stateIsOurs},
 	"suppress-forget-errors": {},
 	"target":                 {value: true, plans: true, limits: true},
@@ -206,9 +206,9 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		switch {
 		case arg.Flag == "":
 			a.operands = append(a.operands, arg.Value)
-		case flag.refused != "":
+		case flag.refused != "" && (verb.Name != "show" || arg.hasValue): // "show -state" names no file
 			errs = append(errs, fmt.Errorf("-%s is not supported: %s", arg.Flag, flag.refused))
-		case flag.value && !arg.hasValue && arg.Flag != "config": // show has -config without a value
+		case flag.value && !arg.hasValue:
 			errs = append(errs, fmt.Errorf("-%s needs a value", arg.Flag))
 		case arg.Flag == "destroy" && verb.Name == "apply" && arg.IsOn():
 			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use", tfhosts.Cmd("destroy")), errors.New("-destroy is not supported")))

@@ -107,6 +107,11 @@ func targets(names []string) []string {
 // are those of the plan.
 func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tofu.Planned, flags []string) (applied, error) {
 	done := applied{Planned: tofu.Planned{Others: reviewed.Others}}
+	if len(reviewed.Moved()) > 0 {
+		if err := s.storeMoves(ctx); err != nil {
+			return done, err
+		}
+	}
 	for _, address := range reviewed.Triggered() { // their trigger may be a node of an earlier stage
 		flags = append(slices.Clip(flags), "-replace="+address)
 	}
@@ -143,6 +148,15 @@ func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tof
 		})
 	}
 	return done, nil
+}
+
+// storeMoves applies the moved blocks and nothing else. Until then, OpenTofu refuses to plan only some nodes.
+func (s *session) storeMoves(ctx context.Context) error {
+	plan, _, err := s.makePlan(ctx, []string{"-refresh-only"}, nil)
+	if err != nil {
+		return err
+	}
+	return s.runApply(ctx, plan)
 }
 
 // applyStage plans and applies one stage. The review has shown its changes.
@@ -196,7 +210,8 @@ func (s *session) confirmStage(ctx context.Context, part stage, more []string) e
 			return err
 		}
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier waves are deployed; to plan the rest anew, run the same command again", errors.New(difference))
+	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier waves are deployed; to plan the rest anew, run the same command again; "+
+		"if a value differs in every plan, as plantimestamp() does, use ignore_changes or --no-waves", errors.New(difference))
 }
 
 // without returns the changes of nodes that are not in others.

@@ -61,7 +61,7 @@ func (c *Config) GeneratedDir() string {
 }
 
 // DataDir returns the TF_DATA_DIR with which OpenTofu finds the compiled modules.
-func (c *Config) DataDir() string { return filepath.Join(c.Private, "tofu") }
+func (c *Config) DataDir() string { return filepath.Join(c.GeneratedDir(), ".tf-hosts-data") }
 
 // compiled returns the directory of a compiled module as OpenTofu sees it.
 func (c *Config) compiled(key string) string {

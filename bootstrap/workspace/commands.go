@@ -9,10 +9,12 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -45,11 +47,16 @@ func (w *Workspace) runQuietly(ctx context.Context, name string, c tofu.Call, me
 
 const planFile = "plan"
 
-// NewPlan returns a path for a plan in the directory of the run.
+// NewPlan returns a path for a plan in the directory of the run. With encryption, Close removes the plan, because it can
+// contain the passphrase and the plain state.
 func (w *Workspace) NewPlan() string {
-	path := w.File(planFile)
+	first := w.File(planFile)
+	if w.MayEncrypt() {
+		first = filepath.Join(w.File(workdir.Spool), planFile)
+	}
+	path := first
 	for n := 2; IsFile(path); n++ {
-		path = w.File(planFile + "-" + strconv.Itoa(n))
+		path = first + "-" + strconv.Itoa(n)
 	}
 	return path
 }

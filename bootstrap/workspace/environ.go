@@ -66,8 +66,9 @@ func exists(path string) bool {
 func (w *Workspace) setEnviron(endpoint relay.Endpoint, nodes map[string]tfhosts.Node) error {
 	variable, _, err := setup.NodesVariable(w.tree.GeneratedDir(), nodes)
 	w.env = slices.Concat(Environ(w.cfg.Environ, w.cfg.CallerDir), endpoint.Env(), variable,
+		// With an absolute TF_DATA_DIR, a provisioner that runs tofu in another directory would use our backend.
 		// abspath keeps the links in PWD, as after "cd", if it names the directory in which OpenTofu runs.
-		[]string{"TF_DATA_DIR=" + w.tree.DataDir(), "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
+		[]string{"TF_DATA_DIR=" + filepath.Base(w.tree.DataDir()), "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
 	return err
 }
 

@@ -70,7 +70,7 @@ func (w *Workspace) initBackend(ctx context.Context, env []string) error {
 		return err
 	}
 	w.cfg.Events.Step("init", "initializing OpenTofu")
-	if err := runner.InitBackend(ctx, tofu.Call{Env: slices.Concat(w.env, env, []string{"TF_ENCRYPTION="}), Stderr: w.cfg.Stderr}); err != nil {
+	if err := runner.InitBackend(ctx, tofu.Call{Env: slices.Concat(w.env, env, []string{"TF_ENCRYPTION=", "TF_DATA_DIR=" + dir}), Stderr: w.cfg.Stderr}); err != nil {
 		return err
 	}
 	text, err := os.ReadFile(record)

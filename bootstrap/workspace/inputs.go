@@ -23,10 +23,9 @@ import (
 
 // Spool saves what can be read only once in a private file, which Close removes.
 func (w *Workspace) Spool(r io.Reader, suffix string) (string, error) {
-	dir := w.File(workdir.Spool)
-	file := filepath.Join(dir, rand.Text()+suffix)
+	file := filepath.Join(w.File(workdir.Spool), rand.Text()+suffix)
 	text, err := io.ReadAll(r)
-	return file, errors.Join(err, os.MkdirAll(dir, 0o700), os.WriteFile(file, text, 0o600))
+	return file, errors.Join(err, os.WriteFile(file, text, 0o600))
 }
 
 const varFileFlag = "-var-file="

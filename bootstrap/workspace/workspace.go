@@ -98,7 +98,7 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 	if w.runner, err = tofu.NewRunner(w.engine, w.tree.Dir, private); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(w.spoolVariables(), w.checkInputs()); err != nil {
+	if err := errors.Join(os.Mkdir(w.File(workdir.Spool), 0o700), w.spoolVariables(), w.checkInputs()); err != nil {
 		return nil, errors.Join(err, w.Close())
 	}
 	return w, nil

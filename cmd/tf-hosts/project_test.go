@@ -165,14 +165,14 @@ func TestEveryVerbGetsTheEncryptionBlock(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, readFile(t, "testdata/projects/encryption.txtar"))
 	for _, command := range []string{
-		"init -upgrade", "plan -out=saved", "show saved", "apply saved", "output x", "show", "show -json", "validate", "validate -json", "graph", "refresh",
+		"init -upgrade", "plan -out=saved", "show saved", "apply saved", "output x", "show", "show -json", "show -state", "show -config -json", "validate", "validate -json", "graph", "refresh",
 		"state list", "state show terraform_data.x", "state pull", "taint terraform_data.x", "untaint terraform_data.x",
 		"state mv terraform_data.x terraform_data.y", "state rm terraform_data.y", "import terraform_data.x id", "destroy -auto-approve",
 	} {
 		p.want(0, append(strings.Fields(command), "-var-file=repo/infra/secret.tfvars")...)
 	}
-	if plain := p.sh("grep -rl '\"instances\"' ~/states ~/work ~/saved || true"); plain != "" {
-		t.Errorf("states without encryption:\n%s", plain)
+	if plain := p.sh("grep -rl '\"instances\"' ~/states ~/work ~/saved || find ~/work -name plan"); plain != "" {
+		t.Errorf("states without encryption, or plans:\n%s", plain)
 	}
 	p.wantClean()
 }
@@ -222,6 +222,24 @@ func TestVariablesFromAPipe(t *testing.T) {
 	cmd.Stdin = strings.NewReader(`t = "only-once"`)
 	if res := p.finish(cmd, stdout, stderr); res.code != 0 || p.sh("grep -rl only-once ~") != filepath.Join(p.root, "token")+"\n" {
 		t.Errorf("exit %d, and the value is in:\n%s%s", res.code, p.sh("grep -rl only-once ~ || true"), res.stderr)
+	}
+}
+
+// This setting is in no plan, but the state needs it for the day on which the block is gone.
+func TestApplyWithoutChangesStoresTheLifecycle(t *testing.T) {
+	t.Parallel()
+	p := newProject(t, oneResource)
+	for _, text := range []string{`resource "terraform_data" "db" {}`, "resource \"terraform_data\" \"db\" {\n  lifecycle { destroy = false }\n}", ""} {
+		p.add("-- db.tf --\n" + text)
+		p.want(0, "apply") // without consent, so nothing is destroyed
+	}
+}
+
+func TestProvisionerCannotWaitForTheTerminal(t *testing.T) {
+	t.Parallel()
+	p := newProject(t, "-- main.tf --\nresource \"terraform_data\" \"x\" {\n  provisioner \"local-exec\" { command = \"true </dev/tty\" }\n}")
+	if code, shown := p.onTerminal("", "apply"); code != tfhosts.ExitFailed || !strings.Contains(shown, "/dev/tty") {
+		t.Errorf("exit %d:\n%s", code, shown)
 	}
 }
 

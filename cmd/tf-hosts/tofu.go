@@ -151,5 +151,5 @@ func tofuHelp(ctx context.Context, p *program, verb tfhosts.Verb) error {
 	if err != nil {
 		return err
 	}
-	return runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: workspace.Environ(p.environ, p.dir), Stdout: p.stdout, Stderr: p.log}, verb.Tofu)
+	return runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: workspace.Environ(p.environ, p.dir), Stdout: p.stdout, Stderr: p.log, Color: true}, verb.Tofu)
 }

@@ -79,6 +79,10 @@ func becomeTofu(args []string) error {
 			return fmt.Errorf("opening %q: %w", path, err)
 		}
 	}
+	// In the background, a provisioner that asks on the terminal would stop OpenTofu forever. Without one, it fails.
+	if tty, err := unix.Open("/dev/tty", unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
+		_ = unix.IoctlSetInt(tty, unix.TIOCNOTTY, 0) // not every system supports it
+	}
 	if err := outliveParent(); err != nil {
 		return err
 	}

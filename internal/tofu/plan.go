@@ -61,6 +61,8 @@ type Planned struct {
 	Inputs map[string]any
 
 	all map[string]*tfjson.ResourceChange // see byAddress
+	// changesOutputs is set if an output of the user changes.
+	changesOutputs bool
 }
 
 // ChangesOthers reports whether the plan changes resources that are not nodes.
@@ -105,13 +107,19 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	if err != nil {
 		return nil, err
 	}
-	inputs := map[string]any{}
+	p := &Planned{
+		Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift),
+		Inputs: map[string]any{}, all: byAddress(plan),
+	}
 	for name, v := range plan.Variables {
 		if name != "nodes" && v != nil {
-			inputs["var."+name] = v.Value
+			p.Inputs["var."+name] = v.Value
 		}
 	}
-	return &Planned{Inputs: inputs, Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift), all: byAddress(plan)}, nil
+	for name, c := range plan.OutputChanges {
+		p.changesOutputs = p.changesOutputs || name != "nodes" && !c.Actions.NoOp()
+	}
+	return p, nil
 }
 
 var reasons = map[tfjson.ActionReason]string{

@@ -34,7 +34,7 @@ func (p *Planned) addresses(is func(key string, rc *tfjson.ResourceChange) bool)
 // Beyond returns the addresses of the resources that p changes in a way that reviewed did not show: with another action,
 // from other values, or to other values.
 //
-// If p changes more than nodes, the names of the Inputs that differ follow. They can change what a plan does not show, such
+// If the plans change more than nodes, the names of the Inputs that differ follow. They can change what a plan does not show, such
 // as the command of a provisioner or the account of a provider.
 func (p *Planned) Beyond(reviewed *Planned) []string {
 	more := p.addresses(func(key string, rc *tfjson.ResourceChange) bool {
@@ -52,7 +52,7 @@ func (p *Planned) Beyond(reviewed *Planned) []string {
 			!fits(now.After, then.After, now.AfterUnknown, then.AfterUnknown)
 	})
 	for _, name := range slices.Sorted(maps.Keys(p.Inputs)) {
-		if !reflect.DeepEqual(p.Inputs[name], reviewed.Inputs[name]) && p.ChangesOthers() {
+		if !reflect.DeepEqual(p.Inputs[name], reviewed.Inputs[name]) && (p.ChangesOthers() || p.changesOutputs || reviewed.changesOutputs) {
 			more = append(more, name)
 		}
 	}
@@ -81,6 +81,11 @@ func (p *Planned) Triggered() []string {
 	return p.addresses(func(_ string, rc *tfjson.ResourceChange) bool {
 		return rc.ActionReason == tfjson.ActionReasonReplaceByTriggers
 	})
+}
+
+// Moved returns the addresses that resources get from moved blocks.
+func (p *Planned) Moved() []string {
+	return p.addresses(func(_ string, rc *tfjson.ResourceChange) bool { return rc.PreviousAddress != "" })
 }
 
 // fits reports whether a value equals an earlier one, except for the parts that were unknown then. The last two arguments
