@@ -61,7 +61,7 @@ func (c *Config) GeneratedDir() string {
 }
 
 // DataDir returns the TF_DATA_DIR with which OpenTofu finds the compiled modules.
-func (c *Config) DataDir() string { return filepath.Join(c.GeneratedDir(), ".tf-hosts-data") }
+func (c *Config) DataDir() string { return filepath.Join(c.Private, "tofu") }
 
 // compiled returns the directory of a compiled module as OpenTofu sees it.
 func (c *Config) compiled(key string) string {
@@ -227,7 +227,7 @@ func (t *Tree) backends(m *called) (problems circuit.Diagnostics) {
 	for _, f := range m.program.Files {
 		for _, item := range f.Items {
 			for _, at := range item.Backends {
-				problems = append(problems, m.program.Diagnose(at, `save the state with "tofu state pull", remove this block, then store the state with the command "state push"`, "tf-hosts decides where the state is stored"))
+				problems = append(problems, m.program.Diagnose(at, `save the state with "tofu state pull", remove this block, then use http_backend or the command "state push"`, "tf-hosts decides where the state is stored"))
 			}
 		}
 	}

@@ -64,11 +64,14 @@ func exists(path string) bool {
 }
 
 func (w *Workspace) setEnviron(endpoint relay.Endpoint, nodes map[string]tfhosts.Node) error {
+	data := filepath.Base(w.tree.DataDir()) // relative, so that a provisioner that runs tofu elsewhere does not get our backend
+	if w.overlay != nil {
+		data = w.overlay.shownData()
+	}
 	variable, _, err := setup.NodesVariable(w.tree.GeneratedDir(), nodes)
 	w.env = slices.Concat(Environ(w.cfg.Environ, w.cfg.CallerDir), endpoint.Env(), variable,
-		// With an absolute TF_DATA_DIR, a provisioner that runs tofu in another directory would use our backend.
 		// abspath keeps the links in PWD, as after "cd", if it names the directory in which OpenTofu runs.
-		[]string{"TF_DATA_DIR=" + filepath.Base(w.tree.DataDir()), "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
+		[]string{"TF_DATA_DIR=" + data, "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
 	return err
 }
 

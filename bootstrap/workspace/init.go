@@ -57,7 +57,7 @@ func (w *Workspace) initialize(ctx context.Context, stateless string, flags []st
 // OpenTofu would try to move a terraform.tfstate of earlier days to the backend.
 func (w *Workspace) initBackend(ctx context.Context, env []string) error {
 	dir, cached := w.tree.DataDir(), w.cached("backend", w.engine.Fingerprint)
-	record, empty := filepath.Join(dir, "terraform.tfstate"), filepath.Join(dir, "backend")
+	record, empty := filepath.Join(dir, stateFile), filepath.Join(dir, "backend")
 	if text, err := os.ReadFile(cached); err == nil && json.Valid(text) {
 		return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(record, text, 0o600))
 	}

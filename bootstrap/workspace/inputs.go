@@ -158,7 +158,7 @@ func (w *Workspace) checkOwnState(current []byte) error {
 		return tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("if it belongs to this setup, store it, then remove the file", tfhosts.Cmd("state push", file)),
 			fmt.Errorf("%s has a state that OpenTofu could not store", file))
 	}
-	file := filepath.Join(w.tree.Root, "terraform.tfstate")
+	file := filepath.Join(w.tree.Root, stateFile)
 	left, _ := os.ReadFile(file) // most projects have none
 	// "state push" does not keep the lineage, so only the resources show that a state comes from that file.
 	theirs, ours := resourcesOf(left), resourcesOf(current)
@@ -170,7 +170,7 @@ func (w *Workspace) checkOwnState(current []byte) error {
 	if len(theirs) > 0 || isEncrypted(left) {
 		w.cfg.Events.Warn("state", "ignoring "+file+" and whatever plain tofu has applied since you moved it in; rename that file")
 	}
-	record := filepath.Join(absolute(w.tree.Root, w.downloads()), "terraform.tfstate")
+	record := filepath.Join(absolute(w.tree.Root, w.downloads()), stateFile)
 	text, _ := os.ReadFile(record)
 	if backend := gjson.GetBytes(text, "backend.type").Str; current == nil && backend != "" {
 		return tfhosts.WithExit(tfhosts.ExitLostState,

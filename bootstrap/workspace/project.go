@@ -41,7 +41,7 @@ func (w *Workspace) enterProject(ctx context.Context) (err error) {
 			return fmt.Errorf("copying the root module %q: %w", t.Root, err)
 		}
 	}
-	w.overlay = &overlay{from: t.GeneratedDir(), dir: t.Dir, events: w.cfg.Events, fault: w.cfg.Fault}
+	w.overlay = &overlay{from: t.GeneratedDir(), dir: t.Dir, data: t.DataDir(), events: w.cfg.Events, fault: w.cfg.Fault}
 	return os.Mkdir(t.GeneratedDir(), 0o700)
 }
 
@@ -68,9 +68,10 @@ func isReadOnly(dir string) bool {
 // The files are links into the directory of the run. Whoever has the lock of the root module knows that such links are left
 // over from a killed run.
 type overlay struct {
-	from, dir string
-	events    tfhosts.Events
-	fault     durable.Fault
+	// from has the generated files for dir, and data is the data directory of OpenTofu.
+	from, dir, data string
+	events          tfhosts.Events
+	fault           durable.Fault
 
 	mu     sync.Mutex   // the provider calls hide
 	unlock func() error // nil while the files are hidden
@@ -83,6 +84,15 @@ const (
 	loadedFile = "tf-hosts.loaded.tf"
 	loadedText = "data \"conn3x_logins\" \"tf_hosts__loaded\" {\n  count = 0\n}\n"
 )
+
+// stateFile is the name of a local state, and in a data directory the name of the record of the backend.
+const stateFile = "terraform.tfstate"
+
+// shownData returns a path in TF_DATA_DIR, which has links into data. Provisioners inherit the variable and may run tofu
+// for another project, so the backend and the modules are hidden together with the files.
+func (o *overlay) shownData(name ...string) string {
+	return filepath.Join(o.data+"-shown", filepath.Join(name...))
+}
 
 // during runs a command. The files are there until it ends, or until hide. o may be nil.
 func (o *overlay) during(ctx context.Context, command func() error) error {
@@ -106,7 +116,11 @@ func (o *overlay) show(ctx context.Context) error {
 	}
 	o.unlock = unlock
 	files, err := os.ReadDir(o.from)
-	if err = errors.Join(err, removeLinks(o.dir)); err != nil {
+	err = errors.Join(err, removeLinks(o.dir), os.RemoveAll(o.shownData()), os.Mkdir(o.shownData(), 0o700))
+	for _, name := range []string{"providers", "modules", stateFile} {
+		err = errors.Join(err, os.Symlink(filepath.Join(o.data, name), o.shownData(name)))
+	}
+	if err != nil {
 		return err
 	}
 	for _, f := range files {
@@ -124,7 +138,7 @@ func (o *overlay) hide() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.unlock != nil {
-		o.err, o.unlock = errors.Join(removeLinks(o.dir), o.unlock()), nil
+		o.err, o.unlock = errors.Join(removeLinks(o.dir), o.unlock(), os.RemoveAll(o.shownData("modules")), os.RemoveAll(o.shownData(stateFile))), nil
 	}
 }
 

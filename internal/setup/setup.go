@@ -329,8 +329,8 @@ func (l *loader) circuits(doc document) {
 	switch {
 	case doc.RootModule != "":
 		s.RootModule = filepath.Clean(l.path("$.root_module", doc.RootModule))
-		if info, err := os.Stat(s.RootModule); err != nil || !info.IsDir() {
-			l.found.addf("$.root_module", "there is no directory %q", s.RootModule)
+		if info, err := os.Stat(s.RootModule); err == nil && !info.IsDir() { // only some verbs need it to exist
+			l.found.addf("$.root_module", "%q is not a directory", s.RootModule)
 		}
 		s.Circuits = append(s.Circuits, s.RootModule)
 	case len(dirs) == 1:
