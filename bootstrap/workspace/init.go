@@ -57,7 +57,7 @@ func (w *Workspace) initialize(ctx context.Context, stateless string, flags []st
 // OpenTofu would try to move a terraform.tfstate of earlier days to the backend.
 func (w *Workspace) initBackend(ctx context.Context, env []string) error {
 	dir, cached := w.tree.DataDir(), w.cached("backend", w.engine.Fingerprint)
-	record, empty := filepath.Join(dir, "terraform.tfstate"), filepath.Join(dir, "backend")
+	record, empty := filepath.Join(dir, stateFile), filepath.Join(dir, "backend")
 	if text, err := os.ReadFile(cached); err == nil && json.Valid(text) {
 		return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(record, text, 0o600))
 	}
@@ -70,7 +70,7 @@ func (w *Workspace) initBackend(ctx context.Context, env []string) error {
 		return err
 	}
 	w.cfg.Events.Step("init", "initializing OpenTofu")
-	if err := runner.InitBackend(ctx, tofu.Call{Env: slices.Concat(w.env, env, []string{"TF_ENCRYPTION="}), Stderr: w.cfg.Stderr}); err != nil {
+	if err := runner.InitBackend(ctx, tofu.Call{Env: slices.Concat(w.env, env, []string{"TF_ENCRYPTION=", "TF_DATA_DIR=" + dir}), Stderr: w.cfg.Stderr}); err != nil {
 		return err
 	}
 	text, err := os.ReadFile(record)

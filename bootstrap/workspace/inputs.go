@@ -23,10 +23,9 @@ import (
 
 // Spool saves what can be read only once in a private file, which Close removes.
 func (w *Workspace) Spool(r io.Reader, suffix string) (string, error) {
-	dir := w.File(workdir.Spool)
-	file := filepath.Join(dir, rand.Text()+suffix)
+	file := filepath.Join(w.File(workdir.Spool), rand.Text()+suffix)
 	text, err := io.ReadAll(r)
-	return file, errors.Join(err, os.MkdirAll(dir, 0o700), os.WriteFile(file, text, 0o600))
+	return file, errors.Join(err, os.WriteFile(file, text, 0o600))
 }
 
 const varFileFlag = "-var-file="
@@ -159,7 +158,7 @@ func (w *Workspace) checkOwnState(current []byte) error {
 		return tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("if it belongs to this setup, store it, then remove the file", tfhosts.Cmd("state push", file)),
 			fmt.Errorf("%s has a state that OpenTofu could not store", file))
 	}
-	file := filepath.Join(w.tree.Root, "terraform.tfstate")
+	file := filepath.Join(w.tree.Root, stateFile)
 	left, _ := os.ReadFile(file) // most projects have none
 	// "state push" does not keep the lineage, so only the resources show that a state comes from that file.
 	theirs, ours := resourcesOf(left), resourcesOf(current)
@@ -171,7 +170,7 @@ func (w *Workspace) checkOwnState(current []byte) error {
 	if len(theirs) > 0 || isEncrypted(left) {
 		w.cfg.Events.Warn("state", "ignoring "+file+" and whatever plain tofu has applied since you moved it in; rename that file")
 	}
-	record := filepath.Join(absolute(w.tree.Root, w.downloads()), "terraform.tfstate")
+	record := filepath.Join(absolute(w.tree.Root, w.downloads()), stateFile)
 	text, _ := os.ReadFile(record)
 	if backend := gjson.GetBytes(text, "backend.type").Str; current == nil && backend != "" {
 		return tfhosts.WithExit(tfhosts.ExitLostState,
