@@ -33,7 +33,7 @@ const maxSocketPath = 100
 func listenForDeploys(ctx context.Context, deploy func(context.Context, string, tfhosts.Node) tfhosts.Verdict) (*deploySocket, error) {
 	var errs []error
 	for _, base := range []string{os.Getenv("XDG_RUNTIME_DIR"), os.TempDir(), "/tmp"} {
-		if base == "" {
+		if base == "" || len(base)+len("/tf-hosts-0123456789/run.sock") > maxSocketPath {
 			continue
 		}
 		dir, err := os.MkdirTemp(base, "tf-hosts-")
@@ -42,10 +42,6 @@ func listenForDeploys(ctx context.Context, deploy func(context.Context, string, 
 			continue
 		}
 		path := filepath.Join(dir, "run.sock")
-		if len(path) > maxSocketPath {
-			errs = append(errs, fmt.Errorf("the path %q is too long for a socket", path), os.Remove(dir))
-			continue
-		}
 		listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 		if err != nil {
 			errs = append(errs, err, os.Remove(dir))

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -33,12 +34,7 @@ func (c *Config) ReadDeployment(ctx context.Context) error {
 	if c.kept, err = c.checkNames(names); err != nil {
 		return err
 	}
-	var off []string
-	for _, name := range tfhosts.SortedNames(c.Setup.Nodes) {
-		if !c.kept[name] {
-			off = append(off, name)
-		}
-	}
+	off := slices.DeleteFunc(tfhosts.SortedNames(c.Setup.Nodes), func(name string) bool { return c.kept[name] })
 	if len(off) > 0 {
 		c.Events.Notice("DEPLOYMENT turns off " + strings.Join(off, ", ") + ": an apply removes these nodes from the state, and their hosts keep running as they are")
 	}

@@ -261,13 +261,10 @@ func overridable(k *circuit.Circuit) []string {
 
 // settings returns the settings for the ssh blocks, except for the host.
 func settings(k *circuit.Circuit) []string {
-	var all []string
-	for _, name := range circuit.SSHSettings() {
-		if slices.Contains(overridable(k), name) || slices.ContainsFunc(k.SSH, func(a circuit.Argument) bool { return a.Name == name }) {
-			all = append(all, name)
-		}
-	}
-	return all
+	return slices.DeleteFunc(circuit.SSHSettings(), func(name string) bool {
+		inBlock := slices.ContainsFunc(k.SSH, func(a circuit.Argument) bool { return a.Name == name })
+		return !inBlock && !slices.Contains(overridable(k), name)
+	})
 }
 
 // hostLocals writes the local values for the hosts of a circuit and their logins.

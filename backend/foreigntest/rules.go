@@ -1,7 +1,7 @@
 // Package foreigntest has stand-ins for other state servers, for tests: GitLab and
 // nimbolus/terraform-backend. A Host runs any server and makes its requests fail.
 //
-// No setting makes the real servers lose an answer or redirect. The stand-ins
+// No setting makes the real servers lose an answer, forget a lock or redirect. The stand-ins
 // follow the sources of the servers: gitlabhq/gitlabhq lib/api/terraform/state.rb (18.x) and
 // nimbolus/terraform-backend af06f2c. They keep everything in memory.
 //
@@ -41,6 +41,13 @@ type GitLab struct {
 // NewGitLab returns a GitLab. login is the holder of its locks.
 func NewGitLab(login string) *GitLab {
 	return &GitLab{login: login, states: map[uint64][]byte{}}
+}
+
+// Forget releases the lock, as people can do in the web interface.
+func (g *GitLab) Forget() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.holder = nil
 }
 
 func (g *GitLab) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -142,6 +149,13 @@ type Nimbolus struct {
 // NewNimbolus returns a Nimbolus.
 func NewNimbolus() *Nimbolus {
 	return &Nimbolus{states: map[string][]byte{}, locks: map[string]api.LockInfo{}}
+}
+
+// Forget releases all locks, like a restart.
+func (n *Nimbolus) Forget() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.locks = map[string]api.LockInfo{}
 }
 
 func (n *Nimbolus) ServeHTTP(w http.ResponseWriter, r *http.Request) {

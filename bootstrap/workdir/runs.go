@@ -97,6 +97,13 @@ func (r Run) process() (int, error) {
 // runFile holds, in the directory of a run, the identity of the run.
 const runFile = "run.json"
 
+func (d *Dir) identify() error {
+	if err := os.WriteFile(filepath.Join(d.RunPath, runFile), []byte(d.Run.Encode()), 0o600); err != nil {
+		return fmt.Errorf("identifying this run: %w", err)
+	}
+	return nil
+}
+
 func readRun(path string) (run Run, ok bool) {
 	b, err := os.ReadFile(filepath.Join(path, runFile))
 	return run, err == nil && json.Unmarshal(b, &run) == nil

@@ -128,8 +128,8 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 			return nil, err
 		}
 	}
-	if err := os.WriteFile(filepath.Join(d.RunPath, runFile), []byte(run.Encode()), 0o600); err != nil {
-		return nil, fmt.Errorf("identifying this run: %w", err)
+	if err := d.identify(); err != nil {
+		return nil, err
 	}
 	if !opts.Writes {
 		// If a CI system only makes plans, no other run cleans up.

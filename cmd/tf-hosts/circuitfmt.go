@@ -77,11 +77,9 @@ func rewrite(file string, text []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := durable.Replace(target, text, info.Mode().Perm(), "circuit.fmt", nil); err != nil {
-		if errors.Is(err, fs.ErrPermission) {
-			return tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("formatting %q: %w", file, err))
-		}
-		return err
+	err = durable.Replace(target, text, info.Mode().Perm(), "circuit.fmt", nil)
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("formatting %q: %w", file, err)
 	}
-	return nil
+	return err
 }

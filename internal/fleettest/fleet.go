@@ -93,7 +93,7 @@ func (f *Fleet) claim(ctx context.Context) error {
 		}
 		// A process with another cache directory may try to take the same subnet. The one that
 		// creates the bridge gets it.
-		if _, err := command(ctx, "ip", "link", "add", bridge, "address", fmt.Sprintf("02:77:00:00:%02x:01", n), "type", "bridge"); err != nil {
+		if _, err := command(ctx, "ip", "link", "add", bridge, "address", fmt.Sprintf("02:77:00:00:%02x:01", n), "up", "type", "bridge"); err != nil {
 			if errRemove := os.RemoveAll(dir); errRemove != nil {
 				return errRemove
 			}
@@ -121,9 +121,6 @@ func (f *Fleet) boot(ctx context.Context) error {
 	started := time.Now()
 	f.cfg.Events.Step("hosts.boot", fmt.Sprintf("booting %d hosts", len(f.cfg.Hosts)))
 	if _, err := command(ctx, "ip", "address", "add", f.Gateway()+"/24", "dev", f.bridge); err != nil {
-		return err
-	}
-	if _, err := command(ctx, "ip", "link", "set", f.bridge, "up"); err != nil {
 		return err
 	}
 	if err := sshKey(ctx, f.KeyFile(), "ed25519", "deployer"); err != nil {

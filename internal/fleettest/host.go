@@ -133,10 +133,7 @@ func (h *Host) makeDelay(ctx context.Context) (string, error) {
 	// A bridge without an address of its own uses that of its newest port, and the ARP tables of
 	// others become outdated.
 	mac := fmt.Sprintf("02:77:01:%02x:%02x:01", h.fleet.subnet, h.index+1)
-	if _, err := command(ctx, "ip", "link", "add", bridge, "address", mac, "type", "bridge"); err != nil {
-		return "", err
-	}
-	if _, err := command(ctx, "ip", "link", "set", bridge, "up"); err != nil {
+	if _, err := command(ctx, "ip", "link", "add", bridge, "address", mac, "up", "type", "bridge"); err != nil {
 		return "", err
 	}
 	taps := [2]string{"a" + bridge, "b" + bridge}

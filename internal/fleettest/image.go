@@ -1,6 +1,7 @@
 package fleettest
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	_ "embed"
@@ -246,12 +247,6 @@ func missingTools() []string {
 
 // nixSystem returns Nix's name for the platform on which this program runs.
 func nixSystem() string {
-	arch := runtime.GOARCH
-	switch arch {
-	case "amd64":
-		arch = "x86_64"
-	case "arm64":
-		arch = "aarch64"
-	}
-	return arch + "-" + runtime.GOOS
+	names := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}
+	return cmp.Or(names[runtime.GOARCH], runtime.GOARCH) + "-" + runtime.GOOS
 }

@@ -219,16 +219,8 @@ func (h *Host) SSHCount(ctx context.Context) (SSHCount, error) {
 	if err != nil {
 		return SSHCount{}, err
 	}
-	var n SSHCount
-	for _, line := range strings.Split(log, "\n") {
-		if strings.HasPrefix(line, "Connection from ") {
-			n.Connections++
-		}
-		if strings.HasPrefix(line, "Accepted publickey for ") {
-			n.Accepted++
-		}
-	}
-	return n, nil
+	count := func(prefix string) int { return strings.Count("\n"+log, "\n"+prefix) }
+	return SSHCount{Connections: count("Connection from "), Accepted: count("Accepted publickey for ")}, nil
 }
 
 // addUserScript creates the user $1 with the login shell $2, the password $3 and the sudo rule $4. stdin has their

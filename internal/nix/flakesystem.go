@@ -175,16 +175,12 @@ func (r *identification) evaluateOnce(ctx context.Context, systems []*evaluation
 
 // protect protects the identities of systems from the garbage collector.
 func (r *identification) protect(ctx context.Context, systems []*evaluation) {
+	systems = slices.DeleteFunc(slices.Clone(systems), func(e *evaluation) bool { return e.err != nil })
 	var found []string
 	for _, e := range systems {
-		if e.err == nil {
-			found = append(found, e.identity)
-		}
-	}
-	if len(found) == 0 {
-		return
+		found = append(found, e.identity)
 	}
 	if err := r.addRoots(ctx, found...); err != nil {
-		failAll(slices.DeleteFunc(slices.Clone(systems), func(e *evaluation) bool { return e.err != nil }), err)
+		failAll(systems, err)
 	}
 }

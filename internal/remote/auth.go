@@ -290,10 +290,7 @@ func readPublicKey(path string) ssh.PublicKey {
 	if err != nil {
 		return nil
 	}
-	key, _, _, _, err := ssh.ParseAuthorizedKey(text)
-	if err != nil {
-		return nil
-	}
+	key, _, _, _, _ := ssh.ParseAuthorizedKey(text) // nil if the text is something else
 	return key
 }
 

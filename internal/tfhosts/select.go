@@ -40,12 +40,7 @@ func Select(nodes map[string]SetupNode, patterns []string) ([]string, error) {
 			to[name] = true
 		}
 	}
-	var selected []string
-	for _, name := range SortedNames(nodes) {
-		if (in[name] || !includes) && !out[name] {
-			selected = append(selected, name)
-		}
-	}
+	selected := slices.DeleteFunc(SortedNames(nodes), func(name string) bool { return out[name] || includes && !in[name] })
 	if len(selected) == 0 || len(words) == 0 {
 		return nil, WithExit(ExitUsage, selectorHint,
 			fmt.Errorf("selecting %q: no node is left", strings.Join(words, ",")))

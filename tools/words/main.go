@@ -3,7 +3,6 @@
 package main
 
 import (
-	"bufio"
 	_ "embed"
 	"errors"
 	"fmt"
@@ -79,9 +78,7 @@ func check(dirs []string) (found []string, err error) {
 
 // parse reads lines of the form "pattern → what to write instead".
 func parse(list string) (habits []habit, err error) {
-	lines := bufio.NewScanner(strings.NewReader(list))
-	for lines.Scan() {
-		line := lines.Text()
+	for line := range strings.SplitSeq(list, "\n") {
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
@@ -95,7 +92,7 @@ func parse(list string) (habits []habit, err error) {
 		}
 		habits = append(habits, habit{re, instead})
 	}
-	return habits, lines.Err()
+	return habits, nil
 }
 
 func (h habit) find(line string) (words []string) {
