@@ -70,37 +70,33 @@ var (
 	ErrTLS = errors.New("TLS error")
 )
 
-type row struct {
+// table maps each error to its HTTP status and exit code. If an error wraps several of
+// them, the first row counts: a wrong lock ID is ErrNotLocked and has the holder, too.
+var table = []struct {
 	err    error
 	status int
 	exit   int
-}
-
-// table maps each error to its HTTP status and exit code. If an error wraps several of
-// them, the first row counts: a wrong lock ID is ErrNotLocked and has the holder, too.
-func table() []row {
-	return []row{
-		{ErrNotFound, http.StatusNotFound, 3},
-		{ErrGone, http.StatusGone, 3},
-		{ErrNotLocked, http.StatusConflict, 4},
-		{ErrLocked, http.StatusLocked, 4},
-		{ErrStale, http.StatusPreconditionFailed, 7},
-		{ErrBadRequest, http.StatusBadRequest, 1},
-		{ErrTooLarge, http.StatusRequestEntityTooLarge, 7},
-		{ErrFull, http.StatusInsufficientStorage, 7},
-		{ErrUnauthorized, http.StatusUnauthorized, 1},
-		{ErrForbidden, http.StatusForbidden, 1},
-		{ErrUnavailable, http.StatusServiceUnavailable, 5},
-		{ErrUnreachable, 0, 5},
-		{ErrRedirect, 0, 1},
-		{ErrNoState, 0, 1},
-		{ErrTLS, 0, 1},
-	}
+}{
+	{ErrNotFound, http.StatusNotFound, 3},
+	{ErrGone, http.StatusGone, 3},
+	{ErrNotLocked, http.StatusConflict, 4},
+	{ErrLocked, http.StatusLocked, 4},
+	{ErrStale, http.StatusPreconditionFailed, 7},
+	{ErrBadRequest, http.StatusBadRequest, 1},
+	{ErrTooLarge, http.StatusRequestEntityTooLarge, 7},
+	{ErrFull, http.StatusInsufficientStorage, 7},
+	{ErrUnauthorized, http.StatusUnauthorized, 1},
+	{ErrForbidden, http.StatusForbidden, 1},
+	{ErrUnavailable, http.StatusServiceUnavailable, 5},
+	{ErrUnreachable, 0, 5},
+	{ErrRedirect, 0, 1},
+	{ErrNoState, 0, 1},
+	{ErrTLS, 0, 1},
 }
 
 // Status returns the HTTP status for an error, or 500 for one that is not in the table.
 func Status(err error) int {
-	for _, r := range table() {
+	for _, r := range table {
 		if r.status != 0 && errors.Is(err, r.err) {
 			return r.status
 		}
@@ -121,7 +117,7 @@ func FromStatus(status int) error {
 		status >= 500 && status != http.StatusNotImplemented && status != http.StatusInsufficientStorage:
 		return ErrUnavailable
 	}
-	for _, r := range table() {
+	for _, r := range table {
 		if r.status == status {
 			return r.err
 		}
@@ -132,7 +128,7 @@ func FromStatus(status int) error {
 // ExitCode returns the exit code of the program for an error, or 1 for one that is not in
 // the table.
 func ExitCode(err error) int {
-	for _, r := range table() {
+	for _, r := range table {
 		if errors.Is(err, r.err) {
 			return r.exit
 		}

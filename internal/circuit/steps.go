@@ -1,6 +1,7 @@
 package circuit
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -160,14 +161,8 @@ func (p *parser) arguments(f *File, b *hclsyntax.Block, m *Module) []Argument {
 		return args
 	}
 	for _, wrong := range m.Check(literal) {
-		r, ok := at[wrong.Argument]
-		if !ok {
-			r = rangeOf(b.TypeRange)
-		}
-		what := b.Type
-		if wrong.Argument != "" {
-			what = wrong.Argument
-		}
+		r := cmp.Or(at[wrong.Argument], rangeOf(b.TypeRange))
+		what := cmp.Or(wrong.Argument, b.Type)
 		hint := ""
 		if i := slices.IndexFunc(args, func(a Argument) bool { return a.Name == wrong.Argument }); i >= 0 {
 			hint = objectHint(args[i].Value.Src)

@@ -66,10 +66,7 @@ func (c *Conn) Run(ctx context.Context, cmd Command) (Result, error) {
 }
 
 func (c *Conn) withTimeout(ctx context.Context, cmd Command) (context.Context, context.CancelFunc) {
-	limit := cmd.Timeout
-	if limit <= 0 {
-		limit = c.pool.cfg.CommandTimeout
-	}
+	limit := cmp.Or(max(cmd.Timeout, 0), c.pool.cfg.CommandTimeout)
 	return context.WithTimeoutCause(ctx, limit, timeoutError(limit))
 }
 

@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"regexp"
@@ -132,10 +133,8 @@ func (p *problems) checkPlace(at string, id identity, taken map[string]string) {
 	if name, ok := option(options, "HostName"); ok {
 		host = name
 	}
-	port, ok := option(options, "Port")
-	if !ok {
-		port = "22"
-	}
+	port, _ := option(options, "Port")
+	port = cmp.Or(port, "22")
 	jump, _ := option(options, "ProxyJump")
 	command, _ := option(options, "ProxyCommand")
 	place := strings.ToLower(strings.Trim(host, "[]"))

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -298,10 +299,7 @@ func (l *loader) add(name string, r circuit.Range, m circuit.Module, written []c
 	}
 	values := t.valuesOf(args)
 	for _, e := range t.Check(values) {
-		where, ok := at[e.Attribute]
-		if !ok {
-			where = r
-		}
+		where := cmp.Or(at[e.Attribute], r)
 		l.problem(where, "%s: %v", name, e)
 	}
 	step := &Step{Type: t, Name: name, Args: values, Stateless: true}

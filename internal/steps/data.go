@@ -112,11 +112,8 @@ func fileData() *Type {
 		subject: func(args Values) string { return args.Text("path") },
 		paths:   pathArgument,
 		observe: each(readFileData, func(s *Step) []string {
-			limit := int64(1 << 20)
-			if s.Args.Has("max_size") {
-				limit = s.Args["max_size"].(int64)
-			}
-			return []string{s.Args.Text("path"), strconv.FormatInt(limit, 10)}
+			limit, _ := s.Args["max_size"].(int64)
+			return []string{s.Args.Text("path"), strconv.FormatInt(cmp.Or(limit, 1<<20), 10)}
 		}, parseFileData),
 	}
 }
