@@ -13,7 +13,7 @@ import (
 
 func TestSentinelsAndStatuses(t *testing.T) {
 	seen := make(map[int]bool)
-	for _, r := range table() {
+	for _, r := range table {
 		wrapped := fmt.Errorf("reading %q: %w", "x", r.err)
 		if got := ExitCode(wrapped); got != r.exit {
 			t.Errorf("ExitCode(%q) = %d, want %d", wrapped, got, r.exit)
