@@ -42,8 +42,6 @@ linters:
         # Closing these loses no data.
         - (net.Conn).Close
         - (io.ReadCloser).Close
-        # Flush returns the error.
-        - (*bufio.Writer).Write
   exclusions:
     rules:
       # Mains print and exit.

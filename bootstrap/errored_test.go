@@ -167,9 +167,10 @@ func TestDiskIsFullAndTheStateIsRefused(t *testing.T) {
 		r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict { fill(); return deploy(ctx, req) }
 		refuse(r)
 		r.wrap = []string{"unshare", "--mount", "sh", "-c", `
-			exec 9<"${0%/work}" # which can be in one of these directories
+			exec 8<"${1%/*}" 9<"${0%/work}" # which can be in one of these directories
 			for dir in /var/tmp /dev/shm; do mount -t tmpfs -o size=4k tmpfs $dir && echo >$dir/filler || exit 99; done
 			mkdir -p "${0%/work}" && mount --no-canonicalize --rbind /proc/self/fd/9 "${0%/work}" || exit 99
+			mkdir -p "${1%/*}" && mount --no-canonicalize --rbind /proc/self/fd/8 "${1%/*}" || exit 99
 			TMPDIR=$0 exec "$1"`, filepath.Join(r.dir, "work")}
 		code, out := r.process(t, "", func(o *order) { o.Verb = "apply" })
 		if code != tfhosts.ExitSalvage {

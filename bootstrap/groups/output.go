@@ -39,7 +39,7 @@ func printResults(cfg *bootstrap.Config, groups []*group) (err error) {
 			if asJSON {
 				out = lines.New(func(line []byte) error { return printObject(cfg, g.name, line) })
 			}
-			out.Write(g.stdout.Bytes())
+			_, _ = out.Write(g.stdout.Bytes()) // Flush returns the error
 			if err = out.Flush(); err != nil {
 				break
 			}
