@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -64,7 +65,8 @@ func TestWavesApplyOnlyWhatWasShown(t *testing.T) {
 	}
 }
 
-// The first plan does not know the new ID of a node, and the last plan no longer sees that the node is replaced.
+// The first plan does not know the new ID of a node, and the last plan no longer sees that the node is replaced. A
+// moved block must not be in the way either.
 func TestWavesWithResourcesThatFollowANode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
@@ -73,7 +75,9 @@ func TestWavesWithResourcesThatFollowANode(t *testing.T) {
 		resource "terraform_data" "follows" {
 			lifecycle { replace_triggered_by = [terraform_data.nixos["prod.app0"]] }
 		}`)
+	r.inProject("moved.tf", `resource "terraform_data" "old" {}`)
 	r.want(0, "apply")
+	r.inProject("moved.tf", "resource \"terraform_data\" \"new\" {}\nmoved {\n  from = terraform_data.old\n  to = terraform_data.new\n}")
 	id := func() string { return r.onBackend().Get(`resources.#(name=="follows").instances.0.attributes.id`).Str }
 	before := id()
 	r.setup.Runner.Waves = [][]string{{"prod.app0"}}
@@ -98,6 +102,23 @@ func TestOldSavedPlanDoesNotUndoANewerDeploy(t *testing.T) {
 	if out := r.want(1, "apply", "saved"); len(out.deployed) > 0 {
 		t.Errorf("deployed %q", out.deployed)
 	}
+}
+
+// A plan does not show the command of a provisioner.
+func TestOldSavedPlanRunsOnlyReviewedCommands(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 1)
+	const text = "variable \"v\" { default = \"\" }\nresource \"terraform_data\" \"x\" {\n  provisioner \"local-exec\" { command = \"touch %s${var.v}\" }\n}\n"
+	r.inProject("main.tf", fmt.Sprintf(text, "reviewed"))
+	r.want(0, "apply", "-target=prod.app0")
+	r.want(0, "plan", "-out=saved", "-var=v=1")
+	r.want(0, "apply", "-target=prod.app0", "-replace=prod.app0")
+	r.want(1, "apply", "saved")
+	r.inProject("main.tf", fmt.Sprintf(text, "other"))
+	r.want(1, "apply", "saved", "-var=v=1")
+	r.inProject("main.tf", fmt.Sprintf(text, "reviewed"))
+	r.want(0, "apply", "saved", "-var=v=1")
+	r.wantProject(t, "main.tf", "reviewed1")
 }
 
 func TestDestroyOfAnOwnResourceMovesTheStateFirst(t *testing.T) {

@@ -64,10 +64,14 @@ func exists(path string) bool {
 }
 
 func (w *Workspace) setEnviron(endpoint relay.Endpoint, nodes map[string]tfhosts.Node) error {
+	data := filepath.Base(w.tree.DataDir()) // relative, so that a provisioner that runs tofu elsewhere does not get our backend
+	if w.overlay != nil {
+		data = w.overlay.shownData()
+	}
 	variable, _, err := setup.NodesVariable(w.tree.GeneratedDir(), nodes)
 	w.env = slices.Concat(Environ(w.cfg.Environ, w.cfg.CallerDir), endpoint.Env(), variable,
 		// abspath keeps the links in PWD, as after "cd", if it names the directory in which OpenTofu runs.
-		[]string{"TF_DATA_DIR=" + w.tree.DataDir(), "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
+		[]string{"TF_DATA_DIR=" + data, "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
 	return err
 }
 

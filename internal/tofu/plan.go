@@ -57,8 +57,12 @@ type Planned struct {
 	Others []Change
 	// Drift is what the refresh found changed since the last apply.
 	Drift []Change
+	// Inputs has the values of the user's variables as "var.NAME". Callers add a hash for each file of the configuration.
+	Inputs map[string]any
 
 	all map[string]*tfjson.ResourceChange // see byAddress
+	// changesOutputs is set if an output of the user changes.
+	changesOutputs bool
 }
 
 // ChangesOthers reports whether the plan changes resources that are not nodes.
@@ -103,7 +107,19 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Planned{Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift), all: byAddress(plan)}, nil
+	p := &Planned{
+		Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift),
+		Inputs: map[string]any{}, all: byAddress(plan),
+	}
+	for name, v := range plan.Variables {
+		if name != "nodes" && v != nil {
+			p.Inputs["var."+name] = v.Value
+		}
+	}
+	for name, c := range plan.OutputChanges {
+		p.changesOutputs = p.changesOutputs || name != "nodes" && !c.Actions.NoOp()
+	}
+	return p, nil
 }
 
 var reasons = map[tfjson.ActionReason]string{
