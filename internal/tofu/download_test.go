@@ -53,6 +53,8 @@ type release struct {
 	archives atomic.Int32
 	// answer, unless nil, answers the request for the archive, whose content is given.
 	answer func(w http.ResponseWriter, r *http.Request, archive []byte)
+	// mu guards answer if the requests come from another process.
+	mu sync.Mutex
 }
 
 func newRelease(t *testing.T, program []byte) *release {
@@ -88,8 +90,11 @@ func newRelease(t *testing.T, program []byte) *release {
 		if isArchive {
 			rel.archives.Add(1)
 		}
-		if isArchive && rel.answer != nil {
-			rel.answer(w, r, file.Body.Bytes())
+		rel.mu.Lock()
+		answer := rel.answer
+		rel.mu.Unlock()
+		if isArchive && answer != nil {
+			answer(w, r, file.Body.Bytes())
 			return
 		}
 		w.WriteHeader(file.Code)
@@ -367,12 +372,14 @@ func TestDownloadKilled(t *testing.T) {
 	}
 	rel := newRelease(t, program(tofu.Pinned))
 	half := make(chan bool)
+	rel.mu.Lock()
 	rel.answer = func(w http.ResponseWriter, r *http.Request, archive []byte) {
 		_, _ = w.Write(archive[:len(archive)/2])
 		w.(http.Flusher).Flush()
 		half <- true
 		<-r.Context().Done()
 	}
+	rel.mu.Unlock()
 	cfg := rel.find(t)
 	self, err := os.Executable()
 	if err != nil {
