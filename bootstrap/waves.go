@@ -210,7 +210,7 @@ func (s *session) confirmStage(ctx context.Context, part stage, more []string) e
 			return err
 		}
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier waves are deployed; to plan the rest anew, run the same command again; "+
+	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier waves are deployed; to plan the rest, run the same command again; "+
 		"if a value differs in every plan, as plantimestamp() does, use ignore_changes or --no-waves", errors.New(difference))
 }
 

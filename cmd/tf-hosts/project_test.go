@@ -151,7 +151,7 @@ func TestProjectMeansTheSameAsUnderTofu(t *testing.T) {
 			if got := p.status(); got != status {
 				t.Errorf("git status is\n%swant\n%s", got, status)
 			}
-			p.sh(`tofu plan -detailed-exitcode "$@"`, flags...) // the way back is open
+			p.sh(`tofu plan -detailed-exitcode "$@"`, flags...) // plain tofu still works
 
 			p.sh("git clean -qffdx ..; rm -rf ~/data ~/work; git restore --source=HEAD~ ..")
 			p.address += "-from-nothing"
