@@ -23,6 +23,7 @@ func encryption(passphrase string) string {
 key_provider "pbkdf2" "key" {
   passphrase = %q
   iterations = 200000
+  hash_function = "sha256"
 }
 method "aes_gcm" "aes" {
   keys = key_provider.pbkdf2.key
@@ -234,6 +235,7 @@ func encryptedWith(first string, fallback ...string) string {
 		fmt.Fprintf(&b, `key_provider "pbkdf2" %[1]q {
   passphrase = %[2]q
   iterations = 200000
+  hash_function = "sha256"
 }
 method "aes_gcm" %[1]q {
   keys = key_provider.pbkdf2.%[1]s

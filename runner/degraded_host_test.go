@@ -12,7 +12,7 @@ import (
 
 // If the same system is deployed again, the units that failed with it the first time still count as
 // failures, even if nobody has read the result of the first activation.
-func TestDegradedStaysDegraded(t *testing.T) {
+func TestSlowDegradedStaysDegraded(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	b.shell("printf '[Service]\\nType=oneshot\\nExecStart=false\\n' >/run/systemd/system/old.service; systemctl daemon-reload; systemctl start old || true")

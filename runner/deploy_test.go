@@ -78,7 +78,7 @@ func TestDeploySudoer(t *testing.T) {
 
 // A copy must not need a round trip for each path, which would take 60 s here and exceed the limit. Nix
 // over ssh:// needs more than one.
-func TestCopyNeedsNoRoundTripPerPath(t *testing.T) {
+func TestSlowCopyNeedsNoRoundTripPerPath(t *testing.T) {
 	t.Parallel()
 	const paths, roundTrip = 150, 400 * time.Millisecond
 	b := newBed(t, fleettest.HostConfig{Delay: roundTrip / 2})

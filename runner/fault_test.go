@@ -182,7 +182,7 @@ func TestSystemForAnotherProcessor(t *testing.T) {
 	}
 }
 
-func TestVanishedDeployerHoldsAPath(t *testing.T) {
+func TestSlowVanishedDeployerHoldsAPath(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "vanished"})

@@ -155,6 +155,7 @@ const webCircuit = `circuit "web" {
 // The sections "Following one change through", "When a handler instance runs" and "Drift" of spec 000, in a
 // setup without nodes.
 func TestCircuitOnTwoHosts(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2", "web3")
 	text := webCircuit
 	change := func(old, now string) {
@@ -284,6 +285,7 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 
 // The example of spec 001: addresses, and what is stored.
 func TestCircuitState(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	text := `circuit "web" {
   hosts = {
@@ -371,6 +373,7 @@ variable "key" {}
 // exclude each other, and dependencies between circuits by the addresses of resources, including
 // those of handlers.
 func TestCircuitInTheWordsOfConn3x(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.circuit("web.circuit.hcl", `locals {
   hosts = {
@@ -463,6 +466,7 @@ output "reloads" {
 
 // The second example of spec 000.
 func TestCircuitReboots(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "app1")
 	const text = `circuit "app" {
   hosts = {
@@ -550,7 +554,7 @@ func TestCircuitOnANode(t *testing.T) {
 	}
 	for name, want := range map[string]string{
 		"ssh.host": `"` + h.Addr() + `"`, "ssh.port": "2222", "ssh.user": "null", "ssh.private_key_file": "null", "ssh.become": "true",
-		"source": `"./circuits/circuits/files/motd"`,
+		"source": `"files/motd"`,
 	} {
 		if got := r.attribute("conn3x_file.app__motd", "app1", name); got != want {
 			t.Errorf("%s is %s, want %s", name, got, want)
@@ -637,6 +641,7 @@ const fourSteps = `circuit "web" {
 
 // If an apply ends between a change and its handler, the next apply runs the handler once.
 func TestCircuitLosesNoNotification(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	content := func(text string) { r.circuit("web.circuit.hcl", strings.ReplaceAll(fourSteps, "CONTENT", text)) }
 	content("1")
@@ -733,6 +738,7 @@ circuit "facts" {
 
 // One of three hosts does not answer, which stops the circuit. With --skip-unreachable, the others get all steps.
 func TestCircuitSkipsUnreachableHosts(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2", "web3")
 	hosts := `{ web1 = "{web1}", web2 = "{web2}", web3 = "{web3}" }`
 	text := strings.ReplaceAll(strings.ReplaceAll(fourSteps, `{ web1 = "{web1}" }`, hosts), "become           = true", "become           = true\n    timeout          = \"3s\"")
@@ -788,6 +794,7 @@ func TestCircuitSkipsUnreachableHosts(t *testing.T) {
 
 // A step begins after the previous step has ended on all hosts. Handlers run last.
 func TestCircuitOrder(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2", "web3")
 	var b strings.Builder
 	b.WriteString(`circuit "order" {
@@ -835,6 +842,7 @@ func TestCircuitOrder(t *testing.T) {
 
 // Renamed hosts, steps and circuits keep their resources.
 func TestCircuitMoves(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.circuit("web.circuit.hcl", webCircuit)
 	r.want(0, "apply")
@@ -882,6 +890,7 @@ moved {
 // A step that was renamed without a moved block keeps what is on its host, even if a step before it fails. Afterwards,
 // the new step still removes what the old one has made.
 func TestCircuitRenamesWithoutAMove(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	text := func(name, command string, steps bool) string {
 		circuit := `circuit "web" {

@@ -8,6 +8,7 @@ import (
 // TestCircuitImports imports a file that only root can read, with the login of the circuit. The
 // host must not change.
 func TestCircuitImports(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.on("web1", "printf 'one\n' >/etc/nginx/nginx.conf; chmod 600 /etc/nginx/nginx.conf")
 	before := r.on("web1", "stat -c '%i %Y' /etc/nginx/nginx.conf")

@@ -34,6 +34,7 @@ func (r *circuitRig) circuitFiles() (names []string) {
 
 // TestCircuitInAModule uses a ready-made circuit: a module with variables and outputs, called in a .tf file.
 func TestCircuitInAModule(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.write("motd/variables.tf", `variable "hosts" {
   type = any
@@ -155,6 +156,7 @@ output "revisions" {
 // module with instances, a module that waits for steps, and modules that pass their hosts on.
 // Nothing is written beside the modules.
 func TestSlowCircuitsInNestedModules(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	const variables = "variable \"hosts\" {\n  type = any\n}\nvariable \"name\" {\n  type = string\n}\nvariable \"content\" {\n  type    = string\n  default = \"one\"\n}\n"
 	const ssh = "  ssh {\n    user             = \"deploy\"\n    become           = true\n    private_key_file = \"{key}\"\n  }\n"
@@ -291,6 +293,7 @@ module "group" {
 
 // TestSavedPlanOnLateHosts removes steps from a host whose address OpenTofu reads only in a plan.
 func TestSavedPlanOnLateHosts(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.write("vms/main.tf", "resource \"terraform_data\" \"vm\" {\n  input = \"{web1}\"\n}\noutput \"addresses\" {\n  value = { web1 = terraform_data.vm.output }\n}\n")
 	const kept = `  step "kept" {

@@ -7,6 +7,7 @@ import (
 
 // A circuit in a module chooses its paths and checks by the facts of each host. The checks run in every plan.
 func TestChecksThatDependOnFacts(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.write("site/main.circuit.hcl", `variable "hosts" {
   type = any
@@ -77,6 +78,7 @@ circuit "site" {
 // A probe decides whether a step runs. A step that is skipped changes nothing and runs no handler, also if only the
 // apply reads the probe.
 func TestProbeAndOnlyIf(t *testing.T) {
+	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	write := func(first, gated string) {
 		r.circuit("web.circuit.hcl", strings.NewReplacer("FIRST", first, "GATED", gated).Replace(`circuit "web" {

@@ -35,7 +35,8 @@ func newProject(t *testing.T, files string) *project {
 	engine := tofutest.Engine(t).Path
 	r := newRig(t, nil)
 	r.more = map[string]any{"nodes": nil, "circuits": []string{"repo/infra"}}
-	r.environ = append(r.environ, "TF_HOSTS_TOFU="+engine, "TF_CLI_CONFIG_FILE=", "XDG_CONFIG_HOME=")
+	r.environ = append(r.environ, "TF_HOSTS_TOFU="+engine, "TF_CLI_CONFIG_FILE=", "XDG_CONFIG_HOME=",
+		"PLUGIN_UNIX_SOCKET_DIR=") // other tests serve the provider in this process, which sets it
 	p := &project{r, filepath.Join(r.dir, "repo"), filepath.Join(r.dir, "repo", "infra")}
 	p.add(files)
 	p.sh("git init -q ..")

@@ -334,7 +334,7 @@ func certificate(t *testing.T, addr string) (cert, key string) {
 	return text("CERTIFICATE", certDER), text("PRIVATE KEY", keyDER)
 }
 
-// tofusIn returns the OpenTofu processes whose working directory is below dir.
+// tofusIn returns the OpenTofu processes whose output goes to a file below dir.
 func tofusIn(dir string) []int {
 	var pids []int
 	procs, err := filepath.Glob("/proc/[0-9]*")
@@ -342,9 +342,9 @@ func tofusIn(dir string) []int {
 		return nil
 	}
 	for _, p := range procs {
-		cwd, err := os.Readlink(filepath.Join(p, "cwd"))
+		log, err := os.Readlink(filepath.Join(p, "fd", "1"))
 		exe, eerr := os.Readlink(filepath.Join(p, "exe"))
-		if err != nil || eerr != nil || !strings.HasPrefix(cwd, dir) || !strings.HasPrefix(filepath.Base(exe), "tofu") {
+		if err != nil || eerr != nil || !strings.HasPrefix(log, dir) || !strings.HasPrefix(filepath.Base(exe), "tofu") {
 			continue
 		}
 		if pid, err := strconv.Atoi(filepath.Base(p)); err == nil {

@@ -64,7 +64,7 @@ func processes(dir string, stop <-chan struct{}) map[string]string {
 			seen["argv "+argv] = argv
 			exe, err := os.Readlink(filepath.Join(proc, "exe"))
 			cwd, cerr := os.Readlink(filepath.Join(proc, "cwd"))
-			if err != nil || cerr != nil || exe == self || !strings.HasPrefix(cwd, filepath.Join(dir, "work")) {
+			if err != nil || cerr != nil || exe == self || !strings.HasPrefix(cwd, filepath.Join(dir, "work")) && cwd != filepath.Join(dir, "circuits") {
 				continue
 			}
 			if environ, err := os.ReadFile(filepath.Join(proc, "environ")); err == nil {

@@ -10,7 +10,7 @@ import (
 
 // A system without the state server is rolled back on the node that serves the state. The state
 // records that, too.
-func TestBackendNodeWithoutItsServer(t *testing.T) {
+func TestSlowBackendNodeWithoutItsServer(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})

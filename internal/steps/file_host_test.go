@@ -398,7 +398,7 @@ func TestSlowSourceLargerThanTheMemory(t *testing.T) {
 }
 
 // junos 87; docker 262: a session for each step exceeds limits of sshd. 300 steps share one.
-func TestASessionForEachStepTripsLimits(t *testing.T) {
+func TestSlowASessionForEachStepTripsLimits(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "counted") // no other test logs in there; MaxSessions 1
 	h := b.as("deploy", remote.Become{})

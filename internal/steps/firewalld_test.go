@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestFirewalldOnARealHost(t *testing.T) {
+func TestSlowFirewalldOnARealHost(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "firewalld")
 	b.shell("systemctl start firewalld; firewall-cmd --state")

@@ -7,7 +7,7 @@ import (
 )
 
 // ansible 9635, 77213; community.general 11774: a login with a German locale, a noisy profile, or another shell.
-func TestLoginThatIsNoisyLocalisedOrFish(t *testing.T) {
+func TestSlowLoginThatIsNoisyLocalisedOrFish(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "logins")
 	b.shell(`localedef -i de_DE -f UTF-8 de_DE.UTF-8

@@ -69,7 +69,7 @@ nix --extra-experimental-features 'nix-command flakes' registry add nixpkgs path
 `
 
 // The package managers of other distributions than Debian, each with its own repository.
-func TestPackageOfEachManager(t *testing.T) {
+func TestSlowPackageOfEachManager(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "managers")
 	b.shell(rpmRepository)

@@ -189,7 +189,7 @@ receipt() { :; }
 `
 
 // The commands for apk, which no test host has, and for dnf and zypper after errors that do not happen on the test
-// hosts. TestPackageOfEachManager uses the real ones.
+// hosts. TestSlowPackageOfEachManager uses the real ones.
 func TestPackageCommands(t *testing.T) {
 	tests := []struct {
 		name, manager, do, have, codes string

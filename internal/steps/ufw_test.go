@@ -102,7 +102,7 @@ func TestInvalidUFWRules(t *testing.T) {
 }
 
 // community.general 5205, 9283: rules are "changed" in every run, mostly because of IPv6.
-func TestUFWRuleIsChangedForEver(t *testing.T) {
+func TestSlowUFWRuleIsChangedForEver(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "ufw")
 	all := func(when string, shapes map[string]Values) {
