@@ -112,6 +112,11 @@ func (t *Tree) Folder(file string) string { return t.folders[filepath.Dir(file)]
 
 // SourcePath translates the path of a file as OpenTofu sees it into the path that messages show.
 func (t *Tree) SourcePath(file string) string {
+	for _, f := range t.files.Files {
+		if t.Folder(f.Name) == "." && filepath.Base(f.Name) == file && !f.HasCircuits() { // otherwise a generated file has this name
+			return f.Name
+		}
+	}
 	plain := strings.ReplaceAll(file, tfgen.Above, "/..")
 	for dir, folder := range t.folders {
 		if rest, ok := strings.CutPrefix(plain, folder+"/"); ok {
@@ -122,7 +127,7 @@ func (t *Tree) SourcePath(file string) string {
 }
 
 // pathWord matches a path in a message, or a color, which can be right before a path.
-var pathWord = regexp.MustCompile(`\x1b\[[0-9;]*m|[^\s"'()\x1b]+/[^\s"\x1b]+`)
+var pathWord = regexp.MustCompile(`\x1b\[[0-9;]*m|[^\s"'()\x1b]+(/[^\s"\x1b]+|\.(tf|tofu)(\.json)?\b)`)
 
 // SourcePaths replaces each path in a message of OpenTofu with its SourcePath.
 func (t *Tree) SourcePaths(message string) string {

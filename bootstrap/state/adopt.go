@@ -40,10 +40,7 @@ func (s *State) adopt(ctx context.Context) (adopted bool, err error) {
 }
 
 func (s *State) serveUntilEnd(ctx context.Context, upstream relay.Upstream, run *RunRef, pid int) error {
-	s.Events.Send(tfhosts.Event{
-		Kind: tfhosts.EventNotice, Op: "adopt",
-		Message: fmt.Sprintf("OpenTofu from an earlier run (pid %d) is still running; waiting until it has stored its state", pid),
-	})
+	s.Events.Report("adopt", fmt.Sprintf("OpenTofu from an earlier run (pid %d) is still running; waiting until it has stored its state", pid))
 	held, err := s.locks.ofRun(ctx, upstream, run.RunID)
 	if err != nil {
 		return err

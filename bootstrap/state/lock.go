@@ -187,13 +187,13 @@ func (l *locks) reclaim(ctx context.Context, c *client.Client) error {
 	left, why := l.ledger.lock(holder.ID), l.whyKeep(holder)
 	switch {
 	case left != nil && left.Left:
-		l.events.Step("reclaim", fmt.Sprintf("releasing the lock %s, which an earlier run failed to release", holder.ID))
+		l.events.Report("reclaim", fmt.Sprintf("releasing the lock %s, which an earlier run failed to release", holder.ID))
 	case !fromDead, why != "" && !l.reclaimOwn:
 		return nil // whoever needs the lock waits for it
 	case why != "":
 		return tfhosts.WithExit(tfhosts.ExitLocked, LockHint(holder), fmt.Errorf("not releasing the lock: %s: %w", why, err))
 	default:
-		l.events.Step("reclaim", fmt.Sprintf("releasing the lock %s of a dead run of %s", holder.ID, holder.Who))
+		l.events.Report("reclaim", fmt.Sprintf("releasing the lock %s of a dead run of %s", holder.ID, holder.Who))
 	}
 	if err := l.fault.At("reclaim.release"); err != nil {
 		return err

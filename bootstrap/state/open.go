@@ -144,7 +144,7 @@ func (l *location) decidePlace(ctx context.Context, sit situation) (situation, d
 
 // takeOver moves a kept state to the local file.
 func (l *location) takeOver(ctx context.Context, kept *Ledger, sit situation) (_ situation, err error) {
-	l.Events.Notice("continuing with the state " + atAddress(kept.Address))
+	l.Events.Report("takeover", "continuing with the state "+atAddress(kept.Address))
 	dir, err := workdir.Open(ctx, workdir.Path(l.StateDir, kept.Address), workdir.Options{Verb: l.Verb.Name, Writes: true, Notice: l.Events.Notice})
 	if err != nil {
 		return sit, err

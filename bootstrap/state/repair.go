@@ -152,7 +152,7 @@ func (r *records) storeAgain(ctx context.Context, l *locks, upstream relay.Upstr
 			return nil, fmt.Errorf("setting its lineage: %w", err)
 		}
 	}
-	r.events.Step("salvage", fmt.Sprintf("storing the state with serial %d that an earlier run could not store", e.meta.Serial))
+	r.events.Report("salvage", fmt.Sprintf("storing the state with serial %d that an earlier run could not store", e.meta.Serial))
 	if err := l.put(ctx, upstream, "salvage", body, base); err != nil {
 		return nil, err
 	}

@@ -47,7 +47,7 @@ func (r *records) restore(last *entry) error {
 		return tfhosts.WithExit(tfhosts.ExitLostState, "if you do not need that local state, move "+r.localPath()+" away",
 			fmt.Errorf("there already is a local state, with serial %d", old.Serial))
 	}
-	r.events.Step("restore", fmt.Sprintf("restoring the state with serial %d as the local one", last.meta.Serial))
+	r.events.Report("restore", fmt.Sprintf("restoring the state with serial %d as the local one", last.meta.Serial))
 	if err := r.putInFile("restore", ModeBootstrapping, last.body); err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (s *State) restoreBackend(ctx context.Context, last *entry) (err error) {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("compare "+shellescape.Quote(last.path)+" with the output of", tfhosts.Cmd("state pull")),
 			fmt.Errorf("the backend is not empty: it has serial %d of lineage %s; the last known state has serial %d of lineage %s", have.Serial, have.Lineage, last.meta.Serial, last.meta.Lineage))
 	default:
-		s.Events.Step("restore", fmt.Sprintf("storing the state with serial %d on the backend", last.meta.Serial))
+		s.Events.Report("restore", fmt.Sprintf("storing the state with serial %d on the backend", last.meta.Serial))
 		if err := s.locks.put(ctx, s.locks.record(s.backend.client), "restore", last.body, nil); err != nil {
 			return s.explain(err)
 		}

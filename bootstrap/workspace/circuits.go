@@ -150,7 +150,7 @@ func (w *Workspace) prepareDownloads(ctx context.Context, upgrade bool) error {
 
 // downloadModules is module.Config.Install.
 func (w *Workspace) downloadModules(ctx context.Context, dataDir string) error {
-	w.cfg.Events.Step("get", "downloading modules")
+	w.cfg.Events.Step("get", "checking and downloading modules")
 	var stderr bytes.Buffer
 	err := w.run(ctx, "init", tofu.Call{Stderr: &stderr, Env: []string{"TF_DATA_DIR=" + dataDir}}, func(c tofu.Call) error { return w.runner.InitModules(ctx, c) })
 	if err != nil {
