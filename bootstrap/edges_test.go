@@ -31,7 +31,7 @@ func TestStaleSavedPlanIsPlannedAgain(t *testing.T) {
 	}
 }
 
-func TestStaleSavedPlanDoesOnlyWhatWasReviewed(t *testing.T) {
+func TestSlowStaleSavedPlanDoesOnlyWhatWasReviewed(t *testing.T) {
 	site := func(a, b string) string {
 		return fmt.Sprintf("resource \"terraform_data\" \"a\" { input = %s }\nresource \"terraform_data\" \"b\" { input = %s }\n", a, b)
 	}

@@ -254,6 +254,7 @@ method "aes_gcm" %[1]q {
 // The user turns encryption on and applies, and nothing else has changed. Later the
 // passphrase is changed in the same way.
 func TestEncryptionTurnedOnWithoutChanges(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
 	apply := func(environ string) {

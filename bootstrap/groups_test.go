@@ -61,6 +61,7 @@ func newGroupRig(tb testing.TB) *rig {
 }
 
 func TestAllSharesOneLimit(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		args []string
 		want int32
@@ -104,6 +105,7 @@ func TestAllSharesOneLimit(t *testing.T) {
 }
 
 func TestAddressIsUsedPlainOrByAll(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	inUse := func(plain, groups bool) {
 		t.Helper()
@@ -163,6 +165,7 @@ func TestAddressIsUsedPlainOrByAll(t *testing.T) {
 }
 
 func TestAllInterruptReachesEveryGroup(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	var begun atomic.Int32
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
@@ -196,6 +199,7 @@ func TestAllInterruptReachesEveryGroup(t *testing.T) {
 }
 
 func TestAllBootstrapAndDestroyOrder(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 4)
 	s.changeNode("prod.state", func(n *tfhosts.SetupNode) { n.Group = "core" })
 	for i := range 4 {
@@ -254,6 +258,7 @@ func span(o outcome, group string) interval {
 
 // A run without "all" has locked the address, and may take a long time.
 func TestAllWaitsForAPlainRunUntilItIsInterrupted(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	unlock, err := workdir.Lock(t.Context(), r.workDir(), workdir.Options{Verb: "apply"})
 	if err != nil {

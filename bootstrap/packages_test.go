@@ -103,6 +103,7 @@ func wantDiffs(t *testing.T, out outcome, want ...string) {
 }
 
 func TestPackageListsOutliveTheStore(t *testing.T) {
+	t.Parallel()
 	r := newDiffRig(t)
 	short := func(v string) string { return nix.ShortPath(systemOf(v)) }
 	wantDiffs(t, r.want(0, "plan"), "unknown -> "+short("1")+": "+notBuilt)
@@ -181,6 +182,7 @@ func TestPackageListsOutliveTheStore(t *testing.T) {
 }
 
 func TestErrorsOfTheDiffDoNotStopARun(t *testing.T) {
+	t.Parallel()
 	r := newDiffRig(t)
 	dir := r.workDir()
 	r.want(0, "apply")
@@ -255,6 +257,7 @@ func spoilList(t *testing.T, dir, system, text string) {
 }
 
 func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
+	t.Parallel()
 	r := newDiffRig(t)
 	r.build = func(ids []string) (map[string]nix.BuildResult, error) {
 		return map[string]nix.BuildResult{ids[0]: {Err: errors.New("the log of the build")}}, nil

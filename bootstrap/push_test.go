@@ -38,6 +38,7 @@ func stateOf(r *rig) gjson.Result {
 }
 
 func TestStatePushForce(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	old := pulled(r, "old", nil)
@@ -63,6 +64,7 @@ func TestStatePushForce(t *testing.T) {
 }
 
 func TestRestoreUsesAForcedPush(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	old := pulled(s, "old", nil)
@@ -88,6 +90,7 @@ func TestRestoreUsesAForcedPush(t *testing.T) {
 }
 
 func TestAPushOfAnotherLineageNeedsForce(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	other := pulled(r, "other", map[string]any{"lineage": "another"})
@@ -104,6 +107,7 @@ func TestAPushOfAnotherLineageNeedsForce(t *testing.T) {
 
 // After a refused push, no state waits to be stored.
 func TestARefusedPush(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	files, err := store.OpenFiles(filepath.Join(r.dir, "states-of-users"), store.FilesConfig{Init: true})
 	if err != nil {
@@ -140,6 +144,7 @@ func TestARefusedPush(t *testing.T) {
 }
 
 func TestARefusedPushIsNotStoredLater(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
 	serial := stateOf(r).Get("serial").Int()
@@ -154,6 +159,7 @@ func TestARefusedPushIsNotStoredLater(t *testing.T) {
 }
 
 func TestAForcedPushToTheDetachedState(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	old := pulled(s, "old", nil)

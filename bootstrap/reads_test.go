@@ -14,6 +14,7 @@ import (
 // TestFileChangesAfterThePlan: a file changes between the reviewed plan and its apply.
 // Only OpenTofu may know the name that a circuit gives the file.
 func TestFileChangesAfterThePlan(t *testing.T) {
+	t.Parallel()
 	for _, encrypted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("encrypted=%v", encrypted), func(t *testing.T) {
 			r := newRig(t, 0)
@@ -83,6 +84,7 @@ func TestFileChangesAfterThePlan(t *testing.T) {
 
 // TestModuleSourceFromAFlag uses a variable in the source of a module, which OpenTofu also needs before a plan.
 func TestModuleSourceFromAFlag(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 0)
 	r.circuits(t, `
 		variable "kind" { type = string }
@@ -105,6 +107,7 @@ func TestModuleSourceFromAFlag(t *testing.T) {
 // TestMissingFile checks that an error has the path of the user's file, while a plan shows the value that it is going to
 // write.
 func TestMissingFile(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 0)
 	r.circuits(t, `resource "terraform_data" "a" { input = "${path.module}/x" }`)
 	if out := r.want(0, "plan"); !strings.Contains(out.stdout, `"circuits/web/x"`) {

@@ -44,6 +44,7 @@ func wantDeployed(t *testing.T, o outcome, names ...string) {
 
 // The status of a fleet that "all" deploys compares each host with its group's state.
 func TestStatusOfGroups(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	r.looking(nil, "prod.app4")
 	r.wantAll(0, "apply")
@@ -71,6 +72,7 @@ func TestStatusOfGroups(t *testing.T) {
 // TestRestartedHostDoesNotComeBack: later runs and status explain this, instead of only printing
 // "connection refused".
 func TestRestartedHostDoesNotComeBack(t *testing.T) {
+	t.Parallel()
 	dir, err := workdir.Open(t.Context(), t.TempDir(), workdir.Options{Verb: "apply"})
 	if err != nil {
 		t.Fatal(err)
@@ -112,6 +114,7 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 
 // TestStatusWithABrokenLedger: status still checks the hosts.
 func TestStatusWithABrokenLedger(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.looking(nil)
 	r.want(0, "apply")
@@ -127,6 +130,7 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 
 // TestAllDrift: the hosts of each group are compared with the state of the group.
 func TestAllDrift(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	r.looking(nil, "prod.app4")
 	if out := r.wantAll(0, "drift"); strings.Contains(out.stdout, "drifted") || !strings.Contains(out.stdout, "[g1] prod.app4   not deployed") {
@@ -164,6 +168,7 @@ func TestAllDrift(t *testing.T) {
 }
 
 func TestRedeployInGroups(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	r.wantAll(0, "apply")
 	r.looking([]string{"prod.app1"})
@@ -180,6 +185,7 @@ func TestRedeployInGroups(t *testing.T) {
 
 // TestRedeployInWaves: each node is deployed once, in its wave.
 func TestRedeployInWaves(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
 	r.looking([]string{"drifted", "prod.app3"}, "prod.app0")
@@ -200,6 +206,7 @@ func TestRedeployInWaves(t *testing.T) {
 // TestRedeployWhileBootstrapping: a bootstrap deploys each node only once. A later BOOTSTRAP=1 with
 // --redeploy deploys the named nodes again.
 func TestRedeployWhileBootstrapping(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 2)
 	s.looking([]string{"drifted", "prod.app0", "prod.state"}, "prod.app1")
 	out := s.bootstrap(0)
@@ -217,6 +224,7 @@ func TestRedeployWhileBootstrapping(t *testing.T) {
 
 // TestDriftOnADetachedState: after a destroy, the state is in the working directory, and no host can drift.
 func TestDriftOnADetachedState(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	s.looking(nil, "prod.app0")
@@ -238,6 +246,7 @@ func TestDriftOnADetachedState(t *testing.T) {
 }
 
 func TestDriftWithoutNodes(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 0)
 	r.circuits(t, `resource "terraform_data" "site" { input = 1 }`)
 	r.want(0, "apply")

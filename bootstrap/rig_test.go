@@ -33,6 +33,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -794,6 +795,9 @@ func processMain() int {
 		Environ: append(environ, asRun+"=1"), Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim, Wait: 20 * time.Second,
 		Stdout: os.Stdout, Stderr: os.Stderr, Display: terminal.Tables{}, Verbose: true, Fault: fault, Hosts: hosts,
 		Events: func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "event:", e.Kind, e.Node, e.Op, e.Message) },
+	}
+	if o.Setup.RootModule != "" {
+		cfg.Steps = provider.NewHosts(provider.HostsConfig{})
 	}
 	switch o.Verb {
 	case "state-restore":

@@ -53,6 +53,7 @@ func newRollbackRig(t *testing.T, result tfhosts.Status) *diffRig {
 
 // A second rollback does not return to a system whose deploy failed, unless the user names it.
 func TestRollbackToABrokenSystem(t *testing.T) {
+	t.Parallel()
 	r := newRollbackRig(t, tfhosts.Degraded)
 	runs := func(version string) {
 		t.Helper()
@@ -74,12 +75,14 @@ func TestRollbackToABrokenSystem(t *testing.T) {
 }
 
 func TestTerminalGoldenOfARollback(t *testing.T) {
+	t.Parallel()
 	r := newRollbackRig(t, tfhosts.Deployed)
 	golden(t, "rollback", r.rollBack(0, "").stderr)
 }
 
 // A plan gives the true reason why it deploys a node again.
 func TestReasonOfARedeploy(t *testing.T) {
+	t.Parallel()
 	reason := func(t *testing.T, r *diffRig, want string, args ...string) {
 		t.Helper()
 		got := "no diff"
@@ -106,6 +109,7 @@ func TestReasonOfARedeploy(t *testing.T) {
 }
 
 func TestReasonAfterAFailedRollback(t *testing.T) {
+	t.Parallel()
 	record := &workdir.Record{Nodes: map[string]workdir.NodeRecord{"a": {Verdict: tfhosts.Verdict{Status: tfhosts.CheckRefused, Rollback: true}}}}
 	if got := reason(tofu.NodeChange{Name: "a", Reason: "tainted"}, record); got != "failed" {
 		t.Errorf("reason %q, want failed", got)

@@ -29,6 +29,7 @@ func sorted(names []string) []string {
 // TestOnLimitsAVerbToNodes: other nodes are neither deployed nor destroyed, and their drift
 // remains.
 func TestOnLimitsAVerbToNodes(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 4)
 	r.changeNode("prod.app1", func(n *tfhosts.SetupNode) { n.Tags = []string{"canary"} })
 	r.on("@canary", "prod.app0")
@@ -56,6 +57,7 @@ func TestOnLimitsAVerbToNodes(t *testing.T) {
 // TestOnTakesANodeThatIsTurnedOff: the selected node leaves the graph, and another one that is
 // turned off stays in the state.
 func TestOnTakesANodeThatIsTurnedOff(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 3)
 	r.want(0, "apply")
 	r.setup.PublishedNamesExpr = "x"
@@ -73,6 +75,7 @@ func TestOnTakesANodeThatIsTurnedOff(t *testing.T) {
 }
 
 func TestOnIsRefused(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	if err := os.WriteFile(filepath.Join(r.dir, "plan.bin"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -113,6 +116,7 @@ func TestOnIsRefused(t *testing.T) {
 
 // TestOnFailedRetriesTheFailedNodes: if no node has failed, the run does nothing.
 func TestOnFailedRetriesTheFailedNodes(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 4)
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
@@ -153,6 +157,7 @@ func TestOnFailedRetriesTheFailedNodes(t *testing.T) {
 // TestOnAppliesToTheSecondCycle: cycle 1 of a bootstrap always deploys the node of the backend. Cycle 2
 // deploys the nodes of --on.
 func TestOnAppliesToTheSecondCycle(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 3)
 	s.on("prod.app1")
 	out := s.bootstrap(0)
@@ -170,6 +175,7 @@ func TestOnAppliesToTheSecondCycle(t *testing.T) {
 
 // TestAllOnSelectsWithinGroups: a group without a selected node is left out.
 func TestAllOnSelectsWithinGroups(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t) // g0: app0 and app3, g1: app1 and app4
 	r.on("prod.app[034]")
 	out := r.wantAll(0, "apply")

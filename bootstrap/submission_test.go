@@ -41,6 +41,7 @@ func (r *rig) submitted(verb, submission string, change func(*Config), args ...s
 }
 
 func TestDeploymentTurnsNodesOff(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 3)
 	r.setup.PublishedNamesExpr = "s: s.keep"
 	r.want(0, "apply")
@@ -79,6 +80,7 @@ func TestDeploymentTurnsNodesOff(t *testing.T) {
 }
 
 func TestDeploymentRefuses(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.setup.PublishedNamesExpr = "s: s.keep"
 	r.setup.Self = &tfhosts.SelfBackend{Node: "prod.app0"}

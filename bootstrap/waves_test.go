@@ -73,6 +73,7 @@ func plans(o outcome) int {
 // TestWavesRunInOrder: there is one build before the first wave, and one question. The
 // results and the record come at the end.
 func TestWavesRunInOrder(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	build, builds := r.build, 0
 	r.build = func(ids []string) (map[string]nix.BuildResult, error) { builds++; return build(ids) }
@@ -118,6 +119,7 @@ func TestWavesRunInOrder(t *testing.T) {
 
 // TestFailedWaveStopsLaterWaves: later waves are named in the error, and their hosts are not changed.
 func TestFailedWaveStopsLaterWaves(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
 	r.changeAll("second")
@@ -151,6 +153,7 @@ func TestFailedWaveStopsLaterWaves(t *testing.T) {
 
 // TestOnlyApplyUsesWaves: other verbs and --no-waves ignore the waves.
 func TestOnlyApplyUsesWaves(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	r.configure = func(c *Config) { c.NoWaves = true }
 	if out := r.want(0, "apply"); len(waveEvents(out)) != 0 || plans(out) != 1 {
@@ -170,6 +173,7 @@ func TestOnlyApplyUsesWaves(t *testing.T) {
 // TestWavesKeepTheUsersFlags: a limit applies to all waves, a -replace is done once, and nodes that
 // leave the graph come last.
 func TestWavesKeepTheUsersFlags(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
 	out := r.want(0, "apply", "-replace=prod.app3", "-replace=prod.app0", "-replace=prod.app1")
@@ -200,6 +204,7 @@ func TestWavesKeepTheUsersFlags(t *testing.T) {
 
 // TestInterruptBetweenWaves: no further deploy begins, and the remaining nodes get a verdict.
 func TestInterruptBetweenWaves(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	waves := 0
 	r.onEvent = func(e tfhosts.Event) {
@@ -236,6 +241,7 @@ func TestInterruptBetweenWaves(t *testing.T) {
 // TestStateChangesBetweenWaves: if new changes appear between the waves, tf-hosts asks again. A
 // stale plan is repeated.
 func TestStateChangesBetweenWaves(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
 	r.changeAll("second")
@@ -274,6 +280,7 @@ func TestStateChangesBetweenWaves(t *testing.T) {
 }
 
 func TestWavesAreChecked(t *testing.T) {
+	t.Parallel()
 	r := newWaveRig(t)
 	r.setup.Runner.Waves = append(r.setup.Runner.Waves, []string{"@cannary"})
 	for _, run := range []func() outcome{
@@ -299,6 +306,7 @@ func TestWavesAreChecked(t *testing.T) {
 
 // TestSecondCycleUsesWaves: cycle 1 always deploys the node of the backend.
 func TestSecondCycleUsesWaves(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 5)
 	inWaves(s)
 	fix := s.failing("prod.app3")

@@ -163,7 +163,9 @@ func (b *bed) wantEach(v tfhosts.Verdict, status tfhosts.Status, running, profil
 	if want := fmt.Sprintf("running %s, profile %s, default %s", running, profile, bootDefault); got != want {
 		b.t.Errorf("the host has\n %s, want\n %s", got, want)
 	}
-	if out, err := b.host.Shell(b.t.Context(), "ls /var/lib/tf-hosts/runs 2>/dev/null || true; systemctl list-units --plain --no-legend 'tf-hosts-prod*'"); err != nil || out != "" {
+	// The unit reports its result before systemd has stopped it.
+	const stopped = "for i in $(seq 300); do systemctl list-units --no-legend --state=deactivating 'tf-hosts-prod*' | grep -q . || break; sleep 0.1; done; "
+	if out, err := b.host.Shell(b.t.Context(), stopped+"ls /var/lib/tf-hosts/runs 2>/dev/null || true; systemctl list-units --plain --no-legend 'tf-hosts-prod*'"); err != nil || out != "" {
 		b.t.Errorf("the deploy left behind: %s, %v", out, err)
 	}
 }

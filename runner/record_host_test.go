@@ -25,7 +25,7 @@ func added(before, after []string) []string {
 
 // A deploy leaves only generations, garbage collector roots, a log, and files below /run. A killed
 // deployer also leaves its record, until the next run has read it.
-func TestNothingIsLeftBehind(t *testing.T) {
+func TestSlowNothingIsLeftBehind(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	before := b.listing()

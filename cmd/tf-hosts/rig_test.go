@@ -86,7 +86,7 @@ type rig struct {
 
 const (
 	testUser = "fleet"
-	// testPassword differs from the passwords of other packages, because TestKeysAndPasswordsLeak looks for it in all
+	// testPassword differs from the passwords of other packages, because TestSlowKeysAndPasswordsLeak looks for it in all
 	// processes of the machine.
 	testPassword = "the-backends-password-must-not-show"
 )

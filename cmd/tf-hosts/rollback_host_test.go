@@ -12,7 +12,7 @@ import (
 
 // A rollback activates the previous system and taints the node, so that the next apply deploys it
 // again. If the host refuses before it changes anything, the node is not tainted.
-func TestRollbackNode(t *testing.T) {
+func TestSlowRollbackNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "app", NetAdmin: true}}})
 	h := fleet.Hosts[0]

@@ -291,10 +291,10 @@ const onHosts = `journalctl --no-pager -o export 2>/dev/null | grep -aF -e MARK-
 grep -raFl -e MARK-of -e MARKof -e "$0" /etc /home /opt /root /run /srv /tmp /var --exclude=shadow --exclude=shadow- --exclude=tf-hosts-users.json |
 grep -vx -e /srv/secret -e /srv/template -e /srv/passed || :`
 
-// TestKeysAndPasswordsLeak searches for secrets after every verb and every type of
+// TestSlowKeysAndPasswordsLeak searches for secrets after every verb and every type of
 // step: in command lines, environments of child processes, output, the working
 // directory, plan files, the state, and on the hosts. The relay lets nobody else in.
-func TestKeysAndPasswordsLeak(t *testing.T) {
+func TestSlowKeysAndPasswordsLeak(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	deploy := []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoPassword, Password: sudoMark}}

@@ -53,7 +53,7 @@ func (f *front) answers(status int, header, value, body string) {
 
 // If the backend of a running fleet cannot be reached, BOOTSTRAP=1 never starts cycle 1: neither on
 // the machine that bootstrapped the fleet, nor on one with an empty working directory.
-func TestUnreachableBackendStartsNoSecondState(t *testing.T) {
+func TestSlowUnreachableBackendStartsNoSecondState(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})

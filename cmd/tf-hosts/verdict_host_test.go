@@ -44,7 +44,7 @@ func verdictKeys() []string {
 
 // The event and verdict.json have every field of a verdict. The same system stays degraded until its
 // units run. Then the host restarts for a new kernel.
-func TestVerdictOfADegradedNode(t *testing.T) {
+func TestSlowVerdictOfADegradedNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]

@@ -26,8 +26,8 @@ func TestUserOnEachHost(t *testing.T) {
 		if got := b.shell("id -Gn u-app"); got != "u-one u-two u-three" {
 			t.Errorf("groups = %q", got)
 		}
-		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "uid": int64(4322), "home": "/srv/u-app"}))
-		if got := b.shell("id -Gn u-app; ls -dn /home/u-app | awk '{ print $3 }'"); got != "u-one u-two u-three\n4321" && got != "u-one u-two u-three\n4322" {
+		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "uid": int64(3321), "home": "/srv/u-app"})) // useradd gives 4322 to other tests
+		if got := b.shell("id -Gn u-app; ls -dn /home/u-app | awk '{ print $3 }'"); got != "u-one u-two u-three\n4321" && got != "u-one u-two u-three\n3321" {
 			t.Errorf("after another ID and home directory: %q", got)
 		}
 		// Services have a home directory, too. A group of the same name can exist.
