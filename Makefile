@@ -20,7 +20,7 @@ BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
 SLOW := ^TestSlow|OnEachHost$$/^(bookworm|busybox)$$
 # Tests on real hosts often wait, so run more of them than there are cores. The longest packages come first.
 TEST := n=$$(($$(getconf _NPROCESSORS_ONLN) + 1)); TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$n -parallel $$((n + 1)) -timeout 45m
-PACKAGES := ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./...
+PACKAGES := ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./nix ./...
 
 help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -46,7 +46,8 @@ test: ## Test every feature; as root, also on real hosts
 	go vet ./...
 	@files=$$(git ls-files -co --exclude-standard '*.go' | xargs gofmt -l); \
 	if [ -n "$$files" ]; then echo "not formatted by gofmt: $$files" >&2; exit 1; fi
-	$(TEST) -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+	@# Several packages run their tests one at a time, so start more packages here.
+	$(TEST) -p $$((n + 2)) -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
 
 test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs, other distributions
 	@tools/deps tests

@@ -21,6 +21,7 @@ import (
 )
 
 func TestApplyDeploysOnlyWhatChanged(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 3)
 	r.want(2, "plan", "-detailed-exitcode")
 	first := r.want(0, "apply")
@@ -45,6 +46,7 @@ func TestApplyDeploysOnlyWhatChanged(t *testing.T) {
 }
 
 func TestFailedNodeIsTaintedAndOthersAreDeployed(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 3)
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		status := tfhosts.Deployed
@@ -76,6 +78,7 @@ func TestFailedNodeIsTaintedAndOthersAreDeployed(t *testing.T) {
 }
 
 func TestFailedBuildFailsOnlyItsNode(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.build = func(ids []string) (map[string]nix.BuildResult, error) {
 		return map[string]nix.BuildResult{ids[0]: {Err: errors.New("does not build")}, ids[1]: {Out: "/nix/store/x"}}, nil
@@ -97,6 +100,7 @@ func TestFailedBuildFailsOnlyItsNode(t *testing.T) {
 }
 
 func TestBuildHasATimeLimit(t *testing.T) {
+	t.Parallel()
 	for seconds, want := range map[int]string{0: "2h0m0s", 1: "1s"} {
 		synctest.Test(t, func(t *testing.T) {
 			cfg := &Config{Setup: &tfhosts.Setup{}, Hosts: &modelHosts{build: func(ctx context.Context, _ []string) (map[string]nix.BuildResult, error) {
@@ -113,6 +117,7 @@ func TestBuildHasATimeLimit(t *testing.T) {
 }
 
 func TestEvaluationErrorStopsThePlan(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.changeNode("prod.app1", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "" })
 	out := r.want(tfhosts.ExitFailed, "apply")
@@ -132,6 +137,7 @@ func TestEvaluationErrorStopsThePlan(t *testing.T) {
 }
 
 func TestSavedPlan(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.want(0, "plan", "-out=reviewed")
 	if _, err := os.Stat(filepath.Join(r.dir, "reviewed")); err != nil {
@@ -150,6 +156,7 @@ func TestSavedPlan(t *testing.T) {
 }
 
 func TestDestroyForgetsTheNodes(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.want(0, "apply")
 	if out := r.want(0, "destroy"); len(out.deployed) != 0 {
@@ -161,6 +168,7 @@ func TestDestroyForgetsTheNodes(t *testing.T) {
 }
 
 func TestInterruptDuringTheApply(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	var started atomic.Int32
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
@@ -191,6 +199,7 @@ func TestInterruptDuringTheApply(t *testing.T) {
 }
 
 func TestWorkingDirectoryHasOneWriter(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	r.want(0, "taint", "prod.app0")
@@ -223,6 +232,7 @@ func TestWorkingDirectoryHasOneWriter(t *testing.T) {
 }
 
 func TestBackendFailuresHaveTheirExitCodes(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.setup.Backend.Address = "http://127.0.0.1:1/state/test/graph"
 	r.want(tfhosts.ExitUnreachable, "apply")
@@ -230,6 +240,7 @@ func TestBackendFailuresHaveTheirExitCodes(t *testing.T) {
 }
 
 func TestRootsOfAppliedAndSupersededSystemsAreReleased(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	var released []string
 	r.release = func(paths []string) error { released = append(released, paths...); return nil }
@@ -270,6 +281,7 @@ func TestRootsOfAppliedAndSupersededSystemsAreReleased(t *testing.T) {
 }
 
 func TestRootsOfAPlanThatWasNotAppliedAreReleased(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	var released []string
 	r.release = func(paths []string) error { released = append(released, paths...); return nil }
@@ -314,6 +326,7 @@ func TestRootsOfAPlanThatWasNotAppliedAreReleased(t *testing.T) {
 
 // A plan was killed while it wrote which systems it had built, or is writing that now.
 func TestRootsAreReleasedBesideAnUnfinishedPlan(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	var released []string
 	r.release = func(paths []string) error { released = append(released, paths...); return nil }

@@ -60,6 +60,7 @@ func (r *rig) migrate(code int) outcome {
 }
 
 func TestStateWithoutAServer(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	r.withoutServer()
 	dir := state.LocalStore(r.workDir())
@@ -97,6 +98,7 @@ func TestStateWithoutAServer(t *testing.T) {
 
 // An apply is killed with its tofu. Nobody else can hold the lock, so no variable is needed.
 func TestLockOfADeadRunWithoutAServer(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
 	r.want(0, "apply")
@@ -112,6 +114,7 @@ func TestLockOfADeadRunWithoutAServer(t *testing.T) {
 }
 
 func TestPlanBesideAnApplyWithoutAServer(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
 	other := r.onMachine("") // the same working directory
@@ -126,6 +129,7 @@ func TestPlanBesideAnApplyWithoutAServer(t *testing.T) {
 
 // A state server was added to the setup, but the state was not moved there.
 func TestStateWasNotMovedToTheNewServer(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	addServer := r.withoutServer()
 	r.want(0, "apply")
@@ -166,6 +170,7 @@ func TestStateWasNotMovedToTheNewServer(t *testing.T) {
 }
 
 func TestNothingToMigrate(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()()
 	r.migrate(tfhosts.ExitFailed)
@@ -182,6 +187,7 @@ func TestNothingToMigrate(t *testing.T) {
 
 // Two people had a state each, and now a server has one of them.
 func TestServerHasAnotherState(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	other := r.onMachine("other-machine")
 	other.want(0, "apply")
@@ -216,6 +222,7 @@ func TestServerHasAnotherState(t *testing.T) {
 
 // A node that serves the state is added to a fleet that had no server.
 func TestBootstrapTakesTheStateOfThisMachine(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 2)
 	addServer := s.withoutServer()
 	s.want(0, "apply")
@@ -234,6 +241,7 @@ func TestBootstrapTakesTheStateOfThisMachine(t *testing.T) {
 }
 
 func TestSetupFileWasMoved(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
 	r.want(0, "apply")
@@ -259,6 +267,7 @@ func TestSetupFileWasMoved(t *testing.T) {
 }
 
 func TestGroupsWithoutAServer(t *testing.T) {
+	t.Parallel()
 	r := newGroupRig(t)
 	addServer := r.withoutServer()
 	if out := r.wantAll(0, "apply"); len(out.deployed) != 6 {
@@ -277,6 +286,7 @@ func TestGroupsWithoutAServer(t *testing.T) {
 
 // A copy of the project can take the state, and give it back.
 func TestStateMovesToACopyAndBack(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
 	r.want(0, "apply")

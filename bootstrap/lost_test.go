@@ -36,6 +36,7 @@ func newRigThatWentBack(t *testing.T) *rig {
 // A backend that has gone back to an older state is refused until the user decides what to do.
 // Releasing a lock is not such a decision.
 func TestForceUnlockKeepsALostStateLost(t *testing.T) {
+	t.Parallel()
 	r := newRigThatWentBack(t)
 	r.want(tfhosts.ExitLostState, "apply")
 	c, err := client.New(client.Config{Address: r.setup.Backend.Address})
@@ -56,6 +57,7 @@ func TestForceUnlockKeepsALostStateLost(t *testing.T) {
 // Our own server never reports "no state" for a state that it once had: it answers 410. The same
 // commands help as for any lost state.
 func TestAStateThatTheServerKnowsToBeLost(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	lose := func() {
@@ -103,6 +105,7 @@ func TestAStateThatTheServerKnowsToBeLost(t *testing.T) {
 
 // If the backend has another state, state-restore does not help. The command in the hint must.
 func TestHintOfAStateThatWentBack(t *testing.T) {
+	t.Parallel()
 	r := newRigThatWentBack(t)
 	hint := hintOf(r.want(tfhosts.ExitLostState, "apply").err)
 	_, push, ok := strings.Cut(hint, "tf-hosts state push ")
@@ -119,6 +122,7 @@ func TestHintOfAStateThatWentBack(t *testing.T) {
 // If a machine never saw a state at an address, and finds that of another fleet there, the address
 // is probably wrong.
 func TestHintOfAnotherFleetsState(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	r.work = "other-machine"
@@ -131,6 +135,7 @@ func TestHintOfAnotherFleetsState(t *testing.T) {
 // A bootstrap from another machine, while the state server is down, starts it and finds
 // the fleet's state there.
 func TestBootstrapBesideAServerThatWasDown(t *testing.T) {
+	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	s.host.Stop()
@@ -148,6 +153,7 @@ func TestBootstrapBesideAServerThatWasDown(t *testing.T) {
 // The first apply of a setup is interrupted before it deploys anything. Nothing is
 // stored at the address, which may be mistyped.
 func TestInterruptedFirstApplyStoresNoState(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	// The run is interrupted at the second LOCK, which belongs to the apply.
 	r.host.Fault(foreigntest.Lock, foreigntest.Fault{}, foreigntest.Fault{After: r.interruptTofu})

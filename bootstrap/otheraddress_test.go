@@ -25,6 +25,7 @@ func (r *rig) stored(address string) []byte {
 // The state path has a typing error. Nothing is deployed or stored there, and a script
 // that plans does not get the exit code for changes.
 func TestMistypedStatePathDeploysNothing(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	usual := r.setup.Backend.Address
 	r.want(0, "apply")
@@ -66,6 +67,7 @@ func TestMistypedStatePathDeploysNothing(t *testing.T) {
 // The state is moved to another address with OpenTofu's own commands, and the fleet is
 // destroyed and deployed again there.
 func TestStateMovedToAnotherAddress(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	moved := filepath.Join(r.dir, "moved.tfstate")
@@ -85,6 +87,7 @@ func TestStateMovedToAnotherAddress(t *testing.T) {
 
 // A node is moved from one group to another. Each group has its own state.
 func TestNodeMovedToAnotherGroup(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 2)
 	for name, group := range map[string]string{"prod.app0": "one", "prod.app1": "one"} {
 		r.changeNode(name, func(n *tfhosts.SetupNode) { n.Group = group })
@@ -97,6 +100,7 @@ func TestNodeMovedToAnotherGroup(t *testing.T) {
 // A plan over a lost state wants to create everything. A script that checks the exit
 // code must not mistake that for changes.
 func TestScriptPlansOverALostState(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	if err := os.RemoveAll(filepath.Join(r.statesDir(), "prod", "fleet")); err != nil {

@@ -87,6 +87,7 @@ func (r *rig) circuits(t *testing.T, text string) {
 // TestStateCannotInstallAProvider: another user of the project adds a resource to the state
 // whose provider no configuration names.
 func TestStateCannotInstallAProvider(t *testing.T) {
+	t.Parallel()
 	const evil = "registry.opentofu.org/evil/evil"
 	for _, encrypted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("encrypted=%v", encrypted), func(t *testing.T) {
@@ -150,6 +151,7 @@ func TestStateCannotInstallAProvider(t *testing.T) {
 // TestTwoRunnersUseOneProviderVersion: the second runner has never seen the setup, and by then the
 // registry has a newer version.
 func TestTwoRunnersUseOneProviderVersion(t *testing.T) {
+	t.Parallel()
 	const pinned = "registry.opentofu.org/example/pinned"
 	r, g := newRig(t, 1), newRegistry(t)
 	g.add(pinned, "1.0.0")
@@ -211,6 +213,7 @@ func gitModule(t *testing.T) string {
 // OpenTofu reads the files of a module again and again. If another run replaces them meanwhile, a plan can miss some, and
 // remove what they define.
 func TestUpgradeDuringAnApply(t *testing.T) {
+	t.Parallel()
 	r := newRig(t, 1)
 	r.circuits(t, "module \"m\" {\n  source = \"git::file://"+gitModule(t)+"\"\n}\n")
 	waits, upgraded := make(chan struct{}), make(chan outcome, 1)

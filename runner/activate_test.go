@@ -12,7 +12,7 @@ import (
 
 // After an update of nixpkgs, dbus-broker replaces dbus, which needs a reboot. NixOS refuses to
 // activate such a system, but boots it.
-func TestInhibitorStopsTheFleet(t *testing.T) {
+func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	dbus := func(name, implementation string) *fleettest.Closure {
@@ -56,7 +56,7 @@ func TestInhibitorStopsTheFleet(t *testing.T) {
 	b.want(b.deploy(runner.Request{Built: older.Out}), tfhosts.Deployed, older.Out)
 }
 
-func TestSwitchThatFails(t *testing.T) {
+func TestSlowSwitchThatFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	first := b.closure(fleettest.ClosureSpec{Name: "first", Marker: "first"})
@@ -171,7 +171,7 @@ func TestBootDefaultComesFromTheBootLoader(t *testing.T) {
 }
 
 // Somebody runs nixos-rebuild on the host, which holds the lock of NixOS.
-func TestSwitchByHandIsUnderWay(t *testing.T) {
+func TestSlowSwitchByHandIsUnderWay(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -207,7 +207,7 @@ func TestHostWithoutSystemd(t *testing.T) {
 }
 
 // The host went back, but sshd stays down. The connection that reports this is an old one.
-func TestRolledBackAndNobodyCanLogIn(t *testing.T) {
+func TestSlowRolledBackAndNobodyCanLogIn(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

@@ -10,7 +10,7 @@ import (
 
 // A system that takes the network down is rolled back by the host itself, which is reachable again.
 // Each apply tries again, until the setup has a system that works.
-func TestActivationTakesTheNetworkDownForGood(t *testing.T) {
+func TestSlowActivationTakesTheNetworkDownForGood(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{NetAdmin: true}}})
 	h := fleet.Hosts[0]

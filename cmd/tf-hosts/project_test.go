@@ -162,7 +162,7 @@ func TestProjectMeansTheSameAsUnderTofu(t *testing.T) {
 	}
 }
 
-func TestEveryVerbGetsTheEncryptionBlock(t *testing.T) {
+func TestSlowEveryVerbGetsTheEncryptionBlock(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, readFile(t, "testdata/projects/encryption.txtar"))
 	for _, command := range []string{

@@ -54,7 +54,7 @@ func TestSlowBackendNodeIsRedeployedMidApply(t *testing.T) {
 }
 
 // tf-hosts is killed, but not OpenTofu. The next run first serves that OpenTofu until it ends.
-func TestKilledWhileTofuKeepsRunning(t *testing.T) {
+func TestSlowKilledWhileTofuKeepsRunning(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	r := newRig(t, fleet)
