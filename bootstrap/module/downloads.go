@@ -55,6 +55,8 @@ type downloads struct {
 	// installed are the modules that OpenTofu has downloaded or accepted in this run, and missing the keys of the others.
 	installed manifest
 	missing   []string
+	// fresh are the keys of the modules that this run has downloaded.
+	fresh []string
 }
 
 // installDir is the TF_DATA_DIR of an installation. With the user's own, OpenTofu would contact the backend that is
@@ -99,6 +101,7 @@ func (d *downloads) install(current manifest) (found bool, err error) {
 		case absent == nil && (missing || isNew): // OpenTofu may not have looked at the others
 			d.installed[key], found = r, found || missing
 			if isNew {
+				d.fresh = append(d.fresh, key)
 				err = errors.Join(err, durable.SyncTree(filepath.Join(shared, "modules", key)))
 			}
 		}
@@ -110,6 +113,19 @@ func (d *downloads) install(current manifest) (found bool, err error) {
 		return true, nil
 	}
 	return false, refused
+}
+
+// reject makes the next run download the fresh modules again, because they may be the reason for an error. It returns
+// that error.
+func (d *downloads) reject(reason error) error {
+	if len(d.fresh) == 0 {
+		return reason
+	}
+	all, _ := d.read()
+	for _, key := range d.fresh {
+		delete(all, key)
+	}
+	return errors.Join(reason, all.write(d.inDir(d.Downloads), false))
 }
 
 // read returns the modules in Downloads. It returns none if their installation did not finish: a plan with half a module

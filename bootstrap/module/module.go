@@ -119,10 +119,10 @@ func (t *Tree) Write(root *circuit.Program) error {
 		}
 		m := &called{program: root}
 		if _, err := t.prepare(m); err != nil {
-			return err
+			return t.downloads.reject(err)
 		}
 		if err := t.compile(m); err != nil {
-			return err
+			return t.downloads.reject(err)
 		}
 		if err := t.save(); err != nil {
 			return fmt.Errorf("writing the circuits: %w", err)

@@ -159,6 +159,9 @@ func TestDownloadedModules(t *testing.T) {
 		}
 	}
 	write(t, root, map[string]string{"main.tf": call("other", "git::file://"+broken)})
+	if _, _, _, err := writeTree(t, root, cache, false); err == nil {
+		t.Error("the broken module was accepted")
+	}
 	commit(t, broken, "v2", map[string]string{"variables.tf": fmt.Sprintf(ready, "fixed")})
 	want("after the error was fixed", 1, false, "module.other fixed")
 }
