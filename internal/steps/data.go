@@ -124,14 +124,15 @@ func parseFileData(_ *Step, out string) Reading {
 	if out == "-" {
 		return Reading{Values: Values{"exists": false}}
 	}
-	line, content, _ := strings.Cut(out, "\n")
-	words := strings.SplitN(line, " ", 5) // the name of a group can contain spaces
-	if len(words) != 5 || words[0] == "" {
+	facts, encoded, _ := strings.Cut(out, "\n")
+	words := strings.SplitN(facts, " ", 4) // the name of a group can contain spaces
+	content, err := parseContent(encoded)
+	if len(words) != 4 || err != nil {
 		return Reading{Err: errAnswer}
 	}
-	values := Values{"exists": true, "size": int64(len(content)), "mode": fourDigits(words[2]), "owner": words[3], "group": words[4], "sha256": words[0]}
-	if utf8.ValidString(content) {
-		values["content"] = content
+	values := Values{"exists": true, "size": int64(len(content)), "mode": fourDigits(words[1]), "owner": words[2], "group": words[3], "sha256": sumOf(content)}
+	if utf8.Valid(content) {
+		values["content"] = string(content)
 	}
 	return Reading{Exists: true, Values: values}
 }

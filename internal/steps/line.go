@@ -145,9 +145,6 @@ func parseLine(s *Step, out string) Reading {
 	if out == "-" {
 		return Reading{Values: Values{"present": false}}
 	}
-	if what, obstacle := strings.CutPrefix(out, "x "); obstacle {
-		return Reading{Err: fmt.Errorf("the path is %s", what)}
-	}
 	content, err := parseContent(out)
 	if err != nil {
 		return Reading{Err: err}

@@ -28,8 +28,9 @@ type query struct {
 }
 
 // each returns the observe of a type whose steps are read one by one. script defines the shell function look. It gets the
-// arguments that ask returns, or by default the target of the step, and parse makes a reading of its output. If the step
-// cannot be read, look prints "r " and the reason.
+// arguments that ask returns, or by default the target of the step, and parse makes a reading of its output. If anything
+// cannot be read, look calls the shell function unreadable, which prints a line with "r " and the reason. parse is then not
+// called, so that no type can take "cannot read" for "absent". For that, look must encode any text of a file.
 func each(script string, ask func(s *Step) []string, parse func(s *Step, out string) Reading) func(steps []*Step) query {
 	return func(steps []*Step) query {
 		end := rand.Text()
@@ -72,8 +73,8 @@ func readingsOf(steps []*Step, answers []string, parse func(s *Step, out string)
 	readings := make([]Reading, len(steps))
 	for i, s := range steps {
 		out := strings.TrimSuffix(answers[i], "\n")
-		if line, _, _ := strings.Cut(out, "\n"); strings.HasPrefix(line, "r ") {
-			readings[i].Err = errors.New(line[2:])
+		if err := unreadableIn(out); err != nil {
+			readings[i].Err = err
 		} else if readings[i] = parse(s, out); errors.Is(readings[i].Err, errAnswer) {
 			return nil, errAnswer
 		}
@@ -81,18 +82,30 @@ func readingsOf(steps []*Step, answers []string, parse func(s *Step, out string)
 	return readings, nil
 }
 
-// parseExists is for a script that prints 1 if the target is on the host as wanted, and 0 otherwise.
-func parseExists(_ *Step, out string) Reading { return Reading{Exists: out == "1"} }
-
-// parseContent returns the text that the shell function content printed, or nil if there is no regular file.
-func parseContent(line string) ([]byte, error) {
-	kind, rest, _ := strings.Cut(line, " ")
-	switch kind {
-	case "-", "x":
-		return nil, nil
-	case "r":
-		return nil, errors.New(rest)
+// unreadableIn returns the first reason that the shell function unreadable printed, or nil.
+func unreadableIn(out string) error {
+	_, rest, found := strings.Cut("\n"+out, "\nr ")
+	if !found {
+		return nil
 	}
+	reason, _, _ := strings.Cut(rest, "\n")
+	return errors.New(reason)
+}
+
+// parseExists is for a script that prints 1 if the target is on the host as wanted, and 0 if it is not.
+func parseExists(_ *Step, out string) Reading {
+	if out != "0" && out != "1" {
+		return Reading{Err: errAnswer}
+	}
+	return Reading{Exists: out == "1"}
+}
+
+// parseContent returns the text that the shell function content printed. It is nil only if nothing is at the path.
+func parseContent(line string) ([]byte, error) {
+	if err := unreadableIn(line); err != nil || line == "-" {
+		return nil, err
+	}
+	kind, rest, _ := strings.Cut(line, " ")
 	text, err := base64.StdEncoding.DecodeString(rest)
 	if err != nil || kind != "f" {
 		return nil, errAnswer

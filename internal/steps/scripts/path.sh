@@ -41,7 +41,7 @@ walk() {
 	if [ -n "$sure" ]; then
 		at=$1 other= public=
 		cd -P "$1/" 2>/dev/null && return
-		[ -e "$1/" ] || return 1
+		! missing "$1" || return 1
 	fi
 	at= left=$1/ hops=0
 	while [ -n "$left" ]; do
@@ -98,7 +98,11 @@ judge() {
 	while [ $# -gt 0 ]; do
 		case $1 in
 		4???) ;;
-		missing) return 1 ;;
+		missing)
+			! missing "$up" || return 1
+			why="$up cannot be reached by this login"
+			return 2
+			;;
 		a???) why="$up is a symbolic link, and ${other:-another program} can change it"; return 2 ;;
 		*) why="$up is not a directory"; return 2 ;;
 		esac
@@ -176,26 +180,40 @@ locate_or_report() {
 }
 # exists reports whether anything is at the path $1, even a link that leads nowhere.
 exists() { [ -e "$1" ] || [ -L "$1" ]; }
-# content prints one line: "f" and the text of the file $1 in base64, "-" if nothing is there, "x" and what else is there,
-# or "r" and why the path is refused or cannot be read. With $2, a link is followed. $3 is the largest size, by default 4 MiB.
+# missing reports whether it is certain that nothing is at the absolute path $1. In a directory that the login cannot
+# search, a path neither exists nor is missing.
+missing() {
+	! exists "$1" || return 1
+	case $1 in */*) set -- "${1%/*}" ;; *) return 0 ;; esac
+	if [ -d "$1/" ]; then [ -x "$1/" ]; else exists "$1" || missing "$1"; fi
+}
+# presence prints 1 if anything is at the absolute path $1, and 0 if nothing is.
+presence() {
+	if exists "$1"; then echo 1
+	elif missing "$1"; then echo 0
+	else unreadable "$1 cannot be reached by this login"
+	fi
+}
+# content prints one line: "f" and the text of the file $1 in base64, or "-" if nothing is there. Anything else is
+# unreadable: a link, a directory, or a file of more than $3 bytes, by default 4 MiB. With $2, a link is followed.
 content() {
 	locate_or_report "$1" "$2" || return 0
 	if ! exists "./$base"; then echo -
-	elif [ -L "./$base" ]; then echo "x a symbolic link"
-	elif [ -d "./$base" ]; then echo "x a directory"
-	elif [ ! -f "./$base" ]; then echo "x something that is not a regular file"
+	elif [ -L "./$base" ]; then unreadable "$at/$base is a symbolic link"
+	elif [ -d "./$base" ]; then unreadable "$at/$base is a directory"
+	elif [ ! -f "./$base" ]; then unreadable "$at/$base is not a regular file"
 	elif [ -z "$other" ]; then encoded "$3"
-	else (encoded "$3") || echo "r $at/$base does not open" # open_file can end the shell here
+	else (encoded "$3") || unreadable "$at/$base does not open" # open_file can end the shell here
 	fi
 }
 # encoded prints the line of content for the regular file ./$base.
 encoded() {
+	local size text
 	if ! open_file; then refused
-	elif [ "$(wc -c </proc/self/fd/8)" -gt "${1:-4194304}" ]; then echo "x a file of more than $((${1:-4194304} / 1048576)) MiB"
-	else
-		printf 'f '
-		base64 <&8 | tr -d '\n'
-		echo
+	elif ! size=$(stat -L -c %s /proc/self/fd/8); then unreadable "stat failed for $at/$base"
+	elif [ "$size" -gt "${1:-4194304}" ]; then unreadable "$at/$base is a file of more than $((${1:-4194304} / 1048576)) MiB"
+	elif text=$(base64 <&8) && text=$(printf %s "$text" | tr -d '\n'); then printf 'f %s\n' "$text"
+	else unreadable "reading $at/$base failed"
 	fi
 }
 # makedir creates the directory $1, and those above it that are missing, with the mode $2. A new
@@ -279,8 +297,10 @@ open_old() {
 	open_file || fail "$why"
 	old=/proc/self/fd/8
 }
-# refused prints the reason why a path is refused, in the form of locate_or_report.
-refused() { printf 'r %s\n' "$(printf %s "$why" | tr '\n' '?')"; }
+# unreadable prints the reason $1 why a step cannot be read. All other output for that step is then ignored.
+unreadable() { printf 'r %s\n' "$(printf %s "$1" | tr '\n' '?')"; }
+# refused is unreadable for a path that one of these functions has refused.
+refused() { unreadable "$why"; }
 # open_new makes the empty file $new beside ./$base, open for writing as descriptor 9, which only
 # this login can read. A script that has two at once gives one of them the name $1.
 open_new() {
