@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,7 +23,6 @@ type Conn struct {
 	client   *ssh.Client
 	wire     *wire
 	jump     bool // it is shared by the hosts behind a jump host
-	offered  []ssh.PublicKey
 
 	deadAfter, keepAlive time.Duration
 
@@ -63,11 +61,6 @@ func (c *Conn) Target() Target { return c.target }
 
 // Settings returns the settings of the connection.
 func (c *Conn) Settings() Settings { return c.settings }
-
-// Offered reports whether the login used this public key, or could have used it: "ssh-ed25519 AAAA…".
-func (c *Conn) Offered(key string) bool {
-	return slices.ContainsFunc(c.offered, func(k ssh.PublicKey) bool { return pinText(k) == key })
-}
 
 // Done is closed when the connection has ended.
 func (c *Conn) Done() <-chan struct{} { return c.ended }

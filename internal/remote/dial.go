@@ -100,11 +100,7 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 		Auth: keys.methods(), HostKeyCallback: host.check, HostKeyAlgorithms: host.algorithms,
 	}, keys.close) // an agent may wait for a person
 	if err == nil {
-		c := newConn(p, r, client, link)
-		for _, s := range keys.signers {
-			c.offered = append(c.offered, plainKey(s.PublicKey()))
-		}
-		return c, nil
+		return newConn(p, r, client, link), nil
 	}
 	_ = link.Close()
 	var mismatch *ssh.AlgorithmNegotiationError

@@ -3,9 +3,6 @@ package steps
 import (
 	"context"
 	"encoding/base64"
-	"encoding/binary"
-	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -16,11 +13,11 @@ func authorizedKeyType() *Type {
 	return &Type{
 		Name: "authorized_key",
 		Doc: "An SSH key that can log in as a user: a line in ~/.ssh/authorized_keys. Other keys in the file stay as they are. " +
-			"A different comment does not count as a change. If you remove the step of the key that tf-hosts logs in with, the key stays on the host.",
+			"A different comment does not count as a change.",
 		Attributes: []Attribute{
 			{Name: "user", Type: String, Required: true, Identity: true, check: checkAccount, Doc: "The user, who must exist."},
 			{Name: "key", Type: String, Required: true, same: sameKeys, check: checkKeys, Doc: `The public key, for example file("ada.pub"). Options before the key, such as from="192.0.2.1", replace those in the file. If you set no options, those in the file stay. If you change the key, the new one replaces the old one in a single write.`},
-			stateAttribute("absent removes the key."),
+			stateAttribute("absent removes the key, also where it is listed as a certificate authority."),
 			{Name: "exclusive", Type: Bool, Default: false, Doc: "Remove all other keys of the user. key can then contain several keys, one on each line, and on_remove can only be forget. If tf-hosts logs in as this user, include its key."},
 			deletedByDefault("removes the key"),
 		},
@@ -39,7 +36,7 @@ func authorizedKeyType() *Type {
 				args["on_remove"] = ForgetTarget
 			}
 		},
-		lock: func(args Values) string { return "authorized_key " + args.Text("user") },
+		lock: func(Values) string { return "authorized_key" }, // users can share a file
 		claims: func(args Values) []circuit.Claim {
 			all := []circuit.Claim{{Key: "the SSH keys of " + args.Text("user"), Shared: !args.Flag("exclusive")}}
 			if key := keyTarget(args); key != "" {
@@ -52,88 +49,22 @@ func authorizedKeyType() *Type {
 			// Even if the new key is already in the file, the old one still has to be removed.
 			return Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("key"), Act: len(replacedKeys(s.Args, s.Prior)) > 0}, nil
 		},
-		observe: each(readKeys, func(s *Step) []string { return []string{s.Args.Text("user")} }, parseKeysOfUser),
-		apply:   applyKeys,
-		remove: func(s *Step, _ string) change {
-			key, ok := parseKey(strings.TrimSpace(s.Args.Text("key")))
-			if !ok || s.Args.Flag("exclusive") {
+		observe: each(readKeys, func(s *Step) []string {
+			return []string{s.Args.Text("user"), flag(s.Args.Flag("exclusive"), "x")}
+		}, parseKeysOfUser),
+		apply: applyKeys,
+		removeRead: func(s *Step, before Reading) change {
+			if !before.Exists || s.Args.Flag("exclusive") {
 				return change{script: ":"}
 			}
-			return change{script: removeKey, args: append([]string{s.Args.Text("user")}, strings.Fields(key.id)...)}
-		},
-		mustStay: func(h *Host, s *Step) string {
-			if h.logsInWith(s.Args.Text("user"), s.Args.Text("key")) {
-				return "tf-hosts logs in with this key; to remove it, delete it by hand"
-			}
-			return ""
+			return changeKeys(s, before.keyFiles, nil, Delete)
 		},
 	}
-}
-
-// publicKey is a line of authorized_keys.
-type publicKey struct {
-	options string // sorted
-	id      string // type and data, or the whole line if it is not a key
-	line    string
-}
-
-// parseKeys returns the keys in a text. Empty lines and comments are left out.
-func parseKeys(text string) []publicKey {
-	var keys []publicKey
-	for _, line := range contentLines(text) {
-		key, _ := parseKey(line)
-		keys = append(keys, key)
-	}
-	return keys
-}
-
-func parseKey(line string) (key publicKey, ok bool) {
-	word := func(text string) (first, rest string) { return cutOutsideQuotes(strings.TrimLeft(text, " \t"), " \t") }
-	options := ""
-	kind, rest := word(line)
-	if !isKeyType(kind) { // options come first
-		options = kind
-		kind, rest = word(rest)
-	}
-	data, _ := word(rest)
-	decoded, err := base64.StdEncoding.DecodeString(data)
-	// The data begins with the type again.
-	if n := len(kind); err != nil || !isKeyType(kind) || len(decoded) < 4+n || int(binary.BigEndian.Uint32(decoded)) != n || string(decoded[4:4+n]) != kind {
-		return publicKey{id: line, line: line}, false
-	}
-	var all []string
-	for options != "" {
-		var one string
-		one, options = cutOutsideQuotes(options, ",")
-		all = append(all, one)
-	}
-	slices.Sort(all)
-	return publicKey{options: strings.Join(all, ","), id: kind + " " + data, line: line}, true
-}
-
-func isKeyType(s string) bool {
-	return regexp.MustCompile(`^(ssh|ecdsa|sk-ssh|sk-ecdsa)-[a-z0-9@.-]+$`).MatchString(s)
-}
-
-// cutOutsideQuotes cuts s at the first of these characters that is not in double quotes.
-func cutOutsideQuotes(s, at string) (before, after string) {
-	quoted := false
-	for i := 0; i < len(s); i++ {
-		switch {
-		case s[i] == '\\' && i+1 < len(s) && s[i+1] == '"':
-			i++
-		case s[i] == '"':
-			quoted = !quoted
-		case !quoted && strings.IndexByte(at, s[i]) >= 0:
-			return s[:i], s[i+1:]
-		}
-	}
-	return s, ""
 }
 
 // accepts reports whether a line of the file is as wanted.
 func (k publicKey) accepts(got publicKey) bool {
-	return k.id == got.id && (k.options == "" || k.options == got.options)
+	return k.id == got.id && got.usable == got.line && (k.options == "" || k.options == got.options)
 }
 
 // sameKeys reports whether both texts have the same keys, with the options that are wanted.
@@ -150,18 +81,21 @@ func sameKeys(want, got string) bool {
 }
 
 func checkKeys(v any) string {
-	text := strings.TrimSpace(v.(string))
-	if text == "" {
+	if strings.TrimSpace(v.(string)) == "" {
 		return "must be a public key"
 	}
-	for _, line := range contentLines(text) {
-		if _, ok := parseKey(line); ok {
-			continue
-		}
-		if strings.Contains(line, "PRIVATE KEY") {
+	for _, key := range parseKeys(v.(string)) {
+		switch {
+		case key.usable == key.line:
+		case key.usable != "":
+			return "has a form that not every sshd accepts; write it as " + key.usable
+		case key.options != "":
+			return "has options that sshd does not accept; see AUTHORIZED_KEYS FILE FORMAT in sshd(8)"
+		case strings.Contains(key.line, "PRIVATE KEY"):
 			return "is a private key; use the public key, whose file ends with .pub"
+		default:
+			return `is not a public key; it should look like "ssh-ed25519 AAAA… ada"`
 		}
-		return `is not a public key; it should look like "ssh-ed25519 AAAA… ada"`
 	}
 	return ""
 }
@@ -198,30 +132,48 @@ func parseKeySubject(subject string) (Values, bool) {
 
 // Reading
 
-var readKeys = entryFunction + loadScript("authorizedkey/read.sh")
+var readKeys = entryFunction + loadScript("authorizedkey/files.sh") + loadScript("authorizedkey/read.sh")
 
-func parseKeysOfUser(s *Step, out string) Reading {
-	content, err := parseContent(out)
-	if err != nil {
-		return Reading{Err: err}
-	}
-	return findKeys(content, s.Args)
+// keyFile is a file where sshd looks for the keys of a user. It does not have to exist.
+type keyFile struct {
+	path, content string
+	// unread is set for a link or a large file, which a step with exclusive replaces.
+	unread bool
 }
 
-// findKeys returns the reading of the keys that a step manages in a file with this content.
-func findKeys(content []byte, args Values) Reading {
-	wanted := parseKeys(args.Text("key"))
+func parseKeysOfUser(s *Step, out string) Reading {
+	r := Reading{Values: Values{"state": "absent"}}
+	wanted := parseKeys(s.Args.Text("key"))
 	var found []string
-	for _, got := range parseKeys(string(content)) {
-		if args.Flag("exclusive") || slices.ContainsFunc(wanted, func(w publicKey) bool { return w.id == got.id }) {
-			found = append(found, got.line)
+	for lines := strings.Split(out, "\n"); out != "-" && out != "" && len(lines) > 0; lines = lines[2:] {
+		content, err := parseContent(lines[0])
+		if len(lines) < 2 || err != nil && lines[0] != "x" {
+			return Reading{Err: errAnswer}
+		}
+		file := keyFile{path: lines[1], content: string(content), unread: err != nil}
+		if slices.Contains(r.keyFiles, file) { // two links to one file
+			continue
+		}
+		r.keyFiles = append(r.keyFiles, file)
+		if file.unread {
+			found = append(found, "(any keys in "+file.path+", which is a link or too large)")
+		}
+		for _, got := range parseKeys(file.content) {
+			if s.Args.Flag("exclusive") || indexOfKey(wanted, got, s.Args.IsAbsent()) >= 0 {
+				found = append(found, got.line)
+			}
 		}
 	}
-	r := Reading{Exists: len(found) > 0, Content: content, Values: Values{"state": "absent"}}
-	if r.Exists {
-		r.Values = Values{"state": "present", "key": strings.Join(found, "\n")}
+	if r.Exists = len(found) > 0; r.Exists {
+		r.Values = Values{"state": "present", "key": strings.ToValidUTF8(strings.Join(found, "\n"), "?")}
 	}
 	return r
+}
+
+// indexOfKey returns which of the keys a line has, or -1. A revoked key must not stay as an authority either, because its
+// owner could sign a certificate with it.
+func indexOfKey(keys []publicKey, line publicKey, revoked bool) int {
+	return slices.IndexFunc(keys, func(k publicKey) bool { return line.id == k.id || revoked && line.id == certAuthority+" "+k.id })
 }
 
 // Writing
@@ -232,61 +184,72 @@ func replacedKeys(args, prior Values) []publicKey {
 		return nil
 	}
 	wanted := parseKeys(args.Text("key"))
-	return slices.DeleteFunc(parseKeys(prior.Text("key")), func(old publicKey) bool {
-		return slices.ContainsFunc(wanted, func(w publicKey) bool { return w.id == old.id })
-	})
+	return slices.DeleteFunc(parseKeys(prior.Text("key")), func(old publicKey) bool { return indexOfKey(wanted, old, false) >= 0 })
 }
 
-// editKeys returns the content of the file after the change. It removes the replaced keys.
-func editKeys(content string, args Values, replaced []publicKey, action Action) string {
+// editKeys returns the contents of the files after the change. It removes the replaced keys, and adds missing ones to the
+// first file.
+func editKeys(files []keyFile, args Values, replaced []publicKey, action Action) []string {
 	wanted := parseKeys(args.Text("key"))
-	var b strings.Builder
 	written := map[string]bool{}
-	put := func(line string) { b.WriteString(strings.TrimRight(line, "\r\n") + "\n") }
-	for line := range strings.Lines(content) {
+	edit := func(line string) string {
 		keys := parseKeys(line)
 		if len(keys) == 0 {
-			put(line) // a comment
-			continue
+			return line // a comment
 		}
 		got := keys[0]
-		is := func(k publicKey) bool { return k.id == got.id }
-		switch i := slices.IndexFunc(wanted, is); {
-		case i >= 0 && action == Delete:
-		case i >= 0 && wanted[i].options == "":
-			written[got.id] = true
-			put(line)
-		case i >= 0: // sshd would accept any line with the key
-			if !written[got.id] {
-				put(wanted[i].line)
-			}
-			written[got.id] = true
-		case args.Flag("exclusive"), slices.ContainsFunc(replaced, is):
+		i := indexOfKey(wanted, got, args.IsAbsent())
+		switch {
+		case i < 0 && !args.Flag("exclusive") && indexOfKey(replaced, got, false) < 0:
+			return line
+		case i < 0, action == Delete:
+			return ""
+		case wanted[i].accepts(got):
+		case wanted[i].options == "" && got.usable != "":
+			line = got.usable + "\n"
+		case written[got.id]: // sshd would accept any line with the key
+			return ""
 		default:
-			put(line)
+			line = wanted[i].line + "\n"
 		}
+		written[got.id] = true
+		return line
+	}
+	contents := make([]string, len(files))
+	for i, file := range files {
+		var b strings.Builder
+		for line := range strings.Lines(file.content) {
+			b.WriteString(edit(line))
+		}
+		contents[i] = b.String()
 	}
 	for _, w := range wanted {
-		if action != Delete && !written[w.id] {
+		if action != Delete && !written[w.id] && len(files) > 0 {
 			written[w.id] = true
-			put(w.line)
+			contents[0] += flag(contents[0] != "" && !strings.HasSuffix(contents[0], "\n"), "\n") + w.line + "\n"
 		}
 	}
-	return b.String()
+	return contents
 }
 
-// logsInWith reports whether one of the keys of a user is that of the connection. Without it, tf-hosts could not log in
-// again.
-func (h *Host) logsInWith(user, keys string) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.conn != nil && h.conn.Settings().User == user && slices.ContainsFunc(parseKeys(keys), func(k publicKey) bool { return h.conn.Offered(k.id) })
-}
+var writeKeys = entryFunction + loadScript("authorizedkey/write.sh")
 
-var (
-	openKeys  = entryFunction + loadScript("authorizedkey/home.sh")
-	writeKeys = openKeys + loadScript("authorizedkey/write.sh")
-)
+// changeKeys returns the script that writes the files whose content changes. The file that gets new keys is first.
+func changeKeys(s *Step, files []keyFile, replaced []publicKey, action Action) change {
+	if i := slices.IndexFunc(files, func(f keyFile) bool { return strings.HasSuffix(f.path, "/.ssh/authorized_keys") }); i > 0 {
+		files = slices.Concat(files[i:], files[:i])
+	}
+	c := change{script: writeKeys, args: []string{s.Args.Text("user")}}
+	for i, content := range editKeys(files, s.Args, replaced, action) {
+		if old := files[i]; old.unread || content != old.content {
+			c.args = append(c.args, old.path, flag(!old.unread, sumOf(old.content)), base64.StdEncoding.EncodeToString([]byte(content)))
+		}
+	}
+	if len(files) > 0 && len(c.args) == 1 { // the replaced key is already gone
+		c.script = "receipt\n"
+	}
+	return c
+}
 
 func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan) (*Reading, error) {
 	replaced, end := replacedKeys(s.Args, s.Prior), ""
@@ -304,13 +267,7 @@ func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan)
 			}
 		}
 	}
-	content := editKeys(string(before.Content), s.Args, replaced, plan.Action)
-	if user := s.Args.Text("user"); h.logsInWith(user, string(before.Content)) && !h.logsInWith(user, content) {
-		return nil, fmt.Errorf("the SSH keys of %q on %q: this would remove the key that tf-hosts logs in with; add that key, or log in with another one", user, h.cfg.Name)
-	}
-	return h.change(ctx, s, string(plan.Action), change{
-		script: writeKeys + end, input: strings.NewReader(content), args: []string{s.Args.Text("user"), sumOf(before.Content)},
-	})
+	c := changeKeys(s, before.keyFiles, replaced, plan.Action)
+	c.script += end
+	return h.change(ctx, s, string(plan.Action), c)
 }
-
-var removeKey = openKeys + loadScript("authorizedkey/remove.sh")

@@ -30,8 +30,8 @@ func TestHostUserFillsTheMemoryWithHerKeys(t *testing.T) {
 	if size > 1000 {
 		t.Errorf("the answer has %d bytes", size)
 	}
-	if readings[0].Exists || readings[0].Err != nil {
-		t.Errorf("%v; want a user without keys, whose file the next apply replaces", readings)
+	if readings[0].Err == nil {
+		t.Errorf("%v; want an error", readings)
 	}
 }
 
@@ -46,6 +46,8 @@ func TestKeysThatMeanTheSame(t *testing.T) {
 		{adaKey + " ada\n", adaKey + " ada", true},
 		{adaKey + " ada", adaKey + "\t", true},
 		{adaKey, graceKey, false},
+		{adaKey, "Cert-Authority " + adaKey, false},
+		{"pty,restrict " + adaKey, "restrict,pty " + adaKey, false},
 		{adaKey, options + adaKey, true},
 		{options + adaKey, adaKey, false},
 		{options + adaKey, `from="192.0.2.1,192.0.2.2",command="echo \"a b\", c",no-pty ` + adaKey, true},
@@ -61,6 +63,7 @@ func TestKeysThatMeanTheSame(t *testing.T) {
 	}
 	for _, args := range []Values{
 		{"key": "AAAA"},
+		{"key": `form="192.0.2.1" ` + adaKey},
 		{"key": adaKey[:50]},
 		{"key": strings.Replace(adaKey, "ssh-ed25519", "ssh-rsa", 1)},
 		{"key": "-----BEGIN OPENSSH PRIVATE KEY-----"},
@@ -84,18 +87,18 @@ func TestEditKeys(t *testing.T) {
 		action      Action
 		want        string
 	}{
-		{"options on the host stay", Values{"key": adaKey}, nil, Update, file + "\n"},
+		{"options on the host stay", Values{"key": adaKey}, nil, Update, file},
 		{"other options replace them, once", Values{"key": "no-pty,no-agent-forwarding " + adaKey + " new"}, nil, Update, "# keys\nno-pty,no-agent-forwarding " + adaKey + " new\n\n" + graceKey + " grace\nodd line\n"},
 		{"absent", Values{"key": adaKey}, nil, Delete, "# keys\n\n" + graceKey + " grace\nodd line\n"},
 		{"exclusive", Values{"key": graceKey, "exclusive": true}, nil, Update, "# keys\n\n" + graceKey + " grace\n"},
 		{"a new key replaces the old one", Values{"key": graceKey}, Values{"key": adaKey, "on_remove": "delete"}, Update, "# keys\n\n" + graceKey + " grace\nodd line\n"},
-		{"or joins it", Values{"key": graceKey}, Values{"key": adaKey, "on_remove": "forget"}, Update, file + "\n"},
+		{"or joins it", Values{"key": graceKey}, Values{"key": adaKey, "on_remove": "forget"}, Update, file},
 	} {
-		if got := editKeys(file, tt.args, replacedKeys(tt.args, tt.prior), tt.action); got != tt.want {
+		if got := editKeys([]keyFile{{content: file}}, tt.args, replacedKeys(tt.args, tt.prior), tt.action)[0]; got != tt.want {
 			t.Errorf("%s: got\n%s\nwant\n%s", tt.name, got, tt.want)
 		}
 	}
-	if got := editKeys("", Values{"key": adaKey + " ada\n"}, nil, Create); got != adaKey+" ada\n" {
+	if got := editKeys([]keyFile{{}}, Values{"key": adaKey + " ada\n"}, nil, Create)[0]; got != adaKey+" ada\n" {
 		t.Errorf("a new file is %q", got)
 	}
 }

@@ -145,6 +145,8 @@ type Reading struct {
 	ByAnother bool
 	// Content is the content of a file, if it is needed to compare or edit the file.
 	Content []byte
+	// keyFiles are the files that an authorized_key step can write.
+	keyFiles []keyFile
 	// Link reports that a symbolic link is at the path of the file. The next apply replaces it.
 	Link bool
 	// Unsatisfied is why the condition of a wait_for is not met, if the host gives a reason.

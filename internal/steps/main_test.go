@@ -69,6 +69,9 @@ func realHost(t *testing.T, name string) *bed {
 			}},
 			{Name: "boots"},
 			{Name: "same-id"},
+			{Name: "keys", Users: []fleettest.User{{Name: "plain"}}, SSHDConfig: "PerSourcePenalties no\n" +
+				"Match User k-moved\nAuthorizedKeysFile /etc/ssh/keys/%u %h/.ssh/%%-%U .ssh/d/*\n" +
+				"Match User plain\nAuthorizedKeysFile .ssh/authorized_keys more\nMatch all\n"},
 			{Name: "counted", SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}},
 			{Name: "logins", SSHDConfig: "AcceptEnv LC_* LANG\n", Packages: []string{"fish", "locales"}, Users: []fleettest.User{
 				{Name: "fishy", Sudo: fleettest.SudoNoPassword, Shell: "/usr/bin/fish"},

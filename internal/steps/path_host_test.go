@@ -77,7 +77,7 @@ echo 'root:$6$marker:1::::::' >/srv/p-shadow; chmod 640 /srv/p-shadow; chown roo
 				if err := res.Err; err != nil && !strings.Contains(err.Error(), "/home/p-shadow/.ssh/authorized_keys") {
 					t.Errorf("%s: %v, want an error that names the link", name, err)
 				}
-				if err := res.Err; err != nil && link == "ln -s" && name != "line" {
+				if err := res.Err; err != nil && link == "ln -s" && name != "line" && name != "key" {
 					t.Errorf("%s does not replace the link: %v", name, err)
 				}
 				if got := b.shell(state); got != before {

@@ -104,7 +104,7 @@ func (h *Host) owns(ctx context.Context, s *Step) (bool, error) {
 // host was left as it is.
 func (h *Host) Remove(ctx context.Context, s *Step) error {
 	how := s.Args.Text("on_remove")
-	if how == "" || how == ForgetTarget || s.Type.remove == nil {
+	if how == "" || how == ForgetTarget || s.Type.remove == nil && s.Type.removeRead == nil {
 		return nil
 	}
 	unlock, err := h.lock(ctx, s)
@@ -118,13 +118,16 @@ func (h *Host) Remove(ctx context.Context, s *Step) error {
 	left := func(why string) error {
 		return fmt.Errorf("%s %q on %q: %w: %s", s.Type.Name, s.Name, h.cfg.Name, ErrNotOurs, why)
 	}
-	if s.Type.mustStay != nil {
-		if why := s.Type.mustStay(h, s); why != "" {
-			return left(why)
-		}
-	}
 	c := change{script: ":"}
-	if how != DeleteTarget || !s.Args.IsAbsent() { // such a step made nothing
+	switch {
+	case how == DeleteTarget && s.Args.IsAbsent(): // such a step made nothing
+	case s.Type.removeRead != nil:
+		before, err := h.readNow(ctx, s)
+		if err = cmp.Or(err, before.Err); err != nil {
+			return err
+		}
+		c = s.Type.removeRead(s, before)
+	default:
 		c = s.Type.remove(s, how)
 	}
 	c.script = guardRemoval + "receipt() { :; }\n(\n" + c.script + `

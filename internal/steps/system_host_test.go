@@ -234,14 +234,6 @@ func TestAuthorizedKeyOfTheLogin(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "sudo")
 	h := b.as("plain", remote.Become{})
-	file := func() string { return b.shell("cat ~plain/.ssh/authorized_keys") }
-	before := file()
-	own := newStep(t, "authorized_key", Values{"user": "plain", "key": before, "on_remove": DeleteTarget})
-	if err := h.Remove(t.Context(), own); !errors.Is(err, ErrNotOurs) || file() != before {
-		t.Errorf("removing the key of the login: %v; the file is\n%s", err, file())
-	}
-	fails(t, h, newStep(t, "authorized_key", Values{"user": "plain", "key": adaKey, "exclusive": true, "on_remove": ForgetTarget}), "logs in")
-	fails(t, h, newStep(t, "authorized_key", Values{"user": "plain", "key": before, "state": "absent"}), "logs in")
 	s := newStep(t, "authorized_key", Values{"user": "plain", "key": adaKey + " ada", "on_remove": DeleteTarget})
 	s.Revision = "00000000000000b3"
 	twice(t, h, s)

@@ -74,9 +74,9 @@ type Type struct {
 	apply  func(ctx context.Context, h *Host, s *Step, before Reading, plan Plan) (*Reading, error)
 	// note returns a script for a target that is already as wanted.
 	note func(s *Step) change
-	// remove returns the script for on_remove. mustStay returns why a removal has to leave the host as it is, or "".
-	remove   func(s *Step, how string) change
-	mustStay func(h *Host, s *Step) string
+	// remove returns the script for on_remove. removeRead replaces it if the script depends on what is on the host.
+	remove     func(s *Step, how string) change
+	removeRead func(s *Step, before Reading) change
 }
 
 // NormalizeStored prepares the attributes of a step in the JSON of a state. A missing argument gets its default, so that
