@@ -22,3 +22,38 @@ func TestDirectoryAndLinkOnEachHost(t *testing.T) {
 		removed(t, b.Host, newStep(t, "link", Values{"path": "/srv/d-top/a/link", "target": "/no where"}))
 	})
 }
+
+func TestDirectoryBehindALinkOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		b.shell("mkdir -m 700 /srv/d-real; ln -s d-real/ /srv/d-link; useradd -m d-user; ln -s /srv/d-real ~d-user/link")
+		fails(t, b.Host, newStep(t, "directory", Values{"path": "/srv/d-link"}), "follow")
+		twice(t, b.Host, newStep(t, "directory", Values{"path": "/srv/d-link", "follow": true, "mode": "750"}))
+		fails(t, b.Host, newStep(t, "directory", Values{"path": "/home/d-user/link", "follow": true, "owner": "d-user"}), "/home/d-user/link")
+		if got := b.shell("readlink /srv/d-link; stat -c '%a %U' /srv/d-real"); got != "d-real/\n750 root" {
+			t.Errorf("the link and its target are %q", got)
+		}
+	})
+}
+
+// Directory services have such names.
+func TestNamesWithSpacesOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		b.shell(`set -e; groupadd s-team; groupadd s-more; useradd -m -g s-team -G s-more s-ada
+until (set -C; printf %s $$ >/etc/passwd.lock) 2>/dev/null; do sleep 0.1; done
+until (set -C; printf %s $$ >/etc/group.lock) 2>/dev/null; do sleep 0.1; done
+sed -i -E 's/(^|:)s-(ada|team|more)/\1s \2/g' /etc/passwd /etc/shadow /etc/group /etc/gshadow; rm /etc/passwd.lock /etc/group.lock`)
+		twice(t, b.Host, newStep(t, "file", Values{"path": "/home/s-ada/new/file", "content": "a"}))
+		if got := b.shell("stat -c %U /home/s-ada/new"); got != "s ada" {
+			t.Errorf("the new directory belongs to %q", got)
+		}
+		for _, path := range []string{"/home/s-ada/it", "/srv/s-it"} {
+			twice(t, b.Host, newStep(t, "file", Values{"path": path, "content": "a", "owner": "s ada", "group": "s more"}))
+			twice(t, b.Host, newStep(t, "directory", Values{"path": path + ".d", "owner": "s ada", "group": "s more"}))
+		}
+		twice(t, b.Host, newStep(t, "authorized_key", Values{"user": "s ada", "key": adaKey}))
+		run(t, b.Host, newStep(t, "user", Values{"name": "s ada", "group": "s team", "groups": []string{"s more"}}), Converged)
+		twice(t, b.Host, newStep(t, "user", Values{"name": "s-bob", "groups": []string{"s more", "s team"}}))
+	})
+}

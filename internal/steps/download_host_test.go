@@ -1,10 +1,12 @@
 package steps
 
 import (
+	"archive/tar"
 	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 )
 
@@ -53,5 +55,78 @@ ln -s /srv/a-root /home/a-user/own/app; ln -s /srv/a-root/conf /srv/a-link; ln -
 		if got := b.shell("stat -c %U /home/a-user/free/app/conf; ls /srv/a-root; cat /srv/a-root/conf"); got != "a-user\nconf\nof root" {
 			t.Errorf("after unpacking in alice's directory: %s", got)
 		}
+	})
+}
+
+func TestArchiveKeepsDirectoriesOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		names := []string{"./", "old/", "empty/", "link/", "link/it", "new/", "new/it", "new/ü [x]", "implied/it", " lead", "tab\tbed"}
+		var entries []tar.Header
+		for _, name := range names {
+			entries = append(entries, tar.Header{Name: name, Mode: 0o777})
+		}
+		for name, text := range map[string]string{
+			"plain.tgz":  archiveWith(t, entries...),
+			"setuid.tgz": archiveWith(t, append(entries, tar.Header{Name: "s uid", Mode: 0o6777, Size: 1})...),
+			"plain.zip":  zipOf(t, names...),
+		} {
+			src, dest := "/srv/modes-"+name, "/srv/modes-"+name+".d"
+			b.write(src, text, 0o644)
+			b.shell("mkdir -m 700 " + dest + "; cd " + dest + "; mkdir -m 2770 old empty; mkdir -m 710 old/real; ln -s old/real link")
+			facts := "cd " + dest + "; stat -c '%n %a %F' . old empty old/real link; find . ! -type l -perm /022 | sort"
+			before := b.shell(facts)
+			twice(t, b.Host, newStep(t, "archive", Values{"src": src, "dest": dest, "creates": dest + "/new"}))
+			if after := b.shell(facts); after != before {
+				t.Errorf("%s changed\n%s\nto\n%s", name, before, after)
+			}
+		}
+		if got := b.shell("stat -c %a '/srv/modes-setuid.tgz.d/s uid'"); got != "6755" {
+			t.Errorf("the setuid program has the mode %s", got)
+		}
+	})
+}
+
+func TestNewArchiveAtTheSamePathOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		for src, pack := range map[string]func(*testing.T, ...string) string{"/srv/same.tgz": archiveOf, "/srv/same.zip": zipOf} {
+			s := newStep(t, "archive", Values{"src": src, "dest": src + ".d", "creates": src + ".d/app"})
+			for _, version := range []string{"one", "two"} {
+				b.write(src, pack(t, "app", version), 0o644)
+				twice(t, b.Host, s)
+				b.shell("test -e " + src + ".d/" + version + " && rm " + src)
+				run(t, b.Host, s, Converged)
+			}
+		}
+	})
+}
+
+func TestDownloadIsRetriedOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		var requests, refused atomic.Int32
+		server := serve(t, func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path == "/moved":
+				http.Redirect(w, r, "http://hunter2:hunter2@"+r.Host+"/gone?signature=hunter2", http.StatusFound)
+			case r.URL.Path == "/gone":
+				refused.Add(1)
+				http.NotFound(w, r)
+			case requests.Add(1) == 1:
+				http.Error(w, "come back later", http.StatusServiceUnavailable)
+			case requests.Load() == 2:
+				panic(http.ErrAbortHandler)
+			default:
+				_, _ = w.Write([]byte("x"))
+			}
+		})
+		server.Start()
+		args := Values{"url": server.URL + "/moved", "sha256": sumOf("x"), "dest": "/srv/retried"}
+		if err := b.Converge(t.Context(), newStep(t, "download", args)).Err; err == nil || strings.Contains(err.Error(), "hunter2") || refused.Load() != 1 {
+			t.Errorf("after %d requests for a missing file: %v", refused.Load(), err)
+		}
+		args["url"] = server.URL
+		twice(t, b.Host, newStep(t, "download", args))
 	})
 }

@@ -66,3 +66,28 @@ func TestInvalidTimers(t *testing.T) {
 		}
 	}
 }
+
+// systemd looks for missed times since the timer was started or last ran, also if they are of a new schedule.
+func TestNewScheduleRunsNothingOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		var all []*Step
+		b.write("/etc/systemd/system/passed.target", "[Unit]\nWants=passed-wanted.timer\n", 0o644)
+		for _, name := range []string{"passed-plain", "passed-persistent", "passed-wanted"} {
+			s := newStep(t, "timer", Values{"name": name, "on_calendar": "2099-01-01", "command": "touch /srv/" + name, "persistent": name == "passed-persistent"})
+			run(t, b.Host, s, Changed)
+			all = append(all, s)
+		}
+		passed := b.shell("systemctl start passed.target; echo $(($(date +%s) + 1))")
+		b.until("test $(date +%s) -gt " + passed)
+		for _, s := range all {
+			s.Args["on_calendar"] = b.shell("date -u -d @" + passed + " '+%T UTC'")
+			twice(t, b.Host, s)
+			// Once the next time is tomorrow, the job has either been started or will not be.
+			b.until(`test $(date +%s -d "$(systemctl show --value -p NextElapseUSecRealtime ` + s.Target() + `.timer)") -gt ` + passed)
+		}
+		if got := b.shell("find /srv -maxdepth 1 -name 'passed-*'"); got != "" {
+			t.Errorf("these jobs ran:\n%s", got)
+		}
+	})
+}
