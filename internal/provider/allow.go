@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 
@@ -16,28 +15,56 @@ var (
 	errNoLogin = errors.New("the configuration has no login for this host")
 	errNoCheck = errors.New("the configuration has no such check for this host")
 	errNoName  = errors.New("the state contains an invalid name")
-	errNoText  = errors.New("the text of the file is not shown, because nothing proves that this step wrote it: neither your configuration nor the records on the host")
 )
 
-// allow returns the login with which a stored step may be read or removed. Every connection
-// for a stored step goes through it, because whoever can write the state chooses its
-// values.
+// Whoever can write the state chooses all values of a stored step, so no permission comes from the state. There is one rule
+// for all types: a stored step that the configuration does not have is read only if the host has a receipt for its
+// arguments, and every removal needs such a receipt. The host checks that before it looks at the target.
+
+// permit returns a stored step as it may be read with a login that allow has returned. The error is errNoCheck if reading it
+// would run a command that the configuration does not have, even with a receipt. It is errNoName if no configuration
+// can have the step.
+func (c *configured) permit(l login, stored *steps.Step) (*steps.Step, error) {
+	if err := stored.Type.CheckStored(stored.Args); err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoName, err)
+	}
+	if check := checkOf(l, stored.Type, stored.Args); check != "" && !c.hasCheck(check) {
+		return nil, errNoCheck
+	}
+	s := *stored
+	s.NeedsReceipt = !c.hasCheck(l.account() + " " + s.Scope())
+	return &s, nil
+}
+
+// withLogin calls do with the host of a stored login. If the host refuses that login, it calls do again with the configured
+// one, so that a user or a host key can change.
+func (h *Hosts) withLogin(stored login, do func(*host) error) error {
+	allowed, err := h.configured.allow(stored)
+	if err != nil {
+		return err
+	}
+	err = do(h.host(allowed))
+	named := h.configured.loginsOf(stored)
+	if !isRefused(err) || len(named) == 0 {
+		return err
+	}
+	switch best := closest(named, stored); {
+	case best.key() == allowed.key():
+		return err
+	case !samePort(best, stored): // that can be another machine
+		return fmt.Errorf("%w, and the stored one does not work: %w", errNoLogin, err)
+	default:
+		return do(h.host(best))
+	}
+}
+
+// allow returns the login for a stored step. Every connection for such a step goes through it.
 //
-// The state chooses the host, the port, the user and the host key. Every setting that reads a file,
+// The state chooses the host, the port, the user and the host key (spec 001). Every setting that reads a file,
 // starts a program or authenticates comes from an ssh block of the configuration for the same host,
 // or from the node of the setup that has this host. A password is sent only to their port, user and
-// host key. If neither exists, the error is errNoLogin. If reading the step would run a command
-// that the configuration does not have for this host, the error is errNoCheck. If a name could be
-// taken for a command there, it is errNoName. If the step is nil, only the login is checked.
-func (c *configured) allow(stored login, s *steps.Step) (login, error) {
-	if s != nil {
-		if err := s.Type.CheckStored(s.Args); err != nil {
-			return login{}, fmt.Errorf("%w: %w", errNoName, err)
-		}
-		if check := checkOf(stored, s.Type, s.Args); check != "" && !c.hasCheck(check) {
-			return login{}, errNoCheck
-		}
-	}
+// host key. If neither exists, the error is errNoLogin.
+func (c *configured) allow(stored login) (login, error) {
 	allowed := stored
 	named := c.loginsOf(stored)
 	if len(named) > 0 {
@@ -88,7 +115,7 @@ func checkOf(l login, t *steps.Type, args steps.Values) string {
 	if main == "" {
 		return ""
 	}
-	check := []any{l.address(), t.Name, main}
+	check := []any{l.account(), t.Name, main}
 	for _, a := range t.Attributes {
 		if a.InCheck != main {
 			continue
@@ -103,29 +130,11 @@ func checkOf(l login, t *steps.Type, args steps.Values) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// textOf returns a hash that identifies the text that reading a step returns, or "" if the step
-// does not write that text itself.
-func textOf(l login, t *steps.Type, args steps.Values) string {
-	file := t.TextFile(args)
-	if file == "" {
-		return ""
+// account names the host, and the user that runs the steps there. Each account has its own permissions and receipts.
+func (l login) account() string {
+	user := l.values.Text("user")
+	if l.become() {
+		user = "root"
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q", []string{l.address(), t.Name, t.Target(args), file}))
-	return hex.EncodeToString(sum[:])
-}
-
-// withhold removes from a reading the text that only the state asks for. Root may have read it from
-// any file, since whoever can write the state chooses the path. Text is shown if the configuration
-// has the step, or if the host has a receipt for it.
-func (c *configured) withhold(l login, s *steps.Step, r steps.Reading) steps.Reading {
-	_, hashed := s.Type.Attribute(attrContent)
-	switch {
-	case r.WroteText || c.hasCheck(textOf(l, s.Type, s.Args)):
-	case hashed: // the hash still shows a change
-		r.Values = maps.Clone(r.Values)
-		delete(r.Values, attrContent)
-	case s.Type.TextFile(s.Args) != "":
-		return steps.Reading{Err: errNoText}
-	}
-	return r
+	return fmt.Sprintf("%q@%s", user, l.address())
 }

@@ -22,12 +22,12 @@ func (r *resource) create(ctx context.Context, config, planned object, p *privat
 	return result, diags
 }
 
-// update applies a changed step. If the plan knows the revision, nothing changes on the host, and no
-// connection is opened. After a failure that may have changed the host, what is there now is stored with a
+// update applies a changed step. If the plan knows the revision, the target stays as
+// it is. After a failure that may have changed the host, what is there now is stored with a
 // new revision, so that handlers and triggers run.
 func (r *resource) update(ctx context.Context, config, planned, state object, p *private) (object, diagnostics) {
 	if !planned.isUnknown(attrRevision) {
-		return planned, nil
+		return r.record(ctx, config, planned, state, p.receipt)
 	}
 	if p.receipt == "" {
 		p.receipt = newRevision()
@@ -39,24 +39,40 @@ func (r *resource) update(ctx context.Context, config, planned, state object, p 
 	return result, diags
 }
 
+// record stores arguments that change nothing on the host. It connects only if the receipt has to change: for another
+// on_remove, or for another account.
+func (r *resource) record(ctx context.Context, config, planned, state object, receipt string) (_ object, diags diagnostics) {
+	at, err := r.configuredInstance(config, planned, state, receipt)
+	was, errWas := readLogin(state)
+	how := planned.text("on_remove")
+	if err = errors.Join(err, errWas); err != nil {
+		diags.fail("reading a "+r.kind.Name, err.Error())
+		return state, diags
+	}
+	if r.kind.OnlyNew || how == state.text("on_remove") && at.login.account() == was.account() {
+		return planned, nil
+	}
+	switch err := r.hosts.host(at.login).Record(ctx, at.step); {
+	case err == nil:
+	case isUnreachable(err) && (how == "" || how == steps.ForgetTarget): // this is how you give up a host
+		diags.warn(at.title()+": its receipt on the host was not updated", err.Error())
+	default:
+		diags.fail(at.title()+": updating its receipt", err.Error())
+		return state, diags
+	}
+	return planned, diags
+}
+
 // converge runs a step on its host, and returns the instance to store. touched reports whether the host may
 // have changed.
 func (r *resource) converge(ctx context.Context, config, planned, state object, receipt string) (result object, touched bool, diags diagnostics) {
-	args, err := r.wanted(config)
-	var at instance
-	if err == nil {
-		at, err = r.instance(planned, args)
-	}
-	if err == nil && state != nil && !state.neverRan() {
-		at.step.Prior, err = state.values(r.kind)
-		at.step.PriorRevision = state.text(attrRevision)
-	}
+	at, err := r.configuredInstance(config, planned, state, receipt)
 	if err != nil {
 		diags.fail("reading a "+r.kind.Name, err.Error())
 		return nil, false, diags
 	}
 	revision := newRevision()
-	at.step.Revision, at.step.Key, at.step.Triggered = revision, receipt, triggered(r.kind, planned, state)
+	at.step.Revision, at.step.Triggered = revision, triggered(r.kind, planned, state)
 	r.hosts.host(at.login).changing.Store(true)
 	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.host(at.login).Converge(ctx, at.step) })
 	err = res.Err
@@ -64,7 +80,7 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	result = r.resultOf(planned, state, res.After, err != nil)
 	result[attrRevision] = text(revision)
 	if err == nil {
-		err = r.setHMAC(result, args)
+		err = r.setHMAC(result, at.step.Args)
 	}
 	if err != nil {
 		diags.fail(at.title(), err.Error())
@@ -128,13 +144,10 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		diags.fail("reading the state of a "+r.kind.Name, err.Error())
 		return state, diags
 	}
-	allowed, err := r.hosts.configured.allow(at.login, at.step)
-	switch {
-	case err != nil:
-	case at.step.Revision == "": // every apply and import stores one
-		err = fmt.Errorf("%w: the state does not record which change the step made", steps.ErrNotOurs)
-	default:
-		err = r.hosts.host(allowed).Remove(ctx, at.step)
+	if err = r.kind.CheckStored(at.step.Args); err != nil {
+		err = fmt.Errorf("%w: %w", errNoName, err)
+	} else {
+		err = r.hosts.withLogin(at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
 	switch {
@@ -149,7 +162,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 			"\n\nIf you never wrote this step, somebody else changed the state. Remove the step from the state with state rm.")
 	case isUnreachable(err):
 		diags.fail(title, err.Error()+"\n\n"+
-			`If the host is gone for good, set on_remove = "forget" and apply, which opens no connection. Or remove the step from the state with state rm, or with a removed block that has destroy = false.`)
+			`If the host is gone for good, set on_remove = "forget" and apply, which works without the host. Or remove the step from the state with state rm, or with a removed block that has destroy = false.`)
 	default:
 		diags.fail(title, err.Error()+"\n\nFix the problem on the host, then apply again. To leave the host as it is instead, remove the step from the state with state rm.")
 	}
@@ -184,6 +197,30 @@ func (r *resource) instance(o object, args steps.Values) (instance, error) {
 	return instance{login: l, step: r.kind.New(args)}, err
 }
 
+// configuredInstance returns the step of a configuration. It has the stored revision.
+func (r *resource) configuredInstance(config, planned, state object, receipt string) (instance, error) {
+	args, err := r.wanted(config)
+	if err != nil {
+		return instance{}, err
+	}
+	at, err := r.instance(planned, args)
+	at.step.Key, at.step.Shared = receipt, r.hosts.configured.sharing(at.login, at.step)
+	if err == nil && state != nil && !state.neverRan() {
+		at.step.Prior, err = state.values(r.kind)
+		at.step.Revision = onlyHex(state.text(attrRevision))
+		at.step.PriorRevision = at.step.Revision
+	}
+	return at, err
+}
+
+// onlyHex returns a stored revision or key, or "" if it is not valid. A line break in it would forge a receipt.
+func onlyHex(stored string) string {
+	if strings.Trim(stored, "0123456789abcdef") != "" {
+		return ""
+	}
+	return stored
+}
+
 // storedInstance returns the step of a state, to read or to remove it.
 func (r *resource) storedInstance(state object, p private) (instance, error) {
 	args, err := state.values(r.kind)
@@ -212,19 +249,18 @@ func titleOf(kind, subject string) string {
 	return fmt.Sprintf("%s %q", kind, name)
 }
 
-// private is what an instance stores besides its attributes.
+// private is what an instance stores besides its attributes. It is part of the state, so it never permits anything.
 type private struct {
 	// receipt names the receipt on the host of a step without a target of its own.
 	receipt string
-	// imported is set until the first read after an import. If the host does not answer to that read, the
-	// import fails; otherwise OpenTofu would take over an instance that nobody has seen.
-	imported bool
+	// unread is set if the last refresh could not compare the step, although its host answered: see planUnread.
+	unread bool
 }
 
 // storedPrivate is private in the state. Each value is JSON, encoded in base64.
 type storedPrivate struct {
-	Imported []byte `json:"imported,omitempty"`
-	Receipt  []byte `json:"receipt,omitempty"`
+	Unread  []byte `json:"unread,omitempty"`
+	Receipt []byte `json:"receipt,omitempty"`
 }
 
 func readPrivate(text []byte) (p private) {
@@ -232,7 +268,7 @@ func readPrivate(text []byte) (p private) {
 	if json.Unmarshal(text, &stored) != nil || json.Unmarshal(stored.Receipt, &p.receipt) != nil {
 		p.receipt = ""
 	}
-	p.imported = stored.Imported != nil
+	p.receipt, p.unread = onlyHex(p.receipt), stored.Unread != nil
 	return p
 }
 
@@ -244,8 +280,8 @@ func (p private) bytes() []byte {
 	if p.receipt != "" {
 		stored.Receipt = []byte(`"` + p.receipt + `"`)
 	}
-	if p.imported {
-		stored.Imported = []byte("true")
+	if p.unread {
+		stored.Unread = []byte("true")
 	}
 	text, _ := json.Marshal(stored) // never fails for bytes
 	return text

@@ -27,9 +27,9 @@ type configured struct {
 	mu sync.Mutex
 	// logins are the ssh blocks whose host is known, by host without the port. The lists are never changed.
 	logins map[string][]login
-	// checks are the commands that a refresh runs, by host, and the files whose text it may
-	// show: see checkOf and textOf.
+	// checks are the commands that a refresh may run, and the scopes of the steps that it may read without a receipt: see permit.
 	checks      map[string]bool
+	scopes      map[string][]string     // by targetOf
 	declared    map[string]steps.Values // by type and subject: the arguments
 	secrets     map[string]bool         // paths of files with content_wo
 	secretPaths bool                    // not all of these paths are known
@@ -53,7 +53,7 @@ func (c *configured) loginsOf(l login) []login {
 	return c.logins[l.values.Text("host")]
 }
 
-// addCheck records a check, as checkOf and textOf return it.
+// addCheck records a check, or the scope of a step.
 func (c *configured) addCheck(check string) {
 	if check != "" {
 		c.mu.Lock()
@@ -73,7 +73,7 @@ func (c *configured) addStep(l login, t *steps.Type, args steps.Values) {
 	c.seen.Store(true)
 	if !l.unknown {
 		c.addCheck(checkOf(l, t, args))
-		c.addCheck(textOf(l, t, args))
+		c.addScope(l, t.New(args))
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -95,6 +95,31 @@ func (c *configured) addStep(l login, t *steps.Type, args steps.Values) {
 		}
 	}
 	c.declared[t.Name+" "+t.Subject(args)] = kept
+}
+
+// addScope records that the configuration has a step, if its arguments are known.
+func (c *configured) addScope(l login, s *steps.Step) {
+	if slices.ContainsFunc(s.Type.Attributes, func(a steps.Attribute) bool { return s.Args.IsUnknown(a.Name) }) {
+		return
+	}
+	scope, target := s.Scope(), targetOf(l, s)
+	c.addCheck(l.account() + " " + scope)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s.Target() != "" && !slices.Contains(c.scopes[target], scope) {
+		c.scopes[target] = append(c.scopes[target], scope)
+	}
+}
+
+func targetOf(l login, s *steps.Step) string {
+	return l.account() + " " + s.Type.Name + " " + s.Target()
+}
+
+// sharing returns the scopes of the configured steps that have the target of a step.
+func (c *configured) sharing(l login, s *steps.Step) []string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.scopes[targetOf(l, s)])
 }
 
 // keptText is the longest argument that is kept. Longer ones, like contents, are read on the host.

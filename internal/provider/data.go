@@ -105,7 +105,7 @@ func (h *Hosts) readData(ctx context.Context, at instance) (steps.Values, error)
 		return reading.Values, errors.Join(err, reading.Err)
 	}
 	reading, err := h.readFacts(ctx, at.login, at.step)
-	if err != nil {
+	if err = errors.Join(err, reading.Err); err != nil {
 		return nil, err
 	}
 	return reading.Values, h.factsDir().keep(at.login.address(), reading.Values)
@@ -161,7 +161,7 @@ func (h *Hosts) loginOfSteps(own login) (shared login, stored string) {
 			continue
 		}
 		if expected := h.stored.with(named.key()); len(expected) > 0 {
-			if allowed, err := h.configured.allow(expected[0].login, nil); err == nil {
+			if allowed, err := h.configured.allow(expected[0].login); err == nil {
 				return allowed, named.key()
 			}
 		}

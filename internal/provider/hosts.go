@@ -59,13 +59,15 @@ type Hosts struct {
 	units      serialUnits
 	keys       hmacKeys
 	warned     sync.Map    // what was printed in this walk
+	imports    sync.Map    // the revisions of instances that this process has imported, until they are read
 	skip       atomic.Bool // hosts that do not answer are left out
 
-	mu        sync.Mutex
-	pools     map[string]*remote.Pool // by OpenSSH configuration
-	hosts     map[string]*host        // by login
-	tofuDir   string                  // see SetTofuDir
-	takenOver map[string]bool         // steps that are not removed from their hosts
+	mu         sync.Mutex
+	pools      map[string]*remote.Pool // by OpenSSH configuration
+	hosts      map[string]*host        // by login
+	tofuDir    string                  // see SetTofuDir
+	unrecorded map[string]instance     // see Adopt
+	takenOver  map[string]bool         // steps that are not removed from their hosts
 
 	dials sync.WaitGroup       // of connectAhead
 	slots chan struct{}        // of connectAhead
@@ -98,8 +100,10 @@ func NewHosts(cfg HostsConfig) *Hosts {
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
 	h := &Hosts{cfg: cfg, slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
+	h.unrecorded = make(map[string]instance)
 	h.configured = configured{
-		node: cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),
+		scopes: make(map[string][]string),
+		node:   cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),
 	}
 	h.stored = stored{
 		steps: make(map[string][]storedStep), ahead: make(map[string]login), data: make(map[string]steps.Values), fetches: make(map[string]*fetch),
@@ -265,11 +269,11 @@ func (h *Hosts) inTofuDir(path string) string {
 // returns its address.
 func (h *Hosts) Connect(ctx context.Context, ssh any) (address string, err error) {
 	l := jsonLogin(ssh)
-	allowed, err := h.configured.allow(l, nil)
-	if err != nil {
-		return l.address(), fmt.Errorf("%w. %s", err, loginHint(l))
+	err = h.withLogin(l, func(one *host) error { return one.Connect(ctx) })
+	if errors.Is(err, errNoLogin) {
+		err = fmt.Errorf("%w. %s", err, loginHint(l))
 	}
-	return l.address(), h.host(allowed).Connect(ctx)
+	return l.address(), err
 }
 
 // loginHint returns a hint that shows how to add a login to the configuration without a step.
@@ -383,28 +387,32 @@ func (h *Hosts) nameLogin(l login) {
 
 // read returns what is on the host of a stored step. The first read of a walk reads all steps that the state has on
 // this host, in one round trip.
-func (h *Hosts) read(ctx context.Context, stored login, s *steps.Step) (steps.Reading, error) {
-	l, err := h.configured.allow(stored, s)
-	if err != nil {
-		return steps.Reading{}, err
-	}
-	one := h.host(l)
-	h.fetch(ctx, stored.key(), one)
-	return one.Read(ctx, s)
+func (h *Hosts) read(ctx context.Context, stored login, s *steps.Step) (reading steps.Reading, err error) {
+	err = h.withLogin(stored, func(one *host) error {
+		permitted, err := h.configured.permit(one.login, s)
+		if err != nil {
+			reading = steps.Reading{Err: err}
+			return one.Connect(ctx)
+		}
+		h.fetch(ctx, stored.key(), one)
+		reading, err = one.Read(ctx, permitted)
+		return err
+	})
+	return reading, err
 }
 
 // fetch reads all steps that the state has with this login, and the facts of the host, if nobody has done so in
 // this walk.
 func (h *Hosts) fetch(ctx context.Context, storedLogin string, one *host) {
-	f := h.stored.fetch(storedLogin)
+	f := h.stored.fetch(storedLogin, one.login.key())
 	if len(f.steps)+len(f.facts) < 2 {
 		return
 	}
 	f.once.Do(func() {
 		all := slices.Clip(f.facts)
 		for _, s := range f.steps {
-			if _, err := h.configured.allow(s.login, s.step); err == nil {
-				all = append(all, s.step)
+			if permitted, err := h.configured.permit(one.login, s.step); err == nil {
+				all = append(all, permitted)
 			} else {
 				f.refused = append(f.refused, s)
 			}
@@ -417,7 +425,17 @@ func (h *Hosts) fetch(ctx context.Context, storedLogin string, one *host) {
 
 // isUnreachable reports whether a host could not be read because of its connection or login.
 func isUnreachable(err error) bool {
-	for _, e := range []error{remote.ErrUnreachable, remote.ErrAuth, remote.ErrLost, remote.ErrTimeout, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
+	return isSilent(err) || isRefused(err) || errors.Is(err, remote.ErrTimeout)
+}
+
+// isSilent reports whether a host did not answer, or stopped answering.
+func isSilent(err error) bool {
+	return errors.Is(err, remote.ErrUnreachable) || errors.Is(err, remote.ErrLost)
+}
+
+// isRefused reports whether a host did answer, but the login does not work.
+func isRefused(err error) bool {
+	for _, e := range []error{remote.ErrAuth, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
 		if errors.Is(err, e) {
 			return true
 		}

@@ -59,6 +59,7 @@ func (r *resource) importState(id string) (object, error) {
 	state[attrSkipped] = wireValue(false, steps.Bool)
 	state[attrID] = text(l.address() + ":" + r.kind.Subject(args))
 	state[attrRevision] = text(newRevision())
+	r.hosts.imports.Store(state.text(attrRevision), true)
 	return state, nil
 }
 

@@ -2,8 +2,10 @@ package provider
 
 import (
 	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/hex"
+	"errors"
 	"maps"
 	"slices"
 
@@ -53,7 +55,31 @@ func (r *resource) plan(config, proposed, state object) (planned object, replace
 	}
 	planned[attrID] = r.planID(planned, state, args)
 	r.planRevision(planned, state)
-	return planned, r.replacedBy(planned, state), r.unchecked(planned, state)
+	return planned, r.replacedBy(planned, state), nil
+}
+
+// planUnread plans a change for a step that the refresh has not read, unless the host has it as configured.
+func (r *resource) planUnread(ctx context.Context, config, planned, state object, p private) (diags diagnostics) {
+	if !p.unread || planned.isUnknown(attrRevision) || config.is(attrOnlyIf, false) {
+		return nil
+	}
+	at, err := r.configuredInstance(config, planned, state, p.receipt)
+	if err == nil {
+		why := errors.New("its arguments are not known yet")
+		if config.value(r.wire).IsFullyKnown() {
+			why = r.recheck(ctx, at)
+		}
+		if why == nil {
+			return nil
+		}
+		diags.warn(at.title()+" will be applied again", why.Error())
+		err = r.planComputed(planned, nil, at.step.Args)
+		r.planRevision(planned, nil)
+	}
+	if err != nil {
+		diags.fail("planning a "+r.kind.Name, err.Error())
+	}
+	return diags
 }
 
 // wanted returns the arguments as they are configured, with defaults and write-only values.

@@ -245,9 +245,8 @@ func (p *protocol) ReadResource(ctx context.Context, req *tfprotov6.ReadResource
 		if stored == nil || stored.is(attrSkipped, true) {
 			return nil // the step did nothing, so there is nothing to compare
 		}
-		state, diags := r.refresh(ctx, stored, private)
+		state, diags := r.refresh(ctx, stored, &private)
 		if !diags.failed() {
-			private.imported = false
 			resp.NewState, resp.Private = r.encode(state), private.bytes()
 		}
 		return diags
@@ -255,7 +254,7 @@ func (p *protocol) ReadResource(ctx context.Context, req *tfprotov6.ReadResource
 	return resp, nil
 }
 
-func (p *protocol) PlanResourceChange(_ context.Context, req *tfprotov6.PlanResourceChangeRequest) (*tfprotov6.PlanResourceChangeResponse, error) {
+func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanResourceChangeRequest) (*tfprotov6.PlanResourceChangeResponse, error) {
 	resp := &tfprotov6.PlanResourceChangeResponse{PlannedState: req.PriorState, PlannedPrivate: req.PriorPrivate} // the proposed state has secrets
 	resp.Diagnostics = answer("planning a", p.resources, req.TypeName, func(r *resource, values []object) diagnostics {
 		config, proposed, state := values[0], values[1], values[2]
@@ -264,6 +263,7 @@ func (p *protocol) PlanResourceChange(_ context.Context, req *tfprotov6.PlanReso
 		}
 		planned, replace, diags := r.plan(config, proposed, state)
 		if resp.RequiresReplace = replace; !diags.failed() {
+			diags = append(diags, r.planUnread(ctx, config, planned, state, readPrivate(req.PriorPrivate))...)
 			r.planOnlyIf(config, state, planned)
 			resp.PlannedState = r.encode(planned)
 		}
@@ -295,6 +295,7 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 		default:
 			state, diags = r.update(ctx, config, planned, prior, &private)
 		}
+		private.unread = private.unread && diags.failed()
 		resp.NewState, resp.Private = r.encode(state), private.bytes()
 		return diags
 	}, req.Config, req.PlannedState, req.PriorState)
@@ -309,7 +310,7 @@ func (p *protocol) ImportResourceState(_ context.Context, req *tfprotov6.ImportR
 			diags.fail("importing a "+r.kind.Name, err.Error())
 			return diags
 		}
-		resp.ImportedResources = []*tfprotov6.ImportedResource{{TypeName: req.TypeName, State: r.encode(state), Private: private{imported: true}.bytes()}}
+		resp.ImportedResources = []*tfprotov6.ImportedResource{{TypeName: req.TypeName, State: r.encode(state)}}
 		return nil
 	})
 	return resp, nil

@@ -1,13 +1,16 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Attributes of a file that depend on its content.
@@ -24,35 +27,43 @@ const (
 	attrSourcePath = "source_path"
 )
 
-// refresh returns a stored instance with what is on the host now, or nil if the target is gone. If the host
-// cannot be read, it returns the stored one, with one warning for all steps of the host.
-func (r *resource) refresh(ctx context.Context, state object, p private) (_ object, diags diagnostics) {
+// refresh returns a stored instance with what is on the host now, or nil if the target is gone. If the host does not
+// answer, it returns the stored one, with one warning for all steps of the host. If only this step cannot be read, it
+// returns the stored one and sets p.unread: an error would keep the user from correcting or removing the step.
+func (r *resource) refresh(ctx context.Context, state object, p *private) (_ object, diags diagnostics) {
 	if r.kind.OnlyNew {
 		return state, nil
 	}
-	at, err := r.storedInstance(state, p)
+	at, err := r.storedInstance(state, *p)
 	if err != nil {
 		diags.fail("reading the state of a "+r.kind.Name, err.Error())
 		return nil, diags
 	}
-	if _, ok := r.kind.Attribute(attrContent); ok && p.imported {
-		at.step.Args[attrContent], at.step.Args[attrSHA256] = "", "imported" // so that the content is read
+	_, imported := r.hosts.imports.LoadAndDelete(state.text(attrRevision))
+	p.unread = imported // it has no receipt yet
+	var reading steps.Reading
+	if imported { // the user has named the step and its login
+		if _, ok := r.kind.Attribute(attrContent); ok {
+			at.step.Args[attrContent], at.step.Args[attrSHA256] = "", "imported" // so that the content is read
+		}
+		reading, err = r.hosts.host(at.login).Read(ctx, at.step)
+	} else {
+		reading, err = r.hosts.read(ctx, at.login, at.step)
 	}
-	reading, err := r.hosts.read(ctx, at.login, at.step)
-	if err == nil && !p.imported {
-		reading = r.hosts.configured.withhold(at.login, at.step, reading)
+	if reading.Obstacle != "" && at.step.Args.IsAbsent() {
+		reading.Err = fmt.Errorf("%w: %s", steps.ErrObstacle, reading.Obstacle)
 	}
 	switch {
-	case p.imported && (err != nil || reading.Err != nil):
+	case imported && (err != nil || reading.Err != nil):
 		diags.fail("reading "+at.title(), errors.Join(err, reading.Err).Error())
 		return nil, diags
 	case err != nil:
-		if diags = r.unreadable(at, err); diags.failed() {
-			return nil, diags
+		return state, r.unreadable(at, err)
+	case reading.Err != nil:
+		p.unread = true
+		if !errors.Is(reading.Err, errNoCheck) { // most often, somebody has just changed or removed the check
+			diags.warn(at.title()+" was not read, and keeps its stored state", reading.Err.Error())
 		}
-		return state, diags
-	case reading.Err != nil: // the stored step can be what is wrong, and an error would keep the user from correcting it
-		diags.warn(at.title()+" cannot be read, and keeps its stored state", reading.Err.Error())
 		return state, diags
 	}
 	isAbsent := at.step.Args.IsAbsent() // a line that should not be in the file
@@ -65,12 +76,16 @@ func (r *resource) refresh(ctx context.Context, state object, p private) (_ obje
 		}
 		return nil, diags
 	}
-	if p.imported {
+	if imported {
 		r.adopt(state, at.step, reading)
 	}
 	for _, warning := range r.updateFrom(state, reading, r.hosts.keys.load) {
 		diags.warn(at.title()+": "+warning, "The stored value stays as it is.")
 	}
+	p.unread = p.unread || slices.ContainsFunc(r.kind.Attributes, func(a steps.Attribute) bool { // updateFrom leaves these
+		_, read := reading.Values[a.Name]
+		return read && r.kind.Covers(a) && !state.isNull(a.Name) && !r.isAsStored(a, state, reading)
+	})
 	// If a run was killed, the receipt on the host is newer than the state. With its revision, the handlers of
 	// that run's changes still run. Another step with the same target, such as a package, has its own revision.
 	if reading.Revision != "" && !reading.ByAnother {
@@ -79,26 +94,48 @@ func (r *resource) refresh(ctx context.Context, state object, p private) (_ obje
 	return state, diags
 }
 
-// unchecked warns if the refresh did not run the check of a step that the plan leaves as it is. Most often somebody has
-// changed or removed the check, and then the step is planned.
-func (r *resource) unchecked(planned, state object) (diags diagnostics) {
-	if state == nil || planned.isUnknown(attrRevision) {
-		return nil
-	}
-	at, err := r.storedInstance(state, private{})
+// recheck compares a step with its host, if the refresh could not. It uses the arguments and the login of the configuration,
+// which need no receipt. It returns why the apply has to run the step, or nil. A step that cannot be read is run,
+// too: an earlier step may repair it, and otherwise the apply fails.
+func (r *resource) recheck(ctx context.Context, at instance) error {
+	want, err := at.step.Wanted()
 	if err != nil {
-		return nil // the refresh has reported it
+		return err
 	}
-	host := at.login.address()
-	if _, err := r.hosts.configured.allow(at.login, at.step); errors.Is(err, errNoCheck) && r.hosts.firstWarning(host+" checks") {
-		diags.warn(fmt.Sprintf("host %s: the check of a %s step was not run, because the check or the login was not known during the refresh", host, r.kind.Name),
-			`A command that is only in the state is never run. Add the check to the provider's configuration: provider "conn3x" { logins = [{ host = …, checks = [{ unless = … }] }] }.`)
+	reading, err := r.hosts.host(at.login).Read(ctx, at.step)
+	if err != nil {
+		return err
 	}
-	return diags
+	plan, err := at.step.Plan(want, reading)
+	if err != nil {
+		return err
+	}
+	if plan.Action != steps.None {
+		return fmt.Errorf("the host differs from the configuration in: %s", strings.Join(plan.Drift(), ", "))
+	}
+	r.hosts.mu.Lock()
+	defer r.hosts.mu.Unlock()
+	r.hosts.unrecorded[targetOf(at.login, at.step)+at.step.Key] = at
+	return nil
 }
 
-// unreadable returns what to report if a stored step could not be read: mostly a warning, so that the
-// configuration can still be planned.
+// Adopt writes the missing receipts of configured steps that a plan has found as wanted: after an import, or if the host
+// has lost them. Call it after an apply, because a plan changes nothing on a host.
+func (h *Hosts) Adopt(ctx context.Context) error {
+	h.mu.Lock()
+	all := slices.Collect(maps.Values(h.unrecorded))
+	clear(h.unrecorded)
+	h.mu.Unlock()
+	errs := make([]error, len(all))
+	tfhosts.Each(len(all), hostsAtOnce, func(i int) {
+		at := all[i]
+		at.step.Shared = h.configured.sharing(at.login, at.step)
+		errs[i] = h.host(at.login).Adopt(ctx, at.step)
+	})
+	return cmp.Or(errs...)
+}
+
+// unreadable returns what to report if the host of a stored step could not be read.
 func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 	host := at.login.address()
 	switch {
@@ -107,13 +144,13 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 			diags.warn(fmt.Sprintf("host %s: the configuration has no login for it, so its steps keep their stored state", host),
 				"tf-hosts does not use a login that is only in the state, so it cannot detect drift on this host. If you are removing these steps, only those with on_remove = \"delete\" or \"restore\" need a login.\n\n"+loginHint(at.login))
 		}
-	case errors.Is(err, errNoCheck): // unchecked warns, unless the step is planned anyway
-	case errors.Is(err, errNoName):
-		diags.warn(fmt.Sprintf("%s on %s was not read, and keeps its stored state", r.kind.Name, host),
-			err.Error()+". tf-hosts never stores such a step, so somebody else has changed the state: find out who can write to it.")
-	case isUnreachable(err):
+	case isSilent(err), isRefused(err) && r.hosts.skip.Load():
 		if r.hosts.firstWarning(host) {
 			diags.warn(fmt.Sprintf("host %s cannot be read, so its steps keep their stored state", host), "Drift on this host is not detected.\n\n"+err.Error())
+		}
+	case isRefused(err):
+		if r.hosts.firstWarning(host + " refuses") {
+			diags.fail("cannot log in to host "+host, err.Error()+"\n\nCorrect the ssh block, or repair the login on the host. To leave this host out, use --skip-unreachable.")
 		}
 	default:
 		diags.fail("reading "+at.title(), err.Error())
@@ -133,7 +170,7 @@ func (r *resource) updateFrom(o object, reading steps.Reading, key func() (hmacK
 				continue
 			}
 			if !readable {
-				warnings = append(warnings, "its content has changed, but only the SHA-256 is shown: the file is too large, is not text, or is not written by a step of your configuration")
+				warnings = append(warnings, "its content has changed, but only the SHA-256 is shown: the file is too large, or is not text")
 			}
 		case a.Name == attrHMAC:
 			if o.isNull(attrHMAC) || key == nil {
@@ -152,6 +189,8 @@ func (r *resource) updateFrom(o object, reading steps.Reading, key func() (hmacK
 		case a.Name == attrUnobservable:
 			read = append([]string{}, reading.Unobservable...)
 		case !readable || o.isNull(a.Name) || a.WriteOnly || r.isAsStored(a, o, reading):
+			continue
+		case r.kind.Covers(a), a.Name == attrSHA256 && !o.isNull(attrHMAC): // the hash of a secret would help to guess it
 			continue
 		}
 		o[a.Name] = wireValue(read, a.Type)

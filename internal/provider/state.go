@@ -166,17 +166,17 @@ func (s *stored) takeAhead(key string) (l login, ahead bool) {
 	return l, ahead
 }
 
-// fetch returns the round trip for the steps with a login.
-func (s *stored) fetch(login string) *fetch {
+// fetch returns the round trip for the steps with a stored login. used is the login that reads them.
+func (s *stored) fetch(login, used string) *fetch {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	f := s.fetches[login]
+	f := s.fetches[login+used]
 	if f == nil {
 		f = &fetch{steps: s.steps[login]}
 		if s.wantFacts.Load() {
 			f.facts = []*steps.Step{steps.HostFacts().New(steps.Values{})}
 		}
-		s.fetches[login] = f
+		s.fetches[login+used] = f
 	}
 	return f
 }

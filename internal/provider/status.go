@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -11,9 +12,6 @@ import (
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
-
-// attrSatisfied is the result of a check on the host.
-const attrSatisfied = "satisfied"
 
 // hostsAtOnce is how many hosts are read at once.
 const hostsAtOnce = 32
@@ -27,54 +25,41 @@ func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observed
 	}
 	stored := file.steps()
 	seen := make([]tfhosts.ObservedStep, len(stored))
-	indexes, logins := make(map[string][]int), make(map[string]login) // by login
+	indexes := make(map[string][]int) // by login
 	for i, s := range stored {
-		l, err := h.configured.allow(s.login, s.step)
-		if err != nil {
-			seen[i] = tfhosts.ObservedStep{Address: s.address, Host: s.login.address()}
-			switch {
-			case errors.Is(err, errNoCheck):
-				seen[i].Unobservable = []string{attrSatisfied}
-			case errors.Is(err, errNoLogin):
-				seen[i].Error = err.Error() + "; run tf-hosts plan once to record the logins of the circuits"
-			default:
-				seen[i].Error = err.Error()
-			}
-			continue
-		}
-		logins[l.key()] = l
-		indexes[l.key()] = append(indexes[l.key()], i)
+		indexes[s.login.key()] = append(indexes[s.login.key()], i)
 	}
-	keys := tfhosts.SortedNames(logins)
+	if err := h.PrepareRefresh(state, false); err != nil {
+		return nil, err
+	}
+	h.stored.beginWalk()
+	keys := tfhosts.SortedNames(indexes)
 	tfhosts.Each(len(keys), hostsAtOnce, func(n int) {
-		one := h.host(logins[keys[n]])
-		var all []*steps.Step
 		for _, i := range indexes[keys[n]] {
-			all = append(all, stored[i].step)
-		}
-		one.DropCache()
-		// If this fails, each step is read on its own, and has its own error.
-		_ = one.Prefetch(ctx, all)
-		for _, i := range indexes[keys[n]] {
-			seen[i] = h.compare(ctx, one.Host, stored[i])
+			seen[i] = h.compare(ctx, stored[i])
 		}
 	})
 	return seen, context.Cause(ctx)
 }
 
 // compare reads one step, and compares it with the state.
-func (h *Hosts) compare(ctx context.Context, host *steps.Host, s storedStep) tfhosts.ObservedStep {
+func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep {
 	o := tfhosts.ObservedStep{Address: s.address, Host: s.login.address()}
 	wanted, err := wantedByState(s.step)
 	var reading steps.Reading
 	if err == nil {
-		reading, err = host.Read(ctx, s.step)
+		reading, err = h.read(ctx, s.login, s.step)
 	}
-	if err != nil {
+	if err = cmp.Or(err, reading.Err); err != nil {
 		o.Error = err.Error()
+		switch {
+		case errors.Is(err, errNoLogin), errors.Is(err, errNoCheck):
+			o.Error += "; run tf-hosts plan once to record the logins and checks of the circuits"
+		case errors.Is(err, steps.ErrNoReceipt):
+			o.Error += "; tf-hosts apply writes one if your configuration has the step"
+		}
 		return o
 	}
-	reading = h.configured.withhold(s.login, s.step, reading)
 	if hmac := s.step.Args.Text(attrHMAC); hmac != "" && reading.Content != nil {
 		if key, err := h.keys.load(); err == nil && key.made(hmac) {
 			reading.Values = maps.Clone(reading.Values)

@@ -152,8 +152,8 @@ type Attribute struct {
 	// Identity attributes identify the target on the host. If one changes, the step manages another
 	// target, so OpenTofu replaces the step.
 	Identity bool
-	// Inert attributes change nothing on the host. If nothing else changes, the apply opens no
-	// connection and keeps the revision (spec 000).
+	// Inert attributes change nothing on the host. If nothing else changes, the apply keeps the revision
+	// (spec 000). A receipt does not cover them, so they must not choose what is read or removed.
 	Inert bool
 	// Local attributes are paths of files on this machine, whose content the step copies to the host.
 	Local bool

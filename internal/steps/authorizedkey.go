@@ -48,6 +48,7 @@ func authorizedKeyType() *Type {
 			return all
 		},
 
+		compared: []string{"key", "state"},
 		want: func(s *Step) (Wanted, error) {
 			// Even if the new key is already in the file, the old one still has to be removed.
 			return Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("key"), Act: len(replacedKeys(s.Args, s.Prior)) > 0}, nil
@@ -298,7 +299,7 @@ func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan)
 				return nil, err
 			}
 			if ours {
-				end = "rm -f " + stateDir + "/receipts/" + key + "\n"
+				end = `rm -f "$state_dir"/receipts/` + key + "\n"
 			} else { // another step manages that key now, for example because the list behind count has changed
 				replaced = nil
 			}

@@ -138,10 +138,9 @@ type Reading struct {
 	Fixed map[string]string
 	// Unobservable lists attributes that could not be read.
 	Unobservable []string
-	// Revision is the receipt of the last change, or empty. WroteText reports whether that change
-	// wrote the TextFile of the step, and ByAnother whether another step with the same target made it.
+	// Revision is the receipt of the last change, or empty. ByAnother reports whether another step with the same
+	// target made that change.
 	Revision  string
-	WroteText bool
 	ByAnother bool
 	// Content is the content of a file, if it is needed to compare or edit the file.
 	Content []byte
@@ -149,7 +148,7 @@ type Reading struct {
 	Link bool
 	// Unsatisfied is why the condition of a wait_for is not met, if the host gives a reason.
 	Unsatisfied string
-	// Err explains why the step could not be read on a host that did answer.
+	// Err explains why the step could not be read on a host that did answer. Nothing else is known about the target then.
 	Err error
 }
 

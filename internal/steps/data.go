@@ -2,6 +2,7 @@ package steps
 
 import (
 	"cmp"
+	"encoding/base64"
 	"slices"
 	"strconv"
 	"strings"
@@ -86,7 +87,11 @@ func commandData() *Type {
 		},
 		subject: func(args Values) string { return args.Text("command") },
 		observe: each(readCommandData, func(s *Step) []string { return []string{s.Args.Text("command")} }, func(_ *Step, out string) Reading {
-			code, stdout, stderr, err := parseOutput(out)
+			text, err := base64.StdEncoding.DecodeString(out)
+			if err != nil {
+				return Reading{Err: errAnswer}
+			}
+			code, stdout, stderr, err := parseOutput(string(text))
 			return Reading{Exists: true, Values: Values{"exit_code": int64(code), "stdout": stdout, "stderr": stderr}, Err: err}
 		}),
 	}

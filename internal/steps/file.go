@@ -59,6 +59,7 @@ func fileType() *Type {
 		},
 		predict: predictFile,
 
+		compared:      []string{"content", "content_base64", "mode", "owner", "group", "state"},
 		want:          wantFile,
 		observe:       observeFiles,
 		dashIfMissing: true,
@@ -286,6 +287,8 @@ func observeFiles(steps []*Step) query {
 				sources = sources[1:]
 			}
 			switch r := &readings[i]; {
+			case len(r.Unobservable) > 0 && hasContent(steps[i].Args):
+				r.Err = fmt.Errorf("%s cannot be read by this login", steps[i].Target())
 			case !r.Link:
 			case steps[i].Args.IsAbsent():
 				r.Link, r.Obstacle = false, "a symbolic link"
@@ -409,7 +412,7 @@ func (h *Host) fetchContents(ctx context.Context, steps []*Step, readings []Read
 	var wanted []*Reading
 	for i, s := range steps {
 		r := &readings[i]
-		if s.Type.needsText == nil || !r.Exists || r.Values["size"].(int64) > maxContent || len(r.Unobservable) > 0 || !s.Type.needsText(s.Args, *r) {
+		if s.Type.needsText == nil || r.Err != nil || !r.Exists || r.Values["size"].(int64) > maxContent || len(r.Unobservable) > 0 || !s.Type.needsText(s.Args, *r) {
 			continue
 		}
 		wanted = append(wanted, r)
@@ -427,7 +430,7 @@ func (h *Host) fetchContents(ctx context.Context, steps []*Step, readings []Read
 	}
 	for i, r := range wanted {
 		if answers[i].code != 0 {
-			continue // the file was removed or replaced, which the next reading reports
+			return errAnswer // the file was removed or replaced, so it is read again
 		}
 		r.Content = []byte(answers[i].out)
 		if utf8.ValidString(answers[i].out) {

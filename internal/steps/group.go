@@ -38,7 +38,7 @@ func groupType() *Type {
 }
 
 // readGroup prints the ID of the group $1, or "-".
-const readGroup = entryFunction + `look() { if line=$(entry group "$1"); then printf '%s\n' "$line" | cut -d: -f3; else echo -; fi; }
+var readGroup = entryFunction + `look() { ! entry_or_report group "$1" || printf '%s\n' "$line" | cut -d: -f3; }
 `
 
 func parseGroup(_ *Step, out string) Reading {

@@ -20,15 +20,17 @@ func hostnameType() *Type {
 			return nil
 		},
 
+		compared: []string{"name"},
 		want: func(s *Step) (Wanted, error) {
 			return Wanted{Values: Values{"name": s.Args["name"], "running": s.Args["name"]}}, nil
 		},
-		observe: together(`name=
-[ ! -f /etc/hostname ] || read -r name </etc/hostname || :
-printf '%s\n%s\n' "$name" "$(uname -n)"
+		observe: together(`uname -n || unreadable "uname failed"
+content /etc/hostname f
 `, func(_ *Step, out string) Reading {
-			name, running, _ := strings.Cut(out, "\n")
-			return Reading{Exists: true, Values: Values{"name": name, "running": running}}
+			running, file, _ := strings.Cut(out, "\n")
+			text, err := parseContent(file)
+			name, _, _ := strings.Cut(string(text), "\n")
+			return Reading{Exists: true, Values: Values{"name": strings.TrimSpace(name), "running": running}, Err: err}
 		}),
 		change: func(s *Step, _ Plan) change {
 			return change{script: changeHostname, args: []string{s.Args.Text("name")}}

@@ -41,6 +41,7 @@ func packageType() *Type {
 		predict: predictPackage,
 		lock:    lockPackages,
 
+		compared: []string{"state", "version", "hold"},
 		want: func(s *Step) (Wanted, error) {
 			want := Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("version", "hold", "source")}
 			if s.Args.Text("state") == "latest" {
@@ -52,7 +53,7 @@ func packageType() *Type {
 		observe: observePackages,
 		apply:   applyPackage,
 		remove: func(s *Step, _ string) change {
-			return change{script: onlyIfMade + s.packageScript(cmp.Or(s.Args.Text("manager_used"), s.Args.Text("manager")), "remove", "", "")}
+			return change{script: onlyIfMade + s.packageScript(s.text("manager"), "remove", "", "")}
 		},
 	}
 }
@@ -172,10 +173,11 @@ type installed struct{ name, arch, version, want string }
 
 // packageFacts are what a package manager prints about the package of a step, and about others.
 type packageFacts struct {
-	arch      string // of the host
-	installed []installed
-	newest    string // the version in the package lists
-	inFile    string // the version in the file that is the source of the package
+	arch       string // of the host
+	installed  []installed
+	newest     string // the version in the package lists
+	unreadable string // why the source of the package cannot be read
+	inFile     string // the version in the file that is the source of the package
 }
 
 // parsePackage returns the reading of a step from the output of its package manager.
@@ -200,6 +202,12 @@ func parsePackage(manager, output string, args Values) Reading {
 	p, found := facts.find(manager, name)
 	if !found {
 		return r
+	}
+	switch {
+	case facts.unreadable != "" && args.Has("source"):
+		return Reading{Err: errors.New("source: " + facts.unreadable)}
+	case facts.newest == "?" && state == "latest":
+		return Reading{Err: errors.New("the package lists cannot be read, so the newest version is not known; update them on the host")}
 	}
 	r.Exists = true
 	r.Values["installed_version"], r.Values["version"], r.Values["state"] = p.version, p.version, "present"
@@ -237,12 +245,14 @@ func parsePackageFacts(output, name, state string) (facts packageFacts) {
 		switch {
 		case strings.HasPrefix(line, "a "):
 			facts.arch = line[2:]
-		case w[0] == "p" && len(w) == 6 && w[4] == "installed":
+		case w[0] == "p" && len(w) == 6 && (w[4] == "installed" || state == "absent" && w[4] != "not-installed" && w[4] != "config-files"): // half installed is neither
 			add(installed{w[1], w[2], w[3], w[5]})
 		case w[0] == "v" && len(w) == 6 && w[1] == name && state != "absent": // another package provides it
 			add(installed{name, w[2], w[3], w[5]})
 		case w[0] == "c" && len(w) == 3 && w[1] == name && w[2] != "(none)":
 			facts.newest = w[2]
+		case w[0] == "u" && len(w) >= 3 && w[1] == name:
+			facts.unreadable = w[2]
 		case w[0] == "f" && len(w) == 3 && w[1] == name:
 			facts.inFile = w[2]
 		case strings.HasPrefix(line, "k "): // NAME-VERSION ARCH …

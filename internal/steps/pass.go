@@ -122,9 +122,7 @@ func (p *Pass) prefetch(ctx context.Context, h *Host) error {
 
 // verify reads all steps again, and passes those that no longer match to done.
 func (p *Pass) verify(ctx context.Context, h *Host, results []PassResult, done func(PassResult)) {
-	if p.prefetch(ctx, h) != nil {
-		return // each step was verified on its own
-	}
+	_ = p.prefetch(ctx, h) // if this fails, each step is read on its own, and has its own error
 	for i, s := range p.steps {
 		r := &results[i]
 		if o := r.Outcome(); o != Changed && o != Converged {

@@ -2,6 +2,7 @@ package steps
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
@@ -116,8 +117,15 @@ func parseContent(line string) ([]byte, error) {
 // maxQuery is how many steps one query reads: their names must fit into the arguments of a program.
 const maxQuery = 200
 
-// addQueries adds the scripts that read steps, and one for their receipts.
+// addQueries adds the scripts that read steps, and one for their receipts. If a step needs a receipt and has none, the
+// host reads only the receipts.
 func (b *batch) addQueries(steps []*Step) []query {
+	b.text.WriteString("allowed=y\n")
+	for _, s := range steps {
+		if s.NeedsReceipt {
+			fmt.Fprintf(&b.text, "covered \"$state_dir/receipts/%s\" %s || allowed=\n", s.receiptKey(), s.Scope())
+		}
+	}
 	var groups []string
 	byGroup := make(map[string][]int)
 	for i, s := range steps {
@@ -140,7 +148,7 @@ func (b *batch) addQueries(steps []*Step) []query {
 			q := some[0].Type.observe(some)
 			q.steps = indexes
 			queries = append(queries, q)
-			b.add(section{script: q.script, args: q.args})
+			b.add(section{script: `[ -n "$allowed" ] || exit` + "\n" + q.script, args: q.args})
 		}
 	}
 	keys := make([]string, len(steps))
@@ -151,9 +159,13 @@ func (b *batch) addQueries(steps []*Step) []query {
 	return queries
 }
 
-// readAnswers turns the answers to addQueries into readings.
+// readAnswers turns the answers to addQueries into readings. If the error is ErrNoReceipt, nothing was read, and the
+// readings of the steps that lack their receipt have an Err.
 func readAnswers(queries []query, answers []answer, steps []*Step) ([]Reading, error) {
-	readings := make([]Reading, len(steps))
+	readings, err := parseReceipts(answers[len(queries)].out, steps)
+	if err != nil {
+		return readings, err
+	}
 	for i, q := range queries {
 		name := steps[q.steps[0]].Type.Name
 		if answers[i].code != 0 {
@@ -167,20 +179,29 @@ func readAnswers(queries []query, answers []answer, steps []*Step) ([]Reading, e
 			return nil, fmt.Errorf("reading %s: %w", name, err)
 		}
 		for j, index := range q.steps {
+			got[j].Revision, got[j].ByAnother = readings[index].Revision, readings[index].ByAnother
 			readings[index] = got[j]
 		}
 	}
-	receipts := strings.Split(answers[len(queries)].out, "\n")
-	if len(receipts) < len(steps) {
+	return readings, nil
+}
+
+// parseReceipts is the part of readAnswers for the receipts.
+func parseReceipts(out string, steps []*Step) (readings []Reading, err error) {
+	lines := strings.Split(out, "\n")
+	if len(lines) < len(steps) {
 		return nil, fmt.Errorf("reading receipts: %w", errAnswer)
 	}
+	readings = make([]Reading, len(steps))
 	for i, s := range steps {
-		by, line, _ := strings.Cut(receipts[i], " ")
-		revision, file, _ := strings.Cut(line, " ")
-		readings[i].Revision, readings[i].WroteText = revision, file != "" && file == s.Type.TextFile(s.Args)
-		readings[i].ByAnother = by != "" && s.Key != "" && by != s.Key
+		words, unreadable := append(strings.Split(lines[i], " "), ""), unreadableIn(lines[i])
+		if s.NeedsReceipt && !slices.Contains(words[2:], s.Scope()) {
+			readings[i].Err, err = cmp.Or(unreadable, ErrNoReceipt), ErrNoReceipt
+		} else if unreadable == nil {
+			readings[i].Revision, readings[i].ByAnother = words[0], words[1] != "" && s.Key != "" && words[1] != s.Key
+		}
 	}
-	return readings, nil
+	return readings, err
 }
 
 // batch is one script of several sections. A random mark separates their answers.
@@ -197,7 +218,7 @@ type section struct {
 	stdin  bool // the section gets the stdin of the batch
 }
 
-var preamble = "state_dir=" + stateDir + "\n" + loadScript("preamble.sh") + pathScript
+var preamble = "state_dir=" + stateDir + "\n" + loadScript("preamble.sh") + pathScript + loadScript("receipt/load.sh")
 
 func newBatch() *batch {
 	b := &batch{mark: rand.Text()}

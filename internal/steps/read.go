@@ -17,7 +17,7 @@ func (h *Host) Read(ctx context.Context, s *Step) (Reading, error) {
 	r, ok := h.cache[cacheKey(s)]
 	h.mu.Unlock()
 	switch {
-	case ok:
+	case ok && (s.NeedsReceipt || r.Err == nil):
 		return r, nil
 	case s.Type.Acts: // it may run a slow check of the user
 		return h.readNow(ctx, s)
@@ -51,7 +51,7 @@ func (h *Host) DropCache() {
 }
 
 // cacheKey includes the key: two equal commands have different receipts.
-func cacheKey(s *Step) string { return s.Type.Name + s.Key + fmt.Sprint(s.Args) }
+func cacheKey(s *Step) string { return fmt.Sprintf("%s %q %q", s.Type.Name, s.Key, s.Args) }
 
 func (h *Host) readNow(ctx context.Context, s *Step) (Reading, error) {
 	readings, err := h.readAll(ctx, []*Step{s})
@@ -147,6 +147,9 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 		return nil, err
 	}
 	readings, err := readAnswers(queries, answers, steps)
+	if errors.Is(err, ErrNoReceipt) {
+		return readings, h.readOthers(ctx, steps, readings)
+	}
 	if err != nil {
 		if output := endOf(string(res.Stderr), 3); output != "" {
 			err = fmt.Errorf("%w: %s", err, output)
@@ -154,4 +157,20 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 		return nil, err
 	}
 	return readings, h.fetchContents(ctx, steps, readings)
+}
+
+// readOthers fills in the readings that have no Err, in one more round trip.
+func (h *Host) readOthers(ctx context.Context, steps []*Step, readings []Reading) error {
+	var others []*Step
+	var into []*Reading
+	for i, s := range steps {
+		if readings[i].Err == nil {
+			others, into = append(others, s), append(into, &readings[i])
+		}
+	}
+	got, err := h.readAll(ctx, others)
+	for i, r := range got {
+		*into[i] = r
+	}
+	return err
 }

@@ -6,13 +6,41 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
-// stateDir is where the hosts keep receipts, and copies of what was there before a step. Scripts call it $state_dir.
+// stateDir is where root keeps receipts, and copies of what was there before a step. Other logins use a directory in their
+// home. Scripts call both $state_dir.
 const stateDir = "/var/lib/tf-hosts"
 
 var receiptsScript = loadScript("receipt/read.sh")
+
+// ErrNoReceipt is the Err of a reading that did not take place: see Step.NeedsReceipt.
+var ErrNoReceipt = errors.New("the host has no receipt for a step with these arguments")
+
+// Covers reports whether a receipt covers the value of an attribute. It covers all arguments, except for those that can
+// change in the state while the host stays as it is: in a refresh, or in an apply that only records them.
+func (t *Type) Covers(a Attribute) bool {
+	isCompared := slices.Contains(t.compared, a.Name) || a.Name == "state" && t.compared != nil
+	return !isCompared && !a.Computed && !a.WriteOnly && !a.Inert && !a.Local && a.same == nil
+}
+
+// Scope returns a hash of everything that decides what a reading of the step looks at and shows, and what a removal
+// changes. Whoever can write the state chooses all of that, so the host keeps the hash in the receipt.
+func (s *Step) Scope() string {
+	t := s.Type
+	scope := []any{t.Name, s.Target(), t.TextFile(s.Args)}
+	for _, a := range t.Attributes {
+		switch value := s.Args[a.Name]; {
+		case a.HMACOf != "" && (value != nil || s.Args[a.HMACOf] != nil):
+			scope = append(scope, a.HMACOf)
+		case t.Covers(a) && value != nil && !a.Same(value, a.Default): // a new argument of a type leaves receipts valid
+			scope = append(scope, a.Name, value)
+		}
+	}
+	return sumOf(fmt.Sprintf("%q", scope))
+}
 
 // receiptKey names the receipt and the backup of a step on its host.
 func (s *Step) receiptKey() string {
@@ -39,11 +67,9 @@ func (s *Step) restores() bool { return s.Revision != "" && s.Args.Text("on_remo
 // receiptFunctions returns the shell functions and variables of receiptScript.
 func (s *Step) receiptFunctions() string {
 	variables := map[string]string{
-		"receipt": "", "backup": "", "revision": s.Revision, "text_file": strings.ReplaceAll(s.Type.TextFile(s.Args), "\n", "?"), "author": s.Key,
+		"receipt": s.receiptKey(), "revision": s.Revision, "author": s.Key,
+		"scopes": strings.Join(append([]string{s.Scope()}, s.Shared...), " "), "removal": s.Args.Text("on_remove") + flag(s.Args.IsAbsent(), " absent"),
 		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(),
-	}
-	if key := s.receiptKey(); key != "" {
-		variables["receipt"], variables["backup"] = stateDir+"/receipts/"+key, stateDir+"/backup/"+key
 	}
 	return declare(variables) + receiptScript
 }
@@ -64,20 +90,53 @@ func (h *Host) noteUnchanged(ctx context.Context, s *Step) error {
 	return err
 }
 
-// forgetAbsence undoes the shell function record_absence. It runs if the step could not create its target: if the target
-// exists later, somebody else has made it, and a removal must not delete it.
-func (h *Host) forgetAbsence(ctx context.Context, s *Step) error {
+// Record writes the receipt of a configured step, and leaves its target as it is.
+func (h *Host) Record(ctx context.Context, s *Step) error {
+	return h.record(ctx, s, "")
+}
+
+// Adopt is Record for a step whose Scope is not in the receipt. Otherwise it does nothing.
+func (h *Host) Adopt(ctx context.Context, s *Step) error {
+	return h.record(ctx, s, `covered "$receipt" "${scopes%% *}" || `)
+}
+
+func (h *Host) record(ctx context.Context, s *Step, unless string) error {
+	unlock, err := h.lock(ctx, s)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return h.editReceipt(ctx, s, "receipt.write", "restores=y\n"+unless+"receipt unchanged") // a backup stays until the next change
+}
+
+// editReceipt runs a script that only changes the receipt and the backup of a step.
+func (h *Host) editReceipt(ctx context.Context, s *Step, op, text string) error {
 	if s.Revision == "" || s.receiptKey() == "" {
 		return nil
 	}
+	if h.cfg.Fault != nil {
+		if err := h.cfg.Fault(op); err != nil {
+			return err
+		}
+	}
+	h.DropCache()
 	b := newBatch()
-	b.add(section{script: s.receiptFunctions() + `[ ! -e "$backup.none" ] || rm -f "$backup.none"`})
-	_, _, err := b.run(ctx, h, script{limit: readLimit, again: true})
+	b.add(section{script: s.receiptFunctions() + text})
+	answers, res, err := b.run(ctx, h, script{limit: readLimit, again: true})
+	if err == nil && answers[0].code != 0 {
+		err = &ScriptError{Host: h.cfg.Name, What: op, Code: answers[0].code, Output: endOf(string(res.Stderr), 3)}
+	}
 	return err
 }
 
-// ErrNotOurs means that a removal left the host as it is: the last change there was not made by
-// the step, or the target was there before the step.
+// forgetAbsence undoes the shell function record_absence. It runs if the step could not create its target: if the target
+// exists later, somebody else has made it, and a removal must not delete it.
+func (h *Host) forgetAbsence(ctx context.Context, s *Step) error {
+	return h.editReceipt(ctx, s, "receipt.write", `[ ! -e "$backup.none" ] || rm -f "$backup.none"`)
+}
+
+// ErrNotOurs means that a removal has nothing to remove: the host has no receipt for it, the last change there was not made
+// by the step, or the target was there before the step. A removal that fails or is held back has another error.
 var ErrNotOurs = errors.New("not removed")
 
 // codeNotOurs is the exit code of such a removal.
@@ -93,15 +152,18 @@ const onlyIfMade = `[ -e "$backup.none" ] || leave "it existed before the step, 
 func (h *Host) owns(ctx context.Context, s *Step) (bool, error) {
 	b := newBatch()
 	b.add(section{script: s.receiptFunctions() + guardRemoval})
-	answers, _, err := b.run(ctx, h, script{limit: readLimit, again: true})
+	answers, res, err := b.run(ctx, h, script{limit: readLimit, again: true})
+	if err == nil && answers[0].code != 0 && answers[0].code != codeNotOurs {
+		err = errors.New(endOf(string(res.Stderr), 3))
+	}
 	if err != nil {
 		return false, fmt.Errorf("reading a receipt on %q: %w", h.cfg.Name, err)
 	}
 	return answers[0].code == 0, nil
 }
 
-// Remove removes the step from the host according to its on_remove. The error is ErrNotOurs if the
-// host was left as it is.
+// Remove removes a stored step from the host according to its on_remove, and verifies that. It does nothing unless the host
+// has a receipt for this removal. The receipt stays until the removal is verified, so that it can be tried again.
 func (h *Host) Remove(ctx context.Context, s *Step) error {
 	how := s.Args.Text("on_remove")
 	if how == "" || how == ForgetTarget || s.Type.remove == nil {
@@ -115,27 +177,60 @@ func (h *Host) Remove(ctx context.Context, s *Step) error {
 	if err := h.Connect(ctx); err != nil { // it ends with ctx, and the removal does not
 		return err
 	}
-	left := func(why string) error {
-		return fmt.Errorf("%s %q on %q: %w: %s", s.Type.Name, s.Name, h.cfg.Name, ErrNotOurs, why)
+	ctx = context.WithoutCancel(ctx)
+	stored := *s
+	stored.Prior, stored.NeedsReceipt = s.Args, true
+	err = h.removeTarget(ctx, &stored, how)
+	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
+		err = fmt.Errorf("%w: %s", ErrNotOurs, cmp.Or(refused.Output, "another step or somebody else has changed it since"))
+	} else if errors.Is(err, ErrNoReceipt) {
+		err = fmt.Errorf("%w: %w", ErrNotOurs, err)
 	}
-	if s.Type.mustStay != nil {
-		if why := s.Type.mustStay(h, s); why != "" {
-			return left(why)
-		}
+	if err != nil {
+		return err
 	}
-	c := change{script: ":"}
+	return h.editReceipt(ctx, s, "receipt.remove", `rm -f "$backup" "$backup.link" "$backup.none" "$backup.ours" "$receipt"`)
+}
+
+// removeTarget observes, removes and verifies.
+func (h *Host) removeTarget(ctx context.Context, s *Step, how string) error {
+	c := change{script: "verified"}
 	if how != DeleteTarget || !s.Args.IsAbsent() { // such a step made nothing
+		before, err := h.readNow(ctx, s)
+		if err = cmp.Or(err, before.Err); err != nil {
+			return err
+		}
+		if s.Type.mustStay != nil {
+			if why := s.Type.mustStay(h, s); why != "" {
+				return errors.New(why)
+			}
+		}
 		c = s.Type.remove(s, how)
 	}
-	c.script = guardRemoval + "receipt() { :; }\n(\n" + c.script + `
-)
-code=$?
-[ $code = 0 ] || exit $code
-[ ! -w "${receipt%/*}" ] || rm -f "$receipt" "$backup" "$backup.link" "$backup.none" "$backup.ours"
-`
-	_, err = h.change(context.WithoutCancel(ctx), s, how, c)
-	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
-		return left(cmp.Or(refused.Output, "another step or somebody else has changed it since"))
+	var output string
+	c.script, c.output = guardRemoval+"receipt() { :; }\n"+c.script, &output
+	after, err := h.change(ctx, s, how, c)
+	switch {
+	case err != nil || strings.HasSuffix(output, "tf-hosts:verified\n"):
+		return err
+	case after == nil:
+		return fmt.Errorf("verifying the removal: %w", errAnswer)
 	}
-	return err
+	return s.verifyRemoval(output, *after)
+}
+
+// verifyRemoval compares a reading with what the shell function remains has printed. Without that, the target must be gone.
+func (s *Step) verifyRemoval(output string, after Reading) error {
+	remains := strings.Split(output, "tf-hosts:remains ")[1:]
+	if len(remains) == 0 || after.Err != nil {
+		return s.verify(Wanted{Absent: true}, after)
+	}
+	for _, text := range remains {
+		line, _, _ := strings.Cut(text, "\n")
+		name, want, _ := strings.Cut(line, " ")
+		if a, _ := s.Type.Attribute(name); !a.Same(want, valueText(after.Values[name])) {
+			return &UnverifiedError{[]Difference{{Name: name, Want: want, Got: after.Values[name]}}}
+		}
+	}
+	return nil
 }

@@ -36,6 +36,7 @@ func repositoryType() *Type {
 		},
 		lock: lockPackages,
 
+		compared: []string{"url", "key", "suites", "components", "priority"},
 		want: func(s *Step) (Wanted, error) {
 			want := Wanted{Values: s.Args.only("url", "key", "suites", "components")}
 			want.Values["priority"] = s.Args["priority"] // null if it is not set, so that an old one is removed

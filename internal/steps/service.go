@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -47,6 +48,7 @@ func serviceType() *Type {
 			return nil
 		},
 
+		compared: []string{"state", "enabled", "masked"},
 		want: func(s *Step) (Wanted, error) {
 			return Wanted{Values: s.Args.only("state", "enabled", "masked"), Impossible: map[Action]string{
 				Create: "the unit does not exist; install its package, or write its file, in an earlier step",
@@ -122,6 +124,9 @@ func parseUnit(s *Step, block string) Reading {
 	for line := range strings.Lines(block) {
 		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), "=")
 		p[key] = value
+	}
+	if p["LoadState"] == "" || p["ActiveState"] == "" { // in a chroot, systemctl prints nothing and succeeds
+		return Reading{Err: errors.New("systemctl did not print the state of the unit")}
 	}
 	r := Reading{Exists: p["LoadState"] != "not-found" || s.Args.Flag("masked")} // masking needs no unit
 	if !r.Exists {

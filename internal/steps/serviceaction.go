@@ -67,7 +67,6 @@ func (s *Step) SerialUnit() string {
 	return unitName(s.Args.Text("name"))
 }
 
-const readFailedUnit = `look() { if systemctl is-failed --quiet -- "$1" 2>/dev/null; then echo 0; else echo 1; fi; }
-`
+var readFailedUnit = systemdAnswers + loadScript("serviceaction/read.sh")
 
 var runServiceAction = unitFunctions + loadScript("serviceaction/run.sh")

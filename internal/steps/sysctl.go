@@ -29,6 +29,7 @@ func sysctlType() *Type {
 		textFile: sysctlFile,
 		predict:  predictSysctl,
 
+		compared: []string{"value"},
 		want: func(s *Step) (Wanted, error) {
 			want := Wanted{Values: Values{"running": s.Args["value"], "persisted": nil}, Impossible: map[Action]string{
 				Create: "the kernel does not have this parameter; load its module first, or set ignore_missing = true",
@@ -96,6 +97,18 @@ var readSysctl = loadScript("sysctl/read.sh")
 
 func parseSysctl(s *Step, out string) Reading {
 	r := Reading{Exists: true, Values: Values{"persisted": nil, "overridden_by": nil}}
+	file, out, _ := strings.Cut(out, "\n")
+	text, err := parseContent(file)
+	if err != nil {
+		return Reading{Err: err}
+	}
+	for _, line := range contentLines(string(text)) {
+		if name, value, _ := strings.Cut(line, "="); sysctlPath(strings.Trim(name, "- \t")) == s.Target() {
+			r.Values["persisted"] = strings.TrimSpace(value)
+		} else if line[0] != ';' { // a change or a removal would lose it
+			return Reading{Err: fmt.Errorf("%s contains more than this parameter; move the rest to another file, or change the argument file", sysctlFile(s.Args))}
+		}
+	}
 	for line := range strings.Lines(out) {
 		kind, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
 		switch kind {
@@ -105,8 +118,6 @@ func parseSysctl(s *Step, out string) Reading {
 			r.Exists = s.Args.Flag("ignore_missing")
 		case "u":
 			r.Unobservable = append(r.Unobservable, "running")
-		case "f":
-			r.Values["persisted"] = strings.TrimSpace(value)
 		case "o":
 			file, v, _ := strings.Cut(value, " ")
 			if isLater(file, sysctlFile(s.Args)) && singleSpaces(v) != singleSpaces(s.Args.Text("value")) {

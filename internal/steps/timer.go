@@ -38,6 +38,7 @@ func timerType() *Type {
 			return nil
 		},
 
+		compared: []string{"on_calendar", "command", "user", "description", "persistent"},
 		want: func(s *Step) (Wanted, error) {
 			return Wanted{Values: Values{
 				"on_calendar": s.Args["on_calendar"], "command": s.Args["command"], "user": cmp.Or(s.Args.Text("user"), "root"),

@@ -15,7 +15,7 @@ func timezoneType() *Type {
 		paths: func(Values) []string { return []string{"/etc/localtime"} },
 
 		compared: []string{"name"},
-		observe: together("readlink /etc/localtime || :\n", func(_ *Step, out string) Reading {
+		observe: together(readTimezone, func(_ *Step, out string) Reading {
 			r := Reading{Exists: true, Values: Values{"name": nil}}
 			if _, name, found := strings.Cut(out, "zoneinfo/"); found { // otherwise it is a copy of a file, or missing
 				r.Values["name"] = name
@@ -28,4 +28,7 @@ func timezoneType() *Type {
 	}
 }
 
-var changeTimezone = loadScript("timezone/change.sh")
+var (
+	readTimezone   = loadScript("timezone/read.sh")
+	changeTimezone = loadScript("timezone/change.sh")
+)

@@ -53,7 +53,8 @@ type Type struct {
 	// stored values, or Unknown for a new step.
 	predict func(s *Step, computed Values) error
 
-	// compared lists the arguments that are compared with the host. want replaces it if the step wants more than that.
+	// compared lists the arguments that are compared with the host, and that a refresh replaces. A receipt does not cover
+	// them, so they must not choose what is read or removed. want is for a step that wants more than these values.
 	compared []string
 	want     func(s *Step) (Wanted, error)
 	// observe returns a script that reads several steps at once: see each and together. If the type has groups, all of these
@@ -74,7 +75,8 @@ type Type struct {
 	apply  func(ctx context.Context, h *Host, s *Step, before Reading, plan Plan) (*Reading, error)
 	// note returns a script for a target that is already as wanted.
 	note func(s *Step) change
-	// remove returns the script for on_remove. mustStay returns why a removal has to leave the host as it is, or "".
+	// remove returns the script for on_remove. Afterwards the target must be gone, unless the script calls remains or
+	// verified. mustStay returns why a removal has to leave the host as it is, or "".
 	remove   func(s *Step, how string) change
 	mustStay func(h *Host, s *Step) string
 }
@@ -304,6 +306,11 @@ type Step struct {
 	// Key names the receipt of a step without a target (command, reboot, wait_for). In other receipts, it shows which
 	// step wrote them, because two steps can have the same target: a package that both need.
 	Key string
+	// NeedsReceipt is set if the arguments come from a state, and not from the configuration. The step is then read
+	// only if the host has a receipt with its Scope.
+	NeedsReceipt bool
+	// Shared has the Scope of other configured steps with the same target. They share one receipt.
+	Shared []string
 	// Triggered is set if something changed that Args and Prior do not contain: a trigger, a secret, or in a pass
 	// an earlier step.
 	Triggered bool

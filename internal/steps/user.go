@@ -3,6 +3,7 @@ package steps
 import (
 	"crypto/rand"
 	"crypto/sha512"
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,6 +43,7 @@ func userType() *Type {
 		},
 		lock: lockAccounts,
 
+		compared: []string{"uid", "group", "groups", "home", "shell", "locked"},
 		want: func(s *Step) (Wanted, error) {
 			want := Wanted{Values: s.Args.only("uid", "group", "groups", "home", "shell", "locked", "password_hmac")}
 			for _, name := range []string{"password_wo", "password_hash_wo"} {
@@ -115,10 +117,7 @@ var notePassword = loadScript("user/password.sh")
 
 // Reading
 
-// entryFunction defines entry, which prints the line of the user $2 in passwd or shadow ($1). Not every host has
-// getent.
-const entryFunction = `entry() { getent "$1" "$2" 2>/dev/null || grep "^$2:" "/etc/$1"; }
-`
+var entryFunction = loadScript("user/entry.sh")
 
 var readUser = entryFunction + loadScript("user/read.sh")
 
@@ -148,6 +147,9 @@ func parseUser(s *Step, out string) Reading {
 	}
 	shadow, ok := strings.CutPrefix(lines[2], "h")
 	if !ok {
+		if len(args.only("locked", "password_wo", "password_hash_wo", "password_hmac")) > 0 {
+			return Reading{Err: errors.New("/etc/shadow cannot be read by this login; set become = true")}
+		}
 		r.Unobservable = []string{"locked", "password_hash_wo"}
 		return r
 	}

@@ -113,8 +113,11 @@ func applyWaitFor(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 	var last error
 	for {
 		r, err := h.readNow(ctx, s)
-		if err == nil && (r.Err != nil || r.Values["satisfied"] == true) {
+		if err == nil && r.Err != nil {
 			return &r, r.Err
+		}
+		if err == nil && r.Values["satisfied"] == true {
+			return &r, h.editReceipt(context.WithoutCancel(ctx), s, "receipt.write", "receipt")
 		}
 		if err == nil && r.Unsatisfied != "" {
 			err = errors.New(r.Unsatisfied)

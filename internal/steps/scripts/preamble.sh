@@ -1,7 +1,13 @@
-# Makes all hosts print in the same form, and defines fail. It comes before all other scripts.
+# Makes all hosts print in the same form, defines fail, and sets $state_dir. It comes before all other scripts.
 
 LC_ALL=C LANGUAGE=C LANG=C TZ=UTC PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/wrappers/bin:/run/current-system/sw/bin
 export LC_ALL LANGUAGE LANG TZ PATH
 unset POSIXLY_CORRECT GREP_OPTIONS CDPATH ENV
 umask 077
 fail() { printf '%s\n' "$1" >&2; exit 93; }
+# Root never uses the receipts of another login, who could forge them.
+case $(id -u) in
+0) ;;
+'') fail "the host has no working id program; install coreutils" ;;
+*) state_dir=${HOME:-/nonexistent}/.local/state/tf-hosts ;;
+esac

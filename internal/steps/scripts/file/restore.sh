@@ -6,11 +6,14 @@ if [ -e "$backup" ]; then
 	open_new
 	cp -p "$backup" "$new"
 	replace
+	is=$(sha256sum <"$backup")
+	remains sha256 "${is%% *}"
 elif [ -e "$backup.link" ]; then
 	link=$(cat "$backup.link")
 	relink "${link%?x}"
+	[ "$(readlink "./$base" && echo x)" != "$link" ] || verified
 elif [ -e "$backup.none" ]; then
 	rm -f "./$base"
 else
-	leave "there is no copy of the previous version"
+	no_copy
 fi

@@ -6,9 +6,11 @@ line=$2
 locate_or_fail "$1" f && [ -f "./$base" ] || exit 0
 before=-
 if [ "$how" = restore ]; then
-	[ -f "$backup" ] || leave "there is no copy of the previous version"
+	[ -f "$backup" ] || no_copy
 	before=$(cat "$backup")
 fi
+if [ "$before" = "=$line" ]; then verified; fi
+remains present false
 open_old
 open_new
 inherit

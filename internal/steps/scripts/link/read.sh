@@ -2,7 +2,10 @@
 
 look() {
 	locate_or_report "$1" || return
-	if [ -L "./$base" ]; then printf 'l %s\n' "$(readlink -n "./$base" | tr '\n' '?')"
-	else stat -c %f "./$base" 2>/dev/null || echo -
+	if [ -L "./$base" ]; then
+		to=$(readlink -n "./$base" && echo x) || unreadable "readlink failed for $1"
+		printf 'l %s\n' "$(printf %s "${to%x}" | tr '\n' '?')"
+	elif [ -e "./$base" ]; then stat -c %f "./$base" || unreadable "stat failed for $1"
+	else echo -
 	fi
 }

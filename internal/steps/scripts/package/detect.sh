@@ -15,5 +15,6 @@ detect() {
 }
 debfield() { PATH=/usr/sbin:/usr/bin:/sbin:/bin dpkg-deb -f "$@"; } # with the tools that apt uses for it
 nixlist() { # an old nix has no --json
-	nix --extra-experimental-features 'nix-command flakes' profile list --json 2>/dev/null || cat "$HOME/.nix-profile/manifest.json" 2>/dev/null || echo '{}'
+	nix --extra-experimental-features 'nix-command flakes' profile list --json 2>/dev/null || cat "$HOME/.nix-profile/manifest.json" 2>/dev/null ||
+		{ [ ! -e "$HOME/.nix-profile" ] && nix --version >/dev/null && echo '{}'; }
 }

@@ -13,10 +13,16 @@ packages() {
 	case $m in
 	apt)
 		echo "a $(dpkg --print-architecture)"
-		dpkg-query -W -f='p\t${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t${db:Status-Want}\n' "$@" 2>/dev/null || :
+		dpkg-query -W -f='p\t${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t${db:Status-Want}\n' "$@" 2>/dev/null ||
+			said=$(dpkg-query -W dpkg 2>&1) || unreadable "dpkg-query failed: $said" # the first one also fails for an unknown package
 		;;
 	dnf | zypper)
 		echo "a $(uname -m)"
+		said=$(rpm -q "$@" 2>&1) || case $said in
+		*error:*) unreadable "rpm failed: $said" ;;
+		*' is not installed'*) ;;
+		*) unreadable "rpm failed: $said" ;;
+		esac
 		facts='%{ARCH}\t%|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}\tinstalled\tinstall\n'
 		rpm -q --qf "p\t%{NAME}\t$facts" "$@" 2>/dev/null | while read -r line; do
 			case $line in
@@ -28,23 +34,33 @@ packages() {
 			rpm -q --whatprovides --qf "v\t$line\t$facts" "$line" 2>/dev/null | grep '^v	' | head -n 1
 		done
 		;;
-	apk) apk list -I "$@" 2>/dev/null | sed 's/^/k /' || : ;;
-	pacman) pacman -Q "$@" 2>/dev/null | sed 's/^/q /' || : ;;
-	nix) nixlist ;;
+	apk)
+		list=$(apk list -I "$@" 2>/dev/null) || unreadable "apk list failed"
+		printf '%s\n' "$list" | sed 's/^/k /'
+		;;
+	pacman)
+		list=$(pacman -Q "$@" 2>&1) || case $list in *'was not found'*) ;; *) unreadable "pacman failed: $list" ;; esac
+		printf '%s\n' "$list" | sed 's/^/q /'
+		;;
+	nix) nixlist || unreadable "nix profile list failed" ;;
 	esac
 }
-# newest prints the newest versions that the package lists have in $release and $repositories.
+# newest prints the newest versions that the package lists have in $release and $repositories, or "?" if they cannot
+# be read.
 newest() {
 	# shellcheck disable=SC2046,SC2086 # one option for each repository
 	case $m in
-	apt) apt-cache ${release:+"-oAPT::Default-Release=$release"} policy "$@" 2>/dev/null | awk '/^[^ ].*:$/ { sub(":$", ""); name = $0 } $1 == "Candidate:" { print "c\t" name "\t" $2 }' ;;
-	dnf) dnf -q $(printf ' --enablerepo=%s' $repositories | grep '=.') repoquery --upgrades --qf 'c\t%{name}\t%{evr}\n' "$@" 2>/dev/null | grep '^c	' || : ;;
+	apt)
+		list=$(apt-cache ${release:+"-oAPT::Default-Release=$release"} policy "$@" 2>/dev/null) || printf 'c\t%s\t?\n' "$@"
+		printf '%s\n' "$list" | awk '/^[^ ].*:$/ { sub(":$", ""); name = $0 } $1 == "Candidate:" { print "c\t" name "\t" $2 }'
+		;;
+	dnf) dnf -q $(printf ' --enablerepo=%s' $repositories | grep '=.') repoquery --upgrades --qf 'c\t%{name}\t%{evr}\n' "$@" 2>/dev/null || printf 'c\t%s\t?\n' "$@" ;;
 	esac
 }
 # infile prints the version of the package $1 in the file $2, or "?" if the file is from a stranger, and does not have
-# the SHA-256 $3.
+# the SHA-256 $3. If the file cannot be read, it prints why.
 infile() (
-	locate "$2" f && [ -f "./$base" ] && open_file || return 0
+	locate "$2" f && [ -f "./$base" ] && open_file || { [ $? = 1 ] || printf 'u\t%s\t%s\n' "$1" "$why"; return 0; }
 	if stranger; then
 		is=$(sha256sum </proc/self/fd/8)
 		[ "${is%% *}" = "$3" ] || { printf 'f\t%s\t?\n' "$1"; return 0; }

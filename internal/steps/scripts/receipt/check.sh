@@ -1,6 +1,5 @@
-# Stops a removal unless the receipt has the revision of the step. A login that cannot write receipts has none, and is
-# not stopped.
+# Stops a removal unless the receipt has the scope, the on_remove and the revision of the step.
 
-have=
-[ ! -f "$receipt" ] || read -r have _ <"$receipt" || :
-if [ -n "$revision" ] && [ "$have" != "$revision" ] && writable "$receipt"; then exit 94; fi
+load_receipt "$receipt" || fail "the receipt $receipt cannot be read by this login"
+[ "${has_scopes%% *}" = "${scopes%% *}" ] && [ "$has_removal" = "$removal" ] || leave "the host has no receipt for this removal"
+[ "$has_revision" = "$revision" ] || exit 94

@@ -1,8 +1,8 @@
-# Prints a line for each receipt: the Key of the step that wrote it, and its first line. Both are empty without a
+# Prints a line for each receipt: the revision, the Key of the step that wrote it, and its scopes. All are empty without a
 # receipt.
 
 for key; do
-	line= by=
-	[ -z "$key" ] || [ ! -f "$state_dir/receipts/$key" ] || { read -r line && read -r _ && read -r by; } <"$state_dir/receipts/$key" || :
-	printf '%s\n' "$by $line"
+	if load_receipt "$state_dir/receipts/${key:-none}"; then printf '%s\n' "$has_revision $has_author $has_scopes"
+	else unreadable "the receipt $state_dir/receipts/$key cannot be read by this login"
+	fi
 done

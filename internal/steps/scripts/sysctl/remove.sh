@@ -2,9 +2,9 @@
 
 set -e
 if [ -n "$2" ]; then
-	[ -f "$backup" ] || leave "there is no copy of the previous version"
+	[ -f "$backup" ] || no_copy
 	cat "$backup" >"/proc/sys/$2"
+	remains running "$(tr '\n' ' ' <"$backup")"
 fi
-locate_or_fail "$1" && exists "./$base" || exit 0
-[ -L "./$base" ] || [ -f "./$base" ] || fail "$at/$base is not a regular file"
+remains persisted absent
 drop "$1"

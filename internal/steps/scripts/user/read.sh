@@ -2,10 +2,15 @@
 # user/password.sh wrote. It prints only "-" if the user does not exist.
 
 look() {
-	line=$(entry passwd "$1") || { echo -; return; }
+	entry_or_report passwd "$1" || return
 	printf '%s\n' "$line" # not echo, because the user can change a part of the line
-	echo "$(id -gn "$1")|$(id -g "$1")|$(id -Gn "$1")"
+	gid=$(id -g "$1") || unreadable "id failed for $1"
+	echo "$(id -gn "$1")|$gid|$(id -Gn "$1")" # these two also fail for a group without a name
 	noted=
 	[ ! -r "$state_dir/passwords/$1" ] || read -r noted _ <"$state_dir/passwords/$1" || :
-	if [ -r /etc/shadow ]; then echo "h$(entry shadow "$1" | cut -d: -f2) $noted"; else echo u; fi
+	if [ -r /etc/shadow ] && { line=$(entry shadow "$1") || [ $? = 1 ]; }; then
+		line=${line#*:}
+		echo "h${line%%:*} $noted"
+	else echo u
+	fi
 }

@@ -2,6 +2,7 @@
 
 look() { "$@"; }
 port() {
+	[ -r /proc/net/tcp ] || unreadable "/proc/net/tcp cannot be read by this login"
 	for t in /proc/net/tcp /proc/net/tcp6; do
 		[ -r "$t" ] || continue
 		while read -r _ at _ state _; do
@@ -10,9 +11,14 @@ port() {
 	done
 	echo 0
 }
-path() { if exists "$1"; then echo 1; else echo 0; fi; }
-gone() { if exists "$1"; then echo 0; else echo 1; fi; }
-holds() { if locate "$1" f && [ -f "./$base" ] && open_file && grep -qF -e "$2" <&8; then echo 1; else echo 0; fi; }
+path() { if exists "$1"; then echo 1; elif missing "$1"; then echo 0; else echo "0 this login cannot reach the path"; fi; }
+gone() { if missing "$1"; then echo 1; elif exists "$1"; then echo 0; else presence "$1"; fi; }
+holds() {
+	if locate "$1" f && [ -f "./$base" ] && open_file && why="reading $1 failed" && grep -qF -e "$2" <&8; then echo 1
+	elif [ $? = 1 ]; then echo 0
+	else printf '0 %s\n' "$why" # the file may become readable while the step waits
+	fi
+}
 check() { if timeout 60 /bin/sh -c "$1" >/dev/null 2>&1 </dev/null; then echo 1; else echo 0; fi; }
 # answers asks the URL $1 for one of the status codes $2 and the text $3. With $4, it accepts any certificate.
 answers() (
