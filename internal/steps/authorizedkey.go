@@ -45,6 +45,7 @@ func authorizedKeyType() *Type {
 			return all
 		},
 
+		compared: []string{"key", "state"},
 		want: func(s *Step) (Wanted, error) {
 			// Even if the new key is already in the file, the old one still has to be removed.
 			return Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("key"), Act: len(replacedKeys(s.Args, s.Prior)) > 0}, nil
@@ -113,6 +114,15 @@ func checkAuthorizedKey(args Values, errs *ArgumentErrors) {
 	}
 }
 
+// keysOf returns the keys that a step manages. A stored step can have several lines, but its receipt covers only one key.
+func keysOf(args Values) []publicKey {
+	keys := parseKeys(args.Text("key"))
+	if len(keys) > 1 && !args.Flag("exclusive") {
+		return keys[:1]
+	}
+	return keys
+}
+
 // keyTarget returns the key, or nothing if the step manages all keys of the user.
 func keyTarget(args Values) string {
 	if keys := parseKeys(args.Text("key")); !args.Flag("exclusive") && len(keys) > 0 {
@@ -143,7 +153,7 @@ type keyFile struct {
 
 func parseKeysOfUser(s *Step, out string) Reading {
 	r := Reading{Values: Values{"state": "absent"}}
-	wanted := parseKeys(s.Args.Text("key"))
+	wanted := keysOf(s.Args)
 	var found []string
 	for lines := strings.Split(out, "\n"); out != "-" && out != "" && len(lines) > 0; lines = lines[2:] {
 		content, err := parseContent(lines[0])
@@ -183,14 +193,14 @@ func replacedKeys(args, prior Values) []publicKey {
 	if prior.Text("on_remove") != DeleteTarget || prior.IsAbsent() {
 		return nil
 	}
-	wanted := parseKeys(args.Text("key"))
-	return slices.DeleteFunc(parseKeys(prior.Text("key")), func(old publicKey) bool { return indexOfKey(wanted, old, false) >= 0 })
+	wanted := keysOf(args)
+	return slices.DeleteFunc(keysOf(prior), func(old publicKey) bool { return indexOfKey(wanted, old, false) >= 0 })
 }
 
 // editKeys returns the contents of the files after the change. It removes the replaced keys, and adds missing ones to the
 // first file.
 func editKeys(files []keyFile, args Values, replaced []publicKey, action Action) []string {
-	wanted := parseKeys(args.Text("key"))
+	wanted := keysOf(args)
 	written := map[string]bool{}
 	edit := func(line string) string {
 		keys := parseKeys(line)
@@ -261,7 +271,7 @@ func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan)
 				return nil, err
 			}
 			if ours {
-				end = "rm -f " + stateDir + "/receipts/" + key + "\n"
+				end = `rm -f "$state_dir"/receipts/` + key + "\n"
 			} else { // another step manages that key now, for example because the list behind count has changed
 				replaced = nil
 			}

@@ -78,7 +78,8 @@ func TestSlowSSHDAgreesOnKeys(t *testing.T) {
 		logsIn bool
 	}{
 		"CR LF":          {line(`ssh-rsa %s\r\n`), true},
-		"CR and text":    {line(`ssh-rsa %s\rada\n`), true},
+		"CR and text":    {line(`ssh-rsa %s\rada\n`), false},
+		"CR inside":      {line(`ssh-rsa \r%s\n`), true},
 		"NUL":            {line(`ssh-rsa %s\0ada\n`), true},
 		"form feed":      {line(`ssh-rsa \f%s\n`), true},
 		"tabs, quotes":   {line(`\tNo-Pty,command="echo \\"a, b\\" ` + adaKey + `"\tssh-rsa\t%s\t"`), true},

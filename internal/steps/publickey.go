@@ -37,7 +37,7 @@ func parseKeys(text string) []publicKey {
 	return keys
 }
 
-var keyWords = regexp.MustCompile(`^[ \t]*([^ \t"]+)[ \t]+([^ \t\r]+)(.*)$`)
+var keyWords = regexp.MustCompile(`^[ \t]*([^ \t"]+)[ \t]+([^ \t]+)(.*)$`)
 
 func parseKey(line string) publicKey {
 	first, rest := cutOutsideQuotes(line, " \t")
@@ -47,6 +47,10 @@ func parseKey(line string) publicKey {
 			continue
 		}
 		kind, data, ok := canonicalKey(words[2])
+		if !ok { // a CR can be white space in the data, or its end
+			begin, _, _ := strings.Cut(words[2], "\r")
+			kind, data, ok = canonicalKey(begin)
+		}
 		if !ok || kind != keyType(words[1]) {
 			continue
 		}

@@ -16,7 +16,8 @@ sets_key_files() { grep -qisE "^[[:space:]]*AuthorizedKeysFile$1" /etc/ssh/sshd_
 # is no such user, and 2 with the reason in $why if the paths are not known.
 key_files() {
 	local account settings
-	account=$(entry passwd "$1") || return 1
+	why="looking up $1 failed; try getent passwd on the host"
+	account=$(entry passwd "$1") || return
 	if ! settings=$(sshd_settings "${account%%:*}"); then
 		why="the files with SSH keys are not known, because sshd -T failed: $settings"
 		! sets_key_files || return 2
