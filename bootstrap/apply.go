@@ -29,6 +29,9 @@ type applied struct {
 // nothing is built, and no node is contacted. first is what the first cycle of a bootstrap has done.
 func (s *session) apply(ctx context.Context, first applied) error {
 	done, err := s.applyChanges(ctx)
+	if err == nil && s.Steps != nil {
+		err = s.Steps.Verify(ctx)
+	}
 	done.Nodes, done.Others = slices.Concat(first.Nodes, done.Nodes), slices.Concat(first.Others, done.Others)
 	return s.finish(ctx, done, err)
 }

@@ -129,12 +129,10 @@ func passTarget(opts *passOptions) (remote.Target, error) {
 	}
 	u, err := url.Parse(opts.host)
 	switch {
-	case err != nil:
-		return remote.Target{}, fmt.Errorf("--host: %w", err)
-	case u.Scheme != "ssh" || u.Hostname() == "":
-		return remote.Target{}, fmt.Errorf("invalid --host %q: must be ssh://USER@HOST", opts.host)
+	case err != nil || u.Scheme != "ssh" || u.Hostname() == "": // the errors do not repeat the URL, which can contain a password
+		return remote.Target{}, errors.New("invalid --host: must be ssh://USER@HOST")
 	case u.Path != "" && u.Path != "/" || u.RawQuery != "" || u.Fragment != "":
-		return remote.Target{}, fmt.Errorf("invalid --host %q: can contain only a user, a host and a port", opts.host)
+		return remote.Target{}, errors.New("invalid --host: can contain only a user, a host and a port")
 	}
 	if _, secret := u.User.Password(); secret {
 		return remote.Target{}, errors.New("--host must not contain a password; log in with a key")
@@ -152,7 +150,7 @@ func passTarget(opts *passOptions) (remote.Target, error) {
 // passHost returns the host to run on, and a function that closes its connection.
 func passHost(p *program, opts *passOptions, target remote.Target) (host *steps.Host, done func() error, err error) {
 	if target.Host == "" {
-		host = steps.NewHost(steps.Config{})
+		host = steps.NewHost(steps.Config{Events: p.log.Event})
 		return host, host.Close, nil
 	}
 	dir, err := stateDirOf(p.env)
@@ -164,7 +162,7 @@ func passHost(p *program, opts *passOptions, target remote.Target) (host *steps.
 	}
 	pool := remote.NewPool(remote.Config{KnownHosts: filepath.Join(dir, "known_hosts"), OnlyKnownHosts: true, HostKeyFlag: "--host-key", Events: p.log.Event})
 	host = steps.NewHost(steps.Config{
-		Name: target.Host, Become: !opts.noSudo,
+		Name: target.Host, Become: !opts.noSudo, Events: p.log.Event,
 		Dial: func(ctx context.Context) (*remote.Conn, error) { return pool.Dial(ctx, target) },
 	})
 	return host, func() error { return errors.Join(host.Close(), pool.Close()) }, nil

@@ -15,7 +15,7 @@ import (
 // replacement would first remove what is on the host.
 func (r *resource) create(ctx context.Context, config, planned object, p *private) (object, diagnostics) {
 	p.receipt = newRevision()
-	result, _, diags := r.converge(ctx, config, planned, nil, p.receipt)
+	result, _, diags := r.converge(ctx, config, planned, nil, *p)
 	if diags.failed() {
 		return nil, diags
 	}
@@ -32,7 +32,7 @@ func (r *resource) update(ctx context.Context, config, planned, state object, p 
 	if p.receipt == "" {
 		p.receipt = newRevision()
 	}
-	result, touched, diags := r.converge(ctx, config, planned, state, p.receipt)
+	result, touched, diags := r.converge(ctx, config, planned, state, *p)
 	if diags.failed() && (!touched || r.kind.Acts) {
 		return state, diags // a command only runs again if it differs from its stored state
 	}
@@ -65,17 +65,20 @@ func (r *resource) record(ctx context.Context, config, planned, state object, re
 
 // converge runs a step on its host, and returns the instance to store. touched reports whether the host may
 // have changed.
-func (r *resource) converge(ctx context.Context, config, planned, state object, receipt string) (result object, touched bool, diags diagnostics) {
-	at, err := r.configuredInstance(config, planned, state, receipt)
+func (r *resource) converge(ctx context.Context, config, planned, state object, p private) (result object, touched bool, diags diagnostics) {
+	at, err := r.configuredInstance(config, planned, state, p.receipt)
 	if err != nil {
 		diags.fail("reading a "+r.kind.Name, err.Error())
 		return nil, false, diags
 	}
 	revision := newRevision()
 	at.step.Revision, at.step.Triggered = revision, triggered(r.kind, planned, state)
+	at.step.Reviewed = state != nil && !p.unread && sameHost(planned, state) && sameSSH(planned, state, "ssh_config_file")
 	r.hosts.host(at.login).changing.Store(true)
 	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.host(at.login).Converge(ctx, at.step) })
-	err = res.Err
+	if err = res.Err; errors.Is(err, steps.ErrUnplanned) {
+		r.updateFrom(state, res.After, nil) // so that the next plan has the change even without a refresh
+	}
 	touched = res.After.Revision == revision || res.Began && (isUnreachable(err) || res.After.Revision == "")
 	result = r.resultOf(planned, state, res.After, err != nil)
 	result[attrRevision] = text(revision)

@@ -56,6 +56,9 @@ type Hosts struct {
 	configured configured
 	stored     stored
 	handlers   handlers
+	settled    settled
+	run        string   // for steps.Config
+	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
 	units      serialUnits
 	keys       hmacKeys
 	warned     sync.Map    // what was printed in this walk
@@ -99,7 +102,7 @@ func NewHosts(cfg HostsConfig) *Hosts {
 		}
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
-	h := &Hosts{cfg: cfg, slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
+	h := &Hosts{cfg: cfg, run: newRevision(), slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
 	h.unrecorded = make(map[string]instance)
 	h.configured = configured{
 		scopes: make(map[string][]string),
@@ -186,7 +189,7 @@ func (h *Hosts) host(l login) *host {
 	made := &host{login: l}
 	pool, target := h.reach(l)
 	made.Host = steps.NewHost(steps.Config{
-		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault,
+		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault, Run: h.run, Events: h.cfg.Events,
 		Dial: func(ctx context.Context) (*remote.Conn, error) {
 			if err := os.MkdirAll(filepath.Dir(h.cfg.KnownHosts), 0o700); err != nil {
 				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)
@@ -304,6 +307,7 @@ func (h *Hosts) Unreachable() []string {
 // Connections stay open.
 func (h *Hosts) beginWalk() {
 	h.warned.Clear()
+	h.written.Clear()
 	h.handlers.beginWalk()
 	h.units.beginWalk()
 	h.stored.beginWalk()

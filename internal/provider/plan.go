@@ -8,6 +8,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
@@ -109,7 +110,7 @@ func (r *resource) planComputed(planned, state object, args steps.Values) error 
 			return err
 		}
 	}
-	computed, err := r.kind.Predict(args, prior, triggered(r.kind, planned, state))
+	computed, err := r.kind.Predict(args, prior, triggered(r.kind, planned, state) || r.sourceChanges(planned, state))
 	if err != nil {
 		return err
 	}
@@ -122,6 +123,26 @@ func (r *resource) planComputed(planned, state object, args steps.Values) error 
 		planned[attrSize] = wireValue(steps.Unknown{}, steps.Int)
 	}
 	return nil
+}
+
+// noteWritten records the file that a planned step will write, for sourceChanges.
+func (r *resource) noteWritten(planned object) {
+	if path := cmp.Or(planned.text(attrPath), planned.text("dest")); path != "" && !r.kind.Acts && planned.isUnknown(attrRevision) {
+		if l, err := readLogin(planned); err == nil {
+			r.hosts.written.Store(l.address()+path, planned.text(attrSHA256))
+		}
+	}
+}
+
+// sourceChanges reports whether an earlier step will change the file that this one copies or unpacks. OpenTofu plans steps in
+// their order, also during the apply.
+func (r *resource) sourceChanges(planned, state object) bool {
+	if state.isNull(attrSourceSum) {
+		return false
+	}
+	l, err := readLogin(planned)
+	sum, written := r.hosts.written.Load(l.address() + cmp.Or(planned.text(attrSourcePath), planned.text("src")))
+	return err == nil && written && !strings.EqualFold(sum.(string), state.text(attrSourceSum))
 }
 
 // losesSecret reports whether the stored file has a secret content, and the configuration has no content.

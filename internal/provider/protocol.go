@@ -265,6 +265,8 @@ func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanRe
 		if resp.RequiresReplace = replace; !diags.failed() {
 			diags = append(diags, r.planUnread(ctx, config, planned, state, readPrivate(req.PriorPrivate))...)
 			r.planOnlyIf(config, state, planned)
+			r.noteWritten(planned)
+			r.notePlanned(config, planned, readPrivate(req.PriorPrivate))
 			resp.PlannedState = r.encode(planned)
 		}
 		return diags
@@ -294,6 +296,9 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 			state, diags = r.delete(ctx, prior, private)
 		default:
 			state, diags = r.update(ctx, config, planned, prior, &private)
+		}
+		if !diags.failed() {
+			r.noteApplied(config, planned, prior, state, private)
 		}
 		private.unread = private.unread && diags.failed()
 		resp.NewState, resp.Private = r.encode(state), private.bytes()

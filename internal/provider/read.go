@@ -25,6 +25,7 @@ const (
 	attrSource  = "source"
 
 	attrSourcePath = "source_path"
+	attrSourceSum  = "source_sha256"
 )
 
 // refresh returns a stored instance with what is on the host now, or nil if the target is gone. If the host does not
@@ -86,6 +87,7 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 		_, read := reading.Values[a.Name]
 		return read && r.kind.Covers(a) && !state.isNull(a.Name) && !r.isAsStored(a, state, reading)
 	})
+	r.hosts.settled.refreshed.Store(r.settledKey(state, *p), true)
 	// If a run was killed, the receipt on the host is newer than the state. With its revision, the handlers of
 	// that run's changes still run. Another step with the same target, such as a package, has its own revision.
 	if reading.Revision != "" && !reading.ByAnother {

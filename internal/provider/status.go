@@ -60,8 +60,15 @@ func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep 
 		}
 		return o
 	}
-	if hmac := s.step.Args.Text(attrHMAC); hmac != "" && reading.Content != nil {
-		if key, err := h.keys.load(); err == nil && key.made(hmac) {
+	if hmac := s.step.Args.Text(attrHMAC); hmac != "" && reading.Exists {
+		switch key, err := h.keys.load(); {
+		case err != nil:
+			o.Error = "the secret content was not compared: " + err.Error()
+		case !key.made(hmac):
+			o.Error = "the secret content was not compared, because the last apply used another HMAC key; set " + hmacVariable + " to that key, or apply with this one"
+		case reading.Content == nil:
+			o.Error = "the secret content was not compared, because the file is too large"
+		default:
 			reading.Values = maps.Clone(reading.Values)
 			reading.Values[attrHMAC] = key.mac(s.step.Args.Text(attrPath), reading.Content)
 		}

@@ -394,7 +394,8 @@ func fourDigits(mode string) string {
 	return fmt.Sprintf("%04o", n)
 }
 
-var checkAccount = matches(`^([A-Za-z_][A-Za-z0-9_.-]*\$?|[0-9]+)$`, "%q is neither a name nor an ID")
+// checkAccount also accepts the names of directory services, such as "domain users@example.org".
+var checkAccount = matches(`^([A-Za-z_]([ @]?[A-Za-z0-9_.-])*\$?|[0-9]+)$`, "%q is neither a name nor an ID")
 
 func checkPositive(v any) string {
 	if v.(int64) < 1 {

@@ -50,6 +50,7 @@ func authorizedKeyType() *Type {
 			// Even if the new key is already in the file, the old one still has to be removed.
 			return Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("key"), Act: len(replacedKeys(s.Args, s.Prior)) > 0}, nil
 		},
+		reviewed: []string{"key"},
 		observe: each(readKeys, func(s *Step) []string {
 			return []string{s.Args.Text("user"), flag(s.Args.Flag("exclusive"), "x")}
 		}, parseKeysOfUser),

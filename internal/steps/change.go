@@ -64,6 +64,7 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 	h.DropCache()
 	c.limit = cmp.Or(c.limit, 5*time.Minute)
 	b := newBatch()
+	b.takeTurn(h, s)
 	guard := ""
 	if s.onlyIfAbsent {
 		q := s.Type.observe([]*Step{s})

@@ -57,14 +57,9 @@ func commandType() *Type {
 			}
 			return Wanted{Act: s.isDue()}, nil
 		},
-		observe: each(readGuards, func(s *Step) []string {
-			check := s.Args.Text("unless")
-			if check != "" {
-				check = s.shellScript(quoteAll([]string{"/bin/sh", "-c", check}))
-			}
-			return []string{s.Args.Text("creates"), s.Args.Text("removes"), check}
-		}, parseSatisfied),
-		apply: applyCommand,
+		queue:   "command", // one for all, because an edited command has nothing in common with its earlier version
+		observe: each(readGuards, guardArguments, parseSatisfied),
+		apply:   applyCommand,
 	}
 }
 
@@ -105,12 +100,16 @@ func checkCommand(args Values, errs *ArgumentErrors) {
 
 // Reading
 
-// readGuards prints 1 if all guards are met: the path $1 exists, $2 does not, and the script $3
-// succeeds. Each can be empty.
-const readGuards = `look() {
-	if { [ -z "$1" ] || exists "$1"; } && { [ -z "$2" ] || ! exists "$2"; } && { [ -z "$3" ] || (eval "$3") >/dev/null 2>&1 </dev/null; }; then echo 1; else echo 0; fi
+var readGuards = loadScript("command/read.sh")
+
+// guardArguments returns the arguments for readGuards.
+func guardArguments(s *Step) []string {
+	check := s.Args.Text("unless")
+	if check != "" {
+		check = s.shellScript(quoteAll([]string{"/bin/sh", "-c", check}))
+	}
+	return []string{s.Args.Text("creates"), s.Args.Text("removes"), check}
 }
-`
 
 // shellScript returns a script that runs a command with the environment, the working directory and the user of
 // the step.
@@ -145,7 +144,7 @@ func limited(seconds int, argv ...string) string {
 var limitTime = loadScript("command/timeout.sh")
 
 // noLimit is for commands and guards of the user, which have no time limit. If the connection is
-// lost, they end earlier.
+// lost, the wait for them ends earlier.
 const noLimit = 365 * 24 * time.Hour
 
 // killAfter is how long limitTime waits before it kills a command that does not end.
@@ -155,7 +154,7 @@ const killAfter = 5 * time.Second
 
 var (
 	captured   = loadScript("command/capture.sh")
-	runCommand = captured + loadScript("command/run.sh")
+	runCommand = readGuards + captured + loadScript("command/run.sh")
 )
 
 func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
@@ -169,7 +168,7 @@ func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 		limit, line = time.Duration(seconds)*time.Second, limited(seconds, argv...)
 	}
 	var output string
-	c := change{script: runCommand, args: []string{s.shellScript(line)}, output: &output, limit: limit + killAfter + time.Minute}
+	c := change{script: runCommand, args: append([]string{s.shellScript(line)}, guardArguments(s)...), output: &output, limit: limit + killAfter + time.Minute}
 	// By default, stdin is /dev/null. Some programs, such as rg, read an empty pipe instead of the working directory.
 	if text := s.Args.Text("stdin") + s.Args.Text("stdin_wo"); text != "" { // one of them
 		c.input = strings.NewReader(text)
@@ -177,6 +176,9 @@ func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 	after, err := h.change(ctx, s, "run", c)
 	if err != nil {
 		return after, err
+	}
+	if output == "met\n" {
+		return &Reading{Exists: true, Values: Values{"satisfied": true}}, errDone
 	}
 	code, stdout, stderr, err := parseOutput(output)
 	if err != nil {

@@ -34,8 +34,15 @@ func (h *Host) Converge(ctx context.Context, s *Step) (res Result) {
 	if err := h.Connect(ctx); err != nil {
 		return Result{Err: err}
 	}
-	ctx = context.WithoutCancel(ctx)
+	err = h.inTurn(ctx, s, func(ctx context.Context, s *Step) error {
+		res = h.observeAndAct(ctx, s, want)
+		return res.Err
+	})
+	res.Err = err
+	return res
+}
 
+func (h *Host) observeAndAct(ctx context.Context, s *Step, want Wanted) (res Result) {
 	if s.canSkipReading(want) {
 		first := *s // the first attempt
 		first.onlyIfAbsent = true
@@ -67,8 +74,15 @@ func (h *Host) act(ctx context.Context, s *Step, want Wanted, before Reading) (r
 		return res
 	}
 
-	res.Began = true
+	if res.Err = s.checkReviewed(res.Plan); res.Err != nil {
+		return res
+	}
+
 	after, err := h.apply(ctx, s, res.After, res.Plan)
+	if errors.Is(err, errDone) {
+		return h.act(ctx, s, want, *after)
+	}
+	res.Began = !errors.Is(err, errBusy)
 	if after != nil {
 		res.After = *after
 	} else if err == nil || errors.Is(err, errFound) { // the output of the host was incomplete
@@ -87,6 +101,28 @@ func (h *Host) act(ctx context.Context, s *Step, want Wanted, before Reading) (r
 	}
 	res.Err = err
 	return res
+}
+
+// ErrUnplanned means that a step did nothing, because it would have undone a change that its plan did not show.
+var ErrUnplanned = errors.New("changed on the host since the plan was made")
+
+// checkReviewed refuses an update of attributes that were as wanted when the user approved the plan (spec 003).
+func (s *Step) checkReviewed(plan Plan) error {
+	// A switch such as follow or exclusive changes what a reading contains.
+	switched := func(a Attribute) bool {
+		return a.Type == Bool && !a.Computed && !a.Inert && s.Args[a.Name] != s.Prior[a.Name]
+	}
+	if !s.Reviewed || s.Triggered || plan.Action != Update || s.Prior.IsAbsent() || slices.ContainsFunc(s.Type.Attributes, switched) {
+		return nil
+	}
+	for _, d := range plan.Differences {
+		a, _ := s.Type.Attribute(d.Name)
+		_, secret := d.Want.(Secret) // a new secret sets Triggered
+		if slices.Contains(s.Type.reviewed, d.Name) && (secret || a.Same(d.Want, s.Prior[d.Name])) {
+			return fmt.Errorf("%w (%s), so it was left as it is; make and review a new plan", ErrUnplanned, d)
+		}
+	}
+	return nil
 }
 
 // apply carries out a plan, and returns what the host has afterwards, or nil if that is not known.
@@ -311,6 +347,18 @@ func (p Plan) Drift() []string {
 
 // ErrUnverified means that the target is not as wanted after the action.
 var ErrUnverified = errors.New("still different after the change")
+
+// Verify reads a step, and returns an error unless the host has it as wanted.
+func (h *Host) Verify(ctx context.Context, s *Step) (r Reading, err error) {
+	want, err := s.Wanted()
+	if err == nil {
+		r, err = h.Read(ctx, s)
+	}
+	if err != nil {
+		return r, err
+	}
+	return r, s.verify(want, r)
+}
 
 // verify compares what the step wants with a reading after the action.
 func (s *Step) verify(want Wanted, after Reading) error {

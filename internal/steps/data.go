@@ -130,7 +130,7 @@ func parseFileData(_ *Step, out string) Reading {
 		return Reading{Values: Values{"exists": false}}
 	}
 	facts, encoded, _ := strings.Cut(out, "\n")
-	words := strings.SplitN(facts, " ", 4) // the name of a group can contain spaces
+	words := strings.SplitN(facts, "/", 4) // names can contain spaces
 	content, err := parseContent(encoded)
 	if len(words) != 4 || err != nil {
 		return Reading{Err: errAnswer}

@@ -10,7 +10,8 @@ func directoryType() *Type {
 		Name: "directory",
 		Doc:  "A directory with its mode and owner. The files in it are not managed. Missing parent directories are created with the mode 0755.",
 		Attributes: []Attribute{
-			{Name: "path", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path. If something other than a directory is there, even a link to one, the step fails."},
+			{Name: "path", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path. If something other than a directory is there, the step fails."},
+			{Name: "follow", Type: Bool, Default: false, Doc: "If the path is a symbolic link, manage the directory that it points to. A link that another user can change is refused."},
 			{Name: "mode", Type: String, Default: "0755", check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0750" or "750".`},
 			ownerAttribute("owner"),
 			ownerAttribute("group"),
@@ -23,7 +24,8 @@ func directoryType() *Type {
 		defaults: noModeIfAbsent,
 
 		compared:      []string{"mode", "owner", "group"},
-		observe:       each(readDirectory, nil, parseDirectory),
+		reviewed:      []string{"mode", "owner", "group"},
+		observe:       each(readDirectory, pathAndFollow, parseDirectory),
 		dashIfMissing: true,
 		change: func(s *Step, plan Plan) change {
 			if plan.Action == Delete {
@@ -33,7 +35,7 @@ func directoryType() *Type {
 			if s.Args.Has("mode") {
 				mode = "0" + fourDigits(s.Args.Text("mode"))
 			}
-			return change{script: changeDirectory, args: []string{s.Args.Text("path"), mode, s.Args.Text("owner"), s.Args.Text("group")}}
+			return change{script: changeDirectory, args: []string{s.Args.Text("path"), mode, s.Args.Text("owner"), s.Args.Text("group"), flag(s.Args.Flag("follow"), "f")}}
 		},
 		remove: removeDirectory,
 	}
@@ -42,17 +44,23 @@ func directoryType() *Type {
 // pathArgument returns the paths of a type that manages what is at its argument path.
 func pathArgument(args Values) []string { return []string{args.Text("path")} }
 
+func pathAndFollow(s *Step) []string {
+	return []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f")}
+}
+
 // readDirectory prints the facts of stat about the path $1, or "-" if nothing is there.
-const readDirectory = `look() { ! locate_or_report "$1" || stat -c '%f %a %u %g %U %G' "./$base" 2>/dev/null || echo -; }
+const readDirectory = `look() { ! locate_or_report "$1" "$2" || { ! exists "./$base" && echo -; } || stat -c %f/%a/%u/%g/%U/%G "./$base" || unreadable "stat failed for $1"; }
 `
 
 func parseDirectory(_ *Step, out string) Reading {
-	w := strings.SplitN(out, " ", 6) // the name of a group can contain spaces
+	w := strings.SplitN(out, "/", 6) // names can contain spaces
 	switch {
 	case out == "-":
 		return Reading{}
 	case len(w) != 6 || len(w[0]) != 4:
 		return Reading{Err: errAnswer}
+	case w[0][0] == 'a':
+		return Reading{Obstacle: "a symbolic link (to manage its target, set follow = true)"}
 	case w[0][0] != '4':
 		return Reading{Obstacle: kindOf(w[0])}
 	}
@@ -74,5 +82,5 @@ var (
 )
 
 func removeDirectory(s *Step, _ string) change {
-	return change{args: []string{s.Args.Text("path")}, script: deleteDirectory}
+	return change{args: pathAndFollow(s), script: deleteDirectory}
 }

@@ -12,7 +12,7 @@ import (
 func downloadType() *Type {
 	return &Type{
 		Name: "download",
-		Doc:  "A file that the host downloads with curl or wget. If the file already has the right SHA-256, nothing is downloaded. A download with a different SHA-256 is discarded. Missing parent directories are created.",
+		Doc:  "A file that the host downloads with curl or wget. If the file already has the right SHA-256, nothing is downloaded. A download with a different SHA-256 is discarded. If the network fails or the server is busy, the host tries up to five times. Missing parent directories are created.",
 		Attributes: []Attribute{
 			{Name: "url", Type: String, Required: true, check: checkURL("netrc_file or headers_wo"), Doc: "An http or https URL, without a user name or password."},
 			{Name: "sha256", Type: String, Required: true, check: checkSHA256, same: canonical(strings.ToLower), Doc: "The SHA-256 of the file in hex."},
@@ -29,6 +29,8 @@ func downloadType() *Type {
 		paths: func(args Values) []string { return []string{args.Text("dest")} },
 
 		compared:      []string{"sha256", "mode", "owner", "group"},
+		queue:         "download",
+		reviewed:      []string{"sha256", "mode", "owner", "group"},
 		observe:       observeFiles,
 		dashIfMissing: true,
 		change:        changeDownload,

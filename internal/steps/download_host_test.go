@@ -73,7 +73,7 @@ func TestArchiveKeepsDirectoriesOnEachHost(t *testing.T) {
 		} {
 			src, dest := "/srv/modes-"+name, "/srv/modes-"+name+".d"
 			b.write(src, text, 0o644)
-			b.shell("mkdir -m 700 " + dest + "; cd " + dest + "; mkdir -m 2770 old empty; mkdir -m 710 old/real; ln -s old/real link")
+			b.shell("mkdir -m 700 " + dest + "; cd " + dest + "; mkdir -m 3770 old empty; mkdir -m 710 old/real; ln -s old/real link")
 			facts := "cd " + dest + "; stat -c '%n %a %F' . old empty old/real link; find . ! -type l -perm /022 | sort"
 			before := b.shell(facts)
 			twice(t, b.Host, newStep(t, "archive", Values{"src": src, "dest": dest, "creates": dest + "/new"}))

@@ -322,7 +322,9 @@ func TestArchiveMakesAUserRoot(t *testing.T) {
 	write(filepath.Join(fakes, "other"), setuid, 0o644)
 	write(filepath.Join(fakes, "tar"), "#!/bin/sh\n/bin/tar \"$@\" || exit\ncase $1 in -tv*) cat "+bin+"/other >"+quote(src)+" ;; esac\n", 0o755)
 	chown(65534)
-	run(t, h, s, Changed)
+	if err := h.Converge(t.Context(), s).Err; !errors.Is(err, ErrUnverified) {
+		t.Errorf("the archive is not the one that was unpacked, and the error is %v", err)
+	}
 	info, err := os.Stat(filepath.Join(dest, "app"))
 	if err != nil || info.Mode() != 0o755 {
 		t.Errorf("the unpacked file has the mode %v, %v", info.Mode(), err)

@@ -61,6 +61,7 @@ func fileType() *Type {
 
 		compared:      []string{"content", "content_base64", "mode", "owner", "group", "state"},
 		want:          wantFile,
+		reviewed:      []string{"sha256", "mode", "owner", "group"},
 		observe:       observeFiles,
 		dashIfMissing: true,
 		needsText: func(args Values, r Reading) bool {
@@ -382,7 +383,7 @@ func parseFiles(out string, n int) ([]Reading, error) {
 
 // regularFile returns the reading of a file from the output of stat. sum is empty if the file cannot be read.
 func regularFile(facts, sum string) (Reading, error) {
-	w := strings.SplitN(facts, " ", 7) // mode, user ID, group ID, size, links, user, and group, which can contain spaces
+	w := strings.SplitN(facts, "/", 7) // mode, user ID, group ID, size, links, user and group; names can contain spaces
 	if len(w) < 7 {
 		return Reading{}, errAnswer
 	}

@@ -3,6 +3,7 @@ package steps
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Config describes how to reach a Host. The zero Config is this machine.
@@ -22,6 +24,10 @@ type Config struct {
 	Dial func(ctx context.Context) (*remote.Conn, error)
 	// Become runs the scripts as root.
 	Become bool
+	// Run is a word that the Hosts of one run have in common, so that they do not wait for each other. The default is random.
+	Run string
+	// Events receives notices. It can be nil.
+	Events tfhosts.Events
 	// Fault is called with the name of each operation, "observe" or "file.create", right before it.
 	// An error fails the operation. For tests.
 	Fault func(op string) error
@@ -46,7 +52,7 @@ type Host struct {
 
 // NewHost returns a Host. It does not connect yet.
 func NewHost(cfg Config) *Host {
-	cfg.Name = cmp.Or(cfg.Name, "this machine")
+	cfg.Name, cfg.Run = cmp.Or(cfg.Name, "this machine"), cmp.Or(cfg.Run, rand.Text())
 	return &Host{cfg: cfg, shell: []string{"/bin/sh"}, dialing: make(turn, 1), reading: make(turn, 1), targets: make(map[string]turn)}
 }
 

@@ -15,6 +15,7 @@ func linkType() *Type {
 		paths: pathArgument,
 
 		compared:      []string{"target"},
+		reviewed:      []string{"target"},
 		observe:       each(readLink, nil, parseLink),
 		dashIfMissing: true,
 		change: func(s *Step, _ Plan) change {

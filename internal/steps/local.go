@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -34,6 +35,8 @@ func runHere(ctx context.Context, s script, shell []string) (remote.Result, erro
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = s.input, &stdout, &stderr, []*os.File{text}
+	// As on another host, a signal to the process group of tf-hosts must not end half of the script's processes.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.WaitDelay = time.Second // a daemon may keep stdout open
 	err = cmd.Start()
 	_ = text.Close()

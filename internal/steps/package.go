@@ -50,6 +50,7 @@ func packageType() *Type {
 			return want, nil
 		},
 		group:   func(args Values) string { return cmp.Or(args.Text("manager"), "auto") },
+		queue:   "package",
 		observe: observePackages,
 		apply:   applyPackage,
 		remove: func(s *Step, _ string) change {

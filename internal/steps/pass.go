@@ -128,15 +128,7 @@ func (p *Pass) verify(ctx context.Context, h *Host, results []PassResult, done f
 		if o := r.Outcome(); o != Changed && o != Converged {
 			continue
 		}
-		want, err := s.Wanted()
-		if err == nil {
-			r.After, err = h.Read(ctx, s.Step)
-		}
-		if err == nil {
-			err = s.verify(want, r.After)
-		}
-		r.Err = err
-		if err != nil && done != nil {
+		if r.After, r.Err = h.Verify(ctx, s.Step); r.Err != nil && done != nil {
 			done(*r)
 		}
 	}

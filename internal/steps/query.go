@@ -254,6 +254,9 @@ func (b *batch) run(ctx context.Context, h *Host, s script) ([]answer, remote.Re
 	if err != nil {
 		return nil, res, err
 	}
+	if pid, busy := bytes.CutPrefix(res.Stdout, []byte(b.mark+" ")); busy {
+		return nil, res, fmt.Errorf("%w as process %s", errBusy, bytes.TrimSpace(pid))
+	}
 	answers := make([]answer, 0, b.n)
 	rest := res.Stdout
 	for range b.n {

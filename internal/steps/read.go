@@ -137,6 +137,9 @@ func (h *Host) readAll(ctx context.Context, steps []*Step) ([]Reading, error) {
 
 func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	b := newBatch()
+	if steps[0].awaitsTurn {
+		b.takeTurn(h, steps[0])
+	}
 	queries := b.addQueries(steps)
 	limit := readLimit
 	if slices.ContainsFunc(steps, func(s *Step) bool { return s.Type.CheckArgument(s.Args) != "" }) {

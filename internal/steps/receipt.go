@@ -177,10 +177,10 @@ func (h *Host) Remove(ctx context.Context, s *Step) error {
 	if err := h.Connect(ctx); err != nil { // it ends with ctx, and the removal does not
 		return err
 	}
-	ctx = context.WithoutCancel(ctx)
 	stored := *s
 	stored.Prior, stored.NeedsReceipt = s.Args, true
-	err = h.removeTarget(ctx, &stored, how)
+	err = h.inTurn(ctx, &stored, func(ctx context.Context, s *Step) error { return h.removeTarget(ctx, s, how) })
+	ctx = context.WithoutCancel(ctx)
 	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
 		err = fmt.Errorf("%w: %s", ErrNotOurs, cmp.Or(refused.Output, "another step or somebody else has changed it since"))
 	} else if errors.Is(err, ErrNoReceipt) {

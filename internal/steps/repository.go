@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,8 +17,8 @@ func repositoryType() *Type {
 			"If that fails, the step undoes its changes.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkRepository, Doc: "The name of the file that describes the repository, without .sources or .repo. In dnf, it is also the ID."},
-			{Name: "url", Type: String, Required: true, check: matches(`^https?://[^/\s]+(/\S*)?$`, "%q is not an http or https URL"), Doc: "An http or https URL. With dnf, it can contain variables such as $releasever."},
-			{Name: "key", Type: String, Required: true, check: checkArmor, same: canonical(strings.TrimSpace), Doc: "The public OpenPGP key that signs the repository, as text (ASCII armor)."},
+			{Name: "url", Type: String, Required: true, check: checkRepositoryURL, Doc: "An http or https URL, without a user name or password. With dnf, it can contain variables such as $releasever."},
+			{Name: "key", Type: String, Required: true, check: checkArmor, same: canonical(publicKeyBlock), Doc: "The public OpenPGP key that signs the repository, as text (ASCII armor)."},
 			{Name: "suites", Type: StringList, check: checkWord, Doc: `The suites, for example ["bookworm"], or ["./"] for a repository without suites. Required with apt.`},
 			{Name: "components", Type: StringList, Default: []string{"main"}, check: checkWord, Doc: "The components (apt). They are ignored if the suites end with a slash."},
 			{Name: "priority", Type: Int, Doc: "The priority (dnf). The lowest number wins."},
@@ -43,8 +44,10 @@ func repositoryType() *Type {
 			want.Values["other_lines"] = []string{}
 			return want, nil
 		},
-		observe: each(readRepository, func(s *Step) []string { return s.Type.paths(s.Args) }, parseRepository),
-		change:  changeRepository,
+		queue:    "package",
+		reviewed: []string{"url", "key", "suites", "components", "other_lines"},
+		observe:  each(readRepository, func(s *Step) []string { return s.Type.paths(s.Args) }, parseRepository),
+		change:   changeRepository,
 		remove: func(s *Step, _ string) change {
 			return change{args: s.Type.paths(s.Args), script: ofManager + `drop "$1" && drop "$2"` + "\n"}
 		},
@@ -58,8 +61,21 @@ var checkRepository = matches(`^[A-Za-z0-9][A-Za-z0-9._-]*$`, "%q is not the nam
 
 var checkWord = matches(`^[^\s#]+$`, "%q must be a single word, without spaces or #")
 
+func checkRepositoryURL(v any) string {
+	plain := regexp.MustCompile(`\$\{[^}]*\}`).ReplaceAllString(v.(string), "0") // variables of dnf
+	return checkURL("a file step with content_wo: for apt in /etc/apt/auth.conf.d, and for dnf instead of this step")(plain)
+}
+
+// logins matches the secrets that somebody may have added to a source on the host.
+var logins = regexp.MustCompile(`(?im)(://)[^/\s]*(@)|^(\s*\w*(?:password|username)\s*=).*`)
+
+// publicKeyBlock returns a key with the label that apt and rpm expect. gpg --enarmor writes another one.
+func publicKeyBlock(key string) string {
+	return strings.ReplaceAll(strings.TrimSpace(key), " PGP ARMORED FILE-----", " PGP PUBLIC KEY BLOCK-----")
+}
+
 func checkArmor(v any) string {
-	if !strings.Contains(v.(string), "-----BEGIN PGP PUBLIC KEY BLOCK-----") {
+	if !strings.Contains(publicKeyBlock(v.(string)), "-----BEGIN PGP PUBLIC KEY BLOCK-----") {
 		return "must be a public key as text, with the line -----BEGIN PGP PUBLIC KEY BLOCK-----; for a binary key, use the output of gpg --enarmor"
 	}
 	return ""
@@ -118,7 +134,7 @@ func parseRepository(s *Step, out string) Reading {
 	if key != nil {
 		r.Values["key"] = string(key)
 	}
-	got := contentLines(string(source))
+	got := contentLines(logins.ReplaceAllString(string(source), "$1$3(sensitive)$2"))
 	for _, line := range got {
 		field, value, _ := strings.Cut(line, map[string]string{"apt": ": ", "dnf": "="}[manager])
 		switch field {
@@ -168,7 +184,7 @@ var (
 
 func changeRepository(s *Step, _ Plan) change {
 	return change{args: s.Type.paths(s.Args), limit: packageLimit, script: declare(map[string]string{
-		"wait": "300", "suites": strings.Join(s.Args.List("suites"), " "), "key": strings.TrimSpace(s.Args.Text("key")),
+		"wait": "300", "suites": strings.Join(s.Args.List("suites"), " "), "key": publicKeyBlock(s.Args.Text("key")),
 		"apt_source": strings.TrimSpace(sourceText(s.Args, "apt")), "dnf_source": strings.TrimSpace(sourceText(s.Args, "dnf")),
 	}) + repositoryScript}
 }

@@ -185,3 +185,16 @@ func TestRepositoryFiles(t *testing.T) {
 		}
 	}
 }
+
+func TestKeyFromEnarmorOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		b.useApt()
+		url, key := signedRepository(t, b)
+		// This is the form that gpg --enarmor of GnuPG 2.2 prints.
+		_, data, _ := strings.Cut(strings.ReplaceAll(key, "PUBLIC KEY BLOCK", "ARMORED FILE"), "\n\n")
+		key = "-----BEGIN PGP ARMORED FILE-----\nComment: Use \"gpg --dearmor\" for unpacking\n\n" + data
+		defer b.shell("rm -f /etc/apt/sources.list.d/enarmored.sources " + aptKey("enarmored"))
+		twice(t, b.Host, newStep(t, "repository", Values{"name": "enarmored", "url": url, "key": key, "suites": []string{"./"}}))
+	})
+}

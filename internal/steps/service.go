@@ -54,6 +54,7 @@ func serviceType() *Type {
 				Create: "the unit does not exist; install its package, or write its file, in an earlier step",
 			}}, nil
 		},
+		queue:   "unit",
 		observe: observeUnits,
 		change:  changeService,
 		remove:  removeService,

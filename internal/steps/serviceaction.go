@@ -46,6 +46,7 @@ func serviceActionType() *Type {
 			}
 			return want, nil
 		},
+		queue:   "unit",
 		observe: each(readFailedUnit, func(s *Step) []string { return []string{unitName(s.Args.Text("name"))} }, parseSatisfied),
 		apply: func(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
 			action := s.text("action")

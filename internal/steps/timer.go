@@ -16,7 +16,7 @@ func timerType() *Type {
 			"For other settings, write a drop-in with a file step.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkTimer, Doc: "The name of both units, without a suffix."},
-			{Name: "on_calendar", Type: String, Required: true, check: checkSetting, Doc: `When to run the command, as in systemd.time(7): "daily" or "Mon *-*-* 04:00".`},
+			{Name: "on_calendar", Type: String, Required: true, check: checkSetting, Doc: `When to run the command, as in systemd.time(7): "daily" or "Mon *-*-* 04:00". A new schedule starts now, so times that have passed do not run the command.`},
 			{Name: "command", Type: String, Required: true, check: checkSetting, Doc: `The command line, quoted as in systemd.service(5). It runs without a shell; for a pipe, write sh -c '…'. Write $$ for a dollar sign. You do not need to escape %.`},
 			{Name: "user", Type: String, Default: "root", check: checkAccount, Doc: "The user that runs the command."},
 			{Name: "description", Type: String, Default: "", check: checkSetting, Doc: "The description of both units."},
@@ -46,7 +46,8 @@ func timerType() *Type {
 				"running": true, "is_enabled": true, "in_sync": true, "overridden_by": nil,
 			}}, nil
 		},
-		observe: each(readTimer, nil, parseTimer),
+		reviewed: []string{"on_calendar", "command", "user", "description", "in_sync"},
+		observe:  each(readTimer, nil, parseTimer),
 		change: func(s *Step, _ Plan) change {
 			service, timer := timerTexts(s.Args)
 			return change{script: changeTimer, args: []string{s.Target() + ".timer", "0", s.Args.Text("on_calendar"), service, timer}}

@@ -57,7 +57,7 @@ func TestInvalidTimers(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, row := range []struct{ argument, value string }{
-		{"name", "a.timer"}, {"name", "a b"}, {"name", "../a"}, {"command", "true\nUser=root"}, {"command", `true \`}, {"description", " a"}, {"user", "a b"},
+		{"name", "a.timer"}, {"name", "a b"}, {"name", "../a"}, {"command", "true\nUser=root"}, {"command", `true \`}, {"description", " a"}, {"user", "a\nb"},
 	} {
 		args := Values{"name": "a", "on_calendar": "daily", "command": "true"}
 		args[row.argument] = row.value
@@ -68,7 +68,7 @@ func TestInvalidTimers(t *testing.T) {
 }
 
 // systemd looks for missed times since the timer was started or last ran, also if they are of a new schedule.
-func TestNewScheduleRunsNothingOnEachHost(t *testing.T) {
+func TestSlowNewScheduleRunsNothing(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		var all []*Step
@@ -88,6 +88,11 @@ func TestNewScheduleRunsNothingOnEachHost(t *testing.T) {
 		}
 		if got := b.shell("find /srv -maxdepth 1 -name 'passed-*'"); got != "" {
 			t.Errorf("these jobs ran:\n%s", got)
+		}
+		for _, s := range all { // the timers still work
+			s.Args["on_calendar"] = "2098-01-01"
+			run(t, b.Host, s, Changed)
+			b.until("systemctl show -p NextElapseUSecRealtime " + s.Target() + ".timer | grep -q 2098-01-01")
 		}
 	})
 }

@@ -44,6 +44,9 @@ type Type struct {
 	// one step at a time can change, if that is not the target.
 	claims func(args Values) []circuit.Claim
 	lock   func(args Values) string
+	// queue is set for a type whose changes can take long: see turn.go. A script that waits for an upload must not have
+	// one, because it can wait for hours after a lost connection.
+	queue string
 
 	// check finds what is wrong with arguments that are valid one by one. defaults fills in defaults that depend on other
 	// arguments.
@@ -57,6 +60,8 @@ type Type struct {
 	// them, so they must not choose what is read or removed. want is for a step that wants more than these values.
 	compared []string
 	want     func(s *Step) (Wanted, error)
+	// reviewed lists attributes that an update only changes if its plan showed that: see Step.Reviewed.
+	reviewed []string
 	// observe returns a script that reads several steps at once: see each and together. If the type has groups, all of these
 	// steps are of one group.
 	observe func(steps []*Step) query
@@ -314,6 +319,8 @@ type Step struct {
 	// Triggered is set if something changed that Args and Prior do not contain: a trigger, a secret, or in a pass
 	// an earlier step.
 	Triggered bool
+	// Reviewed is set if the approved plan was the difference between Prior and Args.
+	Reviewed bool
 	// Outdated is set for the removal of a step whose last change was skipped. What is on the host then has the computed
 	// attributes in Args, but not the arguments.
 	Outdated bool
@@ -322,6 +329,8 @@ type Step struct {
 	Stateless bool
 	// onlyIfAbsent is set if a change must only happen while the target does not exist.
 	onlyIfAbsent bool
+	// awaitsTurn is set if a reading has to wait for other runs, because a change depends on it.
+	awaitsTurn bool
 }
 
 // New returns a step with these arguments, which it does not check.

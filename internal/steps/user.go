@@ -57,6 +57,7 @@ func userType() *Type {
 			}
 			return want, nil
 		},
+		reviewed:      []string{"uid", "group", "groups", "home", "shell", "locked"},
 		observe:       each(readUser, nil, parseUser),
 		dashIfMissing: true,
 		change:        changeUser,
@@ -137,7 +138,7 @@ func parseUser(s *Step, out string) Reading {
 	}
 	args := s.Args
 	// With append, only the groups of the step count.
-	others := slices.DeleteFunc(strings.Fields(groups[2]), func(name string) bool {
+	others := slices.DeleteFunc(strings.Split(groups[2], ":"), func(name string) bool {
 		return name == groups[0] || args.Flag("append") && !slices.Contains(args.List("groups"), name)
 	})
 	r := Reading{

@@ -85,7 +85,9 @@ walk() {
 # through the directories of two others, or through one that several users can change; in a sticky
 # directory, such as /tmp, only the owner of a directory can replace it.
 judge() {
-	local up rest owner shared open member
+	local up rest owner shared open member IFS
+	IFS='/
+' # the name of a user can contain spaces
 	up=$1 rest=${1#/}/ other= inodes= shared= open= public=
 	set --
 	while [ -n "$up" ]; do
@@ -93,7 +95,7 @@ judge() {
 		up=${up%/*}
 	done
 	# shellcheck disable=SC2046 # one argument for each field
-	set -- $(stat -c '%f %u %a %d:%i %U %g' / "$@" 2>/dev/null || echo missing)
+	set -- $(stat -c %f/%u/%a/%d:%i/%U/%g / "$@" 2>/dev/null || echo missing)
 	[ "$1" != missing ] || { why="the host has no working stat program; install coreutils"; return 2; } # / is there
 	while [ $# -gt 0 ]; do
 		case $1 in
@@ -154,6 +156,7 @@ locate() {
 		link=$(readlink "./$base" && echo x) || { why="the link $at/$base is gone"; return 1; }
 		link=${link%?x}
 		case $link in /*) ;; *) link=$at/$link ;; esac
+		link=${link%/}
 		sure=
 		enter "${link%/*}" || return
 		base=${link##*/}
@@ -230,7 +233,7 @@ makedir() {
 # handover gives the new directory that was entered to the one other user who can change its name. If
 # that user has put another directory of root there, it stays root's unless it is empty.
 handover() {
-	case $other in '' | *' '*) return ;; esac
+	case $other in '' | 'other users') return ;; esac
 	[ "$me" = root ] && [ -O . ] && [ -z "$(ls -A)" ] || return 0
 	chown "$other:$(id -g "$other")" . 2>/dev/null || :
 }
@@ -276,17 +279,19 @@ open_file() {
 	[ "$1" = "$2" ] || return 2
 	why="$at/$base is not a regular file any more, and $other can change it"
 	case $3 in 8???) ;; *) return 2 ;; esac
-	why="$at/$base is a hard link to a file of $5, and $other can change it"
-	[ "$4" -le 1 ] || [ "$5" = "$other" ]
+	[ "$4" -gt 1 ] || return 0
+	shift 4
+	why="$at/$base is a hard link to a file of $*, and $other can change it"
+	[ "$*" = "$other" ]
 }
 # stranger reports whether any user of the host could have created the opened file, because it is below a directory such as
 # /tmp. Once the original file is gone, anybody can put another one there.
 stranger() {
 	[ -n "$public" ] && [ -n "$other" ] || return 1
-	case $other in *' '*) ;; *) return 0 ;; esac # a directory that this user made there
+	case $other in 'other users') ;; *) return 0 ;; esac # a directory that this user made there
 	# shellcheck disable=SC2046 # one argument for each field
 	set -- $(stat -L -c '%a %U' /proc/self/fd/8)
-	[ $((0$1 & 18)) != 0 ] || foreign "$2"
+	[ $((0$1 & 18)) != 0 ] || { shift; foreign "$*"; }
 }
 # open_old sets $old to the file that is at ./$base, opened, and to nothing if there is none or
 # only a link, which is replaced.
@@ -324,8 +329,8 @@ inherit() {
 }
 # attributes sets $owner, $group and $mode of the file $1, as far as they are not empty.
 attributes() {
-	[ -z "$owner" ] || chown "$owner" "$1" || blocked "changing the owner failed"
-	[ -z "$group" ] || chgrp "$group" "$1" || blocked "changing the group failed"
+	# Name both: BusyBox would take the other one from the link in /proc, and not from the file.
+	[ -z "$owner$group" ] || chown "${owner:-$(stat -L -c %u "$1")}:${group:-$(stat -L -c %g "$1")}" "$1" || blocked "changing the owner or the group failed"
 	[ -z "$mode" ] || chmod "$mode" "$1" || blocked "changing the mode failed"
 }
 # relabel gives the new file $1 the SELinux label of the path $2.

@@ -8,8 +8,8 @@ look() {
 	else
 		(
 			open_file || { refused; exit; }
-			facts=$(stat -L -c '%s %a %U %G' /proc/self/fd/8) || exit
-			size=${facts%% *}
+			facts=$(stat -L -c %s/%a/%U/%G /proc/self/fd/8) || exit
+			size=${facts%%/*}
 			[ "$size" -le "$2" ] || { unreadable "$1 has $size bytes, and max_size is $2"; exit; }
 			printf '%s\nf ' "$facts"
 			base64 <&8 || { echo; exit 1; }

@@ -1,8 +1,8 @@
 # Creates the directory $1, or changes it. The mode $2 has five digits, because chmod would otherwise keep the setgid
-# bit of a directory.
+# bit of a directory. With $5, a link is followed.
 
 set -e
-locate_or_create "$1"
+locate_or_create "$1" "$5"
 mode=$2 owner=$3 group=$4 made=
 if ! exists "./$base"; then
 	mkdir -m 700 "./$base" || blocked "creating the directory $1 failed"

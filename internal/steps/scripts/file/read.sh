@@ -10,7 +10,7 @@
 #     x    something else; its mode in hex follows
 
 n=$# known=$sure
-facts='%a %u %g %s %h %U %G'
+facts=%a/%u/%g/%s/%h/%U/%G
 for f; do
 	follow=${f%%/*} f=/${f#*/} sure=$known
 	locate_or_report "$f" "$follow" || continue

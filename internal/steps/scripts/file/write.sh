@@ -5,7 +5,7 @@ set -e
 if [ -n "$replaced" ] && saves; then printf '%s\n' "$replaced" >"$backup"; fi
 locate_or_create "$path" "$follow" "$directories"
 open_old
-case $other in *' '*) # as in /tmp, where anybody can make the file first
+case $other in 'other users') # as in /tmp, where anybody can make the file first
 	[ -z "$old" ] || [ -n "$owner" ] || ! foreign "$(stat -L -c %U "$old")" || fail "$at/$base belongs to another user, who would own the new content; set owner, or remove the file"
 	;;
 esac

@@ -5,7 +5,12 @@ look() {
 	entry_or_report passwd "$1" || return
 	printf '%s\n' "$line" # not echo, because the user can change a part of the line
 	gid=$(id -g "$1") || unreadable "id failed for $1"
-	echo "$(id -gn "$1")|$gid|$(id -Gn "$1")" # these two also fail for a group without a name
+	names= # id -Gn separates them with spaces, which a name can contain
+	for one in $(id -G "$1"); do
+		name=$(getent group "$one" 2>/dev/null || grep "^[^:]*:[^:]*:$one:" /etc/group) || name=$one
+		names=$names:${name%%:*}
+	done
+	printf '%s\n' "$(id -gn "$1")|$gid|${names#:}" # id also fails for a group without a name
 	noted=
 	[ ! -r "$state_dir/passwords/$1" ] || read -r noted _ <"$state_dir/passwords/$1" || :
 	if [ -r /etc/shadow ] && { line=$(entry shadow "$1") || [ $? = 1 ]; }; then
