@@ -29,6 +29,11 @@ type applied struct {
 // nothing is built, and no node is contacted. first is what the first cycle of a bootstrap has done.
 func (s *session) apply(ctx context.Context, first applied) error {
 	done, err := s.applyChanges(ctx)
+	if err == nil && s.Steps != nil && s.Verb.Name == "apply" {
+		if err := s.Steps.Adopt(ctx); err != nil {
+			s.Events.Warn("steps", "drift cannot check some steps, because their receipts could not be written: "+err.Error())
+		}
+	}
 	done.Nodes, done.Others = slices.Concat(first.Nodes, done.Nodes), slices.Concat(first.Others, done.Others)
 	return s.finish(ctx, done, err)
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/tidwall/gjson"
+
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
@@ -51,6 +53,10 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 		cfg.Events.Warn("identify", fmt.Sprintf("cannot check whether a deploy is pending: %v", err))
 	}
 	cfg.addPending(ctx, seen.Nodes, all, identities)
+	if cfg.Steps != nil && !gjson.GetBytes(body, "resources").Exists() {
+		seen.Steps = cfg.Steps.Unchecked("the state is missing, encrypted or unreadable; try tf-hosts drift")
+		return seen, nil
+	}
 	seen.Steps, err = cfg.observeSteps(ctx, body)
 	return seen, err
 }
@@ -207,6 +213,9 @@ func (c *Config) addPending(ctx context.Context, seen []tfhosts.Observed, all ma
 }
 
 func (c *Config) observeSteps(ctx context.Context, body []byte) ([]tfhosts.ObservedStep, error) {
+	if c.Steps != nil && gjson.GetBytes(body, "encrypted_data").Exists() {
+		return c.Steps.Unread(), nil // OpenTofu has compared the others
+	}
 	if c.Steps == nil || !bytes.Contains(body, []byte(provider.Source)) {
 		return nil, nil
 	}

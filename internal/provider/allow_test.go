@@ -56,7 +56,7 @@ func TestStateChoosesNoFileAndNoPassword(t *testing.T) {
 		for _, l := range row.named {
 			hosts.nameLogin(login{values: l})
 		}
-		got, err := hosts.configured.allow(login{values: row.stored}, nil)
+		got, err := hosts.configured.allow(login{values: row.stored})
 		if row.want == nil {
 			if !errors.Is(err, errNoLogin) {
 				t.Errorf("%s: %v, %v; want errNoLogin", row.what, got.values, err)
@@ -109,7 +109,7 @@ func TestStateChoosesNoCommand(t *testing.T) {
 		{"a wait for another URL", here, wait, steps.Values{"url": "http://here/stop"}, errNoCheck},
 		{"a wait for a port", here, wait, steps.Values{"port": int64(22)}, nil},
 	} {
-		if _, err := hosts.configured.allow(row.l, &steps.Step{Type: row.kind, Args: row.args}); !errors.Is(err, row.want) || (err == nil) != (row.want == nil) {
+		if _, err := hosts.configured.permit(row.l, &steps.Step{Type: row.kind, Args: row.args}); !errors.Is(err, row.want) || (err == nil) != (row.want == nil) {
 			t.Errorf("%s: %v, want %v", row.what, err, row.want)
 		}
 	}

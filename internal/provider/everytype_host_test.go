@@ -354,23 +354,9 @@ func serve(t *testing.T, fleet *fleettest.Fleet, handler http.HandlerFunc) strin
 	return server.URL
 }
 
-// After an apply, every argument of every type reads back as configured, and each instance has the id of spec 001.
-func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
-	blocks := make(map[string]string)
-	for _, block := range strings.Split(everyType, "resource \"conn3x_")[1:] {
-		name, text, _ := strings.Cut(block, `"`)
-		blocks[name] += text
-	}
-	for _, kind := range steps.Types() {
-		if kind.Name == "ufw_rule" || kind.Name == "firewalld" {
-			continue // TestUFWRules and TestFirewalld have them, on hosts with these firewalls
-		}
-		for _, a := range kind.Attributes {
-			if !a.Computed && !regexp.MustCompile(`(?m)^  `+a.Name+` += `).MatchString(blocks[kind.Name]) {
-				t.Errorf("no conn3x_%s of this test sets %s", kind.Name, a.Name)
-			}
-		}
-	}
+// applyEveryType applies everyType to a new host.
+func applyEveryType(t *testing.T) (*deployer, *fleettest.Host) {
+	t.Helper()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", NetAdmin: true, Packages: []string{"e2fsprogs", "curl", "unzip"}, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}}})
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return map[string]string{hmacVariable: strings.Repeat("k", 32)}[name] }})
@@ -408,6 +394,27 @@ systemctl daemon-reload`)
 	version := strings.TrimSpace(on(t, h, "dpkg-query -W -f '${Version}' sudo"))
 	d.write(strings.NewReplacer("{version}", version, "{dir}", d.dir, "{server}", server, "{sha256}", fmt.Sprintf("%x", sha256.Sum256(archive))).Replace(everyType))
 	d.apply()
+	return d, h
+}
+
+// After an apply, every argument of every type reads back as configured, and each instance has the id of spec 001.
+func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
+	blocks := make(map[string]string)
+	for _, block := range strings.Split(everyType, "resource \"conn3x_")[1:] {
+		name, text, _ := strings.Cut(block, `"`)
+		blocks[name] += text
+	}
+	for _, kind := range steps.Types() {
+		if kind.Name == "ufw_rule" || kind.Name == "firewalld" {
+			continue // TestUFWRules and TestFirewalld have them, on hosts with these firewalls
+		}
+		for _, a := range kind.Attributes {
+			if !a.Computed && !regexp.MustCompile(`(?m)^  `+a.Name+` += `).MatchString(blocks[kind.Name]) {
+				t.Errorf("no conn3x_%s of this test sets %s", kind.Name, a.Name)
+			}
+		}
+	}
+	d, h := applyEveryType(t)
 	d.expectState()
 	trips := d.hosts.Trips()
 	if out := d.plan(false); strings.Contains(out, "Warning") {

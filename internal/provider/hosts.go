@@ -67,6 +67,7 @@ type Hosts struct {
 	hosts      map[string]*host        // by login
 	tofuDir    string                  // see SetTofuDir
 	unrecorded map[string]instance     // see Adopt
+	unread     []tfhosts.ObservedStep  // see Unread
 	takenOver  map[string]bool         // steps that are not removed from their hosts
 
 	dials sync.WaitGroup       // of connectAhead

@@ -53,6 +53,11 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 	if reading.Obstacle != "" && at.step.Args.IsAbsent() {
 		reading.Err = fmt.Errorf("%w: %s", steps.ErrObstacle, reading.Obstacle)
 	}
+	if why := cmp.Or(err, reading.Err); why != nil {
+		r.hosts.mu.Lock()
+		r.hosts.unread = append(r.hosts.unread, tfhosts.ObservedStep{Address: titleOf(r.kind.Name, at.step.Name), Host: at.login.address(), Error: why.Error()})
+		r.hosts.mu.Unlock()
+	}
 	switch {
 	case imported && (err != nil || reading.Err != nil):
 		diags.fail("reading "+at.title(), errors.Join(err, reading.Err).Error())

@@ -39,7 +39,7 @@ func refreshedBeside(t *testing.T, kind string, stored, configured steps.Values)
 	hosts.nameLogin(l)
 	hosts.configured.addStep(l, r.kind, configured)
 	hosts.hosts[l.key()] = &host{Host: steps.NewHost(steps.Config{}), login: l}
-	is, diags = r.refresh(t.Context(), instance(), private{})
+	is, diags = r.refresh(t.Context(), instance(), &private{})
 	return r, was, is, diags
 }
 
@@ -133,7 +133,7 @@ func TestStateHidesACommandInAName(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.hosts.configured.allow(l, &steps.Step{Type: r.kind, Args: stored}); !errors.Is(err, errNoName) {
+		if _, err := r.hosts.configured.permit(l, &steps.Step{Type: r.kind, Args: stored}); !errors.Is(err, errNoName) {
 			t.Errorf("%s %q: %v; want a refusal", row.kind, row.value, err)
 		}
 	}
@@ -161,13 +161,17 @@ func TestStateRemovesAFileThatNoStepWrote(t *testing.T) {
 func TestStateReadsAFileThatNoStepWrites(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "shadow")
 	const secret = "$6$s3cr3t"
-	if err := os.WriteFile(path, []byte("root:"+secret+"\nkernel.ostype="+secret+"\n"), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte("root:"+secret+"\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	conf := path + ".conf"
+	if err := os.WriteFile(conf, []byte("kernel.ostype="+secret+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	file := steps.Values{"path": path, "content": "old", "sha256": "0"}
-	line := steps.Values{"path": path, "regexp": "^root:", "state": "present", "current": "old", "present": true}
+	line := steps.Values{"path": path, "regexp": "^root:", "line": "root:x", "state": "present", "current": "old", "present": true}
 	pattern := steps.Values{"path": path, "regexp": "s3cr", "state": "absent", "present": false}
-	sysctl := steps.Values{"name": "kernel.ostype", "value": "Linux", "persist": true, "file": path, "running": "Linux", "persisted": "old"}
+	sysctl := steps.Values{"name": "kernel.ostype", "value": "Linux", "persist": true, "file": conf, "running": "Linux", "persisted": "old"}
 	for _, row := range []struct {
 		what, kind         string
 		stored, configured steps.Values
@@ -176,20 +180,20 @@ func TestStateReadsAFileThatNoStepWrites(t *testing.T) {
 		{"a file", "file", file, nil, false},
 		{"a file of which only the mode is managed", "file", file, steps.Values{"path": path, "mode": "0600"}, false},
 		{"a secret file", "file", file, steps.Values{"path": path, "content_wo": steps.Unknown{}}, false},
-		{"a file of the configuration", "file", file, steps.Values{"path": path, "content": steps.Unknown{}}, true},
+		{"a file of the configuration", "file", file, steps.Values{"path": path, "content": "new"}, true},
 		{"a line", "line", line, nil, false},
 		{"another line of the file", "line", line, steps.Values{"path": path, "regexp": "^ada:", "line": "ada:x"}, false},
 		{"a line of the configuration", "line", line, steps.Values{"path": path, "regexp": "^root:", "line": "root:x"}, true},
 		{"whether a pattern matches", "line", pattern, nil, false},
 		{"a kernel parameter", "sysctl", sysctl, steps.Values{"name": "kernel.ostype", "value": "Linux"}, false},
-		{"a kernel parameter of the configuration", "sysctl", sysctl, steps.Values{"name": "kernel.ostype", "value": "Linux", "file": path}, true},
+		{"a kernel parameter of the configuration", "sysctl", sysctl, steps.Values{"name": "kernel.ostype", "value": "Linux", "file": conf}, true},
 	} {
 		r, was, is, diags := refreshedBeside(t, row.kind, row.stored, row.configured)
 		text := fmt.Sprint(is.value(r.wire), diags)
 		if got := strings.Contains(text, "s3cr3t"); got != row.shown {
 			t.Errorf("%s: shown: %v, want %v\n%s", row.what, got, row.shown, text)
 		}
-		if same := is.value(r.wire).Equal(was.value(r.wire)); row.kind != "file" && same == row.shown {
+		if same := is.value(r.wire).Equal(was.value(r.wire)); same == row.shown {
 			t.Errorf("%s: keeps its stored state: %v, want %v", row.what, same, !row.shown)
 		}
 	}

@@ -207,7 +207,7 @@ func TestRevisionTruthTable(t *testing.T) {
 		t.Errorf("with web2 dead, only the edit on web1 should be planned:\n%s", out)
 	}
 	tb.with(`on_remove = "delete"`, `on_remove = "forget"`)
-	tb.apply("-refresh=false", "-target=conn3x_file.web__config[\"web2\"]") // opens no connection
+	tb.apply("-refresh=false", "-target=conn3x_file.web__config[\"web2\"]") // works without the host
 	if err := web2.Restore(t.Context()); err != nil {
 		t.Fatal(err)
 	}

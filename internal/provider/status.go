@@ -42,6 +42,23 @@ func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observed
 	return seen, context.Cause(ctx)
 }
 
+// Unread returns the steps that a refresh of this process could not read.
+func (h *Hosts) Unread() []tfhosts.ObservedStep {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.unread)
+}
+
+// Unchecked returns an error for each host of the configuration, for a state whose steps are not known.
+func (h *Hosts) Unchecked(why string) (all []tfhosts.ObservedStep) {
+	h.configured.mu.Lock()
+	defer h.configured.mu.Unlock()
+	for _, host := range tfhosts.SortedNames(h.configured.logins) {
+		all = append(all, tfhosts.ObservedStep{Address: "all steps", Host: host, Error: why})
+	}
+	return all
+}
+
 // compare reads one step, and compares it with the state.
 func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep {
 	o := tfhosts.ObservedStep{Address: s.address, Host: s.login.address()}

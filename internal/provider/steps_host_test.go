@@ -655,9 +655,9 @@ resource "conn3x_file" "web__login" {
 		t.Errorf("the plan of another login:\n%s", out)
 	}
 	d.apply()
-	if out := d.plan(false); strings.Count(out, "Warning: host "+h.Addr()+" ") != 1 {
-		t.Errorf("the login that is stored now does not work, and nobody says so:\n%s", out)
-	}
+	d.renew()
+	d.must(1, "plan") // the host refuses it
+	d.renew()
 	// The apply uses the login of the configuration.
 	write("root", "false", "two")
 	d.apply()

@@ -198,10 +198,23 @@ func twice(t *testing.T, h *Host, s *Step) Reading {
 	return run(t, h, s, Converged)
 }
 
+// recorded gives a step its receipt, as an apply does.
+func recorded(t *testing.T, h *Host, s *Step) *Step {
+	t.Helper()
+	if s.Revision == "" {
+		s.Revision = "0000000000000001"
+	}
+	if err := h.Record(t.Context(), s); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
 // removed removes what a step manages, as on_remove = "delete" does.
 func removed(t *testing.T, h *Host, s *Step) {
 	t.Helper()
 	s.Args["on_remove"] = DeleteTarget
+	recorded(t, h, s)
 	if err := h.Remove(t.Context(), s); err != nil {
 		t.Errorf("removing %s %q: %v", s.Type.Name, s.Name, err)
 	}

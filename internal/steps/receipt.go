@@ -194,19 +194,22 @@ func (h *Host) Remove(ctx context.Context, s *Step) error {
 
 // removeTarget observes, removes and verifies.
 func (h *Host) removeTarget(ctx context.Context, s *Step, how string) error {
-	c := change{script: "verified"}
-	if how != DeleteTarget || !s.Args.IsAbsent() { // such a step made nothing
-		before, err := h.readNow(ctx, s)
-		if err = cmp.Or(err, before.Err); err != nil {
-			return err
-		}
-		if s.Type.mustStay != nil {
-			if why := s.Type.mustStay(h, s); why != "" {
-				return errors.New(why)
-			}
-		}
-		c = s.Type.remove(s, how)
+	if how == DeleteTarget && s.Args.IsAbsent() { // such a step made nothing
+		return h.runRemoval(ctx, s, how, change{script: "verified"})
 	}
+	before, err := h.readNow(ctx, s)
+	if err = cmp.Or(err, before.Err); err != nil {
+		return err
+	}
+	if s.Type.mustStay != nil {
+		if why := s.Type.mustStay(h, s); why != "" {
+			return errors.New(why)
+		}
+	}
+	return h.runRemoval(ctx, s, how, s.Type.remove(s, how))
+}
+
+func (h *Host) runRemoval(ctx context.Context, s *Step, how string, c change) error {
 	var output string
 	c.script, c.output = guardRemoval+"receipt() { :; }\n"+c.script, &output
 	after, err := h.change(ctx, s, how, c)

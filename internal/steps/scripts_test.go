@@ -104,7 +104,9 @@ func sentScripts(t *testing.T, kind *Type) []string {
 		onRemove, _ := kind.Attribute("on_remove")
 		for _, how := range onRemove.OneOf {
 			s.Args["on_remove"] = how
-			_ = h.Remove(t.Context(), s)
+			if how != ForgetTarget {
+				_ = h.runRemoval(t.Context(), s, how, kind.remove(s, how))
+			}
 			if kind.note != nil {
 				_ = h.noteUnchanged(t.Context(), s)
 			}
