@@ -58,7 +58,7 @@ func TestSlowEveryTypeMeetsWhatItCannotRead(t *testing.T) {
 	defer pool.Close()
 	host := steps.NewHost(steps.Config{Name: h.Name, Become: true, Dial: func(ctx context.Context) (*remote.Conn, error) {
 		// This root can replace a file with the mode 000, but cannot read it, as on a host with SELinux.
-		become := remote.Become{Argv: []string{"env", "sudo", "-n", "setpriv", "--bounding-set=-dac_override,-dac_read_search"}}
+		become := remote.Become{Argv: []string{"sudo", "-n", "setpriv", "--inh-caps=-all", "--bounding-set=-dac_override,-dac_read_search"}}
 		return pool.Dial(ctx, remote.Target{Name: h.Name, Host: h.Addr(), User: "deploy", KeyFile: fleet.KeyFile(), HostKey: h.HostKey(), Become: become})
 	}})
 	defer host.Close()

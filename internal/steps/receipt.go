@@ -166,7 +166,7 @@ func (h *Host) owns(ctx context.Context, s *Step) (bool, error) {
 // has a receipt for this removal. The receipt stays until the removal is verified, so that it can be tried again.
 func (h *Host) Remove(ctx context.Context, s *Step) error {
 	how := s.Args.Text("on_remove")
-	if how == "" || how == ForgetTarget || s.Type.remove == nil {
+	if how == "" || how == ForgetTarget || s.Type.remove == nil && s.Type.removeRead == nil {
 		return nil
 	}
 	unlock, err := h.lock(ctx, s)
@@ -201,10 +201,8 @@ func (h *Host) removeTarget(ctx context.Context, s *Step, how string) error {
 	if err = cmp.Or(err, before.Err); err != nil {
 		return err
 	}
-	if s.Type.mustStay != nil {
-		if why := s.Type.mustStay(h, s); why != "" {
-			return errors.New(why)
-		}
+	if s.Type.removeRead != nil {
+		return h.runRemoval(ctx, s, how, s.Type.removeRead(s, before))
 	}
 	return h.runRemoval(ctx, s, how, s.Type.remove(s, how))
 }

@@ -104,7 +104,7 @@ func sentScripts(t *testing.T, kind *Type) []string {
 		onRemove, _ := kind.Attribute("on_remove")
 		for _, how := range onRemove.OneOf {
 			s.Args["on_remove"] = how
-			if how != ForgetTarget {
+			if how != ForgetTarget && kind.remove != nil {
 				_ = h.runRemoval(t.Context(), s, how, kind.remove(s, how))
 			}
 			if kind.note != nil {
