@@ -73,7 +73,9 @@ func (h *Hosts) Verify(ctx context.Context) error {
 			byLogin[key], logins[key] = append(byLogin[key], at.step), at.login
 		}
 	}
-	h.settled.changed.Clear()
+	for _, l := range logins {
+		h.settled.changed.Delete(l.address())
+	}
 	keys := tfhosts.SortedNames(logins)
 	errs := make([]error, len(keys))
 	tfhosts.Each(len(keys), hostsAtOnce, func(i int) {

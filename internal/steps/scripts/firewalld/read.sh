@@ -2,10 +2,11 @@
 
 runs=y
 look() {
-	[ -z "$runs" ] || firewall-cmd --quiet "$@" 2>/dev/null && has=0 || has=$?
+	[ -z "$runs" ] || { firewall-cmd --quiet "$@" && firewall-cmd --quiet --permanent "$@"; } 2>/dev/null && has=0 || has=$?
 	case $runs,$has in
 	,* | *,127 | *,252) runs=; echo "r firewalld is not running; install and start it in an earlier step" ;;
-	*,0) if firewall-cmd --quiet --permanent "$@" 2>/dev/null; then echo 1; else echo 0; fi ;;
-	*) echo 0 ;;
+	*,0) echo 1 ;;
+	*,1 | *,10[0-9] | *,1[1-4][0-9]) echo 0 ;; # from 100 on, firewalld does not know a name, such as that of the zone
+	*) unreadable "firewall-cmd failed with exit code $has; it needs become = true" ;;
 	esac
 }

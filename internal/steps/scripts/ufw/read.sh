@@ -8,7 +8,7 @@ if command -v ufw >/dev/null; then
 	for v in 4 6; do
 		f=$dir/user.rules
 		[ $v = 4 ] || f=$dir/user6.rules
-		if [ -r "$f" ]; then sed -n "s/^### tuple ### /$v /p" "$f"
+		if [ -r "$f" ]; then sed -n "s/^### tuple ### /$v /p" "$f" || echo "u $f"
 		elif [ -e "$dir" ]; then echo "u $f"
 		fi
 	done
@@ -17,6 +17,7 @@ if command -v ufw >/dev/null; then
 		case $(ufw status 2>/dev/null) in
 		*"Status: active"*) echo on ;;
 		*"Status: inactive"*) echo off ;;
+		*) echo "u the status of ufw" ;;
 		esac
 	fi
 fi
