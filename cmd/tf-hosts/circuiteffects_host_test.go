@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -112,10 +113,14 @@ func TestSlowKilledCommandNeverRunsTwice(t *testing.T) {
 			return err != nil || strings.Contains(string(stat), ") Z ")
 		})
 		_ = first.Wait()
-		holder := strings.Fields(r.on("web1", "pgrep -of 'echo [b]egin'; ps -o ppid= $(ps -o ppid= $(pgrep -of 'echo [b]egin'))"))
+		holder := regexp.MustCompile(" " + strings.TrimSpace(r.on("web1", "pgrep -of 'echo [b]egin'")) + `\b`)
 		second, said := r.start(tt.args...)
+		t.Cleanup(func() {
+			_ = second.Process.Kill()
+			t.Logf("after %v:\n%s", tt, said)
+		})
 		eventually(t, time.Minute, "the next run names the process that it waits for", func() bool {
-			return log() != "begin" || strings.Contains(said.String(), "process "+holder[0]) || strings.Contains(said.String(), "process "+holder[1])
+			return log() != "begin" || holder.MatchString(said.String())
 		})
 		r.on("web1", "touch "+dir+"/go")
 		wantExit(t, 0, second, said)

@@ -254,8 +254,8 @@ func (b *batch) run(ctx context.Context, h *Host, s script) ([]answer, remote.Re
 	if err != nil {
 		return nil, res, err
 	}
-	if pid, busy := bytes.CutPrefix(res.Stdout, []byte(b.mark+" ")); busy {
-		return nil, res, fmt.Errorf("%w as process %s", errBusy, bytes.TrimSpace(pid))
+	if pids, busy := bytes.CutPrefix(res.Stdout, []byte(b.mark+" ")); busy {
+		return nil, res, fmt.Errorf("%w (process IDs: %s)", errBusy, bytes.TrimSpace(pids))
 	}
 	answers := make([]answer, 0, b.n)
 	rest := res.Stdout

@@ -41,7 +41,7 @@ func (h *Host) inTurn(ctx context.Context, s *Step, try func(context.Context, *S
 		case !errors.Is(err, errBusy):
 			return err
 		case time.Now().After(end):
-			return fmt.Errorf("%w; wait for that process or end it, then try again", err)
+			return fmt.Errorf("%w; wait for these processes or end them, then try again", err)
 		case first:
 			h.cfg.Events.Notice(fmt.Sprintf("%v; waiting for up to %.0f minutes", err, turnLimit.Minutes()))
 		}

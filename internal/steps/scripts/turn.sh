@@ -1,4 +1,4 @@
-# Ends the whole batch if another run than $run still works in the queue $queue, and prints $busy and its process ID.
+# Ends the whole batch if another run than $run still works in the queue $queue, and prints $busy and its process IDs.
 #
 # Each process that works has an empty file, with its ID and start time in the name. It creates the file before it looks
 # for others, so two runs never both go on. A file counts only while that process lives. With flock, which some hosts
@@ -23,9 +23,9 @@ is_ancestor() {
 	return 1
 }
 take_turn() {
-	local boot dir file holder
+	local boot dir file holder holders
 	read -r boot </proc/sys/kernel/random/boot_id
-	queue=$boot.$queue turns=
+	queue=$boot.$queue turns= holders=
 	# The second directory is for a login without a home, and for a command that cleans up a full disk.
 	set -- "$state_dir/running" "/dev/shm/tf-hosts-running-$(id -u)"
 	for dir; do
@@ -42,9 +42,9 @@ take_turn() {
 		holder=${holder##*.}
 		if ! process "$holder" || [ "$started" != "${file##*.}" ]; then rm -f "$file"
 		elif [ "${file##*/}" != "$queue.$run.$holder.$started" ] && ! is_ancestor "$holder"; then
-			echo "$busy $holder"
-			exit 0
+			holders="$holders $holder"
 		fi
 	done
+	[ -z "$holders" ] || { echo "$busy$holders"; exit 0; }
 }
 take_turn
