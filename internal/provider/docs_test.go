@@ -101,7 +101,9 @@ func indexPage() string {
 - ` + "`skipped`" + `: ` + docSkipped + `
 - ` + "`ssh`" + `: The [ssh block](ssh.md).
 
-If a host does not answer during a refresh, its steps keep their stored state, and you get a warning. A step that cannot be read also keeps its stored state, for example if its path is now a directory. Data sources then return the values of the last successful read. They fail if there are none, if the host refuses the login or is too slow, and if the same run has already changed the host.
+If a host does not answer during a refresh, its steps keep their stored state, and you get a warning. Data sources then return the values of the last successful read. They fail if there are none, if the host refuses the login or is too slow, and if the same run has already changed the host.
+
+If a host refuses both the stored and the configured login, the plan fails. If a step cannot be read, for example because its path is now a directory, the plan warns and applies it again. The apply fails, unless an earlier step repairs the cause.
 
 ## Secrets
 

@@ -2,7 +2,6 @@ package steps
 
 import (
 	"cmp"
-	"encoding/base64"
 	"slices"
 	"strconv"
 	"strings"
@@ -87,11 +86,7 @@ func commandData() *Type {
 		},
 		subject: func(args Values) string { return args.Text("command") },
 		observe: each(readCommandData, func(s *Step) []string { return []string{s.Args.Text("command")} }, func(_ *Step, out string) Reading {
-			text, err := base64.StdEncoding.DecodeString(out)
-			if err != nil {
-				return Reading{Err: errAnswer}
-			}
-			code, stdout, stderr, err := parseOutput(string(text))
+			code, stdout, stderr, err := parseOutput(out)
 			return Reading{Exists: true, Values: Values{"exit_code": int64(code), "stdout": stdout, "stderr": stderr}, Err: err}
 		}),
 	}
@@ -129,15 +124,14 @@ func parseFileData(_ *Step, out string) Reading {
 	if out == "-" {
 		return Reading{Values: Values{"exists": false}}
 	}
-	facts, encoded, _ := strings.Cut(out, "\n")
-	words := strings.SplitN(facts, " ", 4) // the name of a group can contain spaces
-	content, err := parseContent(encoded)
-	if len(words) != 4 || err != nil {
+	line, content, _ := strings.Cut(out, "\n")
+	words := strings.SplitN(line, " ", 4) // the name of a group can contain spaces
+	if len(words) != 4 {
 		return Reading{Err: errAnswer}
 	}
 	values := Values{"exists": true, "size": int64(len(content)), "mode": fourDigits(words[1]), "owner": words[2], "group": words[3], "sha256": sumOf(content)}
-	if utf8.Valid(content) {
-		values["content"] = string(content)
+	if utf8.ValidString(content) {
+		values["content"] = content
 	}
 	return Reading{Exists: true, Values: values}
 }

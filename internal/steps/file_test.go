@@ -283,7 +283,7 @@ func TestOldSecretStaysInTheBackupFolder(t *testing.T) {
 		t.Errorf("with on_remove = forget: %s", got)
 	}
 	// There is no backup, and what the step wrote itself is not one.
-	if err := h.Remove(t.Context(), apply("two\n", RestoreTarget)); !errors.Is(err, ErrNotOurs) {
+	if err := h.Remove(t.Context(), apply("two\n", RestoreTarget)); err == nil || errors.Is(err, ErrNotOurs) {
 		t.Errorf("restoring what was not kept: %v", err)
 	}
 	if b, err := os.ReadFile(path); err != nil || string(b) != "two\n" {

@@ -31,7 +31,8 @@ type query struct {
 // each returns the observe of a type whose steps are read one by one. script defines the shell function look. It gets the
 // arguments that ask returns, or by default the target of the step, and parse makes a reading of its output. If anything
 // cannot be read, look calls the shell function unreadable, which prints a line with "r " and the reason. parse is then not
-// called, so that no type can take "cannot read" for "absent". For that, look must encode any text of a file.
+// called, so that no type can take "cannot read" for "absent". For that, look must encode any text of a file, or begin
+// its output with "=".
 func each(script string, ask func(s *Step) []string, parse func(s *Step, out string) Reading) func(steps []*Step) query {
 	return func(steps []*Step) query {
 		end := rand.Text()
@@ -73,8 +74,8 @@ func together(script string, parse func(s *Step, out string) Reading) func(steps
 func readingsOf(steps []*Step, answers []string, parse func(s *Step, out string) Reading) ([]Reading, error) {
 	readings := make([]Reading, len(steps))
 	for i, s := range steps {
-		out := strings.TrimSuffix(answers[i], "\n")
-		if err := unreadableIn(out); err != nil {
+		out, isRaw := strings.CutPrefix(strings.TrimSuffix(answers[i], "\n"), "=")
+		if err := unreadableIn(out); err != nil && !isRaw {
 			readings[i].Err = err
 		} else if readings[i] = parse(s, out); errors.Is(readings[i].Err, errAnswer) {
 			return nil, errAnswer

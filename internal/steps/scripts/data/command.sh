@@ -1,6 +1,8 @@
-# Runs the command line $1, and prints its exit code and output in base64.
+# Runs the command line $1, and prints its exit code and output.
 
 look() {
+	printf =
 	(cd / && umask 022 && exec /bin/sh -c "$1") >"$tmp/out" 2>"$tmp/err" </dev/null
-	(captured 'head -c 65536' 'head -c 65536') | base64
+	(captured 'head -c 65536' 'head -c 65536')
+	echo
 }
