@@ -33,6 +33,7 @@ func (s *session) apply(ctx context.Context, first applied) error {
 		if err := s.Steps.Adopt(ctx); err != nil {
 			s.Events.Warn("steps", "drift cannot check some steps, because their receipts could not be written: "+err.Error())
 		}
+		err = s.Steps.Verify(ctx)
 	}
 	done.Nodes, done.Others = slices.Concat(first.Nodes, done.Nodes), slices.Concat(first.Others, done.Others)
 	return s.finish(ctx, done, err)

@@ -164,6 +164,8 @@ type Attribute struct {
 	OneOf []string
 	// same reports whether a wanted text and one on the host mean the same. Nil compares them.
 	same func(want, got string) bool
+	// uncovered arguments have no effect on what is read or removed, so that a receipt does not have to cover them.
+	uncovered bool
 	// unordered lists are sets.
 	unordered bool
 	// check returns what is wrong with a value, or "". For a list of strings, it gets one after the other.
@@ -394,7 +396,8 @@ func fourDigits(mode string) string {
 	return fmt.Sprintf("%04o", n)
 }
 
-var checkAccount = matches(`^([A-Za-z_][A-Za-z0-9_.-]*\$?|[0-9]+)$`, "%q is neither a name nor an ID")
+// checkAccount also accepts the names of directory services, such as "domain users@example.org".
+var checkAccount = matches(`^([A-Za-z_]([ @]?[A-Za-z0-9_.-])*\$?|[0-9]+)$`, "%q is neither a name nor an ID")
 
 func checkPositive(v any) string {
 	if v.(int64) < 1 {

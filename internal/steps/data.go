@@ -125,7 +125,7 @@ func parseFileData(_ *Step, out string) Reading {
 		return Reading{Values: Values{"exists": false}}
 	}
 	line, content, _ := strings.Cut(out, "\n")
-	words := strings.SplitN(line, " ", 4) // the name of a group can contain spaces
+	words := strings.SplitN(line, "/", 4) // names can contain spaces
 	if len(words) != 4 {
 		return Reading{Err: errAnswer}
 	}

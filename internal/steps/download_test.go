@@ -322,7 +322,9 @@ func TestArchiveMakesAUserRoot(t *testing.T) {
 	write(filepath.Join(fakes, "other"), setuid, 0o644)
 	write(filepath.Join(fakes, "tar"), "#!/bin/sh\n/bin/tar \"$@\" || exit\ncase $1 in -tv*) cat "+bin+"/other >"+quote(src)+" ;; esac\n", 0o755)
 	chown(65534)
-	run(t, h, s, Changed)
+	if err := h.Converge(t.Context(), s).Err; !errors.Is(err, ErrUnverified) {
+		t.Errorf("the archive is not the one that was unpacked, and the error is %v", err)
+	}
 	info, err := os.Stat(filepath.Join(dest, "app"))
 	if err != nil || info.Mode() != 0o755 {
 		t.Errorf("the unpacked file has the mode %v, %v", info.Mode(), err)
@@ -345,14 +347,15 @@ func TestArchiveMakesAUserRoot(t *testing.T) {
 
 // The SHA-256 in the state protects a file that somebody else has put there, unless it is that of a skipped change.
 func TestRemovalOfADownload(t *testing.T) {
-	h := NewHost(Config{})
+	h := privateHost(t)
 	dest := filepath.Join(t.TempDir(), "file")
 	for _, outdated := range []bool{false, true} {
 		if err := os.WriteFile(dest, []byte("earlier"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		s := newStep(t, "download", Values{"url": "http://h/", "sha256": sumOf("later"), "dest": dest, "on_remove": DeleteTarget})
-		s.Outdated = outdated
+		recorded(t, h, s)
+		s.Outdated, s.Args["url"] = outdated, "http://h/later"
 		err := h.Remove(t.Context(), s)
 		if _, gone := os.Stat(dest); errors.Is(err, ErrNotOurs) == outdated || (gone != nil) != outdated {
 			t.Errorf("outdated %v: %v, %v", outdated, err, gone)

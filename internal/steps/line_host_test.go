@@ -111,7 +111,7 @@ func TestSysctlOnEachHost(t *testing.T) {
 		}
 		ttl := newStep(t, "sysctl", Values{"name": "net.ipv4.ip_default_ttl", "value": "62", "on_remove": DeleteTarget})
 		twice(t, b.Host, ttl)
-		if err := b.Remove(t.Context(), ttl); err != nil {
+		if err := b.Remove(t.Context(), recorded(t, b.Host, ttl)); err != nil {
 			t.Fatal(err)
 		}
 		if got := b.shell("cat /proc/sys/net/ipv4/ip_default_ttl; ls /etc/sysctl.d | grep default_ttl || echo none"); got != "62\nnone" {

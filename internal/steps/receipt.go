@@ -22,8 +22,7 @@ var ErrNoReceipt = errors.New("the host has no receipt for a step with these arg
 // Covers reports whether a receipt covers the value of an attribute. It covers all arguments, except for those that can
 // change in the state while the host stays as it is: in a refresh, or in an apply that only records them.
 func (t *Type) Covers(a Attribute) bool {
-	isCompared := slices.Contains(t.compared, a.Name) || a.Name == "state" && t.compared != nil
-	return !isCompared && !a.Computed && !a.WriteOnly && !a.Inert && !a.Local && a.same == nil
+	return !slices.Contains(t.compared, a.Name) && !a.uncovered && !a.Computed && !a.WriteOnly && !a.Inert && !a.Local && a.same == nil
 }
 
 // Scope returns a hash of everything that decides what a reading of the step looks at and shows, and what a removal
@@ -177,10 +176,10 @@ func (h *Host) Remove(ctx context.Context, s *Step) error {
 	if err := h.Connect(ctx); err != nil { // it ends with ctx, and the removal does not
 		return err
 	}
-	ctx = context.WithoutCancel(ctx)
 	stored := *s
 	stored.Prior, stored.NeedsReceipt = s.Args, true
-	err = h.removeTarget(ctx, &stored, how)
+	err = h.inTurn(ctx, &stored, func(ctx context.Context, s *Step) error { return h.removeTarget(ctx, s, how) })
+	ctx = context.WithoutCancel(ctx)
 	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
 		err = fmt.Errorf("%w: %s", ErrNotOurs, cmp.Or(refused.Output, "another step or somebody else has changed it since"))
 	} else if errors.Is(err, ErrNoReceipt) {

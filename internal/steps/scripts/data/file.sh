@@ -9,8 +9,8 @@ look() {
 		(
 			path=$1 limit=$2
 			open_file || { refused; exit; }
-			facts=$(stat -L -c '%s %a %U %G' /proc/self/fd/8)
-			size=${facts%% *}
+			facts=$(stat -L -c %s/%a/%U/%G /proc/self/fd/8)
+			size=${facts%%/*}
 			if [ "$size" -gt "$limit" ]; then echo "r $path has $size bytes, and max_size is $limit"
 			else
 				printf '=%s\n' "$facts"
