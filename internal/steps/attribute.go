@@ -164,6 +164,8 @@ type Attribute struct {
 	OneOf []string
 	// same reports whether a wanted text and one on the host mean the same. Nil compares them.
 	same func(want, got string) bool
+	// uncovered arguments have no effect on what is read or removed, so that a receipt does not have to cover them.
+	uncovered bool
 	// unordered lists are sets.
 	unordered bool
 	// check returns what is wrong with a value, or "". For a list of strings, it gets one after the other.

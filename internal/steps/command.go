@@ -184,7 +184,7 @@ func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 	if err != nil {
 		return after, err
 	}
-	if after != nil {
+	if after != nil && after.Err == nil {
 		after.Values["exit_code"] = int64(code)
 		if s.Args["store_output"] != false {
 			after.Values["stdout"], after.Values["stderr"] = stdout, stderr

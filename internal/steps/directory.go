@@ -23,7 +23,7 @@ func directoryType() *Type {
 		check:    func(args Values, errs *ArgumentErrors) { checkAbsent(args, errs, "mode", "owner", "group") },
 		defaults: noModeIfAbsent,
 
-		compared:      []string{"mode", "owner", "group"},
+		compared:      []string{"mode", "owner", "group", "state"},
 		reviewed:      []string{"mode", "owner", "group"},
 		observe:       each(readDirectory, pathAndFollow, parseDirectory),
 		dashIfMissing: true,

@@ -14,7 +14,7 @@ func downloadType() *Type {
 		Name: "download",
 		Doc:  "A file that the host downloads with curl or wget. If the file already has the right SHA-256, nothing is downloaded. A download with a different SHA-256 is discarded. If the network fails or the server is busy, the host tries up to five times. Missing parent directories are created.",
 		Attributes: []Attribute{
-			{Name: "url", Type: String, Required: true, check: checkURL("netrc_file or headers_wo"), Doc: "An http or https URL, without a user name or password."},
+			{Name: "url", Type: String, Required: true, uncovered: true, check: checkURL("netrc_file or headers_wo"), Doc: "An http or https URL, without a user name or password."},
 			{Name: "sha256", Type: String, Required: true, check: checkSHA256, same: canonical(strings.ToLower), Doc: "The SHA-256 of the file in hex."},
 			{Name: "dest", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path of the file."},
 			{Name: "mode", Type: String, Default: "0644", check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0755" or "755".`},

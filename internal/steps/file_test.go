@@ -48,6 +48,7 @@ func notRoot(t *testing.T) (h *Host, dir string) {
 		}
 		h.shell = []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "/bin/sh"}
 	}
+	h.shell = append([]string{"env", "HOME=" + dir}, h.shell...)
 	return h, dir
 }
 
@@ -69,7 +70,7 @@ func TestContentThatCannotBeRead(t *testing.T) {
 	}
 }
 
-// A login that is not root cannot keep receipts, or copies of what was there before.
+// A login that is not root keeps receipts, and copies of what was there before, in its home.
 func TestFileOfALoginThatIsNotRoot(t *testing.T) {
 	h, dir := notRoot(t)
 	path := filepath.Join(dir, "motd")
@@ -87,10 +88,11 @@ func TestFileOfALoginThatIsNotRoot(t *testing.T) {
 	run(t, h, line, Changed)
 	s.Args["on_remove"] = RestoreTarget
 	s.Args["content"] = "two\n"
-	res := h.Converge(t.Context(), s)
-	if err := res.Err; err == nil || !strings.Contains(err.Error(), stateDir) {
-		t.Errorf("with restore: %v, want an error that names %s", err, stateDir)
+	run(t, h, s, Changed)
+	if err := h.Remove(t.Context(), s); err != nil {
+		t.Errorf("restoring: %v", err)
 	}
+	run(t, h, line, Converged)
 }
 
 // What was there before the step is not removed. That is not a failure, which would come back in each apply.
@@ -104,7 +106,8 @@ func TestRemovalOfWhatWasThereBefore(t *testing.T) {
 		newStep(t, "package", Values{"name": "no-such-package-here", "on_remove": DeleteTarget}),
 		newStep(t, "user", Values{"name": "no-such-user-here", "on_remove": DeleteTarget}),
 	} {
-		if err := NewHost(Config{}).Remove(t.Context(), s); !errors.Is(err, ErrNotOurs) {
+		h := privateHost(t)
+		if err := h.Remove(t.Context(), recorded(t, h, s)); !errors.Is(err, ErrNotOurs) {
 			t.Errorf("%s: %v, want that it was left, and why", s.Type.Name, err)
 		}
 	}
@@ -123,7 +126,8 @@ func TestRemovalOfAStepThatKeepsSomethingAway(t *testing.T) {
 		newStep(t, "file", Values{"path": path, "state": "absent", "on_remove": DeleteTarget}),
 		newStep(t, "package", Values{"name": "no-such-package-here", "state": "absent", "on_remove": DeleteTarget}),
 	} {
-		if err := NewHost(Config{}).Remove(t.Context(), s); err != nil {
+		h := privateHost(t)
+		if err := h.Remove(t.Context(), recorded(t, h, s)); err != nil {
 			t.Errorf("%s: %v", s.Type.Name, err)
 		}
 	}
@@ -283,7 +287,7 @@ func TestOldSecretStaysInTheBackupFolder(t *testing.T) {
 		t.Errorf("with on_remove = forget: %s", got)
 	}
 	// There is no backup, and what the step wrote itself is not one.
-	if err := h.Remove(t.Context(), apply("two\n", RestoreTarget)); !errors.Is(err, ErrNotOurs) {
+	if err := h.Remove(t.Context(), apply("two\n", RestoreTarget)); err == nil || errors.Is(err, ErrNotOurs) {
 		t.Errorf("restoring what was not kept: %v", err)
 	}
 	if b, err := os.ReadFile(path); err != nil || string(b) != "two\n" {

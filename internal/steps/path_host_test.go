@@ -40,7 +40,7 @@ setpriv --reuid=p-root --regid=p-root --clear-groups ln -s /srv/p-root/.ssh /hom
 				t.Errorf("%s: %v, want an error that names the link", name, err)
 			}
 			s.Args["on_remove"] = DeleteTarget
-			if b.Remove(t.Context(), s) == nil {
+			if b.Remove(t.Context(), recorded(t, b.Host, s)) == nil {
 				t.Errorf("%s was removed through the link", name)
 			}
 			if after := b.shell(state); after != before {

@@ -22,8 +22,7 @@ var ErrNoReceipt = errors.New("the host has no receipt for a step with these arg
 // Covers reports whether a receipt covers the value of an attribute. It covers all arguments, except for those that can
 // change in the state while the host stays as it is: in a refresh, or in an apply that only records them.
 func (t *Type) Covers(a Attribute) bool {
-	isCompared := slices.Contains(t.compared, a.Name) || a.Name == "state" && t.compared != nil
-	return !isCompared && !a.Computed && !a.WriteOnly && !a.Inert && !a.Local && a.same == nil
+	return !slices.Contains(t.compared, a.Name) && !a.uncovered && !a.Computed && !a.WriteOnly && !a.Inert && !a.Local && a.same == nil
 }
 
 // Scope returns a hash of everything that decides what a reading of the step looks at and shows, and what a removal
