@@ -79,6 +79,7 @@ func TestSlowApplyHasThePlannedEffect(t *testing.T) {
 func TestSlowKilledCommandNeverRunsTwice(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
+	r.environ = append(r.environ, "TF_RECLAIM_OWN_LOCK=1")
 	web := r.hosts["web1"]
 	pass := []string{"pass", "--host", "ssh://deploy@" + web.Addr(), "--key-file", r.fleet.KeyFile(), "--host-key", web.HostKey(), "circuits"}
 	for i, tt := range []struct {
