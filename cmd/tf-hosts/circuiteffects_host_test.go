@@ -2,8 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
@@ -98,21 +96,20 @@ func TestSlowKilledCommandNeverRunsTwice(t *testing.T) {
 		r.stepsOnWeb1(fmt.Sprintf(`s%d | command | working_dir = %q | creates = "%[2]s/done" | command = "%s"`, i, dir,
 			"echo begin >>log; until test -e go; do sleep 0.1; done; echo end >>log; touch done"))
 		log := func() string { return strings.TrimSpace(r.on("web1", "echo $(cat "+dir+"/log 2>/dev/null)")) }
-		first, _ := r.start(tt.args...)
+		first, printed := r.start(tt.args...)
 		eventually(t, time.Minute, "the command begins", func() bool { return log() != "" })
 		pids := []int{first.Process.Pid}
 		if tt.all {
 			pids = append(pids, tofusIn(r.dir)...)
 		}
-		// After one SIGTERM, tf-hosts waits for the command.
-		eventually(t, time.Minute, "tf-hosts ends", func() bool {
-			for _, pid := range pids {
-				_ = syscall.Kill(pid, tt.signal)
-			}
-			pids = pids[:1]
-			stat, err := os.ReadFile(filepath.Join("/proc", fmt.Sprint(pids[0]), "stat"))
-			return err != nil || strings.Contains(string(stat), ") Z ")
-		})
+		before := printed.String()
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, tt.signal)
+		}
+		if tt.signal == syscall.SIGTERM { // tf-hosts waits for the command, until a CI runner kills it
+			eventually(t, time.Minute, "tf-hosts reacts", func() bool { return printed.String() != before })
+			_ = first.Process.Kill()
+		}
 		_ = first.Wait()
 		holder := regexp.MustCompile(" " + strings.TrimSpace(r.on("web1", "pgrep -of 'echo [b]egin'")) + `\b`)
 		second, said := r.start(tt.args...)
