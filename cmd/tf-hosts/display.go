@@ -47,6 +47,9 @@ func (p *program) setDisplay(cfg *bootstrap.Config) {
 	if !cfg.Verbose {
 		cfg.Stdout = p.brief()
 	}
+	if cfg.Verb.Name == "output" && bootstrap.IsFlagOn(cfg.Args, "raw", false) {
+		cfg.Stdout = terminal.Raw(p.stdout)
+	}
 }
 
 // brief leaves out the events that tables show. It returns the writer for the result of the verb.

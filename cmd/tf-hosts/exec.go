@@ -36,8 +36,8 @@ func newExecCommand(p *program) *cobra.Command {
 The command runs without a shell. If you need one, start it yourself:
 -- sh -c 'cd /etc && ls'. The stdin of the command is empty.
 
-Each line of the output begins with the name of its node. On a terminal,
-control characters are replaced. With --json, stdout has one object for each
+Each line of the output begins with the name of its node. Control characters
+are replaced. With --json, they are kept, and stdout has one object for each
 node: {"node", "code", "stdout", "stderr", "seconds"}, or "error" instead of
 "code" if there is no exit code. Invalid UTF-8 is then replaced, and more than
 64 MiB of output is an error.

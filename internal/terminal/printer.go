@@ -55,7 +55,7 @@ func NewPrinter(w io.Writer) *Printer {
 		t := time.NewTicker(every)
 		return t.C, t.Stop
 	}
-	if s, ok := w.(*screen); ok {
+	if s, ok := w.(*screen); ok && !s.piped {
 		p.w, p.clean, p.progress.w, p.progress.size = s.file, s.clean, s.file, s.size
 	}
 	return p

@@ -2,6 +2,7 @@ package terminal
 
 import (
 	"bytes"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -21,6 +22,8 @@ import (
 // here, except for the live lines, which move the cursor and contain only names.
 type screen struct {
 	file *os.File
+	// piped is set for a pipe or a file, which reaches a terminal through tee, a pager or cat. It gets no colours.
+	piped bool
 
 	mu sync.Mutex
 	// held is the beginning of a character or colour sequence whose rest has not been
@@ -30,19 +33,21 @@ type screen struct {
 	coloured bool
 }
 
-// Filter returns a writer to f. If f is a terminal, control characters are replaced.
-// Everything else gets every byte, because scripts read it.
-func Filter(f *os.File) io.Writer {
-	if Is(f) {
-		return &screen{file: f}
+// Filter returns a writer to f that replaces control characters.
+func Filter(f *os.File) io.Writer { return &screen{file: f, piped: !Is(f)} }
+
+// Raw undoes Filter for a pipe or a file.
+func Raw(w io.Writer) io.Writer {
+	if s, ok := w.(*screen); ok && s.piped {
+		return s.file
 	}
-	return f
+	return w
 }
 
 // Is reports whether a stream is a terminal.
 func Is(stream any) bool {
-	if _, ok := stream.(*screen); ok {
-		return true
+	if s, ok := stream.(*screen); ok {
+		return !s.piped
 	}
 	f, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
@@ -51,7 +56,7 @@ func Is(stream any) bool {
 // Columns returns a function for the current width of a terminal from Filter, or nil for other streams.
 func Columns(stream any) func() int {
 	s, ok := stream.(*screen)
-	if !ok {
+	if !ok || s.piped {
 		return nil
 	}
 	return func() int {
@@ -61,8 +66,8 @@ func Columns(stream any) func() int {
 }
 
 // IsPipe reports whether another program reads a stream.
-func IsPipe(stream any) bool {
-	f, ok := stream.(*os.File)
+func IsPipe(stream io.Writer) bool {
+	f, ok := Raw(stream).(*os.File)
 	if !ok {
 		return false
 	}
@@ -107,11 +112,11 @@ func (s *screen) clean(b []byte) []byte {
 		switch {
 		case end < 0:
 			whole := len(b) - partial(b)
-			out = append(out, tfhosts.Printable(string(b[:whole]))...)
+			out = s.appendText(out, b[:whole])
 			s.held = bytes.Clone(b[whole:])
 			return out
 		case end > 0:
-			out = append(out, tfhosts.Printable(string(b[:end]))...)
+			out = s.appendText(out, b[:end])
 			b = b[end:]
 		case b[0] == '\n':
 			if s.coloured { // the text of one line does not colour the next one
@@ -121,6 +126,8 @@ func (s *screen) clean(b []byte) []byte {
 			out, b = append(out, '\n'), b[1:]
 		case bytes.HasPrefix(b, []byte("\r\n")): // what hosts print on a terminal of theirs
 			b = b[1:]
+		case s.piped && colour.Match(b):
+			b = b[len(colour.Find(b)):]
 		case colour.Match(b):
 			code := colour.Find(b)
 			s.coloured = !bytes.Equal(code, []byte("\x1b[0m"))
@@ -129,7 +136,23 @@ func (s *screen) clean(b []byte) []byte {
 			s.held = bytes.Clone(b)
 			return out
 		default:
-			out, b = append(out, string(utf8.RuneError)...), b[1:]
+			out, b = s.appendText(out, b[:1]), b[1:]
+		}
+	}
+	return out
+}
+
+// appendText appends text without its control characters. A pipe gets escapes such as \u009b instead, so that the strings
+// of JSON and HCL keep their values.
+func (s *screen) appendText(out, text []byte) []byte {
+	if printable := tfhosts.Printable(string(text)); !s.piped || printable == string(text) {
+		return append(out, printable...)
+	}
+	for _, r := range string(text) {
+		if tfhosts.Printable(string(r)) == string(r) {
+			out = utf8.AppendRune(out, r)
+		} else {
+			out = fmt.Appendf(out, `\u%04x`, r)
 		}
 	}
 	return out

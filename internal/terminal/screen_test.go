@@ -60,15 +60,15 @@ func TestTextCannotControlTheTerminal(t *testing.T) {
 	}
 }
 
-func TestOnlyATerminalIsFiltered(t *testing.T) {
+func TestOnlyAPipeCanBeRaw(t *testing.T) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
 	defer w.Close()
-	if Filter(w) != io.Writer(w) || Is(w) {
-		t.Error("a pipe is filtered")
+	if f := Filter(w); Raw(f) != io.Writer(w) || Is(f) || !IsPipe(f) {
+		t.Error("a pipe is taken for a terminal")
 	}
 	master, tty, err := pty.Open()
 	if err != nil {
@@ -76,7 +76,7 @@ func TestOnlyATerminalIsFiltered(t *testing.T) {
 	}
 	defer master.Close()
 	defer tty.Close()
-	if _, ok := Filter(tty).(*screen); !ok || !Is(tty) || !Is(Filter(tty)) {
+	if _, ok := Raw(Filter(tty)).(*screen); !ok || !Is(tty) || !Is(Filter(tty)) {
 		t.Error("a terminal is not filtered")
 	}
 }
