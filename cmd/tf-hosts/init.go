@@ -10,6 +10,8 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
@@ -42,7 +44,8 @@ deploy-rs, or from your OpenSSH configuration. If an address is missing,
 tf-hosts asks for it. In a script, set it with --host. To select systems, use
 --on.
 
-init also pins the host keys in tf-hosts.json.
+init also pins the host keys in tf-hosts.json. It asks before it uses SSH options
+that can run a command, or use your files and keys, such as ProxyCommand.
 
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
 providers in .terraform.lock.hcl, and downloads all modules again.`,
@@ -70,33 +73,33 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 	if _, err := os.Lstat(path); err == nil {
 		return extendSetup(ctx, p, path, opts)
 	}
-	if err := createSetup(ctx, p, path, opts); err != nil {
+	if _, err := createSetup(ctx, p, path, opts); err != nil {
 		return err
 	}
 	p.log.Notice("", tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
 	return nil
 }
 
-// createSetup creates the setup file for the flake beside it.
-func createSetup(ctx context.Context, p *program, path string, opts *initOptions) error {
+// createSetup creates the setup file for the flake beside it. approved is as for pinHostKeys.
+func createSetup(ctx context.Context, p *program, path string, opts *initOptions) (approved bool, err error) {
 	draft, err := readFlake(ctx, p, path, nil)
 	if err != nil {
-		return err
+		return false, err
 	}
 	if err := chooseHosts(ctx, p, draft, opts, "root"); err != nil {
-		return err
+		return false, err
 	}
 	if len(draft.Nodes) == 0 {
-		return tfhosts.WithExit(tfhosts.ExitFailed, "", errors.New("no system has an address, so the setup file was not created"))
+		return false, tfhosts.WithExit(tfhosts.ExitFailed, "", errors.New("no system has an address, so the setup file was not created"))
 	}
-	if err := pinHostKeys(ctx, p, draft, path, draft.Text()); err != nil {
-		return err
+	if approved, err = pinHostKeys(ctx, p, draft, path, draft.Text()); err != nil {
+		return false, err
 	}
 	if err := writeNew(path, draft.Text()); err != nil {
-		return err
+		return false, err
 	}
 	p.log.Notice(fmt.Sprintf("created %s with %s", path, english.Plural(len(draft.Nodes), "node", "")))
-	return nil
+	return approved, nil
 }
 
 // extendSetup adds the systems of the flake that the setup file does not have.
@@ -120,7 +123,7 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 		p.log.Notice("nothing to add to "+path, tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
 		return nil
 	}
-	if err := pinHostKeys(ctx, p, draft, path, file.With(draft.Nodes)); err != nil {
+	if _, err := pinHostKeys(ctx, p, draft, path, file.With(draft.Nodes)); err != nil {
 		return err
 	}
 	if err := file.Write(file.With(draft.Nodes)); err != nil { // now with the host keys
@@ -303,20 +306,26 @@ func askForAddress(ctx context.Context, p *program, draft *setup.Draft, name str
 }
 
 // pinHostKeys shows the host key of each node, and adds it to the draft. It only warns about a host
-// that does not answer. text is the setup file at path with the draft, but without the keys.
-func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) error {
+// that does not answer. text is the setup file at path with the draft, but without the keys. approved is false
+// if the setup has SSH options that the user still has to review.
+func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) (approved bool, err error) {
 	s, err := setup.Load(ctx, setup.Options{Path: path, Text: text, Env: p.env, WithoutSecrets: true, CheckOptions: remote.CheckOptions})
 	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
+		return false, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
 			fmt.Errorf("using the hosts of the flake: %w", err))
 	}
-	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the host keys"})
 	names := tfhosts.SortedNames(draft.Nodes)
+	unpinned, err := reviewOptions(ctx, p, s, names)
+	if err != nil {
+		return false, err
+	}
+	approved = len(unpinned) == 0
+	names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(unpinned, name) })
+	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the host keys"})
 	keys, failed, err := askForHostKeys(ctx, p, s, names)
 	if err != nil {
-		return err
+		return false, err
 	}
-	var unpinned []string
 	isNew := false
 	for i, name := range names {
 		e := tfhosts.Event{Kind: tfhosts.EventNotice, Node: name, Op: "hostkey"}
@@ -344,7 +353,32 @@ func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path strin
 	if len(unpinned) > 0 {
 		p.log.Notice("", tfhosts.Advise("to pin the missing keys later, copy them to "+path, tfhosts.Cmd("host-keys", unpinned...))...)
 	}
-	return nil
+	return approved, nil
+}
+
+// harmlessOption matches the SSH options that run nothing, name no file, and log in nowhere else.
+var harmlessOption = regexp.MustCompile(`^(?i:AddressFamily|BatchMode|Ciphers|Compression|ConnectionAttempts|ConnectTimeout|HostKeyAlgorithms|HostName|` +
+	`IdentitiesOnly|KexAlgorithms|LogLevel|MACs|Port|ServerAliveCountMax|ServerAliveInterval|StrictHostKeyChecking|TCPKeepAlive)[= ]+[\w.:,@+^-]+$`)
+
+// reviewOptions shows all other SSH options of the nodes, and asks whether to use them: the flake may be somebody else's.
+// It returns the nodes that init must not connect to.
+func reviewOptions(ctx context.Context, p *program, s *tfhosts.Setup, names []string) (held []string, err error) {
+	for _, name := range names {
+		options, err := s.Nodes[name].Options()
+		if err != nil {
+			return nil, err
+		}
+		if options = slices.DeleteFunc(options, harmlessOption.MatchString); len(options) > 0 {
+			held = append(held, name)
+			p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Node: name, Message: fmt.Sprintf("review these SSH options, which may run commands or use your files and keys: %q", options)})
+		}
+	}
+	if len(held) > 0 && p.hasTerminal() {
+		if yes, err := p.ask(ctx)("Use these options to read the host keys?"); yes || err != nil {
+			return nil, err
+		}
+	}
+	return held, nil
 }
 
 // writeNew writes a file that must not exist.
@@ -373,6 +407,9 @@ func offerInit(ctx context.Context, p *program, missing error) (created bool, er
 	if !yes {
 		return false, missing
 	}
-	err = createSetup(ctx, p, setup.DefaultPath, &initOptions{})
+	approved, err := createSetup(ctx, p, setup.DefaultPath, &initOptions{})
+	if err == nil && !approved { // a plan would use the options
+		err = tfhosts.WithExit(tfhosts.ExitFailed, "review ssh_opts in "+setup.DefaultPath+", then run the same command again", errors.New("the SSH options were not confirmed"))
+	}
 	return err == nil, err
 }

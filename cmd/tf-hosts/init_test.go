@@ -113,3 +113,51 @@ func TestInitAddsNewSystems(t *testing.T) {
 	run(true, added, "b", "--host", "b=127.0.0.1:1", "--on", "!c")
 	run(true, added, "nothing", "--on", "!c")
 }
+
+func TestInitRunsNothingFromTheFlakeWithoutConsent(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs Nix")
+	}
+	if _, err := exec.LookPath("nix"); err != nil {
+		t.Skip(err)
+	}
+	t.Parallel()
+	r := newRig(t, nil)
+	if err := os.Mkdir(filepath.Join(r.dir, "flake"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	path, ran := filepath.Join(r.dir, "flake/tf-hosts.json"), filepath.Join(r.dir, "ran")
+	r.environ = append(r.environ, "TF_HOSTS_SETUP="+path)
+	r.writeFile("config", `Match exec "touch `+ran+`"`)
+	r.writeFile("flake/flake.nix", strings.ReplaceAll(`{
+  nixConfig.allow-unsafe-native-code-during-evaluation = true;
+  outputs = _: rec {
+    nixosConfigurations = if builtins ? exec then builtins.exec [ "touch" "DIR/ran" ] else deploy.nodes;
+    deploy.nodes = builtins.mapAttrs (_: sshOpts: { hostname = "127.0.0.1"; inherit sshOpts; }) {
+      a = [ "-p1" "-o" "ProxyCommand=touch DIR/ran" ];
+      b = [ "-p2" "-oproxycommand touch DIR/ran" ];
+      c = [ "-p3" "-F" "DIR/config" "-oPermitLocalCommand=yes" "-oLocalCommand=touch DIR/ran" "-oKnownHostsCommand=/bin/touch DIR/ran" ];
+      d = [ "-p4" "-J" "127.0.0.1:1" "-i" "DIR/key" "-oUserKnownHostsFile=DIR/ran" ];
+    };
+  };
+}`, "DIR", r.dir))
+	for _, answer := range []string{"", "no", "yes"} {
+		var res result
+		if answer == "" {
+			res = r.tfHosts("init")
+		} else {
+			res.code, res.stderr = r.onTerminal(answer, "init")
+		}
+		if _, err := os.Stat(ran); res.code != 0 || (err == nil) != (answer == "yes") {
+			t.Fatalf("answer %q: exit %d, the command ran: %t\n%s", answer, res.code, err == nil, res.stderr)
+		}
+		for _, option := range []string{"ProxyCommand=touch", "ProxyJump=", "IdentityFile=", "UserKnownHostsFile="} {
+			if !strings.Contains(res.stderr, option) || !strings.Contains(readFile(t, path), option) {
+				t.Errorf("answer %q: %s is not shown, or not in the setup:\n%s", answer, option, res.stderr)
+			}
+		}
+		if err := os.Remove(path); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
