@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/internal/trust"
 )
 
 // isSet reports whether a variable is 1.
@@ -34,18 +36,26 @@ func loadWithoutSecrets(ctx context.Context, env setup.Environment) (*tfhosts.Se
 
 // stateDirOf returns BOOTSTRAP_STATE_DIR, absolute.
 func stateDirOf(env setup.Environment) (string, error) {
-	return directory(env, "BOOTSTRAP_STATE_DIR", "XDG_STATE_HOME", ".local/state")
+	dir, err := directory(env, "BOOTSTRAP_STATE_DIR", "XDG_STATE_HOME", ".local/state")
+	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir))
 }
 
 // workDirOf returns the working directory of a setup.
 func workDirOf(env setup.Environment, s *tfhosts.Setup) (string, error) {
 	stateDir, err := stateDirOf(env)
-	return workdir.Path(stateDir, s.Backend.Address), err
+	dir := workdir.Path(stateDir, s.Backend.Address)
+	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir))
 }
 
 // cacheDirOf returns TF_HOSTS_CACHE, absolute.
 func cacheDirOf(env setup.Environment) (string, error) {
-	return directory(env, "TF_HOSTS_CACHE", "XDG_CACHE_HOME", ".cache")
+	dir, err := directory(env, "TF_HOSTS_CACHE", "XDG_CACHE_HOME", ".cache")
+	return dir, cmp.Or(err, checkWriters("TF_HOSTS_CACHE", dir, filepath.Join(dir, "tofu"), filepath.Join(dir, "identities")))
+}
+
+// checkWriters refuses directories that other users can write. variable chooses their place.
+func checkWriters(variable string, dirs ...string) error {
+	return tfhosts.WithExit(tfhosts.ExitUsage, "to use another directory, set "+variable, trust.Check(dirs...))
 }
 
 // directory returns the directory that a variable names, or tf-hosts in an XDG base directory.
@@ -67,7 +77,7 @@ func directory(env setup.Environment, variable, xdg, fallback string) (string, e
 // protected from the garbage collector.
 func nixClient(env setup.Environment, s *tfhosts.Setup, rootsDir string) *nix.Client {
 	cfg := nix.Config{Options: s.Runner.NixOptions, RootsDir: rootsDir}
-	if dir, err := cacheDirOf(env); err == nil { // without a home directory there is no cache, so every system is evaluated each time
+	if dir, err := cacheDirOf(env); err == nil { // without a usable cache, every system is evaluated each time
 		cfg.CacheDir = filepath.Join(dir, "identities")
 	}
 	return nix.New(cfg)

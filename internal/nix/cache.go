@@ -16,6 +16,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/trust"
 )
 
 // The cache has one file for each result of an evaluation. Its name is a hash of everything that the
@@ -159,14 +160,14 @@ func (r *identification) recall(ctx context.Context) (missing []*evaluation) {
 	return missing
 }
 
-// readCached returns a result from the cache. A damaged file counts as missing.
+// readCached returns a result from the cache. A file that is damaged, or that others can write, counts as missing.
 func readCached(dir, key string) (entry cached, ok bool) {
 	if key == "" {
 		return entry, false
 	}
 	file := filepath.Join(dir, key)
 	text, err := os.ReadFile(file)
-	if err != nil || json.Unmarshal(text, &entry) != nil || entry.Identity != "" && !IsDerivation(entry.Identity) {
+	if err != nil || trust.Check(file) != nil || json.Unmarshal(text, &entry) != nil || entry.Identity != "" && !IsDerivation(entry.Identity) {
 		return cached{}, false
 	}
 	now := time.Now()

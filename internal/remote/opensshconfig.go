@@ -2,10 +2,8 @@ package remote
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -16,6 +14,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/trust"
 )
 
 // noHost is a host that no OpenSSH configuration names.
@@ -44,7 +43,7 @@ func (p *Pool) withOpenSSHConfig(ctx context.Context, host, login string, option
 	}
 	var args []string
 	if file != "" { // ssh checks the owner of the other files itself
-		if err := checkWriters(file); err != nil {
+		if err := trust.Check(file); err != nil {
 			return nil, &OptionError{Where: file, Reason: err.Error()}
 		}
 		args = append(args, "-F", file)
@@ -144,39 +143,4 @@ func (p *Pool) warnUnusedConfig(why error) {
 	p.warnOnce.Do(func() {
 		p.emit(tfhosts.EventWarning, "", "connect.config", fmt.Sprintf("%s is not used: %v", file, why))
 	})
-}
-
-// checkWriters returns an error if somebody other than the user and root can write or
-// replace an OpenSSH configuration. The configuration can run commands, and ssh does not
-// check a file that is given with -F.
-func checkWriters(file string) error {
-	path, err := filepath.Abs(file)
-	if err != nil {
-		return err
-	}
-	target, err := filepath.EvalSymlinks(path)
-	if err != nil {
-		return tfhosts.WithoutPath(err)
-	}
-	return cmp.Or(checkPath(path), checkPath(target))
-}
-
-func checkPath(path string) error {
-	for forbidden := fs.FileMode(0o022); ; forbidden = 0o002 {
-		info, err := os.Stat(path)
-		if err != nil {
-			return tfhosts.WithoutPath(err)
-		}
-		owner := info.Sys().(*syscall.Stat_t).Uid
-		switch {
-		case owner != 0 && int(owner) != os.Geteuid():
-			return fmt.Errorf("%s belongs to another user (uid %d), who could run commands as you; copy the file and use the copy", path, owner)
-		case info.Mode()&forbidden != 0 && info.Mode()&fs.ModeSticky == 0:
-			return fmt.Errorf("other users can write to %s, and so run commands as you; to fix this: chmod go-w %s", path, path)
-		}
-		if path == filepath.Dir(path) {
-			return nil
-		}
-		path = filepath.Dir(path)
-	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/terraform-exec/tfexec"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/trust"
 )
 
 // minTofu is the oldest version that works. Before 1.12.0, OpenTofu keeps the lock of an http backend when it
@@ -94,6 +95,9 @@ func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
 
 func (cfg FindConfig) accept(ctx context.Context, path string) (*Engine, error) {
 	engine, err := newEngine(path)
+	if err == nil && cfg.Explicit == "" && filepath.Dir(path) == filepath.Join(cfg.CacheDir, "tofu") { // the user chose all others
+		err = trust.Check(path)
+	}
 	if err == nil && cfg.Check != nil {
 		err = cfg.Check(ctx, engine)
 	}
