@@ -24,6 +24,8 @@ type record struct {
 	Source  string
 	Version string `json:",omitempty"`
 	Dir     string
+
+	constraint string // the version in the module block, if it is a constant
 }
 
 type manifestFile struct {

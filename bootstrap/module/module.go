@@ -348,6 +348,9 @@ func (t *Tree) call(m *called, f *circuit.File, item circuit.Item) (err error) {
 			r.Dir = t.compiled(key)
 		}
 	}
+	if version := item.Argument("version"); version != nil {
+		r.constraint, _ = version.Value.(string)
+	}
 	t.records[key] = r
 	return nil
 }

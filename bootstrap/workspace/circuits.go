@@ -22,6 +22,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/internal/trust"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
@@ -120,9 +121,7 @@ func (w *Workspace) writeCircuits(ctx context.Context, state []byte, upgrade boo
 	if err := t.Write(w.circuits); err != nil {
 		return err
 	}
-	for _, m := range t.Modules[1:] { // readCircuits has sent the warnings of the root module
-		m.Program.Warn(w.cfg.Events)
-	}
+	t.Warn(ctx, w.cfg.Events)
 	return nil
 }
 
@@ -138,6 +137,9 @@ func (w *Workspace) downloads() string {
 func (w *Workspace) prepareDownloads(ctx context.Context, upgrade bool) error {
 	err := w.cfg.Dir.UseModules(ctx, upgrade, workdir.Options{Wait: w.cfg.LockTimeout, Notice: w.cfg.Events.Notice})
 	dir := absolute(w.tree.Dir, w.downloads())
+	if inside, _ := filepath.Rel(w.tree.Dir, dir); err == nil && !filepath.IsLocal(inside) { // whoever can write the project needs no module
+		err = trust.Check(dir, filepath.Join(dir, "modules"))
+	}
 	switch {
 	case err != nil || exists(dir):
 		return err

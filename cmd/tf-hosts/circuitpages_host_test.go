@@ -218,7 +218,7 @@ chmod 755 /usr/sbin/update-grub`)
   }
 }
 `)
-		if out, err := exec.Command("sh", "-ec", "cd "+dir+"; git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm one; git tag v0.1.0").CombinedOutput(); err != nil {
+		if out, err := exec.Command("sh", "-ec", "cd "+dir+"; git init -q; git add .; git -c user.name=a -c user.email=a@example.com commit -qm one; git tag COMMIT").CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 		r.environ = append(r.environ, "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://"+filepath.Dir(dir)+"/.insteadOf", "GIT_CONFIG_VALUE_0=https://github.com/conn3xorg/")

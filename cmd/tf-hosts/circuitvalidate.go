@@ -71,11 +71,9 @@ func runCircuitValidate(ctx context.Context, p *program, noTofu bool, args []str
 	if err != nil {
 		return err
 	}
+	tree.Warn(ctx, p.log.Event)
 	circuits, count, handlers := 0, 0, 0
-	for i, m := range tree.Modules {
-		if i > 0 {
-			m.Program.Warn(p.log.Event)
-		}
+	for _, m := range tree.Modules {
 		circuits += len(m.Program.Circuits)
 		for _, c := range m.Program.Circuits {
 			count += len(c.Steps)
