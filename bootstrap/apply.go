@@ -91,11 +91,20 @@ const staleHint = "stop other runs that change this state, then run the same com
 // applyUnchanged applies a plan without changes if OpenTofu may still have something to store: a new encryption, or the
 // dependencies and lifecycle settings of the user's own resources, which decide how they are destroyed later.
 func (s *session) applyUnchanged(ctx context.Context, plan string) error {
-	state := s.state.Served()
+	state, mayEncrypt := s.state.Served(), s.tofu.MayEncrypt()
+	if state != nil && s.Verb.Name == "apply" && (mayEncrypt || len(s.Setup.Circuits) > 0) && !s.state.HasRecordedPlan(mayEncrypt) {
+		planned, err := s.readPlan(ctx, plan)
+		if err == nil {
+			err = s.state.RecordPlan(planned, mayEncrypt, true)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	isOwn := func(r gjson.Result) bool {
 		return r.Raw != `["terraform_data","nixos"]` && !strings.HasPrefix(r.Get("0").Str, steps.ResourcePrefix)
 	}
-	if state == nil || !s.tofu.MayEncrypt() && !slices.ContainsFunc(gjson.GetBytes(state, "resources.#.[type,name,module]").Array(), isOwn) {
+	if state == nil || !mayEncrypt && !slices.ContainsFunc(gjson.GetBytes(state, "resources.#.[type,name,module]").Array(), isOwn) {
 		return nil
 	}
 	return s.runApply(ctx, plan)
@@ -137,10 +146,18 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	if err := s.confirm(question, planned); err != nil {
 		return applied{}, err
 	}
-	if stages := stagesOf(s.waves, planned.Nodes); len(stages) > 1 {
-		return s.applyStages(ctx, stages, planned, flags)
+	if err := s.state.RecordPlan(planned, s.tofu.MayEncrypt(), false); err != nil {
+		return applied{}, err
 	}
-	return done, s.runApply(ctx, plan)
+	if stages := stagesOf(s.waves, planned.Nodes); len(stages) > 1 {
+		done, err = s.applyStages(ctx, stages, planned, flags)
+	} else {
+		err = s.runApply(ctx, plan)
+	}
+	if err != nil {
+		return done, err
+	}
+	return done, s.state.RecordPlan(planned, s.tofu.MayEncrypt(), true)
 }
 
 var errNothingBuilds = errors.New("nothing was deployed: all builds failed")
@@ -149,6 +166,9 @@ var errNothingBuilds = errors.New("nothing was deployed: all builds failed")
 func (s *session) review(ctx context.Context, plan string, flags []string) (*tofu.Planned, error) {
 	planned, err := s.readPlan(ctx, plan)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.state.CheckPlan(planned); err != nil {
 		return nil, err
 	}
 	if s.Steps != nil {

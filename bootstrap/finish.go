@@ -13,7 +13,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -215,9 +214,6 @@ func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) e
 			f.addVerdict(v)
 		}
 		next := last.Next(f.dir.Run.RunID, v)
-		if entry, err := node.Entry(); err == nil {
-			next.Machine = state.Machine(entry)
-		}
 		next.Identity, next.Built = node.ConfigIdentity, f.built[node.ConfigIdentity].Out
 		r.Nodes[name] = next
 	}

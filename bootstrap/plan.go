@@ -29,6 +29,9 @@ func (s *session) plan(ctx context.Context) error {
 		if planned, err = s.readPlan(ctx, o.Out); err != nil {
 			return err
 		}
+		if err := s.state.CheckPlan(planned); err != nil {
+			return err
+		}
 		if err := s.tofu.ShowCircuits(s.planOutput(), planned); err != nil {
 			return err
 		}

@@ -31,9 +31,10 @@ type Ledger struct {
 	// Address is the configured address.
 	Address string `json:"address"`
 	// Served is where the backend answered. Later runs use no other address.
-	Served *Served  `json:"served,omitempty"`
-	Mode   Mode     `json:"mode,omitempty"`
-	State  api.Meta `json:"state,omitzero"`
+	Served  *Served  `json:"served,omitempty"`
+	Mode    Mode     `json:"mode,omitempty"`
+	State   api.Meta `json:"state,omitzero"`
+	Project Project  `json:"project,omitzero"`
 	// Sent is the local state that was sent to the backend. From then on the backend may have it,
 	// so cycle 1 never starts again.
 	Sent *api.Meta `json:"sent,omitempty"`

@@ -23,7 +23,8 @@ func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config) (err error) {
 		}
 		return s.FinishMove()
 	case s.backend.body == nil:
-		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("deploy the fleet", tfhosts.Cmd("apply")), errors.New("this machine keeps no state of this setup, so there is nothing to move"))
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("if you moved the project, a plan finds its state", tfhosts.Cmd("plan")).Advise("otherwise deploy the fleet", tfhosts.Cmd("apply")),
+			errors.New("this machine keeps no state of this setup, so there is nothing to move"))
 	}
 	s.Events.Notice("nothing to move: the state is already where the setup expects it")
 	return nil

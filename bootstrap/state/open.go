@@ -177,7 +177,8 @@ func (l *location) takeOver(ctx context.Context, kept *Ledger, sit situation) (_
 		if err := dir.CopyHostData(l.records.dir, l.Fault); err != nil {
 			return sit, err
 		}
-		l.records.MovingFrom = kept.Address
+		l.records.MovingFrom, l.records.Project = kept.Address, from.records.Project
+		l.records.Project.Setup = l.Setup.LocalAddress
 		if err := l.records.putInFile("takeover", ModeBootstrapping, body); err != nil {
 			return sit, err
 		}

@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -35,12 +34,12 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 	if len(missing) == 0 { // the usual case, which reads no other working directory
 		return d, nil
 	}
-	other, names, err := c.stateElsewhere(sit, missing)
+	other, names, err := c.stateElsewhere(sit, hasNodes(missing))
 	if err != nil || other == nil {
 		return d, err
 	}
 	place := atAddress(c.Setup.Backend.Address)
-	holds := fmt.Sprintf("the state %s, which this machine used before, contains %s", atAddress(other.Address), nodeList(names))
+	holds := holds(other, names)
 	switch {
 	case len(missing) < len(c.Nodes):
 		c.Events.Warn("state", holds+" too; if you moved these nodes to this setup, remove them from the other setup and apply that")
@@ -55,6 +54,12 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 	default:
 		d.lost = fmt.Sprintf("the state %s contains other nodes, but %s", place, holds)
 	}
+	return c.wrongAddress(other, d.lost), nil
+}
+
+// wrongAddress returns the refusal of an address whose resources are in another state.
+func (c Config) wrongAddress(other *Ledger, why string) decision {
+	d := decision{lost: why}
 	d.hint = tfhosts.Say("if the address is wrong, correct http_backend.address or TF_HTTP_ADDRESS")
 	if c.Setup.Group == "" {
 		d.hint = d.hint.Advise("to try the other one", tfhosts.Cmd("plan").With("TF_HTTP_ADDRESS", other.Address))
@@ -66,13 +71,15 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 			Advise("then", tfhosts.Cmd("state push", "moved.tfstate"))
 	}
 	d.hint = d.hint.Advise("to start a new state here", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
-	return d, nil
+	return d
 }
 
-// stateElsewhere returns the state that this machine used last among those at other addresses that have one
-// of the nodes, which are given with their machines. Copies of the state here, and the states of the other
-// groups of "tf-hosts all", do not count.
-func (c Config) stateElsewhere(sit situation, nodes map[string]string) (found *Ledger, names []string, err error) {
+// matcher returns the names of the wanted resources that the state of a working directory has.
+type matcher func(workDir string, l *Ledger) ([]string, error)
+
+// stateElsewhere returns the state that this machine used last among those at other addresses that match. Copies of the
+// state here, and the states of the other groups of "tf-hosts all", do not count.
+func (c Config) stateElsewhere(sit situation, match matcher) (found *Ledger, names []string, err error) {
 	entries, err := os.ReadDir(c.StateDir)
 	if err != nil {
 		return nil, nil, fmt.Errorf("looking for states at other addresses: %w", err)
@@ -100,12 +107,11 @@ func (c Config) stateElsewhere(sit situation, nodes map[string]string) (found *L
 		if l == nil || l.MovedTo != "" || sit.hasLineage(l.State.Lineage) || found != nil && l.lastRun() < found.lastRun() {
 			continue
 		}
-		machines, err := lastMachines(dir, l)
+		same, err := match(dir, l)
 		if err != nil {
 			c.Events.Warn("state", err.Error())
 			continue
 		}
-		same := slices.DeleteFunc(tfhosts.SortedNames(nodes), func(name string) bool { return nodes[name] != machines[name] })
 		if len(same) > 0 {
 			found, names = l, same
 		}
@@ -113,13 +119,14 @@ func (c Config) stateElsewhere(sit situation, nodes map[string]string) (found *L
 	return found, names, nil
 }
 
-// nodeList names the first nodes and counts the others.
-func nodeList(names []string) string {
+// holds describes another state. It names the first resources and counts the others.
+func holds(other *Ledger, names []string) string {
 	const shown = 3
-	if len(names) <= shown {
-		return strings.Join(names, ", ")
+	list := strings.Join(names[:min(shown, len(names))], ", ")
+	if len(names) > shown {
+		list += fmt.Sprintf(" and %d more", len(names)-shown)
 	}
-	return strings.Join(names[:shown], ", ") + " and " + english.Plural(len(names)-shown, "more node", "")
+	return fmt.Sprintf("the state %s, which this machine used before, contains %s", atAddress(other.Address), list)
 }
 
 // machinesOf returns the machine of each node.
@@ -131,42 +138,14 @@ func machinesOf(nodes map[string]tfhosts.Node) map[string]string {
 	return all
 }
 
-// lastMachines returns the machine of each node in the last state that a working directory knows.
-func lastMachines(workDir string, l *Ledger) (map[string]string, error) {
-	machines := map[string]string{}
-	if l.State.Encrypted {
-		record, err := workdir.ReadRecord(workDir)
-		if err != nil {
-			return nil, err
-		}
-		for name, n := range record.Nodes {
-			machines[name] = n.Machine
-		}
-		return machines, nil
+// hasNodes matches nodes, which are given with their machines.
+func hasNodes(nodes map[string]string) matcher {
+	return func(workDir string, l *Ledger) ([]string, error) {
+		theirs, _, err := lastResources(workDir, l)
+		return slices.DeleteFunc(tfhosts.SortedNames(nodes), func(name string) bool {
+			return !slices.Contains(theirs, resource{Name: tfhosts.NodeAddress(name), Machine: nodes[name]})
+		}), err
 	}
-	if l.known() && l.State.Resources == 0 {
-		return machines, nil
-	}
-	path := localPath(workDir)
-	if l.Mode != ModeBootstrapping { // the state is on a backend
-		last, err := (journal{dir: workdir.Journal(workDir)}).find(l.State)
-		if err != nil || last == nil {
-			return machines, err
-		}
-		path = last.path
-	}
-	body, err := readState(path)
-	if err != nil {
-		return nil, err
-	}
-	nodes, err := Nodes(body)
-	if err != nil {
-		return nil, fmt.Errorf("reading %q: %w", path, err)
-	}
-	for name, n := range nodes {
-		machines[name] = Machine(n.Triggers)
-	}
-	return machines, nil
 }
 
 // kept returns the ledger of a state that this machine keeps for the setup at another address, or nil.
@@ -193,7 +172,16 @@ func (c Config) kept(sit situation) (*Ledger, error) {
 		return nil, nil
 	}
 	// The folder of the setup may have another name now.
-	found, _, err := c.stateElsewhere(sit, machinesOf(c.Nodes))
+	planned, err := os.ReadFile(foundPath(workdir.Path(c.StateDir, c.Setup.Backend.Address)))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("looking for the state to move: %w", err)
+	}
+	found, _, err := c.stateElsewhere(sit, func(dir string, l *Ledger) ([]string, error) {
+		if l.Address == string(planned) {
+			return []string{l.Address}, nil
+		}
+		return hasNodes(machinesOf(c.Nodes))(dir, l)
+	})
 	if err != nil || found == nil || !filepath.IsAbs(found.Address) {
 		return nil, err
 	}

@@ -58,17 +58,14 @@ func (u usedBefore) write(t *testing.T, stateDir string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	project := Project{Resources: map[string]resource{}}
 	if u.encrypted {
 		state, ref.Resources, ref.Encrypted = fmt.Appendf(nil, `{"serial":3,"lineage":%q,"encrypted_data":"x"}`, u.lineage), 0, true
-		record := &workdir.Record{Version: 1, Nodes: map[string]workdir.NodeRecord{}}
 		for name, host := range u.hosts {
-			record.Nodes[name] = workdir.NodeRecord{Machine: Machine(tfhosts.Node{Host: host})}
-		}
-		if err := record.Write(dir, nil); err != nil {
-			t.Fatal(err)
+			project.Resources[name] = resource{Name: tfhosts.NodeAddress(name), Machine: Machine(tfhosts.Node{Host: host})}
 		}
 	}
-	l := Ledger{Version: 1, Address: u.address, Mode: u.mode, State: ref, Run: &RunRef{}}
+	l := Ledger{Version: 1, Address: u.address, Mode: u.mode, State: ref, Run: &RunRef{}, Project: project}
 	l.Run.RunID = u.run
 	path := filepath.Join(dir, "journal", fmt.Sprintf("20260101T000000.000000000Z_seen_%010d.tfstate", ref.Serial))
 	if u.mode == ModeBootstrapping {

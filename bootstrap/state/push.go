@@ -30,6 +30,7 @@ func (s *State) PushError(err error) error {
 // GiveUpWaiting forgets the states that wait, after the user pushed the right one.
 func (s *State) GiveUpWaiting() error {
 	s.records.Waiting, s.records.MovedTo = nil, ""
+	s.records.Project = Project{Setup: s.Setup.LocalAddress} // the new state may have other resources
 	paths, err := unstored(s.dir.Path)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,6 +59,7 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 	if !s.isRecorded() { // an earlier run may have a state that waits to be stored
 		return endpoint, nil
 	}
+	s.records.Project.Setup = cmp.Or(s.records.Project.Setup, s.Setup.LocalAddress)
 	return endpoint, s.records.begin(&RunRef{
 		Run: s.dir.Run, Verb: s.Verb.Name, Engine: s.Engine, Port: endpoint.Port, Username: endpoint.Username, Password: endpoint.Password, Upstream: kind,
 	})

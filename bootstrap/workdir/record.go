@@ -32,8 +32,6 @@ type Record struct {
 // NodeRecord is the last verdict of a node, with the run that deployed it.
 type NodeRecord struct {
 	Run string `json:"run"`
-	// Machine is the address and port of the host.
-	Machine string `json:"machine,omitempty"`
 	// Identity is the config identity that the run deployed, and Built its system.
 	Identity string `json:"identity,omitempty"`
 	Built    string `json:"built,omitempty"`

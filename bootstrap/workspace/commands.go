@@ -47,13 +47,9 @@ func (w *Workspace) runQuietly(ctx context.Context, name string, c tofu.Call, me
 
 const planFile = "plan"
 
-// NewPlan returns a path for a plan in the directory of the run. With encryption, Close removes the plan, because it can
-// contain the passphrase and the plain state.
+// NewPlan returns a path for a plan. It is removed at the end of the run, because it contains sensitive variables.
 func (w *Workspace) NewPlan() string {
-	first := w.File(planFile)
-	if w.MayEncrypt() {
-		first = filepath.Join(w.File(workdir.Spool), planFile)
-	}
+	first := filepath.Join(w.File(workdir.Spool), planFile)
 	path := first
 	for n := 2; IsFile(path); n++ {
 		path = first + "-" + strconv.Itoa(n)
@@ -131,6 +127,9 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 	})
 	if err != nil {
 		return nil, err
+	}
+	for _, f := range w.tree.Files().Files {
+		planned.Texts = append(planned.Texts, string(f.Text))
 	}
 	hashes, err := readHashes(file)
 	for name, hash := range hashes {

@@ -48,3 +48,40 @@ func TestMistypedProjectDeploysNothing(t *testing.T) {
 	r.address = usual
 	r.want(tfhosts.ExitChanges, "plan", "--", "-detailed-exitcode")
 }
+
+func TestSlowCircuitsAtAnotherAddress(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "web1", "web2")
+	write := func(host, word string) {
+		r.circuit("main.circuit.hcl", `resource "terraform_data" "own" {}
+circuit "main" {
+  hosts = { web = "{`+host+`}" }
+  ssh {
+    user             = "root"
+    private_key_file = "{key}"
+  }
+  step "once" {
+    command { command = "echo `+word+` >>/srv/ran" }
+  }
+}`)
+	}
+	write("web1", "first")
+	r.want(0, "apply")
+	usual := r.address
+	r.address += "t"
+	r.want(tfhosts.ExitLostState, "apply")
+
+	r.address = usual + "-staging"
+	write("web2", "first")
+	r.want(0, "apply")
+	write("web1", "first")
+	r.want(tfhosts.ExitLostState, "apply")
+
+	r.writeFile("second.json", `{"version": 1, "circuits": ["circuits"]}`)
+	r.want(tfhosts.ExitLostState, "apply", "--setup", "second.json")
+	write("web1", "second")
+	r.want(0, "apply", "--setup", "second.json")
+	if got := strings.Join(strings.Fields(r.on("web1", "cat /srv/ran")), " "); got != "first second" {
+		t.Errorf("web1 ran %q", got)
+	}
+}

@@ -59,10 +59,25 @@ type Planned struct {
 	Drift []Change
 	// Inputs has the values of the user's variables as "var.NAME". Callers add a hash for each file of the configuration.
 	Inputs map[string]any
+	// Texts has NAME=VALUE for each variable of the user that is not sensitive. Callers add the files of the configuration.
+	Texts []string
 
 	all map[string]*tfjson.ResourceChange // see byAddress
 	// changesOutputs is set if an output of the user changes.
 	changesOutputs bool
+}
+
+// Resources returns Others and the nodes, also those that do not change.
+func (p *Planned) Resources() []Change {
+	all := slices.Clone(p.Others)
+	for _, key := range tfhosts.SortedNames(p.all) {
+		if rc := p.all[key]; isNode(rc.ModuleAddress, rc.Type, rc.Name) {
+			all = append(all, Change{
+				Address: rc.Address, Resource: rc.Type + "." + rc.Name, Key: fmt.Sprint(rc.Index), Before: object(rc.Change.Before), After: object(rc.Change.After),
+			})
+		}
+	}
+	return all
 }
 
 // ChangesOthers reports whether the plan changes resources that are not nodes.
@@ -110,6 +125,13 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	p := &Planned{
 		Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift),
 		Inputs: map[string]any{}, all: byAddress(plan),
+	}
+	if plan.Config != nil && plan.Config.RootModule != nil {
+		for name, v := range plan.Config.RootModule.Variables {
+			if set := plan.Variables[name]; name != "nodes" && set != nil && !v.Sensitive {
+				p.Texts = append(p.Texts, fmt.Sprint(name, "=", set.Value))
+			}
+		}
 	}
 	for name, v := range plan.Variables {
 		if name != "nodes" && v != nil {
