@@ -7,9 +7,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/gofrs/flock"
 
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -112,6 +115,38 @@ func readRun(path string) (run Run, ok bool) {
 // Spool is a directory in the directory of a run, for secrets that must not outlive the run.
 const Spool = "spool"
 
+// secretFile matches the other files of a run that can contain sensitive values: the output of OpenTofu, and the copies
+// of the user's configuration.
+var secretFile = regexp.MustCompile(`\.(stdout|stderr|jsonl|(tf|tofu|tfvars)(\.json)?)$`)
+
+// removeSecrets removes the secrets from the directory of a run. Spool goes last, so that Sweep finishes an interrupted call.
+func removeSecrets(run string) error {
+	err := filepath.WalkDir(run, func(path string, e fs.DirEntry, err error) error {
+		if err == nil && e.Type().IsRegular() && secretFile.MatchString(path) {
+			err = os.Remove(path)
+		}
+		if errors.Is(err, fs.ErrNotExist) { // another run does the same
+			return nil
+		}
+		return err
+	})
+	if err = errors.Join(err, os.RemoveAll(filepath.Join(run, Spool))); err != nil {
+		return fmt.Errorf("removing the secrets of a run: %w", err)
+	}
+	return nil
+}
+
+// hasEnded reports whether the run with this directory has ended.
+func (d *Dir) hasEnded(path string) bool {
+	if run, ok := readRun(path); ok && d.Run.sees(run) {
+		return d.Run.WhyAlive(run, false) == ""
+	}
+	alive := flock.New(filepath.Join(path, runFile))
+	defer alive.Close()
+	free, err := alive.TryRLock()
+	return err == nil && free
+}
+
 // runsKept is how long the directory of a run is kept.
 const runsKept = 14 * 24 * time.Hour
 
@@ -124,11 +159,9 @@ func (d *Dir) Sweep() error {
 	}
 	for _, e := range entries {
 		path := RunPath(d.Path, e.Name())
-		if spool := filepath.Join(path, Spool); exists(spool) {
-			if run, ok := readRun(path); ok && d.Run.WhyAlive(run, !d.Run.sees(run)) == "" {
-				if err := os.RemoveAll(spool); err != nil {
-					return fmt.Errorf("removing the secrets of a killed run: %w", err)
-				}
+		if exists(filepath.Join(path, Spool)) && d.hasEnded(path) {
+			if err := removeSecrets(path); err != nil {
+				return err
 			}
 		}
 		stamp, _, _ := strings.Cut(e.Name(), "-")

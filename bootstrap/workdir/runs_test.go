@@ -53,6 +53,9 @@ func TestSweep(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if err := d.Close(); err != nil {
+		t.Fatal(err)
+	}
 	list := func(dir string) (names []string) {
 		entries, err := os.ReadDir(dir)
 		if err != nil {
@@ -88,5 +91,31 @@ func TestRunIDsSortByTime(t *testing.T) {
 			t.Errorf("%s is not before %s", a, b)
 		}
 		now = next
+	}
+}
+
+func TestSecretsOfARunInAnotherContainer(t *testing.T) {
+	path := t.TempDir()
+	open := func() *Dir {
+		d, err := Open(t.Context(), path, Options{Verb: "plan", Notice: func(m string) { t.Error(m) }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return d
+	}
+	other := open()
+	other.Run.PIDNamespace = "another"
+	if err := other.identify(); err != nil {
+		t.Fatal(err)
+	}
+	spool := filepath.Join(other.RunPath, Spool)
+	if open(); !exists(spool) {
+		t.Error("the plans of a living run were removed")
+	}
+	if err := other.alive.Unlock(); err != nil { // as after SIGKILL
+		t.Fatal(err)
+	}
+	if open(); exists(spool) {
+		t.Error("the plans of a killed run were kept")
 	}
 }

@@ -7,7 +7,8 @@
 //	terraform.tfstate           the state itself, as long as it is not on the backend
 //	terraform.tfstate.migrated  its last version before it was moved to the backend
 //	salvage/         what belonged to lost states that were given up
-//	runs/ID/         configuration, TF_DATA_DIR, plan and output of one run
+//	runs/ID/         configuration, TF_DATA_DIR, plan and output of one run, until it ends
+//	found            the address of a state that a plan found for "state migrate"
 //	init/            providers, and the cached results of "tofu init"
 //	init/modules.lock           held by the runs that use downloaded modules
 //	project/         the copy of a root module in which OpenTofu cannot run
@@ -40,6 +41,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/trust"
 )
 
 // Path returns the working directory of the state at an address. The address is the
@@ -67,12 +69,13 @@ func Inits(path string) string { return filepath.Join(path, "init") }
 // Projects returns the directory of the copies of root modules.
 func Projects(path string) string { return filepath.Join(path, "project") }
 
-// MakePrivate creates a directory that only this user can enter, with its parents.
+// MakePrivate creates a directory that only this user can enter, with its parents. It refuses an existing one that others
+// can write.
 func MakePrivate(path string) error {
 	if err := durable.MkdirAll(path, 0o700); err != nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make it writable for your user, or use another directory", tfhosts.Shell("export BOOTSTRAP_STATE_DIR=/path")), err)
 	}
-	return nil
+	return trust.Check(path)
 }
 
 // ReadJSON decodes a JSON file into v. If the file does not exist, it returns false and leaves v as it is.
@@ -98,6 +101,7 @@ type Dir struct {
 	RunPath string
 	Started time.Time
 
+	alive   *flock.Flock // shows runs in other containers that this one has not ended
 	lock    *flock.Flock // nil if the run only reads
 	modules *flock.Flock // nil if the run uses no downloaded modules
 }
@@ -128,8 +132,9 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 			return nil, err
 		}
 	}
-	if err := d.identify(); err != nil {
-		return nil, err
+	d.alive = flock.New(filepath.Join(d.RunPath, runFile))
+	if err := errors.Join(d.identify(), d.alive.Lock(), os.Mkdir(filepath.Join(d.RunPath, Spool), 0o700)); err != nil {
+		return nil, errors.Join(err, d.Close())
 	}
 	if !opts.Writes {
 		// If a CI system only makes plans, no other run cleans up.
@@ -139,7 +144,7 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 		return d, nil
 	}
 	if d.lock, err = takeLock(ctx, path, run, now, opts); err != nil {
-		return nil, err
+		return nil, errors.Join(err, d.Close())
 	}
 	for _, dir := range []string{path, Journal(path), Packages(path)} {
 		if err := durable.Sweep(dir); err != nil {
@@ -180,10 +185,10 @@ func (d *Dir) CopyHostData(to string, fault durable.Fault) error {
 // IsLocked reports whether the run holds the lock of the directory.
 func (d *Dir) IsLocked() bool { return d.lock != nil }
 
-// Close releases the locks.
+// Close removes the secrets of the run, and releases the locks.
 func (d *Dir) Close() error {
-	var errs []error
-	for _, lock := range []*flock.Flock{d.modules, d.lock} {
+	errs := []error{removeSecrets(d.RunPath)}
+	for _, lock := range []*flock.Flock{d.alive, d.modules, d.lock} {
 		if lock != nil {
 			errs = append(errs, lock.Unlock())
 		}

@@ -21,7 +21,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Spool saves what can be read only once in a private file, which Close removes.
+// Spool saves what can be read only once in a private file, which is removed at the end of the run.
 func (w *Workspace) Spool(r io.Reader, suffix string) (string, error) {
 	file := filepath.Join(w.File(workdir.Spool), rand.Text()+suffix)
 	text, err := io.ReadAll(r)

@@ -98,7 +98,7 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 	if w.runner, err = tofu.NewRunner(w.engine, w.tree.Dir, private); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(os.Mkdir(w.File(workdir.Spool), 0o700), w.spoolVariables(), w.checkInputs()); err != nil {
+	if err := errors.Join(w.spoolVariables(), w.checkInputs()); err != nil {
 		return nil, errors.Join(err, w.Close())
 	}
 	return w, nil
@@ -219,14 +219,13 @@ func (w *Workspace) Disconnect() {
 // Close saves the logins of the host steps for "tf-hosts status", and closes their connections.
 func (w *Workspace) Close() error {
 	w.Disconnect()
-	err := os.RemoveAll(w.File(workdir.Spool))
 	if w.steps == nil {
-		return err
+		return nil
 	}
 	if w.cfg.Steps.Configured() {
 		if err := w.cfg.Steps.SaveLogins(workdir.StepLogins(w.cfg.Dir.Path), ""); err != nil {
 			w.cfg.Events.Warn("steps", "the command status may not be able to check the circuits, because their SSH settings could not be saved: "+err.Error())
 		}
 	}
-	return errors.Join(err, w.steps.Close())
+	return w.steps.Close()
 }

@@ -374,6 +374,7 @@ func TestOneInterruptInTotal(t *testing.T) {
 				server.ServeHTTP(w, r)
 			})
 			apply, stderr, tofu := p.startApply()
+			p.sh("ln ~/work/*/runs/*/apply.std* ~") // the run removes them
 			if to == "all processes" {
 				slow.Store(true)
 				_ = syscall.Kill(tofu, syscall.SIGTERM)
@@ -384,7 +385,7 @@ func TestOneInterruptInTotal(t *testing.T) {
 			if _ = apply.Wait(); apply.ProcessState.ExitCode() != tfhosts.ExitInterrupted {
 				t.Errorf("%v\n%s", apply.ProcessState, stderr)
 			}
-			if log := p.sh("cat ~/work/*/runs/*/apply.std*"); !strings.Contains(log, "Interrupt received") || strings.Contains(log, "Two interrupts") {
+			if log := p.sh("cat ~/apply.std*"); !strings.Contains(log, "Interrupt received") || strings.Contains(log, "Two interrupts") {
 				t.Errorf("OpenTofu did not get exactly one interrupt:\n%s", log)
 			}
 			p.want(0, "state", "show", "terraform_data.first")

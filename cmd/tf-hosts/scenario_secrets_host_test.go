@@ -88,6 +88,8 @@ var marks = map[string]string{
 const (
 	sudoMark = "MARK-of-the-sudo-password"
 	hmacMark = "MARK-of-the-hmac-key-with-32-bytes"
+	// sensitiveMark is not ephemeral, so OpenTofu writes it into each plan.
+	sensitiveMark = "MARK-of-a-sensitive-variable"
 )
 
 // secretSteps has a step of every type, and every write-only argument. In the middle, sudo
@@ -96,6 +98,9 @@ const secretSteps = `
 variable "marks" {
   type      = map(string)
   ephemeral = true
+}
+variable "sensitive" {
+  sensitive = true
 }
 circuit "secrets" {
   hosts = {
@@ -153,7 +158,7 @@ circuit "secrets" {
   step "command" {
     command {
       command        = "test -n \"$TOKEN\" && cat >/dev/null"
-      environment_wo = { TOKEN = var.marks.environment }
+      environment_wo = { TOKEN = var.marks.environment, OTHER = var.sensitive }
       stdin_wo       = var.marks.stdin
     }
   }
@@ -356,6 +361,7 @@ func TestSlowKeysAndPasswordsLeak(t *testing.T) {
 	}
 	secrets := map[string]string{
 		"the sudo password":                     sudoMark,
+		"a sensitive value":                     sensitiveMark,
 		"the HMAC key":                          hmacMark,
 		"the backend's password":                testPassword,
 		"the backend's password, as basic auth": base64.StdEncoding.EncodeToString([]byte(testUser + ":" + testPassword)),
@@ -397,7 +403,8 @@ func TestSlowKeysAndPasswordsLeak(t *testing.T) {
 			environ := strings.HasPrefix(place, "environment of ")
 			switch {
 			case strings.HasPrefix(what, "the relay's token") && (environ || filepath.Base(place) == "ledger.json"),
-				strings.HasPrefix(what, "the write-only") && environ: // TF_VAR_marks is OpenTofu's
+				secret == sensitiveMark && (environ || filepath.Ext(place) == ".plan"), // the user asked for these files
+				strings.HasPrefix(what, "the write-only") && environ:                   // TF_VAR_marks is OpenTofu's
 				continue
 			}
 			if strings.Contains(text, secret) {
@@ -591,7 +598,7 @@ exec /usr/bin/apt-get "$@"
 		s.t.Fatal(err)
 	}
 	s.more["circuits"] = []string{"circuits"}
-	s.environ = append(s.environ, "TF_VAR_marks="+string(values), "CONN3X_HMAC_KEY="+hmacMark)
+	s.environ = append(s.environ, "TF_VAR_marks="+string(values), "TF_VAR_sensitive="+sensitiveMark, "CONN3X_HMAC_KEY="+hmacMark)
 }
 
 // unzipped returns the content of a plan file.
