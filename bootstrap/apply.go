@@ -77,7 +77,7 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 	if err != nil || changed {
 		return plan, err
 	}
-	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.applyUnchanged(ctx, plan))
+	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.applyUnchanged(ctx, plan), s.confirmSteps(ctx, false))
 }
 
 // errStale is the error of a plan that OpenTofu refused, because the state has changed. Nothing was done then.
@@ -151,9 +151,7 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	if err != nil {
 		return nil, err
 	}
-	if s.Steps != nil {
-		s.Steps.SetTakenOver(planned.TakenOver())
-	}
+	s.announce(planned)
 	if s.Verb.Name == "apply" && s.removesServer(planned) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put the node back into the setup file; to remove the whole fleet, which first moves the state to this machine", tfhosts.Cmd("destroy")),
 			fmt.Errorf("the plan removes %q, which runs the state server", s.Setup.Self.Node))
@@ -187,7 +185,8 @@ func (s *session) runApply(ctx context.Context, plan string) error {
 		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: s.args.parallelism, JSONInto: s.jsonInto,
 	})
 	err = errors.Join(deploys.Close(), s.Fault.At("apply.done")) // waits for deploys that OpenTofu left running
-	if serr := s.state.SaveRejected(); serr != nil || failure == nil {
+	serr := s.state.SaveRejected()
+	if err = errors.Join(err, s.confirmSteps(ctx, failure == nil)); serr != nil || failure == nil {
 		return errors.Join(err, serr)
 	}
 	nothingDone := err == nil && ctx.Err() == nil && s.state.StoredCount() == writes && len(s.fleet.allVerdicts()) == verdicts

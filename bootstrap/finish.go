@@ -63,6 +63,12 @@ func (s *session) reportVerdicts() error {
 			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
 		}
 	}
+	for _, v := range s.lockouts {
+		if _, isNode := all[v.Node]; isNode {
+			v.Node += " (steps)"
+		}
+		all[v.Node] = v
+	}
 	switch {
 	case s.Verdicts != nil:
 		s.Verdicts(all)

@@ -12,6 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // session is one run of a verb.
@@ -31,6 +32,8 @@ type session struct {
 	selected []string
 	// skipped are the hosts that --skip-unreachable left out, by address.
 	skipped map[string]error
+	// lockouts are the verdicts of hosts whose steps were not confirmed.
+	lockouts []tfhosts.Verdict
 }
 
 // prepare checks the arguments, opens the working directory and finds OpenTofu. It does not open

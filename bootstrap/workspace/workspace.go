@@ -197,6 +197,9 @@ func (w *Workspace) serveSteps(ctx context.Context, g Graph) (err error) {
 	return nil
 }
 
+// ServesSteps reports whether OpenTofu can use the provider of the host steps.
+func (w *Workspace) ServesSteps() bool { return w.steps != nil }
+
 func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_data").Exists() }
 
 // RecallLogins reads the logins of the last plan on this machine, for a saved plan. Some come from data sources, which

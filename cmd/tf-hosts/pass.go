@@ -23,7 +23,7 @@ import (
 type passOptions struct {
 	host, keyFile, hostKey, sudoPasswordFile string
 	sshOpts                                  []string
-	noSudo, check                            bool
+	noSudo, noGuard, check                   bool
 }
 
 func newPassCommand(p *program) *cobra.Command {
@@ -38,8 +38,10 @@ directory with *.circuit.hcl and *.tf files.
 First, pass reads the host and prints what it will change. Then it runs the
 steps in order, and checks the result of each. It does not touch attributes
 that you have not set. If a step fails, the later steps of its circuit are
-skipped. Nothing is retried or rolled back: run the command again to
-continue.
+skipped. Nothing is retried: run the command again to continue.
+
+With --host, pass logs in again at the end. If that fails, the host undoes the
+changes to sshd, sudo, PAM, login keys, the network and the firewall.
 
 There is no state, so pass runs some steps only after a change. A handler runs
 if a step that notifies it has changed something, or if its unit has failed. A
@@ -54,7 +56,8 @@ With --host, a user other than root runs the steps with sudo, unless you use
 "sudo tf-hosts pass".
 
 The exit code is 0 if the host matches all steps, 1 if a step failed or was
-skipped, 2 if --check found a difference, and 64 if a circuit is invalid.`,
+skipped or rolled back, 2 if --check found a difference, and 64 if a circuit is
+invalid.`,
 		Example: "  tf-hosts pass web.circuit.hcl --check\n  tf-hosts pass web.circuit.hcl --host ssh://deploy@web1.example.org",
 		Args:    cobra.ArbitraryArgs,
 		RunE:    func(c *cobra.Command, args []string) error { return runPass(c.Context(), p, opts, args) },
@@ -66,6 +69,7 @@ skipped, 2 if --check found a difference, and 64 if a circuit is invalid.`,
 	f.StringArrayVar(&opts.sshOpts, "ssh-opt", nil, "set an OpenSSH `OPTION`, as Key=Value; can be repeated")
 	f.StringVar(&opts.sudoPasswordFile, "sudo-password-file", "", "read the sudo password from the first line of `FILE`")
 	f.BoolVar(&opts.noSudo, "no-sudo", false, "do not use sudo")
+	f.BoolVar(&opts.noGuard, "no-guard", false, "keep changes even if they break the login")
 	f.BoolVar(&opts.check, "check", false, "only print the plan; exit with 2 if the host differs")
 	return c
 }
@@ -91,16 +95,23 @@ func runPass(ctx context.Context, p *program, opts *passOptions, args []string) 
 	if err != nil {
 		return err
 	}
-	host, done, err := passHost(p, opts, target)
+	guard := steps.NewGuard()
+	host, done, err := passHost(p, opts, target, guard)
 	if err != nil {
 		return err
 	}
 	out := &passPrinter{w: p.stdout, silent: p.json}
 	results, err := pass.Run(ctx, host, steps.PassOptions{Check: opts.check, Planned: out.planned, Done: out.done})
+	outcome := steps.PassOutcome(results)
+	var lockout *steps.LockoutError
+	if err == nil && !opts.check {
+		if lockout = guard.Confirm(ctx, outcome != steps.Failed); lockout != nil {
+			outcome = steps.Outcome(lockout.Status)
+		}
+	}
 	if err := errors.Join(err, done()); err != nil {
 		return err
 	}
-	outcome := steps.PassOutcome(results)
 	if p.json {
 		out.err = printJSON(p.stdout, "the results", newPassJSON(host.Name(), outcome, out.summary, results))
 	} else {
@@ -109,6 +120,8 @@ func runPass(ctx context.Context, p *program, opts *passOptions, args []string) 
 	switch {
 	case out.err != nil:
 		return out.err
+	case lockout != nil:
+		return tfhosts.WithExit(tfhosts.ExitFailed, lockout.Hint, errors.New(strings.Join(append([]string{lockout.String()}, lockout.Log...), "\n")))
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case outcome == steps.Failed:
@@ -150,9 +163,9 @@ func passTarget(opts *passOptions) (remote.Target, error) {
 }
 
 // passHost returns the host to run on, and a function that closes its connection.
-func passHost(p *program, opts *passOptions, target remote.Target) (host *steps.Host, done func() error, err error) {
+func passHost(p *program, opts *passOptions, target remote.Target, guard *steps.Guard) (host *steps.Host, done func() error, err error) {
 	if target.Host == "" {
-		host = steps.NewHost(steps.Config{})
+		host = steps.NewHost(steps.Config{Events: p.log.Event, Unguarded: "pass has no login to try without --host"})
 		return host, host.Close, nil
 	}
 	dir, err := stateDirOf(p.env)
@@ -163,10 +176,16 @@ func passHost(p *program, opts *passOptions, target remote.Target) (host *steps.
 		return nil, nil, err
 	}
 	pool := remote.NewPool(remote.Config{KnownHosts: filepath.Join(dir, "known_hosts"), OnlyKnownHosts: true, HostKeyFlag: "--host-key", Events: p.log.Event})
-	host = steps.NewHost(steps.Config{
-		Name: target.Host, Become: !opts.noSudo,
+	target.RetryRefused = true // after a rollback
+	login := steps.Config{
+		Name: target.Host, Become: !opts.noSudo, Events: p.log.Event, Unguarded: "of --no-guard",
 		Dial: func(ctx context.Context) (*remote.Conn, error) { return pool.Dial(ctx, target) },
-	})
+	}
+	cfg := login
+	if !opts.noGuard {
+		cfg.Guard, cfg.LogIn = guard, func() *steps.Host { return steps.NewHost(login) }
+	}
+	host = steps.NewHost(cfg)
 	return host, func() error { return errors.Join(host.Close(), pool.Close()) }, nil
 }
 

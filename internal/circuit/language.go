@@ -189,7 +189,7 @@ func HostSettings() []string {
 // SSHSettings returns the settings of the ssh block.
 func SSHSettings() []string {
 	return append(HostSettings()[1:],
-		"ssh_config_file", "become", "become_method", "become_password_file", "known_hosts_file", "proxy_command", "timeout", "agent")
+		"ssh_config_file", "become", "become_method", "become_password_file", "known_hosts_file", "proxy_command", "timeout", "agent", "guard", "confirm_after")
 }
 
 // Step returns the step with this name, or nil.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -134,6 +133,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	case at.step.Revision == "": // every apply and import stores one
 		err = fmt.Errorf("%w: the state does not record which change the step made", steps.ErrNotOurs)
 	default:
+		at.step.Successors = r.hosts.successors(at, state.text(attrID))
 		err = r.hosts.host(allowed).Remove(ctx, at.step)
 	}
 	title := at.title() + ": not removed"
@@ -156,15 +156,6 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	return state, diags
 }
 
-// SetTakenOver sets which removed steps other steps of the same plan manage from now on, each as its resource type, a space and
-// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
-// new step from writing it again.
-func (h *Hosts) SetTakenOver(removed map[string]bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.takenOver = removed
-}
-
 func (h *Hosts) isTakenOver(kind *steps.Type, id string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -181,7 +172,12 @@ type instance struct {
 // of a step that is only read.
 func (r *resource) instance(o object, args steps.Values) (instance, error) {
 	l, err := readLogin(o)
-	return instance{login: l, step: r.kind.New(args)}, err
+	step := r.kind.New(args)
+	step.ConfirmLater = r.hosts.confirms.Load()
+	if r.kind.OnlyNew {
+		step.Triggers = o["triggers"].String()
+	}
+	return instance{login: l, step: step}, err
 }
 
 // storedInstance returns the step of a state, to read or to remove it.
@@ -197,19 +193,7 @@ func (r *resource) storedInstance(state object, p private) (instance, error) {
 
 // title starts a message about the instance, such as: package "nginx" on 203.0.113.10.
 func (i instance) title() string {
-	return titleOf(i.step.Type.Name, i.step.Name) + " on " + i.login.address()
-}
-
-// titleOf returns a type and what a subject names: package "nginx" for "package:nginx".
-func titleOf(kind, subject string) string {
-	prefix, name, hasName := strings.Cut(subject, ":")
-	switch isType := strings.ReplaceAll(prefix, "-", "_") == kind; {
-	case !isType:
-		name = subject
-	case !hasName: // such as a command
-		return kind
-	}
-	return fmt.Sprintf("%s %q", kind, name)
+	return i.step.Title() + " on " + i.login.address()
 }
 
 // private is what an instance stores besides its attributes.

@@ -153,7 +153,7 @@ func (h *Hosts) readFacts(ctx context.Context, own login, s *steps.Step) (steps.
 }
 
 // loginOfSteps returns the login of the steps on a host, and the key of their stored login. They can differ from a
-// given login only in how they become root.
+// given login only in how they become root, and in their guard.
 func (h *Hosts) loginOfSteps(own login) (shared login, stored string) {
 	shared = own
 	for _, named := range h.configured.loginsOf(own) {
@@ -172,9 +172,9 @@ func (h *Hosts) loginOfSteps(own login) (shared login, stored string) {
 	return shared, shared.key()
 }
 
-// keyWithoutBecome is equal for logins that differ only in how they become root.
+// keyWithoutBecome is equal for logins that differ only in how they become root, and in their guard.
 func (l login) keyWithoutBecome() string {
-	return l.with(login{}, "become", "become_method", "become_password_file").key()
+	return l.with(login{}, "become", "become_method", "become_password_file", "guard", "confirm_after").key()
 }
 
 // SkipUnreachable leaves out the steps of hosts that do not answer. Their data sources then keep their last values

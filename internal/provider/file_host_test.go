@@ -65,7 +65,7 @@ func TestStateLayout(t *testing.T) {
 		return map[string]any{
 			"host": host, "port": port, "user": "deploy", "become": true, "private_key_file": fleet.KeyFile(), "host_key": key,
 			"jump_hosts": nil, "ssh_config_file": nil, "become_password_file": nil, "become_method": nil,
-			"known_hosts_file": nil, "timeout": nil, "proxy_command": nil, "legacy_algorithms": nil, "agent": nil,
+			"known_hosts_file": nil, "timeout": nil, "proxy_command": nil, "legacy_algorithms": nil, "agent": nil, "guard": nil, "confirm_after": nil,
 		}
 	}
 	if diff := cmp.Diff(map[string]map[string]any{

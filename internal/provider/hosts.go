@@ -60,12 +60,16 @@ type Hosts struct {
 	keys       hmacKeys
 	warned     sync.Map    // what was printed in this walk
 	skip       atomic.Bool // hosts that do not answer are left out
+	confirms   atomic.Bool // see SetPlan
 
 	mu        sync.Mutex
 	pools     map[string]*remote.Pool // by OpenSSH configuration
 	hosts     map[string]*host        // by login
 	tofuDir   string                  // see SetTofuDir
 	takenOver map[string]bool         // steps that are not removed from their hosts
+	created   []NewStep
+	guards    map[string]*steps.Guard // by machine and user
+	warnings  diagnostics             // see keepWarning
 
 	dials sync.WaitGroup       // of connectAhead
 	slots chan struct{}        // of connectAhead
@@ -97,7 +101,7 @@ func NewHosts(cfg HostsConfig) *Hosts {
 		}
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
-	h := &Hosts{cfg: cfg, slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
+	h := &Hosts{cfg: cfg, slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host), guards: make(map[string]*steps.Guard)}
 	h.configured = configured{
 		node: cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),
 	}
@@ -181,7 +185,7 @@ func (h *Hosts) host(l login) *host {
 	}
 	made := &host{login: l}
 	pool, target := h.reach(l)
-	made.Host = steps.NewHost(steps.Config{
+	cfg := steps.Config{
 		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault,
 		Dial: func(ctx context.Context) (*remote.Conn, error) {
 			if err := os.MkdirAll(filepath.Dir(h.cfg.KnownHosts), 0o700); err != nil {
@@ -195,7 +199,9 @@ func (h *Hosts) host(l login) *host {
 			}
 			return conn, err
 		},
-	})
+	}
+	h.guard(&cfg, l)
+	made.Host = steps.NewHost(cfg)
 	h.hosts[key] = made
 	return made
 }

@@ -48,7 +48,7 @@ func (r *resource) plan(config, proposed, state object) (planned object, replace
 		}
 	}
 	if err := r.planComputed(planned, state, args); err != nil {
-		diags.fail("planning "+titleOf(r.kind.Name, r.kind.Subject(args)), err.Error())
+		diags.fail("planning "+r.kind.New(args).Title(), err.Error())
 		return nil, nil, diags
 	}
 	planned[attrID] = r.planID(planned, state, args)

@@ -101,7 +101,7 @@ func answer(doing string, all map[string]*resource, typeName string, do func(r *
 		diags.fail("reading a "+typeName, err.Error())
 		return diags
 	}
-	return do(r, values)
+	return append(do(r, values), r.hosts.takeWarnings()...)
 }
 
 // decode returns values of the protocol as objects. Null is nil.

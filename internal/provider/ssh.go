@@ -38,6 +38,8 @@ func sshBlock() *steps.Type {
 		{Name: "timeout", Type: steps.String, Doc: `How long to try to connect to a host that does not answer. The default is "3m" before a change, because a new host may still be booting, and "10s" if the host is only read.`},
 		{Name: "legacy_algorithms", Type: steps.Bool, Doc: "Whether to also accept old, insecure algorithms."},
 		{Name: "agent", Type: steps.Bool, Doc: "Whether to use the SSH agent. Default true."},
+		{Name: "guard", Type: steps.Bool, Doc: "Whether to log in again after changes, and to let the host undo them if that fails. Default true."},
+		{Name: "confirm_after", Type: steps.String, Doc: `How long the host waits for that login before it rolls back: "10s" to "1h". Default "90s".`},
 	}}
 }
 
@@ -198,6 +200,9 @@ func (l login) check() []problem {
 		if n, err := time.ParseDuration(d); err != nil || n <= 0 {
 			add("timeout", `%q is not a duration; write for example "10s"`, d)
 		}
+	}
+	if d := v.Text("confirm_after"); d != "" && steps.CheckConfirmAfter(d) != "" {
+		add("confirm_after", "%s", steps.CheckConfirmAfter(d))
 	}
 	for _, name := range tfhosts.SortedNames(v) {
 		if v[name] == "" && name != "host" {

@@ -290,17 +290,3 @@ func TestJumpHostsWithSpaces(t *testing.T) {
 		t.Error(err)
 	}
 }
-
-func TestTitleOf(t *testing.T) {
-	for subject, want := range map[string]string{
-		"file /srv/a:b":                       `file "/srv/a:b"`,
-		"package package:nginx":               `package "nginx"`,
-		"service_action service-action:nginx": `service_action "nginx"`,
-		"wait_for wait-for":                   "wait_for",
-	} {
-		kind, subject, _ := strings.Cut(subject, " ")
-		if got := titleOf(kind, subject); got != want {
-			t.Errorf("%s: %s, want %s", subject, got, want)
-		}
-	}
-}

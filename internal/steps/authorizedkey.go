@@ -52,6 +52,8 @@ func authorizedKeyType() *Type {
 			// Even if the new key is already in the file, the old one still has to be removed.
 			return Wanted{Absent: s.Args.IsAbsent(), Values: s.Args.only("key"), Act: len(replacedKeys(s.Args, s.Prior)) > 0}, nil
 		},
+		saves:   savesKeys,
+		grants:  func(args Values) bool { return !args.IsAbsent() },
 		observe: each(readKeys, func(s *Step) []string { return []string{s.Args.Text("user")} }, parseKeysOfUser),
 		apply:   applyKeys,
 		remove: func(s *Step, _ string) change {

@@ -16,7 +16,7 @@ import (
 
 func commandType() *Type {
 	return &Type{
-		Name: "command", Acts: true,
+		Name: "command", runsPrograms: true, Acts: true,
 		Doc: "Runs a command when the step is new, and when an argument or a trigger changes. creates, removes and unless are conditions: if you set any of them, the command instead runs whenever one is not met. If one is still not met afterwards, the step fails. Every plan checks the conditions, and the apply checks them again right before it runs the command.",
 		Attributes: []Attribute{
 			{Name: "command", Type: String, Doc: "A command line for /bin/sh. Set either command or argv."},

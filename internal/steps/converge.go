@@ -22,6 +22,7 @@ import (
 // corrects it. If ctx is cancelled, Converge stops connecting, but finishes work that has begun.
 // That work has its own time limits.
 func (h *Host) Converge(ctx context.Context, s *Step) (res Result) {
+	s.early = h.cfg.Guard.wasEarly(s)
 	want, err := s.Wanted()
 	if err != nil {
 		return Result{Err: err}
@@ -67,8 +68,12 @@ func (h *Host) act(ctx context.Context, s *Step, want Wanted, before Reading) (r
 		return res
 	}
 
-	res.Began = true
-	after, err := h.apply(ctx, s, res.After, res.Plan)
+	var after *Reading
+	err := h.guarded(ctx, s, false, func() (err error) {
+		res.Began = true
+		after, err = h.apply(ctx, s, res.After, res.Plan)
+		return err
+	})
 	if after != nil {
 		res.After = *after
 	} else if err == nil || errors.Is(err, errFound) { // the output of the host was incomplete

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -203,5 +204,19 @@ func TestLostReadingKeepsTheRecordOfTheAbsence(t *testing.T) {
 	res, err := h.run(t.Context(), script{text: "[ -e " + stateDir + "/backup/" + s.receiptKey() + ".none ]"})
 	if err != nil || res.Code != 0 {
 		t.Errorf("the record is gone (%v)", err)
+	}
+}
+
+func TestTitle(t *testing.T) {
+	for subject, want := range map[string]string{
+		"file /srv/a:b":                       `file "/srv/a:b"`,
+		"package package:nginx":               `package "nginx"`,
+		"service_action service-action:nginx": `service_action "nginx"`,
+		"wait_for wait-for":                   "wait_for",
+	} {
+		kind, subject, _ := strings.Cut(subject, " ")
+		if got := (&Step{Type: &Type{Name: kind}, Name: subject}).Title(); got != want {
+			t.Errorf("%s: %s, want %s", subject, got, want)
+		}
 	}
 }

@@ -7,7 +7,8 @@
 //
 // query.go puts the scripts that read any number of steps into one round trip, and change.go does that for a change and
 // the reading after it. Their scripts can use the shell functions of scripts/path.sh for files, and of
-// scripts/receipt/functions.sh to record a change. pass.go runs the steps of a circuit without OpenTofu.
+// scripts/receipt/functions.sh to record a change. guard.go runs a change on trial if the login depends on it. pass.go runs
+// the steps of a circuit without OpenTofu.
 //
 //	t, err := steps.Lookup("file")
 //	step := t.New(steps.Values{"path": "/etc/motd", "content": "hello\n"})

@@ -33,6 +33,8 @@ func fileType() *Type {
 			ownerAttribute("group"),
 			{Name: "follow", Type: Bool, Default: false, Doc: "If the path is a symbolic link, manage the file that it points to. If follow is false, the file replaces the link. A link that another user can change is refused."},
 			validateAttribute(),
+			reloadAttribute(),
+			confirmAfterAttribute(),
 			copiesAttribute(),
 			keepCopiesAttribute(),
 			{Name: "replace_in_place", Type: Bool, Default: false, Inert: true, Doc: "Write into the existing file instead of replacing it, for bind mounts. Readers can see a half-written file."},

@@ -15,6 +15,7 @@ func firewalldType() *Type {
 			{Name: "port", Type: String, Identity: true, check: checkFirewalldPort, Doc: `A port or a range with its protocol: "8080/tcp" or "60000-61000/udp".`},
 			{Name: "rich_rule", Type: String, Identity: true, check: checkSetting, Doc: "A rule as in firewalld.richlanguage(5)."},
 			{Name: "zone", Type: String, Identity: true, check: checkFirewalldName, Doc: "The zone. If it is not set, the default zone of the host is used."},
+			confirmAfterAttribute(),
 			deletedByDefault("removes the entry, if the step created it"),
 		},
 		subject: func(args Values) string { return "firewalld:" + strings.TrimPrefix(firewalldTarget(args), " ") },
@@ -34,6 +35,13 @@ func firewalldType() *Type {
 		lock:   func(Values) string { return "firewalld" },
 
 		observe: each(readFirewalld, func(s *Step) []string { return firewalldOptions(s.Args, "query") }, parseExists),
+		saves: func(s *Step, _ loginFacts) []item {
+			options := firewalldOptions(s.Args, "")
+			return []item{append(item{"firewalld", strings.TrimLeft(options[0], "-")}, options[1:]...)}
+		},
+		grants: func(args Values) bool {
+			return !args.Has("rich_rule") || strings.Contains(args.Text("rich_rule"), "accept")
+		},
 		change: func(s *Step, _ Plan) change {
 			query := "is=" + quote(quoteAll(firewalldOptions(s.Args, "query"))) + "\n"
 			return change{script: query + noteNewEntry + changeFirewalld, args: firewalldOptions(s.Args, "add")}

@@ -18,6 +18,7 @@ func groupType() *Type {
 		compared:      []string{"gid"},
 		observe:       each(readGroup, nil, parseGroup),
 		dashIfMissing: true,
+		saves:         savesGroup,
 		change: func(s *Step, plan Plan) change {
 			c := change{script: "set -e\nreceipt\nrecord_absence\n" + `groupadd "$@"`}
 			if plan.Action == Update {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Config describes how to reach a Host. The zero Config is this machine.
@@ -25,6 +26,16 @@ type Config struct {
 	// Fault is called with the name of each operation, "observe" or "file.create", right before it.
 	// An error fails the operation. For tests.
 	Fault func(op string) error
+	// Events gets warnings and notices. It can be nil.
+	Events tfhosts.Events
+
+	// Guard runs changes on trial. If it is nil, they are final, and Unguarded can be the reason, for a warning.
+	Guard     *Guard
+	Unguarded string
+	// LogIn returns a new Host with the login that must still work after a change. A Guard needs it.
+	LogIn func() *Host
+	// ConfirmAfter is how long the host waits for that login before it rolls back. Default 90 seconds.
+	ConfirmAfter time.Duration
 }
 
 // Host is a machine that steps run on. It is safe for concurrent use.
@@ -56,8 +67,18 @@ func (h *Host) Name() string { return h.cfg.Name }
 // Trips returns how many scripts have run on the host.
 func (h *Host) Trips() int { return int(h.trips.Load()) }
 
-// Close closes the connection.
+// isConnected reports whether the connection is open, as far as that is known.
+func (h *Host) isConnected() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.conn != nil && h.conn.Err() == nil
+}
+
+// Close closes the connection. The host rolls back a trial that was not confirmed.
 func (h *Host) Close() error {
+	if h.cfg.Guard != nil {
+		h.cfg.Guard.pause()
+	}
 	h.mu.Lock()
 	conn := h.conn
 	h.conn = nil

@@ -30,6 +30,8 @@ func lineType() *Type {
 			{Name: "owner", Type: String, Inert: true, check: checkAccount, Doc: "Owner of a file that the step creates."},
 			{Name: "group", Type: String, Inert: true, check: checkAccount, Doc: "Group of a file that the step creates."},
 			validateAttribute(),
+			reloadAttribute(),
+			confirmAfterAttribute(),
 			copiesAttribute(),
 			keepCopiesAttribute(),
 			onRemoveOrRestore("removes the line"),

@@ -15,8 +15,8 @@ import (
 
 func packageType() *Type {
 	return &Type{
-		Name: "package",
-		Doc:  "A package of the host's package manager.",
+		Name: "package", runsPrograms: true,
+		Doc: "A package of the host's package manager.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkPackage, Doc: "The name of the package in its package manager."},
 			{Name: "state", Type: String, Default: "present", OneOf: []string{"present", "latest", "absent"}, same: sameState, Doc: "present accepts any version. latest is the newest version in the package lists of the host (apt and dnf), which a plan does not update. absent removes the package."},

@@ -40,7 +40,7 @@ type PassOptions struct {
 // more, because a later step can undo an earlier one.
 //
 // The error is that of a host that does not answer. Problems with a step are in its result. If ctx ends, the
-// current step is finished, and no other one begins.
+// current step is finished, and no other one begins. If the host has a Guard, call its Confirm afterwards.
 func (p *Pass) Run(ctx context.Context, h *Host, opts PassOptions) ([]PassResult, error) {
 	results, err := p.plan(ctx, h)
 	if err != nil {
@@ -56,6 +56,10 @@ func (p *Pass) Run(ctx context.Context, h *Host, opts PassOptions) ([]PassResult
 	for i, s := range p.steps {
 		r := &results[i]
 		s.Triggered = slices.ContainsFunc(s.On, func(i int) bool { return results[i].Outcome() == Changed })
+		s.ConfirmLater = true
+		for _, i := range s.On {
+			s.Triggers += p.steps[i].mark()
+		}
 		blocked := s.blockedBy(results)
 		switch {
 		case blocked != "":

@@ -137,6 +137,7 @@ func (h *Host) readAll(ctx context.Context, steps []*Step) ([]Reading, error) {
 
 func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	b := newBatch()
+	b.add(section{script: readTrials}) // first, because a rollback can follow at any moment
 	queries := b.addQueries(steps)
 	limit := readLimit
 	if slices.ContainsFunc(steps, func(s *Step) bool { return s.Type.CheckArgument(s.Args) != "" }) {
@@ -146,7 +147,10 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	if err != nil {
 		return nil, err
 	}
-	readings, err := readAnswers(queries, answers, steps)
+	if h.cfg.Guard != nil {
+		h.cfg.Guard.notice(h, answers[0].out)
+	}
+	readings, err := readAnswers(queries, answers[1:], steps)
 	if err != nil {
 		if output := endOf(string(res.Stderr), 3); output != "" {
 			err = fmt.Errorf("%w: %s", err, output)

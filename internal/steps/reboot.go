@@ -13,7 +13,7 @@ import (
 
 func rebootType() *Type {
 	return &Type{
-		Name: "reboot", Acts: true,
+		Name: "reboot", runsPrograms: true, Acts: true,
 		Doc: "Reboots the host when the step is new or its triggers change, and waits until the host is back.",
 		Attributes: []Attribute{
 			triggersAttribute("When it changes, the host reboots again."),

@@ -40,7 +40,7 @@ func (s *Step) restores() bool { return s.Revision != "" && s.Args.Text("on_remo
 func (s *Step) receiptFunctions() string {
 	variables := map[string]string{
 		"receipt": "", "backup": "", "revision": s.Revision, "text_file": strings.ReplaceAll(s.Type.TextFile(s.Args), "\n", "?"), "author": s.Key,
-		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(),
+		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(), "trial": s.trial,
 	}
 	if key := s.receiptKey(); key != "" {
 		variables["receipt"], variables["backup"] = stateDir+"/receipts/"+key, stateDir+"/backup/"+key
@@ -133,7 +133,11 @@ code=$?
 [ $code = 0 ] || exit $code
 [ ! -w "${receipt%/*}" ] || rm -f "$receipt" "$backup" "$backup.link" "$backup.none" "$backup.ours"
 `
-	_, err = h.change(context.WithoutCancel(ctx), s, how, c)
+	ctx = context.WithoutCancel(ctx)
+	err = h.guarded(ctx, s, true, func() error {
+		_, err := h.change(ctx, s, how, c)
+		return err
+	})
 	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
 		return left(cmp.Or(refused.Output, "another step or somebody else has changed it since"))
 	}

@@ -133,6 +133,7 @@ func TestScriptsPassShellcheck(t *testing.T) {
 	t.Parallel()
 	scripts := map[string][]string{
 		"passed as arguments": {limitTime, closeFiles, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
+		"guard":               {guardProgram, preamble + readTrials + runReload},
 	}
 	for _, kind := range slices.Concat(Types(), DataTypes()) {
 		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)

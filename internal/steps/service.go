@@ -53,6 +53,7 @@ func serviceType() *Type {
 			}}, nil
 		},
 		observe: observeUnits,
+		saves:   savesUnit,
 		change:  changeService,
 		remove:  removeService,
 	}

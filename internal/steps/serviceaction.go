@@ -47,6 +47,7 @@ func serviceActionType() *Type {
 			return want, nil
 		},
 		observe: each(readFailedUnit, func(s *Step) []string { return []string{unitName(s.Args.Text("name"))} }, parseSatisfied),
+		saves:   savesUnit,
 		apply: func(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
 			action := s.text("action")
 			return h.change(ctx, s, action, change{

@@ -42,6 +42,7 @@ func sysctlType() *Type {
 			pattern := strings.NewReplacer(".", "[./]", "/", "[./]").Replace(s.Target())
 			return []string{s.Target(), sysctlFile(s.Args), pattern}
 		}, parseSysctl),
+		saves:  savesSysctl,
 		change: changeSysctl,
 		remove: removeSysctl,
 	}

@@ -68,6 +68,13 @@ type Type struct {
 	// textFile is the function TextFile.
 	textFile func(args Values) string
 
+	// saves returns what the guard saves before a change, or nil if the login does not depend on it. By default, it saves
+	// those of paths that the login depends on. grants reports whether a step only lets more logins in.
+	saves  func(s *Step, l loginFacts) []item
+	grants func(args Values) bool
+	// runsPrograms is set if a change can make any service load its files, and onlyWaits if a step changes nothing.
+	runsPrograms, onlyWaits bool
+
 	// change returns the script that carries out a plan. apply replaces it if that takes more than
 	// one script; it returns what the host has afterwards, or nil if that is not known.
 	change func(s *Step, plan Plan) change
@@ -313,6 +320,15 @@ type Step struct {
 	// Stateless is set in a pass, which has no state, and so does not know whether a command ran before. Such a
 	// step only acts if Triggered is set.
 	Stateless bool
+	// ConfirmLater is set if Guard.Confirm will be called. Otherwise, the step confirms its own trial.
+	ConfirmLater bool
+	// Triggers is a text that contains the revisions of the steps that trigger this one.
+	Triggers string
+	// Successors are the arguments of new steps that may take the place of this step, which is removed.
+	Successors []Values
+	// trial is the ID of the trial that a change is part of. early is set if the step was already applied as a successor.
+	trial string
+	early bool
 	// onlyIfAbsent is set if a change must only happen while the target does not exist.
 	onlyIfAbsent bool
 }
@@ -331,6 +347,18 @@ func (t *Type) Target(args Values) string {
 		return t.Name
 	}
 	return args.Text(t.named)
+}
+
+// Title returns the type of the step and what it manages: package "nginx" for "package:nginx".
+func (s *Step) Title() string {
+	prefix, name, hasName := strings.Cut(s.Name, ":")
+	switch isType := strings.ReplaceAll(prefix, "-", "_") == s.Type.Name; {
+	case !isType:
+		name = s.Name
+	case !hasName: // such as a command
+		return s.Type.Name
+	}
+	return fmt.Sprintf("%s %q", s.Type.Name, name)
 }
 
 // Target is that of the type.

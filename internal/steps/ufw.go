@@ -30,7 +30,8 @@ func ufwRuleType() *Type {
 			{Name: "log", Type: String, Identity: true, OneOf: []string{"log", "log-all"}, Doc: "Log new connections (log) or all packets (log-all)."},
 			{Name: "comment", Type: String, check: checkUFWComment, Doc: "A comment on the rule. If it is not set, an existing comment stays."},
 			{Name: "prepend", Type: Bool, Default: false, Inert: true, Doc: "Insert a new rule before all others instead of after them. An existing rule stays in its place."},
-			{Name: "enable", Type: Bool, Doc: "Whether the firewall is on. If it is not set, the firewall stays as it is. The step turns it on only if a rule allows the SSH port."},
+			{Name: "enable", Type: Bool, Doc: "Whether the firewall is on. If it is not set, the firewall stays as it is."},
+			confirmAfterAttribute(),
 			deletedByDefault("removes the rule"),
 		},
 		subject: func(args Values) string { return "ufw:" + ufwRuleOf(args).String() },
@@ -44,12 +45,15 @@ func ufwRuleType() *Type {
 			return []circuit.Claim{{Key: "ufw rule" + strings.TrimPrefix(r.String(), "route ") + flag(r.route, " routed")}}
 		},
 
-		compared: []string{"comment", "enable"},
-		observe:  observeUFW,
-		change:   changeUFW,
+		want: func(s *Step) (Wanted, error) {
+			return Wanted{Values: s.Args.only("comment", "enable"), Act: s.early}, nil
+		},
+		observe: observeUFW,
+		saves:   func(*Step, loginFacts) []item { return ufwItems() },
+		grants:  func(args Values) bool { return args.Text("action") == "allow" || args.Text("action") == "limit" },
+		change:  changeUFW,
 		remove: func(s *Step, _ string) change {
-			rule := ufwRuleOf(s.Args)
-			return change{script: deleteUFWRule, args: slices.Concat([]string{"--force"}, rule.prefix(), []string{"delete"}, rule.words())}
+			return change{script: deleteUFWRule, args: ufwRuleOf(s.Args).deletion()}
 		},
 	}
 }
@@ -265,6 +269,11 @@ func (r ufwRule) prefix() []string {
 	return nil
 }
 
+// deletion returns the arguments of ufw that delete the rule.
+func (r ufwRule) deletion() []string {
+	return slices.Concat([]string{"--force"}, r.prefix(), []string{"delete"}, r.words())
+}
+
 func (r ufwRule) String() string { return strings.Join(append(r.prefix(), r.words()...), " ") }
 
 // Reading
@@ -381,13 +390,15 @@ func (h ufwHost) reading(s *Step) Reading {
 // Writing
 
 var (
-	sshAllowed    = loadScript("ufw/reachable.sh")
-	ufwScript     = sshAllowed + loadScript("ufw/change.sh")
-	deleteUFWRule = sshAllowed + loadScript("ufw/remove.sh")
+	ufwScript     = loadScript("ufw/change.sh")
+	deleteUFWRule = loadScript("ufw/remove.sh")
 )
 
 func changeUFW(s *Step, plan Plan) change {
-	args := []string{""}
+	args, script := []string{""}, ufwScript
+	if s.early { // the first matching rule counts, so it has to move behind the rules of earlier steps
+		plan.Action, script = Create, "ufw "+quoteAll(ufwRuleOf(s.Args).deletion())+" >/dev/null || exit\n"+script
+	}
 	if s.Args.Has("enable") {
 		args[0] = map[bool]string{true: "on", false: "off"}[s.Args.Flag("enable")]
 	}
@@ -402,5 +413,5 @@ func changeUFW(s *Step, plan Plan) change {
 			args = append(args, "comment", s.Args.Text("comment"))
 		}
 	}
-	return change{script: ufwScript, args: args}
+	return change{script: script, args: args}
 }

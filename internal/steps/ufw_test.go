@@ -128,19 +128,8 @@ func TestSlowUFWRuleIsChangedForEver(t *testing.T) {
 	shapes := ufwShapes()
 	all("while it is off", shapes)
 
-	// The firewall stays off if it would block SSH.
-	web := newStep(t, "ufw_rule", Values{"action": "allow", "port": "80/tcp", "enable": true})
-	fails(t, b.Host, web, "port 22")
-	b.shell("ufw allow from any port 22 >/dev/null; ufw deny 22 >/dev/null; ufw allow 22/udp >/dev/null; ufw allow out 22 >/dev/null")
-	fails(t, b.Host, web, "port 22")
-	b.shell("ufw delete deny 22 >/dev/null; ufw status | grep -qx 'Status: inactive'")
 	twice(t, b.Host, newStep(t, "ufw_rule", Values{"action": "limit", "port": "20:22/tcp", "enable": true}))
-	last := newStep(t, "ufw_rule", Values{"action": "limit", "port": "20:22/tcp", "on_remove": DeleteTarget})
-	if err := b.Remove(t.Context(), last); err == nil || !strings.Contains(err.Error(), "port 22") {
-		t.Errorf("removing the rule for SSH: %v", err)
-	}
 	b.shell("ufw status | grep -qx 'Status: active'; nft list ruleset | grep -q ufw-user-input || iptables -nL ufw-user-input >/dev/null")
-	b.shell("ufw delete allow from any port 22 >/dev/null; ufw delete allow 22/udp >/dev/null; ufw delete allow out 22 >/dev/null; ufw delete allow 80/tcp >/dev/null")
 	maps.DeleteFunc(shapes, func(name string, _ Values) bool {
 		return !slices.Contains([]string{"port", "outbound on", "IPv6", "log", "routed", "every field"}, name)
 	})

@@ -57,6 +57,7 @@ func userType() *Type {
 		},
 		observe:       each(readUser, nil, parseUser),
 		dashIfMissing: true,
+		saves:         savesUser,
 		change:        changeUser,
 		note: func(s *Step) change {
 			if !s.Args.Has("password_wo") {

@@ -12,7 +12,7 @@ import (
 
 func waitForType() *Type {
 	return &Type{
-		Name: "wait_for", Acts: true,
+		Name: "wait_for", onlyWaits: true, Acts: true,
 		Doc: "Waits until a port is open, a path exists or is gone, a URL answers, or a check succeeds. It changes nothing.",
 		Attributes: []Attribute{
 			{Name: "port", Type: Int, Doc: "A TCP port. The step waits until a program on the host listens on it, over IPv4 or IPv6."},

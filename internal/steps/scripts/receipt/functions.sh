@@ -11,6 +11,8 @@ writable() { { [ -d "${1%/*}" ] || mkdir -p "${1%/*}" 2>/dev/null; } && [ -w "${
 # receipt records the change, right before it becomes visible. If the disk is full, it ends the script. It does nothing for
 # a step without a revision, or if the login cannot write there. It also deletes a backup that the step no longer needs.
 receipt() {
+	[ -z "$trial" ] || [ -e "$state_dir/guard/$trial.armed" ] || [ -e "$state_dir/guard/$trial.confirmed" ] ||
+		fail "the change was not made, because the host has rolled back in the meantime"
 	[ -n "$receipt" ] && [ -n "$revision" ] && writable "$receipt" || return 0
 	[ "$1" = unchanged ] || untouched=
 	printf '%s\n' "$revision $text_file" "$untouched" "$author" >"$receipt.new" && mv -f "$receipt.new" "$receipt" ||

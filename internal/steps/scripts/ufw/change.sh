@@ -8,11 +8,6 @@ if [ $# -gt 0 ]; then
 	said=$(ufw "$@" 2>&1 </dev/null) || fail "ufw refused the rule: $(printf '%s\n' "$said" | grep -m 1 . )"
 fi
 case $state in
-on)
-	file=/etc/ufw/user.rules
-	[ -e "$file" ] || file=/lib/ufw/user.rules
-	reachable <"$file" || fail "the firewall stays off: no rule allows port $port, which SSH uses"
-	said=$(ufw --force enable 2>&1 </dev/null) || fail "turning the firewall on failed: $said"
-	;;
+on) said=$(ufw --force enable 2>&1 </dev/null) || fail "turning the firewall on failed: $said" ;;
 off) said=$(ufw disable 2>&1 </dev/null) || fail "turning the firewall off failed: $said" ;;
 esac

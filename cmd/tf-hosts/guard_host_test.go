@@ -1,0 +1,366 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// guardRig is a deployer with one circuit for the host web1.
+type guardRig struct {
+	*circuitRig
+	// login are the lines of the ssh block besides the key.
+	login string
+}
+
+const (
+	asDeploy = "user = \"deploy\"\nbecome = true\n"
+	// shortTrial is for tests that wait for the deadline.
+	shortTrial = "confirm_after = \"20s\"\n"
+	otherKey   = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
+)
+
+func newGuardRig(t *testing.T, packages ...string) *guardRig {
+	t.Helper()
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
+		Name: "web1", NetAdmin: true, Packages: packages, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
+	}}})
+	r := &guardRig{&circuitRig{rig: newRig(t, fleet), hosts: map[string]*fleettest.Host{"web1": fleet.Hosts[0]}}, asDeploy}
+	r.knowHosts()
+	r.more = map[string]any{"circuits": []string{"circuits"}}
+	return r
+}
+
+// steps writes the circuit. A step is "NAME MODULE argument; argument", and can end with " => ACTION UNIT" for a handler.
+func (r *guardRig) steps(steps ...string) {
+	r.t.Helper()
+	text := "circuit \"c\" {\nhosts = { web1 = \"{web1}\" }\nssh {\nprivate_key_file = \"{key}\"\n" + r.login + "}\n"
+	for _, step := range steps {
+		step, handler, _ := strings.Cut(step, " => ")
+		words, notify := strings.SplitN(step, " ", 3), ""
+		if action, unit, ok := strings.Cut(handler, " "); ok {
+			notify = fmt.Sprintf("notify = [\"load_%s\"]\n", words[0])
+			text += fmt.Sprintf("handler \"load_%s\" {\nservice {\nname = %q\naction = %q\nsettle = \"1s\"\n}\n}\n", words[0], unit, action)
+		}
+		text += fmt.Sprintf("step %q {\n%s {\n%s\n}\n%s}\n", words[0], words[1], strings.ReplaceAll(words[2], "; ", "\n"), notify)
+	}
+	own, err := os.ReadFile(r.fleet.KeyFile() + ".pub")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.circuit("c.circuit.hcl", strings.NewReplacer("{own}", strings.TrimSpace(string(own)), "{gateway}", r.fleet.Gateway()).Replace(text+"}\n"))
+}
+
+// logsIn reports whether OpenSSH can log in as deploy, and become root.
+func (r *guardRig) logsIn() bool {
+	out, _ := exec.CommandContext(r.t.Context(), "ssh", "-F", "none", "-i", r.fleet.KeyFile(), "-o", "BatchMode=yes", "-o", "ConnectTimeout=5",
+		"-o", "UserKnownHostsFile="+filepath.Join(r.dir, ".ssh", "known_hosts"), "deploy@"+r.hosts["web1"].Addr(), "sudo -n id -u").Output()
+	return string(out) == "0\n"
+}
+
+// wantLogin waits until no trial is left on the host, and requires the login to work.
+func (r *guardRig) wantLogin() {
+	r.t.Helper()
+	eventually(r.t, 3*time.Minute, "the end of the trial", func() bool {
+		return r.on("web1", `left() { ls /var/lib/tf-hosts/guard /home/deploy/.local/state/tf-hosts/guard /etc/systemd/system 2>&1 | grep -E 'armed|undoing|tf-hosts-guard'; }
+if left; then sleep 1; fi`) == ""
+	})
+	eventually(r.t, time.Minute, "the old login", r.logsIn)
+}
+
+// wantVerdict requires that an apply fails with a verdict.
+func (r *guardRig) wantVerdict(want tfhosts.Status) {
+	r.t.Helper()
+	res := r.tfHosts("apply", "--json")
+	if got := gjson.Get(res.stderr, `..#(kind=="verdict").verdict.status`).Str; res.code == 0 || got != string(want) {
+		r.t.Fatalf("exit %d with the verdict %q, want %s\n%s", res.code, got, want, res.stderr)
+	}
+}
+
+func (r *guardRig) wantChanges() {
+	r.t.Helper()
+	r.want(tfhosts.ExitChanges, "plan", "--", "-detailed-exitcode")
+}
+
+// killAt kills an apply right before an operation.
+func (r *guardRig) killAt(op string) {
+	r.t.Helper()
+	reached, killed := make(chan struct{}), make(chan struct{})
+	defer close(killed)
+	reach := sync.OnceFunc(func() { close(reached) })
+	cmd, _, stderr := r.asking(func(at string) {
+		if at == op {
+			reach()
+			<-killed
+		}
+	}).command("apply")
+	if err := cmd.Start(); err != nil {
+		r.t.Fatal(err)
+	}
+	ended := make(chan error)
+	go func() { ended <- cmd.Wait() }()
+	select {
+	case <-reached:
+		if err := cmd.Process.Kill(); err != nil {
+			r.t.Error(err)
+		}
+		<-ended
+	case err := <-ended:
+		r.t.Fatalf("the apply ended before %s: %v\n%s", op, err, stderr)
+	}
+}
+
+const (
+	motd        = `motd file path = "/etc/motd"; content = "hello\n"`
+	dropIn      = `sshd file path = "/etc/ssh/sshd_config.d/00-test.conf"; content = `
+	badDropIn   = dropIn + `"AllowUsers ops\n"`
+	goodDropIn  = dropIn + `"AllowUsers deploy root\n"`
+	allowSSH    = `ssh ufw action = "allow"; port = "22/tcp"; enable = true`
+	rebootsHost = `reboot reboot timeout = "5m"`
+)
+
+// lockout is a way to lock yourself out.
+type lockout struct {
+	packages, prepare, login string
+	// before is applied first, and steps then take its place.
+	before, steps []string
+}
+
+func lockouts() map[string]lockout {
+	const sudoByGroup = "rm /etc/sudoers.d/*; echo '%sudo ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/group; usermod -aG sudo deploy"
+	const network = `[Match]\nName=eth0\n[Network]\nAddress=`
+	exclusiveKey := `key authorized_key user = "deploy"; exclusive = true; key = "` + otherKey + `"`
+	return map[string]lockout{
+		"AllowUsers":          {steps: []string{badDropIn + `; validate = "sshd -t -f %s" => reload ssh`}},
+		"typo and restart":    {steps: []string{dropIn + `"Prot 22\n" => restart ssh`}},
+		"typo without reload": {steps: []string{dropIn + `"Prot 22\n"`}},
+		"reload by a command": {steps: []string{badDropIn, `load command command = "systemctl reload ssh"`}},
+		"loaded by a reboot":  {steps: []string{badDropIn, rebootsHost}},
+		"loaded a run later":  {before: []string{badDropIn}, steps: []string{badDropIn + " => reload ssh"}},
+		"another port":        {steps: []string{`port line path = "/etc/ssh/sshd_config"; regexp = "^#?Port "; line = "Port 2200"; reload = "systemctl restart ssh"`}},
+		"reload fails":        {steps: []string{motd + `; confirm_after = "60s"; reload = "! grep hello /etc/motd"`}},
+		"sshd masked":         {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
+		"sshd stopped":        {steps: []string{`off service_action name = "ssh"; action = "stop"`}},
+		"unit of sshd":        {steps: []string{`unit file path = "/etc/systemd/system/ssh.service.d/a.conf"; content = "[Service]\nExecStartPre=false\n" => restart ssh`}},
+
+		"sudoers":        {steps: []string{`sudo file path = "/etc/sudoers"; content = "root ALL=(ALL) ALL\n"; mode = "0440"`}},
+		"group for sudo": {prepare: sudoByGroup, steps: []string{`user user name = "deploy"; groups = ["adm"]`}},
+		"shell":          {steps: []string{`user user name = "deploy"; shell = "/usr/sbin/nologin"`}},
+		"PAM":            {steps: []string{`pam line path = "/etc/pam.d/sshd"; line = "account required pam_deny.so"; insert_before = "BOF"`}},
+		"mode of home":   {steps: []string{`home directory path = "/home/deploy"; mode = "0777"`}},
+
+		"exclusive key":      {steps: []string{exclusiveKey}},
+		"login without root": {login: "user = \"deploy\"\n", steps: []string{exclusiveKey}},
+		"own key removed":    {before: []string{motd, `key authorized_key user = "deploy"; key = "{own}"`}, steps: []string{motd}},
+		"linked keys": {
+			prepare: "install -m 644 /home/deploy/.ssh/authorized_keys /srv/keys; ln -sf /srv/keys /home/deploy/.ssh/authorized_keys",
+			steps:   []string{`keys file path = "/srv/keys"; content = "` + otherKey + `\n"`},
+		},
+
+		"ufw for others":       {packages: "ufw", steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
+		"ufw denies us":        {packages: "ufw", before: []string{allowSSH}, steps: []string{allowSSH, `us ufw action = "deny"; from = "10.0.0.0/8"; prepend = true`}},
+		"ufw narrowed too far": {packages: "ufw", before: []string{allowSSH}, steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
+		"firewalld":            {packages: "firewalld", prepare: "systemctl start firewalld", steps: []string{`us firewalld rich_rule = "rule family=\"ipv4\" source address=\"{gateway}\" reject"`}},
+		"nftables drops all": {packages: "nftables", steps: []string{
+			`nft file path = "/etc/nftables.conf"; content = "table inet a {\nchain b {\ntype filter hook input priority 0\npolicy drop\n}\n}\n" => restart nftables`,
+		}},
+		"address": {
+			prepare: `printf "` + network + `$(ip -4 -o a show eth0 | awk '{ print $4 }')\n" >/etc/systemd/network/a.network; systemctl restart systemd-networkd`,
+			steps:   []string{`net file path = "/etc/systemd/network/a.network"; content = "` + network + `192.0.2.7/24\n" => restart systemd-networkd`},
+		},
+		"file of our own": {
+			prepare: `echo 'rm -f /etc/nologin' >/srv/gate; printf '[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=sh /srv/gate\n' >/etc/systemd/system/gate.service; systemctl start gate`,
+			steps:   []string{`gate file path = "/srv/gate"; content = "echo closed >/etc/nologin"; confirm_after = "20s" => restart gate`},
+		},
+	}
+}
+
+// arrange returns a rig whose next apply locks it out.
+func (l lockout) arrange(t *testing.T) *guardRig {
+	t.Helper()
+	r := newGuardRig(t, strings.Fields(l.packages)...)
+	r.on("web1", l.prepare)
+	if l.before != nil {
+		r.steps(l.before...)
+		r.want(0, "apply")
+	}
+	r.login = cmp.Or(l.login, asDeploy) + shortTrial
+	r.steps(l.steps...)
+	return r
+}
+
+func TestSlowLockoutsRollBack(t *testing.T) {
+	t.Parallel()
+	for name, l := range lockouts() {
+		t.Run(name, func(t *testing.T) {
+			r := l.arrange(t)
+			r.wantVerdict(tfhosts.RolledBack)
+			r.wantLogin()
+			r.wantChanges()
+		})
+	}
+}
+
+func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct{ lockout, op, then string }{
+		{"AllowUsers", "guard.confirm", "power cut"},
+		{"ufw for others", "guard.confirm", ""},
+		{"exclusive key", "guard.undo", "mount"},
+		{"sudoers", "guard.confirm", "full disk"},
+		{"own key removed", "guard.confirm", ""},
+		{"login without root", "guard.confirm", ""},
+	} {
+		t.Run(c.lockout+" "+c.then, func(t *testing.T) {
+			r := lockouts()[c.lockout].arrange(t)
+			if c.then == "full disk" {
+				r.on("web1", "mkdir -p /var/lib/tf-hosts; mount -t tmpfs -o size=1m,mode=700 none /var/lib/tf-hosts")
+			}
+			r.killAt(c.op)
+			if r.logsIn() && r.on("web1", "find /var/lib/tf-hosts /home -name '*.armed' 2>/dev/null || :") != "" {
+				t.Fatal("the steps have not locked us out")
+			}
+			switch h := r.hosts["web1"]; c.then {
+			case "power cut":
+				if err := cmp.Or(h.Crash(t.Context()), h.Start(t.Context())); err != nil {
+					t.Fatal(err)
+				}
+			case "mount":
+				r.on("web1", "mount -t tmpfs none /var/lib/tf-hosts")
+			case "full disk":
+				r.on("web1", "cat /dev/zero >/var/lib/tf-hosts/filler || :")
+			}
+			r.wantLogin()
+			r.wantChanges()
+		})
+	}
+}
+
+// If the next apply left the trial of a killed run alone, it would succeed, and the host would roll back afterwards.
+func TestSlowApplyContinuesAKilledTrial(t *testing.T) {
+	r := newGuardRig(t)
+	r.login += "confirm_after = \"10m\"\n"
+	for _, op := range []string{"guard.begin", "guard.save", "file.update", "service_action.reload", "guard.confirm"} {
+		r.steps(dropIn + `"# ` + op + `\n" => reload ssh`)
+		r.killAt(op)
+		r.want(0, "apply")
+		r.wantLogin()
+		r.converged()
+	}
+	// The killed run has written the file, and the next one only runs the handler.
+	r.steps(badDropIn + " => reload ssh")
+	r.killAt("service_action.reload")
+	r.wantVerdict(tfhosts.RolledBack)
+	r.wantLogin()
+}
+
+func TestGuardCostsOneLogin(t *testing.T) {
+	r := newGuardRig(t)
+	r.steps(motd, goodDropIn+" => reload ssh")
+	for _, want := range []int{2, 1} {
+		before := r.sshCount(r.hosts["web1"]).Accepted
+		r.want(0, "apply")
+		if got := r.sshCount(r.hosts["web1"]).Accepted - before; got != want {
+			t.Errorf("%d logins, want %d", got, want)
+		}
+	}
+	r.steps(motd, badDropIn+" => reload ssh")
+	r.wantVerdict(tfhosts.RolledBack)
+	r.wantLogin()
+	r.on("web1", "grep deploy /etc/ssh/sshd_config.d/00-test.conf && ! grep -r AllowUsers /var/lib/tf-hosts")
+}
+
+func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
+	t.Parallel()
+	t.Run("long step and reboot", func(t *testing.T) {
+		r := newGuardRig(t)
+		r.login += "confirm_after = \"30s\"\n"
+		r.steps(goodDropIn+" => reload ssh", `long command command = "sleep 40"`, rebootsHost)
+		r.want(0, "apply")
+		r.wantLogin()
+		r.converged()
+	})
+	t.Run("another host is slow and fails", func(t *testing.T) {
+		t.Parallel()
+		r := &guardRig{newCircuitRig(t, "web1", "web2"), asDeploy + "confirm_after = \"30s\"\n"}
+		r.steps(goodDropIn + " => reload ssh")
+		r.circuit("slow.circuit.hcl", "circuit \"slow\" {\nhosts = { web2 = \"{web2}\" }\nssh {\nprivate_key_file = \"{key}\"\n"+asDeploy+
+			"}\nstep \"slow\" {\ncommand { command = \"sleep 45 && false\" }\n}\n}\n")
+		r.want(tfhosts.ExitFailed, "apply")
+		r.wantLogin()
+		r.on("web1", "grep deploy /etc/ssh/sshd_config.d/00-test.conf")
+	})
+	t.Run("narrowed rule for SSH", func(t *testing.T) {
+		r := newGuardRig(t, "ufw")
+		r.steps(allowSSH)
+		r.want(0, "apply")
+		r.steps(`bad ufw action = "deny"; from = "10.1.2.3"`, allowSSH+`; from = "10.0.0.0/8"`)
+		r.want(0, "apply")
+		r.wantLogin()
+		r.converged()
+		if got := r.on("web1", "awk '/tuple/ { print $4, $9 }' /etc/ufw/user.rules /etc/ufw/user6.rules"); got != "deny 10.1.2.3\nallow 10.0.0.0/8\n" {
+			t.Errorf("the rules are\n%s", got)
+		}
+	})
+	// This is the way of docs/how-to/ssh-port.md.
+	t.Run("new port and user", func(t *testing.T) {
+		r := newGuardRig(t)
+		r.login = "user = \"root\"\n"
+		r.steps(`key authorized_key user = "root"; key = "{own}"`, dropIn+`"Port 22\nPort 2222\n" => reload ssh`)
+		r.want(0, "apply")
+		r.login = asDeploy + "port = 2222\n"
+		r.steps(dropIn + `"Port 2222\nPermitRootLogin no\n" => reload ssh`)
+		r.want(0, "apply")
+		r.converged()
+		r.on("web1", "! ss -ltn | grep ':22 ' && ! grep ssh- /root/.ssh/authorized_keys")
+	})
+}
+
+func TestSlowWhatTheGuardCannotUndo(t *testing.T) {
+	r := newGuardRig(t)
+	r.on("web1", "echo PerSourcePenalties no >/etc/ssh/sshd_config.d/01.conf; systemctl reload ssh")
+	const breaks = `breaks command command = "mv /etc/sudoers /etc/sudoers.gone"`
+	r.steps(breaks)
+	r.wantVerdict(tfhosts.AuthFailed)
+	r.on("web1", "mv /etc/sudoers.gone /etc/sudoers")
+
+	r.login += "confirm_after = \"10s\"\n"
+	r.steps(goodDropIn, `breaks command command = "mv /home/deploy/.ssh /home/deploy/gone"`)
+	r.wantVerdict(tfhosts.RollbackFailed)
+	r.on("web1", "mv /home/deploy/gone /home/deploy/.ssh")
+
+	// Without room for the copies, nothing is changed.
+	r.on("web1", "mount -t tmpfs -o size=8k none /var/lib/tf-hosts/guard")
+	r.steps(badDropIn + " => reload ssh")
+	r.want(tfhosts.ExitFailed, "apply")
+	r.on("web1", "! test -e /etc/ssh/sshd_config.d/00-test.conf")
+
+	r.login += "guard = false\n"
+	r.steps(badDropIn + " => reload ssh")
+	if res := r.want(0, "apply", "--json"); gjson.Get(res.stderr, `..#(op=="guard").kind`).Str != tfhosts.EventWarning || r.logsIn() {
+		t.Errorf("with guard = false, want a warning and a lockout\n%s", res.stderr)
+	}
+}
+
+func TestPassRollsBack(t *testing.T) {
+	r := newGuardRig(t)
+	r.steps(motd, badDropIn+" => reload ssh")
+	res := r.want(tfhosts.ExitFailed, "pass", "circuits", "--json", "--host", "ssh://deploy@"+r.hosts["web1"].Addr(),
+		"--key-file", r.fleet.KeyFile(), "--host-key", r.hosts["web1"].HostKey())
+	if got := gjson.Get(res.stdout, "outcome").Str; got != string(tfhosts.RolledBack) {
+		t.Errorf("the outcome is %q\n%s", got, res.stderr)
+	}
+	r.wantLogin()
+}

@@ -1,0 +1,130 @@
+package provider
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// NewStep is a step that a plan creates.
+type NewStep struct {
+	// Type is the resource type, and Attributes are as in the JSON of the plan.
+	Type       string
+	Attributes map[string]any
+	// Unknown is not nil or false for the attributes that are only known after the apply.
+	Unknown map[string]any
+	// Replaces is the id of the step that it replaces, or "".
+	Replaces string
+}
+
+// SetPlan describes the plan that is applied next. Call Confirm after each apply from then on. Without SetPlan, as under
+// plain OpenTofu, nothing marks the end of an apply, so each step confirms its own trial.
+//
+// takenOver has the removed steps that other steps of the plan manage from now on, each as its resource type, a space and
+// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
+// new step from writing it again.
+func (h *Hosts) SetPlan(takenOver map[string]bool, created []NewStep) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.takenOver, h.created = takenOver, created
+	h.confirms.Store(true)
+}
+
+// Confirm logs in again on each host that an apply has changed; see steps.Guard. complete is set if the apply has
+// succeeded. It returns a verdict for each host that has rolled back or refuses the login.
+func (h *Hosts) Confirm(ctx context.Context, complete bool) []tfhosts.Verdict {
+	h.mu.Lock()
+	guards := slices.Collect(maps.Values(h.guards))
+	h.mu.Unlock()
+	verdicts := make([]tfhosts.Verdict, len(guards))
+	tfhosts.Each(len(guards), len(guards), func(i int) { // all at once, because they wait for their deadlines
+		if lockout := guards[i].Confirm(ctx, complete); lockout != nil {
+			verdicts[i] = lockout.Verdict
+		}
+	})
+	return slices.DeleteFunc(verdicts, func(v tfhosts.Verdict) bool { return v.Status == "" })
+}
+
+// guard adds the guard to the configuration of a host. The caller holds h.mu.
+func (h *Hosts) guard(cfg *steps.Config, l login) {
+	if cfg.Events = h.cfg.Events; cfg.Events == nil {
+		cfg.Events = h.keepWarning
+	}
+	if l.values["guard"] == false {
+		cfg.Unguarded = "the ssh block has guard = false"
+		return
+	}
+	key := l.address() + login{}.with(l, "jump_hosts", "proxy_command", "ssh_config_file").key() + l.actsAs()
+	if h.guards[key] == nil {
+		h.guards[key] = steps.NewGuard()
+	}
+	cfg.Guard, cfg.LogIn = h.guards[key], func() *steps.Host { return h.nextLogin(l) }
+	cfg.ConfirmAfter, _ = time.ParseDuration(l.values.Text("confirm_after")) // 0 if it is not set
+}
+
+// actsAs returns the user whose scripts a login runs, or "" for root and for a user that the ssh block does not name.
+func (l login) actsAs() string {
+	if user := l.values.Text("user"); !l.become() && user != "root" {
+		return user
+	}
+	return ""
+}
+
+// nextLogin returns a Host that logs in as the next run will. A removal may use a stored user or port that it removes.
+func (h *Hosts) nextLogin(l login) *steps.Host {
+	if named := h.configured.loginsOf(l); len(named) > 0 {
+		if best := closest(named, l); best.actsAs() == l.actsAs() && (samePort(best, l) || h.mayBeSame(best, l)) {
+			l = best
+		}
+	}
+	h.mu.Lock()
+	pool, target := h.reach(l)
+	h.mu.Unlock()
+	target.RetryRefused = true
+	return steps.NewHost(steps.Config{
+		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault,
+		Dial: func(ctx context.Context) (*remote.Conn, error) { return pool.Dial(ctx, target) },
+	})
+}
+
+// successors returns the arguments of the step that replaces a removed one, or else of all new steps of its type on its
+// host.
+func (h *Hosts) successors(removed instance, id string) (all []steps.Values) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	kind := removed.step.Type
+	for _, s := range h.created {
+		isUnknown := func(a steps.Attribute) bool { return !a.Computed && s.Unknown[a.Name] == true }
+		if s.Type != steps.ResourcePrefix+kind.Name || s.Attributes[attrSkipped] != false ||
+			jsonLogin(s.Attributes[attrSSH]).address() != removed.login.address() || slices.ContainsFunc(kind.Attributes, isUnknown) {
+			continue
+		}
+		if all = append(all, jsonValues(s.Attributes, kind)); s.Replaces == id {
+			return all[len(all)-1:]
+		}
+	}
+	return all
+}
+
+// keepWarning keeps a warning for takeWarnings, because a plugin cannot print.
+func (h *Hosts) keepWarning(e tfhosts.Event) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if e.Kind == tfhosts.EventWarning {
+		summary, detail, _ := strings.Cut(e.Message, "; ")
+		h.warnings.warn(summary, detail)
+	}
+}
+
+func (h *Hosts) takeWarnings() (diags diagnostics) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	diags, h.warnings = h.warnings, nil
+	return diags
+}

@@ -1,0 +1,220 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// Confirm ends an apply. It logs in again with each login that has changed the machine, and confirms the trial. If a
+// login fails, it rolls back and waits until the login works again. complete is set if all steps and handlers have run.
+//
+// It returns nil if the changes stay and the logins work. A trial is ended even if ctx is cancelled.
+func (g *Guard) Confirm(ctx context.Context, complete bool) *LockoutError {
+	started := time.Now()
+	_ = g.busy.take(context.WithoutCancel(ctx)) // only fails if the context is cancelled
+	defer g.busy.release()
+	known := g.state()
+	if known.trial != "" {
+		ctx = context.WithoutCancel(ctx)
+	}
+	for id, h := range known.unreported {
+		_, _ = h.runGuard(ctx, "undo", id) // marks it as reported; if that fails, the next run warns again
+	}
+	// If this run has changed nothing, the trial belongs to another run, whose handlers may still be due.
+	g.confirm(ctx, complete && known.facts != nil, nil)
+	lockout := g.state().lockout
+	g.update(func() { g.guardState = guardState{} })
+	if lockout != nil {
+		lockout.Code, lockout.Started, lockout.Ended = lockout.ExitCode(), started, time.Now()
+	}
+	return lockout
+}
+
+// confirm ends the trial, and sets g.lockout unless it was confirmed. If the first login fails, repair can make a change
+// that lets the next one succeed; it can be nil. The caller holds g.busy.
+func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error) {
+	g.pause()
+	var hosts []*Host
+	if g.update(func() { hosts, g.unproven = g.unproven, nil }); len(hosts) == 0 || g.state().lockout != nil {
+		return
+	}
+	last, limit := hosts[len(hosts)-1], g.limitFor(hosts[0])
+	var r report
+	attempt := func() (err error) {
+		for _, h := range hosts[:len(hosts)-1] {
+			if _, err := g.logIn(ctx, h, "renew", wholeSeconds(limit)); err != nil {
+				return err
+			}
+		}
+		r, err = g.logIn(ctx, last, "confirm", flag(complete, "complete"))
+		return err
+	}
+	end := time.Now().Add(limit)
+	err := attempt()
+	if err != nil && repair != nil {
+		failed := repair()
+		if g.pause(); failed == nil {
+			end, err = time.Now().Add(limit), attempt()
+		} else if !errors.Is(failed, errNoSuccessor) {
+			last.warn("applying a step ahead of its turn: " + failed.Error())
+		}
+	}
+	if err != nil && !isRefusal(err) && ctx.Err() == nil {
+		last.cfg.Events.Notice(fmt.Sprintf("%s does not answer a new login; retrying for up to %s", last.cfg.Name, limit))
+		err = retry(ctx, end, err, isRefusal, attempt)
+	}
+	switch {
+	case err != nil && ctx.Err() == nil:
+		g.rollBack(ctx, hosts, err)
+	case complete && r["unloaded"] != nil:
+		last.warn("sshd has not loaded " + strings.Join(slices.Compact(r["unloaded"]), ", ") + " yet, so no login has tested it; notify a handler that reloads sshd")
+	}
+}
+
+// rollbackLimit is how long a host may take to roll back, and to lift the penalties for refused logins.
+const rollbackLimit = 2 * time.Minute
+
+// rollBack undoes the trial because of an error, waits until the logins work again, and sets g.lockout.
+func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
+	g.pause()
+	h, limit := hosts[0], g.limitFor(hosts[0])
+	if g.state().trial == "" && g.state().lockout == nil {
+		g.update(func() { g.lockout = lockedOut(h, reason) })
+		return
+	}
+	h.cfg.Events.Notice(fmt.Sprintf("%s is rolling back: %s", h.cfg.Name, reasonOf(reason)))
+	g.update(func() { g.refusal = reason })
+	end := time.Now().Add(limit + rollbackLimit)
+	if h.isConnected() { // the old connection often survives, so the host need not wait for its deadline
+		if _, err := g.ask(ctx, h, "undo"); err == nil {
+			end = time.Now().Add(min(3*limit, rollbackLimit))
+		}
+	}
+	attempt := func() error {
+		for _, h := range hosts {
+			if _, err := g.logIn(ctx, h, "undo"); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	// If this succeeds without a lockout, only the answer to the confirmation was lost.
+	if err := retry(ctx, end, attempt(), func(error) bool { return false }, attempt); err != nil {
+		g.update(func() { g.trial, g.lockout = "", stillLockedOut(h, g.lockout, err) })
+	}
+}
+
+// logIn runs a verb of the guard over a new connection.
+func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string) (report, error) {
+	fresh := h.cfg.LogIn()
+	r, err := g.ask(ctx, fresh, verb, args...)
+	_ = fresh.Close() // the host has answered, or err is the reason
+	if ctx.Err() == nil && verb != "undo" {
+		g.update(func() { g.refusal = err })
+	}
+	return r, err
+}
+
+// isRefusal reports whether a host has answered and refused a login, so that another attempt would fail too.
+func isRefusal(err error) bool {
+	return errors.Is(err, remote.ErrAuth) || errors.Is(err, remote.ErrBecome) || errors.Is(err, remote.ErrShell) ||
+		errors.As(err, new(*remote.HostKeyError))
+}
+
+// longestPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client.
+const longestPause = 8 * time.Second
+
+// retryPause returns how long to wait after a failed login. OpenSSH locks out clients that are refused too often.
+func retryPause(err error, usual time.Duration) time.Duration {
+	if isRefusal(err) {
+		return 2 * longestPause
+	}
+	return usual
+}
+
+// retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.
+func retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
+	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(2*wait, longestPause) {
+		if tfhosts.Sleep(ctx, min(retryPause(err, wait), time.Until(end))) != nil {
+			break
+		}
+		err = attempt()
+	}
+	return err
+}
+
+// LockoutError means that changes were rolled back, or that the login does not work after them. Node is the name of the
+// Host. The status is RolledBack only if the host has undone the whole trial, and a new login has worked since.
+type LockoutError struct{ tfhosts.Verdict }
+
+func (e *LockoutError) Error() string {
+	return strings.Join(slices.Concat([]string{e.String()}, e.Log, []string{"hint: " + e.Hint}), "\n")
+}
+
+func reasonOf(err error) string {
+	switch {
+	case err == nil:
+		return "no login confirmed the changes in time"
+	case errors.As(err, new(*ScriptError)):
+		return err.Error()
+	}
+	return "a new login failed: " + err.Error()
+}
+
+const consoleHint = "log in at the host's console, and undo what a command, a package or another step has done to the login"
+
+// rolledBack returns the verdict for the report of a trial that has ended without a confirmation.
+func rolledBack(h *Host, r report, reason error) *LockoutError {
+	v := tfhosts.Verdict{
+		Node: h.cfg.Name, Status: tfhosts.RolledBack, Sentence: reasonOf(reason), Log: r["log"],
+		Hint: "fix the steps, then apply again; to change the port, user or key of the login, add the new one and switch to it before you remove the old one",
+	}
+	if _, invalid := r["invalid"]; invalid {
+		v.Sentence, v.Hint = "sshd would not start with the new configuration", "fix the steps, then apply again"
+	} else if reason == nil || errors.As(reason, new(*ScriptError)) {
+		v.Hint = "check the steps, then apply again"
+	}
+	if slices.ContainsFunc(v.Log, func(line string) bool { return strings.Contains(line, "removal of ") }) {
+		v.Hint += `; to remove a step but keep its effect, apply it with on_remove = "forget" first`
+	}
+	switch r.one("state") {
+	case string(tfhosts.RollbackFailed):
+		v.Status, v.Hint = tfhosts.RollbackFailed, "check the host before it restarts; the old files are in "+stateDir+"/guard/"+r.one("trial")+".saved"
+	case "lost":
+		v.Status, v.Sentence = tfhosts.RollbackFailed, "the record of the trial is gone, so the host may or may not undo the changes"
+		v.Hint = "if a step removes or mounts over " + stateDir + ", apply it on its own; wait for confirm_after, then apply again"
+	}
+	return &LockoutError{v}
+}
+
+// lockedOut returns the verdict for a failed login without a trial.
+func lockedOut(h *Host, err error) *LockoutError {
+	v := tfhosts.Verdict{
+		Node: h.cfg.Name, Status: tfhosts.Unreachable, Sentence: reasonOf(err) + "; the guard has saved nothing that it could undo",
+		Hint: consoleHint + "; if you meant to end this login, turn the guard off",
+	}
+	if errors.As(err, new(*remote.HostKeyError)) {
+		v.Status = tfhosts.HostKeyChanged
+	} else if isRefusal(err) {
+		v.Status = tfhosts.AuthFailed
+	}
+	return &LockoutError{v}
+}
+
+// stillLockedOut returns the verdict for a login that fails after the deadline. seen is the rollback, if the old
+// connection has seen it.
+func stillLockedOut(h *Host, seen *LockoutError, err error) *LockoutError {
+	e := lockedOut(h, err)
+	e.Sentence, e.Hint = "the host should have rolled back by now, but "+reasonOf(err), "check the network; if it works, "+consoleHint
+	if seen != nil {
+		e.Status, e.Log, e.Sentence, e.Hint = tfhosts.RollbackFailed, seen.Log, "after the rollback, "+reasonOf(err), consoleHint
+	}
+	return e
+}

@@ -1,0 +1,44 @@
+package steps
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestWhichChangesRunOnTrial(t *testing.T) {
+	facts := loginFacts(parseReport("user ci\nhome /var/lib/ci\ngroup wheel\nkeys /var/lib/ci/.ssh/authorized_keys\nsshd /opt/sshd/*.conf\npath \n"))
+	for _, c := range []struct {
+		kind string
+		args Values
+		want string // one of the items, or "" for no trial
+	}{
+		{"file", Values{"path": "/etc/nginx/nginx.conf"}, ""},
+		{"file", Values{"path": "/etc/nginx/nginx.conf", "confirm_after": "30s"}, "[file /etc/nginx/nginx.conf]"},
+		{"file", Values{"path": "/etc/systemd/system/sshguard.service"}, ""},
+		{"file", Values{"path": "/var/lib/ci/notes"}, ""},
+		{"file", Values{"path": "/opt/sshd/a.conf"}, "[sshd]"},
+		{"link", Values{"path": "/etc/systemd/system/ssh.socket.d/port.conf"}, "[unit ssh.socket]"},
+		{"line", Values{"path": "/etc/default/ufw"}, "[ufw]"},
+		{"download", Values{"dest": "/var/lib/ci/.ssh/authorized_keys"}, "[file /var/lib/ci/.ssh/authorized_keys]"},
+		{"directory", Values{"path": "/var/lib/ci"}, "[file /var/lib/ci]"},
+		{"directory", Values{"path": "/var/lib/app"}, ""},
+		{"authorized_key", Values{"user": "ci"}, "[file /var/lib/ci/.ssh/authorized_keys follow]"},
+		{"authorized_key", Values{"user": "ada"}, ""},
+		{"user", Values{"name": "ada"}, ""},
+		{"group", Values{"name": "wheel"}, "[group wheel]"},
+		{"service", Values{"name": "wg-quick@wg0"}, "[unit wg-quick@wg0.service]"},
+		{"service", Values{"name": "nginx"}, ""},
+		{"sysctl", Values{"name": "net.ipv6.conf.all.disable_ipv6"}, "[sysctl net/ipv6/conf/all/disable_ipv6]"},
+		{"sysctl", Values{"name": "vm.swappiness"}, ""},
+		{"firewalld", Values{"service": "ssh", "zone": "public"}, "[firewalld service=ssh --zone=public]"},
+	} {
+		kind, err := Lookup(c.kind)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, _ := kind.New(c.args).items(facts); (got == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(got), c.want) {
+			t.Errorf("%s %v saves %v, want %q", c.kind, c.args, got, c.want)
+		}
+	}
+}
