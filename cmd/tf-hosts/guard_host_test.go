@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -150,10 +151,18 @@ func lockouts() map[string]lockout {
 		"loaded by a reboot":  {steps: []string{badDropIn, rebootsHost}},
 		"loaded a run later":  {before: []string{badDropIn}, steps: []string{badDropIn + " => reload ssh"}},
 		"another port":        {steps: []string{`port line path = "/etc/ssh/sshd_config"; regexp = "^#?Port "; line = "Port 2200"; reload = "systemctl restart ssh"`}},
-		"reload fails":        {steps: []string{motd + `; confirm_after = "60s"; reload = "! grep hello /etc/motd"`}},
 		"sshd masked":         {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
-		"sshd stopped":        {steps: []string{`off service_action name = "ssh"; action = "stop"`}},
-		"unit of sshd":        {steps: []string{`unit file path = "/etc/systemd/system/ssh.service.d/a.conf"; content = "[Service]\nExecStartPre=false\n" => restart ssh`}},
+		"sshd disabled":       {steps: []string{`off service name = "ssh"; enabled = false`}},
+		"socket of sshd": {
+			prepare: "systemctl disable --now ssh; systemctl enable --now ssh.socket",
+			steps: []string{
+				`port file path = "/etc/systemd/system/ssh.socket.d/a.conf"; content = "[Socket]\nListenStream=\nListenStream=2200\n"`,
+				`load command command = "systemctl daemon-reload && systemctl stop ssh && systemctl restart ssh.socket"`,
+			},
+		},
+		"no systemd":   {prepare: "rm -r /run/systemd/system", steps: []string{badDropIn, `load command command = "kill -HUP $(cat /run/sshd.pid)"`}},
+		"sshd stopped": {steps: []string{`off service_action name = "ssh"; action = "stop"`}},
+		"unit of sshd": {steps: []string{`unit file path = "/etc/systemd/system/ssh.service.d/a.conf"; content = "[Service]\nExecStartPre=false\n" => restart ssh`}},
 
 		"sudoers":        {steps: []string{`sudo file path = "/etc/sudoers"; content = "root ALL=(ALL) ALL\n"; mode = "0440"`}},
 		"group for sudo": {prepare: sudoByGroup, steps: []string{`user user name = "deploy"; groups = ["adm"]`}},
@@ -326,6 +335,42 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.converged()
 		r.on("web1", "! ss -ltn | grep ':22 ' && ! grep ssh- /root/.ssh/authorized_keys")
 	})
+}
+
+func TestSlowFailedReloadRestoresEverything(t *testing.T) {
+	t.Parallel()
+	for name, tools := range map[string]string{"coreutils": ":", "busybox": `
+for name in $(busybox --list | grep -Ev '^(busybox|dpkg.*|init|halt|poweroff|reboot|login|su|passwd)$'); do ln -s /usr/bin/busybox /usr/local/bin/$name; done
+ln -sfn busybox /usr/bin/sh`} {
+		t.Run(name, func(t *testing.T) {
+			r := newGuardRig(t, "busybox", "e2fsprogs")
+			r.on("web1", "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net")
+			r.on("web1", tools+"\ngroupadd -U deploy ops; ln -s /etc/issue /etc/security/link; echo a >/etc/security/old; chmod 2750 /etc/sudoers.d")
+			const first = `first file path = "/etc/security/it's here"; on_remove = "restore"; content = `
+			r.steps(first + `"1"`)
+			r.want(0, "apply")
+			const everything = `set -- /etc/security /etc/sudoers.d /etc/motd /etc/passwd /etc/shadow /etc/group /var/lib/tf-hosts/receipts /var/lib/tf-hosts/backup
+{ find "$@" -exec stat -c '%N %a %u %g' {} +; find "$@" /etc/sysctl.d -type f -exec sha256sum {} +; } | sort; cat /proc/sys/net/ipv4/ip_default_ttl`
+			before := r.on("web1", everything)
+			r.steps(first+`"2"; owner = "deploy"`,
+				`link file path = "/etc/security/link"; content = "a"`,
+				`gone file path = "/etc/security/old"; state = "absent"`,
+				`dir directory path = "/etc/security/new"`,
+				`in link path = "/etc/security/new/link"; target = "a"`,
+				`mode directory path = "/etc/sudoers.d"`,
+				`a line path = "/etc/security/limits.conf"; line = "# a"`,
+				`b line path = "/etc/security/limits.conf"; line = "# b"`,
+				`ttl sysctl name = "net.ipv4.ip_default_ttl"; value = "77"`,
+				`group group name = "ops"; gid = 4242`,
+				`user user name = "deploy"; groups = ["adm"]; shell = "/bin/sh"; password_hash_wo = "$6$a$b"`,
+				motd+`; reload = "echo >>/run/reloads && ! grep hello /etc/motd"`)
+			r.wantVerdict(tfhosts.RolledBack)
+			if diff := gocmp.Diff(before, r.on("web1", everything)); diff != "" {
+				t.Errorf("the host (-before +after):\n%s", diff)
+			}
+			r.on("web1", `test "$(wc -l </run/reloads)" = 2`)
+		})
+	}
 }
 
 func TestSlowWhatTheGuardCannotUndo(t *testing.T) {

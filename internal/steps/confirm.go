@@ -177,7 +177,7 @@ func rolledBack(h *Host, r report, reason error) *LockoutError {
 		Hint: "fix the steps, then apply again; to change the port, user or key of the login, add the new one and switch to it before you remove the old one",
 	}
 	if _, invalid := r["invalid"]; invalid {
-		v.Sentence, v.Hint = "sshd would not start with the new configuration", "fix the steps, then apply again"
+		v.Sentence, v.Hint = "sshd would not start at the next boot", "fix the steps, then apply again"
 	} else if reason == nil || errors.As(reason, new(*ScriptError)) {
 		v.Hint = "check the steps, then apply again"
 	}

@@ -27,7 +27,7 @@ const (
 	ExitLocked = 4
 	// ExitUnreachable: the backend cannot be reached, or answers with 429 or 5xx.
 	ExitUnreachable = 5
-	// ExitNodesFailed: some nodes failed, could not be checked, or were skipped. The
+	// ExitNodesFailed: some hosts failed, rolled back, could not be checked, or were skipped. The
 	// others are done.
 	ExitNodesFailed = 6
 	// ExitSalvage: the backend did not accept a state. It is saved in the working

@@ -33,6 +33,7 @@ item() {
 	esac
 	("${phase}_$kind" "$@") </dev/null 6>&- || {
 		failed=y
+		[ "$kind" != reload ] || set -- # a command line can contain a secret
 		printf '%s\n' "failed: $phase $kind $*" >&2
 	}
 }
@@ -120,15 +121,27 @@ start_unit() {
 		[ ! -e /run/sshd.pid ] || sshd -t || return
 		;;
 	esac
+	case $1 in *.socket) ctl stop -- "${1%.*}.service" ;; esac # systemd refuses to open the socket of a running service
 	ctl reset-failed -- "$1" 2>/dev/null
 	ctl restart -- "$1"
 }
-stamp_unit() { ! has_systemd || ctl show -p InvocationID,StateChangeTimestampMonotonic -- "$1"; }
+stamp_unit() {
+	case $1 in ssh.* | sshd.*) [ ! -e /run/sshd.pid ] || return 0 ;; esac
+	! has_systemd || ctl show -p InvocationID,StateChangeTimestampMonotonic -- "$1"
+}
 
-# The configuration of sshd, which must stay valid: a running sshd would otherwise fail at the next boot. sshd writes its
-# PID file whenever it has loaded the configuration.
-save_sshd() { ! sshd -t 2>/dev/null || : >"$slot"; }
-check_sshd() { [ ! -e "$slot" ] || sshd -t; }
+# sshd, which must still be able to start: a running one hides that until the next boot. sshd writes its PID file
+# whenever it has loaded the configuration.
+sshd_has() { has_systemd && ctl show -p "${1%=*}" ssh.service sshd.service ssh.socket sshd.socket | grep -qx "$1"; }
+save_sshd() {
+	! sshd -t 2>/dev/null || : >"$slot"
+	! sshd_has UnitFileState=enabled || : >"$slot.enabled"
+}
+check_sshd() {
+	! has_systemd || sshd_has ActiveState=active || return 0 # another server has accepted the login
+	[ ! -e "$slot.enabled" ] || sshd_has UnitFileState=enabled || fail "no unit of sshd is enabled any more"
+	[ ! -e "$slot" ] || sshd -t
+}
 stamp_sshd() { stat -c 'sshd %y' /run/sshd.pid 2>/dev/null || :; }
 start_sshd() {
 	! has_systemd && [ -e "$slot" ] || return 0
