@@ -83,7 +83,7 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 	if err != nil || changed {
 		return plan, err
 	}
-	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.applyUnchanged(ctx, plan))
+	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.applyUnchanged(ctx, plan), s.confirmSteps(ctx, false))
 }
 
 // errStale is the error of a plan that OpenTofu refused, because the state has changed. Nothing was done then.
@@ -97,11 +97,20 @@ const staleHint = "stop other runs that change this state, then run the same com
 // applyUnchanged applies a plan without changes if OpenTofu may still have something to store: a new encryption, or the
 // dependencies and lifecycle settings of the user's own resources, which decide how they are destroyed later.
 func (s *session) applyUnchanged(ctx context.Context, plan string) error {
-	state := s.state.Served()
+	state, mayEncrypt := s.state.Served(), s.tofu.MayEncrypt()
+	if state != nil && s.Verb.Name == "apply" && (mayEncrypt || len(s.Setup.Circuits) > 0) && !s.state.HasRecordedPlan(mayEncrypt) {
+		planned, err := s.readPlan(ctx, plan)
+		if err == nil {
+			err = s.state.RecordPlan(planned, mayEncrypt, true)
+		}
+		if err != nil {
+			return err
+		}
+	}
 	isOwn := func(r gjson.Result) bool {
 		return r.Raw != `["terraform_data","nixos"]` && !strings.HasPrefix(r.Get("0").Str, steps.ResourcePrefix)
 	}
-	if state == nil || !s.tofu.MayEncrypt() && !slices.ContainsFunc(gjson.GetBytes(state, "resources.#.[type,name,module]").Array(), isOwn) {
+	if state == nil || !mayEncrypt && !slices.ContainsFunc(gjson.GetBytes(state, "resources.#.[type,name,module]").Array(), isOwn) {
 		return nil
 	}
 	return s.runApply(ctx, plan)
@@ -143,10 +152,18 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	if err := s.confirm(question, planned); err != nil {
 		return applied{}, err
 	}
-	if stages := stagesOf(s.waves, planned.Nodes); len(stages) > 1 {
-		return s.applyStages(ctx, stages, planned, flags)
+	if err := s.state.RecordPlan(planned, s.tofu.MayEncrypt(), false); err != nil {
+		return applied{}, err
 	}
-	return done, s.runApply(ctx, plan)
+	if stages := stagesOf(s.waves, planned.Nodes); len(stages) > 1 {
+		done, err = s.applyStages(ctx, stages, planned, flags)
+	} else {
+		err = s.runApply(ctx, plan)
+	}
+	if err != nil {
+		return done, err
+	}
+	return done, s.state.RecordPlan(planned, s.tofu.MayEncrypt(), true)
 }
 
 var errNothingBuilds = errors.New("nothing was deployed: all builds failed")
@@ -157,9 +174,10 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	if err != nil {
 		return nil, err
 	}
-	if s.Steps != nil {
-		s.Steps.SetTakenOver(planned.TakenOver())
+	if err := s.state.CheckPlan(planned); err != nil {
+		return nil, err
 	}
+	s.announce(planned)
 	if s.Verb.Name == "apply" && s.removesServer(planned) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put the node back into the setup file; to remove the whole fleet, which first moves the state to this machine", tfhosts.Cmd("destroy")),
 			fmt.Errorf("the plan removes %q, which runs the state server", s.Setup.Self.Node))
@@ -193,7 +211,8 @@ func (s *session) runApply(ctx context.Context, plan string) error {
 		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: s.args.parallelism, JSONInto: s.jsonInto,
 	})
 	err = errors.Join(deploys.Close(), s.Fault.At("apply.done")) // waits for deploys that OpenTofu left running
-	if serr := s.state.SaveRejected(); serr != nil || failure == nil {
+	serr := s.state.SaveRejected()
+	if err = errors.Join(err, s.confirmSteps(ctx, failure == nil)); serr != nil || failure == nil {
 		return errors.Join(err, serr)
 	}
 	nothingDone := err == nil && ctx.Err() == nil && s.state.StoredCount() == writes && len(s.fleet.allVerdicts()) == verdicts

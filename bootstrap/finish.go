@@ -13,7 +13,6 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -62,6 +61,12 @@ func (s *session) reportVerdicts() error {
 		if s.fleet.built[s.fleet.nodes[name].ConfigIdentity].Err != nil { // the table of the plan explains it
 			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
 		}
+	}
+	for _, v := range s.lockouts {
+		if _, isNode := all[v.Node]; isNode {
+			v.Node += " (steps)"
+		}
+		all[v.Node] = v
 	}
 	switch {
 	case s.Verdicts != nil:
@@ -215,9 +220,6 @@ func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) e
 			f.addVerdict(v)
 		}
 		next := last.Next(f.dir.Run.RunID, v)
-		if entry, err := node.Entry(); err == nil {
-			next.Machine = state.Machine(entry)
-		}
 		next.Identity, next.Built = node.ConfigIdentity, f.built[node.ConfigIdentity].Out
 		r.Nodes[name] = next
 	}

@@ -132,7 +132,7 @@ func checkOf(l login, t *steps.Type, args steps.Values) string {
 
 // account names the host, and the user that runs the steps there. Each account has its own permissions and receipts.
 func (l login) account() string {
-	user := l.values.Text("user")
+	user := l.values.Text("user") // if it is empty, it does not have to be root
 	if l.become() {
 		user = "root"
 	}

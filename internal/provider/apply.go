@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -150,6 +149,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	if err = r.kind.CheckStored(at.step.Args); err != nil {
 		err = fmt.Errorf("%w: %w", errNoName, err)
 	} else {
+		at.step.Successors = r.hosts.successors(at, state.text(attrID))
 		err = r.hosts.withLogin(at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
@@ -172,15 +172,6 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	return state, diags
 }
 
-// SetTakenOver sets which removed steps other steps of the same plan manage from now on, each as its resource type, a space and
-// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
-// new step from writing it again.
-func (h *Hosts) SetTakenOver(removed map[string]bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.takenOver = removed
-}
-
 func (h *Hosts) isTakenOver(kind *steps.Type, id string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -197,7 +188,12 @@ type instance struct {
 // of a step that is only read.
 func (r *resource) instance(o object, args steps.Values) (instance, error) {
 	l, err := readLogin(o)
-	return instance{login: l, step: r.kind.New(args)}, err
+	step := r.kind.New(args)
+	step.ConfirmLater = r.hosts.confirms.Load()
+	if r.kind.OnlyNew {
+		step.Triggers = o["triggers"].String()
+	}
+	return instance{login: l, step: step}, err
 }
 
 // configuredInstance returns the step of a configuration. It has the stored revision.
@@ -237,19 +233,7 @@ func (r *resource) storedInstance(state object, p private) (instance, error) {
 
 // title starts a message about the instance, such as: package "nginx" on 203.0.113.10.
 func (i instance) title() string {
-	return titleOf(i.step.Type.Name, i.step.Name) + " on " + i.login.address()
-}
-
-// titleOf returns a type and what a subject names: package "nginx" for "package:nginx".
-func titleOf(kind, subject string) string {
-	prefix, name, hasName := strings.Cut(subject, ":")
-	switch isType := strings.ReplaceAll(prefix, "-", "_") == kind; {
-	case !isType:
-		name = subject
-	case !hasName: // such as a command
-		return kind
-	}
-	return fmt.Sprintf("%s %q", kind, name)
+	return i.step.Title() + " on " + i.login.address()
 }
 
 // private is what an instance stores besides its attributes. It is part of the state, so it never permits anything.

@@ -64,6 +64,7 @@ type Hosts struct {
 	warned     sync.Map    // what was printed in this walk
 	imports    sync.Map    // the revisions of instances that this process has imported, until they are read
 	skip       atomic.Bool // hosts that do not answer are left out
+	confirms   atomic.Bool // see SetPlan
 
 	mu         sync.Mutex
 	pools      map[string]*remote.Pool // by OpenSSH configuration
@@ -72,6 +73,9 @@ type Hosts struct {
 	unrecorded map[string]instance     // see Adopt
 	unread     []tfhosts.ObservedStep  // see Unread
 	takenOver  map[string]bool         // steps that are not removed from their hosts
+	created    []NewStep
+	guards     map[string]*steps.Guard // by machine and user
+	warnings   diagnostics             // see keepWarning
 
 	dials sync.WaitGroup       // of connectAhead
 	slots chan struct{}        // of connectAhead
@@ -104,7 +108,7 @@ func NewHosts(cfg HostsConfig) *Hosts {
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
 	h := &Hosts{cfg: cfg, run: newRevision(), slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
-	h.unrecorded = make(map[string]instance)
+	h.guards, h.unrecorded = make(map[string]*steps.Guard), make(map[string]instance)
 	h.configured = configured{
 		scopes: make(map[string][]string),
 		node:   cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),
@@ -189,8 +193,8 @@ func (h *Hosts) host(l login) *host {
 	}
 	made := &host{login: l}
 	pool, target := h.reach(l)
-	made.Host = steps.NewHost(steps.Config{
-		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault, Run: h.run, Events: h.cfg.Events,
+	cfg := steps.Config{
+		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault, Run: h.run,
 		Dial: func(ctx context.Context) (*remote.Conn, error) {
 			if err := os.MkdirAll(filepath.Dir(h.cfg.KnownHosts), 0o700); err != nil {
 				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)
@@ -203,7 +207,9 @@ func (h *Hosts) host(l login) *host {
 			}
 			return conn, err
 		},
-	})
+	}
+	h.guard(&cfg, l)
+	made.Host = steps.NewHost(cfg)
 	h.hosts[key] = made
 	return made
 }

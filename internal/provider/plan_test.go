@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
 )
 
@@ -78,7 +79,7 @@ func (p *planner) apply(config, planned, state object) object {
 	resp, err := p.p.ApplyResourceChange(p.t.Context(), &tfprotov6.ApplyResourceChangeRequest{
 		TypeName: p.name, Config: p.r.encode(config), PlannedState: p.r.encode(planned), PriorState: p.r.encode(state),
 	})
-	if err != nil || len(resp.Diagnostics) > 0 {
+	if err != nil || diagnostics(resp.Diagnostics).failed() {
 		p.t.Fatal(err, resp.Diagnostics)
 	}
 	values, err := p.r.decode(resp.NewState)
@@ -155,36 +156,6 @@ func TestPlans(t *testing.T) {
 			if a.WriteOnly && !planned.isNull(a.Name) {
 				t.Errorf("%s: %s is in the plan", row.what, a.Name)
 			}
-		}
-	}
-}
-
-// A refresh only runs checks of the configuration. That is worth a warning only if the step stays as it is.
-func TestPlanWarnsOfACheckThatWasNotRun(t *testing.T) {
-	p := newPlanner(t, "command")
-	args := steps.Values{"command": "make", "unless": "test -e /made"}
-	state := p.applied(p.config("web1", args))
-	for _, row := range []struct {
-		what   string
-		config steps.Values
-		known  bool
-		want   int
-	}{
-		{"a new check", steps.Values{"command": "make", "unless": "test -e /other"}, false, 0},
-		{"a check that was known too late", args, false, 1},
-		{"the same check", args, true, 0},
-	} {
-		p.r.hosts.beginWalk()
-		config := p.config("web1", row.config)
-		if row.known {
-			l, err := readLogin(config)
-			if err != nil {
-				t.Fatal(err)
-			}
-			p.r.hosts.configured.addStep(l, p.r.kind, row.config)
-		}
-		if _, _, diags := p.plan(config, state); len(diags) != row.want || diags.failed() {
-			t.Errorf("%s: %d warnings, want %d", row.what, len(diags), row.want)
 		}
 	}
 }
@@ -322,6 +293,12 @@ func TestPlanWithOnlyIf(t *testing.T) {
 		config[attrOnlyIf] = wireValue(onlyIf, steps.Bool)
 		return config
 	}
+	l, err := readLogin(with(false, "one", steps.ForgetTarget))
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Another on_remove is recorded on the host, which does not answer.
+	p.r.hosts.hosts[l.key()] = &host{login: l, Host: steps.NewHost(steps.Config{Fault: func(string) error { return remote.ErrUnreachable }})}
 	newHost := with(false, "two", steps.DeleteTarget)
 	newHost[attrSSH] = object{"host": wireValue(steps.Unknown{}, steps.String)}.value(sshType())
 	applied := p.applied(with(true, "one", steps.DeleteTarget))

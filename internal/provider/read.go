@@ -56,7 +56,7 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 	}
 	if why := cmp.Or(err, reading.Err); why != nil {
 		r.hosts.mu.Lock()
-		r.hosts.unread = append(r.hosts.unread, tfhosts.ObservedStep{Address: titleOf(r.kind.Name, at.step.Name), Host: at.login.address(), Error: why.Error()})
+		r.hosts.unread = append(r.hosts.unread, tfhosts.ObservedStep{Address: at.step.Title(), Host: at.login.address(), Error: why.Error()})
 		r.hosts.mu.Unlock()
 	}
 	switch {

@@ -12,7 +12,7 @@ func TestSlowStoredSteps(t *testing.T) {
 	fleet := newFleet(t, "web1")
 	for name, run := range map[string]func(*testing.T, *deployer, *fleettest.Host){
 		"unreadable": unreadableStep, "refused": refusedLogin, "unverified": unverifiedRemovals, "without_root": loginWithoutRoot,
-		"on_remove": forgedOnRemove, "lost": lostReceipts, "undone": undoneChange,
+		"on_remove": forgedOnRemove, "lost": lostReceipts, "undone": undoneChange, "late_check": lateCheck,
 	} {
 		t.Run(name, func(t *testing.T) { run(t, newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]) })
 	}
@@ -166,4 +166,17 @@ func undoneChange(t *testing.T, d *deployer, h *fleettest.Host) {
 	d.renew()
 	d.must(0, "apply", "saved.plan")
 	on(t, h, "grep new /srv/undone/f && grep new /srv/undone/l")
+}
+
+// lateCheck is not known during the refresh, so the plan runs it.
+func lateCheck(t *testing.T, d *deployer, h *fleettest.Host) {
+	const step = `command command = "touch /srv/late"; unless = "test -e /srv/late"`
+	d.circuit(step)
+	d.apply()
+	d.circuit(step)
+	d.plan(false)
+	on(t, h, "rm /srv/late")
+	d.circuit(step)
+	d.apply()
+	on(t, h, "test -e /srv/late")
 }

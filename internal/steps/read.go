@@ -140,6 +140,7 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	if steps[0].awaitsTurn {
 		b.takeTurn(h, steps[0])
 	}
+	b.add(section{script: readTrials}) // first, because a rollback can follow at any moment
 	queries := b.addQueries(steps)
 	limit := readLimit
 	if slices.ContainsFunc(steps, func(s *Step) bool { return s.Type.CheckArgument(s.Args) != "" }) {
@@ -149,7 +150,10 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	if err != nil {
 		return nil, err
 	}
-	readings, err := readAnswers(queries, answers, steps)
+	if h.cfg.Guard != nil {
+		h.cfg.Guard.notice(h, answers[0].out)
+	}
+	readings, err := readAnswers(queries, answers[1:], steps)
 	if errors.Is(err, ErrNoReceipt) {
 		return readings, h.readOthers(ctx, steps, readings)
 	}

@@ -68,7 +68,7 @@ func (s *Step) receiptFunctions() string {
 	variables := map[string]string{
 		"receipt": s.receiptKey(), "revision": s.Revision, "author": s.Key,
 		"scopes": strings.Join(append([]string{s.Scope()}, s.Shared...), " "), "removal": s.Args.Text("on_remove") + flag(s.Args.IsAbsent(), " absent"),
-		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(),
+		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(), "trial": s.trial,
 	}
 	return declare(variables) + receiptScript
 }
@@ -200,10 +200,12 @@ func (h *Host) removeTarget(ctx context.Context, s *Step, how string) error {
 	if err = cmp.Or(err, before.Err); err != nil {
 		return err
 	}
-	if s.Type.removeRead != nil {
-		return h.runRemoval(ctx, s, how, s.Type.removeRead(s, before))
-	}
-	return h.runRemoval(ctx, s, how, s.Type.remove(s, how))
+	return h.guarded(ctx, s, true, func() error {
+		if s.Type.removeRead != nil {
+			return h.runRemoval(ctx, s, how, s.Type.removeRead(s, before))
+		}
+		return h.runRemoval(ctx, s, how, s.Type.remove(s, how))
+	})
 }
 
 func (h *Host) runRemoval(ctx context.Context, s *Step, how string, c change) error {

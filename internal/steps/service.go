@@ -56,6 +56,7 @@ func serviceType() *Type {
 		},
 		queue:   "unit",
 		observe: observeUnits,
+		saves:   savesUnit,
 		change:  changeService,
 		remove:  removeService,
 	}

@@ -168,7 +168,7 @@ func TestHostnameAndTimezoneOnEachHost(t *testing.T) {
 		b.shell("hostname by-hand")
 		twice(t, b.Host, newStep(t, "hostname", Values{"name": was}))
 
-		b.shell("echo old >/etc/timezone; mkdir -p /usr/share/zoneinfo/T; cp /etc/hostname /usr/share/zoneinfo/T/est") // not every image has tzdata
+		b.shell("echo old >/etc/timezone; mkdir -p /usr/share/zoneinfo/T; echo TZif2 >/usr/share/zoneinfo/T/est") // not every image has tzdata
 		twice(t, b.Host, newStep(t, "timezone", Values{"name": "T/est"}))
 		if got := b.shell("readlink /etc/localtime; cat /etc/timezone; ls -A /etc | grep tf-hosts || :"); got != "/usr/share/zoneinfo/T/est\nT/est" {
 			t.Errorf("the time zone is %q", got)

@@ -60,6 +60,7 @@ func userType() *Type {
 		reviewed:      []string{"uid", "group", "groups", "home", "shell", "locked"},
 		observe:       each(readUser, nil, parseUser),
 		dashIfMissing: true,
+		saves:         savesUser,
 		change:        changeUser,
 		note: func(s *Step) change {
 			if !s.Args.Has("password_wo") {

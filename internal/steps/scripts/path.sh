@@ -41,7 +41,6 @@ walk() {
 	if [ -n "$sure" ]; then
 		at=$1 other= public=
 		cd -P "$1/" 2>/dev/null && return
-		! missing "$1" || return 1
 	fi
 	at= left=$1/ hops=0
 	while [ -n "$left" ]; do
@@ -101,8 +100,8 @@ judge() {
 		case $1 in
 		4???) ;;
 		missing)
-			! missing "$up" || return 1
-			why="$up cannot be reached by this login"
+			why=$(stat "$up" 2>&1) && return 1 # another step has just created it
+			case $why in *'No such file or directory') return 1 ;; esac
 			return 2
 			;;
 		a???) why="$up is a symbolic link, and ${other:-another program} can change it"; return 2 ;;

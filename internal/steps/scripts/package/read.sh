@@ -14,7 +14,7 @@ packages() {
 	apt)
 		echo "a $(dpkg --print-architecture)"
 		dpkg-query -W -f='p\t${Package}\t${Architecture}\t${Version}\t${db:Status-Status}\t${db:Status-Want}\n' "$@" 2>/dev/null ||
-			said=$(dpkg-query -W dpkg 2>&1) || unreadable "dpkg-query failed: $said" # the first one also fails for an unknown package
+			[ $? = 1 ] || said=$(dpkg-query -W "$@" 2>&1 >/dev/null) || unreadable "dpkg-query failed: $said" # 1 is for an unknown package
 		;;
 	dnf | zypper)
 		echo "a $(uname -m)"

@@ -3,6 +3,7 @@
 
 # load_receipt sets a variable for each line of the receipt $1. They are empty if there is none. It fails if the receipt
 # cannot be read.
+# shellcheck disable=SC2034 # no script needs all lines
 load_receipt() {
 	has_revision= has_untouched= has_author= has_scopes= has_removal=
 	! missing "$1" || return 0

@@ -10,6 +10,7 @@ entry() {
 	return 2
 }
 # entry_or_report is for scripts that read. It sets $line, or prints "-" or why the entry cannot be read, and returns 1.
+# shellcheck disable=SC2034 # not every script calls it
 entry_or_report() {
 	line=$(entry "$1" "$2") && return
 	if [ $? = 1 ]; then echo -; else unreadable "looking up $2 failed; try getent $1 on the host"; fi
