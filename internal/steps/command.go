@@ -57,7 +57,7 @@ func commandType() *Type {
 			}
 			return Wanted{Act: s.isDue()}, nil
 		},
-		queue:   "command", // one for all, because an edited command has nothing in common with its earlier version
+		queue:   "commands", // one for all, because an edited command has nothing in common with its earlier version
 		observe: each(readGuards, guardArguments, parseSatisfied),
 		apply:   applyCommand,
 	}
