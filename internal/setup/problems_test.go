@@ -37,6 +37,7 @@ func TestLoadProblems(t *testing.T) {
 			"$.nodes.a: line 3, column 1",
 			"$.nodes.a.host: line 2, column 39",
 		}},
+		"flake login":     {strings.Replace(node(""), `"c"`, `"git+https://ada:token@h/r#nixosConfigurations.a"`, 1), nil, []string{"$.nodes.a.nixos_conf"}},
 		"NUL byte":        {node(`, "config_identity": "a\u0000b"`), nil, []string{"$.nodes.a.config_identity"}},
 		"not an object":   {`[]`, nil, []string{"$"}},
 		"nothing in it":   {`{}`, nil, []string{"$.nodes", "$.version"}},

@@ -13,6 +13,9 @@ import (
 // nameForm is the same as the pattern in the schema.
 var nameForm = regexp.MustCompile(`^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$`)
 
+// urlPassword matches a URL with a password. A user alone is common: git+ssh://git@example.org.
+var urlPassword = regexp.MustCompile(`://[^/?#]*:[^/?#]*@`)
+
 // sshEntry has the SSH settings from one source. Empty settings do not override others.
 type sshEntry struct {
 	Username string      `json:"username"`
@@ -94,6 +97,9 @@ func (l *loader) nodes(doc document) error {
 		at := member("$.nodes", name)
 		if !nameForm.MatchString(name) {
 			l.found.add(at, "invalid name", "use letters, digits, - and _, with single dots between the parts")
+		}
+		if urlPassword.MatchString(entry.NixosConf) {
+			l.found.add(at+".nixos_conf", "must not contain a password, which the plan and the state would show", "use access-tokens or netrc-file in nix.conf, or a credential helper of git")
 		}
 		id := identity{username: field{value: "root"}}
 		id.override(doc.SSH, "$.ssh")
