@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strings"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )

@@ -85,10 +85,13 @@ resource "conn3x_archive" "every__archive" {
   src     = conn3x_download.every__download.dest
   dest    = "/srv/every-unpacked"
   creates = "/srv/every-unpacked/in/it"
+
+  triggers = ["a"]
   {ssh:web1}
 }
 resource "conn3x_directory" "every__folder" {
   path      = "/srv/every-folder/in"
+  follow    = true
   mode      = "2750"
   owner     = "deploy"
   group     = "0"
