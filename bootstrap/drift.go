@@ -54,6 +54,9 @@ func (s *session) compareOthers(ctx context.Context, body []byte) (text []byte, 
 		s.Events.Notice("the state has no resources: there is nothing else to compare")
 		return nil, nil
 	}
+	if s.Steps != nil {
+		s.Steps.OnlyCompare()
+	}
 	var out bytes.Buffer
 	summary, err := s.tofu.Plan(ctx, s.planOptions(s.args.flags), &out)
 	if err == nil && summary.Changes {

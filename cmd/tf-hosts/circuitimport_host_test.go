@@ -31,9 +31,11 @@ import {
 	}
 	r.circuit("web.circuit.hcl", text)
 	r.converged()
+	r.want(0, "drift")
 	// By hand.
 	const address = `conn3x_file.web__config["web1"]`
 	r.want(0, "state-rm", address)
 	r.want(0, "import", address, r.hosts["web1"].Addr()+":/etc/nginx/nginx.conf")
-	r.want(2, "plan", "--", "-detailed-exitcode") // the handler: an import by hand has another revision
+	r.converged() // the first apply has written a receipt, which has the revision
+	r.want(0, "drift")
 }

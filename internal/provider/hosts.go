@@ -64,6 +64,7 @@ type Hosts struct {
 	warned     sync.Map    // what was printed in this walk
 	imports    sync.Map    // the revisions of instances that this process has imported, until they are read
 	skip       atomic.Bool // hosts that do not answer are left out
+	compares   atomic.Bool // see OnlyCompare
 	confirms   atomic.Bool // see SetPlan
 
 	mu         sync.Mutex

@@ -247,7 +247,10 @@ func (p *protocol) ReadResource(ctx context.Context, req *tfprotov6.ReadResource
 		}
 		state, diags := r.refresh(ctx, stored, &private)
 		if !diags.failed() {
-			resp.NewState, resp.Private = r.encode(state), private.bytes()
+			resp.NewState = r.encode(state)
+		}
+		if !p.hosts.compares.Load() {
+			resp.Private = private.bytes()
 		}
 		return diags
 	}, req.CurrentState)

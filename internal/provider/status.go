@@ -42,6 +42,10 @@ func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observed
 	return seen, context.Cause(ctx)
 }
 
+// OnlyCompare prepares for a refresh that no plan follows. It leaves the private data of steps as it is, because OpenTofu
+// would count a change as drift.
+func (h *Hosts) OnlyCompare() { h.compares.Store(true) }
+
 // Unread returns the steps that a refresh of this process could not read.
 func (h *Hosts) Unread() []tfhosts.ObservedStep {
 	h.mu.Lock()

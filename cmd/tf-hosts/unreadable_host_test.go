@@ -1,0 +1,35 @@
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+// No command calls a step fine that cannot be read, also if only OpenTofu can read the state.
+func TestSlowUnreadableStepInAnEncryptedState(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "web1")
+	r.circuit("web.circuit.hcl", strings.Replace(webCircuit, "    web2 = \"{web2}\"\n", "", 1)+`
+terraform {
+  encryption {
+    key_provider "pbkdf2" "k" {
+      passphrase = "a passphrase for this test"
+      iterations = 200000
+    }
+    method "aes_gcm" "m" {
+      keys = key_provider.pbkdf2.k
+    }
+    state {
+      method = method.aes_gcm.m
+    }
+  }
+}
+`)
+	r.want(0, "apply")
+	r.want(0, "drift")
+	r.on("web1", "rm -r /etc/nginx; touch /etc/nginx")
+	r.want(2, "plan", "--", "-detailed-exitcode")
+	r.want(6, "drift")
+	r.want(6, "status")
+	r.want(1, "apply")
+}
