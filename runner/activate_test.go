@@ -121,8 +121,8 @@ func TestAnotherActivationHoldsTheHost(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "locked"})
-	b.shell("mkdir -m 700 /run/tf-hosts; echo run-of-alice >/run/tf-hosts/holder; setsid flock /run/tf-hosts/lock sleep 600 >/dev/null 2>&1 </dev/null &")
-	b.shell("while flock --nonblock /run/tf-hosts/lock true; do sleep 0.1; done")
+	b.shell("echo run-of-alice >/run/tf-hosts.lock; setsid flock /run/tf-hosts.lock sleep 600 >/dev/null 2>&1 </dev/null &")
+	b.shell("while flock --nonblock /run/tf-hosts.lock true; do sleep 0.1; done")
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 10, Guard: 1}}})
 	b.want(v, tfhosts.Locked, old)
 	if !strings.Contains(v.Sentence, "run-of-alice") {
@@ -134,8 +134,8 @@ func TestAnotherActivationHoldsTheHost(t *testing.T) {
 func TestHostUserCannotBlockDeploys(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	hold := "setpriv --reuid 65534 --regid 65534 --clear-groups flock --nonblock /run/tf-hosts/lock "
-	b.shell("mkdir -m 755 /run/tf-hosts /var/log/tf-hosts; touch /run/tf-hosts/lock")
+	hold := "setpriv --reuid 65534 --regid 65534 --clear-groups flock --nonblock /run/tf-hosts.lock "
+	b.shell("mkdir -m 755 /var/log/tf-hosts")
 	c := b.closure(fleettest.ClosureSpec{Name: "wanted"})
 	b.want(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 30}}}), tfhosts.Deployed, c.Out)
 	if got := b.shell(hold + "true || echo refused"); got != "refused" {
@@ -291,7 +291,7 @@ func TestUnitsThatFail(t *testing.T) {
 	late := b.closure(fleettest.ClosureSpec{Name: "units", Version: "3", Behaviour: map[string]fleettest.Behaviour{
 		"activate": {Shell: "systemd-run --quiet --unit=late /bin/sh -c 'exit 1'; until systemctl -q is-failed late; do sleep 0.1; done"},
 	}})
-	v = b.deploy(runner.Request{Built: late.Out})
+	v = b.deploy(runner.Request{Built: late.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Units: 1}}})
 	b.want(v, tfhosts.Degraded, late.Out)
 	if !slices.Contains(v.FailedUnits, "late.service") {
 		t.Errorf("FailedUnits = %v, want late.service", v.FailedUnits)
@@ -395,7 +395,7 @@ func TestHostRebootsDuringTheSwitch(t *testing.T) {
 	rebooted := make(chan error, 1)
 	b.cfg.Fault = func(op string) error {
 		if op == "activate.wait" {
-			b.shell("until grep -q test /var/lib/tf-hosts/runs/*/phase 2>/dev/null; do sleep 0.1; done")
+			b.shell("until grep -qx 'phase test' /run/tf-hosts-run.*/record 2>/dev/null; do sleep 0.1; done")
 			go func() { rebooted <- b.host.Reboot(t.Context()) }()
 		}
 		return nil

@@ -179,8 +179,7 @@ func freeSpace(h *host.Host) string {
 }
 
 // receiveScript serves the host's store on its input and output. It records its process ID and the
-// name of the copy, $1, for stalecopy.sh. The directory is private for the reason that activate.sh
-// explains.
+// name of the copy, $1, for stalecopy.sh. The copy also works if that cannot be written.
 //
 //go:embed receive.sh
 var receiveScript string

@@ -20,11 +20,11 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 		return map[string]string{"needs.service": "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c 'echo it needs " + file + "; test -e " + file + "'\n"}
 	}
 	note := func() string {
-		return b.shell("cat /var/lib/tf-hosts/failed-before 2>/dev/null || true")
+		return b.shell("cat /nix/var/tf-hosts-failed-before 2>/dev/null || true")
 	}
 	deploy := func(c *fleettest.Closure, policy string) tfhosts.Verdict {
 		t.Helper()
-		return b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnDegraded: policy}})
+		return b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnDegraded: policy, Limits: tfhosts.Limits{Units: 1}}})
 	}
 	c := b.closure(fleettest.ClosureSpec{Name: "needs", Units: needs("/root/fixed"), Behaviour: map[string]fleettest.Behaviour{
 		"activate": {Shell: "systemctl start old || true"}, // NixOS forgets failures; this unit fails again
@@ -62,7 +62,7 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 		Shell: `unit='late\x2dunit'; [ -e /root/fixed2 ] || { systemctl reset-failed "$unit"; systemd-run --quiet --unit="$unit" sh -c 'exit 1'; until systemctl -q is-failed "$unit"; do sleep 0.1; done; }`,
 	}}})
 	b.failAt("verify", "root.release")
-	if v := b.deploy(runner.Request{Built: late.Out}); !v.Failed() {
+	if v := deploy(late, "fail"); !v.Failed() {
 		t.Errorf("a deploy that ended in the middle = %s", v)
 	}
 	b.failAt()

@@ -124,14 +124,12 @@ func fakeSwitches() []fakeSwitch {
 			want: tfhosts.RolledBack, says: "has changed",
 		},
 		{
-			name: "the switch fills the disk", behaviour: activate(fleettest.Behaviour{Shell: "head -c 9000000 /dev/zero >/var/lib/tf-hosts/fill || true"}),
-			prepare: "mkdir -p /var/lib/tf-hosts; mount -t tmpfs -o size=1m none /var/lib/tf-hosts",
-			want:    tfhosts.Deployed,
+			name: "the switch fills the disk", behaviour: activate(fleettest.Behaviour{Shell: fillBlocks}),
+			prepare: smallDisk, want: tfhosts.Deployed,
 		},
 		{
-			name: "the switch fills the disk and fails", behaviour: activate(fleettest.Behaviour{Shell: "head -c 9000000 /dev/zero >/var/lib/tf-hosts/fill || true", Exit: 2}),
-			prepare: "mkdir -p /var/lib/tf-hosts; mount -t tmpfs -o size=1m none /var/lib/tf-hosts",
-			want:    tfhosts.RolledBack, says: "the switch failed with exit code 2",
+			name: "the switch fills the disk and fails", behaviour: activate(fleettest.Behaviour{Shell: fillBlocks, Exit: 2}),
+			prepare: smallDisk, want: tfhosts.RolledBack, says: "the switch failed with exit code 2",
 		},
 		{
 			name: "units fail on a disk that is full, and they are not seen", units: map[string]string{"bad.service": fleettest.FailingUnit()},
@@ -142,7 +140,7 @@ func fakeSwitches() []fakeSwitch {
 		{
 			name: "units had failed before, and on a disk that is full they are new", units: map[string]string{"bad.service": fleettest.FailingUnit()},
 			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
-			prepare:  `printf '[Service]\nType=oneshot\nExecStart=false\n' >/run/systemd/system/bad.service; systemctl daemon-reload; systemctl start bad || true; ` + fullOnce("used"),
+			prepare:  `printf '[Service]\nType=oneshot\nExecStart=false\n' >/run/systemd/system/bad.service; systemctl daemon-reload; systemctl start bad || true; ` + fullOnce("phase"),
 			want:     tfhosts.Deployed,
 		},
 		{
@@ -203,12 +201,12 @@ const reloads = "[Unit]\nX-ReloadIfChanged=true\n[Service]\nExecStart=sleep infi
 // failsToSet has a nix-env that cannot set a profile.
 var failsToSet = map[string]string{"sw/bin/nix-env": "#!/bin/sh\ncase $* in *--set\\ *) exit 1 ;; esac\nexec /usr/bin/nix-env \"$@\"\n"}
 
-// fullOnce installs a systemctl that fills the disk as soon as a record has the file.
-func fullOnce(file string) string {
-	return `mkdir -p /var/lib/tf-hosts; mount -t tmpfs -o size=1m none /var/lib/tf-hosts
+// fullOnce installs a systemctl that fills the disk as soon as a record has the key.
+func fullOnce(key string) string {
+	return smallDisk + `
 cat >/usr/local/bin/systemctl <<'END'
 #!/bin/sh
-ls -d /var/lib/tf-hosts/runs/*/` + file + ` >/dev/null 2>&1 && head -c 9000000 /dev/zero 2>/dev/null >>/var/lib/tf-hosts/fill
+grep -qs '^` + key + ` ' /run/tf-hosts-run.*/record && ` + fillBlocks + `
 exec /usr/bin/systemctl "$@"
 END
 chmod 755 /usr/local/bin/systemctl`
@@ -245,6 +243,7 @@ func TestSlowFakeSwitches(t *testing.T) {
 			if settings.Limits.Activate == 0 {
 				settings.Limits.Activate = 60
 			}
+			settings.Limits.Steady = 5
 			start := time.Now()
 			v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 			t.Logf("after %.1f s", time.Since(start).Seconds())

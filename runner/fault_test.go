@@ -334,8 +334,9 @@ func TestDrop(t *testing.T) {
 
 // idle checks that the unit of the only record on the host, D, has ended completely. Its last command
 // works on the record, too.
-const idle = `D=$(echo /var/lib/tf-hosts/runs/*)
-idle() { case $(systemctl is-active "tf-hosts-${D##*/}.service") in inactive | failed | unknown) ;; *) false ;; esac; }
+const idle = `D=$(echo /run/tf-hosts-run.*) COPY=$(echo /nix/var/tf-hosts-run.*)
+ended() { grep -q '^verdict ' "$D/record"; }
+idle() { case $(systemctl is-active "tf-hosts-${D#*.}.service") in inactive | failed | unknown) ;; *) false ;; esac; }
 `
 
 // Each step fails once. Afterwards the same deploy must succeed.
@@ -360,7 +361,7 @@ func TestSlowFaultAtEachOperation(t *testing.T) {
 		}
 		if slices.Index(ops, failing) >= slices.Index(ops, "activate.wait") {
 			// The activation continues without the deployer.
-			b.shell(idle + `until ! ls "$D/used" || ls "$D/verdict"; do sleep 0.1; done >/dev/null 2>&1
+			b.shell(idle + `until ! ls "$D/used" || ended; do sleep 0.1; done >/dev/null 2>&1
 [ ! -d "$D" ] || until idle; do sleep 0.1; done`)
 		}
 		if s := b.system(); s.Running != want || s.Profile != want || s.Default != want {
@@ -369,7 +370,7 @@ func TestSlowFaultAtEachOperation(t *testing.T) {
 		if want == c.Out {
 			b.shell("/nix/var/nix/profiles/system-1-link/bin/switch-to-configuration switch; nix-env -p /nix/var/nix/profiles/system --switch-generation 1")
 		}
-		b.shell("rm -rf /var/lib/tf-hosts/runs/*") // what the faults left
+		b.shell("rm -rf /run/tf-hosts-run.* /nix/var/tf-hosts-run.*") // what the faults left
 	}
 	b.failAt()
 	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
@@ -385,14 +386,14 @@ func TestSlowFaultAtALeftRecord(t *testing.T) {
 	for _, tt := range []struct{ op, prepare, reported string }{
 		{"record.read", "", "rolled_back no confirmation within 2 s"},
 		// A power cut can leave a record like this.
-		{"record.settle", "rm -r $D/verdict $D/decision; echo confirm >$D/phase", "rolled_back "},
-		{"record.settle", "cd $D; rm -r verdict decision; echo confirm >phase; truncate -s 0 new action limit guard wait activate.sh old oldgen", "rollback_failed "},
+		{"record.settle", "rm -r $D; sed -i '/^phase test/q' $COPY", "rolled_back "},
+		{"record.settle", "rm -r $D; sed -i -n '/^who /p; /^phase test/p' $COPY", "rollback_failed "},
 	} {
 		b.failAt("activate.wait")
 		if v := b.deploy(req); !v.Failed() {
 			t.Fatalf("a deploy that ended in the middle = %s", v)
 		}
-		b.shell(idle + "until [ -e $D/verdict ] && idle; do sleep 0.1; done\n" + tt.prepare)
+		b.shell(idle + "until ended && idle; do sleep 0.1; done\n" + tt.prepare)
 
 		b.failAt(tt.op)
 		b.ops()
@@ -405,7 +406,7 @@ func TestSlowFaultAtALeftRecord(t *testing.T) {
 		if s := b.system(); s.Running != old || s.Profile != old || s.Default != old {
 			t.Fatalf("a fault at %s left %+v, want %s as a whole", tt.op, s, old)
 		}
-		b.shell("ls -d /var/lib/tf-hosts/runs/*/phase")
+		b.shell("grep '^phase ' /nix/var/tf-hosts-run.*")
 
 		b.failAt()
 		good := req

@@ -31,6 +31,10 @@ type bed struct {
 
 // TestMain sets what nix needs to build systems here. A test cannot do it, because the tests run in parallel.
 func TestMain(m *testing.M) {
+	if len(os.Args) == 3 && os.Args[1] == "on-host" {
+		runOnHost(os.Args[2])
+		return
+	}
 	for _, kv := range fleettest.NixEnv() {
 		k, v, _ := strings.Cut(kv, "=")
 		if err := os.Setenv(k, v); err != nil {
@@ -130,7 +134,7 @@ func (b *bed) beginDeploy(system string) <-chan tfhosts.Verdict {
 	cfg := b.cfg
 	cfg.Fault = func(op string) error {
 		if op == "activate.wait" {
-			b.shell("until [ -e /run/tf-hosts/holder ]; do sleep 0.1; done")
+			b.shell("until [ -s /run/tf-hosts.lock ]; do sleep 0.1; done")
 			close(began)
 		}
 		return nil
@@ -165,7 +169,7 @@ func (b *bed) wantEach(v tfhosts.Verdict, status tfhosts.Status, running, profil
 	}
 	// The unit reports its result before systemd has stopped it.
 	const stopped = "for i in $(seq 300); do systemctl list-units --no-legend --state=deactivating 'tf-hosts-prod*' | grep -q . || break; sleep 0.1; done; "
-	if out, err := b.host.Shell(b.t.Context(), stopped+"ls /var/lib/tf-hosts/runs 2>/dev/null || true; systemctl list-units --plain --no-legend 'tf-hosts-prod*'"); err != nil || out != "" {
+	if out, err := b.host.Shell(b.t.Context(), stopped+"ls -d /run/tf-hosts-* /nix/var/tf-hosts-run.* /nix/var/tf-hosts-spare.* 2>/dev/null || true; systemctl list-units --plain --no-legend 'tf-hosts-prod*'"); err != nil || out != "" {
 		b.t.Errorf("the deploy left behind: %s, %v", out, err)
 	}
 }
@@ -214,7 +218,7 @@ func (b *bed) waitUnread() {
 	b.t.Helper()
 	b.shell(`read_by_nobody() {
 			read -r now _ </proc/uptime
-			for reader in /var/lib/tf-hosts/runs/*/readers/*; do
+			for reader in /run/tf-hosts-run.*/reader.*; do
 				[ ! -e "$reader" ] || [ $((${now%.*} - $(cat "$reader"))) -ge 10 ] || return 1
 			done
 		}

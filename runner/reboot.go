@@ -77,7 +77,14 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 // reboot restarts the host, and waits until somebody can log in again. oldSystem is for the hint if nobody can.
 func reboot(ctx context.Context, h *host.Host, oldSystem string) error {
 	var bootID string
-	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) (err error) {
+	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) error {
+		own, err := system.RunsDeployer(ctx, h)
+		if err != nil {
+			return err
+		}
+		if own {
+			return errors.New("tf-hosts runs on this host, and would end before it has saved the state")
+		}
 		if bootID, err = h.Conn().BootID(ctx); err != nil {
 			return err
 		}

@@ -32,7 +32,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 	want := []string{
 		"/nix/var/nix/gcroots/tf-hosts", "/nix/var/nix/gcroots/tf-hosts/old",
 		"/nix/var/nix/profiles/system-2-link",
-		"/run/tf-hosts", "/run/tf-hosts/copy", "/run/tf-hosts/holder", "/run/tf-hosts/lock",
+		"/run/tf-hosts", "/run/tf-hosts.lock", "/run/tf-hosts/copy",
 		"/var/log/tf-hosts", "/var/log/tf-hosts/activation.log",
 	}
 	check := func() {
@@ -53,7 +53,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 	bad := b.closure(fleettest.ClosureSpec{Name: "bad", Units: map[string]string{"bad.service": fleettest.FailingUnit()}})
 	b.want(b.deploy(runner.Request{Built: bad.Out}), tfhosts.Degraded, bad.Out)
 	well := want
-	want = slices.Sorted(slices.Values(append(slices.Clone(want), "/nix/var/nix/profiles/system-3-link", "/var/lib/tf-hosts", "/var/lib/tf-hosts/failed-before")))
+	want = slices.Sorted(slices.Values(append(slices.Clone(want), "/nix/var/nix/profiles/system-3-link", "/nix/var/tf-hosts-failed-before")))
 	check()
 	b.shell("systemctl reset-failed")
 	b.want(b.deploy(runner.Request{Built: one.Out}), tfhosts.Deployed, one.Out)
@@ -68,7 +68,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 		t.Fatalf("a deploy that ended in the middle = %s", v)
 	}
 	b.failAt()
-	record := b.shell("until ls /var/lib/tf-hosts/runs/*/verdict; do sleep 0.1; done 2>/dev/null")
+	record := b.shell("until grep -l '^verdict ' /run/tf-hosts-run.*/record; do sleep 0.1; done 2>/dev/null")
 	if text := b.shell("cat " + record); !strings.Contains(text, "rolled_back no confirmation within 5 s") {
 		t.Errorf("verdict on the host = %q, want it to have gone back by itself", text)
 	}

@@ -10,8 +10,8 @@ import (
 )
 
 // Rollback activates req.Built, a system that the host still has. Nothing is built or copied, and
-// health checks before the activation are skipped, because the current system may be unhealthy.
-// Otherwise it is like Deploy.
+// health checks and pre-switch checks before the activation are skipped, because the current system
+// may be unhealthy. Otherwise it is like Deploy.
 //
 // announce is called right before the host is changed. If it fails, nothing is changed.
 func (r *Runner) Rollback(ctx context.Context, req Request, announce func(context.Context) error) tfhosts.Verdict {
@@ -49,7 +49,9 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 	if err := announceChange(ctx, h, announce); err != nil {
 		return err
 	}
-	return activate(ctx, h, activationOf(h, want, before), v)
+	a := activationOf(h, want, before)
+	a.Rollback = true
+	return activate(ctx, h, a, v)
 }
 
 // announceChange has no time limit, because another run may hold the lock of the state for a while.

@@ -110,7 +110,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 					t.Errorf("killed at %s: the host has a mix of systems: %+v", op, s)
 				}
 				if expired := n > began && n <= slices.Index(ops, "activate.confirm"); expired {
-					reported := b.shell("cat /var/lib/tf-hosts/runs/*/verdict")
+					reported := b.shell("sed -n 's/^verdict //p' /nix/var/tf-hosts-run.*")
 					if whole != two.Out || reported != "rolled_back no confirmation within 5 s" {
 						t.Errorf("killed at %s: the host runs %s and says %q", op, whole, reported)
 					}

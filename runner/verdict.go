@@ -151,11 +151,10 @@ func unknownResult(h *host.Host, o guard.Outcome, err error, log []string) error
 	if o.Record == "" { // it has not begun
 		return err
 	}
-	record := "/var/lib/tf-hosts/runs/" + o.Record
 	return &failure{
 		status: statusOf(err), log: log,
 		err:  fmt.Errorf("the activation started, but its result is unknown: %w", err),
-		hint: "the host finishes the activation on its own; to see the result: " + h.SSHRoot("tail -n 20 "+record+"/log "+record+"/verdict"),
+		hint: "the host finishes the activation on its own; to see the result: " + h.SSHRoot("tail -n 20 "+guard.LogFile(o.Record)+" "+guard.RecordFile(o.Record)),
 	}
 }
 
@@ -185,6 +184,8 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	case "check_refused":
 		f.err = errors.New("the pre-switch checks of the new system failed; nothing was changed")
 		f.hint = "see why: " + h.SSHRoot(check) + `; if the system only needs a reboot, set runner.on_inhibitor to "boot" and apply again`
+	case "stops_deployer":
+		explainStoppedDeployer(o, f)
 	case "check_timeout":
 		f.status = tfhosts.Timeout
 		f.err = fmt.Errorf("the new system's pre-switch checks did not end within %s; nothing was changed", h.Limits.Command)
@@ -205,7 +206,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		f.err = fmt.Errorf("the activation could not be started; nothing was changed: %s", o.Reason)
 		f.hint = "see the log on the host: " + h.SSHRoot("cat /var/log/tf-hosts/activation.log")
 		if o.Record == "" || strings.HasSuffix(o.Reason, "could not be written") {
-			f.hint = "check whether the disk of the host is full: " + h.SSHRoot("df /var/lib")
+			f.hint = "check whether the disk of the host is full: " + h.SSHRoot("df --output=file,avail,iavail /nix/var /run")
 		}
 	case "unread":
 		f.status = tfhosts.Timeout
@@ -214,9 +215,23 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	default:
 		f.status = tfhosts.RollbackFailed
 		f.err = errors.New("the activation ended without a result")
-		f.hint = "see its log on the host: " + h.SSHRoot("cat /var/lib/tf-hosts/runs/"+o.Record+"/log")
+		f.hint = "see its log on the host: " + h.SSHRoot("cat "+guard.LogFile(o.Record))
 	}
 	return f
+}
+
+// explainStoppedDeployer describes a switch that was refused because tf-hosts would not survive it.
+func explainStoppedDeployer(o guard.Outcome, f *failure) {
+	stopped, own, _ := strings.Cut(o.Reason, " ")
+	what := own
+	if stopped != own {
+		what = stopped + " and with it " + own
+	}
+	f.err = fmt.Errorf("the switch would stop or restart %s, which runs tf-hosts; nothing was changed", what)
+	f.hint = "run tf-hosts from a login session or on another machine"
+	if name, ok := strings.CutSuffix(stopped, ".service"); ok {
+		f.hint += fmt.Sprintf("; or keep the service in the system, set systemd.services.%q.restartIfChanged = false, and restart it after the deploy", name)
+	}
 }
 
 // explainRollback adds to the failure why the host rolled back, and what to do about it.

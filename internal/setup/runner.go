@@ -100,6 +100,7 @@ func mergeSettings(fleet, node tfhosts.NodeSettings) tfhosts.NodeSettings {
 			Guard:    cmp.Or(node.Limits.Guard, fleet.Limits.Guard),
 			Reboot:   cmp.Or(node.Limits.Reboot, fleet.Limits.Reboot),
 			Units:    cmp.Or(node.Limits.Units, fleet.Limits.Units),
+			Steady:   cmp.Or(node.Limits.Steady, fleet.Limits.Steady),
 		},
 	}
 }

@@ -152,4 +152,5 @@ type Limits struct {
 	Guard    int `json:"guard,omitempty"`    // the host waits for the confirmation, default 90
 	Reboot   int `json:"reboot,omitempty"`   // a rebooted host answers again, default 600
 	Units    int `json:"units,omitempty"`    // services that failed at first come up, default 30
+	Steady   int `json:"steady,omitempty"`   // a service that systemd would restart has to stay up, default 15
 }

@@ -1,121 +1,152 @@
 # Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection
-# ends. bootdefault.sh and failedunits.sh come before this text.
+# ends. bootdefault.sh, failedunits.sh, records.sh and deployer.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON
 #
 # "run" activates the system. "settle" ends an activation whose process is gone: it completes it, or rolls back.
 # "settle-held" is the same for a caller that holds the lock.
 #
-# RECORD is a directory on disk, because it must survive a reboot. Its files:
+# RECORD is the name of a directory in memory; see records.sh. Its file "record" has lines of the form "KEY VALUE", and only
+# grows. Each line also goes to a copy on disk, which survives a reboot. This script has each key as a variable, so a
+# rollback does not have to read or write any of its files. The keys:
 #
-#   new action guard policy inhibitor who       the new system, how to activate it, and for whom
-#   limit check units wait                      time limits in seconds
-#   used                                        exists once the activation has begun: a record is used once
-#   spare                                       space for the other files if the disk becomes full
-#   pid old oldgen olddefault oldboot           what the host had before: the running system, the generation of the
+#   new action policy inhibitor rollback        the new system, and how to activate it
+#   who deployer                                the run, and how to recognise its process
+#   guard limit check units steady wait         times in seconds
+#   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
 #   failed_before                               profile, the boot default, the boot, and the failed units
 #   phase                                       how far the activation has come
-#   code failed_new journal                     exit code of the switch, units that failed with it, and their journal
+#   code failed_new                             exit code of the switch, and units that failed with it
+#   verdict                                     the result: WORD REASON
+#
+# The other files of the directory:
+#
+#   used                                        exists once the activation has begun: a record is used once
+#   log journal                                 the output of the activation, and of the units that failed
 #   decision decided                            confirmed or expired, set once; the uptime when the host decided
 #   why                                         why the deployer wants the host to roll back
-#   verdict                                     the result: WORD REASON
+#   reader.* pipe.* read                        who waits for the result, and whether somebody has read it
 #
 # The phases with a guard are test, confirm, set, boot and committed. Without a guard they are profile and switch. A rollback
 # has the phase back, or back-boot if it has to restore the boot default, too.
 #
-# The file failed-before beside the records has the running system, and the units that had failed before that system was
+# The file BEFORE has the running system, and the units that had failed before that system was
 # activated. It stays until a deploy finds that no unit of the system has failed; see succeed.
+#
+# Processes are the most expensive part of an activation for the host, so the usual path starts few of them.
 set -u
-verb=$1 D=$2 reason=${3-the unit ended: ${SERVICE_RESULT:-it was gone}}
+verb=$1 record=$2 reason=${3-the unit ended: ${SERVICE_RESULT:-it was gone}}
 P=/nix/var/nix/profiles/system
-RUN=/run/tf-hosts
+LOCK=/run/tf-hosts.lock
 ROOTS=/nix/var/nix/gcroots/tf-hosts
-BEFORE=/var/lib/tf-hosts/failed-before
-# systemd runs this after each activation, and most of them have a result.
-[ "$verb" != settle ] || [ ! -e "$D/verdict" ] || exit 0
+SPARE=/nix/var/tf-hosts-spare
+# systemd runs "settle" after each activation, and most of them have a result.
+load_record "$record" && [ -z "$verdict" ] || exit 0
+read -r boot </proc/sys/kernel/random/boot_id
 
-cur() { (cd -P /run/current-system 2>/dev/null && pwd -P); }
+cur() { cd -P /run/current-system 2>/dev/null && pwd -P; }
 
-profile() { (cd -P "$P" 2>/dev/null && pwd -P); }
+profile() { cd -P "$P" 2>/dev/null && pwd -P; }
 
 # Use the tools of the system that runs now, because the switch changes the links.
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-noted='' unchecked='' busy='' logged=0
+unchecked='' busy='' locked='' logged=0
 
-# get prints a file of one line. It starts no process, because processes are the most expensive part of an activation
-# for the host.
-get() { # $1 = file
-	[ -e "$D/$1" ] && IFS= read -r line <"$D/$1" && printf '%s\n' "$line"
+# reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
+reserve() {
+	for piece in 1 2 3 4 5 6 7 8 9 a b c d e f; do true >"$SPARE.$piece" || return; done
+	head -c 524288 /dev/urandom >"$SPARE.0"
 }
 
-# spare frees some space. A switch may fill the disk, and the result must be written nevertheless.
-spare() {
-	for piece in "$D"/spare/*; do
-		[ -e "$piece" ] && rm "$piece" && return
-	done
-	return 1
+# spare frees what reserve took. It fails if nothing is left.
+spare() { [ -n "$locked" ] && [ -e "$SPARE.1" ] && rm -f "$SPARE".*; }
+
+# uncover removes mounts from the directory of the record, which belongs to this activation alone.
+uncover() {
+	# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
+	until [ "$D/log" -ef "/proc/$$/fd/1" ] && [ -w "$D" ]; do umount -l "$D" 2>/dev/null || break; done
 }
 
-# put writes a file, and fails if the file does not reach the disk.
-put() { # $1 = file, $2 = text
-	write "$1.tmp" "$2" && keep "$1.tmp" ${noted:+"$noted"} && mv "$D/$1.tmp" "$D/$1" && keep . && noted=
+# note sets a variable and adds it to the record. The next put saves it on disk.
+note() { # $1 = key, $2 = value
+	eval "$1=\$2"
+	unsaved="${unsaved-}
+$1 $2"
+	printf '%s %s\n' "$1" "$2" >>"$D/record"
 }
 
-# note writes a file that the next put syncs to the disk.
-note() { write "$1" "$2" && noted=$1; }
-
-write() {
-	until printf '%s\n' "$2" >"$D/$1"; do spare || return 1; done
+# put is like note, but first saves the record on disk, and fails if it cannot.
+put() {
+	save "$@" || { spare && save "$@"; }
+	saved=$?
+	note "$@"
+	[ "$saved" = 0 ] && unsaved=
 }
 
-keep() { (cd "$D" && sync "$@" 2>/dev/null) || sync; }
+save() { printf '%s\n%s %s\n' "${unsaved-}" "$1" "$2" >>"$COPY" && keep "$COPY" "${COPY%/*}"; }
 
-boot_id() {
-	read -r id </proc/sys/kernel/random/boot_id
-	echo "$id"
+# Older versions of sync take no files.
+keep() { sync "$@" 2>/dev/null || sync; }
+
+# finish ends the activation with a result.
+finish() {
+	[ -z "$locked" ] || rm -f "$SPARE".* "$BEFORE.new"
+	uncover
+	put verdict "$1"
+	notify
 }
 
-same_boot() { [ "$(get oldboot)" = "$(boot_id)" ]; }
+same_boot() { [ "$oldboot" = "$boot" ]; }
 
-# uptime is a clock that no switch changes.
-uptime() {
-	read -r up _ </proc/uptime
-	echo "${up%.*}"
+# clock sets now to the uptime, which no switch changes.
+clock() {
+	read -r now _ </proc/uptime
+	now=${now%.*}
 }
+
+before_end() { clock && [ "$now" -lt "$end" ]; }
+
+# among reports whether the word $1 is one of the words $2.
+among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
 
 # switching prints which process holds the lock of NixOS. A switch that finds the lock taken fails at once.
 switching() {
 	pid=$(find /proc/[0-9]*/fd -lname /run/nixos/switch-to-configuration.lock 2>/dev/null | sed -n '1s|^/proc/\([0-9]*\)/.*|\1|p')
 	[ -n "$pid" ] || return
 	unit=$(sed -n 's|.*/\([^/]*[.][a-z]*\)$|\1|p' "/proc/$pid/cgroup" 2>/dev/null | head -n 1)
-	command=$(tr '\0' ' ' <"/proc/$pid/cmdline" 2>/dev/null)
+	command=$(tr '\0\n' '  ' <"/proc/$pid/cmdline" 2>/dev/null)
 	echo "${unit:+$unit, }process $pid: ${command% }"
 }
 
-# printed reports whether the last switch printed $1.
-printed() { tail -c "+$((logged + 1))" "$D/log" 2>/dev/null | grep -q -e "$1"; }
+# output prints the output of the last switch.
+output() { tail -c "+$((logged + 1))" "$D/log" 2>/dev/null; }
+
+printed() { output | grep -q -e "$1"; }
 
 # stc runs an action of a system's switch-to-configuration. If another switch is running, it waits for that to end. If
 # this takes too long, busy names the other switch. With unchecked=1, the system skips its pre-switch checks.
 #
 # The switch does not inherit our lock, because a service that it leaves behind would keep holding it.
 stc() { # $1 = system, $2 = action, $3 = limit in seconds
-	busy='' end=$(($(uptime) + patience))
+	clock
+	busy='' end=$((now + patience))
 	while :; do
-		logged=$(wc -c 2>/dev/null <"$D/log") || logged=0
-		NIXOS_NO_CHECK=$unchecked timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 9>&-
-		code=$?
-		[ "$code" != 0 ] && printed 'Could not acquire lock' || return "$code"
+		began=$now
+		[ -s "$D/log" ] && logged=$(wc -c <"$D/log") || logged=0
+		NIXOS_NO_CHECK=$unchecked timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&- 9>&-
+		status=$?
+		uncover
+		[ "$status" != 0 ] && printed 'Could not acquire lock' || return "$status"
 		other=$(switching)
 		echo "waiting for another switch to end: ${other:-its process is not known}"
-		until [ "$(uptime)" -ge "$end" ]; do
+		while before_end; do
 			sleep 1
 			[ -n "$(switching)" ] || continue 2
 		done
 		busy="another switch-to-configuration${other:+ ($other)}"
-		return "$code"
+		return "$status"
 	done
 }
 
@@ -125,7 +156,7 @@ ended() { # $1 = what failed, $2 = its exit code
 	124 | 137 | 143)
 		jobs=$(systemctl list-jobs --no-legend --no-pager --full 2>/dev/null |
 			while read -r _ unit _ state; do [ "$state" != running ] || echo "$unit"; done | paste -sd' ')
-		echo "$1 did not end within $(get limit) s${jobs:+; systemd is still busy with $jobs}"
+		echo "$1 did not end within $limit s${jobs:+; systemd is still busy with $jobs}"
 		;;
 	*) if printed 'Pre-switch checks failed'; then echo "$1 was refused by the system's pre-switch checks"; else echo "$1 failed with exit code $2"; fi ;;
 	esac
@@ -133,19 +164,22 @@ ended() { # $1 = what failed, $2 = its exit code
 
 # lock waits for other activations of the host. i is how many seconds it waited.
 lock() { # $1 = seconds to wait at most
-	# Anyone who can open the lock file can hold the lock, so only root may enter its directory.
-	mkdir -m 700 "$RUN" 2>/dev/null || chmod 700 "$RUN"
-	command exec 9>>"$RUN/lock" || return 2 # exec alone would end the script
+	# Anyone who can open the lock file can hold the lock, so only root may.
+	[ -e "$LOCK" ] || (umask 077 && true >>"$LOCK")
+	command exec 9>>"$LOCK" || return 2 # exec alone would end the script
 	i=0
 	until flock -n 9; do
 		[ "$i" -ge "$1" ] && return 1
 		sleep 1
 		i=$((i + 1))
 	done
+	locked=yes
 }
 
+set_profile() { nix-env -p "$P" --set "$new" || { spare && nix-env -p "$P" --set "$new"; }; }
+
 restore_profile() {
-	g=$(get oldgen)
+	g=$oldgen
 	[ "$(readlink "$P")" = "$g" ] && return
 	case $g in
 	'') rm -f "$P" ;;
@@ -159,9 +193,9 @@ restore_profile() {
 
 # restore_default also succeeds on a full boot partition if the old default is still there.
 restore_default() {
-	system=$(get olddefault)
+	system=$olddefault
 	[ -n "$system" ] || return
-	stc "$system" boot "$(get limit)" || [ "$(boot_default)" = "$system" ]
+	stc "$system" boot "$limit" || [ "$(boot_default)" = "$system" ]
 }
 
 # drop_unknown_units cleans up the lists of units that a killed switch had not started yet. Otherwise the old system would
@@ -185,82 +219,83 @@ restore_running() { # $1 = system
 	# After a reboot, the host has started the old default completely.
 	same_boot || [ "$(cur)" != "$1" ] || return 0
 	drop_unknown_units "$1"
-	stc "$1" test "$(get limit)"
+	stc "$1" test "$limit"
 	case $? in 0 | 4) ;; *) return 1 ;; esac
 }
 
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
 # checks of the old system: a check that needs the network would fail exactly when the new system has cut the network.
 back() { # $1 = reason
-	unchecked=1 patience=$(get limit)
+	unchecked=1 patience=$limit
 	ln -s expired "$D/decision" 2>/dev/null
-	if ! old=$(get old) || ! get oldgen >/dev/null; then
-		put verdict "rollback_failed $1; there is no record of the old system"
+	spare
+	# A switch that printed without end has filled the memory that the next one needs.
+	if [ -e "$D/log" ] && [ "$(wc -c <"$D/log")" -gt 8000000 ]; then
+		last=$(tail -c 65536 "$D/log")
+		printf '%s\n' "$last" >"$D/log"
+	fi
+	if [ -z "$oldboot" ]; then
+		finish "rollback_failed $1; there is no record of the old system"
 		return
 	fi
 	ok=yes
-	case $(get phase) in
+	case $phase in
 	boot | switch | back-boot) put phase back-boot ;;
 	*) put phase back ;;
 	esac
-	restore_profile || ok=
-	if [ "$(get phase)" = back-boot ]; then restore_default || ok=; fi
-	if [ "$(get action)" != boot ]; then restore_running "$old" || ok=; fi
-	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$(get oldgen)" ] || ok=
-	if [ -n "$ok" ]; then put verdict "rolled_back $1"; else put verdict "rollback_failed $1"; fi
+	restore_profile
+	if [ "$phase" = back-boot ]; then restore_default || ok=; fi
+	if [ "$action" != boot ]; then restore_running "$old" || ok=; fi
+	restore_profile # again, because the old system may have removed a mount that was in the way
+	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$oldgen" ] || ok=
+	if [ -n "$ok" ]; then finish "rolled_back $1"; else finish "rollback_failed $1"; fi
 }
 
 # commit makes the new system the profile and the boot default, unless the action is "test". It may be repeated.
 commit() {
-	if [ "$(get action)" = test ]; then
-		put phase committed && return
-		reason="the record could not be written"
-		return 1
+	if [ "$action" = test ]; then
+		note phase committed
+		return 0
 	fi
 	[ "$(cur)" != "$new" ] || unchecked=1 # its checks have passed
 	put phase set || { reason="the record could not be written"; return 1; }
-	nix-env -p "$P" --set "$new" || { reason="the profile could not be set"; return 1; }
+	set_profile || { reason="the profile could not be set"; return 1; }
 	put phase boot || { reason="the record could not be written"; return 1; }
-	stc "$new" boot "$(get limit)" || { reason=$(ended "making it the boot default" "$?"); return 1; }
-	put phase committed
+	stc "$new" boot "$limit" || { reason=$(ended "making it the boot default" "$?"); return 1; }
+	note phase committed
+	return 0
 }
 
 # waits_for_boot reports whether only a boot can start the new system, because its init interface changed (exit code 100) or
 # because its checks refused the switch.
-waits_for_boot() { case $(get code) in 100 | refused) ;; *) return 1 ;; esac; }
+waits_for_boot() { case $code in 100 | refused) ;; *) return 1 ;; esac; }
 
 # succeed writes the result for a system that stays. It also records which units had failed before the activation, so that
 # the next deploy of the same system reports the same units as new failures. Entries that start with "!" are managers of
 # users whose activation failed, because systemd does not list those as failed.
 succeed() {
-	if [ "$(get action)" != boot ] && ! waits_for_boot; then
-		{ cat "$D/new" "$D/failed_before" && { [ ! -e "$D/failed_new" ] || sed -n 's/^user@/!&/p' "$D/failed_new"; }; } >"$BEFORE.tmp" &&
-			{ sync "$BEFORE.tmp" 2>/dev/null || sync; } && mv "$BEFORE.tmp" "$BEFORE"
+	if [ "$action" != boot ] && ! waits_for_boot && [ -e "$BEFORE.new" ]; then
+		for unit in $failed_new; do
+			case $unit in user@*) echo "!$unit" ;; esac
+		done >>"$BEFORE.new"
+		keep "$BEFORE.new" && mv "$BEFORE.new" "$BEFORE"
 	fi
-	case $(get code) in
-	100) put verdict "reboot_pending the init interface changed (exit 100)" ;;
-	refused) put verdict "reboot_pending the system refused to be switched to" ;;
-	*)
-		if [ -s "$D/failed_new" ]; then
-			put verdict degraded
-		elif [ -n "$(failed_units)" ]; then
-			put verdict "deployed with units that had failed before"
-		else
-			put verdict deployed
-		fi
-		;;
+	case $code in
+	100) finish "reboot_pending the init interface changed (exit 100)" ;;
+	refused) finish "reboot_pending the system refused to be switched to" ;;
+	*) if [ -n "$failed_new" ]; then finish degraded; else finish deployed; fi ;;
 	esac
 }
 
 # settle ends an activation whose process is gone. The caller holds the lock.
 settle() { # $1 = reason
-	[ -e "$D/verdict" ] && return
-	new=$(get new)
-	if [ ! -e "$D/phase" ]; then
-		put verdict "not_started $1"
+	load_record "$record" && [ -z "$verdict" ] || return 0
+	[ -e "$D/record" ] || { cp "$COPY" "$D/record.tmp" && mv "$D/record.tmp" "$D/record"; } # the host has rebooted
+	if [ -z "$phase" ]; then
+		finish "not_started $1"
 		return
 	fi
-	case $(get phase) in
+	case $phase in
 	committed)
 		succeed
 		return
@@ -274,7 +309,7 @@ settle() { # $1 = reason
 		;;
 	esac
 	if ! same_boot && [ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ]; then
-		put verdict "deployed by a reboot"
+		finish "deployed by a reboot"
 	else
 		back "$1"
 	fi
@@ -283,7 +318,7 @@ settle() { # $1 = reason
 # complaints prints the units that the switch could not start, and the managers of users whose activation failed. systemd
 # does not list these as failed.
 complaints() {
-	tail -c "+$((logged + 1))" "$D/log" 2>/dev/null |
+	output |
 		sed -n -e '/ user unit /d' -e 's/^Failed to \(start\|restart\) \([^ :]*\).*/unit \2/p' \
 			-e 's/^warning: user activation for \(.*\) failed$/user \1/p' |
 		while read -r what name; do
@@ -294,84 +329,138 @@ complaints() {
 		done
 }
 
-# new_failures waits until it is clear whether the services that the switch started stay up. Then it records the units that
-# failed with the new system, and fails if there are none. It compares before it writes: the disk may be full, and the
-# reason for the failures.
+# watch_units waits until it is clear whether the services that the switch started stay up. They have $units seconds to
+# start, and then have to run for $steady seconds. It fails if systemd does not answer.
+watch_units() {
+	clock
+	end=$((now + units))
+	while clock && scan_units; do
+		due=$now
+		# shellcheck disable=SC2086 # three words for each unit
+		set -- $judged
+		while [ $# != 0 ]; do
+			next=0
+			if [ "$3" = never ] || among "$1" "$failed_before"; then
+				:
+			elif [ "$3" != soon ] && [ "$3" -ge "$began" ] && [ "$3" -le "$end" ] && [ $(($3 + steady)) -gt "$now" ]; then
+				next=$(($3 + steady)) # systemd counts the crashes until then
+			elif [ "$now" -lt "$end" ] && { [ "$3" = soon ] || [ "$2" = failed ]; }; then
+				next=$((now + 1))
+			fi
+			[ "$next" -le "$due" ] || due=$next
+			shift 3
+		done
+		[ "$due" -gt "$now" ] || return 0
+		sleep $((due - now))
+	done
+	return 1
+}
+
+# new_failures records the units that failed with the new system, and fails if there are none.
 new_failures() {
-	end=$(($(uptime) + $(get units)))
-	while [ "$(uptime)" -lt "$end" ] && services 2>/dev/null | grep -qv " stale$"; do sleep 1; done
-	# One by one: an empty file of patterns matches every line in BusyBox.
-	bad=$({
-		failed_units
-		complaints
-	} | sort -u | while read -r unit; do grep -qxF -e "$unit" "$D/failed_before" || echo "$unit"; done)
+	bad=
+	for unit in $failed $(complaints); do
+		among "$unit" "$failed_before $bad" || bad="$bad${bad:+ }$unit"
+	done
 	[ -n "$bad" ] || return
-	write failed_new "$bad"
-	while read -r unit; do unit_log "$unit"; done <"$D/failed_new" >"$D/journal"
+	note failed_new "$bad"
+	for unit in $bad; do unit_log "$unit"; done >"$D/journal"
 	return 0
 }
 
 # observe records the running system, the profile and the boot default. They may be three different systems.
 observe() {
 	old=$(cur) default=$(boot_default)
-	[ "$default" != unknown ] || default=
+	case $default in '' | unknown) default=$(profile) ;; esac
 	# If the same system is activated again, the units that failed with it the first time still count as its own.
 	if [ "$old" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
-		before=$(sed '1d; /^!/d' "$BEFORE")
-	else
-		before=$(failed_units)
+		failed=$(sed '1d; /^!/d' "$BEFORE" | paste -sd' ')
 	fi
-	true >"$D/failed_before" || return
-	[ -z "$before" ] || write failed_before "$before" || return
-	[ -n "$default" ] || default=$(profile)
 	# Another activation may have changed the running system since the deployer made this root.
-	[ -z "$old" ] || ln -sfn "$old" "$ROOTS/old" || return
-	# These files count only once there is a phase, so one sync is enough for all of them and for those of the deployer.
-	write old "$old" && write oldgen "$(readlink "$P")" && write olddefault "${default:-$old}" &&
-		write oldboot "$(boot_id)" && keep old oldgen olddefault oldboot new action limit check units guard wait activate.sh || return
-	keep .
+	# shellcheck disable=SC3013 # see uncover
+	[ -z "$old" ] || [ "$old" -ef "$ROOTS/old" ] || ln -sfn "$old" "$ROOTS/old" || return
+	# succeed needs this file, and the disk may be full by then.
+	# shellcheck disable=SC2086 # one line for each unit
+	printf '%s\n' "$new" $failed >"$BEFORE.new" && reserve || return
+	note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
+		note olddefault "${default:-$old}" && note oldboot "$boot"
 }
 
 switch_failed() { # $1 = exit code
-	if [ "$(cur)" = "$(get old)" ]; then # nothing was activated
+	if [ "$(cur)" = "$old" ]; then # nothing was activated
 		if [ -n "$busy" ] && restore_profile; then
-			put verdict "locked $busy"
+			finish "locked $busy"
 			return
 		elif printed 'Pre-switch checks failed' && restore_profile; then
-			put verdict check_refused
+			finish check_refused
 			return
 		fi
 	fi
 	back "$(ended "the switch" "$1")"
 }
 
+inhibitors_differ() {
+	[ -e "$old/switch-inhibitors" ] && [ -e "$new/switch-inhibitors" ] && ! cmp -s "$old/switch-inhibitors" "$new/switch-inhibitors"
+}
+
 # checked runs the pre-switch checks of the new system before anything is changed. It fails if that led to a result. The
 # action "boot" runs its own checks, because some of them only forbid to activate the system now.
+#
+# "tf-hosts rollback" skips the checks, as back does. The exception is a system with other switch inhibitors, because only
+# its checks can decide whether it needs a boot.
 checked() {
-	[ "$(get action)" != boot ] || return 0
-	stc "$new" check "$(get check)"
+	if [ "$rollback" = true ] && { [ "$action" = boot ] || ! inhibitors_differ; }; then
+		unchecked=1
+		return 0
+	fi
+	[ "$action" != boot ] || return 0
+	stc "$new" check "$check"
 	code=$?
 	case $code in
 	0)
 		unchecked=1
 		return 0
 		;;
-	124 | 137 | 143) put verdict check_timeout ;;
+	124 | 137 | 143) finish check_timeout ;;
 	*)
 		if [ -n "$busy" ]; then
-			put verdict "locked $busy"
+			finish "locked $busy"
 		elif [ "$code" != 1 ]; then
-			put verdict "check_failed $code"
+			finish "check_failed $code"
 		elif printed '^Usage: .*switch-to-configuration' && ! printed '[[|]check[]|]'; then
 			return 0 # an older NixOS, which does not have this action
-		elif [ "$(get action)" = switch ] && [ "$(get inhibitor)" = boot ]; then
+		elif [ "$action" = switch ] && [ "$inhibitor" = boot ]; then
 			note code refused
+			[ "$rollback" != true ] || unchecked=1
 			if commit; then succeed; else back "$reason"; fi
 		else
-			put verdict check_refused
+			finish check_refused
 		fi
 		;;
 	esac
+	return 1
+}
+
+# deployer_survives fails with a result if the switch would stop the unit that runs tf-hosts. The switch and tf-hosts would
+# wait for each other until systemd kills tf-hosts, and nobody would confirm the system.
+deployer_survives() {
+	[ "$action" != boot ] || return 0
+	vital=$(deployer_units "$deployer") || { finish "not_started systemd does not answer"; return 1; }
+	[ -n "$vital" ] || return 0
+	stc "$new" dry-activate "$limit"
+	if [ -n "$busy" ]; then
+		finish "locked $busy"
+	elif [ "$status" != 0 ] && [ "$status" != 100 ]; then
+		finish "not_started $(ended dry-activate "$status"), so it is unknown whether the switch stops ${vital%% *}, which runs tf-hosts"
+	else
+		stops=$(output | sed -En 's/^would (stop|restart) the following units: //p' | tr ',\n' '  ')
+		for unit in $vital; do
+			among "$unit" "$stops" || continue
+			finish "stops_deployer $unit ${vital%% *}"
+			return 1
+		done
+		return 0
+	fi
 	return 1
 }
 
@@ -380,7 +469,9 @@ checked() {
 activated() { # $1 = exit code
 	if [ "$(cur)" != "$new" ]; then
 		back "the switch exited with code $1, but did not activate the system"
-	elif new_failures && [ "$(get policy)" = rollback ]; then
+	elif ! watch_units; then
+		back "systemd does not answer"
+	elif new_failures && [ "$policy" = rollback ]; then
 		back "units failed"
 	else
 		return 0
@@ -390,22 +481,21 @@ activated() { # $1 = exit code
 
 # plain activates the system without a guard.
 plain() {
-	put phase profile || { put verdict "not_started the record could not be written"; return; }
-	nix-env -p "$P" --set "$new" || { back "the profile could not be set"; return; }
+	put phase profile || { finish "not_started the record could not be written"; return; }
+	set_profile || { back "the profile could not be set"; return; }
 	put phase switch || { back "the record could not be written"; return; }
-	stc "$new" "$(get action)" "$(get limit)"
-	code=$?
-	note code "$code"
+	stc "$new" "$action" "$limit"
+	note code "$?"
 	case $code in
-	0 | 4) if [ "$(get action)" = boot ] || activated "$code"; then succeed; fi ;;
+	0 | 4) if [ "$action" = boot ] || activated "$code"; then succeed; fi ;;
 	100)
 		# Nothing was activated.
-		if [ "$(get inhibitor)" = boot ]; then
+		if [ "$inhibitor" = boot ]; then
 			if commit; then succeed; else back "$reason"; fi
 		elif restore_profile && restore_default; then
-			put verdict init_changed
+			finish init_changed
 		else
-			put verdict "rollback_failed the init interface changed"
+			finish "rollback_failed the init interface changed"
 		fi
 		;;
 	*) switch_failed "$code" ;;
@@ -414,16 +504,15 @@ plain() {
 
 # guarded runs the new system on trial, and makes it the profile and the boot default only after the confirmation.
 guarded() {
-	put phase test || { put verdict "not_started the record could not be written"; return; }
-	stc "$new" test "$(get limit)"
-	code=$?
-	note code "$code"
+	put phase test || { finish "not_started the record could not be written"; return; }
+	stc "$new" test "$limit"
+	note code "$?"
 	case $code in
 	0 | 4) activated "$code" || return 0 ;;
 	100)
 		# Nothing was activated.
-		if [ "$(get inhibitor)" != boot ]; then
-			put verdict init_changed
+		if [ "$inhibitor" != boot ]; then
+			finish init_changed
 		elif commit; then
 			succeed
 		else
@@ -436,19 +525,22 @@ guarded() {
 		return
 		;;
 	esac
-	if [ "$(get guard)" = 0 ]; then
+	if [ "$guard" = 0 ]; then
 		# The action is "test", and nobody has to confirm it.
 		if commit; then succeed; else back "$reason"; fi
 		return
 	fi
-	put phase confirm || { back "the record could not be written"; return; }
-	end=$(($(uptime) + $(get guard)))
-	until [ -h "$D/decision" ] || [ "$(uptime)" -ge "$end" ]; do sleep 0.2; done
+	note phase confirm || { back "the record could not be written"; return; }
+	notify
+	listen host
+	clock
+	end=$((now + guard))
+	while uncover && [ ! -h "$D/decision" ] && before_end; do await $((end - now < 3 ? end - now : 3)); done
 	# The first link counts, whether the host or the deployer made it.
-	ln -s expired "$D/decision" 2>/dev/null && write decided "$(uptime)"
+	[ -h "$D/decision" ] || { ln -s expired "$D/decision" 2>/dev/null && echo "$now" >"$D/decided"; }
 	if [ "$(readlink "$D/decision")" != confirmed ]; then
-		reason=$(get why)
-		back "${reason:-no confirmation within $(get guard) s}"
+		reason=$(cat "$D/why" 2>/dev/null)
+		back "${reason:-no confirmation within $guard s}"
 	elif commit; then
 		succeed
 	else
@@ -459,37 +551,37 @@ guarded() {
 # done_meanwhile reports whether another activation has already activated the same system while this one waited for the
 # lock. A second switch would restart the services again.
 done_meanwhile() {
-	[ "$i" -gt 0 ] && [ "$(get action)" = switch ] && [ -z "$(failed_units)" ] &&
-		[ "$(cur)" = "$(get new)" ] && [ "$(profile)" = "$(get new)" ]
+	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ -z "$failed" ] &&
+		[ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 
-patience=$(get wait)
+patience=$wait
 case $verb in
 run)
-	mkdir "$D/used" 2>/dev/null || exit 0
-	write pid.tmp "$$" && mv "$D/pid.tmp" "$D/pid"
-	command -v flock >/dev/null || { put verdict "not_started the host has no flock"; exit 0; }
-	lock "$(get wait)"
+	claim_record || exit 0
+	command -v flock >/dev/null || { finish "not_started the host has no flock"; exit 0; }
+	lock "$wait"
 	case $? in
-	1) put verdict "locked $(cat "$RUN/holder" 2>/dev/null)"; exit 0 ;;
-	2) put verdict "not_started the host's lock could not be written"; exit 0 ;;
+	1) finish "locked $(cat "$LOCK" 2>/dev/null)"; exit 0 ;;
+	2) finish "not_started the host's lock could not be written"; exit 0 ;;
 	esac
-	get who >"$RUN/holder"
-	for other in "${D%/*}"/*/phase; do
-		other=${other%/phase}
-		[ "$other" = "$D" ] || [ -e "$other/verdict" ] || [ ! -d "$other" ] ||
-			/bin/sh "$0" settle-held "$other" "the activation was interrupted"
+	printf '%s\n' "$who" >"$LOCK"
+	for other in "$COPIES"*; do
+		[ "$other" = "$COPY" ] || (
+			other=${other#"$COPIES"}
+			load_record "$other" && [ -n "$phase" ] && [ -z "$verdict" ] && { [ -d "$D" ] || mkdir -m 700 "$D"; } &&
+				/bin/sh "$0" settle-held "$other" "the activation was interrupted" >>"$D/log" 2>&1
+		)
 	done
-	if done_meanwhile; then
-		put verdict "deployed by another run"
-		exit 0
-	fi
-	new=$(get new)
-	if ! observe; then
-		put verdict "not_started the record could not be written"
-	elif ! checked; then
+	if ! scan_units; then
+		finish "not_started systemd does not answer"
+	elif done_meanwhile; then
+		finish "deployed by another run"
+	elif ! observe; then
+		finish "not_started the record could not be written"
+	elif ! checked || ! deployer_survives; then
 		:
-	elif [ "$(get guard)" -gt 0 ] || [ "$(get action)" = test ]; then
+	elif [ "$guard" -gt 0 ] || [ "$action" = test ]; then
 		guarded
 	else
 		plain
@@ -499,5 +591,8 @@ settle)
 	[ "$(systemctl is-system-running 2>/dev/null)" = stopping ] && exit 0
 	lock 600 && settle "$reason"
 	;;
-settle-held) settle "$reason" ;;
+settle-held)
+	locked=yes
+	settle "$reason"
+	;;
 esac

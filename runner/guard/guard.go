@@ -2,9 +2,9 @@
 // confirms the new one.
 //
 // The work is done by activate.sh. It runs on the host in a systemd unit of its own, so it goes
-// on if the connection breaks or the deployer dies. It writes each step into a record, a
-// directory in /var/lib/tf-hosts/runs. With the record, the host recovers after a crash, and the
-// next deploy finds out how the activation ended.
+// on if the connection breaks or the deployer dies. It writes each step into a record, which is in
+// memory and has a copy on disk. With the record, the host recovers after a crash, and the next
+// deploy finds out how the activation ended.
 package guard
 
 import (
@@ -31,6 +31,8 @@ type Activation struct {
 	OnDegraded string
 	// OnInhibitor is "boot" if a system that refuses to be activated should boot next.
 	OnInhibitor string
+	// Rollback: the host ran the system before, so its pre-switch checks are skipped.
+	Rollback bool
 	// Earlier are the records that system.Observe found on the host.
 	Earlier []string
 	// Begun is called when the host has started the activation.
@@ -46,6 +48,7 @@ type Outcome struct {
 	//	deployed, degraded, reboot_pending           the new system stays
 	//	rolled_back, rollback_failed                 the host rolled back, or tried to
 	//	locked, not_started, init_changed,
+	//	stops_deployer,
 	//	check_refused, check_failed, check_timeout   nothing was changed
 	//	no_result                                    the activation ended without a result
 	//	unread                                       somebody else has removed the result
@@ -84,7 +87,7 @@ func (o Outcome) Succeeded() bool {
 // Unchanged reports whether the host kept its system, or has it again.
 func (o Outcome) Unchanged() bool {
 	switch o.Result {
-	case "rolled_back", "locked", "not_started", "init_changed", "check_refused", "check_failed", "check_timeout":
+	case "rolled_back", "locked", "not_started", "init_changed", "stops_deployer", "check_refused", "check_failed", "check_timeout":
 		return true
 	}
 	return o.Record == ""
@@ -139,12 +142,12 @@ var (
 	//go:embed wait.sh
 	waitBody string
 	//go:embed confirm.sh
-	confirmScript string
+	confirmBody string
 )
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte("#!/bin/sh\n" + system.BootDefault + system.FailedUnits + activateBody)
+	return []byte("#!/bin/sh\n" + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.DeployerFunctions + activateBody)
 }
 
 // start starts the activation on the host.
@@ -156,11 +159,12 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	}
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
-		res, err := h.Run(ctx, launchFunction+startBody, activateScript(), h.ID,
-			"new="+a.Path, "action="+a.Goal, "policy="+a.OnDegraded, "inhibitor="+a.OnInhibitor,
-			"who="+h.RunID+" since "+time.Now().UTC().Format(time.RFC3339),
-			"guard="+seconds(guard), "wait="+seconds(lockWait(h.Limits)), "limit="+seconds(h.Limits.Activate),
-			"check="+seconds(h.Limits.Command), "units="+seconds(h.Limits.Units))
+		res, err := h.Run(ctx, system.RecordFunctions+launchFunction+startBody, activateScript(), h.ID,
+			"new "+a.Path, "action "+a.Goal, "policy "+a.OnDegraded, "inhibitor "+a.OnInhibitor,
+			"who "+strings.ReplaceAll(h.RunID, "\n", " ")+" since "+time.Now().UTC().Format(time.RFC3339),
+			"guard "+seconds(guard), "wait "+seconds(lockWait(h.Limits)), "limit "+seconds(h.Limits.Activate),
+			"check "+seconds(h.Limits.Command), "units "+seconds(h.Limits.Units), "steady "+seconds(h.Limits.Steady),
+			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer())
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}
@@ -180,7 +184,7 @@ func lockWait(l host.Limits) time.Duration { return l.Command + l.Guard }
 func wait(ctx context.Context, h *host.Host, record string, check func(context.Context) error) (Outcome, error) {
 	o, l := Outcome{Record: record}, h.Limits
 	// Two locks, the checks, the switch, its units, and a rollback with two more switches.
-	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Units + 2*l.Connect
+	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Units + l.Steady + 2*l.Connect
 	if err := h.Step(ctx, "activate.wait", limit, func(ctx context.Context) error { return o.follow(ctx, h, "confirm") }); err != nil {
 		return o, err
 	}
@@ -237,7 +241,7 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 // has already decided otherwise, sendDecision returns when that was.
 func sendDecision(ctx context.Context, h *host.Host, record, decision, reason string) (refused time.Time, err error) {
 	err = h.Step(ctx, "activate.confirm", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, confirmScript, nil, record, decision, reason)
+		res, err := h.Run(ctx, system.RecordFunctions+confirmBody, nil, record, decision, reason)
 		if err != nil {
 			return err
 		}
@@ -277,7 +281,7 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 			if tries == settleTries {
 				return nil
 			}
-			res, err := h.Run(ctx, launchFunction+settleBody, activateScript(), o.Record)
+			res, err := h.Run(ctx, system.RecordFunctions+launchFunction+settleBody, activateScript(), o.Record)
 			if err != nil {
 				return err
 			}

@@ -1,19 +1,20 @@
+# install_program writes its input to activate.sh in the directory of the record.
+install_program() {
+	{ [ -d "$D" ] || mkdir -m 700 "$D"; } && cat >"$D/activate.$$" && mv "$D/activate.$$" "$D/activate.sh"
+}
+
 # launch runs "activate.sh $2" for the record $1 in a systemd unit whose input and output are not ours. The limits of the
 # unit are a last resort: they leave time for the switch, the guard, "boot", and a rollback with two more switches.
 launch() {
-	limit='' guard='' wait=''
-	{ read -r limit <"$D/limit"; read -r guard <"$D/guard"; read -r wait <"$D/wait"; } 2>/dev/null
-	# A power cut may have emptied the files.
-	limit=${limit:-900} guard=${guard:-90} wait=${wait:-600}
 	if [ ! -d /run/systemd/system ]; then
-		setsid /bin/sh "$D/activate.sh" "$2" "$D" >>"$D/log" 2>&1 </dev/null &
+		setsid /bin/sh "$D/activate.sh" "$2" "$1" >>"$D/log" 2>&1 </dev/null &
 		return
 	fi
 	systemd-run --quiet --collect --unit="tf-hosts-$1.service" --service-type=exec \
 		--description="tf-hosts: activation $1" \
 		-p StandardInput=null -p "StandardOutput=append:$D/log" -p StandardError=inherit \
 		-p KillSignal=SIGKILL -p TimeoutStopSec=$((3 * limit + 120)) \
-		-p RuntimeMaxSec=$((4 * limit + guard + 2 * wait + 600)) \
-		-p "ExecStopPost=/bin/sh $D/activate.sh settle $D" \
-		/bin/sh "$D/activate.sh" "$2" "$D"
+		-p RuntimeMaxSec=$((4 * limit + guard + units + steady + 2 * wait + 600)) \
+		-p "ExecStopPost=/bin/sh $D/activate.sh settle $1" \
+		/bin/sh "$D/activate.sh" "$2" "$1"
 }

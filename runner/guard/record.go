@@ -20,6 +20,12 @@ type record struct {
 	system string
 }
 
+// RecordFile returns the path of a record on the disk of its host.
+func RecordFile(name string) string { return "/nix/var/tf-hosts-run." + name }
+
+// LogFile returns the path of the log that belongs to a record.
+func LogFile(name string) string { return "/run/tf-hosts-run." + name + "/log" }
+
 func parseRecords(lines []string) []record {
 	var all []record
 	for _, line := range lines {
@@ -69,7 +75,7 @@ func FinishEarlier(ctx context.Context, h *host.Host, earlier []string) (changed
 		}
 		if o.state == "gone" {
 			h.Warn("record.settle", "an earlier activation was interrupted, and the host cannot finish it; to see its record, which you can then remove: "+
-				h.SSHRoot("ls -l /var/lib/tf-hosts/runs/"+r.name))
+				h.SSHRoot("cat "+RecordFile(r.name)))
 		}
 	}
 	if unread {
@@ -110,7 +116,10 @@ func release(ctx context.Context, h *host.Host, record string, s Settled) error 
 		return err
 	}
 	for line := range strings.Lines(string(res.Stdout)) {
-		if text, ok := strings.CutPrefix(strings.TrimSpace(line), "left "); ok {
+		switch key, text, _ := strings.Cut(strings.TrimSpace(line), " "); key {
+		case "unsaved":
+			h.Warn("root.release", "the log of the activation could not be saved in "+text+": "+host.Tail(res.Stderr, 1))
+		case "left":
 			h.Notice("record.read", "the result of an earlier activation, which no run has read yet: "+text)
 		}
 	}
@@ -118,16 +127,13 @@ func release(ctx context.Context, h *host.Host, record string, s Settled) error 
 }
 
 // rememberScript writes the file that activate.sh writes after a switch.
-const rememberScript = `
-file=/var/lib/tf-hosts/failed-before
-mkdir -p "${file%/*}" && printf '%s\n' "$@" >"$file.tmp" && mv "$file.tmp" "$file"
-`
+const rememberScript = `printf '%s\n' "$@" >"$BEFORE.tmp" && mv "$BEFORE.tmp" "$BEFORE"`
 
 // RememberFailures records on the host which units had failed before a system was activated. The
 // next deploy of the same system reads this, and reports all other failed units as its failures.
-func RememberFailures(ctx context.Context, h *host.Host, system string, failedBefore []string) {
+func RememberFailures(ctx context.Context, h *host.Host, path string, failedBefore []string) {
 	updateFailures(ctx, h, func(ctx context.Context) error {
-		res, err := h.Run(ctx, rememberScript, nil, append([]string{system}, failedBefore...)...)
+		res, err := h.Run(ctx, system.RecordFunctions+rememberScript, nil, append([]string{path}, failedBefore...)...)
 		if err == nil && res.Code != 0 {
 			err = errors.New(host.Tail(res.Stderr, 3))
 		}

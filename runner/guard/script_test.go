@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
@@ -66,7 +67,7 @@ ln -sfn "system-$n-link" "$P"
 func newStand(t *testing.T, shell ...string) *stand {
 	t.Helper()
 	s := &stand{t: t, root: t.TempDir(), shell: shell}
-	for _, dir := range []string{"run/nixos", "boot/loader/entries", "nix/var/nix/profiles", "nix/var/nix/gcroots/tf-hosts", "var/lib/tf-hosts/runs/r"} {
+	for _, dir := range []string{"run/nixos", "run/systemd/system", "boot/loader/entries", "nix/var/nix/profiles", "nix/var/nix/gcroots/tf-hosts", "run/tf-hosts-run.r"} {
 		s.must(os.MkdirAll(filepath.Join(s.root, dir), 0o755))
 	}
 	for _, name := range []string{"ran", "profile", "default", "new"} {
@@ -77,7 +78,7 @@ func newStand(t *testing.T, shell ...string) *stand {
 		s.write("nix/store/"+name+"/sw/bin/nix-env", standNixEnv)
 		s.behaviour(name, "", "")
 		s.must(os.Symlink("/bin/true", s.store(name)+"/sw/bin/sync")) // these tests need no power cut, and a disk may be slow
-		s.write("nix/store/"+name+"/sw/bin/systemctl", "#!/bin/sh\n[ $1 = list-units ] && cat @root@/failed 2>/dev/null\nexit 0\n")
+		s.write("nix/store/"+name+"/sw/bin/systemctl", "#!/bin/sh\n[ ! -e @root@/deaf ] || exit 1\n[ $1 = show ] && cat @root@/failed 2>/dev/null\nexit 0\n")
 		s.write("nix/store/"+name+"/sw/bin/journalctl", "#!/bin/sh\necho why it failed\n")
 	}
 	if shell[0] == "busybox" { // the scripts look here before /usr/bin
@@ -91,10 +92,10 @@ func newStand(t *testing.T, shell ...string) *stand {
 	s.write("boot/loader/loader.conf", "default x.conf\n")
 	s.write("boot/loader/entries/x.conf", "options init="+s.store("default")+"/init\n")
 	s.write("script", string(activateScript()))
-	s.write("decide", confirmScript)
+	s.write("decide", system.RecordFunctions+confirmBody)
 	for file, text := range map[string]string{
 		"new": s.store("new"), "action": "switch", "limit": "20", "guard": "1", "policy": "fail",
-		"inhibitor": "", "wait": "20", "who": "test", "activate.sh": "", "check": "20", "units": "3",
+		"inhibitor": "", "wait": "20", "who": "test", "check": "20", "units": "3",
 	} {
 		s.record(file, text)
 	}
@@ -115,7 +116,7 @@ func (s *stand) write(path, text string) {
 	s.t.Helper()
 	text = strings.ReplaceAll(text, "@root@", s.root)
 	if !strings.Contains(text, s.root) {
-		for _, dir := range []string{"/nix/var/nix/", "/nix/store/", "/run/", "/boot/", "/var/lib/tf-hosts", "/var/log/tf-hosts"} {
+		for _, dir := range []string{"/nix/var/", "/nix/store/", "/run/", "/boot/", "/var/log/tf-hosts"} {
 			text = strings.ReplaceAll(text, dir, s.root+dir)
 		}
 	}
@@ -124,9 +125,13 @@ func (s *stand) write(path, text string) {
 	s.must(os.WriteFile(filepath.Join(s.root, path), []byte(text), 0o755))
 }
 
-func (s *stand) record(file, text string) {
+// record sets a key of the record, and of its copy on disk.
+func (s *stand) record(key, value string) {
 	s.t.Helper()
-	s.must(os.WriteFile(s.root+"/var/lib/tf-hosts/runs/r/"+file, []byte(text+"\n"), 0o644))
+	for _, path := range []string{"/run/tf-hosts-run.r/record", "/nix/var/tf-hosts-run.r"} {
+		text, _ := os.ReadFile(s.root + path) // absent is empty
+		s.must(os.WriteFile(s.root+path, fmt.Appendln(text, key, value), 0o644))
+	}
 }
 
 // behaviour sets the shell code that the switch of a system runs before and after its work. $1 is
@@ -136,18 +141,27 @@ func (s *stand) behaviour(name, before, after string) {
 }
 
 func (s *stand) command(verb ...string) *exec.Cmd {
-	argv := append(append([]string{}, s.shell...), s.root+"/script", verb[0], s.root+"/var/lib/tf-hosts/runs/r")
+	argv := append(append([]string{}, s.shell...), s.root+"/script", verb[0], "r")
 	cmd := exec.Command(argv[0], append(argv[1:], verb[1:]...)...)
-	log, err := os.OpenFile(s.root+"/var/lib/tf-hosts/runs/r/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	log, err := os.OpenFile(s.root+"/run/tf-hosts-run.r/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	s.must(err)
 	s.t.Cleanup(func() { _ = log.Close() })
 	cmd.Stdout, cmd.Stderr = log, log
 	return cmd
 }
 
-func (s *stand) get(file string) string {
-	b, _ := os.ReadFile(s.root + "/var/lib/tf-hosts/runs/r/" + file) // absent is empty
-	return strings.TrimSpace(string(b))
+func (s *stand) read(file string) string {
+	b, _ := os.ReadFile(s.root + "/run/tf-hosts-run.r/" + file) // absent is empty
+	return string(b)
+}
+
+func (s *stand) get(key string) (value string) {
+	for line := range strings.Lines(s.read("record")) {
+		if rest, ok := strings.CutPrefix(line, key+" "); ok {
+			value = strings.TrimSpace(rest)
+		}
+	}
+	return value
 }
 
 // until waits until the record reaches a phase.
@@ -155,7 +169,7 @@ func (s *stand) until(phase string) {
 	s.t.Helper()
 	for end := time.Now().Add(time.Minute); s.get("phase") != phase; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			s.t.Fatalf("the record came to phase %q, not to %q\n%s", s.get("phase"), phase, s.get("log"))
+			s.t.Fatalf("the record came to phase %q, not to %q\n%s", s.get("phase"), phase, s.read("log"))
 		}
 	}
 }
@@ -189,7 +203,7 @@ func shells() map[string][]string {
 
 // fails returns the behaviour of a switch that leaves a failed unit.
 func fails(unit string) string {
-	return "[ $1 != test ] || { echo " + unit + " loaded failed >@root@/failed; exit 4; }"
+	return "[ $1 != test ] || { printf 'Id=" + unit + "\\nSubState=failed\\n' >@root@/failed; exit 4; }"
 }
 
 // TestActivateScript runs the script under each shell. The running system, the profile and the boot
@@ -207,21 +221,35 @@ func TestActivateScript(t *testing.T) {
 	}{
 		{name: "confirmed", word: "confirmed", verdict: "deployed", has: asWanted},
 		{name: "nobody answers", verdict: "rolled_back no confirmation within 1 s", has: asBefore},
-		{name: "sent back", word: "expired", record: map[string]string{"guard": "60", "why": "a check failed"}, verdict: "rolled_back a check failed", has: asBefore},
+		{name: "sent back", word: "expired", prepare: func(s *stand) { s.write("run/tf-hosts-run.r/why", "a check failed\n") }, verdict: "rolled_back a check failed", has: asBefore},
 		{name: "the switch fails", before: "[ $1 != test ] || exit 3", verdict: "rolled_back the switch failed with exit code 3", has: asBefore},
 		{name: "the switch fails after its work", after: "[ $1 != test ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 		{name: "the switch hangs", after: "[ $1 != test ] || sleep 60", record: map[string]string{"limit": "1"}, verdict: "rolled_back the switch did not end within 1 s", has: asBefore},
 		{name: "boot fails", word: "confirmed", after: "[ $1 != boot ] || exit 1", verdict: "rolled_back making it the boot default failed with exit code 1", has: asBefore},
 		{name: "the profile cannot be set", word: "confirmed", prepare: func(s *stand) { s.write("set-fails", "") }, verdict: "rolled_back the profile could not be set", has: asBefore},
-		{name: "the lock cannot be written", prepare: func(s *stand) { s.must(os.MkdirAll(s.root+"/run/tf-hosts/lock", 0o700)) }, verdict: "not_started the host's lock could not be written", has: asBefore},
+		{name: "the lock cannot be written", prepare: func(s *stand) { s.must(os.MkdirAll(s.root+"/run/tf-hosts.lock", 0o700)) }, verdict: "not_started the host's lock could not be written", has: asBefore},
 		{name: "an inhibitor stops it", before: "[ $1 != test ] || exit 100", verdict: "init_changed", has: asBefore},
 		{name: "an inhibitor, then boot", before: "[ $1 != test ] || exit 100", record: map[string]string{"inhibitor": "boot"}, verdict: "reboot_pending the init interface changed (exit 100)", has: "ran system-7-link new"},
 		{name: "the old system does not come back", prepare: func(s *stand) { s.behaviour("ran", "[ $1 != test ] || exit 5", "") }, verdict: "rollback_failed no confirmation within 1 s", has: "new system-5-link default"},
 		{name: "units fail", word: "confirmed", after: fails("bad.service"), verdict: "degraded", has: asWanted},
 		{name: "units fail, and it shall go back", record: map[string]string{"policy": "rollback"}, after: fails("bad.service"), verdict: "rolled_back units failed", has: asBefore},
-		{name: "units fail that had failed before", word: "confirmed", prepare: func(s *stand) { s.write("failed", "bad.service loaded failed\n") }, after: fails("bad.service"), verdict: "deployed with units that had failed before", has: asWanted},
+		{name: "units fail that had failed before", word: "confirmed", prepare: func(s *stand) { s.write("failed", "Id=bad.service\nSubState=failed\n") }, after: fails("bad.service"), verdict: "deployed", has: asWanted},
 		{name: "the checks refuse", before: "[ $1 != check ] || { echo Usage: mycheck '[a|b]'; exit 1; }", verdict: "check_refused", has: asBefore},
 		{name: "the checks refuse, then boot", before: "[ $1 != check ] || exit 1", record: map[string]string{"inhibitor": "boot"}, verdict: "reboot_pending the system refused to be switched to", has: "ran system-7-link new"},
+		{name: "the checks would refuse a rollback", word: "confirmed", before: `[ "$NIXOS_NO_CHECK" = 1 ] || exit 1`, record: map[string]string{"rollback": "true"}, verdict: "deployed", has: asWanted},
+		{
+			name: "a rollback needs a boot", before: `[ "$NIXOS_NO_CHECK" = 1 ] || exit 1`, record: map[string]string{"rollback": "true", "inhibitor": "boot"},
+			verdict: "reboot_pending the system refused to be switched to", has: "ran system-7-link new",
+			prepare: func(s *stand) {
+				s.write("nix/store/ran/switch-inhibitors", "a")
+				s.write("nix/store/new/switch-inhibitors", "b")
+			},
+		},
+		{name: "all files of the record are lost", after: "[ $1 != test ] || rm @root@/run/tf-hosts-run.r/* @root@/nix/var/tf-hosts-*", verdict: "rolled_back no confirmation within 1 s", has: asBefore},
+		{
+			name: "systemd does not answer", after: "[ $1 != test ] || touch @root@/deaf", verdict: "rolled_back systemd does not answer", has: asBefore,
+			prepare: func(s *stand) { s.write("nix/store/ran/sw/bin/sleep", "#!/bin/sh\n") },
+		},
 		{name: "the checks hang", before: "[ $1 != check ] || sleep 60", record: map[string]string{"check": "1"}, verdict: "check_timeout", has: asBefore},
 		{name: "the checks cannot run", before: "[ $1 != check ] || exit 127", verdict: "check_failed 127", has: asBefore},
 		{name: "the checks refuse with the usage of a newer system", before: "[ $1 != check ] || { echo 'Usage: /x/bin/switch-to-configuration [check|switch|boot|test|dry-activate]'; exit 1; }", verdict: "check_refused", has: asBefore},
@@ -267,7 +295,7 @@ func TestActivateScript(t *testing.T) {
 				}
 				s.must(cmd.Wait())
 				if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
-					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.get("log"))
+					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
 				}
 				// A record is used once.
 				s.must(s.command("run").Run())
@@ -338,11 +366,12 @@ func TestActivateScriptKilled(t *testing.T) {
 				s.write("settling", "")
 				if row.reboot {
 					s.record("oldboot", "another boot")
+					s.must(os.Remove(s.root + "/run/tf-hosts-run.r/record"))
 					s.must(exec.Command("ln", "-sfn", s.store("ran"), s.root+"/run/current-system").Run())
 				}
 				s.must(s.command("settle", "killed").Run())
 				if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
-					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.get("log"))
+					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
 				}
 			})
 		}
@@ -352,21 +381,19 @@ func TestActivateScriptKilled(t *testing.T) {
 // After a power cut, a file system may have kept the phase and lost what the host had before. An
 // unknown profile must not be restored: that would remove the current one.
 func TestRecordLostInAPowerCut(t *testing.T) {
-	for _, lost := range []string{"rm", "truncate -s 0"} {
-		for name, shell := range shells() {
-			t.Run(lost+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				fleettest.Tool(t, shell[0])
-				s := newStand(t, shell...)
-				s.record("phase", "confirm")
-				s.must(exec.Command("sh", "-c", "cd "+s.root+"/var/lib/tf-hosts/runs/r && echo >oldgen && "+lost+" oldgen").Run())
-				s.must(s.command("settle", "the power was cut").Run())
-				want := []string{"rollback_failed the power was cut; there is no record of the old system", asBefore}
-				if diff := cmp.Diff(want, []string{s.get("verdict"), s.has()}); diff != "" {
-					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.get("log"))
-				}
-			})
-		}
+	for name, shell := range shells() {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			fleettest.Tool(t, shell[0])
+			s := newStand(t, shell...)
+			s.must(os.Remove(s.root + "/run/tf-hosts-run.r/record"))
+			s.write("nix/var/tf-hosts-run.r", "\x00\x00\x00\nphase confirm\n")
+			s.must(s.command("settle", "the power was cut").Run())
+			want := []string{"rollback_failed the power was cut; there is no record of the old system", asBefore}
+			if diff := cmp.Diff(want, []string{s.get("verdict"), s.has()}); diff != "" {
+				t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
+			}
+		})
 	}
 }
 
@@ -436,17 +463,18 @@ func TestTwoReadersLeaveNoRecord(t *testing.T) {
 	t.Parallel()
 	s := newStand(t, "sh")
 	s.write("release", system.RecordFunctions+releaseBody)
-	record := s.root + "/var/lib/tf-hosts/runs/r"
+	record := s.root + "/run/tf-hosts-run.r"
 	for range 20 {
-		s.must(os.MkdirAll(record+"/readers", 0o755))
+		s.must(os.MkdirAll(record, 0o755))
 		uptime, err := os.ReadFile("/proc/uptime")
 		s.must(err)
 		now, _, _ := strings.Cut(string(uptime), ".")
 		var both sync.WaitGroup
 		for _, reader := range []string{"a", "b"} {
-			s.record("readers/"+reader, now)
+			s.write("run/tf-hosts-run.r/reader."+reader, now+"\n")
 		}
-		s.record("log", "done")
+		s.record("verdict", "deployed")
+		s.write("run/tf-hosts-run.r/log", "done\n")
 		for _, reader := range []string{"a", "b"} {
 			both.Go(func() {
 				_ = exec.Command("sh", s.root+"/release", "r", reader, "yes", "yes").Run() // nobody asks for its exit code
@@ -509,7 +537,9 @@ func TestBootDefault(t *testing.T) {
 
 func TestActivateScriptIsClean(t *testing.T) {
 	t.Parallel()
-	out, err := exec.Command(fleettest.Tool(t, "shellcheck"), "--severity=style", "--shell=sh", "../system/bootdefault.sh", "../system/failedunits.sh", "activate.sh").CombinedOutput()
+	cmd := exec.Command(fleettest.Tool(t, "shellcheck"), "--severity=style", "--shell=sh", "-")
+	cmd.Stdin = bytes.NewReader(activateScript())
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Errorf("shellcheck: %v\n%s", err, out)
 	}

@@ -1,6 +1,7 @@
 limit=$1
 shift
-output=$(umask 077 && mktemp) || exit
+# The new system may have filled /tmp, or made it read-only.
+output=$(mktemp /run/tf-hosts-check.XXXXXX 2>/dev/null || mktemp) || exit
 trap 'rm -f "$output"' EXIT
 timeout -k 2 "$limit" "$@" >"$output" 2>&1 </dev/null
 code=$?

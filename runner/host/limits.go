@@ -7,7 +7,7 @@ import (
 )
 
 // Limits are the time limits of the steps.
-type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, Reboot, Units time.Duration }
+type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, Reboot, Units, Steady time.Duration }
 
 // limitsOf returns the limits of the setup, with defaults for those that it does not set.
 func limitsOf(l tfhosts.Limits) Limits {
@@ -26,5 +26,6 @@ func limitsOf(l tfhosts.Limits) Limits {
 		Guard:    limit(l.Guard, 90),
 		Reboot:   limit(l.Reboot, 600),
 		Units:    limit(l.Units, 30),
+		Steady:   limit(l.Steady, 15),
 	}
 }

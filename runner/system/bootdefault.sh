@@ -14,7 +14,10 @@ boot_default() {
 	for esp in /boot/ /efi/ /boot/efi/; do
 		[ -e "${esp}loader/loader.conf" ] || continue
 		for key in preferred default; do
-			pattern=$(sed -n "/^${key}[[:space:]]/{s/^${key}[[:space:]]*//p;q;}" "${esp}loader/loader.conf")
+			pattern=
+			while read -r word value || [ -n "$word" ]; do
+				[ "$word" != "$key" ] || pattern=${pattern:-$value}
+			done <"${esp}loader/loader.conf"
 			if [ -n "$pattern" ] && boot_entry "$esp" "$pattern"; then return; fi
 		done
 		echo unknown

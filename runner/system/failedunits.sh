@@ -1,48 +1,123 @@
 # Which units have failed. observe.sh and activate.sh both use this, so that they agree. Units that had failed before a deploy do
 # not fail it: see new_failures in activate.sh.
 
-# After a restart, a service counts as healthy once it has run for this many seconds.
-steady=5
+# endings reads from the journal how the service $1 has ended lately. systemd itself forgets the result at the next start,
+# and at each switch. It prints how many seconds the last failed run lasted, and then a letter for each event: F for a
+# failure, S for a success and R for an automatic restart.
+endings() {
+	journalctl --boot --quiet --no-pager --lines=4 --output=short-unix _PID=1 "UNIT=$1" \
+		MESSAGE_ID=d9b373ed55a64feb8242e02dbe79a49c MESSAGE_ID=7ad2d189f7e94e70a38c781354912448 \
+		MESSAGE_ID=5eb03494b6584870a536b337290809b3 2>/dev/null </dev/null | {
+		events='' started=0 lasted=0
+		while read -r time text; do
+			case $text in
+			*'Failed with result'*) events=${events}F lasted=$((${time%.*} - started)) ;;
+			*'Scheduled restart job,'*) events=${events}R started=${time%.*} ;;
+			*) events=${events}S ;;
+			esac
+		done
+		echo "$lasted $events"
+	}
+}
 
-# services prints NAME STATE for each service that may have failed: "failing" if systemd keeps restarting it after bad
-# exits, "stale" if its last reload failed, so that it runs with its old configuration, and "young" if it was started a
-# moment ago and systemd would restart it. A service that crashes every few seconds looks active in between, so the
-# journal is searched for how it ended before.
-services() {
+# judge_unit prints NAME HEALTH SINCE for a unit that has failed or may still fail. HEALTH is "failed" or "well". SINCE is the
+# uptime at which it began to run, "soon" if it may be about to start, or "never" if waiting changes nothing.
+judge_unit() {
+	case "$transient $state $trigger $description" in
+	# A transient service with a timer is a probe, and may fail at any time. Podman leaves one behind if it stops a container.
+	yes*".timer $description" | yes*' healthcheck run '*) return 0 ;;
+	'yes failed '*) # the program that made this unit may try again
+		printf '%s failed soon\n' "$id"
+		return
+		;;
+	esac
+	if [ "$state" = failed ] || [ "$reload" != success ]; then
+		printf '%s failed never\n' "$id"
+		return
+	fi
+	[ "$restart" != no ] || return 0
+	case $state in
+	running | reload*) age=$((now - since)) ;;
+	dead | exited) return 0 ;;
+	*) age=0 since=soon ;;
+	esac
+	longest=1800 # a service that stays up for longer is not in a crash loop
+	[ "$age" -lt "$longest" ] || return 0
+	history='0 ' health=well proof=$steady
+	[ "$restarts$stopped" = 00 ] || history=$(endings "$id")
+	case "$result $state $history" in
+	exec-condition*) return 0 ;;
+	success*FRFR)
+		# A service in a crash loop looks well between two crashes. It has to last clearly longer than the last time.
+		health=failed lasted=${history% *}
+		[ "$lasted" -ge "$longest" ] || [ $((2 * lasted)) -le "$proof" ] || proof=$((2 * lasted))
+		;;
+	success*FR | "success auto-restart"*F) health=failed ;;
+	success*SR | "success auto-restart"*) return 0 ;; # it ends on purpose
+	success*S) ;;
+	success*) [ "$restarts" = 0 ] || health=failed ;; # the journal is late, or cannot be read
+	*) health=failed ;;
+	esac
+	[ "$age" -ge "$proof" ] || printf '%s %s %s\n' "$id" "$health" "$since"
+}
+
+# judge_units runs judge_unit for all failed units and all services. It fails if systemd does not answer.
+judge_units() {
+	listed=$(systemctl list-units --state=failed --plain --no-legend --no-pager --full) || return
+	set -f
+	set -- '*.service'
+	IFS='
+'
+	for line in $listed; do
+		case ${line%% *} in *.service) ;; *) set -- "$@" "${line%% *}" ;; esac
+	done
+	unset IFS
+	shown=$(systemctl show --property=Id,Description,Transient,TriggeredBy,Restart,SubState,Result,ReloadResult,NRestarts \
+		--property=ActiveEnterTimestampMonotonic,InactiveEnterTimestampMonotonic -- "$@") || return
 	read -r now _ </proc/uptime
 	now=${now%.*}
-	systemctl show '*.service' --property=Id,Restart,SubState,ReloadResult,ExecMainStatus,NRestarts,ActiveEnterTimestampMonotonic 2>/dev/null |
-		{
-			id=''
-			while IFS='=' read -r key value || [ -n "$id" ]; do
-				case $key in
-				Id) id=$value ;;
-				Restart) restart=$value ;;
-				SubState) state=$value ;;
-				ReloadResult) reload=$value ;;
-				ExecMainStatus) status=$value ;;
-				NRestarts) restarts=$value ;;
-				ActiveEnterTimestampMonotonic) since=${value%??????} ;;
-				'')
-					[ "${reload:-success}" = success ] || echo "$id stale"
-					case $state in
-					auto-restart*) [ "${status:-0}" = 0 ] || echo "$id failing" ;;
-					running | start*)
-						if [ "$restart" != no ] && { [ "$state" != running ] || [ $((now - ${since:-0})) -lt "$steady" ]; }; then
-							if [ "${restarts:-0}" != 0 ] && journalctl --unit="$id" --boot --lines=20 --no-pager --output=cat 2>/dev/null </dev/null |
-								grep -q 'Failed with result'; then
-								echo "$id failing"
-							else
-								echo "$id young"
-							fi
-						fi
-						;;
-					esac
-					id='' status='' restarts='' since='' reload=''
-					;;
-				esac
-			done
-		}
+	printf '\n%s\n\n' "$shown" | {
+		id=
+		while IFS='=' read -r key value; do
+			case $key in
+			Id) id=$value ;;
+			Transient) transient=$value ;;
+			TriggeredBy) trigger=$value ;;
+			Description) description=$value ;;
+			Restart) restart=$value ;;
+			SubState) state=$value ;;
+			Result) result=$value ;;
+			ReloadResult) reload=$value ;;
+			NRestarts) restarts=$value ;;
+			ActiveEnterTimestampMonotonic) since=$((value / 1000000)) ;;
+			InactiveEnterTimestampMonotonic) stopped=$value ;;
+			'')
+				[ -z "$id" ] || judge_unit
+				id='' transient=no trigger='' description=''
+				restart=no state='' result=success reload=success restarts=0 since=0 stopped=0
+				;;
+			esac
+		done
+	}
+}
+
+# scan_units sets failed to the units that have failed, are in a crash loop, or could not be reloaded. It sets judged to the
+# output of judge_units. steady is how many seconds a service has to run before it counts as well.
+#
+# This costs the host several milliseconds for each service, more than anything else in our scripts.
+scan_units() {
+	failed='' judged='' tries=0
+	[ -d /run/systemd/system ] || return 0
+	until judged=$(judge_units </dev/null); do # systemd does not answer while it replaces itself
+		[ $((tries += 1)) -lt 5 ] || return
+		sleep 1
+	done
+	# shellcheck disable=SC2086 # three words for each unit
+	set -- $judged
+	while [ $# != 0 ]; do
+		[ "$2" = well ] || failed="$failed${failed:+ }$1"
+		shift 3
+	done
 }
 
 # unit_log prints the last lines in the journal since the unit $1 was started. Each begins with the name of the unit, which
@@ -59,12 +134,4 @@ unit_log() {
 		sed -n '$=')
 	journalctl --unit="$1" --boot --lines="${count:-10}" --no-pager --output=cat 2>/dev/null </dev/null |
 		while IFS= read -r line; do printf '%s: %s\n' "$1" "${line#"$1: "}"; done
-}
-
-# failed_units prints the units that are not well: those that failed, the services in a crash loop, and those whose reload
-# failed.
-failed_units() {
-	systemctl list-units --state=failed --plain --no-legend --no-pager --full 2>/dev/null |
-		while read -r unit _; do echo "$unit"; done
-	services | while read -r unit state; do [ "$state" = young ] || echo "$unit"; done
 }

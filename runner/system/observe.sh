@@ -3,11 +3,13 @@
 #
 # $1 = the wanted system, or nothing
 # $2 = the step: observe, verify, or status.observe
+# $3 = how many seconds a service has to run before it counts as well
 
 P=/nix/var/nix/profiles/system
 say() { printf '%s %s\n' "$1" "$2"; }
-target() { [ -e "$1" ] && (cd -P "$1" && pwd -P); }
-link() { if [ -e "$2" ]; then say "$1" "$(target "$2")"; fi; }
+link() { cd -P "$2" 2>/dev/null && say "$1" "$PWD"; }
+# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
+same() { [ "$1" -ef "$2" ]; }
 
 # differs_from_boot prints the parts of the system $1 that only a boot starts, and that differ from those of the booted
 # system: the kernel, the initrd, the modules, and NixOS's own number for an init that needs a restart.
@@ -16,8 +18,7 @@ differs_from_boot() {
 	for part in kernel initrd kernel-modules init-interface-version; do
 		new=$1/$part old=/run/booted-system/$part
 		[ -e "$new" ] || [ -e "$old" ] || continue
-		# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
-		[ "$new" -ef "$old" ] || cmp -s "$new" "$old" || echo "$part"
+		same "$new" "$old" || cmp -s "$new" "$old" || echo "$part"
 	done
 }
 
@@ -30,19 +31,24 @@ default=$(boot_default)
 differs_from_boot "$1" | while read -r part; do say pending "$part"; done
 
 # The file that activate.sh leaves beside its records; see its function succeed.
-if [ -e /var/lib/tf-hosts/failed-before ]; then
+if [ -e "$BEFORE" ]; then
 	{
 		read -r unproven
 		say unproven "$unproven"
 		while read -r unit; do
 			case $unit in
-			!*) [ "$unproven" != "$(target /run/current-system)" ] || say failed "${unit#!}" ;;
+			!*) ! same "$unproven" /run/current-system || say failed "${unit#!}" ;;
 			*) say failed_before "$unit" ;;
 			esac
 		done
-	} </var/lib/tf-hosts/failed-before
+	} <"$BEFORE"
 fi
-[ ! -d /run/systemd/system ] || failed_units | while read -r unit; do say failed "$unit"; done
+# A host that gets another system lists its failed units when the activation begins.
+if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$P"; then
+	steady=$3
+	scan_units || exit
+	for unit in $failed; do say failed "$unit"; done
+fi
 
 case $2 in
 observe)
@@ -55,23 +61,16 @@ observe)
 	}
 
 	# Records of activations: NAME STATE PHASE ACTION SYSTEM, each one word. Another deploy handles a record that it reads.
-	word() {
-		line=
-		{ read -r line <"$D/$1"; } 2>/dev/null
-		echo "${line:-none}"
-	}
-	for D in /var/lib/tf-hosts/runs/*; do
-		[ -e "$D/phase" ] || [ -e "$D/verdict" ] || continue
-		name=${D##*/} state=gone
-		if [ -e "$D/verdict" ]; then
-			has_reader "$D" && continue
+	for name in "$COPIES"*; do
+		name=${name#"$COPIES"} state=gone
+		load_record "$name" && [ -n "$phase$verdict" ] || continue
+		if [ -n "$verdict" ]; then
+			has_reader && continue
 			state=ended
-		elif [ ! -d /run/systemd/system ]; then
-			kill -0 "$(cat "$D/pid")" 2>/dev/null && state=alive
-		elif unit_lives "tf-hosts-$name.service"; then
+		elif alive "$name"; then
 			state=alive
 		fi
-		say activation "$name $state $(word phase) $(word action) $(word new)"
+		say activation "$name $state ${phase:-none} ${action:-none} ${new:-none}"
 	done
 	;;
 status.observe)

@@ -1,19 +1,68 @@
-# These functions are about the records that activations leave in /var/lib/tf-hosts/runs; see activate.sh in package guard.
+# These functions are about the records of activations; see activate.sh in package guard.
+#
+# A switch may mount over any directory of the host, and may fill any disk. So a record is in memory, directly in /run. Its
+# copy for the next boot is a file directly in /nix/var, which no system can hide without losing its own profile.
+RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run. BEFORE=/nix/var/tf-hosts-failed-before
 
-# has_reader reports whether a deploy other than $2 is waiting for the activation with the record $1. A waiting deploy
-# regularly writes the current uptime into the record. It may stop for as long as a new login takes.
+# load_record sets D to the directory of the record $1, COPY to its copy, and one variable for each of its keys. The last
+# line of a key counts. It fails if there is no such record.
+load_record() {
+	D=$RECORDS$1 COPY=$COPIES$1
+	new='' action='' policy='' inhibitor='' rollback='' who='' deployer=''
+	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
+	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
+	[ -e "$1" ] || return
+	while read -r key value; do
+		case $key in '' | *[!a-z_]*) ;; *) eval "$key=\$value" ;; esac
+	done <"$1"
+}
+
+# claim_record succeeds once for each record, and stores the ID of this process.
+claim_record() { (set -C && echo "$$" >"$D/used") 2>/dev/null; }
+
+# listen prepares for await, which then misses no call of notify. $1 names the listener.
+listen() {
+	listening=
+	{ [ -p "$D/pipe.$1" ] || mkfifo "$D/pipe.$1"; } 2>/dev/null && command exec 7<>"$D/pipe.$1" && listening=yes
+}
+
+# await waits for notify, for at most $1 seconds. It may return earlier.
+await() {
+	{ [ -n "$listening" ] && timeout "$1" head -n 1 <&7 9>&-; } >/dev/null 2>&1
+	case $? in 0 | 124 | 143) ;; *) sleep 0.2 ;; esac
+}
+
+# notify wakes all listeners of the record. It does not block if they are gone.
+notify() {
+	for pipe in "$D"/pipe.*; do
+		[ ! -p "$pipe" ] || echo 1<>"$pipe"
+	done
+}
+
+# has_reader reports whether a deploy other than $1 is waiting for the activation. A waiting deploy regularly writes the
+# current uptime into the record. It may stop for as long as a new login takes.
 has_reader() {
 	read -r now _ </proc/uptime
-	for reader in "$1"/readers/*; do
-		[ -e "$reader" ] && [ "${reader##*/}" != "${2-}" ] || continue
-		seen=$(cat "$reader")
+	for reader in "$D"/reader.*; do
+		if [ ! -e "$reader" ] || [ "$reader" = "$D/reader.${1-}" ]; then continue; fi
+		read -r seen <"$reader"
 		seen=$((${now%.*} - ${seen:-0}))
 		[ "$seen" -ge 0 ] && [ "$seen" -lt 10 ] && return 0
 	done
 	return 1
 }
 
-# unit_lives reports whether a unit is running. systemctl prints nothing while systemd replaces itself.
-unit_lives() {
-	case $(systemctl is-active "$1" 2>/dev/null) in inactive | failed | unknown) return 1 ;; esac
+# alive reports whether the activation with the record $1 is running.
+alive() {
+	# If the cgroup of the unit has a process, there is no need to ask systemd.
+	{ read -r _ <"/sys/fs/cgroup/system.slice/tf-hosts-$1.service/cgroup.procs"; } 2>/dev/null && return
+	if [ -d /run/systemd/system ]; then
+		# systemctl prints nothing while systemd replaces itself.
+		case $(systemctl is-active "tf-hosts-$1.service" 2>/dev/null) in inactive | failed | unknown) return 1 ;; esac
+	elif [ -s "$D/used" ]; then
+		kill -0 "$(cat "$D/used")" 2>/dev/null
+	else
+		[ -e "$D/record" ] && [ -z "$phase" ] # it is about to begin
+	fi
 }

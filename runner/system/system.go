@@ -46,6 +46,7 @@ type State struct {
 	DefaultUnknown bool
 	// Failed are the units that have failed. FailedBefore are those that had failed before the
 	// system Unproven was activated. No deploy has seen that system without failed units yet.
+	// The step "observe" lists Failed only if the wanted system runs or is the profile.
 	Failed, FailedBefore []string
 	Unproven             string
 	// Pending are the parts of the wanted system that only a boot starts, and that are not
@@ -90,7 +91,7 @@ var observeScript string
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
 	var s State
 	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op)
+		res, err := h.Run(ctx, BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op, strconv.Itoa(int(h.Limits.Steady.Seconds())))
 		if err != nil {
 			return err
 		}

@@ -1,0 +1,71 @@
+package runner_test
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+// A deploy, status and the next deploy agree on which services are in a crash loop.
+func TestSlowCrashLoops(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	const always = "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestart=always\n"
+	c := b.closure(fleettest.ClosureSpec{Name: "loops", Units: map[string]string{
+		"pre.service":      always + "ExecStartPre=false\nExecStart=sleep infinity\nRestartSec=10\n",
+		"slow.service":     always + "ExecStart=sh -c 'seq 50; sleep 12; exit 1'\n",
+		"protocol.service": always + "Type=notify\nExecStart=true\nRestartSec=600\n",
+		"periodic.service": always + "ExecStart=sh -c 'sleep 1; exit 3'\nSuccessExitStatus=3\nRestartSec=4\n",
+	}})
+	check := func(when string, got []string) {
+		t.Helper()
+		if want := []string{"pre.service", "protocol.service", "slow.service"}; !slices.Equal(got, want) {
+			t.Errorf("%s: failed units = %v, want %v", when, got, want)
+		}
+	}
+	req := runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Units: 1}}}
+	check("deploy", b.deploy(req).FailedUnits)
+	check("status", b.status(req).FailedUnits)
+
+	// After two crashes, a loop is also found if the service stays up for longer than the limit.
+	b.shell(`until [ "$(systemctl show -P NRestarts slow)" -ge 2 ]; do sleep 0.5; done; journalctl --sync; systemctl reset-failed`)
+	req.Settings.Limits.Steady = 1
+	check("status after reset-failed", b.status(req).FailedUnits)
+	v := b.deploy(req)
+	b.want(v, tfhosts.Degraded, c.Out)
+	check("next deploy", v.FailedUnits)
+
+	const well = always + "ExecStart=sleep infinity\n"
+	req.Built = b.closure(fleettest.ClosureSpec{Name: "fixed", Units: map[string]string{"pre.service": well, "slow.service": well}}).Out
+	b.want(b.deploy(req), tfhosts.Deployed, req.Built)
+	b.wantSettled(req.Built)
+}
+
+func TestSlowProbesDoNotDegradeADeploy(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	c := b.closure(fleettest.ClosureSpec{Name: "probes", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: `
+systemd-run --quiet --unit=probe --on-unit-inactive=600 false
+systemctl start probe
+systemd-run --quiet --unit=left --description='/bin/podman healthcheck run 0123' false
+systemd-run --quiet --unit=retried test -e /run/ready
+for unit in probe left retried; do until systemctl -q is-failed $unit; do sleep 0.1; done; done
+systemd-run --quiet sh -c 'sleep 2; touch /run/ready; systemctl start retried'`}}})
+	b.want(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnDegraded: "rollback"}}), tfhosts.Deployed, c.Out)
+	b.wantSettled(c.Out)
+}
+
+// The current system may have broken what the checks of the earlier one need.
+func TestSlowRollbackSkipsPreSwitchChecks(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	old := b.system().Running
+	c := b.closure(fleettest.ClosureSpec{Name: "earlier", PreSwitch: "exit 1"})
+	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out}
+	b.want(b.deploy(req), tfhosts.CheckRefused, old)
+	b.want(runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil }), tfhosts.Deployed, c.Out)
+}
