@@ -146,7 +146,7 @@ func TestDeployIsCheapForTheHost(t *testing.T) {
 		what      string
 		got, most int
 	}{
-		{"processes and threads", number("echo $$") - first, 190},
+		{"processes and threads", number("echo $$") - first, 175},
 		{"calls of systemctl", number("wc -l </root/systemctl"), 7},
 		{"calls of sync", number("wc -l </root/sync"), 5},
 	} {

@@ -108,9 +108,6 @@ clock() {
 
 before_end() { clock && [ "$now" -lt "$end" ]; }
 
-# among reports whether the word $1 is one of the words $2.
-among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
-
 # switching prints which process holds the lock of NixOS. A switch that finds the lock taken fails at once.
 switching() {
 	pid=$(find /proc/[0-9]*/fd -lname /run/nixos/switch-to-configuration.lock 2>/dev/null | sed -n '1s|^/proc/\([0-9]*\)/.*|\1|p')
@@ -329,12 +326,35 @@ complaints() {
 		done
 }
 
+# invocations lists the links in which systemd publishes the ID of each unit's last start.
+invocations() { ls -l /run/systemd/units 2>/dev/null; }
+
+# uneventful reports whether there is clearly nothing to wait for. It asks only about the services that have started since
+# observe, which is much cheaper than asking about all. The deployer asks about all of them afterwards.
+uneventful() {
+	case $invoked in *invocation:*) ;; *) return 1 ;; esac
+	unit=
+	set --
+	for word in $(invocations); do
+		case $word in
+		invocation:*.service) unit=${word#*:} ;;
+		'->') ;;
+		*)
+			[ -z "$unit" ] || case $invoked in *"$word"*) ;; *) set -- "$@" "$unit" ;; esac
+			unit=
+			;;
+		esac
+	done
+	scan_units "$@" && [ -z "$judged" ]
+}
+
 # watch_units waits until it is clear whether the services that the switch started stay up. They have $units seconds to
 # start, and then have to run for $steady seconds. It fails if systemd does not answer.
 watch_units() {
+	if [ "$code" = 0 ] && [ "$policy" != rollback ] && uneventful; then return; fi
 	clock
 	end=$((now + units))
-	while clock && scan_units; do
+	while clock && scan_units '*.service'; do
 		due=$now
 		# shellcheck disable=SC2086 # three words for each unit
 		set -- $judged
@@ -370,7 +390,7 @@ new_failures() {
 
 # observe records the running system, the profile and the boot default. They may be three different systems.
 observe() {
-	old=$(cur) default=$(boot_default)
+	old=$(cur) default=$(boot_default) invoked=$(invocations)
 	case $default in '' | unknown) default=$(profile) ;; esac
 	# If the same system is activated again, the units that failed with it the first time still count as its own.
 	if [ "$old" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
@@ -573,7 +593,7 @@ run)
 				/bin/sh "$0" settle-held "$other" "the activation was interrupted" >>"$D/log" 2>&1
 		)
 	done
-	if ! scan_units; then
+	if ! scan_units '*.service'; then
 		finish "not_started systemd does not answer"
 	elif done_meanwhile; then
 		finish "deployed by another run"

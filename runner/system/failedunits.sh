@@ -1,6 +1,9 @@
 # Which units have failed. observe.sh and activate.sh both use this, so that they agree. Units that had failed before a deploy do
 # not fail it: see new_failures in activate.sh.
 
+# among reports whether the word $1 is one of the words $2.
+among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
+
 # endings reads from the journal how the service $1 has ended lately. systemd itself forgets the result at the next start,
 # and at each switch. It prints how many seconds the last failed run lasted, and then a letter for each event: F for a
 # failure, S for a success and R for an automatic restart.
@@ -61,17 +64,18 @@ judge_unit() {
 	[ "$age" -ge "$proof" ] || printf '%s %s %s\n' "$id" "$health" "$since"
 }
 
-# judge_units runs judge_unit for all failed units and all services. It fails if systemd does not answer.
+# judge_units runs judge_unit for the units "$@", and for those that have failed or are starting or stopping. It fails if
+# systemd does not answer.
 judge_units() {
-	listed=$(systemctl list-units --state=failed --plain --no-legend --no-pager --full) || return
+	listed=$(systemctl list-units --state=failed,activating,deactivating --plain --no-legend --no-pager --full) || return
 	set -f
-	set -- '*.service'
 	IFS='
 '
 	for line in $listed; do
-		case ${line%% *} in *.service) ;; *) set -- "$@" "${line%% *}" ;; esac
+		set -- "$@" "${line%% *}"
 	done
 	unset IFS
+	[ $# != 0 ] || return 0
 	shown=$(systemctl show --property=Id,Description,Transient,TriggeredBy,Restart,SubState,Result,ReloadResult,NRestarts \
 		--property=ActiveEnterTimestampMonotonic,InactiveEnterTimestampMonotonic -- "$@") || return
 	read -r now _ </proc/uptime
@@ -102,20 +106,20 @@ judge_units() {
 }
 
 # scan_units sets failed to the units that have failed, are in a crash loop, or could not be reloaded. It sets judged to the
-# output of judge_units. steady is how many seconds a service has to run before it counts as well.
+# output of judge_units "$@". steady is how many seconds a service has to run before it counts as well.
 #
 # This costs the host several milliseconds for each service, more than anything else in our scripts.
 scan_units() {
 	failed='' judged='' tries=0
 	[ -d /run/systemd/system ] || return 0
-	until judged=$(judge_units </dev/null); do # systemd does not answer while it replaces itself
+	until judged=$(judge_units "$@" </dev/null); do # systemd does not answer while it replaces itself
 		[ $((tries += 1)) -lt 5 ] || return
 		sleep 1
 	done
 	# shellcheck disable=SC2086 # three words for each unit
 	set -- $judged
 	while [ $# != 0 ]; do
-		[ "$2" = well ] || failed="$failed${failed:+ }$1"
+		[ "$2" = well ] || among "$1" "$failed" || failed="$failed${failed:+ }$1"
 		shift 3
 	done
 }

@@ -46,7 +46,7 @@ fi
 # A host that gets another system lists its failed units when the activation begins.
 if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$P"; then
 	steady=$3
-	scan_units || exit
+	scan_units '*.service' || exit
 	for unit in $failed; do say failed "$unit"; done
 fi
 
