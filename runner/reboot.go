@@ -42,7 +42,11 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 	if err := reboot(ctx, h, v.OldPath); err != nil {
 		return err
 	}
-	after, err := system.Observe(ctx, h, "verify", want.Path)
+	var after system.State
+	err := system.WatchUnits(ctx, h, failedBefore)
+	if err == nil {
+		after, err = system.Observe(ctx, h, "verify", want.Path)
+	}
 	if err != nil {
 		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: "apply again"}
 	}

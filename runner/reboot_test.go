@@ -17,7 +17,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	node := b.node("")
 	node.Username = "deploy"
 	yes := true
-	settings := tfhosts.NodeSettings{RebootIfNeeded: &yes, Health: []tfhosts.HealthCheck{{Name: "demo", Unit: fleettest.DemoUnit}}}
+	settings := tfhosts.NodeSettings{RebootIfNeeded: &yes, Limits: tfhosts.Limits{Steady: 1}, Health: []tfhosts.HealthCheck{{Name: "demo", Unit: fleettest.DemoUnit}}}
 	boots := b.host.Boots()
 	deploy := func(c *fleettest.Closure, s tfhosts.NodeSettings) tfhosts.Verdict {
 		b.t.Helper()
@@ -75,7 +75,7 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	yes := true
-	boot := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes}
+	boot := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, Limits: tfhosts.Limits{Steady: 1}}
 
 	failing := b.closure(fleettest.ClosureSpec{Name: "failing", Units: map[string]string{"broken.service": fleettest.FailingUnit()}})
 	v := b.deploy(runner.Request{Built: failing.Out, Settings: boot})

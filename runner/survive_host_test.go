@@ -84,9 +84,9 @@ func TestSlowGuardSurvivesTheSwitch(t *testing.T) {
 		b.row(t, row.name, func(*testing.T) {
 			short := settings
 			short.Limits.Guard = 2
-			b.write("/root/test", row.script+"; systemctl stop ssh.socket ssh")
+			b.write("/root/test", row.script+"; systemctl stop ssh; touch /root/stopped")
 			b.want(b.deploy(runner.Request{Built: other, Settings: short}), tfhosts.RolledBack, running)
-			b.shell(undo)
+			b.shell("rm /root/stopped; " + undo)
 
 			b.write("/root/test", row.script)
 			b.want(b.deploy(runner.Request{Built: other, Settings: settings}), tfhosts.Deployed, other)

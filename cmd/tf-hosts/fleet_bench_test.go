@@ -230,7 +230,7 @@ func BenchmarkTwentyHosts(b *testing.B) {
 	}
 	fleet := fleettest.New(b, fleettest.Config{Hosts: fleettest.Hosts(hosts)})
 	p := &peers{rig: newRig(b, fleet), binary: buildProgram(b), systems: map[string]*fleettest.Closure{}}
-	p.runner["parallelism"] = hosts
+	p.runner = map[string]any{"parallelism": hosts}
 	for i := range hosts {
 		p.names = append(p.names, fmt.Sprintf("bench.h%02d", i+1))
 	}

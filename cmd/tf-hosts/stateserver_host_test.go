@@ -23,7 +23,7 @@ func TestSlowBackendNodeWithoutItsServer(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	s.runner["limits"] = map[string]any{"guard": 25}
+	s.runner["limits"] = map[string]any{"guard": 25, "steady": 5}
 	s.system(stateNode, fleettest.ClosureSpec{Version: "2"})
 	res := s.want(tfhosts.ExitNodesFailed, "apply")
 	s.wantVerdicts(map[string]tfhosts.Status{stateNode: tfhosts.RolledBack})

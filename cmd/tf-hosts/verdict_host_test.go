@@ -69,7 +69,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 	r.wantPlan(2)
 
 	// A service in a crash loop: systemd never reports it as failed.
-	r.runner["limits"] = map[string]any{"units": 6}
+	r.runner["limits"] = map[string]any{"units": 6, "steady": 2}
 	loop := "[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStart=/bin/sh -c 'echo this unit fails on purpose; exit 1'\nRestart=always\nRestartSec=5\n"
 	two := r.system("prod.app1", fleettest.ClosureSpec{
 		Version: "2", Marker: "two", PayloadPaths: 1, PayloadBytes: 50000,

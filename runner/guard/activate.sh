@@ -100,12 +100,6 @@ finish() {
 
 same_boot() { [ "$oldboot" = "$boot" ]; }
 
-# clock sets now to the uptime, which no switch changes.
-clock() {
-	read -r now _ </proc/uptime
-	now=${now%.*}
-}
-
 before_end() { clock && [ "$now" -lt "$end" ]; }
 
 # switching prints which process holds the lock of NixOS. A switch that finds the lock taken fails at once.
@@ -332,6 +326,7 @@ invocations() { ls -l /run/systemd/units 2>/dev/null; }
 # uneventful reports whether there is clearly nothing to wait for. It asks only about the services that have started since
 # observe, which is much cheaper than asking about all. The deployer asks about all of them afterwards.
 uneventful() {
+	[ "$code" = 0 ] && [ "$policy" != rollback ] || return
 	case $invoked in *invocation:*) ;; *) return 1 ;; esac
 	unit=
 	set --
@@ -346,34 +341,6 @@ uneventful() {
 		esac
 	done
 	scan_units "$@" && [ -z "$judged" ]
-}
-
-# watch_units waits until it is clear whether the services that the switch started stay up. They have $units seconds to
-# start, and then have to run for $steady seconds. It fails if systemd does not answer.
-watch_units() {
-	if [ "$code" = 0 ] && [ "$policy" != rollback ] && uneventful; then return; fi
-	clock
-	end=$((now + units))
-	while clock && scan_units '*.service'; do
-		due=$now
-		# shellcheck disable=SC2086 # three words for each unit
-		set -- $judged
-		while [ $# != 0 ]; do
-			next=0
-			if [ "$3" = never ] || among "$1" "$failed_before"; then
-				:
-			elif [ "$3" != soon ] && [ "$3" -ge "$began" ] && [ "$3" -le "$end" ] && [ $(($3 + steady)) -gt "$now" ]; then
-				next=$(($3 + steady)) # systemd counts the crashes until then
-			elif [ "$now" -lt "$end" ] && { [ "$3" = soon ] || [ "$2" = failed ]; }; then
-				next=$((now + 1))
-			fi
-			[ "$next" -le "$due" ] || due=$next
-			shift 3
-		done
-		[ "$due" -gt "$now" ] || return 0
-		sleep $((due - now))
-	done
-	return 1
 }
 
 # new_failures records the units that failed with the new system, and fails if there are none.
@@ -489,7 +456,7 @@ deployer_survives() {
 activated() { # $1 = exit code
 	if [ "$(cur)" != "$new" ]; then
 		back "the switch exited with code $1, but did not activate the system"
-	elif ! watch_units; then
+	elif ! uneventful && ! watch_units; then
 		back "systemd does not answer"
 	elif new_failures && [ "$policy" = rollback ]; then
 		back "units failed"

@@ -162,8 +162,8 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 		res, err := h.Run(ctx, system.RecordFunctions+launchFunction+startBody, activateScript(), h.ID,
 			"new "+a.Path, "action "+a.Goal, "policy "+a.OnDegraded, "inhibitor "+a.OnInhibitor,
 			"who "+strings.ReplaceAll(h.RunID, "\n", " ")+" since "+time.Now().UTC().Format(time.RFC3339),
-			"guard "+seconds(guard), "wait "+seconds(lockWait(h.Limits)), "limit "+seconds(h.Limits.Activate),
-			"check "+seconds(h.Limits.Command), "units "+seconds(h.Limits.Units), "steady "+seconds(h.Limits.Steady),
+			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
+			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer())
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
@@ -172,8 +172,6 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	})
 	return o, err
 }
-
-func seconds(d time.Duration) string { return strconv.Itoa(int(d.Seconds())) }
 
 // lockWait is how long the host waits for another activation to end. One whose deployer was
 // killed ends when its guard expires.

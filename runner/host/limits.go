@@ -1,6 +1,7 @@
 package host
 
 import (
+	"strconv"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -29,3 +30,6 @@ func limitsOf(l tfhosts.Limits) Limits {
 		Steady:   limit(l.Steady, 15),
 	}
 }
+
+// Seconds formats a limit for a script.
+func Seconds(d time.Duration) string { return strconv.Itoa(int(d.Seconds())) }

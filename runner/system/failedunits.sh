@@ -4,6 +4,12 @@
 # among reports whether the word $1 is one of the words $2.
 among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
 
+# clock sets now to the uptime, which no switch changes.
+clock() {
+	read -r now _ </proc/uptime
+	now=${now%.*}
+}
+
 # endings reads from the journal how the service $1 has ended lately. systemd itself forgets the result at the next start,
 # and at each switch. It prints how many seconds the last failed run lasted, and then a letter for each event: F for a
 # failure, S for a success and R for an automatic restart.
@@ -78,8 +84,7 @@ judge_units() {
 	[ $# != 0 ] || return 0
 	shown=$(systemctl show --property=Id,Description,Transient,TriggeredBy,Restart,SubState,Result,ReloadResult,NRestarts \
 		--property=ActiveEnterTimestampMonotonic,InactiveEnterTimestampMonotonic -- "$@") || return
-	read -r now _ </proc/uptime
-	now=${now%.*}
+	clock
 	printf '\n%s\n\n' "$shown" | {
 		id=
 		while IFS='=' read -r key value; do
@@ -122,6 +127,33 @@ scan_units() {
 		[ "$2" = well ] || among "$1" "$failed" || failed="$failed${failed:+ }$1"
 		shift 3
 	done
+}
+
+# watch_units waits until it is clear whether the services that have started since the uptime $began stay up, except those in
+# $failed_before. They have $units seconds to start, and then have to run for $steady seconds. It ends with scan_units.
+watch_units() {
+	clock
+	end=$((now + units))
+	while clock && scan_units '*.service'; do
+		due=$now
+		# shellcheck disable=SC2086 # three words for each unit
+		set -- $judged
+		while [ $# != 0 ]; do
+			next=0
+			if [ "$3" = never ] || among "$1" "$failed_before"; then
+				:
+			elif [ "$3" != soon ] && [ "$3" -ge "$began" ] && [ "$3" -le "$end" ] && [ $(($3 + steady)) -gt "$now" ]; then
+				next=$(($3 + steady)) # systemd counts the crashes until then
+			elif [ "$now" -lt "$end" ] && { [ "$3" = soon ] || [ "$2" = failed ]; }; then
+				next=$((now + 1))
+			fi
+			[ "$next" -le "$due" ] || due=$next
+			shift 3
+		done
+		[ "$due" -gt "$now" ] || return 0
+		sleep $((due - now))
+	done
+	return 1
 }
 
 # unit_log prints the last lines in the journal since the unit $1 was started. Each begins with the name of the unit, which

@@ -91,7 +91,7 @@ var observeScript string
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
 	var s State
 	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op, strconv.Itoa(int(h.Limits.Steady.Seconds())))
+		res, err := h.Run(ctx, BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
 		if err != nil {
 			return err
 		}
@@ -210,6 +210,17 @@ func (s State) Has(want Wanted) bool { return len(s.Differences(want)) == 0 }
 // FailedSince returns the failed units that are not in before.
 func (s State) FailedSince(before []string) []string {
 	return slices.DeleteFunc(slices.Clone(s.Failed), func(unit string) bool { return slices.Contains(before, unit) })
+}
+
+// WatchUnits waits after a boot until it is clear which services stay up. It does not wait for those in
+// failedBefore. Observe reports the result, or that systemd does not answer.
+func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error {
+	l := h.Limits
+	ctx, cancel := context.WithTimeout(ctx, l.Units+l.Steady+l.Command)
+	defer cancel()
+	_, err := h.Run(ctx, FailedUnits+"began=0 units=$1 steady=$2 failed_before=$3; watch_units\n", nil,
+		host.Seconds(l.Units), host.Seconds(l.Steady), strings.Join(failedBefore, " "))
+	return err
 }
 
 // Journal returns the last lines in the journal since the last start of each unit, or nothing if the host cannot
