@@ -262,7 +262,7 @@ func TestSlowFakeSwitches(t *testing.T) {
 			}
 			b.want(v, row.want, c.Out)
 			// status and drift must agree with the deploy, also about a unit that had failed before.
-			seen := runner.New(b.cfg).Observe(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out})
+			seen := runner.New(b.cfg).Observe(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out, Settings: settings})
 			if bad := row.want == tfhosts.Degraded || row.units["bad.service"] != ""; bad != slices.Contains(seen.Drift, "units") || bad != (len(seen.FailedUnits) > 0) {
 				t.Errorf("status after %s: drift %v, failed units %v", v.Status, seen.Drift, seen.FailedUnits)
 			}

@@ -58,8 +58,8 @@ func (b *bed) wantSettled(system string) {
 func TestSlowGuardSurvivesTheSwitch(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
+	b.shell(smallDisk + "; ln -sf bash /bin/sh") // as on NixOS
 	running, other := b.hookedSystems()
-	b.shell(smallDisk)
 	const (
 		own      = "/run/tf-hosts*/ /var/log/tf-hosts "
 		empty    = `mount -t tmpfs none $dir`
