@@ -170,7 +170,7 @@ func savesSysctl(s *Step, _ loginFacts) []item {
 	return nil
 }
 
-// items returns what the host saves before a change of the step, or nil if the change is no trial. later reports that
+// items returns what the host saves before a change of the step, or nil if the change needs no trial. later reports that
 // the change only takes effect when a service loads a file.
 func (s *Step) items(l loginFacts) (all []item, later bool) {
 	switch {
