@@ -275,6 +275,22 @@ func TestSlowApplyContinuesAKilledTrial(t *testing.T) {
 	r.wantLogin()
 }
 
+// If the state forgot the old key in a rollback, the next attempt would leave that key on the host.
+func TestSlowReplacedKeyIsRevokedAfterARollback(t *testing.T) {
+	r := newGuardRig(t)
+	r.steps(`key authorized_key user = "deploy"; key = "{own}"`)
+	r.want(0, "apply")
+	const replaced = `key authorized_key user = "deploy"; key = "` + otherKey + `"`
+	r.steps(replaced)
+	r.wantVerdict(tfhosts.RolledBack)
+	r.wantLogin()
+	r.login = "user = \"root\"\n"
+	r.steps(replaced)
+	if r.want(0, "apply"); r.logsIn() {
+		t.Error("the old key still logs in")
+	}
+}
+
 func TestGuardCostsOneLogin(t *testing.T) {
 	r := newGuardRig(t)
 	r.steps(motd, goodDropIn+" => reload ssh")

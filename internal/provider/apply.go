@@ -87,7 +87,7 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	}
 	if err != nil {
 		diags.fail(at.title(), err.Error())
-		return result, touched, diags
+		return result, touched && !errors.Is(err, steps.ErrLockedOut), diags
 	}
 	for _, name := range result.unread(res.After) {
 		diags.warn(fmt.Sprintf("%s: %s cannot be read", at.title(), name), "The value was set, but tf-hosts cannot read it back, so it cannot detect drift.")
@@ -160,6 +160,8 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	case errors.Is(err, steps.ErrNotOurs), errors.Is(err, errNoName): // no step of tf-hosts has such a name
 		diags.warn(title, "The host was not changed: "+err.Error())
 		return nil, diags
+	case errors.Is(err, steps.ErrLockedOut):
+		diags.fail(title, err.Error())
 	case errors.Is(err, errNoLogin):
 		diags.fail(title, "The configuration has no login for this host, and a login that is only in the state is not used.\n\n"+
 			loginHint(at.login)+` Apply, then remove the login again. To leave the host as it is instead, put the step back, set on_remove = "forget", and apply before you remove the step.`+

@@ -42,7 +42,7 @@ func TestOneAuthenticationForEachHost(t *testing.T) {
 	// The ssh blocks above are only known after the refresh.
 	config.WriteString(d.logins())
 	d.write(config.String())
-	d.costs(steps, "apply", "-auto-approve")
+	d.costs(steps+1, "apply", "-auto-approve") // the guard asks what the login depends on
 	d.costs(1, "plan", "-detailed-exitcode")
 	d.costs(1, "apply", "-auto-approve")
 

@@ -73,7 +73,7 @@ func TestFactsOfHosts(t *testing.T) {
 	d := newDeployer(t, fleet, HostsConfig{})
 	config := factsConfig(d) + d.logins()
 	d.write(config)
-	d.costs(1+2, "apply", "-auto-approve")
+	d.costs(1+1+2, "apply", "-auto-approve") // the facts, the guard, the steps
 	d.costs(1, "plan", "-detailed-exitcode")
 	d.costs(1, "apply", "-auto-approve")
 	h := fleet.Hosts[0]

@@ -31,6 +31,8 @@ resource "conn3x_file" "every__text" {
   group            = "0"
   follow           = true
   validate         = "grep -q text %s"
+  reload           = "true"
+  confirm_after    = "5m"
   replace_in_place = true
   backup           = true
   backup_keep      = 2
@@ -122,6 +124,8 @@ resource "conn3x_line" "every__first" {
   owner           = "deploy"
   group           = "deploy"
   validate        = "test -s %s"
+  reload          = "true"
+  confirm_after   = "5m"
   backup          = true
   backup_keep     = 2
   on_remove       = "delete"

@@ -145,7 +145,10 @@ func parseKeySubject(subject string) (Values, bool) {
 
 // Reading
 
-var readKeys = entryFunction + loadScript("authorizedkey/files.sh") + loadScript("authorizedkey/read.sh")
+var (
+	keyFilesFunction = entryFunction + loadScript("authorizedkey/files.sh")
+	readKeys         = keyFilesFunction + loadScript("authorizedkey/read.sh")
+)
 
 // keyFile is a file where sshd looks for the keys of a user. It does not have to exist.
 type keyFile struct {

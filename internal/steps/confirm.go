@@ -158,6 +158,8 @@ func (e *LockoutError) Error() string {
 	return strings.Join(slices.Concat([]string{e.String()}, e.Log, []string{"hint: " + e.Hint}), "\n")
 }
 
+func (e *LockoutError) Unwrap() error { return ErrLockedOut }
+
 func reasonOf(err error) string {
 	switch {
 	case err == nil:

@@ -80,7 +80,7 @@ func (h *Host) act(ctx context.Context, s *Step, want Wanted, before Reading) (r
 	}
 
 	var after *Reading
-	err := h.guarded(ctx, s, false, func() (err error) {
+	err := h.guarded(ctx, s, before, false, func() (err error) {
 		after, err = h.apply(ctx, s, res.After, res.Plan)
 		res.Began = !errors.Is(err, errBusy)
 		return err

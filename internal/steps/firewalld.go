@@ -35,7 +35,7 @@ func firewalldType() *Type {
 		lock:   func(Values) string { return "firewalld" },
 
 		observe: each(readFirewalld, func(s *Step) []string { return firewalldOptions(s.Args, "query") }, parseExists),
-		saves: func(s *Step, _ loginFacts) []item {
+		saves: func(s *Step, _ loginFacts, _ Reading) []item {
 			options := firewalldOptions(s.Args, "")
 			return []item{append(item{"firewalld", strings.TrimLeft(options[0], "-")}, options[1:]...)}
 		},

@@ -71,9 +71,9 @@ func (g *Guard) limitFor(h *Host) time.Duration {
 // guarded runs the change or the removal of a step, on trial if the login may depend on it.
 //
 // Most trials are confirmed at the end of the apply. After a rollback, the next refresh finds the old values, and plans
-// the change again. But no refresh finds a step that has left the state, or an action on a unit. So these are confirmed
+// the change again. But no refresh finds a target that has left the state, or an action on a unit. So these are confirmed
 // at once, and fail if the host rolls back.
-func (h *Host) guarded(ctx context.Context, s *Step, removal bool, change func() error) error {
+func (h *Host) guarded(ctx context.Context, s *Step, before Reading, removal bool, change func() error) error {
 	g := h.cfg.Guard
 	if g == nil || s.Type.onlyWaits {
 		return h.unguarded(ctx, s, change)
@@ -82,7 +82,7 @@ func (h *Host) guarded(ctx context.Context, s *Step, removal bool, change func()
 	if err != nil {
 		return err
 	}
-	items, later := s.items(facts)
+	items, later := s.items(facts, before)
 	if items == nil && s.Type.OnlyNew && s.Args.Has("name") && g.isTrigger(s) { // the unit loads a file that is on trial
 		items = []item{{"unit", unitName(s.Args.Text("name"))}}
 	}
@@ -98,7 +98,7 @@ func (h *Host) guarded(ctx context.Context, s *Step, removal bool, change func()
 		return err
 	}
 	defer g.busy.release()
-	atOnce := !s.ConfirmLater || items != nil && (removal || s.Type.OnlyNew && g.state().trial == "")
+	atOnce := !s.ConfirmLater || items != nil && (removal || s.formerKey() != "" || s.Type.OnlyNew && g.state().trial == "")
 	if err := g.save(ctx, h, s, flag(removal, "removal of ")+s.Title(), items, later); err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (h *Host) guarded(ctx context.Context, s *Step, removal bool, change func()
 
 // unguarded runs a change without a trial, and warns first if it needs one.
 func (h *Host) unguarded(ctx context.Context, s *Step, change func() error) error {
-	if items, _ := s.items(nil); h.cfg.Unguarded != "" && (items != nil || s.Type.grants != nil) {
+	if items, _ := s.items(nil, Reading{}); h.cfg.Unguarded != "" && (items != nil || s.Type.grants != nil) {
 		h.warn(fmt.Sprintf("%s will not be undone if it breaks the login, because %s", s.Title(), h.cfg.Unguarded))
 	}
 	if err := change(); err != nil {
@@ -153,7 +153,7 @@ func (g *Guard) noteChange(h *Host) {
 	})
 }
 
-// ErrLockedOut means that a step has failed or did not run because of what Guard.Confirm will return.
+// ErrLockedOut means that a step was undone or did not run. Guard.Confirm returns the reason.
 var ErrLockedOut = errors.New("stopped by the guard")
 
 // failure returns the error of a step after a lockout, or nil.
@@ -190,7 +190,6 @@ func (g *Guard) begin(ctx context.Context, h *Host) (loginFacts, error) {
 	if err != nil {
 		return nil, err
 	}
-	r["user"] = []string{conn.Settings().User}
 	g.update(func() { g.facts = withEntry(g.facts, h, loginFacts(r)) })
 	g.renew(ctx, h, 0)
 	return loginFacts(r), g.failure(nil)
@@ -245,11 +244,11 @@ func (g *Guard) applySuccessors(ctx context.Context, h *Host, removed *Step, fac
 		s.Revision, s.ConfirmLater = sumOf(rand.Text())[:16], true
 		delete(s.Args, "enable") // these two take access away
 		delete(s.Args, "exclusive")
-		items, _ := s.items(facts)
 		before, err := h.readNow(ctx, s)
 		if err != nil {
 			return err
 		}
+		items, _ := s.items(facts, before)
 		if items == nil || before.Exists || before.Err != nil {
 			continue
 		}
@@ -307,7 +306,7 @@ func parseReport(out string) report {
 func (r report) one(word string) string { return cmp.Or(r[word]...) }
 
 var (
-	guardProgram = preamble + entryFunction + loadScript("guard/items.sh") + loadScript("guard/login.sh") + loadScript("guard/trial.sh")
+	guardProgram = preamble + keyFilesFunction + loadScript("guard/items.sh") + loadScript("guard/login.sh") + loadScript("guard/trial.sh")
 	readTrials   = loadScript("guard/read.sh")
 	runReload    = loadScript("guard/reload.sh")
 )

@@ -96,7 +96,7 @@ func compare(patterns []string, file string) (within, above bool) {
 	return within, above
 }
 
-// loginFacts is what one login depends on: the output of scripts/guard/login.sh, and its "user".
+// loginFacts is what one login depends on: the output of scripts/guard/login.sh.
 type loginFacts report
 
 // file returns what to save before a change of a file, or nil if the login does not depend on it.
@@ -127,7 +127,7 @@ func fileItems(name string) []item { return []item{{"file", name}, {"file", name
 
 // The following functions are the field saves of types.
 
-func savesUnit(s *Step, _ loginFacts) []item {
+func savesUnit(s *Step, _ loginFacts, _ Reading) []item {
 	unit := unitName(s.Args.Text("name"))
 	for _, part := range loginParts() {
 		if is, _ := compare(strings.Fields(part.units), unit); is {
@@ -137,33 +137,35 @@ func savesUnit(s *Step, _ loginFacts) []item {
 	return nil
 }
 
-// savesKeys leaves out the keys of other users, so that no rollback brings back a key that was revoked. But a file
-// outside of the home directory may be shared with them.
-func savesKeys(s *Step, l loginFacts) (all []item) {
-	user := report(l).one("user")
-	for _, name := range l["keys"] {
-		if private, _ := compare(l["home"], name); s.Args.Text("user") == user || !private && !strings.Contains(name, user) {
-			all = append(all, fileItems(name)...)
-		}
+// savesKeys leaves out the keys of other users, so that no rollback brings back a key that was revoked, unless they share
+// a file with the login.
+func savesKeys(s *Step, l loginFacts, before Reading) (all []item) {
+	isOwn := slices.Contains(l["user"], s.Args.Text("user"))
+	for _, file := range before.keyFiles {
+		shared, _ := compare(l["keys"], file.path)
+		all, isOwn = append(all, item{"file", file.path}), isOwn || shared
+	}
+	if !isOwn {
+		return nil
 	}
 	return all
 }
 
-func savesUser(s *Step, l loginFacts) []item {
+func savesUser(s *Step, l loginFacts, _ Reading) []item {
 	if name := s.Args.Text("name"); name == "root" || slices.Contains(l["user"], name) {
 		return []item{{"user", name}}
 	}
 	return nil
 }
 
-func savesGroup(s *Step, l loginFacts) []item {
+func savesGroup(s *Step, l loginFacts, _ Reading) []item {
 	if name := s.Args.Text("name"); slices.Contains(l["group"], name) {
 		return []item{{"group", name}}
 	}
 	return nil
 }
 
-func savesSysctl(s *Step, _ loginFacts) []item {
+func savesSysctl(s *Step, _ loginFacts, _ Reading) []item {
 	if strings.HasPrefix(s.Target(), "net/") {
 		return []item{{"sysctl", s.Target()}, {"file", sysctlFile(s.Args)}}
 	}
@@ -172,10 +174,10 @@ func savesSysctl(s *Step, _ loginFacts) []item {
 
 // items returns what the host saves before a change of the step, or nil if the change needs no trial. later reports that
 // the change only takes effect when a service loads a file.
-func (s *Step) items(l loginFacts) (all []item, later bool) {
+func (s *Step) items(l loginFacts, before Reading) (all []item, later bool) {
 	switch {
 	case s.Type.saves != nil:
-		all = s.Type.saves(s, l)
+		all = s.Type.saves(s, l, before)
 	case s.Type.paths != nil:
 		for _, name := range s.Type.paths(s.Args) {
 			some := l.file(name)
@@ -189,10 +191,20 @@ func (s *Step) items(l loginFacts) (all []item, later bool) {
 	if s.Args.Has(attrReload) {
 		all, later = append(all, item{"reload", s.Args.Text(attrReload)}), false
 	}
-	if key := s.receiptKey(); all != nil && key != "" {
-		all = append(all, item{"receipt", key})
+	for _, key := range []string{s.receiptKey(), s.formerKey()} {
+		if all != nil && key != "" {
+			all = append(all, item{"receipt", key})
+		}
 	}
 	return all, later
+}
+
+// formerKey returns the receipt of the target that an update gives up, such as the old one of two SSH keys, or "".
+func (s *Step) formerKey() string {
+	if s.Prior == nil || s.Type.Target(s.Prior) == s.Target() {
+		return ""
+	}
+	return s.Type.New(s.Prior).receiptKey()
 }
 
 // mark identifies the change of a step in the Triggers of other steps.

@@ -23,7 +23,7 @@ func TestWhichChangesRunOnTrial(t *testing.T) {
 		{"download", Values{"dest": "/var/lib/ci/.ssh/authorized_keys"}, "[file /var/lib/ci/.ssh/authorized_keys]"},
 		{"directory", Values{"path": "/var/lib/ci"}, "[file /var/lib/ci]"},
 		{"directory", Values{"path": "/var/lib/app"}, ""},
-		{"authorized_key", Values{"user": "ci"}, "[file /var/lib/ci/.ssh/authorized_keys follow]"},
+		{"authorized_key", Values{"user": "ci"}, "[file /var/lib/ci/.ssh/authorized_keys]"},
 		{"authorized_key", Values{"user": "ada"}, ""},
 		{"user", Values{"name": "ada"}, ""},
 		{"group", Values{"name": "wheel"}, "[group wheel]"},
@@ -37,7 +37,8 @@ func TestWhichChangesRunOnTrial(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, _ := kind.New(c.args).items(facts); (got == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(got), c.want) {
+		before := Reading{keyFiles: []keyFile{{path: "/var/lib/" + c.args.Text("user") + "/.ssh/authorized_keys"}}}
+		if got, _ := kind.New(c.args).items(facts, before); (got == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(got), c.want) {
 			t.Errorf("%s %v saves %v, want %q", c.kind, c.args, got, c.want)
 		}
 	}

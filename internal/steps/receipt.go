@@ -200,7 +200,7 @@ func (h *Host) removeTarget(ctx context.Context, s *Step, how string) error {
 	if err = cmp.Or(err, before.Err); err != nil {
 		return err
 	}
-	return h.guarded(ctx, s, true, func() error {
+	return h.guarded(ctx, s, before, true, func() error {
 		if s.Type.removeRead != nil {
 			return h.runRemoval(ctx, s, how, s.Type.removeRead(s, before))
 		}

@@ -76,7 +76,7 @@ type Type struct {
 
 	// saves returns what the guard saves before a change, or nil if the login does not depend on it. By default, it saves
 	// those of paths that the login depends on. grants reports whether a step only lets more logins in.
-	saves  func(s *Step, l loginFacts) []item
+	saves  func(s *Step, l loginFacts, before Reading) []item
 	grants func(args Values) bool
 	// runsPrograms is set if a change can make any service load its files, and onlyWaits if a step changes nothing.
 	runsPrograms, onlyWaits bool

@@ -49,7 +49,7 @@ func ufwRuleType() *Type {
 			return Wanted{Values: s.Args.only("comment", "enable"), Act: s.early}, nil
 		},
 		observe: observeUFW,
-		saves:   func(*Step, loginFacts) []item { return ufwItems() },
+		saves:   func(*Step, loginFacts, Reading) []item { return ufwItems() },
 		grants:  func(args Values) bool { return args.Text("action") == "allow" || args.Text("action") == "limit" },
 		change:  changeUFW,
 		remove: func(s *Step, _ string) change {

@@ -1,13 +1,13 @@
 # Defines describe_login, which prints what the login of the user $1 depends on, besides the files that guarded.go lists:
-# the user's groups, home directory and key files, and the files that sshd and sudo are configured to read.
+# the user's name and ID, groups, home directory and key files, and the files that sshd and sudo are configured to read.
 
 describe_login() {
 	IFS=: read -r _ _ uid _ _ home _ <<E
 $(entry passwd "$1")
 E
 	with_target home "$home"
-	with_target keys "$home/.ssh/authorized_keys"
-	with_target keys "$home/.ssh/authorized_keys2"
+	printf 'user %s\n' "$1" "$uid"
+	! key_files "$1" || printf '%s\n' "$files" | while read -r name; do with_target keys "$name"; done
 	with_target sshd /etc/ssh/sshd_config
 	cat /etc/group /etc/ssh/sshd_config /etc/ssh/sshd_config.d/* /etc/sudoers 2>/dev/null | user=$1 uid=$uid home=$home awk '
 		function paths(kind, dir) {
@@ -18,15 +18,16 @@ E
 		}
 		split($0, field, ":") == 4 && index("," field[4] ",", "," ENVIRON["user"] ",") { print "group", field[1] }
 		{ gsub(/["=\r]/, " "); key = tolower($1) }
-		key == "authorizedkeysfile" { paths("keys", ENVIRON["home"]) }
 		key ~ /^(include|hostkey|hostcertificate)$/ { paths("sshd", "/etc/ssh") }
 		key ~ /^authorized(keys|principals)command$/ { print "path", $2 }
 		key ~ /^(authorizedprincipalsfile|trustedusercakeys|revokedkeys)$/ { paths("path", ENVIRON["home"]) }
 		key ~ /^[@#]include(dir)?$/ { paths("path", "/etc") }
 	' | while read -r kind name; do with_target "$kind" "$name"; done
 }
-# with_target prints the word $1 with the path $2, and again with the path that a link there leads to.
+# with_target prints the word $1 with the path $2, and again with the path that a link in it leads to.
 with_target() {
 	printf '%s\n' "$1 $2"
-	[ ! -L "$2" ] && [ ! -L "${2%/*}" ] || printf '%s\n' "$1 $(readlink -f "$2")"
+	up=$2
+	while [ "$up" != "${up%/*}" ] && [ ! -L "$up" ]; do up=${up%/*}; done
+	[ ! -L "$up" ] || printf '%s\n' "$1 $(readlink -f "$up")${2#"$up"}"
 }

@@ -35,7 +35,7 @@ find_trial() {
 }
 
 is_watched() { read -r pid <"$guard/$trial.pid" && [ "/proc/$pid/fd/7" -ef "$guard" ]; } 2>/dev/null
-is_root() { [ -O /proc/1 ]; }
+is_root() { [ "$(id -u)" = 0 ]; }
 # launch starts the watcher, unless it runs, and waits until it does.
 launch() {
 	! is_watched || return 0
