@@ -117,7 +117,9 @@ func (r *guardRig) killAt(op string) {
 		if err := cmd.Process.Kill(); err != nil {
 			r.t.Error(err)
 		}
-		<-ended
+		if err := <-ended; err == nil {
+			r.t.Error("the apply has survived SIGKILL")
+		}
 	case err := <-ended:
 		r.t.Fatalf("the apply ended before %s: %v\n%s", op, err, stderr)
 	}
@@ -253,6 +255,9 @@ func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 			}
 			r.wantLogin()
 			r.wantChanges()
+			r.steps(append(lockouts()[c.lockout].before, `next command command = "true"`)...)
+			r.want(0, "apply")
+			r.converged()
 		})
 	}
 }

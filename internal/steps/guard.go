@@ -89,7 +89,7 @@ func (h *Host) guarded(ctx context.Context, s *Step, before Reading, removal boo
 	if dest := s.Args.Text("dest"); items == nil && dest != "" && strings.HasPrefix(dest+"/", "/etc/") && facts.file(dest) != nil {
 		h.warn(fmt.Sprintf("%s cannot be undone if it breaks the login", s.Title()))
 	}
-	if items == nil && !(g.state().kept && s.Type.runsPrograms) {
+	if mayLoad := g.state().kept && s.Type.runsPrograms; items == nil && !mayLoad {
 		defer g.noteChange(h)
 		return change()
 	}
