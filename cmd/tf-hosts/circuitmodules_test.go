@@ -2,12 +2,14 @@ package main
 
 import (
 	"bytes"
+	"io"
 	"maps"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -128,7 +130,7 @@ func TestCircuitValidateModules(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := circuitProgram(t)
 			var out bytes.Buffer
-			p.stdout = &out
+			p.stdout, p.log = &out, terminal.NewPrinter(io.Discard)
 			p.environ = append(p.environ, "TF_CLI_CONFIG_FILE=/missing")
 			all := maps.Clone(base)
 			maps.Copy(all, row.files)

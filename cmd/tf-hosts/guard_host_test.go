@@ -136,7 +136,9 @@ const (
 
 // lockout is a way to lock yourself out.
 type lockout struct {
-	packages, prepare, login string
+	packages, login string
+	// prepare is a script that runs first, and check one that must succeed after the rollback.
+	prepare, check string
 	// before is applied first, and steps then take its place.
 	before, steps []string
 }
@@ -144,6 +146,8 @@ type lockout struct {
 func lockouts() map[string]lockout {
 	const sudoByGroup = "rm /etc/sudoers.d/*; echo '%sudo ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/group; usermod -aG sudo deploy"
 	const network = `[Match]\nName=eth0\n[Network]\nAddress=`
+	const noSSH = `; content = "table inet a {\nchain b {\ntype filter hook input priority 0\ntcp dport 22 tcp flags syn reject\n}\n}\n"`
+	const nftFile, options = `nft file path = "/etc/nftables.conf"` + noSSH, `options file path = "/etc/default/ssh"; content = "SSHD_OPTS=-oDenyUsers=deploy\n" => reload ssh`
 	exclusiveKey := `key authorized_key user = "deploy"; exclusive = true; key = "` + otherKey + `"`
 	return map[string]lockout{
 		"AllowUsers":          {steps: []string{badDropIn + `; validate = "sshd -t -f %s" => reload ssh`}},
@@ -152,6 +156,8 @@ func lockouts() map[string]lockout {
 		"reload by a command": {steps: []string{badDropIn, `load command command = "systemctl reload ssh"`}},
 		"loaded by a reboot":  {steps: []string{badDropIn, rebootsHost}},
 		"loaded a run later":  {before: []string{badDropIn}, steps: []string{badDropIn + " => reload ssh"}},
+		"options a run later": {before: []string{options}, steps: []string{options, `load command command = "systemctl restart ssh"`}},
+		"linked drop-in":      {prepare: "touch /srv/a; ln -s /srv/a /etc/ssh/sshd_config.d/a.conf", steps: []string{`a line path = "/srv/a"; line = "AllowUsers ops" => reload ssh`}},
 		"another port":        {steps: []string{`port line path = "/etc/ssh/sshd_config"; regexp = "^#?Port "; line = "Port 2200"; reload = "systemctl restart ssh"`}},
 		"sshd masked":         {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
 		"sshd disabled":       {steps: []string{`off service name = "ssh"; enabled = false`}},
@@ -169,8 +175,11 @@ func lockouts() map[string]lockout {
 		"sudoers":        {steps: []string{`sudo file path = "/etc/sudoers"; content = "root ALL=(ALL) ALL\n"; mode = "0440"`}},
 		"group for sudo": {prepare: sudoByGroup, steps: []string{`user user name = "deploy"; groups = ["adm"]`}},
 		"shell":          {steps: []string{`user user name = "deploy"; shell = "/usr/sbin/nologin"`}},
-		"PAM":            {steps: []string{`pam line path = "/etc/pam.d/sshd"; line = "account required pam_deny.so"; insert_before = "BOF"`}},
-		"mode of home":   {steps: []string{`home directory path = "/home/deploy"; mode = "0777"`}},
+		"line in /etc/group": {prepare: sudoByGroup, check: "getent group app", steps: []string{
+			`sudo line path = "/etc/group"; regexp = "^sudo:"; line = "sudo:x:27:"`, `app group name = "app"`,
+		}},
+		"PAM":          {steps: []string{`pam line path = "/etc/pam.d/sshd"; line = "account required pam_deny.so"; insert_before = "BOF"`}},
+		"mode of home": {steps: []string{`home directory path = "/home/deploy"; mode = "0777"`}},
 
 		"exclusive key":      {steps: []string{exclusiveKey}},
 		"login without root": {login: "user = \"deploy\"\n", steps: []string{exclusiveKey}},
@@ -180,13 +189,22 @@ func lockouts() map[string]lockout {
 			steps:   []string{`keys file path = "/srv/keys"; content = "` + otherKey + `\n"`},
 		},
 
-		"ufw for others":       {packages: "ufw", steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
+		"ufw for others":       {packages: "ufw", prepare: "iptables -P FORWARD DROP", check: "iptables -S FORWARD | grep DROP", steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
 		"ufw denies us":        {packages: "ufw", before: []string{allowSSH}, steps: []string{allowSSH, `us ufw action = "deny"; from = "10.0.0.0/8"; prepend = true`}},
 		"ufw narrowed too far": {packages: "ufw", before: []string{allowSSH}, steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
 		"firewalld":            {packages: "firewalld", prepare: "systemctl start firewalld", steps: []string{`us firewalld rich_rule = "rule family=\"ipv4\" source address=\"{gateway}\" reject"`}},
 		"nftables drops all": {packages: "nftables", steps: []string{
 			`nft file path = "/etc/nftables.conf"; content = "table inet a {\nchain b {\ntype filter hook input priority 0\npolicy drop\n}\n}\n" => restart nftables`,
 		}},
+		"new rules for nft": {
+			packages: "nftables", prepare: "nft add table ip other", check: "nft list table ip other",
+			steps: []string{`nft file path = "/opt/rules"; reload = "nft -f /opt/rules"` + noSSH},
+		},
+		"nft a run later": {packages: "nftables", prepare: "systemctl start nftables", before: []string{nftFile}, steps: []string{nftFile + " => restart nftables"}},
+		"new rules for iptables": {
+			packages: "ufw", prepare: "iptables -N other; iptables -P FORWARD DROP", check: "iptables -S other; iptables -S FORWARD | grep DROP",
+			steps: []string{`rules file path = "/opt/rules"; reload = "iptables-restore /opt/rules"; content = "*filter\n-A INPUT -p tcp --syn -j REJECT\nCOMMIT\n"`},
+		},
 		"address": {
 			prepare: `printf "` + network + `$(ip -4 -o a show eth0 | awk '{ print $4 }')\n" >/etc/systemd/network/a.network; systemctl restart systemd-networkd`,
 			steps:   []string{`net file path = "/etc/systemd/network/a.network"; content = "` + network + `192.0.2.7/24\n" => restart systemd-networkd`},
@@ -219,6 +237,7 @@ func TestSlowLockoutsRollBack(t *testing.T) {
 			r := l.arrange(t)
 			r.wantVerdict(tfhosts.RolledBack)
 			r.wantLogin()
+			r.on("web1", l.check)
 			r.wantChanges()
 		})
 	}
@@ -296,6 +315,18 @@ func TestSlowReplacedKeyIsRevokedAfterARollback(t *testing.T) {
 	}
 }
 
+func TestSlowRootDoesNotLockOutAnotherCircuit(t *testing.T) {
+	r := newGuardRig(t, "nftables")
+	r.login = "user = \"root\"\n"
+	const firewall = `firewall service_action name = "nftables"; action = "start"`
+	r.circuit("app.circuit.hcl", "circuit \"app\" {\nhosts = { web1 = \"{web1}\" }\nssh {\nprivate_key_file = \"{key}\"\nuser = \"deploy\"\n"+
+		"}\nstep \"app\" {\ncommand { command = \"true\" }\n}\n}\n")
+	r.steps(dropIn+`"AllowUsers root\n" => reload ssh`, firewall+`; triggers = conn3x_command.app__app["web1"].revision`)
+	r.wantVerdict(tfhosts.RolledBack)
+	r.wantLogin()
+	r.on("web1", "systemctl is-active nftables") // no plan would offer that action again
+}
+
 func TestGuardCostsOneLogin(t *testing.T) {
 	r := newGuardRig(t)
 	r.steps(motd, goodDropIn+" => reload ssh")
@@ -343,6 +374,18 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		if got := r.on("web1", "awk '/tuple/ { print $4, $9 }' /etc/ufw/user.rules /etc/ufw/user6.rules"); got != "deny 10.1.2.3\nallow 10.0.0.0/8\n" {
 			t.Errorf("the rules are\n%s", got)
 		}
+	})
+	t.Run("many removals under ufw limit", func(t *testing.T) {
+		r := newGuardRig(t, "ufw")
+		steps := []string{`ssh ufw action = "limit"; port = "22/tcp"; enable = true`}
+		for i := range 6 {
+			steps = append(steps, fmt.Sprintf(`port%d ufw action = "allow"; port = "800%[1]d"`, i))
+		}
+		r.steps(steps...)
+		r.want(0, "apply")
+		r.steps(steps[0])
+		r.want(0, "apply")
+		r.on("web1", "! grep 800 /etc/ufw/user.rules")
 	})
 	// This is the way of docs/how-to/ssh-port.md.
 	t.Run("new port and user", func(t *testing.T) {

@@ -40,15 +40,35 @@ func (h *Hosts) SetPlan(takenOver map[string]bool, created []NewStep) {
 // succeeded. It returns a verdict for each host that has rolled back or refuses the login.
 func (h *Hosts) Confirm(ctx context.Context, complete bool) []tfhosts.Verdict {
 	h.mu.Lock()
-	guards := slices.Collect(maps.Values(h.guards))
+	guards, hosts := maps.Clone(h.guards), slices.Collect(maps.Values(h.hosts))
 	h.mu.Unlock()
-	verdicts := make([]tfhosts.Verdict, len(guards))
-	tfhosts.Each(len(guards), len(guards), func(i int) { // all at once, because they wait for their deadlines
-		if lockout := guards[i].Confirm(ctx, complete); lockout != nil {
-			verdicts[i] = lockout.Verdict
+	logins := map[guardKey][]*steps.Host{} // root can lock out all configured logins of its machine
+	for _, one := range hosts {
+		isConfigured := slices.ContainsFunc(h.configured.loginsOf(one.login), func(l login) bool { return l.key() == one.login.key() })
+		if root := (guardKey{machine: one.login.machine()}); isConfigured && one.login.values["guard"] != false {
+			logins[root] = append(logins[root], one.Host)
 		}
-	})
-	return slices.DeleteFunc(verdicts, func(v tfhosts.Verdict) bool { return v.Status == "" })
+	}
+	var verdicts []tfhosts.Verdict
+	for _, asRoot := range []bool{true, false} {
+		keys := slices.DeleteFunc(slices.Collect(maps.Keys(guards)), func(k guardKey) bool { return (k.user == "") != asRoot })
+		tfhosts.Each(len(keys), len(keys), func(i int) { // all at once, because they wait for their deadlines
+			if lockout := guards[keys[i]].Confirm(ctx, complete, logins[keys[i]]...); lockout != nil {
+				h.mu.Lock()
+				defer h.mu.Unlock()
+				verdicts = append(verdicts, lockout.Verdict)
+			}
+		})
+	}
+	return verdicts
+}
+
+// guardKey is equal for the logins that share a guard: see machine and actsAs.
+type guardKey struct{ machine, user string }
+
+// machine identifies the host of a login. Networks behind different jump hosts can use the same addresses.
+func (l login) machine() string {
+	return l.address() + login{}.with(l, "jump_hosts", "proxy_command", "ssh_config_file").key()
 }
 
 // guard adds the guard to the configuration of a host. The caller holds h.mu.
@@ -60,7 +80,7 @@ func (h *Hosts) guard(cfg *steps.Config, l login) {
 		cfg.Unguarded = "the ssh block has guard = false"
 		return
 	}
-	key := l.address() + login{}.with(l, "jump_hosts", "proxy_command", "ssh_config_file").key() + l.actsAs()
+	key := guardKey{l.machine(), l.actsAs()}
 	if h.guards[key] == nil {
 		h.guards[key] = steps.NewGuard()
 	}

@@ -75,8 +75,8 @@ type Hosts struct {
 	unread     []tfhosts.ObservedStep  // see Unread
 	takenOver  map[string]bool         // steps that are not removed from their hosts
 	created    []NewStep
-	guards     map[string]*steps.Guard // by machine and user
-	warnings   diagnostics             // see keepWarning
+	guards     map[guardKey]*steps.Guard
+	warnings   diagnostics // see keepWarning
 
 	dials sync.WaitGroup       // of connectAhead
 	slots chan struct{}        // of connectAhead
@@ -109,7 +109,7 @@ func NewHosts(cfg HostsConfig) *Hosts {
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
 	h := &Hosts{cfg: cfg, run: newRevision(), slots: make(chan struct{}, hostsAtOnce), pools: make(map[string]*remote.Pool), hosts: make(map[string]*host)}
-	h.guards, h.unrecorded = make(map[string]*steps.Guard), make(map[string]instance)
+	h.guards, h.unrecorded = make(map[guardKey]*steps.Guard), make(map[string]instance)
 	h.configured = configured{
 		scopes: make(map[string][]string),
 		node:   cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),

@@ -14,15 +14,22 @@ import (
 
 // Confirm ends an apply. It logs in again with each login that has changed the machine, and confirms the trial. If a
 // login fails, it rolls back and waits until the login works again. complete is set if all steps and handlers have run.
+// others can be further logins on the machine. If they are connected, a trial must not lock their users out either.
 //
 // It returns nil if the changes stay and the logins work. A trial is ended even if ctx is cancelled.
-func (g *Guard) Confirm(ctx context.Context, complete bool) *LockoutError {
+func (g *Guard) Confirm(ctx context.Context, complete bool, others ...*Host) *LockoutError {
 	started := time.Now()
 	_ = g.busy.take(context.WithoutCancel(ctx)) // only fails if the context is cancelled
 	defer g.busy.release()
 	known := g.state()
 	if known.trial != "" {
 		ctx = context.WithoutCancel(ctx)
+		for _, other := range others {
+			isSame := func(h *Host) bool { return h == other || h.user() == other.user() }
+			if known.unproven != nil && other.user() != "" && !slices.ContainsFunc(g.state().unproven, isSame) {
+				g.update(func() { g.unproven = append([]*Host{other}, g.unproven...) })
+			}
+		}
 	}
 	for id, h := range known.unreported {
 		_, _ = h.runGuard(ctx, "undo", id) // marks it as reported; if that fails, the next run warns again
@@ -45,7 +52,8 @@ func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error)
 	if g.update(func() { hosts, g.unproven = g.unproven, nil }); len(hosts) == 0 || g.state().lockout != nil {
 		return
 	}
-	last, limit := hosts[len(hosts)-1], g.limitFor(hosts[0])
+	last := hosts[len(hosts)-1]
+	limit := g.limitFor(last)
 	var r report
 	attempt := func() (err error) {
 		for _, h := range hosts[:len(hosts)-1] {
@@ -74,7 +82,7 @@ func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error)
 	case err != nil && ctx.Err() == nil:
 		g.rollBack(ctx, hosts, err)
 	case complete && r["unloaded"] != nil:
-		last.warn("sshd has not loaded " + strings.Join(slices.Compact(r["unloaded"]), ", ") + " yet, so no login has tested it; notify a handler that reloads sshd")
+		last.warn("no service seems to have loaded " + strings.Join(slices.Compact(r["unloaded"]), ", ") + ", so no login has tested it; notify a handler that restarts the service")
 	}
 }
 
@@ -84,7 +92,8 @@ const rollbackLimit = 2 * time.Minute
 // rollBack undoes the trial because of an error, waits until the logins work again, and sets g.lockout.
 func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 	g.pause()
-	h, limit := hosts[0], g.limitFor(hosts[0])
+	h := hosts[len(hosts)-1]
+	limit := g.limitFor(h)
 	if g.state().trial == "" && g.state().lockout == nil {
 		g.update(func() { g.lockout = lockedOut(h, reason) })
 		return
@@ -92,13 +101,13 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 	h.cfg.Events.Notice(fmt.Sprintf("%s is rolling back: %s", h.cfg.Name, reasonOf(reason)))
 	g.update(func() { g.refusal = reason })
 	end := time.Now().Add(limit + rollbackLimit)
-	if h.isConnected() { // the old connection often survives, so the host need not wait for its deadline
+	if h.user() != "" { // the old connection often survives, so the host need not wait for its deadline
 		if _, err := g.ask(ctx, h, "undo"); err == nil {
 			end = time.Now().Add(min(3*limit, rollbackLimit))
 		}
 	}
 	attempt := func() error {
-		for _, h := range hosts {
+		for _, h := range slices.Backward(hosts) {
 			if _, err := g.logIn(ctx, h, "undo"); err != nil {
 				return err
 			}
@@ -112,9 +121,13 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 }
 
 // logIn runs a verb of the guard over a new connection.
-func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string) (report, error) {
+func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string) (r report, err error) {
 	fresh := h.cfg.LogIn()
-	r, err := g.ask(ctx, fresh, verb, args...)
+	if h.cfg.Guard == g {
+		r, err = g.ask(ctx, fresh, verb, args...)
+	} else { // this user cannot see the trial
+		_, err = fresh.runGuard(ctx, "renew", "")
+	}
 	_ = fresh.Close() // the host has answered, or err is the reason
 	if ctx.Err() == nil && verb != "undo" {
 		g.update(func() { g.refusal = err })
@@ -128,20 +141,21 @@ func isRefusal(err error) bool {
 		errors.As(err, new(*remote.HostKeyError))
 }
 
-// longestPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client.
-const longestPause = 8 * time.Second
+// longestPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client. It counts
+// a blocked one twice.
+const longestPause = 16 * time.Second
 
 // retryPause returns how long to wait after a failed login. OpenSSH locks out clients that are refused too often.
 func retryPause(err error, usual time.Duration) time.Duration {
 	if isRefusal(err) {
-		return 2 * longestPause
+		return longestPause
 	}
 	return usual
 }
 
 // retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.
 func retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
-	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(2*wait, longestPause) {
+	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(4*wait, longestPause) {
 		if tfhosts.Sleep(ctx, min(retryPause(err, wait), time.Until(end))) != nil {
 			break
 		}
@@ -182,6 +196,9 @@ func rolledBack(h *Host, r report, reason error) *LockoutError {
 		v.Sentence, v.Hint = "sshd would not start at the next boot", "fix the steps, then apply again"
 	} else if reason == nil || errors.As(reason, new(*ScriptError)) {
 		v.Hint = "check the steps, then apply again"
+	}
+	if errors.Is(reason, remote.ErrBecome) {
+		v.Hint += "; to change the password for sudo, turn the guard off for one apply"
 	}
 	if slices.ContainsFunc(v.Log, func(line string) bool { return strings.Contains(line, "removal of ") }) {
 		v.Hint += `; to remove a step but keep its effect, apply it with on_remove = "forget" first`

@@ -71,8 +71,8 @@ func (g *Guard) limitFor(h *Host) time.Duration {
 // guarded runs the change or the removal of a step, on trial if the login may depend on it.
 //
 // Most trials are confirmed at the end of the apply. After a rollback, the next refresh finds the old values, and plans
-// the change again. But no refresh finds a target that has left the state, or an action on a unit. So these are confirmed
-// at once, and fail if the host rolls back.
+// the change again. But no refresh finds a target that has left the state, or an action that no change on trial has
+// triggered. So these are confirmed at once, and fail if the host rolls back.
 func (h *Host) guarded(ctx context.Context, s *Step, before Reading, removal bool, change func() error) error {
 	g := h.cfg.Guard
 	if g == nil || s.Type.onlyWaits {
@@ -98,7 +98,7 @@ func (h *Host) guarded(ctx context.Context, s *Step, before Reading, removal boo
 		return err
 	}
 	defer g.busy.release()
-	atOnce := !s.ConfirmLater || items != nil && (removal || s.formerKey() != "" || s.Type.OnlyNew && g.state().trial == "")
+	atOnce := !s.ConfirmLater || items != nil && (removal || s.formerKey() != "" || s.Type.OnlyNew && !g.isTrigger(s))
 	if err := g.save(ctx, h, s, flag(removal, "removal of ")+s.Title(), items, later); err != nil {
 		return err
 	}
@@ -134,6 +134,7 @@ func (h *Host) reload(ctx context.Context, s *Step) error {
 	if !s.Args.Has(attrReload) {
 		return nil
 	}
+	s.onlyIfAbsent = false // the file exists now
 	_, err := h.change(ctx, s, attrReload, change{script: runReload, args: []string{s.Args.Text(attrReload), flag(s.Args.Has("content_wo"), "secret")}})
 	return err
 }
@@ -186,7 +187,7 @@ func (g *Guard) begin(ctx context.Context, h *Host) (loginFacts, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, err := g.ask(ctx, h, "begin", conn.Settings().User)
+	r, err := g.ask(ctx, h, "begin", conn.Settings().User, loginPaths())
 	if err != nil {
 		return nil, err
 	}
@@ -226,7 +227,7 @@ func (g *Guard) save(ctx context.Context, h *Host, s *Step, title string, items 
 		h.warn("the guard cannot undo " + title + " if the host restarts; that needs root, systemd and a writable /etc/systemd")
 	}
 	s.trial = r.one("trial")
-	if items != nil && s.Type.paths != nil {
+	if items != nil {
 		g.update(func() { g.marks = append(g.marks, s.mark()) })
 	}
 	return g.failure(s)

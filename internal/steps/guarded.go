@@ -27,7 +27,7 @@ type loginPart struct {
 
 func sshdPart() loginPart {
 	return loginPart{
-		paths: "/etc/ssh/sshd_config* /etc/ssh/ssh_host_* /etc/default/ssh /etc/sysconfig/sshd /etc/crypto-policies",
+		paths: "/etc/ssh/sshd_config* /etc/ssh/ssh_host_* /etc/crypto-policies",
 		units: "ssh.socket sshd.socket ssh.service sshd.service", more: []item{{"sshd"}},
 	}
 }
@@ -38,7 +38,9 @@ func ufwItems() []item {
 
 // loginParts returns the parts that are in the same place on all hosts. The first match counts.
 func loginParts() []loginPart {
+	network := []item{{"network"}}
 	return []loginPart{
+		{paths: "/etc/default/ssh /etc/sysconfig/sshd", units: sshdPart().units, more: []item{{"sshd", "restart"}}},
 		sshdPart(),
 		{paths: "/etc/ssh /etc/hosts.allow /etc/hosts.deny /etc/nologin /run/nologin /var/run/nologin"},
 		{paths: "/etc/sudoers* /etc/sudo.conf /etc/doas.conf /etc/doas.d /usr/bin/sudo /usr/sbin/sshd"},
@@ -47,20 +49,29 @@ func loginParts() []loginPart {
 		{paths: "/etc/sssd", units: "sssd.service"},
 
 		{paths: "/etc/hosts /etc/resolv.conf"},
-		{paths: "/etc/systemd/network /etc/systemd/networkd.conf*", units: "systemd-networkd.service"},
-		{paths: "/etc/network", units: "networking.service"},
-		{paths: "/etc/netplan", more: []item{{"netplan"}}},
-		{paths: "/etc/NetworkManager /etc/sysconfig/network*", units: "NetworkManager.service"},
-		{paths: "/etc/dhcpcd.conf", units: "dhcpcd.service"},
+		{paths: "/etc/systemd/network /etc/systemd/networkd.conf*", units: "systemd-networkd.service", more: network},
+		{paths: "/etc/network", units: "networking.service", more: network},
+		{paths: "/etc/netplan", more: []item{{"network", "netplan"}}},
+		{paths: "/etc/NetworkManager /etc/sysconfig/network*", units: "NetworkManager.service", more: network},
+		{paths: "/etc/dhcpcd.conf", units: "dhcpcd.service", more: network},
 		{paths: "/etc/wireguard", units: "wg-quick@*.service"},
 		{paths: "/etc/default/tailscaled", units: "tailscaled.service"},
 
 		{paths: "/etc/ufw /etc/default/ufw", units: "ufw.service", more: ufwItems()},
 		{paths: "/etc/firewalld", units: "firewalld.service"},
-		{paths: "/etc/nftables* /etc/sysconfig/nftables.conf", units: "nftables.service"},
-		{paths: "/etc/iptables /etc/sysconfig/ip*tables", units: "netfilter-persistent.service iptables.service ip6tables.service"},
+		{paths: "/etc/nftables* /etc/sysconfig/nftables.conf", units: "nftables.service", more: []item{{"nft"}}},
+		{paths: "/etc/iptables /etc/sysconfig/ip*tables", units: "netfilter-persistent.service iptables.service ip6tables.service", more: []item{{"iptables"}}},
 		{paths: "/etc/fail2ban", units: "fail2ban.service"},
 	}
+}
+
+// loginPaths returns the paths of all parts.
+func loginPaths() string {
+	var all []string
+	for _, part := range loginParts() {
+		all = append(all, part.paths)
+	}
+	return strings.Join(all, " ")
 }
 
 func (p loginPart) patterns() []string {
@@ -73,14 +84,13 @@ func (p loginPart) patterns() []string {
 	return all
 }
 
-func (p loginPart) items() []item {
-	all := slices.Clone(p.more)
+func (p loginPart) items() (all []item) {
 	for unit := range strings.FieldsSeq(p.units) {
 		if !strings.Contains(unit, "*") {
 			all = append(all, item{"unit", unit})
 		}
 	}
-	return all
+	return append(all, p.more...)
 }
 
 // compare reports whether a file is at or below one of the patterns, and whether it is a directory above one.
@@ -110,9 +120,17 @@ func (l loginFacts) file(name string) []item {
 	if within, _ := compare(l["sshd"], name); within {
 		return append(fileItems(name), sshdPart().items()...)
 	}
+	names := []string{name}
+	for _, line := range l["link"] {
+		if target, link, _ := strings.Cut(line, "\t"); target != "" && strings.HasPrefix(name+"/", target+"/") {
+			names = append(names, link+strings.TrimPrefix(name, target))
+		}
+	}
 	for _, part := range loginParts() {
-		if within, _ := compare(part.patterns(), name); within {
-			return append(fileItems(name), part.items()...)
+		for _, known := range names {
+			if within, _ := compare(part.patterns(), known); within {
+				return append(fileItems(name), part.items()...)
+			}
 		}
 		own = append(own, part.patterns()...)
 	}
@@ -190,6 +208,11 @@ func (s *Step) items(l loginFacts, before Reading) (all []item, later bool) {
 	}
 	if s.Args.Has(attrReload) {
 		all, later = append(all, item{"reload", s.Args.Text(attrReload)}), false
+		for _, program := range []string{"nft", "iptables"} {
+			if strings.Contains(strings.ReplaceAll(s.Args.Text(attrReload), "ip6", "ip"), program) {
+				all = append(all, item{program})
+			}
+		}
 	}
 	for _, key := range []string{s.receiptKey(), s.formerKey()} {
 		if all != nil && key != "" {

@@ -70,11 +70,14 @@ func (h *Host) Name() string { return h.cfg.Name }
 // Trips returns how many scripts have run on the host.
 func (h *Host) Trips() int { return int(h.trips.Load()) }
 
-// isConnected reports whether the connection is open, as far as that is known.
-func (h *Host) isConnected() bool {
+// user returns who is logged in, or "" if the connection is not open.
+func (h *Host) user() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.conn != nil && h.conn.Err() == nil
+	if h.conn == nil || h.conn.Err() != nil {
+		return ""
+	}
+	return h.conn.Settings().User
 }
 
 // Close closes the connection. The host rolls back a trial that was not confirmed.

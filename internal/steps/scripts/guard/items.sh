@@ -72,6 +72,11 @@ restore_file() {
 		locate_or_create "$1" "$2"
 		open_old
 		[ -z "$old" ] || [ "$(identify "$old")" != "$(identify "$slot")" ] || return 0
+		case ${old:+$1} in /etc/passwd | /etc/shadow | /etc/group) # packages may have added accounts since
+			added=$(awk -F: 'NR == FNR { had[$1]; next } NF > 3 && !($1 in had)' "$slot" "$old")
+			[ -z "$added" ] || printf '%s\n' "$added" >>"$slot"
+			;;
+		esac
 		(open_new && cp -p "$slot" "$new" && relabel "$new" "$at/$base" && replace) 2>/dev/null && return
 		# A full disk has no room for a copy, and a bind mount cannot be replaced.
 		ln -f "$slot" "./$base" 2>/dev/null && relabel "$slot" "$at/$base" || { [ -n "$old" ] && cp -p "$slot" "$old"; }
@@ -100,7 +105,7 @@ restore_receipt() {
 
 # Whether the unit $1 runs, is enabled and is masked. A unit that was running is restarted, so that it loads the old files.
 ctl() { limited systemctl --no-ask-password --quiet "$@"; }
-save_unit() { ! has_systemd || ctl show -p ActiveState,UnitFileState -- "$1" >"$slot"; }
+save_unit() { ! has_systemd || ctl show -p ActiveState,UnitFileState,StateChangeTimestampMonotonic -- "$1" >"$slot"; }
 was() { grep -Eqx "$1" "$slot" 2>/dev/null; }
 was_running() { was 'ActiveState=(active|activating|reloading|refreshing)'; }
 stop_unit() {
@@ -117,6 +122,7 @@ stop_unit() {
 }
 start_unit() {
 	was_running || return 0
+	has_files "$1" || ! was "$(ctl show -p StateChangeTimestampMonotonic -- "$1")" || return 0
 	case $1 in ssh.* | sshd.*) # a restart would end a running sshd if a command has broken its configuration
 		[ ! -e /run/sshd.pid ] || sshd -t || return
 		;;
@@ -125,13 +131,17 @@ start_unit() {
 	ctl reset-failed -- "$1" 2>/dev/null
 	ctl restart -- "$1"
 }
+has_files() {
+	for items in "${entry%/*}"/*/items; do ! grep -qxF "item unit $1" "$items" || ! grep -q '^item file' "$items" || return 0; done
+	return 1
+}
 stamp_unit() {
 	case $1 in ssh.* | sshd.*) [ ! -e /run/sshd.pid ] || return 0 ;; esac
 	! has_systemd || ctl show -p InvocationID,StateChangeTimestampMonotonic -- "$1"
 }
 
 # sshd, which must still be able to start: a running one hides that until the next boot. sshd writes its PID file
-# whenever it has loaded the configuration.
+# whenever it has loaded the configuration. With $1, the file only takes effect in a restart.
 sshd_has() { has_systemd && ctl show -p "${1%=*}" ssh.service sshd.service ssh.socket sshd.socket | grep -qx "$1"; }
 save_sshd() {
 	! sshd -t 2>/dev/null || : >"$slot"
@@ -142,23 +152,54 @@ check_sshd() {
 	[ ! -e "$slot.enabled" ] || sshd_has UnitFileState=enabled || fail "no unit of sshd is enabled any more"
 	[ ! -e "$slot" ] || sshd -t
 }
-stamp_sshd() { stat -c 'sshd %y' /run/sshd.pid 2>/dev/null || :; }
+stamp_sshd() {
+	if [ -n "$1" ] && has_systemd; then echo "sshd $(ctl show -p InvocationID ssh.service sshd.service ssh.socket sshd.socket)"
+	else stat -c 'sshd %y' /run/sshd.pid 2>/dev/null || :
+	fi
+}
 start_sshd() {
 	! has_systemd && [ -e "$slot" ] || return 0
 	sshd -t && { kill -HUP "$(cat /run/sshd.pid)" || "$(command -v sshd)" 7<&-; } 2>/dev/null
 }
 
-# The command line $1, which loads a file.
-start_reload() { (umask 022 && limited /bin/sh -c "$1") >/dev/null 2>&1 7<&-; }
+# The command line $1, which loads the first file of the entry. It may fail if there was no such file.
+start_reload() { (umask 022 && limited /bin/sh -c "$1") >/dev/null 2>&1 7<&- || [ -e "$entry/1.none" ]; }
 
-# The configuration that netplan has generated.
-start_netplan() { ! command -v netplan >/dev/null || limited netplan apply; }
+# The network, which a command can change without its unit. With $1, netplan generates its configuration.
+stamp_network() { { ip -o address | awk '{ print $2, $4 }' && ip -4 route; } 2>/dev/null | sha256sum; }
+start_network() { [ -z "$1" ] || ! command -v netplan >/dev/null || limited netplan apply; }
 
-# Whether ufw is on. Its rules are files.
-save_ufw() { ! iptables -w -nL INPUT 2>/dev/null | grep -q ufw || ! iptables -w -nL ufw-user-input >/dev/null 2>&1 || : >"$slot"; }
+# The rules of nftables in the kernel. Loading the old file would not remove the tables of the new one. nft cannot load
+# all rules that iptables has made; then only the new tables are removed.
+save_nft() { nft -s list ruleset >"$slot" 2>/dev/null || rm -f "$slot"; }
+stamp_nft() { nft -s -t list ruleset 2>/dev/null | sha256sum; }
+start_nft() {
+	[ -e "$slot" ] && [ "$(nft -s list ruleset 2>/dev/null)" != "$(cat "$slot")" ] || return 0
+	{ echo flush ruleset && cat "$slot"; } | nft -f - 2>/dev/null && return
+	nft list tables | while read -r table; do grep -qF "$table {" "$slot" || nft "delete $table" || exit; done
+}
+
+# The filter rules of iptables in the kernel.
+save_iptables() { for ip in ip ip6; do ${ip}tables -w -S >"$slot.$ip" 2>/dev/null || rm -f "$slot.$ip"; done; }
+stamp_iptables() { { iptables -w -S && ip6tables -w -S; } 2>/dev/null | sha256sum; }
+start_iptables() {
+	for ip in ip ip6; do
+		[ ! -e "$slot.$ip" ] || { echo '*filter' && cat "$slot.$ip" && echo COMMIT; } | ${ip}tables-restore -w || return
+	done
+}
+
+# Whether ufw is on. Its rules are files. Turning it off opens the policies of iptables, which the host may have set itself.
+save_ufw() { save_iptables; }
+stamp_ufw() { stamp_iptables && sum_file /etc/ufw/user.rules && sum_file /etc/ufw/user6.rules; }
 start_ufw() {
-	command -v ufw >/dev/null || return 0
-	if [ -e "$slot" ]; then limited ufw --force enable && limited ufw reload; else limited ufw disable; fi >/dev/null
+	if grep -qsx -- '-N ufw-user-input' "$slot.ip"; then
+		limited ufw --force enable && limited ufw reload
+	elif iptables -w -S ufw-user-input 2>/dev/null; then
+		limited ufw disable || return
+		for ip in ip ip6; do
+			grep -s '^-P ' "$slot.$ip" | while read -r _ chain policy; do ${ip}tables -w -P "$chain" "$policy" || exit; done || return
+		done
+	fi >/dev/null
 }
 
 # The entry $1 of firewalld, such as service=ssh, in both of its configurations. $2 can be the option for a zone.

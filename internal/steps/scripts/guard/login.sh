@@ -1,5 +1,6 @@
 # Defines describe_login, which prints what the login of the user $1 depends on, besides the files that guarded.go lists:
 # the user's name and ID, groups, home directory and key files, and the files that sshd and sudo are configured to read.
+# It also prints each link at or below the patterns $2, and its target.
 
 describe_login() {
 	IFS=: read -r _ _ uid _ _ home _ <<E
@@ -8,7 +9,11 @@ E
 	with_target home "$home"
 	printf 'user %s\n' "$1" "$uid"
 	! key_files "$1" || printf '%s\n' "$files" | while read -r name; do with_target keys "$name"; done
-	with_target sshd /etc/ssh/sshd_config
+	for top in $2; do
+		for name in "$top" "$top"/* "$top"/*/*; do
+			[ ! -L "$name" ] || printf 'link %s\t%s\n' "$(readlink -f "$name")" "$name"
+		done
+	done
 	cat /etc/group /etc/ssh/sshd_config /etc/ssh/sshd_config.d/* /etc/sudoers 2>/dev/null | user=$1 uid=$uid home=$home awk '
 		function paths(kind, dir) {
 			for (i = 2; i <= NF; i++) {

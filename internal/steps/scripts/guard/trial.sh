@@ -91,14 +91,14 @@ arm() {
 }
 
 # A login proves nothing about a file that its service has not loaded yet. Such an entry outlives the confirmation, and
-# is part of the next trial, in which a handler or a reboot may load the file. Only sshd shows reliably whether it has
-# loaded its files. Other entries are kept only if $1 is not "complete", so that their handlers may still be due.
+# is part of the next trial, in which a handler or a reboot may load the file. If the service of a file is not known,
+# its entry is kept only if $1 is not "complete", so that a handler may still be due.
 keep_unloaded() {
 	for one in "$guard"/saved/*; do
-		if is_unloaded "$one" && { is_for_sshd "$one" || [ "$1" != complete ]; } &&
+		if is_unloaded "$one" && { [ "$1" != complete ] || [ "$(wc -l <"$one/stamp")" -gt 1 ]; } &&
 			sum=$(run_phase sum "$one") && [ "$sum" != "$(cat "$one/before")" ]; then
 			printf '%s\n' "$sum" >"$one/after"
-			! is_for_sshd "$one" || sed 's/^/unloaded /' "$one/name"
+			[ "$1" != complete ] || [ -e "$one/warned" ] || sed 's/^/unloaded /' "$one/name" | tee "$one/warned"
 		else
 			rm -rf "$one"
 		fi
@@ -107,7 +107,8 @@ keep_unloaded() {
 stamp() { cat /proc/sys/kernel/random/boot_id && run_phase stamp "$1"; }
 is_unloaded() { [ -e "$1/stamp" ] && [ "$(stamp "$1")" = "$(cat "$1/stamp")" ]; }
 is_for_sshd() { grep -q '^sshd ' "$1/stamp"; }
-# drop_outdated removes the entries of earlier trials whose files were loaded or changed since, or may have been.
+# drop_outdated removes the entries of earlier trials whose files were loaded or changed since. Only sshd shows
+# that reliably, so the other entries expire.
 drop_outdated() {
 	for one in "$guard"/saved/*; do
 		[ -e "$one" ] || continue
@@ -120,7 +121,7 @@ roll_back() {
 	rm -f "$guard/spare"
 	result=rolled_back
 	said=$(undo_entries 2>&1) || result=rollback_failed
-	printf '%s\n' "$said" | tee -a "$guard/$trial.log"
+	printf '%s\n' "$said" | uniq | tee -a "$guard/$trial.log"
 	sync
 	become undoing "$result"
 	# After a failure, somebody at the console may need the copies.
@@ -247,6 +248,6 @@ watch | boot) "do_$verb" ;;
 		unlock
 	fi
 	report
-	[ "$verb" != begin ] || describe_login "$1"
+	[ "$verb" != begin ] || describe_login "$@"
 	;;
 esac
