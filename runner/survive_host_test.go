@@ -125,6 +125,17 @@ func TestSlowGuardSurvivesTheSwitch(t *testing.T) {
 	}
 }
 
+// systemd refuses to reload if /run has less than 16 MiB free, so the switch back needs room there.
+func TestSlowGuardSurvivesAFullRun(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	running, other := b.hookedSystems()
+	b.shell("mount -o remount,size=96m /run")
+	b.write("/root/test", "systemctl stop ssh; cat /dev/zero >/run/fill || true")
+	short := tfhosts.NodeSettings{Limits: tfhosts.Limits{Steady: 1, Guard: 2}}
+	b.want(b.deploy(runner.Request{Built: other, Settings: short}), tfhosts.RolledBack, running)
+}
+
 // Processes and questions to systemd decide how long it takes to deploy many hosts; see BenchmarkTwentyHosts.
 func TestDeployIsCheapForTheHost(t *testing.T) {
 	t.Parallel()

@@ -39,7 +39,7 @@ verb=$1 record=$2 reason=${3-the unit ended: ${SERVICE_RESULT:-it was gone}}
 P=/nix/var/nix/profiles/system
 LOCK=/run/tf-hosts.lock
 ROOTS=/nix/var/nix/gcroots/tf-hosts
-SPARE=/nix/var/tf-hosts-spare
+SPARE=/nix/var/tf-hosts-spare RUN_SPARE=/run/tf-hosts-spare
 # systemd runs "settle" after each activation, and most of them have a result.
 load_record "$record" && [ -z "$verdict" ] || exit 0
 read -r boot </proc/sys/kernel/random/boot_id
@@ -55,13 +55,15 @@ export PATH HOME
 unchecked='' busy='' locked='' logged=0
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
+# A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
 reserve() {
+	room=$(stat -f -c '%a %S' /run) && [ $((${room% *} * ${room#* } >> 20)) -ge 64 ] && fallocate -l 20M "$RUN_SPARE" 2>/dev/null
 	for piece in 1 2 3 4 5 6 7 8 9 a b c d e f; do true >"$SPARE.$piece" || return; done
 	head -c 524288 /dev/urandom >"$SPARE.0"
 }
 
 # spare frees what reserve took. It fails if nothing is left.
-spare() { [ -n "$locked" ] && [ -e "$SPARE.1" ] && rm -f "$SPARE".*; }
+spare() { [ -n "$locked" ] && [ -e "$SPARE.1" ] && rm -f "$SPARE".* "$RUN_SPARE"; }
 
 # uncover removes mounts from the directory of the record, which belongs to this activation alone.
 uncover() {
@@ -92,7 +94,7 @@ keep() { sync "$@" 2>/dev/null || sync; }
 
 # finish ends the activation with a result.
 finish() {
-	[ -z "$locked" ] || rm -f "$SPARE".* "$BEFORE.new"
+	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
 	uncover
 	put verdict "$1"
 	notify
