@@ -120,7 +120,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 		"node prod.changed ssh":      {doctor.Fail, "", fleet.Host("changed").HostKey()},
 		"node prod.keyless key":      {doctor.Fail, "no-such-key", "ssh-keygen -t ed25519 -f"},
 		"node prod.broken system":    {level: doctor.Fail},
-		"node prod.broken units":     {doctor.Warn, "bad.service", "systemctl status --failed"},
+		"node prod.broken units":     {doctor.Warn, "bad.service", "systemctl status bad.service"},
 		"backend lock":               {level: doctor.OK},
 	} {
 		c, ok := got[check]

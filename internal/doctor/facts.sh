@@ -1,3 +1,6 @@
+# failedunits.sh of the runner comes before this text.
+# shellcheck disable=SC2034 # it reads steady
+steady=15 failed=
 LC_ALL=C
 export LC_ALL
 say() { printf '%s %s\n' "$1" "$2"; }
@@ -8,7 +11,8 @@ say now "$(date +%s)"
 say daemon "$(command -v nix-daemon)"
 say init "$(cat /proc/1/comm 2>/dev/null)"
 say system "$(systemctl is-system-running 2>/dev/null)"
-systemctl list-units --failed --plain --no-legend --no-pager 2>/dev/null | while read -r unit _; do say failed "$unit"; done
+scan_units '*.service' || say system unknown
+for unit in $failed; do say failed "$unit"; done
 free() { [ -d "$2" ] && df -Pk "$2" 2>/dev/null | { read -r _ && read -r _ _ _ kib _ && say "$1" "$kib"; }; }
 free store /nix/store
 free boot /boot

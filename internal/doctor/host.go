@@ -15,6 +15,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // factsScript prints lines of the form "key value" and changes nothing.
@@ -88,7 +89,7 @@ func (n node) checkHost(ctx context.Context, conn *remote.Conn, user string) {
 	cancel()
 	asking, cancel := n.limited(ctx)
 	defer cancel()
-	cmd := host.Command(factsScript)
+	cmd := host.Command(system.FailedUnits + factsScript)
 	cmd.Become, cmd.Timeout = root, n.Limit
 	start := time.Now()
 	res, err := conn.Run(asking, cmd)
@@ -151,10 +152,12 @@ func (n node) judge(f facts) {
 		return
 	}
 	switch f.system {
-	case "running":
-		n.add("units", OK, "running", "")
-	case "degraded":
-		n.add("units", Warn, "degraded; failed units: "+strings.Join(f.failed, ", "), "see why: "+n.ssh("systemctl status --failed"))
+	case "running", "degraded": // systemd's own state misses crash loops, and counts health probes
+		if len(f.failed) == 0 {
+			n.add("units", OK, "running", "")
+			return
+		}
+		n.add("units", Warn, "degraded; failed units: "+strings.Join(f.failed, ", "), "see why: "+n.ssh("systemctl status "+shellescape.QuoteCommand(f.failed)))
 	case "initializing", "starting":
 		n.add("units", Warn, "the host is still "+f.system, "see what it is waiting for: "+n.ssh("systemctl list-jobs"))
 	default:

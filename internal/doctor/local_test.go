@@ -18,6 +18,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 func write(t *testing.T, path, text string, mode os.FileMode) string {
@@ -243,7 +244,9 @@ func TestJudge(t *testing.T) {
 		{"no store", "now 1\nend yes\n", "store", want{Fail, "/nix/store", ""}},
 		{"no nix", "now 1\nend yes\n", "nix", want{Fail, "nix-daemon", ""}},
 		{"debian", "now 1\nos Debian GNU/Linux 13 (trixie)\nend yes\n", "system", want{Fail, "Debian GNU/Linux 13", ""}},
-		{"degraded", whole + "system degraded\nfailed a.service\nfailed b.service\n", "units", want{Warn, "a.service, b.service", "systemctl status --failed"}},
+		{"degraded", whole + "system degraded\nfailed a.service\nfailed b.service\n", "units", want{Warn, "a.service, b.service", "systemctl status a.service b.service"}},
+		{"crash loop", whole + "failed a.service\n", "units", want{Warn, "a.service", "systemctl status a.service"}},
+		{"only a probe has failed", whole + "system degraded\n", "units", want{OK, "running", ""}},
 		{"still booting", whole + "system starting\n", "units", want{Warn, "starting", "list-jobs"}},
 		{"rescue", whole + "system maintenance\n", "units", want{Fail, "maintenance", "list-jobs"}},
 		{"no systemd", whole + "init runit\n", "units", want{Fail, "runit", "systemd"}},
@@ -268,7 +271,7 @@ func TestJudge(t *testing.T) {
 // The facts of this machine can be parsed.
 func TestFactsScript(t *testing.T) {
 	cmd := exec.Command("/bin/sh")
-	cmd.Stdin = strings.NewReader(factsScript)
+	cmd.Stdin = strings.NewReader(system.FailedUnits + factsScript)
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)
