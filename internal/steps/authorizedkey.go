@@ -3,6 +3,7 @@ package steps
 import (
 	"context"
 	"encoding/base64"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -279,6 +280,10 @@ func applyKeys(ctx context.Context, h *Host, s *Step, before Reading, plan Plan)
 			if ours {
 				end = `rm -f "$state_dir"/receipts/` + key + "\n"
 			} else { // another step manages that key now, for example because the list behind count has changed
+				for _, k := range replaced {
+					h.cfg.Events.Warn("steps", fmt.Sprintf(`%s: the old key of %s was not removed, because the host has no receipt for it from this step; if no other step manages it, revoke it with state = "absent": %s`,
+						h.cfg.Name, s.Args.Text("user"), k.id))
+				}
 				replaced = nil
 			}
 		}
