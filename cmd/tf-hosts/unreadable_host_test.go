@@ -33,3 +33,13 @@ terraform {
 	r.want(6, "status")
 	r.want(1, "apply")
 }
+
+// A host whose sudo refuses the login is skipped like one whose sshd does.
+func TestSlowSkipsAHostThatRefusesBecome(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "web1")
+	r.stepsOnWeb1(`a | file | path = "/srv/a" | content = "a"`)
+	r.want(0, "apply")
+	r.on("web1", "rm /srv/a; echo 'deploy ALL=!ALL' >>/etc/sudoers")
+	r.want(6, "apply", "--skip-unreachable")
+}

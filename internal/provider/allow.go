@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -38,7 +39,7 @@ func (c *configured) permit(l login, stored *steps.Step) (*steps.Step, error) {
 
 // withLogin calls do with the host of a stored login. If the host refuses that login, it calls do again with the configured
 // one, so that a user or a host key can change.
-func (h *Hosts) withLogin(stored login, do func(*host) error) error {
+func (h *Hosts) withLogin(ctx context.Context, stored login, do func(*host) error) error {
 	allowed, err := h.configured.allow(stored)
 	if err != nil {
 		return err
@@ -52,6 +53,9 @@ func (h *Hosts) withLogin(stored login, do func(*host) error) error {
 	case best.key() == allowed.key():
 		return err
 	case !samePort(best, stored): // that can be another machine
+		if err := h.host(best).Connect(ctx); isRefused(err) {
+			return err
+		}
 		return fmt.Errorf("%w, and the stored one does not work: %w", errNoLogin, err)
 	default:
 		return do(h.host(best))

@@ -73,9 +73,13 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	}
 	revision := newRevision()
 	at.step.Revision, at.step.Triggered = revision, triggered(r.kind, planned, state)
-	at.step.Reviewed = state != nil && !p.unread && sameHost(planned, state) && sameSSH(planned, state, "ssh_config_file")
+	_, disturbed := r.hosts.settled.disturbed.Load(at.login.address())
+	at.step.Reviewed = state != nil && !p.unread && !disturbed && sameHost(planned, state) && sameSSH(planned, state, "ssh_config_file")
 	r.hosts.host(at.login).changing.Store(true)
 	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.host(at.login).Converge(ctx, at.step) })
+	if res.Began && r.kind.ChangesOtherTargets() {
+		r.hosts.settled.disturbed.Store(at.login.address(), true)
+	}
 	if err = res.Err; errors.Is(err, steps.ErrUnplanned) {
 		r.updateFrom(state, res.After, nil) // so that the next plan has the change even without a refresh
 	}
@@ -151,7 +155,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		err = fmt.Errorf("%w: %w", errNoName, err)
 	} else {
 		at.step.Successors = r.hosts.successors(at, state.text(attrID))
-		err = r.hosts.withLogin(at.login, func(one *host) error { return one.Remove(ctx, at.step) })
+		err = r.hosts.withLogin(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
 	switch {

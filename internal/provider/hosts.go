@@ -280,7 +280,7 @@ func (h *Hosts) inTofuDir(path string) string {
 // returns its address.
 func (h *Hosts) Connect(ctx context.Context, ssh any) (address string, err error) {
 	l := jsonLogin(ssh)
-	err = h.withLogin(l, func(one *host) error { return one.Connect(ctx) })
+	err = h.withLogin(ctx, l, func(one *host) error { return one.CheckLogin(ctx) })
 	if errors.Is(err, errNoLogin) {
 		err = fmt.Errorf("%w. %s", err, loginHint(l))
 	}
@@ -400,7 +400,7 @@ func (h *Hosts) nameLogin(l login) {
 // read returns what is on the host of a stored step. The first read of a walk reads all steps that the state has on
 // this host, in one round trip.
 func (h *Hosts) read(ctx context.Context, stored login, s *steps.Step) (reading steps.Reading, err error) {
-	err = h.withLogin(stored, func(one *host) error {
+	err = h.withLogin(ctx, stored, func(one *host) error {
 		permitted, err := h.configured.permit(one.login, s)
 		if err != nil {
 			reading = steps.Reading{Err: err}
@@ -442,12 +442,12 @@ func isUnreachable(err error) bool {
 
 // isSilent reports whether a host did not answer, or stopped answering.
 func isSilent(err error) bool {
-	return errors.Is(err, remote.ErrUnreachable) || errors.Is(err, remote.ErrLost)
+	return errors.Is(err, remote.ErrUnreachable) && !errors.Is(err, remote.ErrDropped) || errors.Is(err, remote.ErrLost)
 }
 
 // isRefused reports whether a host did answer, but the login does not work.
 func isRefused(err error) bool {
-	for _, e := range []error{remote.ErrAuth, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
+	for _, e := range []error{remote.ErrAuth, remote.ErrDropped, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
 		if errors.Is(err, e) {
 			return true
 		}

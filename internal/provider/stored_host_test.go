@@ -13,6 +13,7 @@ func TestSlowStoredSteps(t *testing.T) {
 	for name, run := range map[string]func(*testing.T, *deployer, *fleettest.Host){
 		"unreadable": unreadableStep, "refused": refusedLogin, "unverified": unverifiedRemovals, "without_root": loginWithoutRoot,
 		"on_remove": forgedOnRemove, "lost": lostReceipts, "undone": undoneChange, "late_check": lateCheck,
+		"closed_account": closedAccount, "other_port": refusedOnBothPorts, "earlier_step": changedByEarlierStep, "old_key": oldKeyWithoutReceipt,
 	} {
 		t.Run(name, func(t *testing.T) { run(t, newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]) })
 	}
@@ -179,4 +180,62 @@ func lateCheck(t *testing.T, d *deployer, h *fleettest.Host) {
 	d.circuit(step)
 	d.apply()
 	on(t, h, "test -e /srv/late")
+}
+
+// linkAs writes a step that logs in as a user, with more settings for the ssh block.
+func (d *deployer) linkAs(user, more string) {
+	d.t.Helper()
+	ssh := strings.NewReplacer(`"deploy"`, `"`+user+`"`, "become = true", more).Replace(d.ssh(d.fleet.Hosts[0]))
+	d.write("resource conn3x_link a {\npath = \"/home/" + user + "/link\"\ntarget = \"a\"\n" + ssh + "\n}\n")
+	d.renew()
+}
+
+// closedAccount fails a plan, although sshd accepts the key.
+func closedAccount(t *testing.T, d *deployer, h *fleettest.Host) {
+	on(t, h, "useradd -m -p '*' closed; cp -r ~deploy/.ssh ~closed; chown -R closed ~closed")
+	d.linkAs("closed", "")
+	d.apply()
+	for _, damage := range []string{"chage -E 1", "chage -E -1 -d 0", "chage -d 1 -M -1 closed; usermod -s /bin/false"} {
+		on(t, h, damage+" closed")
+		d.renew()
+		if r := d.tofu("plan", "-no-color"); r.code != 1 {
+			t.Errorf("%s: exit %d:\n%s", damage, r.code, r.out)
+		}
+	}
+}
+
+// refusedOnBothPorts fails the plan that changes the port.
+func refusedOnBothPorts(t *testing.T, d *deployer, h *fleettest.Host) {
+	on(t, h, "useradd -m -p '*' moved; cp -r ~deploy/.ssh ~moved; chown -R moved ~moved")
+	d.linkAs("moved", "")
+	d.apply()
+	on(t, h, `printf 'Port 22\nPort 2222\nMatch LocalPort 22\nDenyUsers moved\n' >>/etc/ssh/sshd_config; systemctl restart ssh`)
+	d.linkAs("moved", "port = 2222")
+	d.must(0, "plan")
+	on(t, h, "rm -r ~moved/.ssh")
+	d.renew()
+	d.must(1, "plan")
+}
+
+// changedByEarlierStep is not an edit that the plan has missed: an installer resets a file that a later step manages.
+func changedByEarlierStep(t *testing.T, d *deployer, h *fleettest.Host) {
+	for _, version := range []string{"1", "2"} {
+		d.circuit(`command command = "install -m 644 /dev/null /srv/app.conf # `+version+`"`, `file path = "/srv/app.conf"; mode = "600"; content = "`+version+`"`)
+		d.apply()
+	}
+	on(t, h, "grep -x 2 /srv/app.conf")
+}
+
+// oldKeyWithoutReceipt stays when its step gets a new key, so the apply has to name it.
+func oldKeyWithoutReceipt(t *testing.T, d *deployer, h *fleettest.Host) {
+	keys := strings.Split(on(t, h, "useradd -m rotated; for k in a b; do ssh-keygen -q -t ed25519 -N '' -C '' -f ~rotated/$k; cut -d' ' -f1,2 ~rotated/$k.pub; done"), "\n")
+	d.circuit(`authorized_key user = "rotated"; key = "` + keys[0] + `"`)
+	d.apply()
+	on(t, h, "rm -r /var/lib/tf-hosts/receipts")
+	d.circuit(`authorized_key user = "rotated"; key = "` + keys[1] + `"`)
+	d.plan(true, "-out=saved.plan")
+	said := d.must(0, "apply", "-no-color", "saved.plan")
+	if _, warning, _ := strings.Cut(said, "Warning"); !strings.Contains(warning, strings.Fields(keys[0])[1]) {
+		t.Errorf("no warning names the old key:\n%s", said)
+	}
 }

@@ -16,6 +16,7 @@ type settled struct {
 	refreshed sync.Map // by settledKey: the refresh has read the step
 	steps     sync.Map // by settledKey: an instance
 	changed   sync.Map // by the address of a host
+	disturbed sync.Map // by the address of a host: a step may have changed the targets of later ones
 }
 
 func (r *resource) settledKey(o object, p private) string {

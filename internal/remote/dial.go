@@ -112,7 +112,7 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 	case errors.Is(err, errHungUp) && isRefusal(err):
 		return nil, fmt.Errorf("%w: %s", ErrAuth, keys.describe())
 	case errors.Is(err, errHungUp) && keys.asked:
-		return nil, fmt.Errorf("%w: the host closed the connection during authentication (%s)", ErrUnreachable, keys.describe())
+		return nil, fmt.Errorf("%w: %w (%s)", ErrUnreachable, ErrDropped, keys.describe())
 	}
 	return nil, err
 }

@@ -15,6 +15,9 @@ var (
 	// ErrAuth: the host refused all keys, or there was no key to offer. Do not retry, because
 	// OpenSSH locks out clients that are refused too often (PerSourcePenalties).
 	ErrAuth = errors.New("authentication failed")
+	// ErrDropped comes with ErrUnreachable. sshd refuses an expired account in this way, and
+	// also a user who logs in while the host boots, so another attempt may work.
+	ErrDropped = errors.New("the host closed the connection during authentication")
 	// ErrLost: the connection, or the session of a command, was lost. The command may still
 	// run on the host.
 	ErrLost = errors.New("connection lost")

@@ -136,6 +136,12 @@ func (h *Host) Connect(ctx context.Context) error {
 	return err
 }
 
+// CheckLogin runs an empty script, because sudo or the shell can refuse a login that sshd has accepted.
+func (h *Host) CheckLogin(ctx context.Context) error {
+	_, err := h.run(ctx, script{text: ":", limit: readLimit, again: true})
+	return err
+}
+
 func (h *Host) connection(ctx context.Context) (*remote.Conn, error) {
 	if err := h.dialing.take(ctx); err != nil {
 		return nil, err
