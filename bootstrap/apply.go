@@ -23,6 +23,8 @@ type applied struct {
 	tofu.Planned
 	// notBegun are the nodes of the waves that did not begin, because an earlier one failed.
 	notBegun []string
+	// leftOnHosts counts the removed steps whose targets had to stay.
+	leftOnHosts int
 }
 
 // apply deploys what has changed and reports the verdicts. Without changes it stops after the plan:
@@ -36,6 +38,9 @@ func (s *session) apply(ctx context.Context, first applied) error {
 		err = s.Steps.Verify(ctx)
 	}
 	done.Nodes, done.Others = slices.Concat(first.Nodes, done.Nodes), slices.Concat(first.Others, done.Others)
+	if s.Steps != nil {
+		done.leftOnHosts = s.Steps.LeftOnHosts()
+	}
 	return s.finish(ctx, done, err)
 }
 

@@ -163,8 +163,11 @@ func (a applied) summary() string {
 	if steps > 0 {
 		done = append(done, english.Plural(steps, "step", "")+" applied")
 	}
-	if removed > 0 {
+	if removed -= a.leftOnHosts; removed > 0 {
 		done = append(done, english.Plural(removed, "step", "")+" removed")
+	}
+	if a.leftOnHosts > 0 {
+		done = append(done, english.Plural(a.leftOnHosts, "step", "")+" forgotten but not removed from the host (see the warnings)")
 	}
 	if others := countOthers(a.Others, true); others != "" {
 		done = append(done, "other resources: "+others)

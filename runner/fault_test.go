@@ -146,7 +146,7 @@ func TestDiskFull(t *testing.T) {
 		}
 	})
 	b.row(t, "nothing can be recorded, and the record stays", func(t *testing.T) {
-		b.shell("mkdir -p /var/lib/tf-hosts; mount -t tmpfs -o size=100k none /var/lib/tf-hosts")
+		b.shell("mount --bind /nix/var/nix /nix/var/nix; mount --rbind /nix/var /nix/var; mount -o remount,bind,ro /nix/var")
 		c := b.closure(fleettest.ClosureSpec{Name: "unrecorded"})
 		v := b.deploy(runner.Request{Built: c.Out})
 		b.want(v, tfhosts.CheckRefused, old)

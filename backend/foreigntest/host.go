@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -142,6 +143,11 @@ func (h *Host) Start() {
 		return
 	}
 	l, err := net.Listen("tcp", h.addr)
+	// A process that another test is starting has the old socket until its exec.
+	for end := time.Now().Add(time.Minute); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(end); {
+		<-time.After(10 * time.Millisecond)
+		l, err = net.Listen("tcp", h.addr)
+	}
 	if err != nil {
 		h.tb.Errorf("starting the state server: %v", errors.Join(err, end()))
 		return

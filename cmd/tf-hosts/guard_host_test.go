@@ -387,6 +387,15 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.want(0, "apply")
 		r.on("web1", "! grep 800 /etc/ufw/user.rules")
 	})
+	t.Run("key moves to another step", func(t *testing.T) {
+		r := newGuardRig(t)
+		const key = ` authorized_key user = "deploy"; key = `
+		r.steps("mine"+key+`"`+otherKey+`"`, "next"+key+`"{own}"`)
+		r.want(0, "apply")
+		r.steps("mine" + key + `"{own}"`)
+		r.want(0, "apply")
+		r.on("web1", "! grep -F '"+otherKey+"' /home/deploy/.ssh/authorized_keys")
+	})
 	// This is the way of docs/how-to/ssh-port.md.
 	t.Run("new port and user", func(t *testing.T) {
 		r := newGuardRig(t)

@@ -162,7 +162,9 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	case err == nil:
 		return nil, nil
 	case errors.Is(err, steps.ErrNotOurs), errors.Is(err, errNoName): // no step of tf-hosts has such a name
-		diags.warn(title, "The host was not changed: "+err.Error())
+		r.hosts.left.Add(1)
+		diags.warn(title, "The host was not changed: "+err.Error()+"\n\nThe step leaves the state, and what it managed stays on the host. "+
+			`To remove that, use a step with state = "absent", or a command.`)
 		return nil, diags
 	case errors.Is(err, steps.ErrLockedOut):
 		diags.fail(title, err.Error())
@@ -178,6 +180,9 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	}
 	return state, diags
 }
+
+// LeftOnHosts returns how many removals have left their target on the host, because it is not the step's own.
+func (h *Hosts) LeftOnHosts() int { return int(h.left.Load()) }
 
 func (h *Hosts) isTakenOver(kind *steps.Type, id string) bool {
 	h.mu.Lock()

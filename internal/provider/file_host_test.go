@@ -58,7 +58,7 @@ func TestStateLayout(t *testing.T) {
 			"sha256": "3605d3958d8646b2bbb8cfb333d99aba658e1e0d0e62f198ab9ab3a89324e1a8", "size": 18.0,
 			"allow_privileged": false, "follow": false, "replace_in_place": false, "backup": false, "backup_keep": nil, "unobservable": []any{},
 			"content_base64": nil, "content_hmac": nil, "content_wo": nil, "source": nil, "source_path": nil, "source_sha256": nil, "owner": nil, "group": nil,
-			"validate": nil, "directory_mode": nil, "state": "present", "only_if": nil, "skipped": false, "ssh": ssh,
+			"validate": nil, "reload": nil, "confirm_after": nil, "directory_mode": nil, "state": "present", "only_if": nil, "skipped": false, "ssh": ssh,
 		}
 	}
 	ssh := func(host string, port, key any) map[string]any {

@@ -61,11 +61,12 @@ type Hosts struct {
 	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
 	units      serialUnits
 	keys       hmacKeys
-	warned     sync.Map    // what was printed in this walk
-	imports    sync.Map    // the revisions of instances that this process has imported, until they are read
-	skip       atomic.Bool // hosts that do not answer are left out
-	compares   atomic.Bool // see OnlyCompare
-	confirms   atomic.Bool // see SetPlan
+	warned     sync.Map     // what was printed in this walk
+	imports    sync.Map     // the revisions of instances that this process has imported, until they are read
+	skip       atomic.Bool  // hosts that do not answer are left out
+	compares   atomic.Bool  // see OnlyCompare
+	confirms   atomic.Bool  // see SetPlan
+	left       atomic.Int64 // see LeftOnHosts
 
 	mu         sync.Mutex
 	pools      map[string]*remote.Pool // by OpenSSH configuration
@@ -132,7 +133,7 @@ const (
 func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Target, retrying func(limit time.Duration, err error)) (*remote.Conn, error) {
 	limit := one.login.timeout(changeTimeout)
 	end := time.Now().Add(limit)
-	for {
+	for attempt := 0; ; attempt++ {
 		conn, err := pool.Dial(ctx, target)
 		var name *net.DNSError
 		if !one.changing.Load() || !errors.Is(err, remote.ErrUnreachable) || errors.As(err, &name) && name.IsNotFound || time.Until(end) < time.Second {
@@ -142,7 +143,11 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 			retrying(limit, err)
 			retrying = nil
 		}
-		if err := tfhosts.Sleep(ctx, time.Second); err != nil {
+		pause := time.Second
+		if attempt >= 10 {
+			pause = min(steps.LoginPause, time.Until(end))
+		}
+		if err := tfhosts.Sleep(ctx, pause); err != nil {
 			return nil, err
 		}
 	}

@@ -34,9 +34,10 @@ type knownKeys struct {
 	revokedFiles []string              // of RevokedHostKeys
 	pins         []ssh.PublicKey
 	db           *knownhosts.HostKeyDB // has the host; nil if it is unknown
-	want         []string              // fingerprints of the pinned or known keys
-	algorithms   []string              // to ask the host for
-	err          error                 // why the key was refused
+	all          []*knownhosts.HostKeyDB
+	want         []string // fingerprints of the pinned or known keys
+	algorithms   []string // to ask the host for
+	err          error    // why the key was refused
 }
 
 // knownKeys returns the known and pinned keys for r. The host is asked only for keys of
@@ -82,7 +83,7 @@ func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 		if err != nil {
 			return nil, err
 		}
-		if k.db == nil {
+		if k.all = append(k.all, db); k.db == nil {
 			k.use(db)
 		}
 	}
@@ -192,10 +193,20 @@ func (k *knownKeys) verify(key ssh.PublicKey) error {
 		return k.changed(key)
 	case k.db != nil:
 		return k.checkKnown(key)
+	case k.strict && k.isKnownWithoutPort(key):
+		return nil
 	case k.strict:
 		return &HostKeyError{Host: k.address, Got: fingerprint(key), GotKey: pinText(key), Flag: k.pool.cfg.HostKeyFlag}
 	}
 	return k.remember(key)
+}
+
+// isKnownWithoutPort reports whether a line without a port has the key. ssh then accepts it, and adds no line for the port.
+func (k *knownKeys) isKnownWithoutPort(key ssh.PublicKey) bool {
+	host, _, _ := net.SplitHostPort(k.address)
+	return slices.ContainsFunc(k.all, func(db *knownhosts.HostKeyDB) bool {
+		return db != nil && db.HostKeyCallback()(net.JoinHostPort(host, "22"), &net.TCPAddr{IP: net.IPv4zero}, key) == nil
+	})
 }
 
 func (k *knownKeys) isPinned(key ssh.PublicKey) bool {

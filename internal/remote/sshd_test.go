@@ -361,6 +361,8 @@ func TestKnownHostsOfTheUser(t *testing.T) {
 		{"invalid lines before it", "x ssh-dss AAAAB3NzaC1kc3MAAACB\nhalf\n" + address + " " + key, nil, false},
 		{"another key", address + " " + wrong, nil, true},
 		{"revoked", "@revoked * " + key + "\n" + address + " " + key, nil, true},
+		{"without the port, strict", "127.0.0.1 " + key, []string{"StrictHostKeyChecking=yes"}, false},
+		{"another key without the port, strict", "127.0.0.1 " + wrong, []string{"StrictHostKeyChecking=yes"}, true},
 		{"unknown, strict", "", []string{"StrictHostKeyChecking=yes"}, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

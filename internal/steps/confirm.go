@@ -141,21 +141,21 @@ func isRefusal(err error) bool {
 		errors.As(err, new(*remote.HostKeyError))
 }
 
-// longestPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client. It counts
+// LoginPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client. It counts
 // a blocked one twice.
-const longestPause = 16 * time.Second
+const LoginPause = 16 * time.Second
 
 // retryPause returns how long to wait after a failed login. OpenSSH locks out clients that are refused too often.
 func retryPause(err error, usual time.Duration) time.Duration {
 	if isRefusal(err) {
-		return longestPause
+		return LoginPause
 	}
 	return usual
 }
 
 // retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.
 func retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
-	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(4*wait, longestPause) {
+	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(4*wait, LoginPause) {
 		if tfhosts.Sleep(ctx, min(retryPause(err, wait), time.Until(end))) != nil {
 			break
 		}

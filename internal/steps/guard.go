@@ -360,7 +360,7 @@ func (g *Guard) renew(ctx context.Context, h *Host, first time.Duration) {
 		for wait := first; g.state().trial != "" && tfhosts.Sleep(ctx, wait) == nil; {
 			_, err := g.logIn(ctx, h, "renew", wholeSeconds(limit))
 			if wait = limit / 3; err != nil {
-				wait = retryPause(err, min(wait, longestPause))
+				wait = retryPause(err, min(wait, LoginPause))
 			}
 		}
 	})

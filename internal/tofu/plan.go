@@ -103,7 +103,7 @@ func (p *Planned) TakenOver() map[string]bool {
 	begins := map[string]string{} // the address by what it manages
 	for _, c := range p.Others {
 		skipped := c.After["skipped"] == true || c.Unknown["skipped"] == true
-		if (c.Action == "create" || c.Action == "replace") && !skipped {
+		if (c.Action == "create" || c.Action == "replace" || c.Action == "update" && c.managed(c.After) != c.Managed()) && !skipped {
 			begins[c.managed(c.After)] = c.Address
 		}
 	}

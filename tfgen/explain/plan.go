@@ -171,6 +171,11 @@ func (p plan) step(s *circuit.Step, c tofu.Change) text {
 	case p.drifted[c.Address]:
 		notes = append(notes, "changed on the host since the last apply")
 	}
+	if c.Action == "create" && c.After["state"] == "absent" {
+		notes = append(notes, "absent")
+	} else if c.Action == "create" && c.After["exclusive"] == true {
+		notes = append(notes, "removes all other keys")
+	}
 	line := fmt.Sprintf("%s %s: %s%s", mark(c), nameOf(s, c), subject(s.Module, c), effectOfRemoval(c, p.takenOver))
 	if len(notes) > 0 {
 		line += " (" + strings.Join(notes, "; ") + ")"
