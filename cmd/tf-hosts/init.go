@@ -44,8 +44,8 @@ deploy-rs, or from your OpenSSH configuration. If an address is missing,
 tf-hosts asks for it. In a script, set it with --host. To select systems, use
 --on.
 
-init also pins the host keys in tf-hosts.json. It asks before it uses SSH options
-that can run a command, or use your files and keys, such as ProxyCommand.
+init also pins the host keys in tf-hosts.json. It asks before it uses SSH
+options that can run a command or use your files and keys, such as ProxyCommand.
 
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
 providers in .terraform.lock.hcl, and downloads all modules again.`,

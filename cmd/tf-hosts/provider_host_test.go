@@ -1,6 +1,8 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,6 +12,8 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
@@ -107,6 +111,27 @@ data "conn3x_logins" "vm" {
 	}
 }
 
+// handMade is the revision and the key of the steps in states that tests write themselves.
+const handMade = "00000000000000cc"
+
+// writeReceipt writes the receipt that an apply of a step would have left.
+func (r *rig) writeReceipt(h *fleettest.Host, kind string, args steps.Values) {
+	r.t.Helper()
+	typ, err := steps.Lookup(kind)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	pool := remote.NewPool(remote.Config{ConfigFile: "none"})
+	host := steps.NewHost(steps.Config{Dial: func(ctx context.Context) (*remote.Conn, error) {
+		return pool.Dial(ctx, remote.Target{Host: h.Addr(), User: "root", KeyFile: r.fleet.KeyFile(), HostKey: h.HostKey()})
+	}})
+	step := typ.New(args)
+	step.Revision, step.Key = handMade, handMade
+	if err := errors.Join(host.Record(r.t.Context(), step), pool.Close()); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
 // A state with host steps needs the provider, which tf-hosts serves. Steps that are in no circuit
 // are read in one round trip, and removed according to their on_remove, with a login of the
 // configuration.
@@ -121,12 +146,8 @@ func TestStepsOfAStateAreServed(t *testing.T) {
 		if err := h.WriteFile(t.Context(), "/srv/"+name, name+"\n", 0o644); err != nil {
 			t.Fatal(err)
 		}
-		// The receipt shows that the file is the step's.
-		receipt := fmt.Sprintf(`cd /var/lib/tf-hosts/receipts && echo 00000000000000cc >$(printf 'file\0/srv/%s' | sha256sum | cut -c 1-32)`, name)
-		if _, err := h.Shell(t.Context(), "mkdir -p -m 700 /var/lib/tf-hosts/receipts; "+receipt); err != nil {
-			t.Fatal(err)
-		}
 		how := map[string]string{"kept": "forget", "removed": "delete"}[name]
+		r.writeReceipt(h, "file", steps.Values{"path": "/srv/" + name, "on_remove": how})
 		instances = append(instances, fmt.Sprintf(`{"mode": "managed", "type": "conn3x_file", "name": "web__%[1]s",
 			"provider": "provider[\"%[2]s\"]", "instances": [{"schema_version": 0, "attributes": {
 			"id": "%[3]s:/srv/%[1]s", "path": "/srv/%[1]s", "mode": "0644", "on_remove": "%[4]s", "revision": "00000000000000cc", "unobservable": [],
@@ -144,8 +165,8 @@ func TestStepsOfAStateAreServed(t *testing.T) {
 	}
 	logins := r.sshCount(h).Accepted
 	r.want(0, "apply", "--", "-target=conn3x_file.web__kept", "-target=conn3x_file.web__removed")
-	if n := r.sshCount(h).Accepted - logins; n != 1 {
-		t.Errorf("%d logins for an apply, want 1", n)
+	if n := r.sshCount(h).Accepted - logins; n != 2 {
+		t.Errorf("%d logins for an apply, want one, and one for the guard", n)
 	}
 	if got, err := h.Exec(t.Context(), "ls", "/srv"); err != nil || got != "kept\n" {
 		t.Errorf("/srv contains %q (%v), want what on_remove left alone", got, err)

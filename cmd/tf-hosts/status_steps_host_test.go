@@ -30,13 +30,19 @@ func TestStatusAndDriftCheckSteps(t *testing.T) {
 		s := sha256.Sum256([]byte(text))
 		return hex.EncodeToString(s[:])
 	}
+	const hmacKey = "a-key-with-at-least-thirty-two-bytes"
 	var resources []string
 	instance := func(on *fleettest.Host, kind, name string, attributes map[string]any) {
 		attributes["on_remove"], attributes["unobservable"] = "forget", []string{}
+		r.writeReceipt(on, kind, attributes)
+		private, err := json.Marshal(map[string][]byte{"receipt": []byte(`"` + handMade + `"`)})
+		if err != nil {
+			t.Fatal(err)
+		}
 		attributes["ssh"] = map[string]any{"host": on.Addr(), "host_key": on.HostKey(), "private_key_file": fleet.KeyFile(), "timeout": "3s"}
 		text, err := json.Marshal(map[string]any{
 			"mode": "managed", "type": "conn3x_" + kind, "name": "web__" + name, "provider": fmt.Sprintf("provider[%q]", provider.Source),
-			"instances": []any{map[string]any{"schema_version": 0, "index_key": "web1", "attributes": attributes}},
+			"instances": []any{map[string]any{"schema_version": 0, "index_key": "web1", "attributes": attributes, "private": private}},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -58,11 +64,11 @@ func TestStatusAndDriftCheckSteps(t *testing.T) {
 	file(h, "edited", nil)
 	file(h, "gone", nil)
 	file(h, "sourced", map[string]any{"content": nil, "source": "/no/such/file/here"})
-	file(h, "secret", map[string]any{"content": nil, "sha256": nil, "content_hmac": "hmac-sha256:b544e194:" + strings.Repeat("0", 64)})
+	file(h, "secret", map[string]any{"content": nil, "sha256": nil, "content_hmac": "hmac-sha256:" + sum(hmacKey)[:8] + ":" + strings.Repeat("0", 64)})
 	file(other, "far", nil)
 	instance(h, "service", "ssh", map[string]any{"name": "ssh", "state": "started", "settle": "0s"})
-	instance(h, "command", "once", map[string]any{"command": "touch /srv/never", "timeout": "10m", "exit_codes": []int{0}, "store_output": true, "satisfied": true})
-	r.environ = append(r.environ, "CONN3X_HMAC_KEY=a-key-with-at-least-thirty-two-bytes")
+	instance(h, "command", "once", map[string]any{"command": "touch /srv/never", "timeout": "10m", "exit_codes": []int64{0}, "store_output": true, "satisfied": true})
+	r.environ = append(r.environ, "CONN3X_HMAC_KEY="+hmacKey)
 	r.writeFile("steps.tfstate", `{"version": 4, "terraform_version": "1.12.0", "serial": 1, "lineage": "6ad1d1c1-8f2b-4ab8-a2a0-6a1f5b9d6d11", "outputs": {}, "resources": [`+strings.Join(resources, ",")+`]}`)
 	r.want(0, "state-push", "steps.tfstate")
 	r.want(0, "plan") // status knows the logins of the configuration that was planned last

@@ -12,8 +12,8 @@ sshd_settings() (
 )
 # sets_key_files reports whether a configuration file of sshd has a value of AuthorizedKeysFile that matches $1.
 sets_key_files() { grep -qisE "^[[:space:]]*AuthorizedKeysFile$1" /etc/ssh/sshd_config /etc/ssh/sshd_config.d/*.conf; }
-# key_files sets $files to the paths for the user $1, one on each line. They can contain wildcards. It returns 1 if there
-# is no such user, and 2 with the reason in $why if the paths are not known.
+# key_files sets $files to the paths for the user $1, one on each line. They can contain wildcards. It returns 1 if the
+# user does not exist, and 2 with the reason in $why if the paths are not known.
 key_files() {
 	local account settings
 	why="looking up $1 failed; try getent passwd on the host"
