@@ -472,7 +472,7 @@ func TestSlowWhatTheGuardCannotUndo(t *testing.T) {
 	}
 }
 
-func TestPassRollsBack(t *testing.T) {
+func TestSlowPassRollsBack(t *testing.T) {
 	r := newGuardRig(t)
 	r.steps(motd, badDropIn+" => reload ssh")
 	res := r.want(tfhosts.ExitFailed, "pass", "circuits", "--json", "--host", "ssh://deploy@"+r.hosts["web1"].Addr(),

@@ -52,7 +52,7 @@ resource "terraform_data" "x" {
 	}
 }
 
-func TestMovedTagOfAModuleIsReported(t *testing.T) {
+func TestSlowMovedTagOfAModuleIsReported(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, "-- main.tf --\n-- ../inner/main.tf --\n-- ../outer/main.tf --\n"+`module "inner" { source = "git::file://$REPO//inner?ref=v1" }`)
 	tag := func() string { return strings.TrimSpace(p.sh("git tag -f v1 >&2; git rev-parse HEAD")) }

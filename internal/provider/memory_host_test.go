@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/steps"
 )
 
 // asServer marks the process that serves the provider in TestSlowThreeThousandInstances. It is a separate process, so that its
@@ -46,6 +48,7 @@ func TestSlowThreeThousandInstances(t *testing.T) {
 				my $file = "$step-$key";
 				$file eq $first or copy($first, $file) && chmod($mode, $file) or die "$file: $!";
 			} }'`, steps-1, keys-1))
+		on(t, h, manyReceipts(t, steps, keys))
 	}
 	// Make the state of all instances from the state of two.
 	d.editState(func(text string) string { return multiplied(t, text, steps, keys) })
@@ -90,6 +93,23 @@ resource "conn3x_file" "many__%d" {
 `, i, keyFile)
 	}
 	return text.String()
+}
+
+// manyReceipts returns a script that copies the only receipt of a host for all steps of manyFiles.
+func manyReceipts(t *testing.T, count, keys int) string {
+	t.Helper()
+	file, err := steps.Lookup("file")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var script strings.Builder
+	script.WriteString("cd /var/lib/tf-hosts/receipts; first=$(head -n 3 ./*)\n")
+	for i := range count * keys {
+		path := fmt.Sprintf("/srv/many/%d-%d", i/keys, i%keys)
+		scope := file.New(steps.Values{"path": path, "content": "one of many\n"}).Scope()
+		fmt.Fprintf(&script, "printf '%%s\\n' \"$first\" %s forget >%.16x\n", scope, sha256.Sum256([]byte("file\x00"+path)))
+	}
+	return script.String()
 }
 
 // multiplied turns the instances "0" and "1" of the first step into those of all steps.

@@ -141,7 +141,7 @@ func TestAddingAKeyKeepsTheOthers(t *testing.T) {
 	}
 }
 
-func TestKeysAreWhereSSHDReadsThem(t *testing.T) {
+func TestSlowKeysAreWhereSSHDReadsThem(t *testing.T) {
 	t.Parallel()
 	k := newKeyBed(t, realHost(t, "keys"), "k-moved")
 	k.reset("echo ssh-rsa $data >authorized_keys") // sshd does not read it for this user

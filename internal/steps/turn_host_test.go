@@ -20,7 +20,7 @@ func TestCommandOfALostRunOnEachHost(t *testing.T) {
 	onEachHost(t, func(t *testing.T, b *bed) { commandOfALostRun(t, b, "root") })
 }
 
-func TestCommandOfALostRunWithoutRoot(t *testing.T) {
+func TestSlowCommandOfALostRunWithoutRoot(t *testing.T) {
 	t.Parallel()
 	commandOfALostRun(t, realHost(t, "sudo"), "plain")
 }
