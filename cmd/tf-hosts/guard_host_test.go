@@ -86,7 +86,7 @@ func (r *guardRig) wantVerdict(want tfhosts.Status) {
 	r.t.Helper()
 	res := r.tfHosts("apply", "--json")
 	if got := gjson.Get(res.stderr, `..#(kind=="verdict").verdict.status`).Str; res.code == 0 || got != string(want) {
-		r.t.Fatalf("exit %d with the verdict %q, want %s\n%s", res.code, got, want, res.stderr)
+		r.t.Fatalf("exit %d with the verdict %q, want %s\n%s\n%s", res.code, got, want, res.stderr, r.on("web1", "journalctl -n 40 -o cat || :"))
 	}
 }
 

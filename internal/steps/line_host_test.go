@@ -12,41 +12,41 @@ import (
 func TestLineKeepsWhatTheFileIsOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
-		b.shell("useradd -M l-user || :")
-		b.write("/srv/l conf", "a=1\nb=2\n", 0o640)
-		b.shell("chown l-user:daemon '/srv/l conf'; setfattr -n user.note -v kept '/srv/l conf' 2>/dev/null || :")
+		b.shell("useradd -M l-user || :; rm -rf /srv/line; mkdir /srv/line")
+		b.write("/srv/line/l conf", "a=1\nb=2\n", 0o640)
+		b.shell("chown l-user:daemon '/srv/line/l conf'; setfattr -n user.note -v kept '/srv/line/l conf' 2>/dev/null || :")
 		const nasty = `b=2>&1 /\1 "$x" 'y' %s $(id)`
-		s := newStep(t, "line", Values{"path": "/srv/l conf", "line": nasty, "regexp": "^b="})
+		s := newStep(t, "line", Values{"path": "/srv/line/l conf", "line": nasty, "regexp": "^b="})
 		s.Revision = "00000000000000bb"
 		s.Args["on_remove"] = RestoreTarget
 		twice(t, b.Host, s)
-		if got := b.shell("cat '/srv/l conf'; stat -c '%a %U %G' '/srv/l conf'"); got != "a=1\n"+nasty+"\n640 l-user daemon" {
+		if got := b.shell("cat '/srv/line/l conf'; stat -c '%a %U %G' '/srv/line/l conf'"); got != "a=1\n"+nasty+"\n640 l-user daemon" {
 			t.Errorf("the file is %q", got)
 		}
 		// restore brings back the replaced line.
 		if err := b.Remove(t.Context(), s); err != nil {
 			t.Fatal(err)
 		}
-		if got := b.shell("cat '/srv/l conf'; stat -c '%a %U %G' '/srv/l conf'"); got != "a=1\nb=2\n640 l-user daemon" {
+		if got := b.shell("cat '/srv/line/l conf'; stat -c '%a %U %G' '/srv/line/l conf'"); got != "a=1\nb=2\n640 l-user daemon" {
 			t.Errorf("restored: %q", got)
 		}
 		// Removing a line, and creating a file.
-		twice(t, b.Host, newStep(t, "line", Values{"path": "/srv/l conf", "regexp": "^a=", "state": "absent"}))
-		fails(t, b.Host, newStep(t, "line", Values{"path": "/srv/l none", "line": "x"}), "create = true")
-		twice(t, b.Host, newStep(t, "line", Values{"path": "/srv/l none", "line": "x", "create": true, "mode": "600"}))
-		run(t, b.Host, newStep(t, "line", Values{"path": "/srv/l gone", "line": "x", "state": "absent"}), Converged)
-		if got := b.shell("cat '/srv/l conf' '/srv/l none'; stat -c %a '/srv/l none'; ls /srv/.tf* 2>/dev/null || :"); got != "b=2\nx\n600" {
+		twice(t, b.Host, newStep(t, "line", Values{"path": "/srv/line/l conf", "regexp": "^a=", "state": "absent"}))
+		fails(t, b.Host, newStep(t, "line", Values{"path": "/srv/line/l none", "line": "x"}), "create = true")
+		twice(t, b.Host, newStep(t, "line", Values{"path": "/srv/line/l none", "line": "x", "create": true, "mode": "600"}))
+		run(t, b.Host, newStep(t, "line", Values{"path": "/srv/line/l gone", "line": "x", "state": "absent"}), Converged)
+		if got := b.shell("cat '/srv/line/l conf' '/srv/line/l none'; stat -c %a '/srv/line/l none'; ls /srv/line/.tf* 2>/dev/null || :"); got != "b=2\nx\n600" {
 			t.Errorf("the files are %q", got)
 		}
 		// A symbolic link to the file stays.
-		b.shell("ln -sfn 'l none' /srv/l-link")
-		twice(t, b.Host, newStep(t, "line", Values{"path": "/srv/l-link", "line": "y"}))
-		if got := b.shell("readlink /srv/l-link; cat '/srv/l none'"); got != "l none\nx\ny" {
+		b.shell("ln -sfn 'l none' /srv/line/l-link")
+		twice(t, b.Host, newStep(t, "line", Values{"path": "/srv/line/l-link", "line": "y"}))
+		if got := b.shell("readlink /srv/line/l-link; cat '/srv/line/l none'"); got != "l none\nx\ny" {
 			t.Errorf("through the link: %q", got)
 		}
 		fails(t, b.Host, newStep(t, "line", Values{"path": "/srv", "line": "y"}), "a directory")
 		// validate refuses the new file.
-		fails(t, b.Host, newStep(t, "line", Values{"path": "/srv/l none", "line": "bad", "validate": "! grep bad %s"}), "bad")
+		fails(t, b.Host, newStep(t, "line", Values{"path": "/srv/line/l none", "line": "bad", "validate": "! grep bad %s"}), "bad")
 	})
 }
 

@@ -122,14 +122,20 @@ stop_unit() {
 }
 start_unit() {
 	was_running || return 0
-	has_files "$1" || ! was "$(ctl show -p StateChangeTimestampMonotonic -- "$1")" || return 0
+	has_files "$1" || ! was "$(ctl show -p StateChangeTimestampMonotonic -- "$1")" || ! ctl is-active -- "$1" || return 0
 	case $1 in ssh.* | sshd.*) # a restart would end a running sshd if a command has broken its configuration
-		[ ! -e /run/sshd.pid ] || sshd -t || return
+		[ ! -e /run/sshd.pid ] || { mkdir -p /run/sshd && sshd -t && end_lost_sshd; } || return
 		;;
 	esac
 	case $1 in *.socket) ctl stop -- "${1%.*}.service" ;; esac # systemd refuses to open the socket of a running service
 	ctl reset-failed -- "$1" 2>/dev/null
 	ctl restart -- "$1"
+}
+# Enabling ssh.service adds the alias sshd.service. systemd 257 then sometimes takes the running service for stopped, and
+# cannot start it while the old process has the port.
+end_lost_sshd() {
+	read -r lost </run/sshd.pid && grep -Eqs '/sshd?\.service$' "/proc/$lost/cgroup" && ! ctl is-active ssh.service sshd.service || return 0
+	kill "$lost" && limited sh -c "while kill -0 $lost 2>/dev/null; do sleep 1; done"
 }
 has_files() {
 	for items in "${entry%/*}"/*/items; do ! grep -qxF "item unit $1" "$items" || ! grep -q '^item file' "$items" || return 0; done
