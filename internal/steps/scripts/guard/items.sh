@@ -124,17 +124,17 @@ start_unit() {
 	was_running || return 0
 	has_files "$1" || ! was "$(ctl show -p StateChangeTimestampMonotonic -- "$1")" || ! ctl is-active -- "$1" || return 0
 	case $1 in ssh.* | sshd.*) # a restart would end a running sshd if a command has broken its configuration
-		[ ! -e /run/sshd.pid ] || { mkdir -p /run/sshd && sshd -t && end_lost_sshd; } || return
+		[ ! -e /run/sshd.pid ] || { mkdir -p /run/sshd && sshd -t; } || return
 		;;
 	esac
 	case $1 in *.socket) ctl stop -- "${1%.*}.service" ;; esac # systemd refuses to open the socket of a running service
 	ctl reset-failed -- "$1" 2>/dev/null
-	ctl restart -- "$1"
+	ctl restart -- "$1" || { end_lost_sshd "$1" && ctl restart -- "$1"; }
 }
 # Enabling ssh.service adds the alias sshd.service. systemd 257 then sometimes takes the running service for stopped, and
-# cannot start it while the old process has the port.
+# cannot start it while the old process has the port. Before that start has failed, ending the process would crash systemd.
 end_lost_sshd() {
-	read -r lost </run/sshd.pid && grep -Eqs '/sshd?\.service$' "/proc/$lost/cgroup" && ! ctl is-active ssh.service sshd.service || return 0
+	{ read -r lost </run/sshd.pid; } 2>/dev/null && grep -qs "/$1\$" "/proc/$lost/cgroup" && [ "$(ctl show -p MainPID -- "$1")" = MainPID=0 ] || return
 	kill "$lost" && limited sh -c "while kill -0 $lost 2>/dev/null; do sleep 1; done"
 }
 has_files() {
