@@ -161,6 +161,15 @@ func lockouts() map[string]lockout {
 		"another port":        {steps: []string{`port line path = "/etc/ssh/sshd_config"; regexp = "^#?Port "; line = "Port 2200"; reload = "systemctl restart ssh"`}},
 		"sshd masked":         {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
 		"sshd disabled":       {steps: []string{`off service name = "ssh"; enabled = false`}},
+		"sshd left behind": { // as when systemd loses track of it, which "sshd disabled" causes only sometimes
+			steps: []string{`unit file path = "/etc/systemd/system/ssh.service.d/a.conf"; content = "[Service]\nKillMode=none\n"`, `load command command = "systemctl daemon-reload && systemctl stop ssh"`},
+			check: "systemctl is-active ssh",
+		},
+		"sshd left behind under its alias": {
+			prepare: `mkdir -p /run/systemd/system/ssh.service.d; printf '[Service]\nKillMode=none\n' >/run/systemd/system/ssh.service.d/a.conf; systemctl daemon-reload`,
+			steps:   []string{`off service_action name = "sshd"; action = "stop"`},
+			check:   "systemctl is-active ssh",
+		},
 		"socket of sshd": {
 			prepare: "systemctl disable --now ssh; systemctl enable --now ssh.socket",
 			steps: []string{

@@ -134,7 +134,8 @@ start_unit() {
 # Enabling ssh.service adds the alias sshd.service. systemd 257 then sometimes takes the running service for stopped, and
 # cannot start it while the old process has the port. Before that start has failed, ending the process would crash systemd.
 end_lost_sshd() {
-	{ read -r lost </run/sshd.pid; } 2>/dev/null && grep -qs "/$1\$" "/proc/$lost/cgroup" && [ "$(ctl show -p MainPID -- "$1")" = MainPID=0 ] || return
+	real=$(ctl show -p Id -- "$1") # $1 can be the alias
+	{ read -r lost </run/sshd.pid; } 2>/dev/null && grep -qs "/${real#Id=}\$" "/proc/$lost/cgroup" && [ "$(ctl show -p MainPID -- "$1")" = MainPID=0 ] || return
 	kill "$lost" && limited sh -c "while kill -0 $lost 2>/dev/null; do sleep 1; done"
 }
 has_files() {
