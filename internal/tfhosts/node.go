@@ -28,6 +28,9 @@ type Node struct {
 	SSHOpts string `json:"ssh_opts"`
 }
 
+// OwnLogin is the Username of a node on which everybody logs in as the user that ssh would choose.
+const OwnLogin = "~"
+
 // Trigger is a field of a node that deploys the node again if it changes.
 type Trigger struct {
 	Name  string

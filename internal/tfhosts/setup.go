@@ -53,6 +53,8 @@ type SetupNode struct {
 	Node
 	Group string
 	Tags  []string
+	// Keys are the secret files of the node, by name.
+	Keys map[string]Key
 	// Runner has the settings of all nodes, overridden by those of this node.
 	Runner NodeSettings
 }
