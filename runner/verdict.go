@@ -250,7 +250,7 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 		f.err = fmt.Errorf("%w; the health checks passed, but too late", f.err)
 		f.hint = fmt.Sprintf("the new login and the health checks took longer than %s; to allow more time, raise runner.limits.guard", h.Limits.Guard)
 	case errors.Is(o.LoginFailed, remote.ErrAuth):
-		user := cmp.Or(h.Node.Username, "root")
+		user := h.Node.Username
 		f.hint = "the new system refuses the login of " + user + ": add your public key to users.users." + user + ".openssh.authorizedKeys.keys"
 	case strings.HasPrefix(o.Reason, "no confirmation"):
 		if o.LoginFailed != nil {

@@ -335,7 +335,7 @@ func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path strin
 		case keys[i].Status == remote.KeyChanged:
 			e.Kind, e.Message = tfhosts.EventWarning, describeKey(keys[i])
 		default:
-			e.Message = fmt.Sprintf("%s@%s %s", s.Nodes[name].Username, s.Nodes[name].Host, keys[i].Fingerprint)
+			e.Message = s.Nodes[name].Destination() + " " + keys[i].Fingerprint
 			draft.Nodes[name].HostKey = keys[i].Pin
 			if keys[i].Status == remote.KeyNew {
 				isNew = true

@@ -92,6 +92,7 @@ func (r *run) checkNode(ctx context.Context, name string) {
 		n.add("ssh", Fail, err.Error(), "correct ssh_opts in the setup file, or the OpenSSH configuration")
 		return
 	}
+	n.config.Username = settings.User // for hints, if ssh has chosen it
 	n.checkPin()
 	if !n.checkKey(ctx, target, settings) {
 		return // the host would refuse the login
@@ -176,7 +177,7 @@ func (n node) connectHint(err error) string {
 	case errors.As(err, new(*remote.OptionError)):
 		return "correct ssh_opts in the setup file, or the OpenSSH configuration"
 	case errors.Is(err, remote.ErrAuth):
-		return "add the key to the host: ssh-copy-id -i " + shellescape.Quote(n.config.KeyFile+".pub") + " " + shellescape.Quote(n.config.Username+"@"+n.config.Host) + "; to see why it is refused: " + n.ssh("true")
+		return "add the key to the host: ssh-copy-id -i " + shellescape.Quote(n.config.KeyFile+".pub") + " " + shellescape.Quote(n.config.Destination()) + "; to see why it is refused: " + n.ssh("true")
 	}
 	return "try to log in: " + n.ssh("true")
 }

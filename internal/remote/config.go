@@ -46,7 +46,7 @@ func TargetOf(name string, n tfhosts.Node, settings tfhosts.NodeSettings) (Targe
 		return Target{}, err
 	}
 	return Target{
-		Name: name, Host: n.Host, User: n.Username, KeyFile: n.KeyFile, HostKey: n.HostKey, Options: options,
+		Name: name, Host: n.Host, User: n.Login(), KeyFile: n.KeyFile, HostKey: n.HostKey, Options: options,
 		Become: Become{Argv: settings.Become, PasswordFile: settings.BecomePasswordFile},
 	}, nil
 }

@@ -71,7 +71,7 @@ func ReadFile(path string) (*File, error) {
 }
 
 // Username returns the user of nodes that have none.
-func (f *File) Username() string { return cmp.Or(f.doc.SSH.Username, "root") }
+func (f *File) Username() string { return cmp.Or(string(f.doc.SSH.Username), "root") }
 
 // has reports whether a node has the name or the system of a new one.
 func (f *File) has(name string, node *DraftNode) bool {

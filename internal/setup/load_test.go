@@ -365,3 +365,24 @@ func TestWhiteSpaceAroundAHostKey(t *testing.T) {
 		}
 	}
 }
+
+func TestOwnLogin(t *testing.T) {
+	const text = `{"version": 1, "ssh": {"username": null}, "nodes": {
+	  "a": {"nixos_conf": "c", "host": "h1"},
+	  "b": {"nixos_conf": "c", "host": "h2", "username": null},
+	  "c": {"nixos_conf": "c", "host": "h3", "username": "ops"}}}`
+	for env, want := range map[string][]string{
+		"SSH_USER=":                           {"", "", "ops"},
+		"SSH_USER=ann":                        {"ann", "ann", "ops"},
+		`SSH_NODES={"c": {"username": null}}`: {"", "", ""},
+	} {
+		s, err := setup.Load(t.Context(), write(t, text, env))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := []string{s.Nodes["a"].Login(), s.Nodes["b"].Login(), s.Nodes["c"].Login()}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("with %s: %s", env, diff)
+		}
+	}
+}

@@ -90,6 +90,7 @@ func mergeSettings(fleet, node tfhosts.NodeSettings) tfhosts.NodeSettings {
 		Goal:               cmp.Or(node.Goal, fleet.Goal),
 		OnInhibitor:        cmp.Or(node.OnInhibitor, fleet.OnInhibitor),
 		RebootIfNeeded:     cmp.Or(node.RebootIfNeeded, fleet.RebootIfNeeded),
+		ReplaceUnknown:     cmp.Or(node.ReplaceUnknown, fleet.ReplaceUnknown),
 		Health:             mergeHealth(fleet.Health, node.Health),
 		Limits: tfhosts.Limits{
 			Connect:  cmp.Or(node.Limits.Connect, fleet.Limits.Connect),

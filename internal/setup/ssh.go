@@ -18,11 +18,21 @@ var urlPassword = regexp.MustCompile(`://[^/?#]*:[^/?#]*@`)
 
 // sshEntry has the SSH settings from one source. Empty settings do not override others.
 type sshEntry struct {
-	Username string      `json:"username"`
+	Username loginName   `json:"username"`
 	Host     string      `json:"host"`
 	KeyFile  string      `json:"key_file"`
 	HostKey  string      `json:"host_key"`
 	SSHOpts  optionsList `json:"ssh_opts"`
+}
+
+// loginName is the value of username. null stands for tfhosts.OwnLogin.
+type loginName string
+
+// UnmarshalJSON never fails, because the schema has already reported other types.
+func (n *loginName) UnmarshalJSON(data []byte) error {
+	*n = tfhosts.OwnLogin
+	_ = json.Unmarshal(data, (*string)(n)) // null leaves the value as it is
+	return nil
 }
 
 // optionsList is the value of ssh_opts: a list, or a string with a list in JSON.
@@ -65,7 +75,7 @@ type identity struct {
 
 // override replaces the settings that e has.
 func (id *identity) override(e sshEntry, where string) {
-	id.username.set(e.Username, where+".username")
+	id.username.set(string(e.Username), where+".username")
 	id.host.set(e.Host, where+".host")
 	id.keyFile.set(e.KeyFile, where+".key_file")
 	id.hostKey.set(e.HostKey, where+".host_key")
@@ -105,6 +115,9 @@ func (l *loader) nodes(doc document) error {
 		id.override(doc.SSH, "$.ssh")
 		id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
 		id.override(entry.sshEntry, at)
+		if id.username.value == tfhosts.OwnLogin { // SSH_USER is how you name your own login
+			id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
+		}
 		id.override(byEnv[name], member(where, name))
 		if text, _ := hostKeyProblem(id.hostKey.value); text != "" && l.options.WithoutInvalidHostKeys {
 			id.hostKey.value = ""

@@ -36,7 +36,7 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_CACHE", Flag: "cache", Value: "DIR", Default: "$XDG_CACHE_HOME/tf-hosts", Doc: "cache directory"},
 		{Name: "TF_HOSTS_SOCK", Flag: "sock", Value: "FILE", Doc: "socket of the tf-hosts process that deploys a node; tf-hosts sets it"},
 		{Name: "TF_HOSTS_NODE_SETTINGS", Flag: "node-settings", Value: "JSON", Doc: "settings of a node for \"tf-hosts run\", as in runner"},
-		{Name: "SSH_USER", Flag: "ssh-user", Value: "USER", Default: "root", Key: "$.ssh.username", Doc: "user for nodes without a username"},
+		{Name: "SSH_USER", Flag: "ssh-user", Value: "USER", Default: "root", Key: "$.ssh.username", Doc: "user for nodes whose username is missing or null"},
 		{Name: "SSH_NODES", Flag: "ssh-nodes", Value: "JSON", Doc: "SSH settings for each node, as a JSON object: username, host, key_file, host_key, ssh_opts; overrides the setup file"},
 		{Name: "TF_HTTP_ADDRESS", Flag: "http-address", Value: "URL", Default: "a directory on this machine", Key: "$.http_backend.address", Doc: "address of the state on a state server"},
 		{Name: "TF_HTTP_UPDATE_METHOD", Flag: "http-update-method", Value: "METHOD", Default: "POST", Key: "$.http_backend.update_method", Doc: "HTTP method to store the state"},

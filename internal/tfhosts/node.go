@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 )
 
 // Node is an entry of the OpenTofu variable "nodes" (spec 004, "Node entry").
@@ -30,6 +31,23 @@ type Node struct {
 
 // OwnLogin is the Username of a node on which everybody logs in as the user that ssh would choose.
 const OwnLogin = "~"
+
+// Login returns the user to log in as, or "" if ssh chooses it.
+func (n Node) Login() string {
+	if n.Username == OwnLogin {
+		return ""
+	}
+	return n.Username
+}
+
+// Destination returns USER@HOST as ssh expects it, or only the host if ssh chooses the user.
+func (n Node) Destination() string {
+	host := strings.TrimSuffix(strings.TrimPrefix(n.Host, "["), "]") // ssh would look up "[fd00::7]" as a name
+	if n.Login() == "" {
+		return host
+	}
+	return n.Username + "@" + host
+}
 
 // Trigger is a field of a node that deploys the node again if it changes.
 type Trigger struct {

@@ -136,7 +136,9 @@ type NodeSettings struct {
 	OnInhibitor string `json:"on_inhibitor,omitempty"`
 	// RebootIfNeeded reboots the host if the kernel, initrd or init has changed, and waits for
 	// it.
-	RebootIfNeeded *bool         `json:"reboot_if_needed,omitempty"`
+	RebootIfNeeded *bool `json:"reboot_if_needed,omitempty"`
+	// ReplaceUnknown is false to refuse a host whose system tf-hosts did not deploy, unless it is in the local Nix store.
+	ReplaceUnknown *bool         `json:"replace_unknown,omitempty"`
 	Health         []HealthCheck `json:"health,omitempty"`
 	Limits         Limits        `json:"limits,omitzero"`
 }

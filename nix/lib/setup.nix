@@ -116,6 +116,7 @@ in
             removeAttrs checked (
               [ "system" ] ++ (if groups == null then [ ] else [ "group" ])
             )
+            // (if checked.username or "" == null then variables.ssh else { })
             // variables.nodes.${name} or { };
         in
         {

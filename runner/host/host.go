@@ -66,6 +66,9 @@ func (h *Host) Connect(ctx context.Context) error {
 		if err == nil {
 			h.conn, err = h.Dial(ctx, target)
 		}
+		if err == nil {
+			h.Node.Username = h.conn.Settings().User // for hints, if ssh has chosen it
+		}
 		return err
 	})
 }

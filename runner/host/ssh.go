@@ -1,8 +1,6 @@
 package host
 
 import (
-	"strings"
-
 	"al.essio.dev/pkg/shellescape"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -18,11 +16,7 @@ func SSH(n tfhosts.Node, command string) string {
 	for _, option := range options {
 		argv = append(argv, "-o", option)
 	}
-	address := strings.TrimSuffix(strings.TrimPrefix(n.Host, "["), "]") // ssh would look up "[fd00::7]" as a name
-	if n.Username != "" {
-		address = n.Username + "@" + address
-	}
-	return shellescape.QuoteCommand(append(argv, address, command))
+	return shellescape.QuoteCommand(append(argv, n.Destination(), command))
 }
 
 // SSHRoot is SSH for a command that needs root.
