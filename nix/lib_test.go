@@ -125,6 +125,8 @@ var libRows = []libRow{
 	{name: "setup: an unknown key of a node", expr: `setupOf { caller = callers + "/wrong.nix"; args.nodes.a = { nixos_conf = "x"; hots = "h"; }; getEnv = env { }; }`, fails: "nodes.a:"},
 	{name: "setup: a node without a system", expr: `setupOf { caller = callers + "/wrong.nix"; args.nodes.a = { host = "h"; }; getEnv = env { }; }`, fails: "nodes.a"},
 	{name: "setup: a key in the store", expr: `setupOf { caller = callers + "/wrong.nix"; args.nodes.a = { nixos_conf = "x"; key_file = "/nix/store/key"; }; getEnv = env { }; }`, fails: "nodes.a.key_file:"},
+	{name: "setup: a secret file in the store", expr: `setupOf { caller = callers + "/wrong.nix"; args.nodes.a = { nixos_conf = "x"; keys.k.file = "/nix/store/key"; }; getEnv = env { }; }`, fails: "nodes.a.keys.k.file:"},
+	{name: "setup: the text of a secret", expr: `setupOf { caller = callers + "/wrong.nix"; args.nodes.a = { nixos_conf = "x"; keys.k.text = "secret"; }; getEnv = env { }; }`, fails: "nodes.a.keys.k:"},
 	{name: "setup: a key of all in the store", expr: `setupOf { caller = callers + "/wrong.nix"; args = { nodes = { }; ssh.key_file = "/nix/store/key"; }; getEnv = env { }; }`, fails: "ssh.key_file:"},
 
 	{name: "tfRun keeps the caller's groups", expr: `builtins.mapAttrs (_: n: n.group or null) (tfRun { inherit pkgs; ` + fleetNix + ` }).setup.nodes`, want: `{"prod.app1":"own","prod.app2":null}`},

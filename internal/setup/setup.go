@@ -164,11 +164,12 @@ type document struct {
 
 type nodeEntry struct {
 	sshEntry
-	NixosConf      string      `json:"nixos_conf"`
-	ConfigIdentity string      `json:"config_identity"`
-	Group          string      `json:"group"`
-	Tags           []string    `json:"tags"`
-	Runner         runnerEntry `json:"runner"`
+	NixosConf      string                 `json:"nixos_conf"`
+	ConfigIdentity string                 `json:"config_identity"`
+	Group          string                 `json:"group"`
+	Tags           []string               `json:"tags"`
+	Keys           map[string]tfhosts.Key `json:"keys"`
+	Runner         runnerEntry            `json:"runner"`
 }
 
 type runnerEntry struct {

@@ -137,6 +137,7 @@ func (l *loader) nodes(doc document) error {
 			},
 			Group:  entry.Group,
 			Tags:   entry.Tags,
+			Keys:   l.keys(at+".keys", entry.Keys),
 			Runner: l.nodeSettings(at+".runner", entry.Runner),
 		}
 	}

@@ -31,6 +31,15 @@ let
 
   nodeKeys = [ "system" ] ++ builtins.attrNames schema."$defs".node.properties;
 
+  # Returns a key of a node. The setup file is in the store, so it must not contain a secret or refer to one there.
+  keyOf =
+    node: name: key:
+    let
+      where = "nodes.${node}.keys.${name}";
+    in
+    checkKeys where (builtins.attrNames schema."$defs".key.properties) key
+    // (if key ? file then { file = util.secretFile "${where}.file" key.file; } else { });
+
   # Turns { GROUP = [ NAME… ]; } into { NAME = GROUP; }.
   groupOf =
     groups: names:
@@ -131,6 +140,7 @@ in
         }
         // laid
         // (if laid ? key_file then { key_file = util.secretFile "nodes.${name}.key_file" laid.key_file; } else { })
+        // (if laid ? keys then { keys = builtins.mapAttrs (keyOf name) laid.keys; } else { })
         // (if groups != null && grouped ? ${name} then { group = grouped.${name}; } else { });
     in
     if unknown != [ ] then
