@@ -79,6 +79,9 @@ func (c *Config) checkOperands(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(c.Verb.Command(), "--on", nodes)),
 			fmt.Errorf("%s selects nodes with --on, not with the argument %q", c.Verb.Command(), operands[0]))
 	}
+	if hint := GoalHint(operands[0], c.On); hint != nil && c.Verb.Name == "apply" {
+		return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("apply does not accept the goal %q as an argument", operands[0]))
+	}
 	hint := tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", "NODE"))
 	if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok {
 		hint = append(hint, exit.Hint...)

@@ -42,18 +42,25 @@ func (f *fleet) diffs(ctx context.Context, changes []tofu.NodeChange) map[string
 
 // reason returns why a plan deploys a node although its setup may not have changed, see tfhosts.Diff.
 func reason(c tofu.NodeChange, record *workdir.Record) string {
-	last, before := record.Nodes[c.Name], c.Before.ConfigIdentity
-	switch {
-	case c.Reason != "tainted", last.Status == "", before != "" && last.Identity != "" && last.Identity != before:
-		return c.Reason // without a record, or after a deploy by another machine, nothing else is known
+	if c.Reason != "tainted" {
+		return c.Reason
+	}
+	return whyTainted(c.Name, c.Before.ConfigIdentity, record)
+}
+
+// whyTainted returns why a node with this identity in the state is tainted, in the words of tfhosts.Diff.
+func whyTainted(node, identity string, record *workdir.Record) string {
+	switch last := record.Nodes[node]; {
+	case last.Status == "", identity != "" && last.Identity != "" && last.Identity != identity:
+		// Without a record, or after a deploy by another machine, nothing else is known.
 	case last.Failed():
 		return "failed"
 	case last.Rollback:
-		return "rolled_back"
+		return "restored"
 	case last.Run == record.Run && record.ExitCode == tfhosts.ExitInterrupted:
 		return "interrupted" // OpenTofu was interrupted, but the deploy was completed
 	}
-	return c.Reason
+	return "tainted"
 }
 
 // askLimit is how long a plan waits for the hosts to report which systems they run.
@@ -101,7 +108,7 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 const (
 	failsToBuild = "the new system does not build"
 	notBuilt     = "the new system is not built yet"
-	hostBuilds   = "the new system will be built on the host itself"
+	hostBuilds   = `build_on is "target", so the host builds the new system, during an apply or with --what-restarts`
 	missingNew   = "this machine does not have the new system"
 	missingOld   = "this machine does not have the system that the host runs"
 	unknownOld   = "this machine has no record of what the host runs, and could not ask the host"

@@ -60,7 +60,7 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 		}
 		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{
 			Name: c.Name, Leaves: c.Leaves, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
-			Unbuilt: d.Unavailable == notBuilt, BuildErr: f.built[c.After.ConfigIdentity].Err,
+			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: f.built[c.After.ConfigIdentity].Err,
 		})
 	}
 	if err := f.showPlan(plan); err != nil {

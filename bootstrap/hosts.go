@@ -42,8 +42,9 @@ type Hosts interface {
 	Observe(ctx context.Context, req runner.Request) tfhosts.Observed
 	// Running returns the system that a node runs, and its packages.
 	Running(ctx context.Context, req runner.Request) (system string, packages []nix.Path, err error)
-	// Generations returns the system that a node runs, and the one that it had before, or "".
-	Generations(ctx context.Context, req runner.Request) (running, earlier string, err error)
+	// Generations returns the system that a node runs, and the one that it had before, or "". If number is not
+	// empty, the second one is the system of that generation.
+	Generations(ctx context.Context, req runner.Request, number string) (running, earlier string, err error)
 	// Forward connects to a node, to dial through it.
 	Forward(ctx context.Context, node nodes.Node) (state.Forward, error)
 
@@ -130,8 +131,8 @@ func (h *sshHosts) Running(ctx context.Context, req runner.Request) (string, []n
 	return h.quiet.Closure(ctx, req)
 }
 
-func (h *sshHosts) Generations(ctx context.Context, req runner.Request) (running, earlier string, err error) {
-	return h.quiet.Generations(ctx, req)
+func (h *sshHosts) Generations(ctx context.Context, req runner.Request, number string) (running, earlier string, err error) {
+	return h.quiet.Generations(ctx, req, number)
 }
 
 func (h *sshHosts) Forward(ctx context.Context, node nodes.Node) (state.Forward, error) {

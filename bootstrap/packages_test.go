@@ -269,5 +269,9 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 		t.Errorf("error = %v, want the build's", out.err)
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })
-	wantDiffs(t, r.want(0, "plan"), "unknown -> "+nix.ShortPath(systemOf("1"))+": "+hostBuilds)
+	out = r.want(0, "plan")
+	wantDiffs(t, out, "unknown -> "+nix.ShortPath(systemOf("1"))+": "+hostBuilds)
+	if !strings.Contains(out.stdout, hostBuilds) {
+		t.Errorf("the plan does not say why it lists no packages:\n%s", out.stdout)
+	}
 }

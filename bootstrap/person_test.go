@@ -354,7 +354,7 @@ func TestTerminalGoldenAfterDestroy(t *testing.T) {
 }
 
 // A plan shows what the hosts run, also if another machine has deployed them.
-func TestPlanOfSomebodyElsesNodes(t *testing.T) {
+func TestTerminalGoldenOfSomebodyElsesNodes(t *testing.T) {
 	r := newPersonRig(t, 2)
 	r.onTerminal(t, 0, 100, 40, "apply")
 	r.upgrade("web01", "web02")

@@ -363,7 +363,7 @@ func (m *modelHosts) Running(_ context.Context, req runner.Request) (string, []n
 	return system, all[system], err
 }
 
-func (m *modelHosts) Generations(_ context.Context, req runner.Request) (running, earlier string, err error) {
+func (m *modelHosts) Generations(_ context.Context, req runner.Request, _ string) (running, earlier string, err error) {
 	if m.running[req.Name] == "" {
 		return "", "", errors.New("no answer")
 	}

@@ -19,17 +19,18 @@ func VerbRollback() tfhosts.Verb {
 	return tfhosts.Verb{Name: "rollback", Tofu: []string{"taint"}, Operands: "NODE", Writes: true, Addresses: 1}
 }
 
-var systemPath = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+$`)
+var (
+	systemPath       = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+$`)
+	generationNumber = regexp.MustCompile(`^[1-9][0-9]*$`)
+)
 
-// Rollback activates another system that is on the host of a node: to, or by default the one that
-// ran before the last deploy. It taints the resource right before the host changes, so that the
+// Rollback activates another system that is on the host of a node: to, which is a generation or a store path,
+// or by default the one that ran before the last deploy. It taints the resource right before the host changes, so that the
 // state is correct even if the run is killed. If the host refuses before that, nothing is tainted.
 func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	cfg.Verb, cfg.Args = VerbRollback(), append(slices.Clip(cfg.Args), node)
-	if to != "" && !systemPath.MatchString(to) {
-		return tfhosts.WithExit(tfhosts.ExitUsage,
-			tfhosts.Advise("use the store path of a system, as printed by", tfhosts.Cmd("exec", "--on", node, "--", "readlink", "-f", "/nix/var/nix/profiles/system-1-link")),
-			fmt.Errorf("invalid system %q: must be a store path", to))
+	if to != "" && !systemPath.MatchString(to) && !generationNumber.MatchString(to) {
+		return tfhosts.WithExit(tfhosts.ExitUsage, listGenerations(node), fmt.Errorf("invalid system %q: must be the number of a generation, or a store path", to))
 	}
 	s, err := prepare(ctx, &cfg)
 	if err != nil {
@@ -40,10 +41,14 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	if err != nil {
 		return err
 	}
-	if to == "" {
-		if to, err = s.fleet.systemBefore(ctx, req); err != nil {
-			return err
-		}
+	switch {
+	case to == "":
+		to, err = s.fleet.systemBefore(ctx, req)
+	case generationNumber.MatchString(to):
+		to, err = s.fleet.systemOfGeneration(ctx, req, to)
+	}
+	if err != nil {
+		return err
 	}
 	if s.state, err = state.Open(ctx, s.dir, s.stateConfig()); err != nil {
 		return err
@@ -57,6 +62,23 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	return s.rollback(ctx, req, to)
 }
 
+// listGenerations returns a hint that lists the generations of a node.
+func listGenerations(node string) tfhosts.Hint {
+	return tfhosts.Advise("list the generations of the host", tfhosts.Cmd("exec", "--on", node, "--", "ls", "-l", "/nix/var/nix/profiles"))
+}
+
+// systemOfGeneration returns the system of a generation on the host of a node.
+func (f *fleet) systemOfGeneration(ctx context.Context, req runner.Request, number string) (string, error) {
+	_, system, err := f.hosts.Generations(ctx, req, number)
+	switch {
+	case err != nil:
+		return "", fmt.Errorf("looking for generation %s of %q: %w", number, req.Name, err)
+	case !systemPath.MatchString(system):
+		return "", tfhosts.WithExit(tfhosts.ExitFailed, listGenerations(req.Name), fmt.Errorf("%q has no generation %s; nothing was changed", req.Name, number))
+	}
+	return system, nil
+}
+
 // systemBefore returns the system that a node ran before the last deploy that changed it. If
 // another machine has deployed the node since, or this machine has no record, systemBefore asks the
 // host. It never returns a system whose last deploy failed, such as the one that an earlier
@@ -68,7 +90,7 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, e
 		return "", err
 	}
 	last := record.Nodes[node]
-	running, before, err := f.hosts.Generations(ctx, req)
+	running, before, err := f.hosts.Generations(ctx, req, "")
 	switch {
 	case systemPath.MatchString(last.Before) && (err != nil || running == last.RunningSystem()):
 		before = last.Before // if the host cannot be reached, the rollback reports the reason
@@ -78,8 +100,7 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, e
 	switch {
 	case before != "" && before == last.Broken:
 		return "", tfhosts.WithExit(tfhosts.ExitFailed,
-			tfhosts.Advise("list the systems of the host", tfhosts.Cmd("exec", "--on", node, "--", "ls", "-l", "/nix/var/nix/profiles")).
-				Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "SYSTEM")),
+			listGenerations(node).Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "GENERATION")),
 			fmt.Errorf("the system before the current one is %s, whose last deploy failed; nothing was changed", before))
 	case systemPath.MatchString(before):
 		return before, nil

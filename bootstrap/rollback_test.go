@@ -3,8 +3,10 @@ package bootstrap
 import (
 	"context"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -104,8 +106,57 @@ func TestReasonOfARedeploy(t *testing.T) {
 	if r.running["prod.app0"] != systemOf("2") {
 		t.Errorf("after two rollbacks, the host runs %q", r.running["prod.app0"])
 	}
-	reason(t, r, "rolled_back")
+	reason(t, r, "restored")
 	reason(t, newRollbackRig(t, tfhosts.Degraded), "failed")
+}
+
+func TestStatusAfterADeploy(t *testing.T) {
+	t.Parallel()
+	for result, want := range map[tfhosts.Status]string{tfhosts.RolledBack: "rolled_back", tfhosts.Timeout: "failed"} {
+		r := newRollbackRig(t, result)
+		for _, machine := range []struct{ work, want string }{{"", want}, {"other-machine", "tainted"}} {
+			r.work = machine.work
+			r.looking(nil)
+			seen, err := Status(t.Context(), r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil), []string{"prod.app0"})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := stateWord(t, seen.Nodes[0]); got != machine.want || seen.Code() != tfhosts.ExitChanges {
+				t.Errorf("after %s, on %q: %s and exit %d, want %s and 2", result, r.work, got, seen.Code(), machine.want)
+			}
+		}
+	}
+}
+
+// A fresh machine has the derivation of the deployed system only after it has evaluated the setup.
+func TestStatusOnAFreshMachine(t *testing.T) {
+	t.Parallel()
+	r := newRollbackRig(t, tfhosts.Deployed)
+	r.work = "other-machine"
+	r.looking(nil, "prod.app0")
+	cfg := r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil)
+	cfg.Hosts = &freshHosts{Hosts: cfg.Hosts}
+	if seen, err := Status(t.Context(), cfg, []string{"prod.app0"}); err != nil || seen.Code() != tfhosts.ExitChanges {
+		t.Errorf("status = %+v, %v; want drift", seen, err)
+	}
+}
+
+// freshHosts has no derivations before the first evaluation, like an empty Nix store.
+type freshHosts struct {
+	Hosts
+	evaluated atomic.Bool
+}
+
+func (h *freshHosts) Identities(ctx context.Context, set nodes.Set) (map[string]string, map[string]error) {
+	defer h.evaluated.Store(true)
+	return h.Hosts.Identities(ctx, set)
+}
+
+func (h *freshHosts) Outputs(_ context.Context, identities []string) (map[string]string, error) {
+	if !h.evaluated.Load() {
+		return map[string]string{}, nil
+	}
+	return map[string]string{identities[0]: strings.TrimSuffix(identities[0], ".drv")}, nil
 }
 
 func TestReasonAfterAFailedRollback(t *testing.T) {

@@ -28,6 +28,14 @@ type wanted struct {
 	// system is the store path, or "" if this machine does not know it.
 	system string
 	last   workdir.NodeRecord
+	// reason is why the node is tainted, and group the group of its state.
+	reason, group string
+}
+
+// waitsForBoot reports whether a host is still as a deploy for its next boot has left it.
+func (w wanted) waitsForBoot(o tfhosts.Observed) bool {
+	return w.last.Status == tfhosts.RebootPending && w.last.Identity == w.Triggers.ConfigIdentity &&
+		o.Running == w.last.NewPath && !o.BootedAt.After(w.last.Ended)
 }
 
 // Status compares nodes with the state, and also the host steps of the state. It takes no lock and
@@ -44,6 +52,13 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	var failures map[string]error
 	var evaluating sync.WaitGroup
 	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, set) })
+	for name, w := range all {
+		if w.system == "" && !w.Tainted { // a fresh machine gets the derivation from the evaluation
+			evaluating.Wait()
+			w.system = cfg.systemOf(ctx, w.last, w.Triggers.ConfigIdentity)
+			all[name] = w
+		}
+	}
 	seen := tfhosts.StatusResult{Nodes: cfg.observe(ctx, set, names, all)}
 	evaluating.Wait()
 	if ctx.Err() != nil {
@@ -156,9 +171,11 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 	all := map[string]wanted{}
 	for _, name := range names {
 		if n, ok := stored[name]; ok {
-			w := wanted{Node: n, last: record.Nodes[name]}
+			w := wanted{Node: n, last: record.Nodes[name], group: c.Setup.Group}
 			if !n.Tainted {
 				w.system = c.systemOf(ctx, w.last, n.Triggers.ConfigIdentity)
+			} else if w.reason = whyTainted(name, n.Triggers.ConfigIdentity, record); w.reason == "failed" && w.last.Status == tfhosts.RolledBack {
+				w.reason = string(tfhosts.RolledBack)
 			}
 			all[name] = w
 		}
@@ -193,7 +210,10 @@ func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all
 			req.Built = w.system
 			seen[i] = c.Hosts.Observe(ctx, req)
 		}
-		seen[i].Tainted, seen[i].New = w.Tainted, !deployed
+		seen[i].Tainted, seen[i].Reason, seen[i].New, seen[i].Group = w.Tainted, w.reason, !deployed, w.group
+		if seen[i].RebootPending = w.waitsForBoot(seen[i]); seen[i].RebootPending {
+			seen[i].Drift = slices.DeleteFunc(seen[i].Drift, func(part string) bool { return part == "running" })
+		}
 		if seen[i].Status == tfhosts.Unreachable {
 			seen[i].Error += w.last.NotBack()
 		}

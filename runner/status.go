@@ -59,12 +59,13 @@ func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure
 }
 
 // Generations returns the system that the host of a node runs, and the newest different one among the earlier
-// generations of its profile, or "" if there is none. It changes nothing on the host.
-func (r *Runner) Generations(ctx context.Context, req Request) (running, earlier string, err error) {
+// generations of its profile, or "" if there is none. If number is not empty, the second one is the system of that
+// generation. It changes nothing on the host.
+func (r *Runner) Generations(ctx context.Context, req Request, number string) (running, earlier string, err error) {
 	h := r.host(req)
 	defer h.Close()
 	if err = h.Connect(ctx); err == nil {
-		running, earlier, err = system.Generations(ctx, h)
+		running, earlier, err = system.Generations(ctx, h, number)
 	}
 	if err != nil {
 		f := failureOf(h, err)

@@ -167,6 +167,9 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	case "rolled_back":
 		f.status = tfhosts.RolledBack
 		f.err = fmt.Errorf("%s; the host rolled back to %s", o.Reason, old)
+		if v.Rollback {
+			f.err = fmt.Errorf("the earlier system could not be restored: %s; the host runs %s again", o.Reason, old)
+		}
 		if o.Stranded != nil {
 			f.status = tfhosts.RollbackFailed
 			f.err = fmt.Errorf("%w, but tf-hosts cannot log in: %w", f.err, o.Stranded)

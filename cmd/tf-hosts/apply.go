@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -13,10 +14,13 @@ import (
 func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
 	var redeploy []string
-	ask := false
+	ask, goal := false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
 		cfg.Redeploy = redeploy
+		if err := setGoal(&cfg, goal); err != nil {
+			return err
+		}
 		if ask || planning.whatRestarts {
 			cfg.Ask = p.ask(ctx)
 		}
@@ -30,7 +34,7 @@ func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 		}
 		return nil
 	}
-	c.SuggestFor = []string{"deploy", "switch"} // of deploy-rs and nixos-rebuild
+	c.SuggestFor = []string{"deploy"} // of deploy-rs
 	c.Long = `Builds the new systems, copies them to their hosts and activates them. For
 circuits, it runs the steps that have changed. It does not ask first, unless you
 use --ask.
@@ -42,10 +46,29 @@ If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. A node that fails does not stop the others. The next apply
 deploys it again.
 
+With --goal boot, the new systems start at the next boot, and the nodes count
+as deployed. To switch to one of them before that, use --redeploy.
+
 PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().BoolVar(&ask, "ask", false, "show the plan and ask before anything is deployed")
+	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
 	c.Flags().StringSliceVar(&redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
 	planning.addFlags(c, "then ask before anything is deployed")
 	addVerbose(c, &p.verbose)
 	return c
+}
+
+// setGoal applies --goal to all nodes.
+func setGoal(cfg *bootstrap.Config, goal string) error {
+	if goal == "" {
+		return nil
+	}
+	if goal != "switch" && goal != "boot" {
+		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(goal, cfg.On), fmt.Errorf("invalid goal %q: must be switch or boot", goal))
+	}
+	for name, node := range cfg.Setup.Nodes {
+		node.Runner.Goal = goal
+		cfg.Setup.Nodes[name] = node
+	}
+	return nil
 }

@@ -99,8 +99,8 @@ func newTofuCommands(p *program, each func(flow) flow) []*cobra.Command {
 			c.Long = `Checks your hosts, as "tf-hosts status" does, and uses OpenTofu to check the
 other resources in your files. Use it in scripts and in CI.
 
-The exit code is 2 if something has changed, and 6 if a host could not be
-checked.`
+The exit code is 2 if something has changed, has failed or was rolled back, and
+6 if a host could not be checked.`
 			all = append(all, c)
 		case verb.Tofu[0] == "state":
 			state.AddCommand(newTofuCommand(p, verb, run))
@@ -133,10 +133,13 @@ func runBare(c *cobra.Command, env setup.Environment, args []string) error {
 }
 
 func noVerbError(c *cobra.Command, word string) error {
-	others := map[string]string{"version": "--version", "fmt": "circuit fmt", "build": "plan --build"} // of OpenTofu and colmena
+	others := map[string]string{"version": "--version", "fmt": "circuit fmt"} // of OpenTofu
 	hint := tfhosts.Say(c.CommandPath() + " --help")
 	near := c.SuggestionsFor(word)
-	switch {
+	on, _ := flagOf(c.Root(), "on")
+	switch goal := bootstrap.GoalHint(word, []string{on}); {
+	case goal != nil:
+		hint = goal
 	case commandNamed(c.Root(), word) != nil: // such as "tf-hosts all status"
 		hint = tfhosts.Advise("did you mean", tfhosts.Cmd(word))
 	case others[word] != "":

@@ -103,7 +103,7 @@ func TestLogsShowWhatATerminalShows(t *testing.T) {
 	if err := os.Remove(workdir.RecordPath(r.workDir())); err != nil {
 		t.Fatal(err)
 	}
-	wantInOrder(t, r.want(0, "plan", "--build").stdout, "prod.app1", "1.0 → 2.0", "tf-hosts-demo")
+	wantInOrder(t, r.want(0, "plan", "--build").stdout, "prod.app1", "1.0 → 2.0", "tf-hosts-demo", "tf-hosts-demo", "1.0 → 2.0")
 	wantInOrder(t, r.want(0, "plan", "--build", "--verbose").stdout, "terraform_data.nixos", "1.0 → 2.0", "tf-hosts-demo")
 	for _, args := range [][]string{{"plan", "--build"}, {"status"}} {
 		code, shown := r.onTerminal("", args...)

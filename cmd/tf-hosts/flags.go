@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -47,7 +48,7 @@ func variablesByCommand() map[string][]string {
 		"pass":             {"BOOTSTRAP_STATE_DIR"},
 		"provider install": nil,
 		"rollback":         append(slices.Clone(graph), "TF_HOSTS_REBOOT_IF_NEEDED"),
-		"run":              {"TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS", "TF_HOSTS_REBOOT_IF_NEEDED", "BOOTSTRAP_STATE_DIR"},
+		"run":              append(slices.Clone(hosts), "TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS", "TF_HOSTS_REBOOT_IF_NEEDED"),
 		"schema":           nil,
 		"ssh":              hosts,
 		"state migrate":    graph,
@@ -150,6 +151,10 @@ func flagError(c *cobra.Command, err error) error {
 	if name == "on" && strings.Contains(c.Use, "NODE") {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", commandOf(c, "NODE")),
 			fmt.Errorf("%s has no flag --on: name the node as an argument", c.CommandPath()))
+	}
+	if name == "boot" || name == "dry-activate" { // of deploy-rs
+		on, _ := flagOf(c.Root(), "on")
+		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(name, []string{on}), err)
 	}
 	if others := commandsWith(c, name); len(others) > 0 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, fmt.Sprintf("--%s works with %s", name, strings.Join(others, ", ")),

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +68,10 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 		verb, _ := tfhosts.LookupVerb("validate") // UpgradeProviders needs the same settings
 		return runGraph(ctx, p, verb, opts.variables, bootstrap.UpgradeProviders)
 	}
-	path := cmp.Or(p.env.Value("TF_HOSTS_SETUP"), setup.DefaultPath)
+	path, err := setup.Find(p.env)
+	if err != nil {
+		return err
+	}
 	if _, err := os.Lstat(path); err == nil {
 		return extendSetup(ctx, p, path, opts)
 	}

@@ -17,7 +17,8 @@ func newRollbackCommand(p *program) *cobra.Command {
 		Short: "return a node to its previous system",
 		Long: `Activates a system that the host still has: the one before the last deploy, or
 the one in --to. As in a deploy, the host returns to its current system if
-tf-hosts cannot log in afterwards.
+tf-hosts cannot log in afterwards. The restored system becomes the newest
+generation.
 
 A second rollback returns the host to the system that it started with. tf-hosts
 refuses that if the last deploy of that system failed. To go further back, use
@@ -33,7 +34,7 @@ You cannot roll back nodes that you deploy with "tf-hosts all".`,
 		Args: cobra.ArbitraryArgs, ValidArgsFunction: p.completeNodes,
 		RunE: func(c *cobra.Command, args []string) error { return runRollback(c.Context(), p, to, args) },
 	}
-	c.Flags().StringVar(&to, "to", "", "activate `SYSTEM`, such as /nix/store/…; the default is the one before the last deploy")
+	c.Flags().StringVar(&to, "to", "", "activate the system of `GENERATION`, such as 3, or a store path; the default is the system before the last deploy")
 	addVerbose(c, &p.verbose)
 	return c
 }

@@ -2,6 +2,8 @@ package main
 
 import (
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -9,6 +11,52 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
+
+// One host goes through the goals of a run, a broken system and a rollback to a generation. status distinguishes them.
+func TestGoalsAndGenerations(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
+	h := fleet.Hosts[0]
+	r := newRig(t, fleet)
+	r.onHost("app", h)
+	status := func(code int, words ...string) {
+		t.Helper()
+		got := r.want(code, "status").stdout
+		if _, row, _ := strings.Cut(got, "\napp "); !slices.Equal(strings.Fields(row)[:len(words)], words) {
+			t.Errorf("want app %q:\n%s", words, got)
+		}
+	}
+	one := r.system("app", fleettest.ClosureSpec{Version: "1.0", Marker: "one"})
+	r.want(0, "apply", "--goal", "boot")
+	r.wantVerdicts(map[string]tfhosts.Status{"app": tfhosts.RebootPending})
+	status(0, "reboot_pending")
+	r.want(0, "apply", "--goal", "switch", "--on", "app", "--redeploy", "app")
+	first := strconv.Itoa(r.record().Nodes["app"].Generation)
+	status(0, "ok", "1.0", first)
+
+	r.system("app", fleettest.ClosureSpec{Version: "2.0", Marker: "two"})
+	r.want(0, "run", "--goal", "test", "app")
+	status(tfhosts.ExitChanges, "drifted:", "running;", "pending", "2.0", "-")
+	for _, args := range [][]string{{"plan", "-out=saved"}, {"apply", "../systems/saved"}} { // from a subdirectory
+		cmd, stdout, stderr := r.with("TF_HOSTS_SETUP=").command(args...)
+		cmd.Dir += "/systems"
+		if res := r.finish(cmd, stdout, stderr); res.code != 0 {
+			t.Fatalf("%q: %+v", args, res)
+		}
+	}
+	status(0, "ok", "2.0")
+
+	r.system("app", fleettest.ClosureSpec{Version: "3.0", Units: map[string]string{"bad.service": fleettest.FailingUnit()}})
+	r.want(tfhosts.ExitNodesFailed, "apply")
+	status(tfhosts.ExitChanges, "degraded", "3.0")
+
+	r.want(tfhosts.ExitFailed, "rollback", "app", "--to", "99")
+	res := r.want(0, "rollback", "app", "--to", first)
+	r.wantRuns(h, one, "one")
+	restored := strconv.Itoa(r.record().Nodes["app"].Generation)
+	wantInOrder(t, res.stderr, "RESULT", "restored", " 1.0 ", restored)
+	status(tfhosts.ExitChanges, "restored", "1.0", restored)
+}
 
 // A rollback activates the previous system and taints the node, so that the next apply deploys it
 // again. If the host refuses before it changes anything, the node is not tainted.

@@ -25,7 +25,7 @@ var runGoals = [...]string{"switch", "boot", "test", "dry-activate"}
 func newRunCommand(p *program) *cobra.Command {
 	goal := ""
 	c := &cobra.Command{
-		Use:   "run",
+		Use:   "run [NODE]",
 		Short: "deploy one node, for OpenTofu and scripts",
 		Long: `Deploys one node. The variables nixos_conf, username, host, key_file, host_key
 and ssh_opts describe it. The exit code is 0, or 10 to 21.
@@ -34,8 +34,15 @@ OpenTofu runs this command for each node of an apply. The command then passes
 the node over the socket TF_HOSTS_SOCK to the main process, which deploys it.
 
 If you run it yourself, --goal accepts two more values. "test" runs the system
-until the next boot. "dry-activate" only prints what an activation would do.`,
+until the next boot. "dry-activate" only prints what an activation would do.
+With these two, you can name a NODE of the setup instead of setting variables.
+The state does not change, so status reports a test as drift.`,
+		Example:           "  tf-hosts run --goal test web1",
+		ValidArgsFunction: p.completeNodes,
 		Args: func(c *cobra.Command, args []string) error {
+			if len(args) == 1 && (goal == "test" || goal == "dry-activate") {
+				return nil
+			}
 			if len(args) > 0 && commandNamed(c.Root(), args[0]) != nil { // as in "terragrunt run --all apply"
 				verb := strings.Join(args, " ")
 				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(verb)).Advise("for groups of nodes", tfhosts.Cmd("all "+verb)),
@@ -43,7 +50,12 @@ until the next boot. "dry-activate" only prints what an activation would do.`,
 			}
 			return noArguments(c, args)
 		},
-		RunE: func(c *cobra.Command, _ []string) error { return runNode(c.Context(), p, goal) },
+		RunE: func(c *cobra.Command, args []string) error {
+			if len(args) == 1 {
+				return runFromSetup(c.Context(), p, args[0], goal)
+			}
+			return runNode(c.Context(), p, goal)
+		},
 	}
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`: switch, boot, test or dry-activate")
 	return c
@@ -76,13 +88,40 @@ func runNode(ctx context.Context, p *program, goal string) error {
 	if err != nil {
 		return err
 	}
+	if socket != "" { // runAlone has printed it
+		p.log.Notice(verdict.String())
+	}
+	return reportRun(p, verdict)
+}
+
+// runFromSetup deploys a node of the setup with a goal that does not last, so the state need not record it.
+func runFromSetup(ctx context.Context, p *program, name, goal string) error {
+	s, err := loadWithoutSecrets(ctx, p.env)
+	if err != nil {
+		return err
+	}
+	node, err := bootstrap.NodeNamed(s, name)
+	if err != nil {
+		return err
+	}
+	node.Settings.Goal = goal
+	conns, err := p.newReadOnlyConnections(s, p.log.Event) // the working directory stays as it is, too
+	if err != nil {
+		return err
+	}
+	verdict, err := buildAndDeploy(ctx, conns.hosts, node)
+	if err := errors.Join(err, conns.close()); err != nil {
+		return err
+	}
+	return reportRun(p, verdict)
+}
+
+// reportRun prints the result of a dry run, or the hint of a failure, and returns the exit code of a verdict.
+func reportRun(p *program, verdict tfhosts.Verdict) error {
 	if verdict.Status == tfhosts.DryRun {
 		for _, line := range verdict.Log {
 			_, _ = fmt.Fprintln(p.stdout, tfhosts.Printable(line)) // a reader that went away does not make the deploy fail
 		}
-	}
-	if socket != "" { // runAlone has printed it
-		p.log.Notice(verdict.String())
 	}
 	if verdict.Failed() && verdict.Hint != "" {
 		p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Message: verdict.Hint})

@@ -24,14 +24,21 @@ STATE is ok, or
                     system), profile, default (of the boot loader), or units
                     (one has failed)
   pending           your setup has another system; the next apply deploys it
-  tainted           the last deploy failed, or you rolled back or tainted the
-                    node; the next apply deploys the system of your setup
+  reboot_pending    the next boot starts the system that was deployed
+  degraded          units have failed
+  failed            the last deploy or rollback failed
+  rolled_back       it failed, and the host has undone it
+  restored          "tf-hosts rollback" has activated an earlier system
+  interrupted       the last apply was interrupted
+  tainted           somebody tainted the node, or one of the four above happened
+                    on another machine; the next apply deploys such nodes again
   not deployed      the node is not in the state
   unknown           this machine does not know which system was deployed last
   unreachable, auth_failed, host_key_changed or timeout
                     tf-hosts could not check the host
 
-SINCE is when the host switched to its system, by the host's own clock.
+GEN is the generation of the running system. SINCE is when the host switched to
+it, by the host's own clock.
 
 The steps of circuits are checked too, unless --on selects nodes. A table shows
 how many steps have changed on each host, and a line for each of them shows
@@ -40,8 +47,9 @@ what has changed.
 If tf-hosts cannot read the state, it prints a warning and compares the hosts
 with what this machine deployed last.
 
-The exit code is 2 if a node or step has drifted, and 6 if one could not be
-checked.`,
+The exit code is 6 if a node or step could not be checked or is unknown. It is 0
+if all are ok, pending, reboot_pending or not deployed, and no unit has failed.
+Otherwise it is 2.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {

@@ -105,8 +105,8 @@ func TestStatus(t *testing.T) {
 
 	res := r.want(tfhosts.ExitNodesFailed, "status")
 	lines := strings.Split(strings.TrimSpace(res.stdout), "\n")
-	if len(lines) != 4 || !strings.HasPrefix(lines[0], "NODE ") {
-		t.Fatalf("stdout is not a table of three nodes:\n%s", res.stdout)
+	if len(lines) != 5 || !strings.HasPrefix(lines[0], "NODE ") {
+		t.Fatalf("stdout is not a table of three nodes, and a line about the drift:\n%s", res.stdout)
 	}
 	for i, want := range []string{"prod.byhand   drifted: profile ", "prod.cut      unreachable ", "prod.good     ok "} {
 		if !strings.HasPrefix(lines[i+1], want) {
@@ -166,7 +166,7 @@ func TestStatus(t *testing.T) {
 
 	// A tainted node: the state does not say what its host should run.
 	r.want(0, "taint", "prod.good")
-	if o := r.observed(0, "--on", "prod.good")["prod.good"]; !o.Tainted || o.Wanted != "" || o.Pending == "" {
+	if o := r.observed(tfhosts.ExitChanges, "--on", "prod.good")["prod.good"]; !o.Tainted || o.Wanted != "" || o.Pending == "" {
 		t.Errorf("a tainted node: %+v", o)
 	}
 

@@ -116,7 +116,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 		t.Errorf("the second verdict = %+v", again)
 	}
 	r.wantPlan(2)
-	if o := r.observed(tfhosts.ExitOK, "--on", "prod.app1")["prod.app1"]; !o.NeedsReboot || !o.Tainted {
+	if o := r.observed(tfhosts.ExitChanges, "--on", "prod.app1")["prod.app1"]; !o.NeedsReboot || !o.Tainted {
 		t.Errorf("with another kernel, status says %+v", o)
 	}
 

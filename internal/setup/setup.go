@@ -7,7 +7,6 @@
 package setup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -28,8 +27,7 @@ const DefaultPath = "tf-hosts.json"
 
 // Options are the options of Load.
 type Options struct {
-	// Path is the setup file. If it is empty, it comes from the flag "setup", TF_HOSTS_SETUP or
-	// DefaultPath.
+	// Path is the setup file. If it is empty, Find chooses it.
 	Path string
 	// Text is the content of the file, if it is not written yet.
 	Text []byte
@@ -76,10 +74,15 @@ func Load(ctx context.Context, o Options) (*tfhosts.Setup, error) {
 
 // read finds and reads the setup file.
 func read(ctx context.Context, o Options) (path string, data []byte, err error) {
-	name := cmp.Or(o.Path, o.Env.Value("TF_HOSTS_SETUP"))
-	var hint tfhosts.Hint
+	name := o.Path
 	if name == "" {
-		name, hint = DefaultPath, tfhosts.Advise("go to the directory of your setup file, or set its path", tfhosts.Cmd("--setup", "FILE"))
+		if name, err = Find(o.Env); err != nil {
+			return "", nil, err
+		}
+	}
+	var hint tfhosts.Hint
+	if o.Path == "" && o.Env.Value("TF_HOSTS_SETUP") == "" {
+		hint = tfhosts.Advise("go to the directory of your setup file, or set its path", tfhosts.Cmd("--setup", "FILE"))
 		if HasFlake(".") {
 			hint = tfhosts.Advise("create it from your flake", tfhosts.Cmd("init"))
 		}

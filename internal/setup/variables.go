@@ -30,7 +30,7 @@ type Variable struct {
 // system such as HOME and PATH.
 func Variables() []Variable {
 	return []Variable{
-		{Name: "TF_HOSTS_SETUP", Flag: "setup", Value: "FILE", Default: "./tf-hosts.json", Doc: "the setup file"},
+		{Name: "TF_HOSTS_SETUP", Flag: "setup", Value: "FILE", Default: "the nearest tf-hosts.json", Doc: "the setup file"},
 		{Name: "TF_HOSTS_TOFU", Flag: "tofu", Value: "FILE", Default: "tofu on PATH, otherwise a download", Doc: "the OpenTofu program, 1.12.0 or newer"},
 		{Name: "TF_HOSTS_NO_DOWNLOAD", Flag: "no-download", Bool: true, Doc: "do not download OpenTofu if it is missing or too old"},
 		{Name: "TF_HOSTS_CACHE", Flag: "cache", Value: "DIR", Default: "$XDG_CACHE_HOME/tf-hosts", Doc: "cache directory"},

@@ -8,11 +8,11 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Ask prints a question, reads the answer from stdin, and reports whether it is "yes". If ctx
+// Ask prints a question, reads the answer from stdin, and reports whether it is "yes" or "y". If ctx
 // ends first, it returns the cause.
 func (p *Printer) Ask(ctx context.Context, stdin io.Reader, question string) (bool, error) {
 	answer, err := p.Prompt(ctx, stdin, question+` Enter "yes" to continue:`)
-	return answer == "yes", err
+	return strings.EqualFold(answer, "yes") || strings.EqualFold(answer, "y"), err
 }
 
 // Prompt asks a question like Ask, and returns the answer without the spaces around it. It is

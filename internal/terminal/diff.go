@@ -10,9 +10,6 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// diffShown is how many packages are listed. --json lists all of them.
-const diffShown = 16
-
 // Diff returns the lines that describe what a deploy changes: a summary, then the packages,
 // changed ones first.
 func Diff(d *tfhosts.Diff) []string {
@@ -32,9 +29,6 @@ func Diff(d *tfhosts.Diff) []string {
 	}
 	for _, c := range d.Removed {
 		lines = append(lines, packageLine("-", c, versions(c.Old)))
-	}
-	if more := len(lines) - 1 - diffShown; more > 0 {
-		lines = append(lines[:1+diffShown], fmt.Sprintf("  and %d more", more))
 	}
 	return lines
 }

@@ -55,10 +55,33 @@ func TestDiff(t *testing.T) {
 		}
 	}
 	lines := Diff(&tfhosts.Diff{Old: "/o", New: "/n", Added: many})
-	if len(lines) != diffShown+2 || lines[len(lines)-1] != "  and 14 more" {
+	if len(lines) != len(many)+1 {
 		t.Errorf("a long diff has %d lines:\n%s", len(lines), strings.Join(lines, "\n"))
 	}
-	if lines = Diff(&tfhosts.Diff{Old: "/o", New: "/n", Added: many[:diffShown]}); len(lines) != diffShown+1 {
-		t.Errorf("a diff that just fits has %d lines:\n%s", len(lines), strings.Join(lines, "\n"))
+}
+
+func TestPlanListsVersionsOrWhyItCannot(t *testing.T) {
+	lib := tfhosts.PackageChange{Name: "lib", Old: []string{"1.0"}, New: []string{"2.0"}}
+	var many []tfhosts.PackageChange
+	for i := range 100 {
+		many = append(many, tfhosts.PackageChange{Name: fmt.Sprintf("p%02d", i), New: []string{"1"}})
+	}
+	var b strings.Builder
+	err := Tables{Columns: func() int { return 60 }}.Plan(&b, tfhosts.Plan{Nodes: []tfhosts.PlannedNode{
+		{Name: "a", Diff: tfhosts.Diff{Old: "/o", New: "/n", Changed: []tfhosts.PackageChange{lib}}},
+		{Name: "b", Diff: tfhosts.Diff{Old: "/o", New: "/n", Changed: []tfhosts.PackageChange{lib}, Added: many}},
+		{Name: "c", Diff: tfhosts.Diff{New: "/n", Unavailable: "reason-c"}, HostBuilds: true},
+		{Name: "d", Diff: tfhosts.Diff{Old: "/o", New: "/n", Unavailable: "reason-d"}},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, text := range []string{"1.0 → 2.0   a, b\n", "c: reason-c", "d: reason-d"} {
+		if strings.Count(b.String(), text) != 1 {
+			t.Errorf("want %q once:\n%s", text, b.String())
+		}
+	}
+	if n := strings.Count(b.String(), "\n"); n > diffShown+10 {
+		t.Errorf("the plan has %d lines:\n%s", n, b.String())
 	}
 }

@@ -1,6 +1,8 @@
 package terminal
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -17,8 +19,11 @@ import (
 // unchangedShown is how many unchanged nodes have a line of their own in a plan.
 const unchangedShown = 5
 
-// Plan prints a line for each node that changes, then the unchanged nodes, then a summary of the other
-// resources.
+// diffShown is how many packages a plan lists without --verbose.
+const diffShown = 16
+
+// Plan prints a line for each node that changes, then the unchanged nodes, the new versions of packages, and a summary of
+// the other resources.
 func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 	t = t.inGroup(plan.Group)
 	if len(plan.Nodes) == 0 && !plan.ChangesOthers {
@@ -38,19 +43,51 @@ func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 			rows = append(rows, []cell{{name, ""}, {"unchanged", dim}})
 		}
 	}
-	return t.write(w, rows, t.planNotes(plan)...)
+	return errors.Join(t.write(w, rows), t.write(w, versionRows(plan.Nodes), t.planNotes(plan)...))
 }
 
-// planNotes explains why systems do not build, which commands show more, and what happens to the other
+// versionRows returns a row for each change of a package's version. Nodes share most of them, so each is listed once.
+func versionRows(nodes []tfhosts.PlannedNode) (rows [][]cell) {
+	on := map[string][]string{}
+	for _, n := range nodes {
+		for _, p := range slices.Concat(n.Diff.Changed, n.Diff.Added, n.Diff.Removed) {
+			if !slices.Equal(p.Old, p.New) && !strings.HasPrefix(p.Name, "nixos-system-") {
+				change := p.Name + "\t" + versions(p.Old) + " → " + versions(p.New)
+				on[change] = append(on[change], n.Name)
+			}
+		}
+	}
+	for i, change := range tfhosts.SortedNames(on) {
+		switch i {
+		case 0:
+			rows = append(rows, cells(dim, "Package versions:"))
+		case diffShown:
+			return append(rows, cells(dim, fmt.Sprintf("  and %d more; --verbose lists all", len(on)-i)))
+		}
+		name, version, _ := strings.Cut(change, "\t")
+		row := []cell{{"  " + name, ""}, {version, yellow}}
+		if len(on[change]) < len(nodes) {
+			row = append(row, cell{strings.Join(on[change], ", "), dim})
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// planNotes explains why systems do not build or list no packages, which commands show more, and what happens to the other
 // resources.
 func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	unbuilt, unknown := false, ""
+	unlisted := map[string][]string{} // nodes by the reason
 	for _, n := range plan.Nodes {
 		switch {
 		case n.Unbuilt:
 			unbuilt = true
-		case n.Diff.Unavailable != "" && n.Diff.Old == "" && unknown == "":
-			unknown = n.Name
+		case n.Diff.Unavailable == "" || n.BuildErr != nil:
+		case n.Diff.Old == "" && !n.HostBuilds:
+			unknown = cmp.Or(unknown, n.Name)
+		default:
+			unlisted[n.Diff.Unavailable] = append(unlisted[n.Diff.Unavailable], n.Name)
 		}
 		if n.BuildErr != nil {
 			first, log, _ := strings.Cut(n.BuildErr.Error(), "\n")
@@ -59,6 +96,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 				notes = append(notes, "  | "+strings.TrimRight(line, "\n"))
 			}
 		}
+	}
+	for _, why := range tfhosts.SortedNames(unlisted) {
+		notes = append(notes, tfhosts.Wrap("Cannot list the packages of "+strings.Join(unlisted[why], ", ")+": "+why, t.Width()))
 	}
 	if unbuilt {
 		notes = append(notes, t.hint(tfhosts.Advise("To see which packages change", tfhosts.Cmd("plan", "--build"))))
@@ -121,7 +161,7 @@ func versionChange(c tfhosts.PlannedNode) string {
 	from, to := versionOf(d.Old), versionOf(d.New)
 	again := map[string]string{
 		"failed":      "because the last deploy or rollback failed",
-		"rolled_back": "because you rolled back",
+		"restored":    "because you restored an earlier system",
 		"interrupted": "because the last apply was interrupted",
 		"tainted":     "because it is marked as tainted",
 		"requested":   "as requested",

@@ -113,3 +113,13 @@ func testStoppedReader(t *testing.T) {
 		t.Errorf("the reader got %d lines, want all in their order:\n%s", len(lines), got)
 	}
 }
+
+func TestAnswers(t *testing.T) {
+	for answer, want := range map[string]bool{"yes": true, "y": true, " Y ": true, "": false, "n": false, "yesterday": false} {
+		p := NewPrinter(&bytes.Buffer{})
+		if got, err := p.Ask(t.Context(), strings.NewReader(answer+"\n"), "apply?"); got != want || err != nil {
+			t.Errorf("%q counts as %v (%v)", answer, got, err)
+		}
+		p.Close()
+	}
+}

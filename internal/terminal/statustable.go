@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -20,21 +21,22 @@ func (t Tables) Status(w io.Writer, seen tfhosts.StatusResult) error {
 	return errors.Join(t.writeNodes(w, seen.Nodes), t.writeSteps(w, seen.Steps))
 }
 
-// writeNodes prints the nodes that need attention first.
+// writeNodes prints the nodes that need attention first. The explanations are below the table, where nothing is cut off.
 func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 	if len(nodes) == 0 {
 		return nil
 	}
-	rows := [][]cell{cells(dim, "NODE", "STATE", "RUNNING", "SINCE", "NOTES")}
+	rows := [][]cell{cells(dim, "NODE", "STATE", "RUNNING", "GEN", "SINCE", "NOTES")}
 	if t.Verbose {
-		rows[0] = cells(dim, "NODE", "STATE", "RUNNING", "DEFAULT", "BOOTED", "SINCE", "FAILED UNITS")
+		rows[0] = cells(dim, "NODE", "STATE", "RUNNING", "GEN", "DEFAULT", "BOOTED", "SINCE")
 	}
 	var okRows [][]cell
 	var notOK, below []string
 	for _, o := range nodes {
-		details := cells("", orDash(versionOf(o.Running)), clock(o.Since), notes(o))
+		generation := generationWord(o.Generation, o.Running == o.Profile)
+		details := cells("", orDash(versionOf(o.Running)), generation, clock(o.Since), notes(o))
 		if t.Verbose {
-			details = cells("", orDash(nix.ShortPath(o.Running)), besideRunning(o, o.Default), bootedWord(o), clock(o.Since), orDash(strings.Join(o.FailedUnits, " ")))
+			details = cells("", orDash(nix.ShortPath(o.Running)), generation, besideRunning(o, o.Default), bootedWord(o), clock(o.Since))
 		}
 		row := append([]cell{{o.Node, bold}, {stateWord(o), green}}, details...)
 		if stateWord(o) == "ok" {
@@ -42,10 +44,13 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 			continue
 		}
 		notOK = append(notOK, o.Node)
-		if row[1].colour = yellow; o.Status != "" || len(o.Drift) > 0 || o.Tainted {
+		if row[1].colour = yellow; o.Status != "" || len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted && o.Reason != "restored" {
 			row[1].colour = red
 		}
 		rows = append(rows, row)
+		if hint := explainState(o); hint != nil {
+			below = append(below, wrapHint(o.Node+": ", hint.In(tfhosts.Scope{Setup: t.Scope.Setup, Group: o.Group}), t.Width()))
+		}
 	}
 	if len(notOK) > 0 && len(okRows) > unchangedShown { // the first rows may have scrolled out of view
 		below = append(below, tfhosts.Wrap(fmt.Sprintf("%d of %d nodes are not ok: %s", len(notOK), len(nodes), strings.Join(notOK, ", ")), t.Width()))
@@ -53,15 +58,9 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 	return t.write(w, append(rows, okRows...), below...)
 }
 
-// notes returns what a person should know about a node besides its state.
+// notes returns what a person should know about the next boot of a node.
 func notes(o tfhosts.Observed) string {
 	var notes []string
-	if o.Tainted {
-		notes = append(notes, "the next apply deploys "+orDash(versionOf(cmp.Or(o.Pending, o.Wanted)))+" again")
-	}
-	if len(o.FailedUnits) > 0 {
-		notes = append(notes, "failed: "+strings.Join(o.FailedUnits, " "))
-	}
 	if o.Default != "" && o.Default != o.Running {
 		notes = append(notes, "boots "+versionOf(o.Default))
 	}
@@ -69,6 +68,52 @@ func notes(o tfhosts.Observed) string {
 		notes = append(notes, "needs a reboot")
 	}
 	return strings.Join(notes, "; ")
+}
+
+// explainState returns what is wrong with a node in plain words, and what to do about it.
+func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
+	words := map[string]string{
+		"failed":      "the last deploy or rollback failed",
+		"rolled_back": "the last deploy or rollback failed, and the host has undone it",
+		"restored":    "a rollback has restored an earlier system",
+		"interrupted": "the last apply was interrupted",
+		"tainted":     "a deploy failed, or somebody restored an earlier system or tainted the node",
+		"running":     "it runs another system than the one that was deployed",
+		"default":     "its next boot starts another system than the one that was deployed",
+		"profile":     "its newest generation is not the system that was deployed",
+	}
+	hint = tfhosts.Say(words[o.Reason])
+	for _, part := range []string{"running", "default", "profile"} {
+		if slices.Contains(o.Drift, part) { // a deploy by another tool changes all three
+			hint = hint.Say(words[part])
+			break
+		}
+	}
+	if len(o.FailedUnits) > 0 {
+		hint = hint.Say("failed units: " + strings.Join(o.FailedUnits, " "))
+	}
+	switch {
+	case o.Status != "": // see ReportErrors
+	case o.Tainted && o.Running != "" && o.Running == o.Pending:
+		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
+	case o.Tainted:
+		hint = hint.Say("the next apply deploys the system of your setup")
+	case o.Unknown():
+		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("diff", "--build", o.Node))
+	case len(o.Drift) > 0:
+		hint = hint.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
+	case o.RebootPending:
+		hint = hint.Advise("the next boot starts the new system; to switch to it now", tfhosts.Cmd("apply", "--goal", "switch", "--on", o.Node, "--redeploy", o.Node))
+	}
+	return hint
+}
+
+// generationWord returns the number of the profile for a table, if the host runs the system of that generation.
+func generationWord(number int, runs bool) string {
+	if number == 0 || !runs {
+		return "-"
+	}
+	return strconv.Itoa(number)
 }
 
 func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep) error {
@@ -152,14 +197,18 @@ func stateWord(o tfhosts.Observed) string {
 		return "drifted: " + strings.Join(o.Drift, ",")
 	case o.New:
 		return "not deployed"
+	case len(o.FailedUnits) > 0:
+		return "degraded"
 	case o.Tainted:
-		return "tainted"
+		return cmp.Or(o.Reason, "tainted")
 	case o.Wanted == "" && o.Pending != "":
 		return "unknown; pending"
 	case o.Wanted == "":
 		return "unknown"
 	case o.Pending != "":
 		return "pending"
+	case o.RebootPending:
+		return "reboot_pending"
 	}
 	return "ok"
 }

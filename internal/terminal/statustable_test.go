@@ -16,8 +16,8 @@ func TestObservedTable(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 0, 0, time.Local)
 	const one, two = "/nix/store/0123456789abcdefghijklmnopqrstuv-one", "/nix/store/zyxwvutsrqponmlkjihgfedcba987654-two"
 	seen := []tfhosts.Observed{
-		{Node: "a", Wanted: one, Running: one, Default: one, Booted: two, NeedsReboot: true, Since: at},
-		{Node: "b", Wanted: one, Running: two, Booted: two, Drift: []string{"running", "units"}, FailedUnits: []string{"x.service", "y\x1b.service"}, Pending: two},
+		{Node: "a", Wanted: one, Running: one, Profile: one, Generation: 7, Default: one, Booted: two, NeedsReboot: true, Since: at},
+		{Node: "b", Wanted: one, Running: two, Profile: one, Generation: 7, Booted: two, Drift: []string{"running", "units"}, FailedUnits: []string{"x.service", "y\x1b.service"}, Pending: two},
 		{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
 		{Node: "d", Tainted: true, Pending: one},
 		{Node: "e", Pending: one},
@@ -28,16 +28,17 @@ func TestObservedTable(t *testing.T) {
 	if err := (Tables{Verbose: true}).Status(&b, tfhosts.StatusResult{Nodes: seen}); err != nil {
 		t.Fatal(err)
 	}
-	want := `NODE  STATE                           RUNNING        DEFAULT  BOOTED                       SINCE             FAILED UNITS
-b     drifted: running,units; pending  zyxwvuts…-two  -        same                         -                 x.service y�.service
-c     auth_failed                     -              -        -                            -                 -
-d     tainted                         -              -        -                            -                 -
-e     unknown; pending                -              -        -                            -                 -
-f     pending                         01234567…-one  -        -                            -                 -
-g     unknown                         -              -        -                            -                 -
-a     ok                              01234567…-one  same     zyxwvuts…-two, needs reboot  2026-01-02 03:04  -
+	want := `NODE  STATE                           RUNNING        GEN DEFAULT  BOOTED                       SINCE
+b     drifted: running,units; pending  zyxwvuts…-two  -   -        same                         -
+c     auth_failed                     -              -   -        -                            -
+d     tainted                         -              -   -        -                            -
+e     unknown; pending                -              -   -        -                            -
+f     pending                         01234567…-one  -   -        -                            -
+g     unknown                         -              -   -        -                            -
+a     ok                              01234567…-one  7   same     zyxwvuts…-two, needs reboot  2026-01-02 03:04
 `
-	if diff := cmp.Diff(strings.Fields(want), strings.Fields(b.String())); diff != "" {
+	table, _, _ := strings.Cut(b.String(), "\nb: ")
+	if diff := cmp.Diff(strings.Fields(want), strings.Fields(table)); diff != "" || strings.Contains(b.String(), "\x1b") {
 		t.Errorf("(-want +got):\n%s\n%s", diff, b.String())
 	}
 	if lines := strings.Split(b.String(), "\n"); strings.Index(lines[0], "RUNNING") != len("b      drifted: running,units; pending   ") {
@@ -47,7 +48,12 @@ a     ok                              01234567…-one  same     zyxwvuts…-two,
 		of   []tfhosts.Observed
 		want int
 	}{
-		{seen, tfhosts.ExitNodesFailed}, {seen[:2], tfhosts.ExitChanges}, {seen[3:], tfhosts.ExitOK}, {nil, tfhosts.ExitOK},
+		{seen, tfhosts.ExitNodesFailed},
+		{seen[:2], tfhosts.ExitChanges},
+		{seen[3:4], tfhosts.ExitChanges},
+		{seen[4:], tfhosts.ExitNodesFailed},
+		{seen[5:6], tfhosts.ExitOK},
+		{nil, tfhosts.ExitOK},
 	} {
 		if got := (tfhosts.StatusResult{Nodes: c.of}).Code(); got != c.want {
 			t.Errorf("Code of %d nodes = %d, want %d", len(c.of), got, c.want)
@@ -59,8 +65,24 @@ a     ok                              01234567…-one  same     zyxwvuts…-two,
 	}
 }
 
+func TestNarrowStatusKeepsUnitsAndCommands(t *testing.T) {
+	units := []string{"nginx.service", "postgresql.service", "acme-example.org.service"}
+	var b strings.Builder
+	err := Tables{Columns: func() int { return 40 }, Scope: tfhosts.Scope{Setup: "a.json"}}.Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.Observed{
+		{Node: "a", Group: "web", Wanted: "/w", Drift: []string{"default", "profile", "running", "units"}, FailedUnits: units},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, text := range append(units, "tf-hosts --setup a.json all --group web apply --on a --redeploy a\n") {
+		if !strings.Contains(b.String(), text) {
+			t.Errorf("no %q in:\n%s", text, b.String())
+		}
+	}
+}
+
 func TestObservedSteps(t *testing.T) {
-	seen := tfhosts.StatusResult{Nodes: []tfhosts.Observed{{Node: "a"}}, Steps: []tfhosts.ObservedStep{
+	seen := tfhosts.StatusResult{Nodes: []tfhosts.Observed{{Node: "a", New: true}}, Steps: []tfhosts.ObservedStep{
 		{Address: `conn3x_file.web__x["deb1/a"]`, Host: "h1", Drift: []string{"mode", "sha256"}, Summary: "/etc/x: content and mode have changed"},
 		{Address: "conn3x_file.y\x1b", Host: "h2"},
 		{Address: "conn3x_file.z", Host: "h1", Error: "nobody answers"},

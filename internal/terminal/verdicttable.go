@@ -17,7 +17,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	names := tfhosts.SortedNames(all)
 	slices.SortStableFunc(names, func(a, b string) int { return all[b].ExitCode() - all[a].ExitCode() })
 	var notes []string
-	rows := [][]cell{cells(dim, "NODE", "RESULT", "TIME", "COPIED", "SYSTEM")}
+	rows := [][]cell{cells(dim, "NODE", "RESULT", "TIME", "COPIED", "SYSTEM", "GEN")}
 	if group != nil {
 		rows[0] = append(rows[0], cell{"GROUP", dim})
 	}
@@ -35,6 +35,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 			{v.Ended.Sub(v.Started).Round(time.Second).String(), ""},
 			{copied(v), ""},
 			{orDash(versionOf(v.NewPath)), ""},
+			{generationWord(v.Generation, v.NewPath != "" && v.Status != tfhosts.RebootPending), ""},
 		}
 		if group != nil {
 			row = append(row, cell{group(name), ""})

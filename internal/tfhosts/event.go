@@ -49,7 +49,7 @@ type Diff struct {
 	// New is a derivation if its output is not known yet.
 	Old string `json:"old,omitempty"`
 	New string `json:"new,omitempty"`
-	// Reason explains why an unchanged node is deployed: "failed" (the last deploy), "rolled_back",
+	// Reason explains why an unchanged node is deployed: "failed" (the last deploy), "restored" (by a rollback),
 	// "interrupted", "tainted" or "requested".
 	Reason string `json:"reason,omitempty"`
 	// Unavailable explains why there is no list of packages.

@@ -87,7 +87,7 @@ func (c Command) String() string {
 		return joinNonEmpty(" ", c.Env, c.Args)
 	}
 	words := []string{"tf-hosts"}
-	withoutSetup := []string{"--help", "--version", "--setup", "backend serve", "circuit fmt", "pass", "provider install", "run", "schema"}
+	withoutSetup := []string{"--help", "--version", "--setup", "backend serve", "circuit fmt", "pass", "provider install", "schema"}
 	if c.Setup != "" && !slices.Contains(withoutSetup, c.Verb) {
 		words = append(words, "--setup", c.Setup)
 	}

@@ -9,6 +9,8 @@ import (
 // row of "tf-hosts status".
 type Observed struct {
 	Node string `json:"node"`
+	// Group is the group whose state has the node, if you deploy with "tf-hosts all".
+	Group string `json:"group,omitempty"`
 	// Wanted is the system that was deployed last, if the state contains it. Pending is the
 	// system in the setup, if it is a different one: a store path or a derivation.
 	Wanted  string `json:"wanted,omitempty"`
@@ -17,6 +19,13 @@ type Observed struct {
 	// somebody rolled back or tainted the node. New means that the node is not in the state.
 	Tainted bool `json:"tainted,omitempty"`
 	New     bool `json:"new,omitempty"`
+	// Reason is why the node is tainted: "failed" (the last deploy or rollback), "rolled_back" (it
+	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
+	// this machine has no record of the cause.
+	Reason string `json:"reason,omitempty"`
+	// RebootPending means that the last deploy left its system for the next boot, and the host has
+	// not booted since.
+	RebootPending bool `json:"reboot_pending,omitempty"`
 	// Running, Profile, Default and Booted are the store paths of the running system, the
 	// profile, the boot default and the system that the host has booted. Default is empty if
 	// there is no boot loader.
@@ -43,6 +52,9 @@ type Observed struct {
 	Hint  string `json:"hint,omitempty"`
 }
 
+// Unknown reports whether this machine does not know which system the last deploy left on the host.
+func (o Observed) Unknown() bool { return o.Wanted == "" && !o.New && !o.Tainted }
+
 // ObservedStep describes how a host step differs from the last apply.
 type ObservedStep struct {
 	// Address is the address of the resource, such as conn3x_file.web__motd["web1"].
@@ -67,22 +79,23 @@ type StatusResult struct {
 	Steps []ObservedStep `json:"steps,omitempty"`
 }
 
-// Code returns the exit code: 6 if a node or a step could not be checked, otherwise 2 if one has drifted.
+// Code returns the exit code: 6 if a node or a step could not be checked, otherwise 2 if one has drifted,
+// is tainted or has failed units. A change of the setup that is not applied yet does not count.
 func (seen StatusResult) Code() int {
 	code := ExitOK
-	add := func(unseen bool, drift []string) {
+	add := func(unseen, wrong bool) {
 		switch {
 		case unseen:
 			code = WorstExit(code, ExitNodesFailed)
-		case len(drift) > 0:
+		case wrong:
 			code = WorstExit(code, ExitChanges)
 		}
 	}
 	for _, o := range seen.Nodes {
-		add(o.Status != "", o.Drift)
+		add(o.Status != "" || o.Unknown(), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted)
 	}
 	for _, o := range seen.Steps {
-		add(o.Error != "", o.Drift)
+		add(o.Error != "", len(o.Drift) > 0)
 	}
 	return code
 }

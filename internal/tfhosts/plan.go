@@ -23,6 +23,8 @@ type PlannedNode struct {
 	Unknown bool
 	Diff    Diff
 	// Unbuilt is set if the packages are unknown only because the plan has built nothing.
-	Unbuilt  bool
-	BuildErr error
+	Unbuilt bool
+	// HostBuilds is set if the packages are unknown because the host builds the system.
+	HostBuilds bool
+	BuildErr   error
 }

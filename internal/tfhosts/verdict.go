@@ -38,7 +38,7 @@ const (
 	Timeout Status = "timeout"
 	// Degraded: the new system runs, but a unit or a health check failed.
 	Degraded Status = "degraded"
-	// RolledBack: the host returned to the system that ran before.
+	// RolledBack: the activation failed, and the host returned to the system that ran before it.
 	RolledBack Status = "rolled_back"
 	// RollbackFailed: the host could not return to the system that ran before.
 	RollbackFailed Status = "rollback_failed"
@@ -120,10 +120,11 @@ func (v Verdict) ExitCode() int {
 	return v.Status.ExitCode()
 }
 
-// Result returns the status for a person. A rollback that a user asked for is not a deploy.
+// Result returns the status for a person. A rollback that a user asked for is not a deploy, and its success must not
+// look like the failure RolledBack.
 func (v Verdict) Result() string {
 	if v.Rollback && v.Status == Deployed {
-		return "rolled back"
+		return "restored"
 	}
 	return string(v.Status)
 }

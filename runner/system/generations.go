@@ -9,15 +9,17 @@ import (
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
-// listGenerations prints the running system, and then the newest different one that the profile had before.
+// listGenerations prints the running system, and then the newest different one that the profile had before,
+// or the one of generation $1.
 //
 //go:embed generations.sh
 var listGenerations string
 
-// Generations returns the running system, and the newest different one that the host had before, or "".
-func Generations(ctx context.Context, h *host.Host) (running, earlier string, err error) {
+// Generations returns the running system, and the newest different one that the host had before, or "". If number is
+// not empty, the second one is the system of that generation.
+func Generations(ctx context.Context, h *host.Host, number string) (running, earlier string, err error) {
 	err = h.Step(ctx, "rollback.generations", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, listGenerations, nil)
+		res, err := h.Run(ctx, listGenerations, nil, number)
 		if err == nil && res.Code != 0 {
 			err = fmt.Errorf("listing the systems of the host: %s", host.Tail(res.Stderr, 3))
 		}

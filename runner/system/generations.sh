@@ -4,7 +4,7 @@ echo "$running"
 current=$(readlink "$profile" | sed -n 's/^system-\([0-9]*\)-link$/\1/p')
 # shellcheck disable=SC2012 # only plain names match
 ls "${profile%/*}" | sed -n 's/^system-\([0-9]*\)-link$/\1/p' | sort -rn | while read -r n; do
-	[ "$n" -le "${current:-$n}" ] || continue
+	if [ -n "$1" ]; then [ "$n" = "$1" ]; else [ "$n" -le "${current:-$n}" ]; fi || continue
 	system=$(readlink -f "$profile-$n-link")
-	[ "$system" = "$running" ] || { echo "$system"; break; }
+	[ -z "$1" ] && [ "$system" = "$running" ] || { echo "$system"; break; }
 done
