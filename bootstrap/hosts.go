@@ -74,7 +74,7 @@ func NewHosts(cfg HostsConfig) Hosts {
 	return &sshHosts{
 		Client: client, cfg: cfg,
 		Runner: runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: cfg.Nix, Dir: cfg.Dir, Scope: cfg.Scope}),
+		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
 	}
 }
 

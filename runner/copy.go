@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -44,7 +45,7 @@ func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wante
 		}
 	}
 	if want.Derivation != "" && !before.Complete {
-		if err := buildOnHost(ctx, h, want); err != nil {
+		if err := r.buildOnHost(ctx, h, want); err != nil {
 			return sent, err
 		}
 	}
@@ -288,26 +289,42 @@ func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Pat
 	return f
 }
 
-// realiseScript builds the derivation $1 and prints the end of the log, which may be too long for
+// realiseScript builds a derivation and prints the end of the log, which may be too long for
 // an answer.
 const realiseScript = `
 exec 4>&2
-code=$({ { nix-store --realise "$1" 2>&1 >/dev/null; echo $? >&3; } | tail -c 65536 >&4; } 3>&1)
+code=$({ { nix-store --realise "$@" 2>&1 >/dev/null; echo $? >&3; } | tail -c 65536 >&4; } 3>&1)
 exit "$code"`
+
+// realise builds a derivation on the host. With -L, it reports each line of the log at once.
+func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
+	options, err := r.cfg.Nix.HostOptions(ctx)
+	if err != nil {
+		return err
+	}
+	cmd := host.Command(realiseScript, append(options, drv)...)
+	if r.cfg.Nix.ShowsBuildLogs() {
+		cmd = host.Command(`nix-store --realise "$@" 2>&1 >/dev/null`, cmd.Args...)
+		cmd.Stdout = lines.New(func(line []byte) error {
+			h.Notice("build.log", nix.WithoutColours(strings.TrimRight(string(line), "\r\n")))
+			return nil
+		})
+	}
+	res, err := h.RunCommand(ctx, cmd)
+	if err != nil || res.Code == 0 {
+		return err
+	}
+	log := nix.WithoutColours(string(res.Stderr))
+	return &failure{
+		status: tfhosts.BuildFailed, err: fmt.Errorf("building %q on the host: %s", drv, cmp.Or(nix.FirstError(log), host.Tail([]byte(log), 1), "see the log above")),
+		log: tfhosts.LastLines(log, 20),
+	}
+}
 
 // buildOnHost builds the system on the host, and reports which packages it changes there. They
 // cannot be compared earlier, because no other machine has the new system.
-func buildOnHost(ctx context.Context, h *host.Host, want system.Wanted) error {
-	if err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) error {
-		res, err := h.Run(ctx, realiseScript, nil, want.Derivation)
-		if err == nil && res.Code != 0 {
-			err = &failure{
-				status: tfhosts.BuildFailed, err: fmt.Errorf("building %q on the host: %s", want.Derivation, host.Tail(res.Stderr, 1)),
-				log: tfhosts.LastLines(string(res.Stderr), 20),
-			}
-		}
-		return err
-	}); err != nil {
+func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Wanted) error {
+	if err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) error { return r.realise(ctx, h, want.Derivation) }); err != nil {
 		return err
 	}
 	closures, err := system.Closures(ctx, h, want.Path)

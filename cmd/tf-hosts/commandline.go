@@ -1,13 +1,47 @@
 package main
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
+
+// separateNixFlags removes the flags of Nix from a command line, because cobra cannot read those with two values. Relative
+// paths in them start at dir. What follows "--", the node of ssh or the command of exec is left alone.
+func separateNixFlags(root *cobra.Command, args []string, dir string) (others, ofNix []string, _ error) {
+	c := root
+	for len(args) > 0 && args[0] != "--" {
+		word, n := args[0], 1
+		flag, rest, err := nix.CutFlag(args, dir)
+		if err != nil {
+			return nil, nil, tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" --help --all", err)
+		} else if flag != nil {
+			ofNix, args = append(ofNix, flag...), rest
+			continue
+		}
+		if sub := commandNamed(c, word); sub != nil {
+			c = sub
+		} else if !strings.HasPrefix(word, "-") && (c == root || c.Name() == "ssh" || c.Name() == "exec") {
+			break
+		} else if strings.HasPrefix(word, "--") && takesValue(c, word) {
+			n = min(2, len(args))
+		}
+		others, args = append(others, args[:n]...), args[n:]
+	}
+	if len(ofNix) > 0 && !runsNix(c) {
+		return nil, nil, tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" --help", fmt.Errorf("%s has no flag %s, because it does not run Nix", c.CommandPath(), ofNix[0]))
+	}
+	return append(others, args...), ofNix, nil
+}
+
+// runsNix reports whether a command takes the flags of Nix. Reading the setup can evaluate a flake.
+func runsNix(c *cobra.Command) bool { return c.Flag("setup") != nil || c.Name() == "run" }
 
 // separateTofuFlags rewrites a command line as people type it for OpenTofu: its flags move behind "--". These have one
 // dash, or two dashes and a name that the verb has no flag for. "init -upgrade" becomes "init --upgrade".

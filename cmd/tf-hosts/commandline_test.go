@@ -65,3 +65,23 @@ func TestInsertVerb(t *testing.T) {
 		}
 	}
 }
+
+func TestFlagsOfNix(t *testing.T) {
+	for line, want := range map[string]string{
+		"-L apply --on a -j4 -json --option cores 2 -k":      "apply --on a -json | --print-build-logs --max-jobs 4 --option cores 2 --keep-going",
+		"plan --refresh -refresh=false --refresh=false":      "plan -refresh=false --refresh=false | --refresh",
+		"all plan --max-jobs=2 -- --impure":                  "all plan -- --impure | --max-jobs 2",
+		"init --override-input a ../a -I b=c -I flake:d":     "init | --override-input a /a -I b=/here/c -I flake:d",
+		"status --override-input a github:b/c --on --impure": "status --on --impure | --override-input a github:b/c",
+		"ssh --impure web ls -L":                             "ssh web ls -L | --impure",
+		"exec --on web --impure ls -L -I":                    "exec --on web ls -L -I | --impure",
+		"apply --recreate-lock-file":                         "",
+		"apply --option cores":                               "",
+		"circuit fmt --impure":                               "",
+	} {
+		others, ofNix, err := separateNixFlags(newRootCommand(newProgram()), strings.Fields(line), "/here")
+		if got := strings.Join(others, " ") + " | " + strings.Join(ofNix, " "); (err != nil) != (want == "") || err == nil && got != want {
+			t.Errorf("%s: %q, %v, want %q", line, got, err, want)
+		}
+	}
+}

@@ -158,6 +158,10 @@ func checkCommandLine(args []string) error {
 	root := newRootCommand(newProgram())
 	root.InitDefaultCompletionCmd() // what cobra adds when it runs
 	root.InitDefaultVersionFlag()
+	args, _, err := separateNixFlags(root, args, "/")
+	if err != nil {
+		return err
+	}
 	c, rest, err := root.Find(separateTofuFlags(root, args))
 	if err != nil {
 		return err

@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/internal/doctor"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -77,10 +76,10 @@ func doctorConfig(ctx context.Context, p *program) (cfg doctor.Config, done func
 		return cfg, done, err
 	}
 	if cfg.Setup, cfg.SetupErr = loadSetup(ctx, p.env); cfg.SetupErr != nil { // the other checks need no setup
-		cfg.Nix = nix.New(nix.Config{})
+		cfg.Nix = p.nixClient(nil)
 		return cfg, done, nil
 	}
-	cfg.Nix = nix.New(nix.Config{Options: cfg.Setup.Runner.NixOptions})
+	cfg.Nix = p.nixClient(cfg.Setup.Runner.NixOptions)
 	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
 		return cfg, done, err
 	}

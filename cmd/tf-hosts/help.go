@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 )
 
@@ -111,9 +112,15 @@ func commandHelp(c *cobra.Command, all bool) string {
 	if flags != "" {
 		parts = append(parts, "Flags:\n"+flags)
 	}
+	if all && runsNix(c) {
+		parts = append(parts, "Flags of Nix:\n  "+strings.Join(nix.Flags(), "\n  "))
+	}
 	var more []string
 	if !all && slices.ContainsFunc(rareFlags(c.Root()), func(f *pflag.Flag) bool { return c.LocalFlags().Lookup(f.Name) == f }) {
 		more = append(more, "More flags: "+c.CommandPath()+" --help --all")
+		if c.Name() == "plan" || c.Name() == "apply" {
+			more = append(more, "Flags of Nix, such as --show-trace, --impure and -L, work too.")
+		}
 	}
 	if _, ok := tofuVerb(c); ok {
 		more = append(more, "Flags of OpenTofu: "+c.CommandPath()+" -help")

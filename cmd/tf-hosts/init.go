@@ -17,7 +17,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -142,7 +141,7 @@ func readFlake(ctx context.Context, p *program, path string, file *setup.File) (
 		return nil, explainMissingFlake(p.stdout, dir)
 	}
 	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the hosts from flake.nix"})
-	hosts, err := nix.New(nix.Config{Events: p.log.Event}).EvaluateFlake(ctx, dir, setup.FlakeHosts)
+	hosts, err := p.nixClient(nil).EvaluateFlake(ctx, dir, setup.FlakeHosts)
 	if err != nil {
 		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", err)
 	}

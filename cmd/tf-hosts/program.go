@@ -11,6 +11,7 @@ import (
 	"slices"
 	"syscall"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -29,6 +30,9 @@ type program struct {
 	log *terminal.Printer
 	// json is --json, and verbose is --verbose; see setDisplay.
 	json, verbose bool
+	// nixFlags are the flags of Nix on the command line. nix is the last result of nixClient, and has nixOptions.
+	nixFlags, nixOptions []string
+	nix                  *nix.Client
 	// fault, when set, is called before each operation on a node; for tests.
 	fault func(op string) error
 }
@@ -84,6 +88,9 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 		return fmt.Errorf("finding the current directory: %w", err)
 	}
 	root := newRootCommand(p)
+	if args, p.nixFlags, err = separateNixFlags(root, args, p.dir); err != nil {
+		return err
+	}
 	root.SetArgs(separateTofuFlags(root, insertVerb(root, args, p.env.Getenv("TF_VERB"))))
 	root.SetIn(p.stdin)
 	root.SetOut(p.stdout)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"path/filepath"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -26,12 +27,12 @@ func isSet(env setup.Environment, variable string) (bool, error) {
 }
 
 func loadSetup(ctx context.Context, env setup.Environment) (*tfhosts.Setup, error) {
-	return setup.Load(ctx, setup.Options{Env: env, CheckOptions: remote.CheckOptions})
+	return setup.Load(ctx, setup.Options{Env: env, CheckOptions: remote.CheckOptions, CheckNixOptions: nix.CheckOptions})
 }
 
 // loadWithoutSecrets reads the setup for a verb that does not connect to the state server.
 func loadWithoutSecrets(ctx context.Context, env setup.Environment) (*tfhosts.Setup, error) {
-	return setup.Load(ctx, setup.Options{Env: env, WithoutSecrets: true, CheckOptions: remote.CheckOptions})
+	return setup.Load(ctx, setup.Options{Env: env, WithoutSecrets: true, CheckOptions: remote.CheckOptions, CheckNixOptions: nix.CheckOptions})
 }
 
 // stateDirOf returns BOOTSTRAP_STATE_DIR, absolute.
@@ -50,7 +51,7 @@ func workDirOf(env setup.Environment, s *tfhosts.Setup) (string, error) {
 // cacheDirOf returns TF_HOSTS_CACHE, absolute.
 func cacheDirOf(env setup.Environment) (string, error) {
 	dir, err := directory(env, "TF_HOSTS_CACHE", "XDG_CACHE_HOME", ".cache")
-	return dir, cmp.Or(err, checkWriters("TF_HOSTS_CACHE", dir, filepath.Join(dir, "tofu"), filepath.Join(dir, "identities")))
+	return dir, cmp.Or(err, checkWriters("TF_HOSTS_CACHE", dir, filepath.Join(dir, "tofu"), filepath.Join(dir, "identities"), filepath.Join(dir, "logs")))
 }
 
 // checkWriters refuses directories that other users can write. variable chooses their place.
@@ -73,14 +74,19 @@ func directory(env setup.Environment, variable, xdg, fallback string) (string, e
 	return filepath.Join(home, fallback, "tf-hosts"), nil
 }
 
-// nixClient returns a client that runs Nix with the settings of a setup. Without a rootsDir, nothing is
-// protected from the garbage collector.
-func nixClient(env setup.Environment, s *tfhosts.Setup, rootsDir string) *nix.Client {
-	cfg := nix.Config{Options: s.Runner.NixOptions, RootsDir: rootsDir}
-	if dir, err := cacheDirOf(env); err == nil { // without a usable cache, every system is evaluated each time
-		cfg.CacheDir = filepath.Join(dir, "identities")
+// nixClient returns the client that runs Nix with the nix_options of a setup, which may be nil, and the flags of the
+// command line. Calls with the same options share what they have learned about flakes. Nothing is protected from the
+// garbage collector without WithRoots.
+func (p *program) nixClient(setupOptions []string) *nix.Client {
+	cfg := nix.Config{Options: slices.Concat(setupOptions, p.nixFlags), Events: p.log.Event}
+	if p.nix != nil && slices.Equal(p.nixOptions, cfg.Options) {
+		return p.nix
 	}
-	return nix.New(cfg)
+	if dir, err := cacheDirOf(p.env); err == nil { // without a usable cache, every system is evaluated each time
+		cfg.CacheDir, cfg.LogDir = filepath.Join(dir, "identities"), filepath.Join(dir, "logs")
+	}
+	p.nix, p.nixOptions = nix.New(cfg), cfg.Options
+	return p.nix
 }
 
 // engineConfig returns where to look for OpenTofu, and whether to download it.

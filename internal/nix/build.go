@@ -22,10 +22,6 @@ type BuildResult struct {
 	Err error
 }
 
-// failedDrv finds the derivations in errors of Nix. Version 2.31 changed the wording from "builder
-// for" to "Cannot build".
-var failedDrv = regexp.MustCompile(`(?:builder for|[Cc]annot build) '(/nix/store/[^']+\.drv)'`)
-
 // Build builds systems from their identities, all of them with one call of Nix. A system that
 // cannot be built does not stop the others, and has its own error. The outputs are protected from
 // the garbage collector until Release.
@@ -44,23 +40,26 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 		return results, nil
 	}
 
-	var failed []string
+	progress := &buildProgress{Client: c, names: map[int64]string{}, started: map[int]int{}, planned: map[int]int{}}
 	var buildErr error
 	outs, missing, err := c.outputs(ctx, wanted)
 	if err != nil {
 		return nil, err
 	}
+	if c.options.given["--repair"] {
+		missing = wanted
+	}
 	if len(missing) > 0 {
 		c.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventStep, Op: "build", Message: "building " + english.Plural(len(missing), "system", "")})
-		argv := c.argv("nix-store", append([]string{"--realise", "--keep-going"}, missing...)...)
-		_, buildErr = c.runIn(ctx, "", argv, func(line string) {
-			if strings.HasPrefix(line, "building '") || strings.HasPrefix(line, "copying path '") {
-				c.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Op: "build", Message: strings.TrimRight(line, ".")})
-			}
-			for _, m := range failedDrv.FindAllStringSubmatch(line, -1) {
-				failed = append(failed, m[1])
-			}
-		})
+		flags, err := c.flakeSettings(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if c.options.given["--repair"] {
+			flags = append(flags, "--repair")
+		}
+		argv := c.argv("nix-store", slices.Concat([]string{"--realise", "--keep-going", "--log-format", "internal-json"}, flags, missing)...)
+		_, buildErr = c.runFiltered(ctx, "", argv, progress.read)
 		if buildErr != nil && !errors.As(buildErr, new(*commandError)) {
 			return nil, fmt.Errorf("building %s: %w", english.Plural(len(missing), "system", ""), buildErr)
 		}
@@ -73,7 +72,7 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 	for _, id := range wanted {
 		out := outs[id]
 		if slices.Contains(missing, id) {
-			results[id] = BuildResult{Err: c.buildFailure(ctx, id, failed, buildErr)}
+			results[id] = BuildResult{Err: c.buildFailure(ctx, id, progress.errors, buildErr)}
 			continue
 		}
 		if err := checkSystem(out); err != nil {
@@ -87,6 +86,26 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 		return nil, err
 	}
 	return results, nil
+}
+
+// HostOptions returns the arguments for a build on a host: those settings of the user and of the flakes that mean the same
+// on another machine. Others name files or builders of this one, or contain its tokens.
+func (c *Client) HostOptions(ctx context.Context) (args []string, err error) {
+	ofFlakes, err := c.flakeSettings(ctx)
+	for option := range slices.Chunk(slices.Concat(c.options.settings, ofFlakes), 3) {
+		switch strings.TrimPrefix(option[1], "extra-") {
+		case "max-jobs":
+			if option[2] != "0" { // 0 sends all builds of this machine to its builders
+				args = append(args, option...)
+			}
+		case "cores", "keep-going", "keep-failed", "fallback", "timeout", "max-silent-time", "substitute", "substituters", "trusted-public-keys":
+			args = append(args, option...)
+		}
+	}
+	if c.options.given["--repair"] {
+		args = append(args, "--repair")
+	}
+	return args, err
 }
 
 // outputs returns the store path of the system of each identity. missing are the identities whose
@@ -184,7 +203,24 @@ func (c *Client) invalid(ctx context.Context, paths []string) ([]string, error) 
 	return strings.Fields(out), nil
 }
 
-func (c *Client) buildFailure(ctx context.Context, id string, failed []string, buildErr error) error {
+const buildElsewhere = `to build on the host itself, set "build_on": "target" in the runner settings of the node; to build on another machine, use --builders`
+
+var (
+	// storePaths finds the paths in an error of Nix.
+	storePaths = regexp.MustCompile(DefaultStore + `/[0-9a-z]{32}-[^\s'"^!]+`)
+	// builderFailed and otherPlatform have the wording before and since Nix 2.30.
+	builderFailed = regexp.MustCompile(`^builder for |Reason: builder failed`)
+	otherPlatform = regexp.MustCompile(`is required to build|Reason: (?:platform mismatch|required system or feature not available|missing system features)`)
+)
+
+// FirstError returns the first line of the first error about a derivation in the log of a build, or "".
+func FirstError(log string) string {
+	return strings.TrimPrefix(regexp.MustCompile(`(?m)^error: .*'/nix/store/.*\.drv'.*`).FindString(log), "error: ")
+}
+
+// buildFailure returns the first of the messages of Nix that is about something that a system needs. Later ones are
+// usually its consequences.
+func (c *Client) buildFailure(ctx context.Context, id string, messages []string, buildErr error) error {
 	if !IsDerivation(id) {
 		return fmt.Errorf("building %q: the path is not in this machine's store, and there is no derivation to build it", id)
 	}
@@ -193,15 +229,23 @@ func (c *Client) buildFailure(ctx context.Context, id string, failed []string, b
 		return fmt.Errorf("building %q: the derivation is not in this machine's store; evaluate it here first: %w", id, err)
 	}
 	needs := strings.Fields(closure)
-	for _, drv := range failed {
-		if !slices.Contains(needs, drv) {
+	failed, ok := errors.AsType[*commandError](buildErr)
+	for _, text := range messages {
+		paths := storePaths.FindAllString(text, -1)
+		i := slices.IndexFunc(paths, func(p string) bool { return slices.Contains(needs, p) })
+		switch {
+		case i < 0 || !ok:
 			continue
+		case otherPlatform.MatchString(text):
+			return fmt.Errorf("building %q: %s\n%s", id, text, buildElsewhere)
+		case builderFailed.MatchString(text):
+			text, _, _ = strings.Cut(text, "\n       Output paths:")
+			text, _, _ = strings.Cut(text, ";\n") // whether Nix adds lines of the log depends on its version and settings
+			if log, err := c.run(ctx, "nix-store", "--read-log", paths[i]); err == nil && log != "" {
+				text += "\nthe last lines of its log:\n" + strings.Join(tfhosts.LastLines(WithoutColours(log), 20), "\n")
+			}
 		}
-		text := fmt.Sprintf("builder for %q failed", drv)
-		if log, err := c.run(ctx, "nix-store", "--read-log", drv); err == nil && log != "" {
-			text += "; the last lines of its log:\n" + strings.Join(tfhosts.LastLines(log, 20), "\n")
-		}
-		return fmt.Errorf("building %q: %s", id, text)
+		return fmt.Errorf("building %q: %s%s", id, text, failed.log)
 	}
 	if buildErr == nil {
 		buildErr = errors.New("its output is missing after the build")

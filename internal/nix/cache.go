@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -40,20 +41,24 @@ type cached struct {
 // mostCached is how many results the cache keeps. Each takes a block on the disk.
 const mostCached = 5000
 
-// findKeys finds out what the results depend on. It runs Nix once for each flake.
+// findKeys finds out what the results depend on. It runs Nix once for each flake. The systems of a flake with
+// unlocked inputs get an error.
 func (r *identification) findKeys(ctx context.Context) {
-	if r.cfg.CacheDir == "" || len(r.all) == 0 {
-		return
-	}
 	var asking sync.WaitGroup
-	asking.Go(func() { r.settings(ctx) })
+	settings := ""
+	if r.cfg.CacheDir != "" && len(r.all) > 0 {
+		asking.Go(func() { settings = r.settings(ctx) })
+	}
 	for _, e := range r.all {
 		if e.attr.flake != "" {
-			asking.Go(func() { r.source(ctx, r.dir, e.attr.flake) })
+			asking.Go(func() {
+				if f := r.loadFlake(ctx, r.dir, e.attr.flake); errors.Is(f.err, ErrUnlocked) { // the evaluation explains other errors
+					e.err = f.err
+				}
+			})
 		}
 	}
 	asking.Wait()
-	settings := r.settings(ctx)
 	for _, e := range r.all {
 		switch {
 		case settings == "":
@@ -72,8 +77,8 @@ func keyOf(parts ...string) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// settings returns a hash of the version and all settings of Nix, or "" if Nix does not print them. It asks
-// Nix only once.
+// settings returns a hash of the version and the settings of Nix. It returns "" if nothing may be cached: Nix does not
+// print them, evaluations are impure, or the user has turned the cache off. It asks Nix only once.
 func (c *Client) settings(ctx context.Context) string {
 	c.settingsOnce.Do(func() {
 		var version string
@@ -85,62 +90,33 @@ func (c *Client) settings(ctx context.Context) string {
 			all, err = c.run(ctx, "nix", "config", "show", "--json")
 		}
 		asking.Wait()
-		if err == nil && versionErr == nil {
-			c.settingsHash = keyOf(version, all)
+		var settings map[string]struct{ Value any }
+		if err != nil || versionErr != nil || json.Unmarshal([]byte(all), &settings) != nil {
+			return
 		}
+		c.acceptsFlakeConfig = settings["accept-flake-config"].Value == true
+		if c.readsAnything() || settings["pure-eval"].Value == false || settings["eval-cache"].Value == false {
+			return
+		}
+		for _, name := range []string{"max-jobs", "cores", "builders", "keep-going", "keep-failed", "fallback", "substituters"} {
+			delete(settings, name) // "apply -j4" can use the results of "plan"
+		}
+		c.settingsHash = keyOf(version, fmt.Sprintf("%#v", settings))
 	})
 	return c.settingsHash
 }
 
-// source returns a hash that changes with the files of a flake and of its inputs, or "" if Nix does not
-// know enough about them. It runs Nix once for each flake.
-func (c *Client) source(ctx context.Context, dir, flake string) string {
-	once, _ := c.sources.LoadOrStore([2]string{dir, flake}, sync.OnceValue(func() string { return c.readSource(ctx, dir, flake) }))
-	return once.(func() string)()
-}
-
-func (c *Client) readSource(ctx context.Context, dir, flake string) string {
-	res, err := c.runIn(ctx, dir, c.argv("nix", "flake", "metadata", "--json", "--no-write-lock-file", flake), nil)
-	if err != nil || !identifiesSource([]byte(res.stdout)) {
-		return ""
-	}
-	return keyOf(res.stdout)
-}
-
-// locked is what Nix knows about a source.
-type locked struct {
-	Type, Path, Rev, NarHash string
-}
-
-// identifiesSource reports whether the output of "nix flake metadata" changes if a file of the flake or of
-// its inputs changes.
-func identifiesSource(metadata []byte) bool {
-	var flake struct {
-		Path, Fingerprint string
-		Locked            locked
-		Locks             struct {
-			Root  string
-			Nodes map[string]struct{ Locked locked }
-		}
-	}
-	if json.Unmarshal(metadata, &flake) != nil || flake.Path+flake.Fingerprint+flake.Locked.Rev+flake.Locked.NarHash == "" {
-		return false
-	}
-	for name, input := range flake.Locks.Nodes {
-		l := input.Locked
-		inFlake := l.Type == "path" && !filepath.IsAbs(l.Path)
-		if name != flake.Locks.Root && l.Rev+l.NarHash == "" && !inFlake {
-			return false
-		}
-	}
-	return true
-}
+// readsAnything reports whether the user lets evaluations read more than their sources.
+func (c *Client) readsAnything() bool { return c.options.given["--impure"] || c.options.given["-I"] }
 
 // recall reads identities from the cache, and returns the systems that must be evaluated. An identity only
 // counts if the garbage collector has not removed the derivation.
 func (r *identification) recall(ctx context.Context) (missing []*evaluation) {
 	var found []*evaluation
 	for _, e := range r.all {
+		if e.err != nil {
+			continue
+		}
 		entry, ok := readCached(r.cfg.CacheDir, e.key)
 		e.impure = ok && entry.Identity == ""
 		if _, err := os.Lstat(entry.Identity); err != nil {
@@ -155,6 +131,8 @@ func (r *identification) recall(ctx context.Context) (missing []*evaluation) {
 		if e.err != nil { // it was removed just now
 			e.err = nil
 			missing = append(missing, e)
+		} else {
+			e.announce()
 		}
 	}
 	return missing
@@ -186,8 +164,7 @@ func (r *identification) remember(ctx context.Context, systems []*evaluation) {
 		if flake := e.attr.flake; flake != "" {
 			same, known := sources[flake]
 			if !known {
-				// If somebody saved a file during the evaluation, the result can be that of the new file.
-				same = r.readSource(ctx, r.dir, flake) == r.source(ctx, r.dir, flake)
+				same = r.sourceIsUnchanged(ctx, r.dir, flake)
 				sources[flake] = same
 			}
 			if !same {

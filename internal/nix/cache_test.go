@@ -1,6 +1,7 @@
 package nix
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -134,8 +135,11 @@ func TestUnchangedFlakesAreNotEvaluatedAgain(t *testing.T) {
 	}
 	again("unchanged since", 0)
 
-	// The next three change what the result depends on, or lose it.
 	plain := n.cfg
+	n.cfg.Options = append(slices.Clone(plain.Options), "-j7", "-L", "--show-trace", "--keep-going")
+	again("other flags for builds", 0)
+
+	// The next three change what the result depends on, or lose it.
 	n.cfg.Options = append(slices.Clone(plain.Options), "--option", "allow-import-from-derivation", "false")
 	again("other settings", 1)
 	n.cfg = plain
@@ -269,6 +273,7 @@ func TestInputsOfAFlakeCount(t *testing.T) {
 	writeFile(t, dir+"/input", "flake.nix", `{ outputs = _: { name = "one"; }; }`)
 	writeFile(t, dir+"/top", "flake.nix", `{ inputs.input.url = "path:`+dir+`/input"; outputs = { self, input }: {
 		nixosConfigurations.a.config.system.build.toplevel = import ./system.nix { name = input.name; }; }; }`)
+	n.cfg.Options = append(slices.Clone(n.cfg.Options), "--override-input", "input", "path:"+dir+"/input")
 	n.run(dir, confs...)
 	if _, evaluations := n.run(dir, confs...); len(evaluations) > 0 {
 		t.Errorf("unchanged input: %q", evaluations)
@@ -286,9 +291,10 @@ func TestImpureEvaluationsAreNotCached(t *testing.T) {
 	plain := n.cfg
 	for name, options := range map[string][]string{
 		"option":               {"--option", "pure-eval", "false"},
+		"flag":                 {"--impure"},
 		"setting of the flake": {"--option", "accept-flake-config", "true"},
 	} {
-		if name != "option" {
+		if name == "setting of the flake" {
 			writeFile(t, dir, "flake.nix", `{ nixConfig.pure-eval = false; outputs = _: {
 				nixosConfigurations.a.config.system.build.toplevel = import ./system.nix { name = builtins.getEnv "NAME"; }; }; }`)
 		} else {
@@ -297,7 +303,7 @@ func TestImpureEvaluationsAreNotCached(t *testing.T) {
 		n.cfg.Options = append(slices.Clone(plain.Options), options...)
 		for _, value := range []string{"one", "two"} {
 			n.cfg.Env = append(slices.Clone(plain.Env), "NAME="+value)
-			if ids, evaluations := n.run(dir, confs...); len(evaluations) != 1 || name != "option" && !strings.HasSuffix(ids[0], value+".drv") {
+			if ids, evaluations := n.run(dir, confs...); len(evaluations) != 1 || name == "setting of the flake" && !strings.HasSuffix(ids[0], value+".drv") {
 				t.Errorf("%s, %s: %q, %d evaluations", name, value, ids, len(evaluations))
 			}
 		}
@@ -378,7 +384,7 @@ func TestProgressAndWarnings(t *testing.T) {
 }
 
 func TestSourceThatNixCannotIdentify(t *testing.T) {
-	for metadata, want := range map[string]bool{
+	for text, want := range map[string]bool{
 		`{"path":"/nix/store/x-source","locks":{"root":"root","nodes":{"root":{}}}}`:                                  true,
 		`{"fingerprint":"1","locks":{"root":"root","nodes":{"root":{},"a":{"locked":{"type":"git","rev":"1"}}}}}`:     true,
 		`{"path":"/x","locks":{"root":"root","nodes":{"root":{},"a":{"locked":{"type":"path","path":"./a"}}}}}`:       true,
@@ -388,8 +394,9 @@ func TestSourceThatNixCannotIdentify(t *testing.T) {
 		`{"path":"/x","locks":{"root":"root","nodes":{"root":{},"a":{"locked":{"narHash":"sha256-x","path":"/a"}}}}}`: true,
 		`error: no`: false,
 	} {
-		if got := identifiesSource([]byte(metadata)); got != want {
-			t.Errorf("identifiesSource(%s) = %v", metadata, got)
+		var m metadata
+		if got := json.Unmarshal([]byte(text), &m) == nil && m.identifiesSource(); got != want {
+			t.Errorf("identifiesSource(%s) = %v", text, got)
 		}
 	}
 }

@@ -92,7 +92,16 @@ func (c *Client) Closures(ctx context.Context, paths []string) (map[string][]Pat
 
 // pathInfo returns the size and the references of all paths in some closures.
 func (c *Client) pathInfo(ctx context.Context, args []string) (map[string]referrer, error) {
-	out, err := c.run(ctx, "nix", append([]string{"path-info", "--recursive", "--json"}, args...)...)
+	argv := append([]string{"path-info", "--recursive", "--json"}, args...)
+	old := c.oldPathInfo.Load()
+	if !old { // Nix 2.33 has added this flag, and announces that it will be required
+		argv = append(argv, "--json-format", "1")
+	}
+	out, err := c.run(ctx, "nix", argv...)
+	if err != nil && !old && strings.Contains(err.Error(), "'--json-format'") {
+		c.oldPathInfo.Store(true)
+		return c.pathInfo(ctx, args)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -38,7 +38,7 @@ func (c *Client) EvaluateFlake(ctx context.Context, dir, function string) (resul
 			return fail(err)
 		}
 	}
-	out, err := c.evaluate(ctx, dir, c.argv("nix", "eval", "--json", "--no-write-lock-file",
+	out, err := c.evaluate(ctx, dir, c.argv("nix", "eval", "--json",
 		"--override-input", "flake", ".", "path:"+temp+"#result"))
 	if err != nil {
 		return fail(explainUntracked(dir, ".", err))

@@ -73,7 +73,7 @@ func (c *Client) flakeArgv(systems []*evaluation) []string {
 		names[i] = nixList(e.attr.name)
 	}
 	a := systems[0].attr
-	return c.argv("nix", "eval", "--json", "--no-write-lock-file", a.flake+"#"+a.set,
+	return c.argv("nix", "eval", "--json", a.flake+"#"+a.set,
 		"--apply", fmt.Sprintf(identitiesExpr, "[ "+strings.Join(names, " ")+" ]", a.set))
 }
 
@@ -154,6 +154,7 @@ func (r *identification) evaluateOnce(ctx context.Context, systems []*evaluation
 			e := systems[settled]
 			e.identity, e.err = oneDerivation(m[1])
 			e.impure, e.warnings = impure, nixosWarnings(messages.String())
+			e.announce()
 			messages.Reset()
 			settled++
 			r.reportProgress()

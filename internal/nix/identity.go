@@ -26,6 +26,9 @@ type System struct {
 	Conf string
 	// Identity is the config_identity of the node. If it is set, nothing is evaluated.
 	Identity string
+	// Found may be nil. It gets the identity as soon as it is known, while other systems may still be evaluated. It
+	// must not block. Several goroutines can call it at once.
+	Found func(identity string)
 }
 
 // Identities returns a store path for each system that changes exactly when the system changes. A store
@@ -46,7 +49,13 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 	byConf := map[string]*evaluation{}
 	for i, s := range systems {
 		var e *evaluation
+		if attr, err := parseFlakeAttr(s.Conf); err == nil && attr.flake != "" {
+			c.useFlake(dir, attr.flake)
+		}
 		if ids[i], e, errs[i] = s.known(dir); e == nil {
+			if errs[i] == nil && s.Found != nil {
+				s.Found(ids[i])
+			}
 			continue
 		}
 		if byConf[s.Conf] == nil {
@@ -55,6 +64,9 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 		}
 		evaluations[i] = byConf[s.Conf]
 		evaluations[i].nodes = append(evaluations[i].nodes, s.Node)
+		if s.Found != nil {
+			evaluations[i].found = append(evaluations[i].found, s.Found)
+		}
 	}
 	r.findKeys(ctx)
 	missing := r.recall(ctx)
@@ -139,6 +151,7 @@ func checkSystem(path string) error {
 // evaluation finds the identity of one system.
 type evaluation struct {
 	nodes []string
+	found []func(identity string)
 	// file is the absolute path of a .nix file. If it is empty, attr is the system.
 	file string
 	attr flakeAttr
@@ -151,6 +164,15 @@ type evaluation struct {
 	identity string
 	warnings []string
 	err      error
+}
+
+// announce passes the identity to those who wait for it, unless the evaluation has failed.
+func (e *evaluation) announce() {
+	for _, found := range e.found {
+		if e.err == nil {
+			found(e.identity)
+		}
+	}
 }
 
 // identification is one call of Identities.
@@ -171,7 +193,7 @@ func (r *identification) evaluate(ctx context.Context, systems []*evaluation) {
 	flakes := map[string][]*evaluation{}
 	for _, e := range systems {
 		if e.file != "" {
-			running.Go(func() { r.evaluateFile(ctx, e) })
+			running.Go(func() { r.evaluateFile(ctx, e); e.announce() })
 			continue
 		}
 		flake := e.attr.flake + "#" + e.attr.set

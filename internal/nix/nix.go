@@ -10,15 +10,18 @@ package nix
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -35,7 +38,8 @@ type Config struct {
 	BinDir string
 	// Env is added to the environment, for example "NIX_REMOTE=local".
 	Env []string
-	// Options are added to every command line, for example "--option", "sandbox", "false".
+	// Options are flags of Nix, for example "--option", "sandbox", "false"; see Flags. Each command gets those
+	// that it understands.
 	Options []string
 	// RootsDir is the directory of the garbage collector roots that protect derivations and
 	// outputs. If it is empty, nothing is protected.
@@ -43,6 +47,8 @@ type Config struct {
 	// CacheDir is the directory with the identities of earlier runs. If it is empty, every system is
 	// evaluated.
 	CacheDir string
+	// LogDir is the directory for the whole output of commands that fail. It may be empty.
+	LogDir string
 	// Events gets warnings and the progress.
 	Events tfhosts.Events
 }
@@ -50,85 +56,64 @@ type Config struct {
 // Client runs Nix. It may be used by several goroutines at once.
 type Client struct {
 	cfg Config
+	// secret is set by withoutOutput.
+	secret bool
 	*shared
 }
 
-// shared is what a client has in common with those that WithEvents returns.
+// shared is what a client has in common with those that its With methods return.
 type shared struct {
+	options    options
+	optionsErr error
+
 	closures    sync.Map // store path to []Path
 	evaluations evaluations
-	warned      sync.Map // texts of the warnings that were reported
-	sources     sync.Map // directory and flake to func() string; see source
+	warned      sync.Map    // texts of the warnings that were reported
+	sources     sync.Map    // directory and flake to *flakeSource
+	originals   sync.Map    // copy of a flake in the store to its directory
+	oldPathInfo atomic.Bool // "nix path-info" has no --json-format
 
-	settingsOnce sync.Once
-	settingsHash string
+	settingsOnce       sync.Once
+	settingsHash       string
+	acceptsFlakeConfig bool
+
+	logMu sync.Mutex
+	log   string // the file, after the first failure
+
 	// progressEvery is the least time between two reports about the progress of evaluations.
 	progressEvery time.Duration
 }
 
-// New returns a Client.
+// New returns a Client. If CheckOptions refuses the options, every command fails.
 func New(cfg Config) *Client {
-	return &Client{cfg: cfg, shared: &shared{progressEvery: 5 * time.Second}}
+	c := &Client{cfg: cfg, shared: &shared{progressEvery: 5 * time.Second}}
+	c.options, c.optionsErr = parseOptions(cfg.Options)
+	return c
 }
 
 // WithEvents returns the same client with another function for its events.
 func (c *Client) WithEvents(events tfhosts.Events) *Client {
-	cfg := c.cfg
-	cfg.Events = events
-	return &Client{cfg: cfg, shared: c.shared}
+	other := *c
+	other.cfg.Events = events
+	return &other
+}
+
+// WithRoots returns the same client with another RootsDir.
+func (c *Client) WithRoots(dir string) *Client {
+	other := *c
+	other.cfg.RootsDir = dir
+	return &other
+}
+
+// withoutOutput returns the same client for evaluating a secret. Nothing that Nix prints reaches the log, an event or an error.
+func (c *Client) withoutOutput() *Client {
+	other := *c
+	other.secret = true
+	return &other
 }
 
 // ErrNotInstalled means that the Nix tools were not found.
 var ErrNotInstalled = errors.New("nix is not installed")
-
-// commandError is a tool that failed.
-type commandError struct {
-	tool   string
-	stderr string
-	err    error
-}
-
-func (e *commandError) Error() string {
-	if text := errorText(e.stderr); text != "" {
-		return e.tool + ": " + text
-	}
-	return fmt.Sprintf("%s: %v", e.tool, e.err)
-}
-
-func (e *commandError) Unwrap() error { return e.err }
-
-// errorText returns the error message in the output of a Nix tool, at most 20 lines. Newer
-// versions print a trace before the message, and half of it is about our own expression.
-func errorText(stderr string) string {
-	const most = 20
-	stderr = strings.TrimSpace(stderr)
-	i := strings.LastIndex("\n"+stderr, "\nerror:")
-	if i < 0 {
-		return strings.Join(tfhosts.LastLines(stderr, most), "\n")
-	}
-	text := strings.TrimSpace(strings.TrimPrefix(stderr[i:], "error:"))
-	if strings.HasPrefix(text, "…") {
-		if _, message, ok := strings.Cut(text, "\n       error:"); ok {
-			text = message
-		}
-	}
-	text, _, _ = strings.Cut(text, "\n(use '--show-trace'")
-	lines := strings.Split(strings.TrimSpace(text), "\n")
-	return strings.Join(lines[:min(most, len(lines))], "\n")
-}
-
-// argv returns the command line of a tool.
-func (c *Client) argv(tool string, args ...string) []string {
-	argv := []string{tool}
-	if c.cfg.BinDir != "" {
-		argv[0] = filepath.Join(c.cfg.BinDir, tool)
-	}
-	if tool == "nix" {
-		argv = append(argv, "--extra-experimental-features", "nix-command flakes")
-	}
-	argv = append(argv, c.cfg.Options...)
-	return append(argv, args...)
-}
 
 // run runs a tool and returns its stdout.
 func (c *Client) run(ctx context.Context, tool string, args ...string) (string, error) {
@@ -142,8 +127,30 @@ type result struct {
 	peakKiB        int
 }
 
-// runIn runs a command in a directory. It calls onLine, if it is set, for each line of stderr.
+// runIn runs a command in a directory. It calls onLine, if it is set, for each line of stderr. It reports the warnings
+// and traces of evaluations, and fails if one has used an input that is not locked.
 func (c *Client) runIn(ctx context.Context, dir string, argv []string, onLine func(string)) (result, error) {
+	res, err := c.runFiltered(ctx, dir, argv, func(line string) string {
+		if onLine != nil {
+			onLine(line)
+		}
+		return line + "\n"
+	})
+	if slices.Contains(argv, "--show-trace") { // see argv
+		c.reportMessages(res.stderr)
+		err = cmp.Or(unlockedInputs(dir, argv, res.stderr), err)
+	}
+	return res, err
+}
+
+// colours matches the control sequences in the output of Nix and of builders.
+var colours = regexp.MustCompile(`\x1b\[[0-9;?]*[a-zA-Z]`)
+
+// runFiltered runs a command in a directory. filter returns the text to keep for each line of stderr.
+func (c *Client) runFiltered(ctx context.Context, dir string, argv []string, filter func(string) string) (result, error) {
+	if c.optionsErr != nil {
+		return result{}, c.optionsErr
+	}
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), c.cfg.Env...)
@@ -152,14 +159,13 @@ func (c *Client) runIn(ctx context.Context, dir string, argv []string, onLine fu
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout = &stdout
-	cmd.Stderr = &stderr
-	if onLine != nil {
-		cmd.Stderr = io.MultiWriter(&stderr, lines.New(func(line []byte) error {
-			onLine(strings.TrimSuffix(string(line), "\n"))
-			return nil
-		}))
-	}
+	split := lines.New(func(line []byte) error {
+		stderr.WriteString(filter(WithoutColours(strings.TrimSuffix(string(line), "\n"))))
+		return nil
+	})
+	cmd.Stderr = split
 	err := cmd.Run()
+	_ = split.Flush() // the function above never fails
 	res := result{stdout: stdout.String(), stderr: stderr.String()}
 	if cmd.ProcessState != nil {
 		if usage, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage); ok {
@@ -174,8 +180,11 @@ func (c *Client) runIn(ctx context.Context, dir string, argv []string, onLine fu
 		return res, fmt.Errorf("running %s: %w: %w", tool, ErrNotInstalled, err)
 	case ctx.Err() != nil:
 		return res, fmt.Errorf("running %s: %w", tool, context.Cause(ctx))
+	case c.secret:
+		return res, &commandError{tool: tool, text: "it failed; its output is not shown, because it can contain a secret", err: err}
 	}
-	return res, &commandError{tool: tool, stderr: res.stderr, err: err}
+	text := errorText(c.withOriginals(res.stderr), c.options.given["--show-trace"])
+	return res, &commandError{tool: tool, stderr: res.stderr, text: text, log: c.writeLog(tool, res.stderr), err: err}
 }
 
 // IsStorePath reports whether p is the path of something directly in the Nix store.
@@ -193,7 +202,8 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("asking nix for its version: %w", err)
 	}
-	fields := strings.Fields(out)
+	first, _, _ := strings.Cut(out, "\n") // Lix prints more lines
+	fields := strings.Fields(first)
 	if len(fields) == 0 {
 		return "", fmt.Errorf("asking nix for its version: it printed %q", out)
 	}

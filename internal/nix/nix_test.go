@@ -446,28 +446,35 @@ func TestCommandLines(t *testing.T) {
 	}
 }
 
-func TestErrorTextKeepsTheReason(t *testing.T) {
+func TestErrorTextKeepsTheReasonAndThePlace(t *testing.T) {
+	const lib = "/nix/store/00000000000000000000000000000000-source/lib/modules.nix"
 	advice := strings.Repeat("\n         more advice", 30)
 	for name, c := range map[string]struct{ stderr, want string }{
 		"Nix 2.8": {
-			"warning: x\nerror: no such thing\n\n       at /a.nix:1\n(use '--show-trace' to show detailed location information)\n",
-			"no such thing\n\n       at /a.nix:1",
+			"warning: x\nerror: no such thing\n\n       at /a.nix:1\n\n            1| secret\n             | ^\n\n       … while evaluating 'f'\n\n       at /b.nix:2:1:\n",
+			"no such thing\n       at /a.nix:1\n… while evaluating 'f' at /b.nix:2:1",
 		},
 		"Nix 2.26, with a trace in front": {
 			"warning: x\nerror:\n       … while evaluating a branch condition\n         at «string»:6:1:\n            5| in\n\n       error: undefined variable 'x'\n       at /a.nix:1:34:\n",
 			"undefined variable 'x'\n       at /a.nix:1:34:",
 		},
+		"module system": {
+			"error:\n       … while calling the 'seq' builtin\n         at " + lib + ":1:1:\n\n       … while calling anonymous lambda\n         at /fleet/db.nix:1:1:\n\n" +
+				"       … while evaluating the module argument `pkgs' in \"/fleet/db.nix\":\n\n       … while evaluating the attribute 'config'\n         at " + lib + ":2:1:\n\n" +
+				"       error: infinite recursion encountered\n",
+			"infinite recursion encountered\n… while evaluating the module argument `pkgs' in \"/fleet/db.nix\"\n… while calling anonymous lambda at /fleet/db.nix:1:1",
+		},
 		"unfree package": {
-			"error:\n       … while calling the 'derivationStrict' builtin\n\n       (stack trace truncated; use '--show-trace' to show the full, detailed trace)\n\n       error: Refusing to evaluate package 'steam'" + advice,
-			"Refusing to evaluate package 'steam'" + advice[:19*len(advice)/30],
+			"error:\n       … while calling the 'derivationStrict' builtin\n         at <nix/derivation-internal.nix>:9:12:\n\n       error: Refusing to evaluate package 'steam'" + advice,
+			"Refusing to evaluate package 'steam'" + advice[:19*len(advice)/30] + "\n(11 more lines; --show-trace shows everything)",
 		},
 		"message with an error in it": {
 			"error:\n       … while evaluating the option `system.build.toplevel':\n\n       error:\n       Failed assertions:\n       - the check printed:\n       error: no disk\n",
-			"Failed assertions:\n       - the check printed:\n       error: no disk",
+			"Failed assertions:\n       - the check printed:\n       error: no disk\n… while evaluating the option `system.build.toplevel'",
 		},
 		"no error": {"nix: not found\n", "nix: not found"},
 	} {
-		if diff := cmp.Diff(c.want, errorText(c.stderr)); diff != "" {
+		if diff := cmp.Diff(c.want, errorText(c.stderr, false)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}

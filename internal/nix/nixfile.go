@@ -37,7 +37,7 @@ var onlyStore = []string{
 // evaluated again like any other file.
 func (r *identification) evaluateFile(ctx context.Context, e *evaluation) {
 	defer r.reportProgress()
-	if strings.HasPrefix(e.file, DefaultStore+"/") && !e.impure {
+	if strings.HasPrefix(e.file, DefaultStore+"/") && !e.impure && !r.readsAnything() {
 		if e.err = r.instantiate(ctx, e, onlyStore); e.err == nil || ctx.Err() != nil {
 			return
 		}
@@ -56,15 +56,15 @@ func (c *Client) instantiateArgv(path, root string, options []string) []string {
 
 // instantiate evaluates a file and protects the derivation in one step, so that the garbage collector
 // cannot remove it in between.
-func (c *Client) instantiate(ctx context.Context, e *evaluation, options []string) error {
-	if c.cfg.RootsDir == "" {
-		return c.instantiateOnly(ctx, e, options)
+func (r *identification) instantiate(ctx context.Context, e *evaluation, options []string) error {
+	if r.cfg.RootsDir == "" {
+		return r.instantiateOnly(ctx, e, options)
 	}
-	root, err := newRoot(c.cfg.RootsDir)
+	root, err := newRoot(r.cfg.RootsDir)
 	if err != nil {
 		return err
 	}
-	res, err := c.evaluate(ctx, "", c.instantiateArgv(e.file, root, options))
+	res, err := r.Client.evaluate(ctx, r.dir, r.instantiateArgv(e.file, root, options))
 	if err != nil {
 		return err
 	}
@@ -84,21 +84,21 @@ func (c *Client) instantiate(ctx context.Context, e *evaluation, options []strin
 	if errors.Is(err, os.ErrNotExist) {
 		// An apply that ran at the same time has released all roots of the derivation, also the new one,
 		// before it could be read.
-		if err := c.instantiateOnly(ctx, e, options); err != nil {
+		if err := r.instantiateOnly(ctx, e, options); err != nil {
 			return err
 		}
-		return c.addRoots(ctx, e.identity)
+		return r.addRoots(ctx, e.identity)
 	}
 	if err != nil {
 		return fmt.Errorf("reading the root: %w", err)
 	}
 	e.identity, e.warnings = drv, nixosWarnings(res.stderr)
-	return keepOneRoot(c.cfg.RootsDir, drv)
+	return keepOneRoot(r.cfg.RootsDir, drv)
 }
 
 // instantiateOnly evaluates a file and does not protect the derivation.
-func (c *Client) instantiateOnly(ctx context.Context, e *evaluation, options []string) error {
-	res, err := c.evaluate(ctx, "", c.instantiateArgv(e.file, "", options))
+func (r *identification) instantiateOnly(ctx context.Context, e *evaluation, options []string) error {
+	res, err := r.Client.evaluate(ctx, r.dir, r.instantiateArgv(e.file, "", options))
 	if err != nil {
 		return err
 	}

@@ -2,10 +2,12 @@ package nix
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"al.essio.dev/pkg/shellescape"
@@ -21,7 +23,12 @@ var untracked = regexp.MustCompile(`'/nix/store/[0-9a-z]{32}-source/([^']+)'|Pat
 
 // explainUntracked adds a hint to an error about a file that exists, but that Git does not track.
 func explainUntracked(dir, flake string, err error) error {
-	missing := untracked.FindStringSubmatch(err.Error())
+	failed, ok := errors.AsType[*commandError](err)
+	if !ok {
+		return err
+	}
+	message, _ := parseError(failed.stderr)
+	missing := untracked.FindStringSubmatch(strings.Join(slices.DeleteFunc(message, func(line string) bool { return strings.HasPrefix(line, "       at ") }), "\n"))
 	if missing == nil || strings.Contains(flake, ":") {
 		return err
 	}

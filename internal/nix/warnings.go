@@ -41,6 +41,42 @@ func nixosWarnings(stderr string) []string {
 	return all
 }
 
+var (
+	// messageStart matches the first line of anything that Nix prints during an evaluation.
+	messageStart = regexp.MustCompile(`(?m)^(?:(?:trace|warning|evaluation warning|error):|(?:building|copying|unpacking|fetching|downloading|these|this) |Using saved setting)`)
+	// expected matches what Nix prints because of the way that this package runs it, or in almost every run.
+	expected = regexp.MustCompile(`^trace: tf-hosts|^warning: (?:Git tree .* (?:is dirty|has uncommitted changes)|you did not specify '--add-root'|` +
+		`not writing modified lock file|Nix search path entry |.*SQLite database .* is busy)`)
+)
+
+// reportMessages reports the user's traces in the output of an evaluation, and the warnings of Nix itself, such as the one
+// about a nixConfig that is not accepted.
+func (c *Client) reportMessages(stderr string) {
+	starts := append(messageStart.FindAllStringIndex(stderr, -1), []int{len(stderr)})
+	for i, start := range starts[1:] {
+		text := strings.TrimSpace(c.withOriginals(stderr[starts[i][0]:start[0]]))
+		switch warning, isWarning := strings.CutPrefix(text, "warning: "); {
+		case c.secret || expected.MatchString(text) || nixosWarning.MatchString(text):
+		case isWarning:
+			c.warnOnce(strings.Join(slices.DeleteFunc(strings.Split(warning, "\n"), excerpt.MatchString), " "))
+		case strings.HasPrefix(text, "trace: "):
+			for line := range strings.SplitSeq(text, "\n") {
+				c.cfg.Events.Report("trace", line)
+			}
+		}
+	}
+}
+
+// warnOnce reports a warning, unless this run has already done so.
+func (c *Client) warnOnce(text string, hint ...tfhosts.Advice) {
+	if c.cfg.Events == nil {
+		return
+	}
+	if _, shown := c.warned.LoadOrStore(text, true); !shown {
+		c.cfg.Events.Warn("nix", text, hint...)
+	}
+}
+
 // reportWarnings reports the warnings of NixOS, each of them once and with the nodes that it is about.
 func (r *identification) reportWarnings() {
 	nodes := map[string][]string{}

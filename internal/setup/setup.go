@@ -35,6 +35,8 @@ type Options struct {
 	// CheckOptions returns an error for invalid or unsupported OpenSSH options. If it is nil, they are
 	// not checked.
 	CheckOptions func(options []string) error
+	// CheckNixOptions does the same for runner.nix_options.
+	CheckNixOptions func(options []string) error
 	// WithoutSecrets does not read the backend's password and PEM files. It is for verbs that do
 	// not connect to the backend.
 	WithoutSecrets bool
@@ -295,6 +297,11 @@ func (l *loader) otherSettings(doc document) {
 		}
 	}
 	l.circuits(doc)
+	if check := l.options.CheckNixOptions; check != nil {
+		if err := check(doc.Runner.NixOptions); err != nil {
+			l.found.addf("$.runner.nix_options", "%v", err)
+		}
+	}
 	s.Runner = tfhosts.RunnerSettings{
 		NodeSettings: l.nodeSettings("$.runner", doc.Runner),
 		Parallelism:  doc.Runner.Parallelism,

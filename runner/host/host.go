@@ -161,6 +161,11 @@ func Command(script string, args ...string) remote.Command {
 func (h *Host) Run(ctx context.Context, script string, stdin []byte, args ...string) (remote.Result, error) {
 	cmd := Command(script, args...)
 	cmd.Stdin = stdin
+	return h.RunCommand(ctx, cmd)
+}
+
+// RunCommand is Run for the result of Command.
+func (h *Host) RunCommand(ctx context.Context, cmd remote.Command) (remote.Result, error) {
 	for {
 		conn := h.Conn()
 		cmd.Timeout = Remaining(ctx)

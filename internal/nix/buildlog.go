@@ -1,0 +1,86 @@
+package nix
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+// The numbers that Nix uses in the log format "internal-json".
+const (
+	activityBuild    = 105
+	activityDownload = 108
+	resultLogLine    = 101
+
+	levelError   = 0
+	levelWarning = 1
+	levelInfo    = 3
+)
+
+// buildProgress turns the log of a build into events.
+type buildProgress struct {
+	*Client
+	// names has the name of the derivation of each build that has started.
+	names map[int64]string
+	// started and planned count builds and downloads, by their activity. listing is the one that Nix is listing.
+	started, planned map[int]int
+	listing          int
+	// errors are the messages of Nix, in their order.
+	errors []string
+}
+
+// read handles a line of Nix, and returns the text for the log file.
+func (p *buildProgress) read(line string) string {
+	var e struct {
+		Action, Msg string
+		ID          int64
+		Type, Level int
+		Fields      []any
+	}
+	if text, ok := strings.CutPrefix(line, "@nix "); !ok || json.Unmarshal([]byte(text), &e) != nil {
+		return line + "\n"
+	}
+	switch {
+	case e.Action == "msg" && e.Level <= levelInfo:
+		return p.message(e.Level, WithoutColours(e.Msg))
+	case len(e.Fields) == 0:
+	case e.Action == "start" && (e.Type == activityBuild || e.Type == activityDownload):
+		_, p.names[e.ID], _ = strings.Cut(strings.TrimSuffix(fmt.Sprint(e.Fields[0]), ".drv"), "-")
+		p.started[e.Type]++
+		verb, n := map[int]string{activityBuild: "building", activityDownload: "downloading"}[e.Type], p.started[e.Type]
+		p.cfg.Events.Report("build", fmt.Sprintf("%s %d of %d: %s", verb, n, max(n, p.planned[e.Type]), p.names[e.ID]))
+	case e.Action == "result" && e.Type == resultLogLine:
+		text := p.names[e.ID] + "> " + WithoutColours(fmt.Sprint(e.Fields[0]))
+		if p.ShowsBuildLogs() {
+			p.cfg.Events.Report("build.log", text)
+		}
+		return text + "\n"
+	}
+	return ""
+}
+
+// message counts what Nix is going to do, records an error, or reports a warning, such as the one about a binary cache
+// that the daemon does not trust.
+func (p *buildProgress) message(level int, text string) string {
+	switch {
+	case level == levelError && strings.HasPrefix(text, "error: "):
+		p.errors = append(p.errors, strings.TrimPrefix(text, "error: "))
+	case level <= levelWarning && strings.HasPrefix(text, "warning: ") && !expected.MatchString(text):
+		p.warnOnce(strings.TrimPrefix(text, "warning: "))
+	case strings.Contains(text, " will be built"):
+		p.listing = activityBuild
+	case strings.Contains(text, " will be fetched"):
+		p.listing = activityDownload
+	case strings.HasPrefix(text, "  /"):
+		p.planned[p.listing]++
+	default:
+		p.listing = 0
+	}
+	return text + "\n"
+}
+
+// ShowsBuildLogs reports whether the user has asked for the logs of builds, with -L.
+func (c *Client) ShowsBuildLogs() bool { return c.options.given["--print-build-logs"] }
+
+// WithoutColours removes the control sequences from the output of a builder.
+func WithoutColours(text string) string { return colours.ReplaceAllString(text, "") }

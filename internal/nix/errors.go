@@ -1,0 +1,127 @@
+package nix
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// commandError is a tool that failed.
+type commandError struct {
+	tool   string
+	stderr string
+	// text is the part of stderr for the user, and log is the result of writeLog.
+	text, log string
+	err       error
+}
+
+func (e *commandError) Error() string {
+	return e.tool + ": " + cmp.Or(e.text, e.err.Error()) + e.log
+}
+
+func (e *commandError) Unwrap() error { return e.err }
+
+// mostLogs is how many runs keep their logs.
+const mostLogs = 20
+
+// writeLog adds the output of a tool to the log of this run, and returns a line for an error that names the log.
+// Only the user can read it, because Nix quotes source files, which can contain secrets. So can the arguments.
+func (c *Client) writeLog(tool, stderr string) string {
+	if c.cfg.LogDir == "" || tool == "git" || strings.Count(stderr, "\n") < 2 { // the error has all of one line
+		return ""
+	}
+	c.logMu.Lock()
+	defer c.logMu.Unlock()
+	var file *os.File
+	err := os.MkdirAll(c.cfg.LogDir, 0o700)
+	if c.log != "" {
+		file, err = os.OpenFile(c.log, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	} else if err == nil {
+		prune(c.cfg.LogDir, mostLogs-1)
+		file, err = os.CreateTemp(c.cfg.LogDir, time.Now().Format("20060102-150405-*.log"))
+	}
+	if err == nil {
+		c.log = file.Name()
+		_, err = fmt.Fprintf(file, "--- %s\n%s", tool, tfhosts.Printable(stderr))
+		err = errors.Join(err, file.Close())
+	}
+	if err != nil {
+		return fmt.Sprintf("\nthe output of Nix could not be saved: %v", err)
+	}
+	return "\nfull log: " + c.log
+}
+
+var (
+	// excerpt matches the lines of source code in an error. They can contain secrets, so only the log has them.
+	excerpt = regexp.MustCompile(`^ {8,}\d*\|( |$)|^ *\((use '--show-trace'|stack trace truncated|\d+ duplicate frames)`)
+	// frameFile matches a file in a frame. The group is set if it is in the store.
+	frameFile = regexp.MustCompile("[ '\"`](/nix/store)?/[^ ]")
+	// position matches a frame of the evaluator itself, which is not a remark of a library.
+	position = regexp.MustCompile(` at [/«<]|^from call site|^while calling the '`)
+)
+
+// parseError returns the message of the last error in the output of a tool, and the frames of its trace, the innermost
+// first. Nix 2.8 prints the trace after the message. Newer versions print it before, with the innermost frame last.
+func parseError(stderr string) (message, frames []string) {
+	i := strings.LastIndex("\n"+stderr, "\nerror:")
+	if i < 0 {
+		return tfhosts.LastLines(strings.TrimSpace(stderr), 20), nil
+	}
+	text := strings.TrimSpace(strings.TrimPrefix(stderr[i:], "error:"))
+	traceFirst := strings.HasPrefix(text, "…")
+	trace, text, found := strings.Cut(text, "\n       error:")
+	if !traceFirst || !found {
+		text, trace, _ = strings.Cut(strings.TrimPrefix(stderr[i:], "error:"), "\n       … ")
+	}
+	lines := func(text string) []string {
+		return slices.DeleteFunc(strings.Split(strings.TrimSpace(text), "\n"), func(line string) bool {
+			return strings.TrimSpace(line) == "" || excerpt.MatchString(line)
+		})
+	}
+	for frame := range strings.SplitSeq(strings.TrimPrefix(trace, "… "), "\n       … ") {
+		if words := strings.Fields(strings.Join(lines(frame), " ")); len(words) > 0 {
+			frames = append(frames, strings.TrimSuffix(strings.Join(words, " "), ":"))
+		}
+	}
+	if traceFirst {
+		slices.Reverse(frames)
+	}
+	return lines(text), frames
+}
+
+// errorText returns the reason in the output of a tool that failed, and where it happened: the innermost frames in the
+// user's files, and the innermost remarks of the module system, which have no position. whole keeps everything.
+func errorText(stderr string, whole bool) string {
+	const mostLines, mostFrames = 20, 3
+	lines, frames := parseError(stderr)
+	if more := len(lines) - mostLines; more > 0 && !whole {
+		lines = append(lines[:mostLines], "("+english.Plural(more, "more line", "")+"; --show-trace shows everything)")
+	}
+	count := map[string]int{}
+	for _, frame := range frames {
+		kind := "library"
+		if slices.ContainsFunc(frameFile.FindAllStringSubmatch(frame, -1), func(m []string) bool { return m[1] == "" }) {
+			kind = "user"
+		} else if !position.MatchString(frame) {
+			kind = "remark"
+		}
+		if line := "… " + frame; whole || kind != "library" && count[kind] < mostFrames && !slices.Contains(lines, line) {
+			lines = append(lines, line)
+			count[kind]++
+		}
+	}
+	// The files of mkSetup are in the store, like those of a library.
+	if i := slices.IndexFunc(frames, frameFile.MatchString); i >= 0 && !whole && count["user"] == 0 && !slices.Contains(lines, "… "+frames[i]) {
+		lines = append(lines, "… "+frames[i])
+	}
+	return strings.Join(lines, "\n")
+}

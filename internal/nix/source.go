@@ -1,0 +1,220 @@
+package nix
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"al.essio.dev/pkg/shellescape"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// flakeSource is a flake that a run uses.
+type flakeSource struct {
+	dir, ref string
+
+	once sync.Once
+	metadata
+	err error
+}
+
+// metadata is the output of "nix flake metadata".
+type metadata struct {
+	Path, Fingerprint string
+	Resolved, Locked  locked
+	Locks             struct {
+		Root  string
+		Nodes map[string]struct{ Locked locked }
+	}
+	// key is the result of source.
+	key string
+}
+
+// locked is what Nix knows about a source.
+type locked struct {
+	Type, Path, URL, Dir, Rev, NarHash string
+	Submodules                         bool
+}
+
+// local returns the directory of a source on this machine, or "".
+func (l locked) local() string {
+	if u, err := url.Parse(l.URL); err == nil && u.Scheme == "file" && l.Type == "git" {
+		return u.Path
+	}
+	return l.Path
+}
+
+// useFlake records that the run uses a flake, whose nixConfig then applies to builds.
+func (c *Client) useFlake(dir, ref string) *flakeSource {
+	f, _ := c.sources.LoadOrStore([2]string{dir, ref}, &flakeSource{dir: dir, ref: ref})
+	return f.(*flakeSource)
+}
+
+// loadFlake returns a flake with its metadata. It runs Nix once for each flake.
+func (c *Client) loadFlake(ctx context.Context, dir, ref string) *flakeSource {
+	f := c.useFlake(dir, ref)
+	f.once.Do(func() { f.metadata, f.err = c.readSource(ctx, dir, ref) })
+	return f
+}
+
+// source returns a hash that changes with the files of a flake and of its inputs, or "" if Nix does not
+// know enough about them. After it, errors name the user's files instead of their copies in the store.
+func (c *Client) source(ctx context.Context, dir, flake string) string {
+	return c.loadFlake(ctx, dir, flake).key
+}
+
+// sourceIsUnchanged reports whether a flake is still what source has seen. If somebody saves a file during an
+// evaluation, the result can be that of the new file, and must not be cached.
+func (c *Client) sourceIsUnchanged(ctx context.Context, dir, flake string) bool {
+	now, err := c.readSource(ctx, dir, flake)
+	return err == nil && now.key == c.source(ctx, dir, flake)
+}
+
+func (c *Client) readSource(ctx context.Context, dir, flake string) (m metadata, err error) {
+	res, err := c.runIn(ctx, dir, c.argv("nix", "flake", "metadata", "--json", flake), nil)
+	if err != nil {
+		return m, err
+	}
+	if err := json.Unmarshal([]byte(res.stdout), &m); err != nil {
+		return m, fmt.Errorf("reading the output of nix flake metadata: %w", err)
+	}
+	if copied, local := storeRoot.FindString(m.Path), m.Resolved.local(); copied != "" && local != "" {
+		c.originals.Store(copied, local)
+	}
+	sure := m.identifiesSource() && c.submodulesAreCommitted(ctx, m.Locked, m.Resolved.local())
+	for _, input := range m.Locks.Nodes {
+		sure = sure && (!c.options.given["--override-input"] || c.submodulesAreCommitted(ctx, input.Locked, input.Locked.local()))
+	}
+	if sure {
+		m.key = keyOf(res.stdout)
+	}
+	return m, nil
+}
+
+// storeRoot matches the copy of a source in the store.
+var storeRoot = regexp.MustCompile(DefaultStore + `/[0-9a-z]{32}-source`)
+
+// withOriginals replaces the copies of the user's flakes in a text with their directories.
+func (c *Client) withOriginals(text string) string {
+	return storeRoot.ReplaceAllStringFunc(text, func(copied string) string {
+		if original, ok := c.originals.Load(copied); ok {
+			return original.(string)
+		}
+		return copied
+	})
+}
+
+// identifiesSource reports whether the metadata changes if a file of the flake or of its inputs changes.
+func (m metadata) identifiesSource() bool {
+	for name, input := range m.Locks.Nodes {
+		l := input.Locked
+		inFlake := l.Type == "path" && !filepath.IsAbs(l.Path)
+		if name != m.Locks.Root && l.Rev+l.NarHash == "" && !inFlake {
+			return false
+		}
+	}
+	return m.Path+m.Fingerprint+m.Locked.Rev+m.Locked.NarHash != ""
+}
+
+// changedSubmodule matches the line of "git status" for a submodule with another commit or with changed files.
+var changedSubmodule = regexp.MustCompile(`(?m)^1 .. S(?:C.|.M). (?:\S+ ){5}(.*)$`)
+
+// submodulesAreCommitted reports whether the submodules of a source in dir are those that its repository records. If not,
+// Nix can report the metadata of the last commit, and evaluate either that or the work tree.
+func (c *Client) submodulesAreCommitted(ctx context.Context, l locked, dir string) bool {
+	if !l.Submodules || dir == "" {
+		return true
+	}
+	res, err := c.runIn(ctx, dir, []string{"git", "--no-optional-locks", "status", "--porcelain=v2", "--untracked-files=no", "--ignore-submodules=none"}, nil)
+	changed := changedSubmodule.FindStringSubmatch(res.stdout)
+	if changed != nil && l.Rev != "" {
+		c.warnOnce(fmt.Sprintf("the submodule %s differs from the last commit, and some versions of Nix ignore that", changed[1]),
+			tfhosts.Advise("to fix this", tfhosts.Shell("git -C "+shellescape.Quote(dir)+" add "+shellescape.Quote(changed[1])))...)
+	}
+	return err == nil && changed == nil
+}
+
+// ErrUnlocked means that flake.lock does not have the inputs of flake.nix. Each run could then deploy another version.
+var ErrUnlocked = errors.New("flake.lock is missing or out of date")
+
+// lockChange matches an input that Nix would write to flake.lock, and its new value.
+var lockChange = regexp.MustCompile(`(?m)^• (?:Added|Updated) input '([^']+)':\n(?:.*\n +→)? +(.*)`)
+
+// unlockedInputs returns an error if a command has used inputs that neither flake.lock nor the command line pins.
+func unlockedInputs(dir string, argv []string, stderr string) error {
+	var names []string
+	for _, m := range lockChange.FindAllStringSubmatch(stderr, -1) {
+		pinned := strings.HasPrefix(m[2], "follows ") || strings.HasPrefix(m[2], "'path:.") // by another input, or by the flake itself
+		for i, word := range argv[1:] {
+			pinned = pinned || argv[i] == "--override-input" && strings.HasPrefix(m[1]+"/", word+"/")
+		}
+		if !pinned && !slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(m[1], name+"/") }) {
+			names = append(names, m[1])
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	if m := regexp.MustCompile(`modified lock file of flake '([^']+)'`).FindStringSubmatch(stderr); m != nil {
+		dir = m[1]
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("lock the inputs, and commit flake.lock", tfhosts.Shell("nix flake lock "+shellescape.Quote(dir))),
+		fmt.Errorf("%w: it does not lock %s", ErrUnlocked, strings.Join(names, ", ")))
+}
+
+// flakeSettings returns the accepted nixConfig of the flakes of this run as options. A build gets a derivation and not
+// the flake, so Nix does not apply them by itself.
+func (c *Client) flakeSettings(ctx context.Context) (options []string, err error) {
+	for _, value := range c.sources.Range {
+		f := value.(*flakeSource)
+		f = c.loadFlake(ctx, f.dir, f.ref)
+		root := storeRoot.FindString(f.Path)
+		if _, err := os.Stat(root); err != nil { // with lazy trees, there is no copy
+			root = f.Resolved.local()
+		}
+		file := filepath.Join(root, f.Resolved.Dir, "flake.nix")
+		// The flake of a saved plan may be broken or gone by now.
+		if text, err := os.ReadFile(file); root == "" || err != nil || !strings.Contains(string(text), "nixConfig") {
+			continue
+		}
+		out, err := c.run(ctx, "nix-instantiate", "--eval", "--strict", "--json", "--argstr", "file", file, "-E", nixConfigExpr)
+		var config map[string]string
+		if err == nil {
+			err = json.Unmarshal([]byte(out), &config)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("reading the nixConfig of %q: %w", file, err)
+		}
+		for _, name := range tfhosts.SortedNames(config) {
+			if c.accepts(ctx, name, config[name]) {
+				options = append(options, "--option", name, config[name])
+			}
+		}
+	}
+	return options, nil
+}
+
+// nixConfigExpr returns the nixConfig of a flake, with the values that Nix makes of them.
+const nixConfigExpr = `{ file }:
+builtins.mapAttrs (_: v: if builtins.isBool v then builtins.toJSON v else toString v) ((import (/. + file)).nixConfig or { })`
+
+// accepts reports whether the user has accepted a setting of a flake: all of them, or this one when Nix asked.
+func (c *Client) accepts(ctx context.Context, name, value string) bool {
+	if c.settings(ctx); c.acceptsFlakeConfig {
+		return true
+	}
+	var answers map[string]map[string]bool
+	data := cmp.Or(os.Getenv("XDG_DATA_HOME"), filepath.Join(os.Getenv("HOME"), ".local/share"))
+	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("NIX_DATA_HOME"), filepath.Join(data, "nix")), "trusted-settings.json"))
+	return err == nil && json.Unmarshal(text, &answers) == nil && answers[name][value]
+}
