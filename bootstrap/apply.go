@@ -28,7 +28,7 @@ type applied struct {
 }
 
 // apply deploys what has changed and reports the verdicts. Without changes it stops after the plan:
-// nothing is built, and no node is contacted. first is what the first cycle of a bootstrap has done.
+// nothing is built, and only nodes with keys are contacted. first is what the first cycle of a bootstrap has done.
 func (s *session) apply(ctx context.Context, first applied) error {
 	done, err := s.applyChanges(ctx)
 	if err == nil && s.Steps != nil && s.Verb.Name == "apply" {
@@ -62,6 +62,9 @@ func (s *session) applyChanges(ctx context.Context) (applied, error) {
 		err = s.checkSaved(ctx, plan, &done.Planned)
 	}
 	if err == nil && !changed {
+		changed, err = s.keysChange(ctx, plan)
+	}
+	if err == nil && !changed {
 		err = s.fleet.show(ctx, &tofu.Planned{}, s.args.flags)
 	}
 	if err != nil || !changed {
@@ -85,6 +88,9 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 		return "", err
 	}
 	plan, changed, err := s.makePlan(ctx, s.args.flags, s.Stderr)
+	if err == nil && !changed {
+		changed, err = s.keysChange(ctx, plan)
+	}
 	if err != nil || changed {
 		return plan, err
 	}
@@ -143,10 +149,11 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 		return applied{}, err
 	}
 	done.Planned = *planned
+	keysOnly := s.fleet.keysOnly(planned)
 	unbuilt := s.fleet.countUnbuilt(planned.Nodes)
-	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() {
+	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() && len(keysOnly) == 0 {
 		for _, c := range planned.Nodes { // they get their verdicts; applying the plan would only taint them
-			s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[c.Name]))
+			s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[c.Name], false))
 		}
 		return done, tfhosts.WithExit(tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again", errNothingBuilds)
 	}
@@ -160,10 +167,11 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	if err := s.state.RecordPlan(planned, s.tofu.MayEncrypt(), false); err != nil {
 		return applied{}, err
 	}
-	if stages := stagesOf(s.waves, planned.Nodes); len(stages) > 1 {
+	if stages := stagesOf(s.waves, slices.Concat(planned.Nodes, keysOnly)); len(stages) > 1 {
 		done, err = s.applyStages(ctx, stages, planned, flags)
 	} else {
 		err = s.runApply(ctx, plan)
+		done.Nodes = slices.Concat(done.Nodes, s.deployKeys(ctx, keysOnly, err))
 	}
 	if err != nil {
 		return done, err
@@ -191,6 +199,12 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 		return nil, err
 	}
 	s.fleet.nodes.FollowPlan(planned.Nodes)
+	if err := s.compareKeys(ctx, planned.Covers); err != nil { // before the build, because a source may ask for a passphrase
+		return nil, err
+	}
+	if err := s.checkSavedKeys(); err != nil {
+		return nil, err
+	}
 	if err := s.fleet.build(ctx, planned.Nodes); err != nil {
 		return nil, err
 	}

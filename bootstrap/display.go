@@ -41,8 +41,9 @@ func (c *Config) showPlan(plan tfhosts.Plan) error {
 
 // show reports what a plan with these flags changes on the nodes, as events and as a table.
 func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string) error {
+	keysOnly := f.keysOnly(planned)
 	plan := tfhosts.Plan{
-		Unchanged: f.unchanged(planned.Nodes, flags), IfEmpty: f.describeEmpty(planned, flags),
+		Unchanged: f.unchanged(slices.Concat(planned.Nodes, keysOnly), flags), IfEmpty: f.describeEmpty(planned, flags),
 		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false),
 	}
 	diffs := f.diffs(ctx, planned.Nodes)
@@ -62,6 +63,15 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 			Name: c.Name, Leaves: c.Leaves, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
 			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: f.built[c.After.ConfigIdentity].Err,
 		})
+	}
+	for _, c := range keysOnly {
+		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, OnlyKeys: true})
+	}
+	for i, n := range plan.Nodes {
+		plan.Nodes[i].Keys = f.keys[n.Name].describe()
+		for _, line := range plan.Nodes[i].Keys {
+			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: line})
+		}
 	}
 	if err := f.showPlan(plan); err != nil {
 		return err

@@ -38,13 +38,14 @@ type fleet struct {
 	nodes    nodes.Set
 	built    map[string]nix.BuildResult // by config identity
 	verdicts map[string]tfhosts.Verdict
+	keys     map[string]nodeKeys // see compareKeys
 }
 
 func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 	return &fleet{
 		verb: cfg.Verb, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
 		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
-		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{},
+		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
 	}
 }
 
@@ -156,13 +157,13 @@ func (f *fleet) deploy(ctx context.Context, name string, entry tfhosts.Node) tfh
 		f.nodes[name] = node
 	}
 	f.mu.Unlock()
-	v := f.activate(ctx, node)
+	v := f.activate(ctx, node, false)
 	f.addVerdict(v)
 	return v
 }
 
-// activate brings a node to its system when one of the slots is free.
-func (f *fleet) activate(ctx context.Context, node nodes.Node) tfhosts.Verdict {
+// activate brings a node to its system, or only to its keys, when one of the slots is free.
+func (f *fleet) activate(ctx context.Context, node nodes.Node, onlyKeys bool) tfhosts.Verdict {
 	req, err := node.Request()
 	if err != nil {
 		return tfhosts.Verdict{Node: node.Name, Status: tfhosts.Unreachable, Code: tfhosts.Unreachable.ExitCode(), Sentence: err.Error()}
@@ -181,6 +182,9 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node) tfhosts.Verdict {
 	built := f.built[node.ConfigIdentity]
 	f.mu.Unlock()
 	req.Built, req.BuildErr = built.Out, built.Err
+	if req.OnlyKeys = onlyKeys; len(node.Keys) > 0 {
+		req.Keys = f.hosts.ReadKeys(ctx, node)
+	}
 	return f.hosts.Deploy(ctx, req)
 }
 

@@ -14,6 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
+	"fediversity.eu/tf-hosts/runner/keys"
 )
 
 // Hosts does the work on the nodes. NewHosts returns the real one.
@@ -33,6 +34,8 @@ type Hosts interface {
 	// Release removes the GC roots of store paths.
 	Release(storePaths ...string) error
 
+	// ReadKeys reads the keys of a node from their sources, each of them once in a run.
+	ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile
 	// Deploy activates a system. The end of ctx interrupts it, but not an activation that has begun.
 	Deploy(ctx context.Context, req runner.Request) tfhosts.Verdict
 	// Rollback activates a system that is on the host. It calls changing before it changes
@@ -66,10 +69,15 @@ type HostsConfig struct {
 	Events func(tfhosts.Event)
 	// Fault is for tests: its error fails the named operation on a node.
 	Fault func(op string) error
+
+	sources *keys.Sources // all groups share them
 }
 
 // NewHosts returns Hosts that builds with Nix and reaches the nodes over SSH.
 func NewHosts(cfg HostsConfig) Hosts {
+	if cfg.sources == nil {
+		cfg.sources = keys.NewSources(cfg.Dir)
+	}
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshHosts{
 		Client: client, cfg: cfg,
@@ -121,6 +129,10 @@ func (h *sshHosts) Names(ctx context.Context, expr, submission string) ([]string
 		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", err)
 	}
 	return names, err
+}
+
+func (h *sshHosts) ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile {
+	return h.cfg.sources.Read(ctx, node.Name, node.Keys, h.cfg.Events)
 }
 
 func (h *sshHosts) Observe(ctx context.Context, req runner.Request) tfhosts.Observed {

@@ -17,15 +17,15 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	o, hasFiles := s.planOptions(s.args.flags), len(s.Setup.Circuits) > 0
-	if o.Out, o.Shown = s.args.out, s.args.out == ""; o.Shown && hasFiles { // only a plan file contains the changes of files
+	if o.Out, o.Shown = s.args.out, s.args.out == ""; o.Shown && (hasFiles || s.hasKeys()) { // only a plan file contains the changes of files, and all its nodes
 		o.Out = s.tofu.NewPlan()
 	}
 	summary, err := s.tofu.Plan(ctx, o, s.Stdout)
 	if err != nil {
 		return s.explain(ctx, err)
 	}
-	planned := &tofu.Planned{}
-	if hasFiles && summary.Changes && workspace.IsFile(o.Out) { // reading the plan of 3000 steps takes seconds
+	planned := &tofu.Planned{Covers: tfhosts.SortedNames(s.fleet.nodes)}
+	if (hasFiles && summary.Changes || s.hasKeys()) && workspace.IsFile(o.Out) { // reading the plan of 3000 steps takes seconds
 		if planned, err = s.readPlan(ctx, o.Out); err != nil {
 			return err
 		}
@@ -36,10 +36,18 @@ func (s *session) plan(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := s.compareKeys(ctx, planned.Covers); err != nil {
+		return err
+	}
+	if !o.Shown && workspace.IsFile(o.Out) {
+		if err := s.saveKeys(o.Out); err != nil {
+			return err
+		}
+	}
 	if err := s.showNodeChanges(ctx, summary.Nodes, planned); err != nil {
 		return err
 	}
-	if summary.Changes && s.args.detailedExitcode {
+	if (summary.Changes || len(s.fleet.keysOnly(planned)) > 0) && s.args.detailedExitcode {
 		return tfhosts.Exit(tfhosts.ExitChanges)
 	}
 	return nil

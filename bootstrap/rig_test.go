@@ -39,6 +39,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 	"fediversity.eu/tf-hosts/runner"
+	"fediversity.eu/tf-hosts/runner/keys"
 )
 
 // asRun makes the test binary the command of a provisioner, and asProcess a run of its own; see
@@ -340,6 +341,10 @@ func (m *modelHosts) Release(paths ...string) error {
 		return nil
 	}
 	return m.release(paths)
+}
+
+func (m *modelHosts) ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile {
+	return keys.NewSources("").Read(ctx, node.Name, node.Keys, nil)
 }
 
 func (m *modelHosts) Deploy(ctx context.Context, req runner.Request) tfhosts.Verdict {

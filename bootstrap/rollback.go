@@ -112,6 +112,9 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, e
 func (s *session) rollback(ctx context.Context, req runner.Request, to string) error {
 	node := req.Name
 	req.Settings.Goal, req.Built = "switch", to
+	if n, reboots := nodes.Of(s.Setup)[node], req.Settings.RebootIfNeeded; len(n.Keys) > 0 && reboots != nil && *reboots {
+		req.Keys = s.Hosts.ReadKeys(ctx, n)
+	}
 	tainted, unlock := false, func() error { return nil }
 	var refused error
 	verdict := s.Hosts.Rollback(ctx, req, func(ctx context.Context) error {

@@ -165,7 +165,7 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 		c.Events.Warn("state", fmt.Sprintf("%v; comparing with what this machine deployed last", err))
 		stored = map[string]state.Node{}
 		for name, n := range record.Nodes {
-			stored[name] = state.Node{Triggers: tfhosts.Node{ConfigIdentity: n.Identity}, Tainted: n.Failed()}
+			stored[name] = state.Node{Triggers: tfhosts.Node{ConfigIdentity: n.Identity}, Tainted: n.Failed() && !n.OnlyKeys}
 		}
 	}
 	all := map[string]wanted{}
@@ -201,18 +201,21 @@ func (c *Config) systemOf(ctx context.Context, last workdir.NodeRecord, identity
 
 // observe checks nodes, several at the same time.
 func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all map[string]wanted) []tfhosts.Observed {
-	seen := make([]tfhosts.Observed, len(names))
+	seen, files := make([]tfhosts.Observed, len(names)), c.readKeys(ctx, set, names)
 	tfhosts.Each(len(names), c.Setup.Runner.AtOnce(), func(i int) {
 		w, deployed := all[names[i]]
 		if req, err := set[names[i]].Request(); err != nil {
 			seen[i] = tfhosts.Observed{Node: names[i], Status: tfhosts.Unreachable, Error: err.Error()}
 		} else {
-			req.Built = w.system
+			req.Built, req.Keys = w.system, files[i]
 			seen[i] = c.Hosts.Observe(ctx, req)
 		}
 		seen[i].Tainted, seen[i].Reason, seen[i].New, seen[i].Group = w.Tainted, w.reason, !deployed, w.group
 		if seen[i].RebootPending = w.waitsForBoot(seen[i]); seen[i].RebootPending {
 			seen[i].Drift = slices.DeleteFunc(seen[i].Drift, func(part string) bool { return part == "running" })
+		}
+		if deployed && slices.ContainsFunc(seen[i].Keys, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
+			seen[i].Drift = append(seen[i].Drift, "keys")
 		}
 		if seen[i].Status == tfhosts.Unreachable {
 			seen[i].Error += w.last.NotBack()

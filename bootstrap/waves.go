@@ -121,6 +121,8 @@ func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tof
 			own = flagsFor(part.nodes, flags)
 		}
 		changes, err := s.applyStage(ctx, part, reviewed, own)
+		keysOnly := slices.DeleteFunc(s.fleet.keysOnly(reviewed), func(c tofu.NodeChange) bool { return !slices.Contains(part.nodes, c.Name) })
+		changes = slices.Concat(changes, s.deployKeys(ctx, keysOnly, err))
 		done.Nodes = append(done.Nodes, changes...)
 		if err != nil && ctx.Err() != nil {
 			for _, c := range without(reviewed.Nodes, done.Nodes) {

@@ -11,6 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -30,7 +31,13 @@ func (r *Runner) Deploy(ctx context.Context, req Request) tfhosts.Verdict {
 
 // deploy completes v and returns nil if the host has the system. Otherwise, finish turns its error into the verdict.
 func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhosts.Verdict) error {
+	if req.OnlyKeys {
+		return deployKeys(ctx, h, v)
+	}
 	want, err := r.build(ctx, h, req)
+	if err == nil && want.Goal != system.DryActivate {
+		err = checkSources(h)
+	}
 	if err != nil {
 		return err
 	}
@@ -48,6 +55,20 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		return r.dryActivate(ctx, h, want, before, v)
 	}
 	unitsFailed := len(before.Failed) > 0 && want.Goal != system.Boot // an activation starts them again
+	var newKeys []tfhosts.KeyChange                                   // another system gets all keys, and its host compares them
+	if before.Has(want) {
+		if newKeys, err = keys.Compare(ctx, h); err != nil {
+			return err
+		}
+	}
+	if len(newKeys) > 0 && !unitsFailed {
+		endTurn()
+		if err := changeKeys(ctx, h, before, newKeys, v); err != nil {
+			return err
+		}
+		succeed(h, want, before, "with new keys", v)
+		return rebootIfNeeded(ctx, h, want, before.Pending, before.Failed, v)
+	}
 	if before.Has(want) && !unitsFailed {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
 			return err
@@ -58,8 +79,8 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if v.BytesCopied, err = r.copySystem(ctx, h, want, before); err != nil {
 		return err
 	}
-	a := activationOf(h, want, before)
-	a.Begun = endTurn
+	a := activationOf(h, want, before, len(newKeys) > 0)
+	a.Begun, a.Keys = endTurn, h.Keys
 	return activate(ctx, h, a, v)
 }
 
@@ -71,6 +92,9 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	v.Unit, v.Log = outcome.Unit(), tfhosts.LastLines(strings.Join(outcome.Log, "\n"), 20)
 	if outcome.Old != "" { // another activation may have ended since the first observation
 		v.OldPath = outcome.Old
+	}
+	if a.OnlyKeys {
+		a.Path = v.OldPath
 	}
 	v.NewPath = "" // unknown until the next observation
 	if outcome.Unchanged() {
@@ -101,6 +125,9 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 		}
 	}
 	err = judge(h, a, after, outcome, unhealthy, v)
+	if err == nil && len(a.Keys) > 0 {
+		err = verifyKeys(begun, h, after, nil)
+	}
 	guard.Release(begun, h, outcome.Record, guard.Settled{
 		Rooted:  a.Goal != system.Test,
 		Healthy: v.Status == tfhosts.Deployed && rebootReason(h, a.Goal, after.Pending, v) == "",
@@ -203,9 +230,9 @@ func checkHealth(ctx context.Context, h *host.Host, when string, v *tfhosts.Verd
 }
 
 // activationOf returns how the settings of the node want the system to be activated. If the host
-// has the system already, there is no other one to go back to.
-func activationOf(h *host.Host, want system.Wanted, before system.State) guard.Activation {
-	hasIt := before.Has(want)
+// has the system and its keys already, there is nothing to go back to.
+func activationOf(h *host.Host, want system.Wanted, before system.State, newKeys bool) guard.Activation {
+	hasIt := before.Has(want) && !newKeys
 	a := guard.Activation{
 		Wanted: want, Earlier: before.Activations, OnDegraded: "fail", OnInhibitor: h.Settings.OnInhibitor,
 		Guarded: h.Settings.Guarded() && want.Goal != system.Boot && !hasIt,

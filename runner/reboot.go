@@ -39,11 +39,20 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 		return nil
 	}
 	ctx = context.WithoutCancel(ctx)
-	if err := reboot(ctx, h, v.OldPath); err != nil {
+	bootID, err := reboot(ctx, h)
+	if err == nil && len(h.Keys) > 0 {
+		if err = waitForBoot(ctx, h, bootID, v.OldPath, (*remote.Conn).WaitForLogin); err == nil {
+			err = keysAfterReboot(ctx, h, want.Path, failedBefore, v)
+		}
+	}
+	if err == nil {
+		err = waitForBoot(ctx, h, bootID, v.OldPath, (*remote.Conn).WaitForRestart)
+	}
+	if err != nil {
 		return err
 	}
 	var after system.State
-	err := system.WatchUnits(ctx, h, failedBefore)
+	err = system.WatchUnits(ctx, h, failedBefore)
 	if err == nil {
 		after, err = system.Observe(ctx, h, "verify", want.Path)
 	}
@@ -78,9 +87,8 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 	return nil
 }
 
-// reboot restarts the host, and waits until somebody can log in again. oldSystem is for the hint if nobody can.
-func reboot(ctx context.Context, h *host.Host, oldSystem string) error {
-	var bootID string
+// reboot restarts the host, and returns the boot that it ends.
+func reboot(ctx context.Context, h *host.Host) (bootID string, _ error) {
 	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) error {
 		own, err := system.RunsDeployer(ctx, h)
 		if err != nil {
@@ -94,13 +102,18 @@ func reboot(ctx context.Context, h *host.Host, oldSystem string) error {
 		}
 		return h.Conn().Restart(ctx)
 	}); err != nil {
-		return &failure{
+		return "", &failure{
 			status: tfhosts.Degraded, err: fmt.Errorf("the new system needs a reboot, but the reboot could not be started: %w", err),
 			hint: "reboot the host yourself: " + h.SSHRoot("systemctl reboot"),
 		}
 	}
+	return bootID, nil
+}
+
+// waitForBoot waits until somebody can log in again. oldSystem is for the hint if nobody can.
+func waitForBoot(ctx context.Context, h *host.Host, bootID, oldSystem string, wait func(*remote.Conn, context.Context, string) (*remote.Conn, error)) error {
 	if err := h.Step(ctx, "reboot.wait", h.Limits.Reboot, func(ctx context.Context) error {
-		return h.WaitForRestart(ctx, bootID)
+		return h.WaitForRestart(ctx, bootID, wait)
 	}); err != nil {
 		return notBack(err, oldSystem)
 	}

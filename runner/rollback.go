@@ -49,7 +49,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 	if err := announceChange(ctx, h, announce); err != nil {
 		return err
 	}
-	a := activationOf(h, want, before)
+	a := activationOf(h, want, before, false)
 	a.Rollback = true
 	return activate(ctx, h, a, v)
 }

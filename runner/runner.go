@@ -73,11 +73,15 @@ type Request struct {
 	Built string
 	// BuildErr is why the caller could not build the system. Deploy then only reports it.
 	BuildErr error
+	// Keys are the keys of the node. Rollback needs them only to bring back those that a reboot removes.
+	Keys []tfhosts.KeyFile
+	// OnlyKeys makes Deploy update the keys, and leave the system alone.
+	OnlyKeys bool
 }
 
 func (r *Runner) host(req Request) *host.Host {
 	return host.New(host.Config{
-		Name: req.Name, Node: req.Node, Settings: req.Settings, RunID: r.cfg.RunID,
+		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, RunID: r.cfg.RunID,
 		Dial: r.cfg.Dial, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }

@@ -5,6 +5,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -19,6 +20,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	var s system.State
 	if err == nil {
 		s, err = system.Observe(ctx, h, "status.observe", req.Built)
+	}
+	if err == nil {
+		seen.Keys, err = keys.Compare(ctx, h)
 	}
 	if err != nil {
 		f := failureOf(h, err)

@@ -67,7 +67,9 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		}
 	case unhealthy != nil:
 		what := "the host keeps the new system"
-		if v.OldPath == a.Path {
+		if a.OnlyKeys {
+			what = "the host keeps the new keys"
+		} else if v.OldPath == a.Path {
 			what = "already runs this system"
 		}
 		f := unhealthyHost(unhealthy, what)
@@ -78,8 +80,14 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		return f
 	case len(failed) > 0:
 		f := degraded(h, failed, "the new system runs")
+		if a.OnlyKeys {
+			f = degraded(h, failed, "the host has the new keys")
+		}
 		f.log = o.Journal
 		return f
+	case a.OnlyKeys:
+		v.Status, v.Sentence = tfhosts.Deployed, "has its keys; the system is unchanged"
+		return nil
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
 	return nil
@@ -162,6 +170,9 @@ func unknownResult(h *host.Host, o guard.Outcome, err error, log []string) error
 func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.Verdict) error {
 	f := &failure{status: tfhosts.CheckRefused, log: slices.Concat(v.Log, o.Journal), units: o.FailedNew}
 	old := cmp.Or(v.OldPath, "the old system")
+	if a.OnlyKeys {
+		old = "the old keys"
+	}
 	check := a.Path + "/bin/switch-to-configuration check"
 	switch o.Result {
 	case "rolled_back":
@@ -177,6 +188,9 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 			break
 		}
 		explainRollback(h, o, f)
+		if a.OnlyKeys || strings.HasPrefix(o.Reason, "a key ") {
+			f.hint = "correct the key and apply again; to see what the host has logged: " + h.SSHRoot("journalctl --boot --lines=200")
+		}
 	case "rollback_failed":
 		f.status = tfhosts.RollbackFailed
 		f.err = fmt.Errorf("%s, and the host could not roll back to %s completely", o.Reason, old)
@@ -310,7 +324,7 @@ func statusOf(err error) tfhosts.Status {
 		return tfhosts.BuildFailed
 	case "root.link", "substitute", "space.check", "copy", "copy.check":
 		return tfhosts.CopyFailed
-	case "health.before", "activate.start":
+	case "health.before", "keys.compare", "keys.stage", "activate.start":
 		return tfhosts.CheckRefused
 	case "activate.wait", "activate.result", "verify":
 		return tfhosts.Timeout

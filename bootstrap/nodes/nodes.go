@@ -27,6 +27,7 @@ type Node struct {
 	// NixosConf and ConfigIdentity name its system, as in tfhosts.Node.
 	NixosConf, ConfigIdentity string
 	Settings                  tfhosts.NodeSettings
+	Keys                      map[string]tfhosts.Key
 
 	username, keyFile string
 	address           *address // nil if it is not known yet
@@ -50,7 +51,7 @@ type Set map[string]Node
 func Of(s *tfhosts.Setup) Set {
 	set := make(Set, len(s.Nodes))
 	for name, n := range s.Nodes {
-		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name)}.With(n.Node)
+		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys}.With(n.Node)
 	}
 	return set
 }

@@ -43,6 +43,8 @@ type NodeRecord struct {
 	// Broken is the system whose deploy failed last although the host ran it. A later success of the
 	// same system clears it.
 	Broken string `json:"broken,omitempty"`
+	// Keys are the paths of the keys that the node had in the last apply.
+	Keys []string `json:"keys,omitempty"`
 	// Restarted is when a run restarted the host, if no run has reached it since.
 	Restarted time.Time `json:"restarted,omitzero"`
 	tfhosts.Verdict
@@ -56,7 +58,7 @@ func (n NodeRecord) RunningSystem() string {
 // Next returns the record that follows n after a new verdict. The caller adds what the run
 // deployed.
 func (n NodeRecord) Next(run string, v tfhosts.Verdict) NodeRecord {
-	next := NodeRecord{Run: run, Verdict: v, Before: n.Before, System: v.NewPath, Broken: n.Broken}
+	next := NodeRecord{Run: run, Verdict: v, Before: n.Before, System: v.NewPath, Broken: n.Broken, Keys: n.Keys}
 	seen := v.OldPath != "" || v.NewPath != ""
 	if !seen {
 		next.System, next.Restarted = n.RunningSystem(), n.Restarted

@@ -99,13 +99,18 @@ func (w *Workspace) addReads(plan string, hashes map[string]string) error {
 	if len(hashes) == 0 {
 		return nil
 	}
+	return w.AddNote(plan, readsEntry, hashes)
+}
+
+// AddNote adds a value to a plan, as an entry that OpenTofu ignores. It is not encrypted.
+func (w *Workspace) AddNote(plan, name string, value any) error {
 	plan, err := filepath.EvalSymlinks(plan)
 	if err != nil {
 		return fmt.Errorf("adding hashes to the plan: %w", err)
 	}
 	text, err := os.ReadFile(plan)
 	if err == nil {
-		text, err = withReads(text, hashes)
+		text, err = withNote(text, name, value)
 	}
 	if err != nil {
 		return fmt.Errorf("adding hashes to the plan: %w", err)
@@ -113,11 +118,11 @@ func (w *Workspace) addReads(plan string, hashes map[string]string) error {
 	return durable.Replace(plan, text, 0o600, "plan.reads", w.cfg.Fault)
 }
 
-// withReads adds the hashes to the text of a plan: a ZIP archive, or a JSON object where
+// withNote adds an entry to the text of a plan: a ZIP archive, or a JSON object where
 // it is encrypted.
-func withReads(plan []byte, hashes map[string]string) ([]byte, error) {
+func withNote(plan []byte, name string, value any) ([]byte, error) {
 	if !bytes.HasPrefix(plan, []byte("PK")) {
-		return sjson.SetBytes(plan, readsEntry, hashes)
+		return sjson.SetBytes(plan, name, value)
 	}
 	old, err := zip.NewReader(bytes.NewReader(plan), int64(len(plan)))
 	if err != nil {
@@ -130,48 +135,52 @@ func withReads(plan []byte, hashes map[string]string) ([]byte, error) {
 			return nil, err
 		}
 	}
-	entry, err := w.Create(readsEntry)
+	entry, err := w.Create(name)
 	if err == nil {
-		err = json.NewEncoder(entry).Encode(hashes)
+		err = json.NewEncoder(entry).Encode(value)
 	}
 	err = errors.Join(err, w.Close())
 	return b.Bytes(), err
 }
 
-// readsOf returns the hashes in a plan.
-func readsOf(plan []byte) (hashes map[string]string, err error) {
-	text := []byte(gjson.GetBytes(plan, readsEntry).Raw)
+// noteOf decodes an entry of withNote into value, if the plan has it.
+func noteOf(plan []byte, name string, value any) error {
+	text := []byte(gjson.GetBytes(plan, name).Raw)
 	if bytes.HasPrefix(plan, []byte("PK")) {
 		archive, err := zip.NewReader(bytes.NewReader(plan), int64(len(plan)))
 		if err != nil {
-			return nil, err
+			return err
 		}
-		text, err = fs.ReadFile(archive, readsEntry)
+		text, err = fs.ReadFile(archive, name)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, err
+			return err
 		}
 	}
 	if len(text) == 0 {
-		return nil, nil
+		return nil
 	}
-	err = json.Unmarshal(text, &hashes)
-	return hashes, err
+	return json.Unmarshal(text, value)
+}
+
+// ReadNote decodes a value of AddNote, if the plan has it.
+func ReadNote(plan, name string, value any) error {
+	text, err := os.ReadFile(plan)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // OpenTofu reports it
+	}
+	if err == nil {
+		err = noteOf(text, name, value)
+	}
+	if err != nil {
+		return fmt.Errorf("reading the plan %q: %w", plan, err)
+	}
+	return nil
 }
 
 // readHashes returns the hashes in the file of a plan.
-func readHashes(plan string) (map[string]string, error) {
-	text, err := os.ReadFile(plan)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil // OpenTofu reports it
-	}
-	var hashes map[string]string
-	if err == nil {
-		hashes, err = readsOf(text)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("reading the plan %q: %w", plan, err)
-	}
-	return hashes, nil
+func readHashes(plan string) (hashes map[string]string, err error) {
+	err = ReadNote(plan, readsEntry, &hashes)
+	return hashes, err
 }
 
 // CheckReads refuses a plan if a file that was read for it has changed since.

@@ -16,22 +16,23 @@ import (
 
 func TestReadsInAPlan(t *testing.T) {
 	want := map[string]string{"circuits/web/a.b": "0102"}
-	text, err := withReads([]byte(`{"encrypted_data":"x"}`), want)
+	text, err := withNote([]byte(`{"encrypted_data":"x"}`), readsEntry, want)
 	if err != nil || gjson.GetBytes(text, "encrypted_data").Str != "x" {
 		t.Fatalf("%s, %v", text, err)
 	}
-	if got, err := readsOf(text); err != nil || got["circuits/web/a.b"] != "0102" {
+	var got, none map[string]string
+	if err := noteOf(text, readsEntry, &got); err != nil || got["circuits/web/a.b"] != "0102" {
 		t.Errorf("%v, %v, want %v", got, err, want)
 	}
-	if got, err := readsOf([]byte(`{"encrypted_data":"x"}`)); err != nil || got != nil {
-		t.Errorf("a plan of another program: %v, %v", got, err)
+	if err := noteOf([]byte(`{"encrypted_data":"x"}`), readsEntry, &none); err != nil || none != nil {
+		t.Errorf("a plan of another program: %v, %v", none, err)
 	}
 }
 
 // TestPlanOfRemovedCircuits applies a plan whose circuits are no longer in the setup.
 func TestPlanOfRemovedCircuits(t *testing.T) {
 	engine, plan := filepath.Join(t.TempDir(), "tofu"), filepath.Join(t.TempDir(), "plan")
-	text, err := withReads([]byte(`{"encrypted_data":"x"}`), map[string]string{"circuits/web/motd": "0102"})
+	text, err := withNote([]byte(`{"encrypted_data":"x"}`), readsEntry, map[string]string{"circuits/web/motd": "0102"})
 	if err != nil {
 		t.Fatal(err)
 	}

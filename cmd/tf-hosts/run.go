@@ -166,6 +166,9 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node)
 	if err != nil {
 		return tfhosts.Verdict{}, err
 	}
+	if node.Settings.Goal != "dry-activate" {
+		req.Keys = hosts.ReadKeys(ctx, node)
+	}
 	identity, err := bootstrap.Identity(ctx, hosts, node)
 	var built map[string]nix.BuildResult
 	if err == nil && node.Settings.BuildOn != "target" {

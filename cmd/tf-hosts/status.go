@@ -21,9 +21,11 @@ changes nothing.
 
 STATE is ok, or
   drifted: FIELDS   these have changed since the last deploy: running (the
-                    system), profile, default (of the boot loader), or units
-                    (one has failed)
-  pending           your setup has another system; the next apply deploys it
+                    system), profile, default (of the boot loader), units (one
+                    has failed), or keys (one is missing)
+  pending           your setup has another system or key; the next apply
+                    deploys it
+  keys not checked  the source of a key has failed
   reboot_pending    the next boot starts the system that was deployed
   degraded          units have failed
   failed            the last deploy or rollback failed

@@ -68,6 +68,16 @@ func (c *Conn) Restart(ctx context.Context) error {
 // It keeps trying until ctx ends, even if the host refuses the login, as hosts do while
 // they start. Only a changed host key ends it early. The error is that of the last try.
 func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error) {
+	return c.waitForBoot(ctx, bootID, startedScript)
+}
+
+// WaitForLogin is like WaitForRestart, but does not wait until the host has started completely.
+func (c *Conn) WaitForLogin(ctx context.Context, bootID string) (*Conn, error) {
+	return c.waitForBoot(ctx, bootID, "PATH=$PATH:/run/current-system/sw/bin\n"+BootIDScript)
+}
+
+// waitForBoot waits until a script prints another boot than bootID.
+func (c *Conn) waitForBoot(ctx context.Context, bootID, script string) (*Conn, error) {
 	target := c.target
 	target.RetryRefused = true
 	conn := c
@@ -78,7 +88,7 @@ func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error)
 			conn, err = c.pool.Dial(ctx, target)
 		}
 		if err == nil {
-			err = conn.checkRestarted(ctx, bootID)
+			err = conn.checkRestarted(ctx, bootID, script)
 		}
 		if err == nil {
 			return conn, nil
@@ -108,8 +118,8 @@ func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error)
 
 // checkRestarted returns nil if the host has started another boot than bootID. A host that goes
 // down may keep its connections open and send nothing, so the time limit is short.
-func (c *Conn) checkRestarted(ctx context.Context, bootID string) error {
-	res, err := c.Run(ctx, Command{Script: startedScript, Timeout: 10 * time.Second})
+func (c *Conn) checkRestarted(ctx context.Context, bootID, script string) error {
+	res, err := c.Run(ctx, Command{Script: script, Timeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

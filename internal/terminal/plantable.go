@@ -89,6 +89,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 		default:
 			unlisted[n.Diff.Unavailable] = append(unlisted[n.Diff.Unavailable], n.Name)
 		}
+		for _, line := range n.Keys {
+			notes = append(notes, tfhosts.Wrap(n.Name+": "+line, t.Width()))
+		}
 		if n.BuildErr != nil {
 			first, log, _ := strings.Cut(n.BuildErr.Error(), "\n")
 			notes = append(notes, tfhosts.Wrap(n.Name+" does not build: "+first, t.Width()))
@@ -116,6 +119,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 func planRow(c tfhosts.PlannedNode) []cell {
 	if c.Leaves {
 		return []cell{{c.Name, bold}, {"will be removed from the state; the host keeps running", yellow}}
+	}
+	if c.OnlyKeys {
+		return []cell{{c.Name, bold}, {"only its keys", yellow}}
 	}
 	d := c.Diff
 	row := []cell{{c.Name, bold}, {versionChange(c), yellow}}

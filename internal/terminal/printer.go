@@ -210,6 +210,9 @@ func (p *Printer) output(line []byte) {
 func (p *Printer) event(e tfhosts.Event) {
 	if p.brief && e.Kind == tfhosts.EventStep && e.Node == "" {
 		p.progress.begin(e)
+		if e.Op == "keys.command" && p.progress.w != nil { // the command may ask for a passphrase on this terminal
+			p.progress.run = nil
+		}
 	}
 	shown := p.progress.event(e)
 	if len(p.progress.nodes) > 0 || p.progress.run != nil {

@@ -92,6 +92,11 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	if len(o.FailedUnits) > 0 {
 		hint = hint.Say("failed units: " + strings.Join(o.FailedUnits, " "))
 	}
+	for _, c := range o.Keys {
+		if c.Change != tfhosts.KeyUnchecked && !o.New { // see ReportErrors
+			hint = hint.Say(c.String())
+		}
+	}
 	switch {
 	case o.Status != "": // see ReportErrors
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
@@ -100,6 +105,8 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 		hint = hint.Say("the next apply deploys the system of your setup")
 	case o.Unknown():
 		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("diff", "--build", o.Node))
+	case slices.Equal(o.Drift, []string{"keys"}):
+		hint = hint.Advise("to deploy the keys", tfhosts.Cmd("apply", "--on", o.Node))
 	case len(o.Drift) > 0:
 		hint = hint.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
 	case o.RebootPending:
@@ -205,8 +212,10 @@ func stateWord(o tfhosts.Observed) string {
 		return "unknown; pending"
 	case o.Wanted == "":
 		return "unknown"
-	case o.Pending != "":
+	case o.Pending != "" || slices.ContainsFunc(o.Keys, func(c tfhosts.KeyChange) bool { return c.Change != tfhosts.KeyUnchecked }):
 		return "pending"
+	case len(o.Keys) > 0:
+		return "keys not checked"
 	case o.RebootPending:
 		return "reboot_pending"
 	}

@@ -41,7 +41,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 			row = append(row, cell{group(name), ""})
 		}
 		rows, notes = append(rows, row), append(notes, t.explain(v)...)
-		if v.Status == tfhosts.Degraded && v.Failed() && group == nil { // groups have no rollback
+		if v.Status == tfhosts.Degraded && v.Failed() && !v.OnlyKeys && group == nil { // groups have no rollback
 			notes = append(notes, t.hint(tfhosts.Advise("  to return to the previous system", tfhosts.Cmd("rollback", v.Node))))
 		}
 	}

@@ -31,3 +31,44 @@ const (
 	KeyBefore = "before"
 	KeyAfter  = "after"
 )
+
+// KeyFile is a key whose source was read.
+type KeyFile struct {
+	Key
+	Name    string
+	Content []byte `json:"-"`
+	// Err is why the source could not be read.
+	Err error `json:"-"`
+}
+
+// KeyChange describes how a key on a host differs from the setup.
+type KeyChange struct {
+	// Name is the name of the key.
+	Name string `json:"name"`
+	// Change is missing, content, owner, mode, unconfirmed (the host may still roll it back) or unchecked.
+	Change string `json:"change"`
+	// Error explains why the key is unchecked.
+	Error string `json:"error,omitempty"`
+}
+
+// The values of KeyChange.Change.
+const (
+	KeyMissing     = "missing"
+	KeyContent     = "content"
+	KeyOwner       = "owner"
+	KeyMode        = "mode"
+	KeyUnconfirmed = "unconfirmed"
+	KeyUnchecked   = "unchecked"
+)
+
+func (c KeyChange) String() string {
+	switch c.Change {
+	case KeyContent:
+		return "key " + c.Name + " has changed"
+	case KeyOwner, KeyMode:
+		return "key " + c.Name + " has another " + c.Change
+	case KeyUnchecked:
+		return "key " + c.Name + " not checked: " + c.Error
+	}
+	return "key " + c.Name + " is " + c.Change
+}

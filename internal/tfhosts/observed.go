@@ -2,6 +2,7 @@ package tfhosts
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -42,7 +43,9 @@ type Observed struct {
 	// one that the host has booted.
 	NeedsReboot bool     `json:"needs_reboot,omitempty"`
 	FailedUnits []string `json:"failed_units,omitempty"`
-	// Drift lists what has changed since the last deploy: running, profile, default, units.
+	// Keys are the keys that differ from the setup, or could not be checked.
+	Keys []KeyChange `json:"keys,omitempty"`
+	// Drift lists what has changed since the last deploy: running, profile, default, units, keys (one is missing).
 	Drift []string `json:"drift,omitempty"`
 	// Status is the reason why the host could not be checked: unreachable, auth_failed,
 	// host_key_changed or timeout. It is empty if the check worked.
@@ -79,7 +82,7 @@ type StatusResult struct {
 	Steps []ObservedStep `json:"steps,omitempty"`
 }
 
-// Code returns the exit code: 6 if a node or a step could not be checked, otherwise 2 if one has drifted,
+// Code returns the exit code: 6 if a node, a key or a step could not be checked, otherwise 2 if one has drifted,
 // is tainted or has failed units. A change of the setup that is not applied yet does not count.
 func (seen StatusResult) Code() int {
 	code := ExitOK
@@ -92,7 +95,7 @@ func (seen StatusResult) Code() int {
 		}
 	}
 	for _, o := range seen.Nodes {
-		add(o.Status != "" || o.Unknown(), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted)
+		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted)
 	}
 	for _, o := range seen.Steps {
 		add(o.Error != "", len(o.Drift) > 0)
@@ -104,6 +107,11 @@ func (seen StatusResult) Code() int {
 // once for all steps of a host.
 func (seen StatusResult) ReportErrors(events func(Event)) {
 	for _, o := range seen.Nodes {
+		for _, c := range o.Keys {
+			if c.Change == KeyUnchecked {
+				events(Event{Kind: EventError, Node: o.Node, Message: Printable(c.String())})
+			}
+		}
 		if o.Status == "" {
 			continue
 		}

@@ -27,4 +27,7 @@ type PlannedNode struct {
 	// HostBuilds is set if the packages are unknown because the host builds the system.
 	HostBuilds bool
 	BuildErr   error
+	// Keys has a line for each key that changes or was not checked. With OnlyKeys, the system stays.
+	Keys     []string
+	OnlyKeys bool
 }

@@ -31,8 +31,8 @@ const (
 	// CopyFailed: the system could not be copied completely, for example because the disk
 	// is full.
 	CopyFailed Status = "copy_failed"
-	// CheckRefused: a health check failed before the activation, or the new system cannot be
-	// activated without a reboot. Nothing was changed.
+	// CheckRefused: a health check failed before the activation, a key could not be read, or the new system
+	// cannot be activated without a reboot. Nothing was changed.
 	CheckRefused Status = "check_refused"
 	// Timeout: a step exceeded its time limit.
 	Timeout Status = "timeout"
@@ -95,6 +95,8 @@ type Verdict struct {
 	Health []HealthResult `json:"health,omitempty"`
 	// Rollback means that "tf-hosts rollback" activated the system, not a deploy.
 	Rollback bool `json:"rollback,omitempty"`
+	// OnlyKeys means that the run has only updated the keys of the node.
+	OnlyKeys bool `json:"only_keys,omitempty"`
 	// Tolerated means that the node counts as a success because of on_degraded = "warn".
 	Tolerated bool `json:"tolerated,omitempty"`
 	// Log has the last lines of the activation, or the complete output of a dry run.
@@ -125,6 +127,9 @@ func (v Verdict) ExitCode() int {
 func (v Verdict) Result() string {
 	if v.Rollback && v.Status == Deployed {
 		return "restored"
+	}
+	if v.OnlyKeys && v.Status == Deployed {
+		return "keys deployed"
 	}
 	return string(v.Status)
 }

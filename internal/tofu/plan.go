@@ -53,6 +53,8 @@ func WithoutKeys(module string) string { return keys.ReplaceAllString(module, ""
 // Planned is what a plan does.
 type Planned struct {
 	Nodes []NodeChange
+	// Covers are the names of the nodes that the plan has looked at and keeps, also those that do not change.
+	Covers []string
 	// Others are in the order of OpenTofu, and include resources that do not change.
 	Others []Change
 	// Drift is what the refresh found changed since the last apply.
@@ -125,6 +127,11 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	p := &Planned{
 		Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift),
 		Inputs: map[string]any{}, all: byAddress(plan),
+	}
+	for _, rc := range plan.ResourceChanges {
+		if name, ok := rc.Index.(string); ok && isNode(rc.ModuleAddress, rc.Type, rc.Name) && rc.Change != nil && rc.Change.After != nil {
+			p.Covers = append(p.Covers, name)
+		}
 	}
 	if plan.Config != nil && plan.Config.RootModule != nil {
 		for name, v := range plan.Config.RootModule.Variables {

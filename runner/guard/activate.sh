@@ -1,5 +1,5 @@
 # Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection
-# ends. bootdefault.sh, failedunits.sh, records.sh and deployer.sh come before this text.
+# ends. bootdefault.sh, failedunits.sh, records.sh, deployer.sh and keys.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON
 #
@@ -11,6 +11,7 @@
 # rollback does not have to read or write any of its files. The keys:
 #
 #   new action policy inhibitor rollback        the new system, and how to activate it
+#   keys                                        true if keys come with it; the action "keys" changes nothing else
 #   who deployer                                the run, and how to recognise its process
 #   guard limit check units steady wait         times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
@@ -52,7 +53,7 @@ profile() { cd -P "$P" 2>/dev/null && pwd -P; }
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-unchecked='' busy='' locked='' logged=0
+unchecked='' busy='' locked='' logged=0 key_error='' retried=''
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
@@ -96,6 +97,7 @@ keep() { sync "$@" 2>/dev/null || sync; }
 finish() {
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
 	uncover
+	end_keys "$1"
 	put verdict "$1"
 	notify
 }
@@ -236,21 +238,26 @@ back() { # $1 = reason
 	boot | switch | back-boot) put phase back-boot ;;
 	*) put phase back ;;
 	esac
+	run_keys back
 	restore_profile
 	if [ "$phase" = back-boot ]; then restore_default || ok=; fi
-	if [ "$action" != boot ]; then restore_running "$old" || ok=; fi
+	if ! among "$action" 'boot keys'; then restore_running "$old" || ok=; fi
 	restore_profile # again, because the old system may have removed a mount that was in the way
+	run_keys back || ok=
+	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
+	if [ "$action" = keys ]; then run_keys restart $failed_new; else run_keys restart; fi
 	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$oldgen" ] || ok=
 	if [ -n "$ok" ]; then finish "rolled_back $1"; else finish "rollback_failed $1"; fi
 }
 
-# commit makes the new system the profile and the boot default, unless the action is "test". It may be repeated.
+# commit makes the new system the profile and the boot default, unless the action is "test" or "keys". It may be repeated.
 commit() {
-	if [ "$action" = test ]; then
+	if among "$action" 'test keys'; then
 		note phase committed
 		return 0
 	fi
 	[ "$(cur)" != "$new" ] || unchecked=1 # its checks have passed
+	! waits_for_boot || place_keys pending || { reason=$key_error; return 1; }
 	put phase set || { reason="the record could not be written"; return 1; }
 	set_profile || { reason="the profile could not be set"; return 1; }
 	put phase boot || { reason="the record could not be written"; return 1; }
@@ -301,7 +308,7 @@ settle() { # $1 = reason
 		fi
 		;;
 	esac
-	if ! same_boot && [ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ]; then
+	if ! same_boot && [ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ] && [ "$keys $old" != "true $new" ]; then
 		finish "deployed by a reboot"
 	else
 		back "$1"
@@ -317,7 +324,7 @@ complaints() {
 		while read -r what name; do
 			case $what in
 			user) echo "user@$(id -u "$name").service" ;;
-			unit) systemctl --quiet is-active "$name" || echo "$name" ;;
+			unit) among "$name" "$retried" || systemctl --quiet is-active "$name" || echo "$name" ;;
 			esac
 		done
 }
@@ -360,6 +367,7 @@ new_failures() {
 # observe records the running system, the profile and the boot default. They may be three different systems.
 observe() {
 	old=$(cur) default=$(boot_default) invoked=$(invocations)
+	[ "$action" != keys ] || note new "$old"
 	case $default in '' | unknown) default=$(profile) ;; esac
 	# If the same system is activated again, the units that failed with it the first time still count as its own.
 	if [ "$old" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
@@ -376,7 +384,7 @@ observe() {
 }
 
 switch_failed() { # $1 = exit code
-	if [ "$(cur)" = "$old" ]; then # nothing was activated
+	if [ -z "$key_error" ] && [ "$(cur)" = "$old" ]; then # nothing was activated
 		if [ -n "$busy" ] && restore_profile; then
 			finish "locked $busy"
 			return
@@ -385,7 +393,7 @@ switch_failed() { # $1 = exit code
 			return
 		fi
 	fi
-	back "$(ended "the switch" "$1")"
+	back "${key_error:-$(ended "the switch" "$1")}"
 }
 
 inhibitors_differ() {
@@ -402,7 +410,7 @@ checked() {
 		unchecked=1
 		return 0
 	fi
-	[ "$action" != boot ] || return 0
+	! among "$action" 'boot keys' || return 0
 	stc "$new" check "$check"
 	code=$?
 	case $code in
@@ -436,7 +444,8 @@ deployer_survives() {
 	[ "$action" != boot ] || return 0
 	vital=$(deployer_units "$deployer") || { finish "not_started systemd does not answer"; return 1; }
 	[ -n "$vital" ] || return 0
-	stc "$new" dry-activate "$limit"
+	status=0
+	[ "$action" = keys ] || stc "$new" dry-activate "$limit"
 	if [ -n "$busy" ]; then
 		finish "locked $busy"
 	elif [ "$status" != 0 ] && [ "$status" != 100 ]; then
@@ -444,7 +453,7 @@ deployer_survives() {
 	else
 		stops=$(output | sed -En 's/^would (stop|restart) the following units: //p' | tr ',\n' '  ')
 		for unit in $vital; do
-			among "$unit" "$stops" || continue
+			among "$unit" "$stops $(key_units)" || continue
 			finish "stops_deployer $unit ${vital%% *}"
 			return 1
 		done
@@ -473,7 +482,7 @@ plain() {
 	put phase profile || { finish "not_started the record could not be written"; return; }
 	set_profile || { back "the profile could not be set"; return; }
 	put phase switch || { back "the record could not be written"; return; }
-	stc "$new" "$action" "$limit"
+	switch_with_keys "$action"
 	note code "$?"
 	case $code in
 	0 | 4) if [ "$action" = boot ] || activated "$code"; then succeed; fi ;;
@@ -494,7 +503,7 @@ plain() {
 # guarded runs the new system on trial, and makes it the profile and the boot default only after the confirmation.
 guarded() {
 	put phase test || { finish "not_started the record could not be written"; return; }
-	stc "$new" test "$limit"
+	switch_with_keys test
 	note code "$?"
 	case $code in
 	0 | 4) activated "$code" || return 0 ;;
@@ -540,7 +549,7 @@ guarded() {
 # done_meanwhile reports whether another activation has already activated the same system while this one waited for the
 # lock. A second switch would restart the services again.
 done_meanwhile() {
-	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ -z "$failed" ] &&
+	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ -z "$failed" ] && [ "$keys" != true ] &&
 		[ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 
@@ -570,7 +579,7 @@ run)
 		finish "not_started the record could not be written"
 	elif ! checked || ! deployer_survives; then
 		:
-	elif [ "$guard" -gt 0 ] || [ "$action" = test ]; then
+	elif [ "$guard" -gt 0 ] || among "$action" 'test keys'; then
 		guarded
 	else
 		plain

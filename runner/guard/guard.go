@@ -18,6 +18,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -33,6 +34,10 @@ type Activation struct {
 	OnInhibitor string
 	// Rollback: the host ran the system before, so its pre-switch checks are skipped.
 	Rollback bool
+	// Keys are put in place with the system, and restored with the old one.
+	Keys []tfhosts.KeyFile
+	// OnlyKeys leaves the running system alone. The goal is Test.
+	OnlyKeys bool
 	// Earlier are the records that system.Observe found on the host.
 	Earlier []string
 	// Begun is called when the host has started the activation.
@@ -114,11 +119,16 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 		return Outcome{}, host.Interrupted(ctx)
 	}
 	ctx = context.WithoutCancel(ctx)
-	if name := underWay(a); name != "" {
+	if name := underWay(a); name != "" && len(a.Keys) == 0 { // the other run may have other keys
 		h.Notice("activate.wait", "another run is already activating this system on the host: "+name)
 		o, err := wait(ctx, h, name, check)
 		if err != nil || o.Succeeded() || o.Rejected != nil {
 			return o, err
+		}
+	}
+	if len(a.Keys) > 0 {
+		if err := keys.Stage(ctx, h, a.Keys); err != nil {
+			return Outcome{}, err
 		}
 	}
 	if o, err := start(ctx, h, a); err != nil || o.Result != "" {
@@ -133,6 +143,8 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 var (
 	//go:embed activate.sh
 	activateBody string
+	//go:embed keys.sh
+	keyFunctions string
 	//go:embed launch.sh
 	launchFunction string
 	//go:embed start.sh
@@ -147,7 +159,7 @@ var (
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte("#!/bin/sh\n" + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.DeployerFunctions + activateBody)
+	return []byte("#!/bin/sh\n" + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.DeployerFunctions + keyFunctions + activateBody)
 }
 
 // start starts the activation on the host.
@@ -157,6 +169,9 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	if a.Guarded {
 		guard = h.Limits.Guard
 	}
+	if a.OnlyKeys {
+		a.Goal = "keys"
+	}
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
 		res, err := h.Run(ctx, system.RecordFunctions+launchFunction+startBody, activateScript(), h.ID,
@@ -164,7 +179,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"who "+strings.ReplaceAll(h.RunID, "\n", " ")+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
-			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer())
+			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0))
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}

@@ -22,6 +22,8 @@ type Config struct {
 	Name     string
 	Node     tfhosts.Node
 	Settings tfhosts.NodeSettings
+	// Keys are the keys of the node.
+	Keys []tfhosts.KeyFile
 	// RunID names the run in the records that it leaves on the host.
 	RunID string
 	// Dial opens a connection, as remote.Pool.Dial does.
@@ -124,9 +126,9 @@ func (h *Host) replace(ctx context.Context, old *remote.Conn, target remote.Targ
 	}
 }
 
-// WaitForRestart waits until the host has started again; see remote.Conn.WaitForRestart.
-func (h *Host) WaitForRestart(ctx context.Context, bootID string) error {
-	conn, err := h.Conn().WaitForRestart(ctx, bootID)
+// WaitForRestart waits until the host has started again. wait is remote.Conn.WaitForRestart or WaitForLogin.
+func (h *Host) WaitForRestart(ctx context.Context, bootID string, wait func(*remote.Conn, context.Context, string) (*remote.Conn, error)) error {
+	conn, err := wait(h.Conn(), ctx, bootID)
 	if err == nil {
 		h.mu.Lock()
 		defer h.mu.Unlock()

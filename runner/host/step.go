@@ -66,9 +66,9 @@ func (h *Host) Step(ctx context.Context, op string, limit time.Duration, do func
 // part returns the key of tfhosts.Verdict.Seconds that a step counts for.
 func part(op string) string {
 	switch op {
-	case "record.settle", "record.read":
+	case "record.settle", "record.read", "keys.compare":
 		return "observe"
-	case "root.link", "substitute", "space.check", "copy.check":
+	case "root.link", "substitute", "space.check", "copy.check", "keys.stage":
 		return "copy"
 	case "rollback.taint":
 		return "check"

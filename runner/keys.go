@@ -1,0 +1,113 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/guard"
+	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/keys"
+	"fediversity.eu/tf-hosts/runner/system"
+)
+
+// checkSources fails if the source of a key has failed.
+func checkSources(h *host.Host) error {
+	unread := keys.Unread(h.Keys)
+	if len(unread) == 0 {
+		return nil
+	}
+	return &failure{
+		status: tfhosts.CheckRefused, err: errors.New(listChanges(unread) + "; nothing was changed"),
+		hint: "fix the source of the key, then run the same command again",
+	}
+}
+
+func listChanges(changes []tfhosts.KeyChange) string {
+	var parts []string
+	for _, c := range changes {
+		parts = append(parts, c.String())
+	}
+	return strings.Join(parts, "; ")
+}
+
+// deployKeys updates the keys of a host, whichever system it runs.
+func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
+	v.OnlyKeys = true
+	if err := checkSources(h); err != nil {
+		return err
+	}
+	before, err := observe(ctx, h, system.Wanted{Path: "/run/current-system"}, v)
+	if err != nil {
+		return err
+	}
+	changes, err := keys.Compare(ctx, h)
+	if err != nil {
+		return err
+	}
+	failedWithKeys := before.Unproven == before.Running && len(before.FailedSince(before.FailedBefore)) > 0
+	if len(changes) == 0 && !failedWithKeys {
+		if again, err := checkExisting(ctx, h, system.Wanted{Path: before.Running, Goal: system.Test}, before, v); !again {
+			return err
+		}
+	}
+	return changeKeys(ctx, h, before, changes, v)
+}
+
+// changeKeys puts the keys in place and restarts their units. It is guarded like a new system, because a key can cut a VPN.
+func changeKeys(ctx context.Context, h *host.Host, before system.State, changes []tfhosts.KeyChange, v *tfhosts.Verdict) error {
+	// Without its keys, a host cannot be expected to be healthy.
+	if !slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
+		if err := checkHealth(ctx, h, tfhosts.HealthBefore, v); err != nil {
+			return err
+		}
+	}
+	a := activationOf(h, system.Wanted{Path: before.Running, Goal: system.Test}, before, true)
+	a.Keys, a.OnlyKeys = h.Keys, true
+	return activate(ctx, h, a, v)
+}
+
+// verifyKeys fails unless the host has its keys. An owner may be missing as long as the system of the next boot does not run.
+func verifyKeys(ctx context.Context, h *host.Host, s system.State, counts func(tfhosts.KeyChange) bool) error {
+	changes, err := keys.Compare(ctx, h)
+	changes = slices.DeleteFunc(changes, func(c tfhosts.KeyChange) bool {
+		return c.Change == tfhosts.KeyOwner && s.Running != s.Profile || counts != nil && !counts(c)
+	})
+	if err == nil && len(changes) > 0 {
+		err = errors.New(listChanges(changes))
+	}
+	if err != nil {
+		return &failure{
+			status: tfhosts.Degraded, err: fmt.Errorf("checking the keys after the activation: %w", err),
+			hint: "check that nothing else on the host writes or removes the file, then apply again",
+		}
+	}
+	return nil
+}
+
+// keysAfterReboot brings back the keys that a reboot has removed, and gives keys to owners that the new system has created. It
+// does not wait for the end of the boot, because services may be waiting for their keys. A rollback leaves other keys alone.
+func keysAfterReboot(ctx context.Context, h *host.Host, path string, failedBefore []string, v *tfhosts.Verdict) error {
+	counts := func(c tfhosts.KeyChange) bool { return !v.Rollback || c.Change == tfhosts.KeyMissing }
+	changes, err := keys.Compare(ctx, h)
+	due := slices.DeleteFunc(slices.Clone(h.Keys), func(f tfhosts.KeyFile) bool {
+		return f.Err != nil || !slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Name == f.Name && counts(c) })
+	})
+	if len(due) > 0 {
+		guard.RememberFailures(ctx, h, path, failedBefore) // all other failed units are started again
+		var o guard.Outcome
+		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true}
+		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {
+			guard.Release(ctx, h, o.Record, guard.Settled{})
+		} else if err == nil {
+			err = notActivated(h, a, o, v)
+		}
+	}
+	if err != nil {
+		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys: %w", err), hint: "apply again"}
+	}
+	return verifyKeys(ctx, h, system.State{}, counts)
+}

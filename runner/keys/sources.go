@@ -1,0 +1,95 @@
+package keys
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"sync"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
+)
+
+// atOnce is how many commands and evaluations of keys run at the same time.
+const atOnce = 4
+
+// Sources reads keys from their sources. It reads each source once, so a run deploys what its plan has compared, and
+// asks for a passphrase only once. It is safe for concurrent use.
+type Sources struct {
+	dir   string
+	slots chan struct{}
+	// terminal is held by a command that may ask for a passphrase.
+	terminal sync.Mutex
+	// results has a func() ([]byte, error) for each source.
+	results sync.Map
+}
+
+// NewSources returns Sources whose commands run in dir.
+func NewSources(dir string) *Sources { return &Sources{dir: dir, slots: make(chan struct{}, atOnce)} }
+
+// Read returns the keys of a node, sorted by name. A key whose source fails has an error in place of its content.
+func (s *Sources) Read(ctx context.Context, node string, keys map[string]tfhosts.Key, events tfhosts.Events) []tfhosts.KeyFile {
+	var files []tfhosts.KeyFile
+	for _, name := range tfhosts.SortedNames(keys) {
+		f := tfhosts.KeyFile{Name: name, Key: keys[name]}
+		source := fmt.Sprintf("%q %q %q", f.File, f.Command, f.Env)
+		if f.Text != nil {
+			source = node + " " + name
+		}
+		once, _ := s.results.LoadOrStore(source, sync.OnceValues(func() ([]byte, error) { return s.read(ctx, f, events) }))
+		f.Content, f.Err = once.(func() ([]byte, error))()
+		files = append(files, f)
+	}
+	return files
+}
+
+func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Events) ([]byte, error) {
+	switch {
+	case f.File != "":
+		return setup.ReadInput(ctx, f.File)
+	case f.Env != "":
+		if value := os.Getenv(f.Env); value != "" {
+			return []byte(value), nil
+		}
+		return nil, fmt.Errorf("the variable %s is not set, or empty", f.Env) // in CI, a secret that does not exist is empty
+	}
+	s.slots <- struct{}{}
+	defer func() { <-s.slots }()
+	if f.Text != nil {
+		return f.Text(ctx)
+	}
+	if tty, err := os.Open("/dev/tty"); err == nil {
+		_ = tty.Close() // it only had to exist
+		s.terminal.Lock()
+		defer s.terminal.Unlock()
+	}
+	events.Step("keys.command", "running the command of the key "+f.Name)
+	return s.run(ctx, f.Command)
+}
+
+// run returns the output of a command. The error names only the program, because its arguments may be secret.
+func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
+	var stdout, stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, &stdout, &stderr
+	cmd.WaitDelay = 2 * time.Second // an agent that the command has started may keep the pipes open
+	err := cmd.Run()
+	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
+		return stdout.Bytes(), nil
+	}
+	message := stderr.Bytes()
+	for line := range bytes.Lines(stdout.Bytes()) { // a shell with "set -x" repeats what it prints
+		if line = bytes.TrimSpace(line); len(line) > 0 {
+			message = bytes.ReplaceAll(message, line, []byte("…"))
+		}
+	}
+	if reason := host.Tail(message, 3); reason != "" {
+		err = fmt.Errorf("%w: %s", err, reason)
+	}
+	return nil, fmt.Errorf("running %q: %w", argv[0], err)
+}
