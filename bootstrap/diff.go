@@ -10,6 +10,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
@@ -90,7 +91,7 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 		return systems, packages
 	}
 	f.events.Step("ask", "asking the hosts which systems they run")
-	ctx, cancel := context.WithTimeout(ctx, askLimit)
+	ctx, cancel := remote.WithLimit(ctx, askLimit, context.DeadlineExceeded)
 	defer cancel()
 	var mu sync.Mutex
 	tfhosts.Each(len(ask), f.settings.AtOnce(), func(i int) {

@@ -31,14 +31,14 @@ func (c *connections) close() error {
 // newConnections is for a verb that changes hosts. The keys of new hosts are added to the known_hosts of workDir.
 func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections {
 	known := workdir.KnownHosts(workDir)
-	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event})
+	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person})
 	return &connections{
 		pool: pool,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
 			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithRoots(workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: p.log.Event, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
 		}),
 	}
 }
@@ -65,12 +65,12 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 			p.log.Event(e)
 		}
 	}
-	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings})
+	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person})
 	return &connections{
 		pool: pool, temporary: temporary,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: warnings, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
 		}),
 	}, nil
 }

@@ -3,11 +3,13 @@ package main
 import (
 	"context"
 	"io"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/terminal"
 )
 
@@ -73,4 +75,19 @@ func (p *program) hasTerminal() bool { return terminal.Is(p.stdin) && terminal.I
 // ask returns a function that asks a question until ctx ends.
 func (p *program) ask(ctx context.Context) func(question string) (bool, error) {
 	return func(question string) (bool, error) { return p.log.Ask(ctx, p.stdin, question) }
+}
+
+// isAttended reports whether somebody would answer a question that no flag has asked for.
+func (p *program) isAttended() bool {
+	input := p.env.Getenv("TF_INPUT")
+	return p.hasTerminal() && p.env.Getenv("CI") == "" && input != "0" && input != "false"
+}
+
+// newPerson returns who is asked for passwords in this run.
+func (p *program) newPerson() *remote.Person {
+	tty, ok := p.stdin.(*os.File)
+	if !ok || !p.isAttended() {
+		return remote.NewPerson(nil)
+	}
+	return remote.NewPerson(func(ctx context.Context, question string) (string, error) { return p.log.Secret(ctx, tty, question) })
 }

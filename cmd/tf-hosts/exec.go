@@ -90,7 +90,7 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 	if err != nil {
 		return err
 	}
-	pool := remote.NewPool(remote.Config{KnownHosts: workdir.KnownHosts(workDir), Events: p.log.Event})
+	pool := remote.NewPool(remote.Config{KnownHosts: workdir.KnownHosts(workDir), Events: p.log.Event, Person: p.person})
 	set := nodes.Of(s)
 	results, errs := make([]execResult, len(names)), make([]error, len(names))
 	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {

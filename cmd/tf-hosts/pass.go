@@ -173,13 +173,17 @@ func passHost(p *program, opts *passOptions, target remote.Target, guard *steps.
 	if err := workdir.MakePrivate(dir); err != nil {
 		return nil, nil, err
 	}
-	pool := remote.NewPool(remote.Config{KnownHosts: filepath.Join(dir, "known_hosts"), OnlyKnownHosts: true, HostKeyFlag: "--host-key", Events: p.log.Event})
-	target.RetryRefused = true // after a rollback
+	pool := remote.NewPool(remote.Config{
+		KnownHosts: filepath.Join(dir, "known_hosts"), OnlyKnownHosts: true, Events: p.log.Event, Person: p.person,
+		HostKeyFlag: "--host-key", PasswordFlag: "--sudo-password-file",
+	})
 	login := steps.Config{
 		Name: target.Host, Become: !opts.noSudo, Events: p.log.Event, Unguarded: "of --no-guard",
 		Dial: func(ctx context.Context) (*remote.Conn, error) { return pool.Dial(ctx, target) },
 	}
-	cfg := login
+	cfg, again := login, target
+	again.RetryRefused = true // after a rollback
+	login.Dial = func(ctx context.Context) (*remote.Conn, error) { return pool.Dial(ctx, again) }
 	if !opts.noGuard {
 		cfg.Guard, cfg.LogIn = guard, func() *steps.Host { return steps.NewHost(login) }
 	}

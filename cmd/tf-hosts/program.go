@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -28,6 +29,8 @@ type program struct {
 	dir string
 	// log prints on stderr.
 	log *terminal.Printer
+	// person is asked for passwords and passphrases.
+	person *remote.Person
 	// json is --json, and verbose is --verbose; see setDisplay.
 	json, verbose bool
 	// nixFlags are the flags of Nix on the command line. nix is the last result of nixClient, and has nixOptions.
@@ -87,6 +90,7 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 	if p.dir, err = os.Getwd(); err != nil {
 		return fmt.Errorf("finding the current directory: %w", err)
 	}
+	p.person = p.newPerson()
 	root := newRootCommand(p)
 	if args, p.nixFlags, err = separateNixFlags(root, args, p.dir); err != nil {
 		return err

@@ -64,7 +64,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, args []string,
 	if cfg.Args, err = bootstrap.WithEnvArgs(verb, args, p.environ, s.RootModule); err != nil {
 		return err
 	}
-	if input := p.env.Getenv("TF_INPUT"); p.hasTerminal() && p.env.Getenv("CI") == "" && input != "0" && input != "false" {
+	if p.isAttended() {
 		cfg.AskIfNeeded = p.ask(ctx)
 	}
 	p.setDisplay(&cfg)

@@ -117,7 +117,7 @@ type run struct {
 }
 
 func (r *run) limited(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, r.Limit, fmt.Errorf("no answer within %v", r.Limit))
+	return remote.WithLimit(ctx, r.Limit, fmt.Errorf("no answer within %v", r.Limit))
 }
 
 func (r *run) add(check string, level Level, message, hint string) {

@@ -94,12 +94,12 @@ func (r *run) checkNode(ctx context.Context, name string) {
 	}
 	n.config.Username = settings.User // for hints, if ssh has chosen it
 	n.checkPin()
+	start := time.Now()
 	if !n.checkKey(ctx, target, settings) {
 		return // the host would refuse the login
 	}
 	dialing, cancel := r.limited(ctx)
 	defer cancel()
-	start := time.Now()
 	conn, err := r.connect(dialing, name)
 	if err != nil {
 		n.add("ssh", Fail, err.Error(), n.connectHint(err))
@@ -133,6 +133,12 @@ func (n node) checkKey(ctx context.Context, t remote.Target, s remote.Settings) 
 	switch {
 	case err == nil:
 	case path == "":
+		dialing, cancel := n.limited(ctx)
+		defer cancel()
+		if _, refused := n.connect(dialing, n.name); refused == nil { // as with Tailscale SSH
+			n.add(check, OK, "not needed: the host accepts the login without a key", "")
+			return true
+		}
 		n.add(check, Fail, err.Error(), "set key_file in the setup file, or load a key: eval $(ssh-agent) && ssh-add")
 		return false
 	case errors.Is(err, fs.ErrNotExist):

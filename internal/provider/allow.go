@@ -77,6 +77,7 @@ func (c *configured) allow(stored login) (login, error) {
 			return best, nil
 		}
 		allowed = best.with(stored, "port", "user", "host_key")
+		allowed.fromState = allowed.key() != best.key()
 		if !samePort(best, stored) {
 			delete(allowed.values, "become_password_file") // any user of the host can listen there
 		}

@@ -3,6 +3,7 @@ package provider
 import (
 	"errors"
 	"maps"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -65,6 +66,10 @@ func TestStateChoosesNoFileAndNoPassword(t *testing.T) {
 		}
 		if diff := cmp.Diff(row.want, got.values); diff != "" || err != nil {
 			t.Errorf("%s: %v (-want +got)\n%s", row.what, err, diff)
+		}
+		isNamed := slices.ContainsFunc(row.named, func(l steps.Values) bool { return cmp.Equal(l, row.want) }) || row.want["host"] == "n"
+		if _, target := hosts.reach(got); target.Untrusted == isNamed {
+			t.Errorf("%s: Untrusted = %v, but only a login of the configuration may get a typed password", row.what, target.Untrusted)
 		}
 	}
 }

@@ -29,6 +29,8 @@ type HostsConfig struct {
 	KnownHosts string
 	// Events receives messages. It can be nil.
 	Events func(tfhosts.Event)
+	// Person is asked for passwords. It can be nil.
+	Person *remote.Person
 	// Getenv reads the variables of the HMAC key. Default os.Getenv.
 	Getenv func(string) string
 	// Home is what ~ stands for. Default the user's home directory.
@@ -182,7 +184,7 @@ func (h *Hosts) pool(file string) *remote.Pool {
 		}
 		p = remote.NewPool(remote.Config{
 			KnownHosts: h.cfg.KnownHosts, OnlyKnownHosts: true, ConfigFile: config, Home: h.cfg.Home,
-			Events: h.cfg.Events, DialTimeout: dialTimeout,
+			Events: h.cfg.Events, Person: h.cfg.Person, DialTimeout: dialTimeout,
 		})
 		h.pools[file] = p
 	}
@@ -223,6 +225,7 @@ func (h *Hosts) host(l login) *host {
 // reach returns how to connect with a login. The caller holds h.mu.
 func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	target := l.target(h.cfg.Home, h.cfg.Dir)
+	target.Untrusted = l.fromState
 	if h.cfg.Node == nil || l.values.Has("ssh_config_file") {
 		return h.pool(l.values.Text("ssh_config_file")), target
 	}

@@ -63,8 +63,10 @@ func sshType() tftypes.Type { return blockOf(sshBlock()).ValueType() }
 
 // login is an ssh block.
 type login struct {
-	values  steps.Values
-	unknown bool // some settings are only known after an apply
+	// fromState is set if the state has chosen another port, user or host key than the configuration.
+	fromState bool
+	values    steps.Values
+	unknown   bool // some settings are only known after an apply
 }
 
 // readLogin returns the ssh block of a resource.

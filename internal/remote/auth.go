@@ -2,7 +2,9 @@ package remote
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -31,6 +33,8 @@ type keys struct {
 	more     int      // number of keys over maxKeys
 	notes    []string // keys that cannot be used, and why
 	asked    bool     // the host has asked for a key
+	others   []string // the other methods that the host offers
+	partial  bool     // it has accepted a key, but wants more
 	agent    net.Conn
 }
 
@@ -47,8 +51,19 @@ func (k *keys) methods() []ssh.AuthMethod {
 	})}
 }
 
+// noteMethods records what the host wants after each attempt, and leaves the choice to methods.
+func (k *keys) noteMethods(c *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
+	k.others = slices.DeleteFunc(c.AllowedMethods, func(m string) bool { return m == "publickey" })
+	k.partial = len(c.PartialSuccessMethods) > 0
+	return nil, nil
+}
+
 // describe returns which keys were offered, for an error.
 func (k *keys) describe() string {
+	others := tfhosts.Printable(strings.Join(k.others, " or "))
+	if others != "" && (k.partial || !k.asked) {
+		return "the host requires " + others + ", but tf-hosts logs in only with keys; let this user log in with a key alone (AuthenticationMethods and PubkeyAuthentication in sshd_config)"
+	}
 	text := "there is no SSH key to log in with: load one with ssh-add, or set the key file"
 	switch len(k.names) {
 	case 0:
@@ -58,7 +73,10 @@ func (k *keys) describe() string {
 		text = "the host refused the keys " + strings.Join(k.names, ", ")
 	}
 	if k.more > 0 {
-		text += fmt.Sprintf("; %d more keys were not offered, because the limit is %d", k.more, maxKeys)
+		text += fmt.Sprintf("; %d more keys were not offered, because the limit is %d: choose one with key_file or IdentityFile", k.more, maxKeys)
+	}
+	if others != "" {
+		text += "; the host also offers " + others + ", but tf-hosts logs in only with keys: add one with ssh-copy-id"
 	}
 	return strings.Join(append([]string{text}, k.notes...), "; ")
 }
@@ -131,7 +149,7 @@ func (p *Pool) CheckKeys(ctx context.Context, t Target) ([]string, error) {
 // those of the agent, and the default ones. Only a key_file that cannot be used is an error.
 func (p *Pool) loadKeys(ctx context.Context, r route) (*keys, error) {
 	s := r.settings
-	k := &keys{accepted: s.PubkeyAcceptedAlgorithms}
+	k := &keys{accepted: s.PubkeyAcceptedAlgorithms, notes: slices.Clone(s.lacking)}
 	if s.noPublicKey {
 		k.notes = append(k.notes, "the OpenSSH configuration sets PubkeyAuthentication to no")
 		return k, nil
@@ -161,7 +179,7 @@ func (p *Pool) loadKeys(ctx context.Context, r route) (*keys, error) {
 	}
 	if !s.IdentitiesOnly {
 		for _, key := range agentKeys {
-			k.add(key, "agent")
+			k.addWithCertificates(key, "agent", s.CertificateFiles)
 		}
 	}
 	if !s.configuredKeys {
@@ -198,8 +216,13 @@ func (p *Pool) addFile(ctx context.Context, k *keys, path string, certFiles []st
 	if err != nil {
 		return err
 	}
+	k.addWithCertificates(signer, path, slices.Concat(certFiles, []string{path + "-cert.pub"}))
+	return nil
+}
+
+func (k *keys) addWithCertificates(signer ssh.Signer, origin string, certFiles []string) {
 	signers := []ssh.Signer{signer}
-	for _, file := range slices.Concat(certFiles, []string{path + "-cert.pub"}) {
+	for _, file := range certFiles {
 		cert, ok := readPublicKey(file).(*ssh.Certificate)
 		if !ok || !bytes.Equal(cert.Key.Marshal(), signer.PublicKey().Marshal()) {
 			continue // there is none, or it is for another key
@@ -209,13 +232,12 @@ func (p *Pool) addFile(ctx context.Context, k *keys, path string, certFiles []st
 		}
 	}
 	for _, s := range signers {
-		k.add(s, path)
+		k.add(s, origin)
 	}
-	return nil
 }
 
-// readKey reads a private key. The agent is used if the key is encrypted, or if there is only
-// the public key.
+// readKey reads a private key. The agent is used if the key is encrypted, in hardware or in an unknown
+// format, or if there is only the public key.
 func (p *Pool) readKey(ctx context.Context, path string, agentKeys []ssh.Signer) (ssh.Signer, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -227,27 +249,39 @@ func (p *Pool) readKey(ctx context.Context, path string, agentKeys []ssh.Signer)
 		return nil, tfhosts.WithoutPath(err)
 	}
 	signer, err := ssh.ParsePrivateKey(text)
-	var encrypted *ssh.PassphraseMissingError
-	switch {
-	case err == nil:
+	if err == nil {
 		return signer, nil
-	case errors.As(err, &encrypted):
-		public := encrypted.PublicKey
-		if public == nil {
-			public = readPublicKey(path + ".pub")
-		}
-		if s := signerFor(public, agentKeys); s != nil {
-			return s, nil
-		}
-		return p.unlock(ctx, path, text)
 	}
-	if public := readPublicKey(path); public != nil {
-		if s := signerFor(public, agentKeys); s != nil {
-			return s, nil
-		}
+	public := cmp.Or(readPublicKey(path), publicPart(text), readPublicKey(path+".pub"))
+	if s := signerFor(public, agentKeys); s != nil {
+		return s, nil
+	}
+	switch {
+	case readPublicKey(path) != nil:
 		return nil, errors.New("this is a public key, and the agent does not have the private key")
+	case public != nil && strings.HasPrefix(public.Type(), "sk-"):
+		return nil, errors.New("a hardware key works only through the agent, which does not have it; load it with ssh-add")
+	case errors.As(err, new(*ssh.PassphraseMissingError)):
+		return p.cfg.Person.unlock(ctx, path, text)
 	}
-	return nil, errors.New("not a private key, or in an unknown format") // the parser's error may quote the file
+	// The parser's error may quote the file.
+	return nil, errors.New("not a private key, or in an unknown format; if ssh can use it, load it with ssh-add, and keep its .pub file next to it")
+}
+
+// publicPart returns the public key in a private key file of OpenSSH, or nil. See PROTOCOL.key of OpenSSH.
+func publicPart(text []byte) ssh.PublicKey {
+	var file struct {
+		Cipher, KDF, Options string
+		Keys                 uint32
+		Public               []byte
+		Private              []byte `ssh:"rest"`
+	}
+	block, _ := pem.Decode(text)
+	if block == nil || ssh.Unmarshal(bytes.TrimPrefix(block.Bytes, []byte("openssh-key-v1\x00")), &file) != nil {
+		return nil
+	}
+	key, _ := ssh.ParsePublicKey(file.Public) // nil if the type is unknown
+	return key
 }
 
 // unlockedKey is the result of a question for a passphrase.
@@ -256,31 +290,44 @@ type unlockedKey struct {
 	err    error
 }
 
-// unlock decrypts a key with the passphrase that the program in SSH_ASKPASS returns. It asks
+// unlock decrypts a key with a passphrase from the program in SSH_ASKPASS, or from the terminal. It asks
 // once for each key, because one key may be for many hosts.
-func (p *Pool) unlock(ctx context.Context, path string, text []byte) (ssh.Signer, error) {
-	program := os.Getenv("SSH_ASKPASS")
-	if program == "" || os.Getenv("SSH_ASKPASS_REQUIRE") == "never" {
-		return nil, errors.New("the key is encrypted, and the agent does not have it; load it with ssh-add")
-	}
-	p.asking.Lock()
-	defer p.asking.Unlock()
-	if u, ok := p.unlocked[path]; ok {
-		return u.signer, u.err
-	}
-	var u unlockedKey
-	passphrase, err := exec.CommandContext(ctx, program, fmt.Sprintf("Enter passphrase for key '%s': ", path)).Output()
-	switch {
-	case ctx.Err() != nil:
-		return nil, context.Cause(ctx)
-	case err != nil:
-		u.err = fmt.Errorf("the key is encrypted, and SSH_ASKPASS returned no passphrase: %w", err)
-	default:
-		if u.signer, err = ssh.ParsePrivateKeyWithPassphrase(text, bytes.TrimRight(passphrase, "\r\n")); err != nil {
-			u.err = errors.New("the key is encrypted, and the passphrase from SSH_ASKPASS is wrong")
+func (p *Person) unlock(ctx context.Context, path string, text []byte) (ssh.Signer, error) {
+	ask, tries := p.ask, maxTries
+	if program := os.Getenv("SSH_ASKPASS"); program != "" && os.Getenv("SSH_ASKPASS_REQUIRE") != "never" {
+		tries, ask = 1, func(ctx context.Context, question string) (string, error) {
+			out, err := exec.CommandContext(ctx, program, question+" ").Output()
+			return strings.TrimRight(string(out), "\r\n"), err
 		}
 	}
-	p.unlocked[path] = u
+	if ask == nil {
+		return nil, errors.New("the key is encrypted, and the agent does not have it; load it with ssh-add")
+	}
+	defer hold(ctx)()
+	ctx, endTurn := context.WithCancel(ctx)
+	defer endTurn()
+	if !p.takeTurn(ctx) {
+		return nil, context.Cause(ctx)
+	}
+	p.mu.Lock()
+	u, asked := p.keys[path]
+	p.mu.Unlock()
+	for try := 0; !asked && u.signer == nil && try < tries; try++ {
+		passphrase, err := ask(ctx, fmt.Sprintf("Enter passphrase for key '%s':", path))
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
+		if err != nil || passphrase == "" {
+			u.err = fmt.Errorf("the key is encrypted, and there is no passphrase: %w", cmp.Or(err, errors.New("the answer was empty")))
+			break
+		}
+		if u.signer, u.err = ssh.ParsePrivateKeyWithPassphrase(text, []byte(passphrase)); u.err != nil {
+			u.err = errors.New("the key is encrypted, and the passphrase is wrong")
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.keys[path] = u
 	return u.signer, u.err
 }
 

@@ -37,6 +37,8 @@ type Target struct {
 	// RetryRefused dials a host again that has refused this login before. A host that is starting
 	// may do so. The caller must wait between the tries.
 	RetryRefused bool
+	// Untrusted means that the user has not chosen this login, so it gets neither a typed password nor the agent.
+	Untrusted bool
 }
 
 // TargetOf returns the target for a node. It returns an error if ssh_opts is not a JSON list.
@@ -72,6 +74,7 @@ type Settings struct {
 	IdentitiesOnly   bool
 	CertificateFiles []string
 	IdentityAgent    string // a socket, or "none"
+	ForwardAgent     string // a socket, or empty
 
 	Jumps        []Hop
 	ProxyCommand string // a line for /bin/sh
@@ -99,6 +102,11 @@ type Settings struct {
 
 	configuredKeys bool // IdentityFiles are not the default keys
 	noPublicKey    bool
+	// alwaysForward is set if ForwardAgent is in ssh_opts. The OpenSSH configuration often has it for all hosts, so
+	// that setting counts only for a sudo that wants authentication.
+	alwaysForward bool
+	// lacking describes configured ways to log in that only ssh has, for the error of a refused login.
+	lacking []string
 }
 
 // Resolve returns the settings for t with the given configuration; see Pool.Resolve.
@@ -131,6 +139,7 @@ func (p *Pool) resolve(ctx context.Context, t Target) (Settings, error) {
 	if err != nil {
 		return Settings{}, err
 	}
+	alwaysForward := slices.ContainsFunc(options, func(o option) bool { return o.key == "forwardagent" })
 	if p.cfg.ConfigFile != "none" {
 		if options, err = p.withOpenSSHConfig(ctx, host, t.User, options); err != nil {
 			return Settings{}, err
@@ -140,7 +149,10 @@ func (p *Pool) resolve(ctx context.Context, t Target) (Settings, error) {
 	if err != nil {
 		return Settings{}, err
 	}
-	s.User = cmp.Or(t.User, s.User)
+	s.User, s.alwaysForward = cmp.Or(t.User, s.User), alwaysForward
+	if t.Untrusted {
+		s.ForwardAgent = ""
+	}
 	me := p.account()
 	if err := s.expand(host, me); err != nil {
 		return Settings{}, err
@@ -224,6 +236,14 @@ func (s *Settings) expand(host string, me account) error {
 	}
 	if s.IdentityAgent, err = expandAgent(s.IdentityAgent, me.home, tokens); err != nil {
 		return invalid("IdentityAgent", err)
+	}
+	if s.ForwardAgent == "yes" {
+		s.ForwardAgent = s.IdentityAgent
+	} else if s.ForwardAgent, err = expandAgent(s.ForwardAgent, me.home, tokens); err != nil {
+		return invalid("ForwardAgent", err)
+	}
+	if s.ForwardAgent == "none" {
+		s.ForwardAgent = ""
 	}
 	return nil
 }

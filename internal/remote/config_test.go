@@ -321,7 +321,7 @@ func TestCheckOptions(t *testing.T) {
 		t.Fatalf("CheckOptions = %v", err)
 	}
 	bad := []string{
-		"Port=x", "User=me", "StrictHostKeyChecking=no", "Compression=yes", "ForwardAgent=yes", "LocalForward=1 x:2", "Prot=22", "-oPort=22",
+		"Port=x", "User=me", "StrictHostKeyChecking=no", "Compression=yes", "ForwardX11=yes", "LocalForward=1 x:2", "Prot=22", "-oPort=22",
 		"Host=x", "ProxyJump=-x", "ProxyJump=a b", "Ciphers=3des-nope", "ConnectTimeout=soon", "ProxyCommand=nc %x", "Port", "", "Port=22\nHost x",
 		"HostName=-x", "HostName=a b", "HostName=a\x01", "Port=22 23", "Port=22\r", "ProxyJump=a, b",
 	}

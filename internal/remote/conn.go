@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"golang.org/x/crypto/ssh"
+	"golang.org/x/crypto/ssh/agent"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Conn is a connection to a host, with a user logged in. It is safe for concurrent use. It
@@ -28,6 +31,7 @@ type Conn struct {
 
 	sessions chan struct{} // one element for each open session
 	root     rootAccess
+	agent    sync.Once          // see forwardAgent
 	shells   [2]persistentShell // of the user, and of root
 	wg       sync.WaitGroup
 	ended    chan struct{}
@@ -144,6 +148,16 @@ func (c *Conn) probe() {
 			return // the connection has ended
 		}
 	}
+}
+
+// forwardAgent lets the host use the agent. Like ssh, it does not fail if the host refuses.
+func (c *Conn) forwardAgent(session *ssh.Session) {
+	c.agent.Do(func() {
+		if err := agent.ForwardToRemote(c.client, c.settings.ForwardAgent); err != nil {
+			c.pool.emit(tfhosts.EventWarning, c.target.Name, "connect.agent", "cannot forward the agent: "+err.Error())
+		}
+	})
+	_, _ = session.SendRequest("auth-agent-req@openssh.com", false, nil) // the next request reports a lost connection
 }
 
 // orLost returns the error of the connection if it has ended, and err otherwise.

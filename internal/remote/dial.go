@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/crypto/ssh"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Dial connects to t and logs in, through its jump host if it has one.
@@ -96,19 +98,25 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 	if err != nil {
 		return nil, err
 	}
-	client, err := p.handshake(ctx, r.settings, link, &ssh.ClientConfig{
-		Auth: keys.methods(), HostKeyCallback: host.check, HostKeyAlgorithms: host.algorithms,
+	client, err := p.handshake(ctx, r, link, &ssh.ClientConfig{
+		Auth: keys.methods(), AuthCallback: keys.noteMethods, HostKeyCallback: host.check, HostKeyAlgorithms: host.algorithms,
 	}, keys.close) // an agent may wait for a person
 	if err == nil {
 		return newConn(p, r, client, link), nil
 	}
 	_ = link.Close()
 	var mismatch *ssh.AlgorithmNegotiationError
+	reason, hasReason := errors.AsType[bannerError](err)
+	if hasReason {
+		keys.notes = append(keys.notes, reason.Error())
+	}
 	switch {
 	case host.err != nil:
 		return nil, host.err
 	case errors.As(err, &mismatch) && mismatch.What == "host key" && len(host.want) > 0:
 		return nil, host.changed(nil)
+	case errors.Is(err, errHungUp) && hasReason && !keys.asked: // the policy of Tailscale SSH, for example
+		return nil, fmt.Errorf("%w: %w", ErrAuth, reason)
 	case errors.Is(err, errHungUp) && isRefusal(err):
 		return nil, fmt.Errorf("%w: %s", ErrAuth, keys.describe())
 	case errors.Is(err, errHungUp) && keys.asked:
@@ -252,17 +260,29 @@ func (s Settings) dialTCP(ctx context.Context) (net.Conn, error) {
 var errHungUp = fmt.Errorf("%w: the host accepted the connection and closed it again; its sshd may be blocking this address for a while", ErrUnreachable)
 
 // handshake exchanges keys and logs in. ssh.ClientConfig has no time limit for this, and a silent
-// host would block it forever. The link therefore gets a deadline, and a timer closes it, because a
-// connection through a jump host has no deadlines. abort ends what the login may wait for.
-func (p *Pool) handshake(ctx context.Context, s Settings, link *wire, conf *ssh.ClientConfig, abort func()) (*ssh.Client, error) {
-	limit := p.cfg.HandshakeTimeout
-	handshakeCtx, cancel := context.WithTimeout(ctx, limit)
+// host would block it forever, so a timer closes the link. abort ends what the login may wait for.
+func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.ClientConfig, abort func()) (*ssh.Client, error) {
+	s, limit := r.settings, p.cfg.HandshakeTimeout
+	handshakeCtx, cancel := WithLimit(ctx, limit, nil)
 	defer cancel()
 	stop := context.AfterFunc(handshakeCtx, func() {
 		_ = link.Close()
 		abort()
 	})
-	_ = link.SetDeadline(time.Now().Add(limit))
+	var b banner
+	defer b.clear()
+	conf.BannerCallback = func(text string) error {
+		b.add(handshakeCtx, p, r.target.label(), text)
+		return nil
+	}
+	if next := conf.AuthCallback; next != nil {
+		conf.AuthCallback = func(c *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
+			if len(c.AllowedMethods) > 0 { // otherwise the banner may be the reason for the refusal
+				b.clear()
+			}
+			return next(c)
+		}
+	}
 	if s.ConnectTimeout > 0 { // as with ssh, it also limits the wait for the first byte
 		silent := time.AfterFunc(s.ConnectTimeout, func() {
 			if link.heard.Load() == 0 {
@@ -277,7 +297,6 @@ func (p *Pool) handshake(ctx context.Context, s Settings, link *wire, conf *ssh.
 	conn, chans, reqs, err := ssh.NewClientConn(link, s.address(), conf)
 	inTime := stop()
 	if err == nil && inTime {
-		_ = link.SetDeadline(time.Time{})
 		return ssh.NewClient(conn, chans, reqs), nil
 	}
 	if err == nil {
@@ -286,7 +305,10 @@ func (p *Pool) handshake(ctx context.Context, s Settings, link *wire, conf *ssh.
 	if s.ConnectTimeout > 0 && link.heard.Load() == 0 {
 		limit = min(limit, s.ConnectTimeout)
 	}
-	return nil, handshakeError(ctx, err, inTime, limit)
+	if err = handshakeError(ctx, err, inTime, limit); b.text != "" {
+		err = fmt.Errorf("%w; %w", err, bannerError(tfhosts.Printable(b.text)))
+	}
+	return nil, err
 }
 
 func handshakeError(ctx context.Context, err error, inTime bool, limit time.Duration) error {

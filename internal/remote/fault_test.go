@@ -31,6 +31,8 @@ type fakeHost struct {
 	addr  string
 	shell []string // the login shell; the command is its last argument
 	env   []string
+	// configure can change how the host authenticates.
+	configure func(*ssh.ServerConfig)
 
 	mute   bool // accept connections, but send nothing
 	hangUp bool // accept connections and close them
@@ -64,6 +66,9 @@ func (f *fakeHost) start(t *testing.T) Target {
 	}
 	conf := &ssh.ServerConfig{PublicKeyCallback: func(ssh.ConnMetadata, ssh.PublicKey) (*ssh.Permissions, error) { return nil, nil }}
 	conf.AddHostKey(signer)
+	if f.configure != nil {
+		f.configure(conf)
+	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

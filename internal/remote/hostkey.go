@@ -423,7 +423,7 @@ func (p *Pool) readHostKey(ctx context.Context, s Settings, through *Conn, algor
 	}
 	defer link.Close()
 	var key ssh.PublicKey
-	_, err = p.handshake(ctx, s, link, &ssh.ClientConfig{
+	_, err = p.handshake(ctx, route{settings: s}, link, &ssh.ClientConfig{
 		HostKeyAlgorithms: algorithms,
 		HostKeyCallback: func(_ string, _ net.Addr, k ssh.PublicKey) error {
 			key = k

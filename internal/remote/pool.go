@@ -20,6 +20,8 @@ type Config struct {
 	OnlyKnownHosts bool
 	// HostKeyFlag is the flag for the key of an unknown host, for errors. Without one, they name the setting host_key.
 	HostKeyFlag string
+	// PasswordFlag is the same for the file with sudo's password, in place of become_password_file.
+	PasswordFlag string
 	// ConfigFile is the OpenSSH configuration, as for "ssh -F". If it is empty, the files of
 	// the user and of the system are used; "none" uses no file.
 	ConfigFile string
@@ -27,6 +29,8 @@ type Config struct {
 	Home string
 	// Events gets warnings and notices, from several goroutines at once. It may be nil.
 	Events tfhosts.Events
+	// Person is asked for sudo's password and for the passphrases of keys. By default, nobody is.
+	Person *Person
 
 	// DialTimeout limits the TCP connection (default 15 s), unless ConnectTimeout is
 	// configured. HandshakeTimeout limits the key exchange and the login (default 30 s), and
@@ -50,6 +54,7 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
+	c.Person = cmp.Or(c.Person, NewPerson(nil))
 	c.DialTimeout = cmp.Or(c.DialTimeout, 15*time.Second)
 	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 30*time.Second)
 	c.CommandTimeout = cmp.Or(c.CommandTimeout, 60*time.Second)
@@ -70,9 +75,6 @@ type Pool struct {
 	cancel context.CancelFunc
 	keys   *rememberedKeys
 	wg     sync.WaitGroup
-
-	asking   sync.Mutex // one question for a passphrase at a time
-	unlocked map[string]unlockedKey
 
 	warnOnce sync.Once
 
@@ -97,7 +99,6 @@ func NewPool(cfg Config) *Pool {
 		refused:   make(map[string]error),
 		conns:     make(map[*Conn]struct{}),
 		answers:   make(map[string]*shared[map[string][]string]),
-		unlocked:  make(map[string]unlockedKey),
 	}
 }
 
@@ -142,6 +143,7 @@ func (p *Pool) emit(kind, node, op, message string) {
 // shared is the result of work that several callers wait for.
 type shared[T any] struct {
 	done  chan struct{}
+	held  chan struct{} // closed if the work waits for the user
 	value T
 	err   error
 }
@@ -149,20 +151,27 @@ type shared[T any] struct {
 // startShared starts such work; p.mu is held. The work belongs to the pool, so that one
 // caller can give up without failing the others.
 func startShared[T any](p *Pool, do func(context.Context) (T, error)) *shared[T] {
-	s := &shared[T]{done: make(chan struct{})}
+	s := &shared[T]{done: make(chan struct{}), held: make(chan struct{})}
 	if p.closed {
 		s.err = net.ErrClosed
 		close(s.done)
 		return s
 	}
+	held := sync.OnceFunc(func() { close(s.held) })
 	p.wg.Go(func() {
-		s.value, s.err = do(p.ctx)
+		s.value, s.err = do(context.WithValue(p.ctx, holdKey{}, func() func() { held(); return func() {} }))
 		close(s.done)
 	})
 	return s
 }
 
 func (s *shared[T]) wait(ctx context.Context) (T, error) {
+	select {
+	case <-s.held:
+		defer hold(ctx)()
+	case <-s.done:
+	case <-ctx.Done():
+	}
 	select {
 	case <-s.done:
 		return s.value, s.err

@@ -67,7 +67,7 @@ func (c *Conn) Run(ctx context.Context, cmd Command) (Result, error) {
 
 func (c *Conn) withTimeout(ctx context.Context, cmd Command) (context.Context, context.CancelFunc) {
 	limit := cmp.Or(max(cmd.Timeout, 0), c.pool.cfg.CommandTimeout)
-	return context.WithTimeoutCause(ctx, limit, timeoutError(limit))
+	return WithLimit(ctx, limit, timeoutError(limit))
 }
 
 // run runs cmd as the user of the connection, or in a root shell.
@@ -204,6 +204,9 @@ func (c *Conn) open(ctx context.Context, line string, stdin []byte, stderr *outp
 	session, err := c.openSession(ctx)
 	if err != nil {
 		return nil, c.orLost(fmt.Errorf("opening a session: %w", err))
+	}
+	if c.settings.ForwardAgent != "" && (c.settings.alwaysForward || root != nil && root.password != nil) {
+		c.forwardAgent(session)
 	}
 	s := &Stream{conn: c, session: session, stderr: stderr, done: make(chan struct{})}
 	s.detach = context.AfterFunc(ctx, func() { _ = session.Close() })

@@ -108,7 +108,7 @@ func splitWords(value string) []string {
 func (o option) canBeIgnored() bool {
 	value := strings.ToLower(o.words[0])
 	switch o.key {
-	case "addkeystoagent", "canonicalizehostname", "compression", "controlmaster", "controlpersist", "forwardagent", "forwardx11",
+	case "addkeystoagent", "canonicalizehostname", "compression", "controlmaster", "controlpersist", "forwardx11",
 		"forwardx11trusted", "gssapiauthentication", "hostbasedauthentication", "kbdinteractiveauthentication",
 		"nohostauthenticationforlocalhost", "passwordauthentication", "permitlocalcommand", "requesttty", "updatehostkeys",
 		"verifyhostkeydns":
@@ -172,6 +172,18 @@ func (s *Settings) set(o option) error {
 		s.IdentitiesOnly = !isNo(word)
 	case "identityagent":
 		s.IdentityAgent = word
+	case "forwardagent":
+		if s.ForwardAgent = word; isNo(word) {
+			s.ForwardAgent = ""
+		} else if strings.EqualFold(word, "yes") || strings.EqualFold(word, "true") {
+			s.ForwardAgent = "yes"
+		}
+	case "pkcs11provider":
+		s.lacking = append(s.lacking, "PKCS11Provider is not supported: load the token into the agent with ssh-add -s "+word)
+		return errUnsupported
+	case "controlpath":
+		s.lacking = append(s.lacking, "tf-hosts logs in by itself, and does not use the connection of a ControlMaster")
+		return errUnsupported
 	case "pubkeyauthentication":
 		s.noPublicKey = isNo(word)
 		if o.where == whereOptions && s.noPublicKey {

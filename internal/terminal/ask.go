@@ -1,9 +1,15 @@
 package terminal
 
 import (
+	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"io"
+	"os"
 	"strings"
+
+	"golang.org/x/sys/unix"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -18,11 +24,44 @@ func (p *Printer) Ask(ctx context.Context, stdin io.Reader, question string) (bo
 // Prompt asks a question like Ask, and returns the answer without the spaces around it. It is
 // empty if stdin has ended.
 func (p *Printer) Prompt(ctx context.Context, stdin io.Reader, question string) (string, error) {
+	p.questions.Lock()
+	defer p.questions.Unlock()
+	p.queue.add(func() { p.progress.run = nil })
+	answer, err := p.prompt(ctx, stdin, question, false)
+	return strings.TrimSpace(answer), err
+}
+
+// Secret asks for a password on a terminal, which does not show it. All other output waits for the answer.
+func (p *Printer) Secret(ctx context.Context, tty *os.File, question string) (_ string, err error) {
+	p.questions.Lock()
+	defer p.questions.Unlock()
+	fd := int(tty.Fd())
+	before, err := unix.IoctlGetTermios(fd, getTermios)
+	if err == nil {
+		silent := *before
+		silent.Lflag &^= unix.ECHO
+		err = unix.IoctlSetTermios(fd, flushAndSetTermios, &silent)
+	}
+	if err != nil {
+		return "", fmt.Errorf("turning off the echo of the terminal: %w", err)
+	}
+	defer func() { err = errors.Join(err, unix.IoctlSetTermios(fd, flushAndSetTermios, before)) }()
+	defer p.queue.add(func() {
+		held := p.held.Bytes()
+		p.held, p.asked = nil, false
+		p.print(held)
+	})
+	return p.prompt(ctx, tty, question, true)
+}
+
+func (p *Printer) prompt(ctx context.Context, stdin io.Reader, question string, secret bool) (string, error) {
 	p.wait()
 	<-p.queue.add(func() {
-		p.progress.run, p.progress.asking = nil, true
+		p.progress.asking = true
 		p.print([]byte(wrapHint("tf-hosts: ", tfhosts.Say(tfhosts.Printable(question)), p.width()) + " "))
-		p.asked = true
+		if p.asked = !secret; secret {
+			p.held = bytes.NewBufferString("\n") // the terminal does not show the Enter either
+		}
 	})
 	defer p.queue.add(func() { p.progress.asking = false })
 	answer := make(chan string, 1)
@@ -50,7 +89,7 @@ func readLine(r io.Reader) (text string, whole bool) {
 		if n == 1 && b[0] != '\n' {
 			line = append(line, b[0])
 		} else if n == 1 || err != nil {
-			return strings.TrimSpace(string(line)), n == 1
+			return string(line), n == 1
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"strings"
+	"sync"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/lines"
@@ -22,6 +23,8 @@ import (
 type Printer struct {
 	*lines.Writer
 	queue queue
+	// questions is held during a question.
+	questions sync.Mutex
 	// ticker returns the clock of the live lines and heartbeats; tests replace it.
 	ticker func(every time.Duration) (ticks <-chan time.Time, stop func())
 
@@ -38,6 +41,8 @@ type Printer struct {
 	progress       *progress
 	// asked is set while the cursor stands behind a question.
 	asked bool
+	// held collects the output during a question for a secret, and is nil otherwise.
+	held *bytes.Buffer
 	// stopTicks ends the clock and waits for it; nil before the first deploy.
 	stopTicks func()
 }
@@ -359,6 +364,10 @@ func (p *Printer) line(text string) {
 // print writes text above the live lines, which the next tick draws again. It ignores errors: a run
 // does not end because nobody reads its messages.
 func (p *Printer) print(text []byte) {
+	if p.held != nil {
+		p.held.Write(text)
+		return
+	}
 	if p.clean != nil {
 		text = p.clean(text)
 	}

@@ -61,9 +61,10 @@ func newID(node, run string) string {
 	return notInUnits.ReplaceAllString(fmt.Sprintf("%.100s-%.60s-%s", node, run, rand.Text()[:8]), "_")
 }
 
-// Connect logs in to the host.
+// Connect logs in to the host, and becomes root. Only here can the user be asked for a password, because all other
+// steps have deadlines.
 func (h *Host) Connect(ctx context.Context) error {
-	return h.Step(ctx, "connect", h.Limits.Connect, func(ctx context.Context) error {
+	err := h.step(ctx, "connect", h.Limits.Connect, remote.WithLimit, func(ctx context.Context) error {
 		target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
 		if err == nil {
 			h.conn, err = h.Dial(ctx, target)
@@ -73,6 +74,18 @@ func (h *Host) Connect(ctx context.Context) error {
 		}
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	limited, cancel := remote.WithLimit(ctx, h.Limits.Command, remote.ErrTimeout)
+	defer cancel()
+	switch err = h.conn.BecomeRoot(limited); {
+	case ctx.Err() != nil:
+		return Interrupted(ctx)
+	case Lost(h.conn, err): // the first command connects again
+		return nil
+	}
+	return err
 }
 
 // Close closes the connection, if there is one.
@@ -112,7 +125,7 @@ func (h *Host) replace(ctx context.Context, old *remote.Conn, target remote.Targ
 		return nil
 	}
 	for {
-		dialCtx, cancel := context.WithTimeout(ctx, h.Limits.Connect)
+		dialCtx, cancel := remote.WithLimit(ctx, h.Limits.Connect, context.DeadlineExceeded)
 		conn, err := h.Dial(dialCtx, target)
 		cancel()
 		if err == nil {

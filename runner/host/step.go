@@ -38,6 +38,13 @@ func (e *StepError) Unwrap() error { return e.Err }
 // Step runs one step of the deploy within its time limit. The error is a *StepError, or wraps
 // ErrInterrupted if ctx ended.
 func (h *Host) Step(ctx context.Context, op string, limit time.Duration, do func(context.Context) error) error {
+	return h.step(ctx, op, limit, context.WithTimeoutCause, do)
+}
+
+// limiter is context.WithTimeoutCause or remote.WithLimit.
+type limiter func(context.Context, time.Duration, error) (context.Context, context.CancelFunc)
+
+func (h *Host) step(ctx context.Context, op string, limit time.Duration, withLimit limiter, do func(context.Context) error) error {
 	if ctx.Err() != nil {
 		return Interrupted(ctx)
 	}
@@ -47,7 +54,7 @@ func (h *Host) Step(ctx context.Context, op string, limit time.Duration, do func
 			return &StepError{Op: op, Err: err}
 		}
 	}
-	stepCtx, cancel := context.WithTimeout(ctx, limit)
+	stepCtx, cancel := withLimit(ctx, limit, context.DeadlineExceeded)
 	defer cancel()
 	start := time.Now()
 	err := do(stepCtx)

@@ -1,0 +1,53 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+const (
+	// bannerSilence is how long a host must be silent after a banner before it is shown.
+	bannerSilence = time.Second
+	// approvalLimit is how long the user has to follow a link in a banner.
+	approvalLimit = 5 * time.Minute
+)
+
+// banner is the text that a host has sent during a login, until the login goes on. An ordinary banner is followed by
+// the next packet at once, and is not shown. Tailscale SSH sends a link, and waits until the user has followed it.
+type banner struct {
+	text string
+	stop func()
+}
+
+// add adds to the text, and shows it if the host stays silent. A link also stops the time limits of ctx.
+func (b *banner) add(ctx context.Context, p *Pool, node, more string) {
+	text := strings.Join(strings.Fields(b.text+" "+more), " ")
+	b.clear()
+	ctx, b.stop = context.WithCancel(ctx)
+	b.text = text
+	p.wg.Go(func() {
+		if tfhosts.Sleep(ctx, bannerSilence) != nil {
+			return
+		}
+		p.emit(tfhosts.EventWarning, node, "connect.banner", fmt.Sprintf("the login is waiting: %.2000s", tfhosts.Printable(text)))
+		if strings.Contains(text, "https://") {
+			defer hold(ctx)()
+			_ = tfhosts.Sleep(ctx, approvalLimit) // the login ends it early
+		}
+	})
+}
+
+func (b *banner) clear() {
+	if b.text = ""; b.stop != nil {
+		b.stop()
+	}
+}
+
+// bannerError is the banner with which a host has ended a login.
+type bannerError string
+
+func (e bannerError) Error() string { return fmt.Sprintf("the host's message: %.2000s", string(e)) }
