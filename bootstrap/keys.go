@@ -126,7 +126,8 @@ func (s *session) keysChange(ctx context.Context, plan string) (bool, error) {
 // deployKeys deploys the keys of nodes after an apply that ended with failure. A resource that has failed does not hold them
 // back, but an apply that could not begin does.
 func (s *session) deployKeys(ctx context.Context, changes []tofu.NodeChange, failure error) []tofu.NodeChange {
-	if failure != nil && ctx.Err() == nil && !errors.As(failure, new(*tofu.ExitError)) {
+	began := errors.As(failure, new(*tofu.ExitError)) && s.state.StoredCount() > 0
+	if failure != nil && ctx.Err() == nil && !began {
 		return nil
 	}
 	tfhosts.Each(len(changes), s.args.parallelism, func(i int) {

@@ -129,6 +129,13 @@ func TestSlowKeysInASavedPlan(t *testing.T) {
 			k.want(nil, tfhosts.ExitFailed, "apply", "plan")
 			k.rotate("2", a)
 			k.want([]string{a}, 0, "apply", "plan")
+
+			if environ != nil { // only OpenTofu can see that an encrypted plan is stale
+				k.rotate("3", a)
+				r.want(0, "plan", "-out=plan")
+				r.want(0, "taint", tfhosts.NodeAddress(a))
+				k.want(nil, tfhosts.ExitFailed, "apply", "plan")
+			}
 		})
 	}
 }

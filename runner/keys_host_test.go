@@ -42,6 +42,7 @@ func (b *bed) wantKeys(keys ...tfhosts.KeyFile) {
 func TestKeys(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
+	b.shell("ln -sf bash /bin/sh; mkdir -m 750 /run/keys; mount -t ramfs ramfs /run/keys") // as on NixOS
 	settings := tfhosts.NodeSettings{OnDegraded: "rollback", Limits: tfhosts.Limits{Steady: 1, Units: 1}}
 	owned, late := key("/var/lib/keys/owned", "1"), key("/run/keys/late", "1")
 	owned.Owner, owned.Group, owned.Mode, late.When = "app", "app", "0440", tfhosts.KeyAfter
@@ -126,6 +127,28 @@ func TestSlowKeysReturnAfterAReboot(t *testing.T) {
 	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: one.Out, Settings: settings, Keys: []tfhosts.KeyFile{k, key(onDisk.Path, "2")}}
 	b.want(runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil }), tfhosts.Deployed, one.Out)
 	b.wantKeys(k, onDisk)
+}
+
+func TestSlowKeysBelowANewMount(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	old, next, same := key("/srv/keys/a", "old"), key("/srv/keys/a", "new"), key("/srv/keys/b", "same")
+	deploy := func(spec fleettest.ClosureSpec, switches string, keys ...tfhosts.KeyFile) (tfhosts.Verdict, string) {
+		spec.Behaviour = map[string]fleettest.Behaviour{"test": {Shell: switches}}
+		c := b.closure(spec)
+		return b.deploy(runner.Request{Built: c.Out, Keys: keys, Settings: tfhosts.NodeSettings{OnDegraded: "rollback"}}), c.Out
+	}
+	v, first := deploy(fleettest.ClosureSpec{}, "umount /srv/keys", old, same)
+	b.want(v, tfhosts.Deployed, first)
+
+	const mounts = "mount -t tmpfs -o mode=755 tmpfs /srv/keys"
+	v, _ = deploy(fleettest.ClosureSpec{Units: map[string]string{"bad.service": fleettest.FailingUnit()}}, mounts, next, same)
+	b.want(v, tfhosts.RolledBack, first)
+	b.wantKeys(old, same)
+
+	v, second := deploy(fleettest.ClosureSpec{}, mounts, next, same)
+	b.want(v, tfhosts.Deployed, second)
+	b.wantKeys(next, same)
 }
 
 func TestSlowKeysOfAnInterruptedDeploy(t *testing.T) {

@@ -64,6 +64,8 @@ func TestSlowHostDeploysItself(t *testing.T) {
 		{"a required unit changes", job, "deploy", ci, db + changed, tfhosts.CheckRefused, `"db".restartIfChanged`},
 		{"from a container", job + "unshare --fork --pid --cgroup --mount-proc ", "deploy", ci + changed, db, tfhosts.CheckRefused, `"ci"`},
 		{"another unit changes", job, "deploy", ci, db, tfhosts.Deployed, ""},
+		{"its key changes", job, "key", ci, db, tfhosts.CheckRefused, `"restart"`},
+		{"its key stays", "install -m 600 /dev/null /root/token; " + job, "key", ci, db, tfhosts.Deployed, ""},
 		{"its unit is not restarted", job, "deploy", ci + changed + "X-RestartIfChanged=false\n", db, tfhosts.Deployed, ""},
 		{"from a session", session, "deploy", ci, db + changed, tfhosts.Deployed, ""},
 		{"a reboot", session, "reboot", ci, db, tfhosts.Degraded, "systemctl reboot"},
@@ -74,6 +76,9 @@ func TestSlowHostDeploysItself(t *testing.T) {
 				spec.Units["ci.service"] = row.ci
 			}
 			req := runner.Request{Name: "prod.h1", Node: b.node("")}
+			if row.verb == "key" {
+				req.Keys = []tfhosts.KeyFile{key("/root/token", "", "ci.service")}
+			}
 			if row.verb == "reboot" {
 				spec.Files, req.Settings.RebootIfNeeded = map[string]string{"kernel": "new"}, new(true)
 			}

@@ -203,6 +203,9 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		f.hint = "see why: " + h.SSHRoot(check) + `; if the system only needs a reboot, set runner.on_inhibitor to "boot" and apply again`
 	case "stops_deployer":
 		explainStoppedDeployer(o, f)
+		if unit, _, _ := strings.Cut(o.Reason, " "); slices.ContainsFunc(a.Keys, func(k tfhosts.KeyFile) bool { return slices.Contains(k.Restart, unit) }) {
+			f.hint += `; if a key has changed, remove the unit from its "restart"`
+		}
 	case "check_timeout":
 		f.status = tfhosts.Timeout
 		f.err = fmt.Errorf("the new system's pre-switch checks did not end within %s; nothing was changed", h.Limits.Command)

@@ -30,6 +30,13 @@ PATH=$PATH:/run/current-system/sw/bin
 case $(systemctl is-system-running 2>/dev/null) in initializing | starting | stopping) exit 0 ;; esac
 ` + BootIDScript
 
+// startingScript prints it as soon as the host has left its initrd and starts its services.
+var startingScript = `
+PATH=$PATH:/run/current-system/sw/bin
+[ ! -e /etc/initrd-release ] || exit 0
+case $(systemctl is-system-running 2>/dev/null) in initializing | stopping) exit 0 ;; esac
+` + BootIDScript
+
 // refusedPause is the pause after a refused login. A host that is starting may let in
 // nobody but root, and OpenSSH locks out clients that are refused too often.
 const refusedPause = 15 * time.Second
@@ -73,7 +80,7 @@ func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error)
 
 // WaitForLogin is like WaitForRestart, but does not wait until the host has started completely.
 func (c *Conn) WaitForLogin(ctx context.Context, bootID string) (*Conn, error) {
-	return c.waitForBoot(ctx, bootID, "PATH=$PATH:/run/current-system/sw/bin\n"+BootIDScript)
+	return c.waitForBoot(ctx, bootID, startingScript)
 }
 
 // waitForBoot waits until a script prints another boot than bootID.

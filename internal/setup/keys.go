@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -17,6 +18,7 @@ const keysDir = "/var/lib/keys"
 var (
 	modeForm    = regexp.MustCompile(`^[0-7]{3,4}$`)
 	accountForm = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.@-]*\$?$`)
+	unitType    = regexp.MustCompile(`\.(service|socket|target|timer|path|mount|automount|swap|slice|scope|device)$`)
 )
 
 // keys checks the keys of a node at where, and returns them with their defaults. It reads no source.
@@ -43,6 +45,12 @@ func (l *loader) keys(where string, entries map[string]tfhosts.Key) map[string]t
 			l.found.addf(at+".mode", `must be octal, such as "0640", not %q`, k.Mode)
 		} else if len(k.Mode) == 3 {
 			k.Mode = "0" + k.Mode
+		}
+		k.Restart = slices.Clone(k.Restart)
+		for i, unit := range k.Restart {
+			if !unitType.MatchString(unit) { // as in systemctl; the host compares whole names
+				k.Restart[i] += ".service"
+			}
 		}
 		written := cmp.Or(k.Path, keysDir+"/"+name)
 		switch k.Path = path.Clean(written); {

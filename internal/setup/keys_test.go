@@ -12,10 +12,10 @@ import (
 func TestLoadKeys(t *testing.T) {
 	o := write(t, node(`, "keys": {
 		"age": {"file": "secrets/age"},
-		"token": {"env": "TOKEN", "path": "/run/keys//token", "owner": "app", "group": "33", "mode": "440", "when": "after", "restart": ["app.service"]}}`))
+		"token": {"env": "TOKEN", "path": "/run/keys//token", "owner": "app", "group": "33", "mode": "440", "when": "after", "restart": ["app", "app.socket"]}}`))
 	want := map[string]tfhosts.Key{
 		"age":   {File: filepath.Join(filepath.Dir(o.Path), "secrets/age"), Path: "/var/lib/keys/age", Owner: "root", Group: "root", Mode: "0600", When: "before"},
-		"token": {Env: "TOKEN", Path: "/run/keys/token", Owner: "app", Group: "33", Mode: "0440", When: "after", Restart: []string{"app.service"}},
+		"token": {Env: "TOKEN", Path: "/run/keys/token", Owner: "app", Group: "33", Mode: "0440", When: "after", Restart: []string{"app.service", "app.socket"}},
 	}
 	if diff := cmp.Diff(want, load(t, o).Nodes["a"].Keys); diff != "" {
 		t.Error(diff)

@@ -451,9 +451,9 @@ deployer_survives() {
 	elif [ "$status" != 0 ] && [ "$status" != 100 ]; then
 		finish "not_started $(ended dry-activate "$status"), so it is unknown whether the switch stops ${vital%% *}, which runs tf-hosts"
 	else
-		stops=$(output | sed -En 's/^would (stop|restart) the following units: //p' | tr ',\n' '  ')
+		stops=$(output | sed -En 's/^would (stop|restart) the following units: //p' | tr ',\n' '  '; run_keys due)
 		for unit in $vital; do
-			among "$unit" "$stops $(key_units)" || continue
+			among "$unit" "$stops" || continue
 			finish "stops_deployer $unit ${vital%% *}"
 			return 1
 		done

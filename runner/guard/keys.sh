@@ -56,9 +56,6 @@ switch_with_keys() { # $1 = test, switch or boot
 	return "$switched"
 }
 
-# key_units prints the units that the keys would restart if they changed.
-key_units() { [ ! -e "$D/keys/list" ] || cut -d '|' -f 9 "$D/keys/list" | tr '\n' ' '; }
-
 # end_keys keeps the new keys if the new system stays, and otherwise restores the old ones.
 end_keys() { # $1 = the result
 	case $keys:${1%% *} in

@@ -6,6 +6,7 @@
 #   before    writes the keys that arrive before the activation. If an owner does not exist yet, root takes its place.
 #   pending   does the same for all keys, for a system that waits for a boot
 #   after     writes all keys, and fails if an owner does not exist
+#   due       prints the units of the keys that "pending" would change
 #   restart   restarts the units of the changed keys, except those that have started since, and then the UNITs
 #   back      restores the old keys
 #   end       forgets the old keys
@@ -128,6 +129,7 @@ place() {
 			owner=${owner:-0} group=${group:-0}
 		fi
 		[ "$is|$has" != "$sum|$mode|$owner|$group" ] || continue
+		[ "$verb" != due ] || { printf '%s ' "$units" && continue; }
 		[ "$verb" = before ] && entry=before.$n || entry=after.$n
 		[ -e "$T/$entry" ] || save
 		[ "$is" != "$sum" ] || sum=
@@ -229,7 +231,7 @@ restart() {
 }
 
 case $verb in
-before | pending | after) place ;;
+before | pending | after | due) place ;;
 restart) restart "$@" ;;
 back)
 	back
