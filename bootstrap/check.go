@@ -141,6 +141,9 @@ func (c *Config) checkSelection(args *arguments) error {
 	}
 	narrower := slices.IndexFunc(args.flags, narrows)
 	switch {
+	case len(c.On) == 0 && !c.OnFailed && c.Setup.Hive.NeedsSelection && c.Verb.Name == "apply" && args.savedPlan == "":
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them", tfhosts.Cmd("apply", "--on", "*")),
+			errors.New("the hive sets meta.allowApplyAll to false"))
 	case len(c.On) == 0 && !c.OnFailed:
 		return nil
 	case c.OnFailed && c.Verb.Name != "apply" && c.Verb.Name != "plan", !c.Verb.Selects:

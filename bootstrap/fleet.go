@@ -86,25 +86,9 @@ func (f *fleet) identify(ctx context.Context) error {
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, err)
 }
 
-// evaluationError returns the errors of evaluations. Nodes that share modules often fail for the same
-// reason, which is then reported once.
+// evaluationError returns the errors of evaluations, with the nixos_conf of each node.
 func evaluationError(set nodes.Set, failures map[string]error) error {
-	same := map[string][]string{}
-	for _, name := range tfhosts.SortedNames(failures) {
-		reason := failures[name].Error()
-		same[reason] = append(same[reason], name)
-	}
-	var errs []error
-	for _, name := range tfhosts.SortedNames(failures) {
-		switch all := same[failures[name].Error()]; {
-		case all[0] != name: // already reported with the first of these nodes
-		case len(all) == 1:
-			errs = append(errs, fmt.Errorf("evaluating %q (nixos_conf %q): %w", name, set[name].NixosConf, failures[name]))
-		default:
-			errs = append(errs, fmt.Errorf("evaluating %q and %s: %w", name, english.Plural(len(all)-1, "other node", ""), failures[name]))
-		}
-	}
-	return errors.Join(errs...)
+	return nix.JoinFailures(failures, func(name string) string { return fmt.Sprintf("%q (nixos_conf %q)", name, set[name].NixosConf) })
 }
 
 // Identity returns the config identity of one node.

@@ -20,8 +20,8 @@ func SelectNodes(s *tfhosts.Setup, patterns []string) ([]string, error) {
 	if err == nil {
 		return names, nil
 	}
-	for word := range strings.SplitSeq(strings.Join(patterns, ","), ",") {
-		if err := CheckNotInCircuit(s, strings.TrimPrefix(strings.TrimSpace(word), "!")); err != nil {
+	for _, word := range tfhosts.Selectors(patterns) {
+		if err := CheckNotInCircuit(s, strings.TrimPrefix(word, "!")); err != nil {
 			return nil, err
 		}
 	}

@@ -28,13 +28,13 @@ func (c *Config) readWaves(args *arguments) ([]wave, error) {
 	var waves []wave
 	var errs []error
 	for i, patterns := range c.Setup.Runner.Waves {
-		names, err := tfhosts.Select(c.Setup.Nodes, patterns)
-		if err != nil {
+		// The tags of nodes that were not read are unknown, but these nodes are not deployed.
+		if _, err := tfhosts.Select(c.Setup.Nodes, patterns); err != nil && !c.Setup.HasUnread() {
 			errs = append(errs, fmt.Errorf("runner.waves[%d]: %w", i, err))
 			continue
 		}
 		w := wave{title: fmt.Sprintf("wave %d", i+1), nodes: map[string]bool{}}
-		for _, name := range names {
+		for _, name := range tfhosts.Matching(c.Setup.Nodes, patterns) {
 			w.nodes[name] = true
 		}
 		waves = append(waves, w)

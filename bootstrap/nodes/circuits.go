@@ -18,7 +18,7 @@ import (
 func (s Set) ForCircuits() (map[string]tfgen.CircuitNode, error) {
 	nodes := make(map[string]tfgen.CircuitNode, len(s))
 	for name, n := range s {
-		target, err := n.Target()
+		target, err := n.orPlaceholder().Target()
 		if err != nil {
 			return nil, err
 		}

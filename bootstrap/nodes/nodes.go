@@ -31,6 +31,7 @@ type Node struct {
 
 	username, keyFile string
 	address           *address // nil if it is not known yet
+	unread            error    // see tfhosts.SetupNode
 }
 
 // address has the triggers that identify a machine. They are known together or not at all, because an empty
@@ -51,7 +52,7 @@ type Set map[string]Node
 func Of(s *tfhosts.Setup) Set {
 	set := make(Set, len(s.Nodes))
 	for name, n := range s.Nodes {
-		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys}.With(n.Node)
+		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys, unread: n.Unread}.With(n.Node)
 	}
 	return set
 }
@@ -68,6 +69,9 @@ func (n Node) Known() bool { return n.address != nil }
 
 // Entry returns the entry of the node in the OpenTofu variable "nodes".
 func (n Node) Entry() (tfhosts.Node, error) {
+	if n.unread != nil {
+		return tfhosts.Node{}, fmt.Errorf("reading the settings of %q: %w", n.Name, n.unread)
+	}
 	if !n.Known() {
 		return tfhosts.Node{}, fmt.Errorf("node %q: %w", n.Name, ErrNotKnownYet)
 	}
@@ -75,6 +79,15 @@ func (n Node) Entry() (tfhosts.Node, error) {
 		NixosConf: n.NixosConf, ConfigIdentity: n.ConfigIdentity, Username: n.username, KeyFile: n.keyFile,
 		Host: n.address.host, HostKey: n.address.hostKey, SSHOpts: n.address.sshOpts,
 	}, nil
+}
+
+// orPlaceholder gives a node whose settings were not read an address that cannot exist (RFC 2606). OpenTofu needs one, but
+// a run never plans such a node.
+func (n Node) orPlaceholder() Node {
+	if n.unread != nil {
+		n.unread, n.address = nil, &address{host: n.Name + ".invalid", sshOpts: tfhosts.EncodeOptions(nil)}
+	}
+	return n
 }
 
 // Target returns how to log in to the node.
@@ -109,7 +122,7 @@ func (s Set) Entries() (map[string]tfhosts.Node, error) {
 	entries := make(map[string]tfhosts.Node, len(s))
 	for _, name := range tfhosts.SortedNames(s) {
 		var err error
-		if entries[name], err = s[name].Entry(); err != nil {
+		if entries[name], err = s[name].orPlaceholder().Entry(); err != nil {
 			return nil, err
 		}
 	}

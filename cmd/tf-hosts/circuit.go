@@ -9,6 +9,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/steps"
 )
 
@@ -35,7 +36,7 @@ func circuitSources(ctx context.Context, p *program, paths []string) ([]circuit.
 	if len(paths) > 0 || !errors.Is(err, circuit.ErrNoFiles) {
 		return sources, err
 	}
-	s, setupErr := loadWithoutSecrets(ctx, p.env)
+	s, setupErr := p.loadWithoutSecrets(ctx, setup.Need{})
 	switch {
 	case errors.Is(setupErr, fs.ErrNotExist):
 		return nil, err

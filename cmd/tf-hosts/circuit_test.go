@@ -150,7 +150,7 @@ func TestCircuitIsValidForTofu(t *testing.T) {
 			t.Fatal(err)
 		}
 		parsed, _ := compiled(t, tfgen.CircuitOptions{}, b.String())
-		tree := treeToCheck(t.Context(), p.env, parsed, t.TempDir(), dir)
+		tree := treeToCheck(t.Context(), p, parsed, t.TempDir(), dir)
 		tree.Options.Unchained = unchained
 		if err := tofuValidates(t.Context(), p, parsed, tree); err != nil {
 			t.Errorf("unchained %v: %v", unchained, err)

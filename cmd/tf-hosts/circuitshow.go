@@ -31,7 +31,7 @@ func runCircuitShow(ctx context.Context, p *program, args []string) error {
 		return err
 	}
 	// Without a state, the items of a moved host are unknown.
-	nodes, err := nodesFor(ctx, p.env, parsed)
+	nodes, err := nodesFor(ctx, p, parsed)
 	if err != nil {
 		return err
 	}
@@ -54,14 +54,14 @@ func runCircuitShow(ctx context.Context, p *program, args []string) error {
 }
 
 // nodesFor returns the nodes of the setup if a circuit uses one as a host. Other circuits need no setup.
-func nodesFor(ctx context.Context, env setup.Environment, program *circuit.Program) (map[string]tfgen.CircuitNode, error) {
-	usesNode := slices.ContainsFunc(program.Circuits, func(c *circuit.Circuit) bool {
+func nodesFor(ctx context.Context, p *program, parsed *circuit.Program) (map[string]tfgen.CircuitNode, error) {
+	usesNode := slices.ContainsFunc(parsed.Circuits, func(c *circuit.Circuit) bool {
 		return slices.ContainsFunc(c.HostKeys, func(h circuit.HostKey) bool { return slices.Contains(h.Settings, circuit.NodeSetting) })
 	})
 	if !usesNode {
 		return nil, nil
 	}
-	s, err := loadWithoutSecrets(ctx, env)
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{"*"}, IfBroken: setup.Fail})
 	if err != nil {
 		return nil, err
 	}

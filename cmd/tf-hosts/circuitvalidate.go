@@ -46,7 +46,7 @@ func runCircuitValidate(ctx context.Context, p *program, noTofu bool, args []str
 	if err != nil {
 		return err
 	}
-	if missing := missingUsers(ctx, p.env, parsed); len(missing) > 0 {
+	if missing := missingUsers(ctx, p, parsed); len(missing) > 0 {
 		return missing
 	}
 	parsed.Warn(p.log.Event)
@@ -59,7 +59,7 @@ func runCircuitValidate(ctx context.Context, p *program, noTofu bool, args []str
 	if err != nil {
 		return err
 	}
-	tree := treeToCheck(ctx, p.env, parsed, real, p.dir)
+	tree := treeToCheck(ctx, p, parsed, real, p.dir)
 	if noTofu {
 		err = tree.Write(parsed)
 	} else {
@@ -87,8 +87,8 @@ func runCircuitValidate(ctx context.Context, p *program, noTofu bool, args []str
 
 // missingUsers reports hosts without an SSH user. A host with the address of a node has the node's user, so this needs
 // a setup; without one it returns nil.
-func missingUsers(ctx context.Context, env setup.Environment, parsed *circuit.Program) (problems circuit.Diagnostics) {
-	s, err := loadWithoutSecrets(ctx, env)
+func missingUsers(ctx context.Context, p *program, parsed *circuit.Program) (problems circuit.Diagnostics) {
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{"*"}})
 	if err != nil {
 		return nil
 	}
@@ -107,12 +107,12 @@ func missingUsers(ctx context.Context, env setup.Environment, parsed *circuit.Pr
 }
 
 // treeToCheck returns the configuration of circuits that is going to be checked in dir. here is the current directory.
-func treeToCheck(ctx context.Context, env setup.Environment, parsed *circuit.Program, dir, here string) *module.Tree {
+func treeToCheck(ctx context.Context, p *program, parsed *circuit.Program, dir, here string) *module.Tree {
 	return &module.Tree{Config: module.Config{
 		Dir: dir, Private: dir, Downloads: "data", Use: func() error { return nil },
 		SetupDir: here, CallerDir: here, Steps: steps.CircuitModules(),
 		Options: tfgen.CircuitOptions{Source: provider.Source, Unchained: true},
-		Nodes:   func() (map[string]tfgen.CircuitNode, error) { return nodesFor(ctx, env, parsed) },
+		Nodes:   func() (map[string]tfgen.CircuitNode, error) { return nodesFor(ctx, p, parsed) },
 		// The items in a state do not affect whether circuits are valid.
 		Instances: func(string, string) []string { return nil },
 	}}

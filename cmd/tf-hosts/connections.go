@@ -35,7 +35,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections 
 	return &connections{
 		pool: pool,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
-			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithRoots(workdir.Roots(workDir)),
+			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithMachines(s.Hive.MachinesFile).WithRoots(workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
@@ -68,7 +68,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person})
 	return &connections{
 		pool: pool, temporary: temporary,
-		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions), Events: events}),
+		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithMachines(s.Hive.MachinesFile), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
 		}),

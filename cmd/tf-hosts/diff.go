@@ -11,6 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -38,7 +39,7 @@ func runDiff(ctx context.Context, p *program, build bool, args []string) error {
 	if len(args) != 1 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("diff", "NODE")), errors.New("diff needs the name of one node"))
 	}
-	s, err := loadWithoutSecrets(ctx, p.env)
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: args, IfBroken: setup.Fail, Systems: true})
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/internal/doctor"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -75,7 +76,7 @@ func doctorConfig(ctx context.Context, p *program) (cfg doctor.Config, done func
 	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
 		return cfg, done, err
 	}
-	if cfg.Setup, cfg.SetupErr = loadSetup(ctx, p.env); cfg.SetupErr != nil { // the other checks need no setup
+	if cfg.Setup, cfg.SetupErr = p.loadSetup(ctx, setup.Need{On: []string{"*"}, IfBroken: setup.Fail}); cfg.SetupErr != nil { // the other checks need no setup
 		cfg.Nix = p.nixClient(nil)
 		return cfg, done, nil
 	}

@@ -17,6 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -78,7 +79,7 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 	case opts.timeout < 0:
 		return usage(errors.New("--timeout must not be negative"))
 	}
-	s, err := loadWithoutSecrets(ctx, p.env)
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: opts.on})
 	if err != nil {
 		return err
 	}

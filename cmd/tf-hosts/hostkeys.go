@@ -40,12 +40,14 @@ is 1 if a key has changed, and 6 if tf-hosts cannot connect to a node.`,
 }
 
 func runHostKeys(ctx context.Context, p *program, args []string) error {
-	s, err := setup.Load(ctx, setup.Options{Env: p.env, CheckOptions: remote.CheckOptions, WithoutSecrets: true, WithoutInvalidHostKeys: true})
-	if err != nil {
-		return err
-	}
 	if len(args) == 0 {
 		args = []string{"*"}
+	}
+	o := p.setupOptions(setup.Need{On: args})
+	o.WithoutSecrets, o.WithoutInvalidHostKeys = true, true
+	s, err := setup.Load(ctx, o)
+	if err != nil {
+		return err
 	}
 	names, err := bootstrap.SelectNodes(s, args)
 	if err != nil {

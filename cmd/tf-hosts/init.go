@@ -1,11 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -34,13 +33,13 @@ func newInitCommand(p *program) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "init",
 		Short: "create the setup file from your flake",
-		Long: `Creates tf-hosts.json from the flake in this directory. If the file exists, init
-only adds new systems to it. It changes nothing on your hosts.
+		Long: `Creates tf-hosts.json for the flake or the hive.nix in this directory. If the
+file exists, init only adds new systems to it. It changes nothing on your hosts.
 
-Addresses, users and SSH options come from colmenaHive, from deploy.nodes of
-deploy-rs, or from your OpenSSH configuration. If an address is missing,
-tf-hosts asks for it. In a script, set it with --host. To select systems, use
---on.
+If you deploy with colmena or deploy-rs, the file points to your hive or to
+deploy.nodes, and every run reads the hosts from there. Otherwise, addresses
+come from your OpenSSH configuration. If one is missing, tf-hosts asks for it.
+In a script, set it with --host. To select systems, use --on.
 
 init also pins the host keys in tf-hosts.json. It asks before it uses SSH
 options that can run a command or use your files and keys, such as ProxyCommand.
@@ -65,7 +64,7 @@ providers in .terraform.lock.hcl, and downloads all modules again.`,
 func runInit(ctx context.Context, p *program, opts *initOptions) error {
 	if opts.upgrade {
 		verb, _ := tfhosts.LookupVerb("validate") // UpgradeProviders needs the same settings
-		return runGraph(ctx, p, verb, opts.variables, bootstrap.UpgradeProviders)
+		return runGraph(ctx, p, verb, setup.Need{}, opts.variables, bootstrap.UpgradeProviders)
 	}
 	path, err := setup.Find(p.env)
 	if err != nil {
@@ -109,7 +108,7 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Join(filepath.Dir(path), setup.FlakeFile)); errors.Is(err, fs.ErrNotExist) {
+	if !setup.HasFlake(filepath.Dir(path)) {
 		p.log.Notice("nothing to add to "+path+", because there is no flake.nix next to it", tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
 		return nil
 	}
@@ -120,98 +119,36 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 	if err := chooseHosts(ctx, p, draft, opts, file.Username()); err != nil {
 		return err
 	}
-	if len(draft.Nodes) == 0 {
+	if len(draft.Nodes)+len(draft.NodesFrom) == 0 {
 		p.log.Notice("nothing to add to "+path, tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
 		return nil
 	}
-	if _, err := pinHostKeys(ctx, p, draft, path, file.With(draft.Nodes)); err != nil {
+	if _, err := pinHostKeys(ctx, p, draft, path, file.With(draft)); err != nil {
 		return err
 	}
-	if err := file.Write(file.With(draft.Nodes)); err != nil { // now with the host keys
+	if err := file.Write(file.With(draft)); err != nil { // now with the host keys
 		return err
 	}
-	p.log.Notice(fmt.Sprintf("added %s to %s", strings.Join(tfhosts.SortedNames(draft.Nodes), ", "), path), tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
+	added := cmp.Or(strings.Join(slices.Concat(draft.NodesFrom, tfhosts.SortedNames(draft.Entries())), ", "), "nothing")
+	p.log.Notice(fmt.Sprintf("added %s to %s", added, path), tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
 	return nil
 }
 
 // readFlake returns the hosts of the flake beside the setup file at path. file is nil if it does not exist.
 func readFlake(ctx context.Context, p *program, path string, file *setup.File) (*setup.Draft, error) {
-	dir := filepath.Dir(path)
-	if _, err := os.Stat(filepath.Join(dir, setup.FlakeFile)); err != nil {
-		return nil, explainMissingFlake(p.stdout, dir)
+	if dir := filepath.Dir(path); !setup.HasFlake(dir) {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `run the same command in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`,
+			fmt.Errorf("there is neither flake.nix nor hive.nix in %q", dir))
 	}
-	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the hosts from flake.nix"})
-	hosts, err := p.nixClient(nil).EvaluateFlake(ctx, dir, setup.FlakeHosts)
-	if err != nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", err)
+	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "looking for hosts"})
+	o := p.setupOptions(setup.Need{On: p.onOrAll(), IfBroken: setup.LeaveUnread})
+	o.Path, o.WithoutSecrets = path, true
+	draft, err := setup.NewDraft(ctx, o, file)
+	if err != nil || len(draft.Nodes)+len(draft.Others) > 0 || file != nil {
+		return draft, err
 	}
-	draft, err := setup.NewDraft(hosts, setup.DraftOptions{CheckOptions: remote.CheckOptions, Login: login})
-	if err != nil {
-		return nil, err
-	}
-	if file != nil {
-		draft.Exclude(file)
-	}
-	for _, note := range draft.Notes {
-		p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Message: note})
-	}
-	if len(draft.Nodes)+len(draft.Others) > 0 || file != nil {
-		return draft, nil
-	}
-	hint := "add your systems to nixosConfigurations in flake.nix"
-	if draft.RawHive {
-		hint = addHive
-	}
-	return nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, errors.New("flake.nix has neither nixosConfigurations nor colmenaHive"))
-}
-
-const addHive = `add this to the outputs in flake.nix: colmenaHive = colmena.lib.makeHive self.outputs.colmena; and this to the inputs: colmena.url = "github:nix-community/colmena";`
-
-// hiveFlake is a flake for a hive.nix without one.
-const hiveFlake = `{
-  # Use the release of NixOS that your hosts run.
-  inputs.nixpkgs.url = "github:NixOS/nixpkgs/nixos-26.05";
-  inputs.colmena.url = "github:nix-community/colmena";
-
-  outputs =
-    { nixpkgs, colmena, ... }:
-    let
-      hive = import ./hive.nix;
-    in
-    {
-      colmenaHive = colmena.lib.makeHive (
-        hive
-        // {
-          meta = hive.meta or { } // {
-            nixpkgs = import nixpkgs { system = "x86_64-linux"; };
-          };
-        }
-      );
-    };
-}
-`
-
-// explainMissingFlake returns the error for a directory without a flake. For a hive of colmena, it
-// prints the flake that is missing.
-func explainMissingFlake(stdout io.Writer, dir string) error {
-	if _, err := os.Stat(filepath.Join(dir, setup.HiveFile)); err != nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, `run the same command in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`,
-			fmt.Errorf("there is no flake.nix in %q", dir))
-	}
-	if _, err := fmt.Fprint(stdout, hiveFlake); err != nil {
-		return fmt.Errorf("printing a flake: %w", err)
-	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, "save the text above as flake.nix, run git add flake.nix if you use Git, and run the same command again",
-		errors.New("tf-hosts can read hive.nix only through a flake with colmenaHive"))
-}
-
-// login returns the user that ssh logs in as.
-func login(host string) string {
-	s, err := remote.Resolve(remote.Target{Host: host}, remote.Config{})
-	if err != nil {
-		return ""
-	}
-	return s.User
+	return nil, tfhosts.WithExit(tfhosts.ExitUsage, "add your systems to nixosConfigurations in flake.nix",
+		errors.New("found no NixOS system in nixosConfigurations, a hive or deploy.nodes"))
 }
 
 // chooseHosts decides which systems become nodes, and completes their addresses. username is as for completeAddresses.
@@ -234,7 +171,7 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 			return err
 		}
 	} else if len(draft.Others) > 0 {
-		p.log.Notice("skipped "+strings.Join(tfhosts.SortedNames(draft.Others), ", ")+": no address in the flake",
+		p.log.Notice("skipped "+strings.Join(tfhosts.SortedNames(draft.Others), ", ")+": the flake has no address under that name",
 			tfhosts.Advise("to add one", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
 	}
 	return completeAddresses(ctx, p, draft, opts.hosts, username)
@@ -245,15 +182,12 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, given []string, username string) error {
 	var missing []string
 	for _, name := range tfhosts.SortedNames(draft.Nodes) {
-		if draft.Nodes[name].Host == "" && !useOpenSSHConfig(name, draft.Nodes[name]) {
+		if draft.Nodes[name].NeedsAddress() && !useOpenSSHConfig(name, draft.Nodes[name]) {
 			missing = append(missing, name)
 		}
 	}
 	if len(missing) == 0 {
 		return nil
-	}
-	if draft.RawHive {
-		p.log.Notice("tf-hosts can read the addresses from colmena if you " + addHive)
 	}
 	if !p.hasTerminal() {
 		var flags []string
@@ -310,12 +244,14 @@ func askForAddress(ctx context.Context, p *program, draft *setup.Draft, name str
 // that does not answer. text is the setup file at path with the draft, but without the keys. approved is false
 // if the setup has SSH options that the user still has to review.
 func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) (approved bool, err error) {
-	s, err := setup.Load(ctx, setup.Options{Path: path, Text: text, Env: p.env, WithoutSecrets: true, CheckOptions: remote.CheckOptions})
+	names := tfhosts.SortedNames(draft.Nodes)
+	o := p.setupOptions(setup.Need{On: names})
+	o.Path, o.Text, o.WithoutSecrets = path, text, true
+	s, err := setup.Load(ctx, o)
 	if err != nil {
 		return false, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
 			fmt.Errorf("using the hosts of the flake: %w", err))
 	}
-	names := tfhosts.SortedNames(draft.Nodes)
 	unpinned, err := reviewOptions(ctx, p, s, names)
 	if err != nil {
 		return false, err
@@ -410,7 +346,7 @@ func offerInit(ctx context.Context, p *program, missing error) (created bool, er
 	}
 	approved, err := createSetup(ctx, p, setup.DefaultPath, &initOptions{})
 	if err == nil && !approved { // a plan would use the options
-		err = tfhosts.WithExit(tfhosts.ExitFailed, "review ssh_opts in "+setup.DefaultPath+", then run the same command again", errors.New("the SSH options were not confirmed"))
+		err = tfhosts.WithExit(tfhosts.ExitFailed, "review the SSH options in your flake, then run the same command again", errors.New("the SSH options were not confirmed"))
 	}
 	return err == nil, err
 }

@@ -13,8 +13,10 @@ import (
 	"time"
 
 	"github.com/creack/pty"
+	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
@@ -25,6 +27,9 @@ type newcomer struct {
 	repo    string
 	environ []string
 }
+
+// standIns has the stand-ins for colmena, and for the Nix libraries of colmena and deploy-rs.
+const standIns = "../../internal/setup/testdata/tools"
 
 const newcomerID = 27182 // has no entry in /etc/passwd, so that HOME counts
 
@@ -51,6 +56,8 @@ func newNewcomer(t *testing.T, fleet *fleettest.Fleet) *newcomer {
 		{"install", tofutest.Engine(t).Path, filepath.Join(bin, "tofu")},
 		{"install", "-D", "-m600", fleet.KeyFile(), filepath.Join(home, ".ssh/id_ed25519")},
 		{"mkdir", n.repo},
+		{"cp", "-r", standIns, filepath.Join(n.repo, "tools")},
+		{"cp", "-rT", standIns, bin},
 	} {
 		if out, err := exec.Command(argv[0], argv[1:]...).CombinedOutput(); err != nil {
 			t.Fatalf("%q: %v\n%s", argv, err, out)
@@ -227,12 +234,11 @@ func TestFromFlakeToHosts(t *testing.T) {
 		n := newNewcomer(t, fleet)
 		systems := []*fleettest.Closure{n.system("web1", "3"), n.system("db1", "3")}
 		n.flake(fmt.Sprintf(`{
-  outputs = { self }: {
-    nixosConfigurations = { web1 = import ./web1; db1 = import ./db1; };
+  outputs = { self }: let activate = import ./tools/activate.nix; in {
     deploy = {
       sshUser = "admin";
-      nodes.web1 = { hostname = %q; remoteBuild = true; };
-      nodes.db1 = { hostname = "db1"; sshOpts = [ "-o" "HostName=%s" ]; };
+      nodes.web1 = { hostname = %q; remoteBuild = true; profiles.system.path = activate.nixos (import ./web1); };
+      nodes.db1 = { hostname = "db1"; sshOpts = [ "-o" "HostName=%s" ]; profiles.os.path = activate.nixos (import ./db1); };
     };
   };
 }`, web1.Addr(), db1.Addr()))
@@ -253,9 +259,10 @@ func TestFromFlakeToHosts(t *testing.T) {
 		n := newNewcomer(t, fleet)
 		systems := []*fleettest.Closure{n.system("web1", "4"), n.system("db1", "4")}
 		n.flake(fmt.Sprintf(`{
-  outputs = { self }: {
-    nixosConfigurations = { web1 = import ./web1; db1 = import ./db1; };
-    deploy = { sshUser = "root"; nodes.web1.hostname = %q; nodes.db1.hostname = %q; };
+  outputs = { self }: let
+    node = file: targetHost: { toplevel = (import file).config.system.build.toplevel; deployment = { inherit targetHost; }; };
+  in {
+    colmena = { web1 = node ./web1 %q; db1 = node ./db1 %q; };
   };
 }`, web1.Addr(), db1.Addr()))
 		if out, err := n.command("tf-hosts", "apply").CombinedOutput(); err == nil || !strings.Contains(string(out), "hint: create it from your flake: tf-hosts init") {
@@ -264,4 +271,85 @@ func TestFromFlakeToHosts(t *testing.T) {
 		n.typesOnTerminal("tf-hosts apply", [2]string{`"yes"`, "yes"}, [2]string{`"yes"`, "yes"}) // to create the setup, and to apply
 		n.wantDeployed(fleet, systems, "4")
 	})
+}
+
+// After init, every change is made in the flake alone.
+func TestHostsFollowTheFlake(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "one"}, {Name: "two"}, {Name: "three"}}})
+	one, two, three := fleet.Hosts[0], fleet.Hosts[1], fleet.Hosts[2]
+	n, r := newNewcomer(t, fleet), &rig{t: t}
+	hive := func(nodes string, args ...any) {
+		n.flake(`{ outputs = { self }: let
+  node = file: deployment: { toplevel = (import file).config.system.build.toplevel; inherit deployment; };
+in { colmenaHive = import ./tools/eval.nix { rawHive = {` + fmt.Sprintf(nodes, args...) + `}; }; }; }`)
+	}
+	fails := func(code int, line string) {
+		t.Helper()
+		cmd := n.command("tf-hosts", strings.Fields(line)...)
+		if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != code {
+			t.Fatalf("%s: %v, want exit %d\n%s", line, err, code, out)
+		}
+	}
+	wantPlan := func(want string) {
+		t.Helper()
+		n.types("tf-hosts plan -out=../plan")
+		out, err := n.command("tf-hosts", "show", "-json", "../plan").Output()
+		var changes []string
+		for _, c := range gjson.GetBytes(out, "resource_changes").Array() {
+			if action := c.Get("change.actions.0").Str; action != "no-op" {
+				changes = append(changes, action+" "+c.Get("index").Str+" "+c.Get("change.after.triggers_replace.1").Str)
+			}
+		}
+		if got := strings.TrimSpace(strings.Join(changes, ", ")); err != nil || got != want {
+			t.Fatalf("the plan has %q, want %q; %v", got, want, err)
+		}
+	}
+	web := n.system("web", "1")
+	hive(`web = node ./web { targetHost = %q; };`, one.Addr())
+	n.types("tf-hosts init")
+	n.types("tf-hosts apply")
+	r.wantRuns(one, web, "1")
+	setupFile := readFile(t, filepath.Join(n.repo, "tf-hosts.json"))
+
+	// A new host, with a tag and a key.
+	db := n.system("db", "1")
+	const dbNode = `db = node ./db { targetHost = %q; tags = [ "data" ]; keys.token.text = "se" + "cret"; };`
+	hive(`web = node ./web { targetHost = %q; };`+dbNode, one.Addr(), two.Addr())
+	wantPlan("create db " + two.Addr())
+	n.types("tf-hosts apply --on @data")
+	r.wantRuns(two, db, "1")
+	n.types("tf-hosts exec --on @data -- grep -qx secret /run/keys/token")
+
+	// A broken host does not block another one, not even with a saved plan. It can still be reached.
+	db = n.system("db", "2")
+	hive(`web = throw "typo"; meta.allowApplyAll = false;`+dbNode, two.Addr())
+	fails(tfhosts.ExitFailed, "plan")
+	n.types("tf-hosts plan --on db -out=../plan")
+	n.types("tf-hosts apply ../plan")
+	r.wantRuns(two, db, "2")
+	hive(`web = syntax error`)
+	for _, line := range []string{"exec --on web -- true", "status", "rollback db", "state list"} {
+		if out := n.types("tf-hosts " + line); !strings.Contains(out, "last good") {
+			t.Errorf("%s does not warn:\n%s", line, out)
+		}
+	}
+
+	// A new address. The pinned key is that of the old machine, which must not get the system either.
+	n.system("web", "2")
+	hive(`web = node ./web { targetHost = %q; }; meta.allowApplyAll = false;`+dbNode, three.Addr(), two.Addr())
+	fails(tfhosts.ExitUsage, "apply")
+	n.types("tf-hosts apply --on db")
+	wantPlan("delete web " + three.Addr())
+	fails(tfhosts.ExitNodesFailed, "apply --on *")
+	r.wantRuns(one, web, "1")
+
+	// A host less.
+	hive(dbNode, two.Addr())
+	wantPlan("delete web")
+	n.types("tf-hosts apply")
+	wantPlan("")
+	if now := readFile(t, filepath.Join(n.repo, "tf-hosts.json")); now != setupFile {
+		t.Errorf("the setup file has changed:\n%s", now)
+	}
 }

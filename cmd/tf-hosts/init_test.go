@@ -133,7 +133,8 @@ func TestInitRunsNothingFromTheFlakeWithoutConsent(t *testing.T) {
   nixConfig.allow-unsafe-native-code-during-evaluation = true;
   outputs = _: rec {
     nixosConfigurations = if builtins ? exec then builtins.exec [ "touch" "DIR/ran" ] else deploy.nodes;
-    deploy.nodes = builtins.mapAttrs (_: sshOpts: { hostname = "127.0.0.1"; inherit sshOpts; }) {
+    colmenaHive.nodes.e.config.deployment = { targetHost = "127.0.0.1"; targetPort = 5; keys.k.keyCommand = [ "touch" "DIR/ran" ]; };
+    deploy.nodes = builtins.mapAttrs (_: sshOpts: { hostname = "127.0.0.1"; inherit sshOpts; profiles.system.path = { }; }) {
       a = [ "-p1" "-o" "ProxyCommand=touch DIR/ran" ];
       b = [ "-p2" "-oproxycommand touch DIR/ran" ];
       c = [ "-p3" "-F" "DIR/config" "-oPermitLocalCommand=yes" "-oLocalCommand=touch DIR/ran" "-oKnownHostsCommand=/bin/touch DIR/ran" ];
@@ -152,8 +153,8 @@ func TestInitRunsNothingFromTheFlakeWithoutConsent(t *testing.T) {
 			t.Fatalf("answer %q: exit %d, the command ran: %t\n%s", answer, res.code, err == nil, res.stderr)
 		}
 		for _, option := range []string{"ProxyCommand=touch", "ProxyJump=", "IdentityFile=", "UserKnownHostsFile="} {
-			if !strings.Contains(res.stderr, option) || !strings.Contains(readFile(t, path), option) {
-				t.Errorf("answer %q: %s is not shown, or not in the setup:\n%s", answer, option, res.stderr)
+			if !strings.Contains(res.stderr, option) {
+				t.Errorf("answer %q: %s is not shown:\n%s", answer, option, res.stderr)
 			}
 		}
 		if err := os.Remove(path); err != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -51,7 +52,7 @@ func runRollback(ctx context.Context, p *program, to string, args []string) erro
 	if len(names) != 1 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("rollback", "NODE")), errors.New("rollback needs the name of one node"))
 	}
-	return runGraph(ctx, p, bootstrap.VerbRollback(), variables, func(ctx context.Context, cfg bootstrap.Config) error {
+	return runGraph(ctx, p, bootstrap.VerbRollback(), setup.Need{On: names}, variables, func(ctx context.Context, cfg bootstrap.Config) error {
 		if _, err := bootstrap.NodeNamed(cfg.Setup, names[0]); err != nil {
 			return err
 		}

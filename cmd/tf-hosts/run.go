@@ -96,7 +96,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 
 // runFromSetup deploys a node of the setup with a goal that does not last, so the state need not record it.
 func runFromSetup(ctx context.Context, p *program, name, goal string) error {
-	s, err := loadWithoutSecrets(ctx, p.env)
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{name}, IfBroken: setup.Fail, Systems: true})
 	if err != nil {
 		return err
 	}

@@ -26,14 +26,28 @@ func isSet(env setup.Environment, variable string) (bool, error) {
 	return set, tfhosts.WithExit(tfhosts.ExitUsage, "unset "+variable+", or set it to 1", err)
 }
 
-func loadSetup(ctx context.Context, env setup.Environment) (*tfhosts.Setup, error) {
-	return setup.Load(ctx, setup.Options{Env: env, CheckOptions: remote.CheckOptions, CheckNixOptions: nix.CheckOptions})
+// setupOptions returns the options to read the setup for a verb that needs these nodes of nodes_from.
+func (p *program) setupOptions(need setup.Need) setup.Options {
+	o := setup.Options{Env: p.env, CheckOptions: remote.CheckOptions, Nix: p.nixClient, Need: need, Events: p.log.Event}
+	if dir, err := stateDirOf(p.env); err == nil { // verbs that need the directory report the error
+		o.StateDir = dir
+	}
+	return o
+}
+
+func (p *program) loadSetup(ctx context.Context, need setup.Need) (*tfhosts.Setup, error) {
+	return setup.Load(ctx, p.setupOptions(need))
 }
 
 // loadWithoutSecrets reads the setup for a verb that does not connect to the state server.
-func loadWithoutSecrets(ctx context.Context, env setup.Environment) (*tfhosts.Setup, error) {
-	return setup.Load(ctx, setup.Options{Env: env, WithoutSecrets: true, CheckOptions: remote.CheckOptions, CheckNixOptions: nix.CheckOptions})
+func (p *program) loadWithoutSecrets(ctx context.Context, need setup.Need) (*tfhosts.Setup, error) {
+	o := p.setupOptions(need)
+	o.WithoutSecrets = true
+	return setup.Load(ctx, o)
 }
+
+// onOrAll returns the selectors of --on, or one for all nodes.
+func (p *program) onOrAll() []string { return []string{cmp.Or(p.env.Value("TF_HOSTS_ON"), "*")} }
 
 // stateDirOf returns BOOTSTRAP_STATE_DIR, absolute.
 func stateDirOf(env setup.Environment) (string, error) {
@@ -120,7 +134,7 @@ func setReboot(env setup.Environment, s *tfhosts.Setup) error {
 
 // completeNodes completes the names of nodes in a shell.
 func (p *program) completeNodes(c *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	s, err := loadWithoutSecrets(c.Context(), p.env)
+	s, err := p.loadWithoutSecrets(c.Context(), setup.Need{})
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveDefault
 	}

@@ -16,6 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -52,7 +53,7 @@ func runSSH(ctx context.Context, p *program, args []string) error {
 	if len(command) > 0 && command[0] == "--" { // pflag keeps it after an operand
 		command = command[1:]
 	}
-	s, err := loadWithoutSecrets(ctx, p.env)
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{name}})
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -29,7 +30,7 @@ It also moves the state if you have moved or renamed the setup file.`,
 					return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("reading the address of the state server: %w", err))
 				}
 			}
-			err := runGraph(c.Context(), p, bootstrap.VerbMigrate(), nil, each(bootstrap.Migrate))
+			err := runGraph(c.Context(), p, bootstrap.VerbMigrate(), setup.Need{On: []string{"*"}}, nil, each(bootstrap.Migrate))
 			if err == nil && len(args) == 1 {
 				p.log.Notice(fmt.Sprintf(`now name the server in the setup file, unless you have done so: "http_backend": { "address": %q }`, args[0]))
 			}

@@ -6,6 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 func newStateRestoreCommand(p *program, each func(flow) flow) *cobra.Command {
@@ -15,7 +16,7 @@ func newStateRestoreCommand(p *program, each func(flow) flow) *cobra.Command {
 		Short: "restore the last known state",
 		Args:  noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return runGraph(c.Context(), p, bootstrap.VerbRestore(), nil, each(func(ctx context.Context, cfg bootstrap.Config) error {
+			return runGraph(c.Context(), p, bootstrap.VerbRestore(), setup.Need{On: []string{"*"}}, nil, each(func(ctx context.Context, cfg bootstrap.Config) error {
 				return bootstrap.Restore(ctx, cfg, local)
 			}))
 		},

@@ -9,6 +9,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -66,7 +67,7 @@ Otherwise it is 2.`,
 }
 
 func runStatus(ctx context.Context, p *program) error {
-	s, err := loadSetup(ctx, p.env)
+	s, err := p.loadSetup(ctx, setup.Need{On: p.onOrAll(), Systems: true})
 	if err != nil {
 		return err
 	}

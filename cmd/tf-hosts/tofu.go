@@ -34,21 +34,35 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			if slices.ContainsFunc(args, func(a string) bool { return a == "-help" || a == "--help" || a == "-h" }) {
 				return tofuHelp(c.Context(), p, verb)
 			}
-			return runGraph(c.Context(), p, verb, args, run)
+			return runGraph(c.Context(), p, verb, p.needOf(verb, args), args, run)
 		},
 	}
 }
 
+// needOf returns the nodes of nodes_from that a verb of OpenTofu needs.
+func (p *program) needOf(verb tfhosts.Verb, args []string) setup.Need {
+	hasOperand := slices.ContainsFunc(bootstrap.SplitArguments(args), func(a bootstrap.Argument) bool { return a.Flag == "" })
+	switch {
+	case !verb.NeedsNodes:
+		return setup.Need{}
+	case verb.Name == "apply" && hasOperand: // only the saved plan knows which nodes it deploys
+		return setup.Need{On: []string{"*"}, IfBroken: setup.LeaveUnread}
+	case !verb.Selects:
+		return setup.Need{On: []string{"*"}, IfBroken: setup.Fail}
+	}
+	return setup.Need{On: p.onOrAll(), IfBroken: setup.Fail, Systems: true}
+}
+
 // runGraph runs a flow with the settings for a verb that works on the graph. args are for OpenTofu.
-func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, args []string, run flow) error {
+func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Need, args []string, run flow) error {
 	if err := checkBootstrap(p.env, verb.Name); err != nil {
 		return err
 	}
-	s, err := loadSetup(ctx, p.env)
+	s, err := p.loadSetup(ctx, need)
 	created := false
 	if errors.Is(err, fs.ErrNotExist) && (verb.Name == "plan" || verb.Name == "apply") {
 		if created, err = offerInit(ctx, p, err); created {
-			s, err = loadSetup(ctx, p.env)
+			s, err = p.loadSetup(ctx, need)
 		}
 	}
 	if err != nil {

@@ -55,6 +55,9 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 		if err != nil {
 			return nil, err
 		}
+		if c.cfg.MachinesFile != "" && !slices.Contains(c.options.settings, "builders") {
+			flags = append(flags, "--option", "builders", "@"+c.cfg.MachinesFile)
+		}
 		if c.options.given["--repair"] {
 			flags = append(flags, "--repair")
 		}

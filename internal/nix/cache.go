@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -24,7 +25,7 @@ import (
 // result depends on:
 //
 //   - the version of Nix and its settings,
-//   - for a flake, what "nix flake metadata" prints about its source and its inputs, and the attribute,
+//   - for a flake, what "nix flake metadata" prints about its source and its inputs, the attribute, and the code that reads it,
 //   - for a file in the store, its path.
 //
 // Other files are always evaluated, because they can read anything. So is everything that turns out to be
@@ -34,6 +35,9 @@ import (
 type cached struct {
 	// Identity is empty if the system must be evaluated every time.
 	Identity string `json:"identity"`
+	// Description is the result of Describe, and Needs are the store paths that it names.
+	Description json.RawMessage `json:"description,omitempty"`
+	Needs       []string        `json:"needs,omitempty"`
 	// Warnings are those of NixOS. They are shown again, as if the system had been evaluated.
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -45,9 +49,12 @@ const mostCached = 5000
 // unlocked inputs get an error.
 func (r *identification) findKeys(ctx context.Context) {
 	var asking sync.WaitGroup
-	settings := ""
+	var settings, evaluator string
 	if r.cfg.CacheDir != "" && len(r.all) > 0 {
 		asking.Go(func() { settings = r.settings(ctx) })
+	}
+	if slices.ContainsFunc(r.all, func(e *evaluation) bool { return e.attr.raw }) {
+		asking.Go(func() { evaluator, _ = r.colmenaEvaluator(ctx) }) // the evaluation reports the error
 	}
 	for _, e := range r.all {
 		if e.attr.flake != "" {
@@ -59,6 +66,7 @@ func (r *identification) findKeys(ctx context.Context) {
 		}
 	}
 	asking.Wait()
+	code := map[bool]string{false: keyOf(setsExpr), true: keyOf(setsExpr, evaluator)}
 	for _, e := range r.all {
 		switch {
 		case settings == "":
@@ -66,7 +74,7 @@ func (r *identification) findKeys(ctx context.Context) {
 			e.key = keyOf(settings, e.file)
 		case e.attr.flake != "":
 			if source := r.source(ctx, r.dir, e.attr.flake); source != "" {
-				e.key = keyOf(append([]string{settings, source, e.attr.set}, e.attr.name...)...)
+				e.key = keyOf(append([]string{settings, source, code[e.attr.raw], e.attr.attribute, strconv.FormatBool(e.describes)}, e.attr.name...)...)
 			}
 		}
 	}
@@ -119,6 +127,9 @@ func (r *identification) recall(ctx context.Context) (missing []*evaluation) {
 		}
 		entry, ok := readCached(r.cfg.CacheDir, e.key)
 		e.impure = ok && entry.Identity == ""
+		if earlier, ok := r.results.LoadAndDelete(r.memoKey(e)); ok {
+			entry = earlier.(cached)
+		}
 		if _, err := os.Lstat(entry.Identity); err != nil {
 			missing = append(missing, e)
 			continue
@@ -171,7 +182,7 @@ func (r *identification) remember(ctx context.Context, systems []*evaluation) {
 				continue
 			}
 		}
-		entry := cached{Identity: e.identity, Warnings: e.warnings}
+		entry := cached{Identity: e.identity, Warnings: e.warnings, Description: e.description, Needs: neededBy(e.description)}
 		if e.impure {
 			entry = cached{}
 		}

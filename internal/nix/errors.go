@@ -125,3 +125,24 @@ func errorText(stderr string, whole bool) string {
 	}
 	return strings.Join(lines, "\n")
 }
+
+// JoinFailures returns the errors of the evaluations of nodes. Nodes that share modules often fail for the same reason,
+// which is then reported once. describe names a node that fails alone.
+func JoinFailures(failures map[string]error, describe func(node string) string) error {
+	same := map[string][]string{}
+	for _, name := range tfhosts.SortedNames(failures) {
+		reason := failures[name].Error()
+		same[reason] = append(same[reason], name)
+	}
+	var errs []error
+	for _, name := range tfhosts.SortedNames(failures) {
+		switch all := same[failures[name].Error()]; {
+		case all[0] != name: // already reported with the first of these nodes
+		case len(all) == 1:
+			errs = append(errs, fmt.Errorf("evaluating %s: %w", describe(name), failures[name]))
+		default:
+			errs = append(errs, fmt.Errorf("evaluating %q and %s: %w", name, english.Plural(len(all)-1, "other node", ""), failures[name]))
+		}
+	}
+	return errors.Join(errs...)
+}

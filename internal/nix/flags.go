@@ -161,6 +161,16 @@ func parseOptions(args []string) (o options, err error) {
 	return o, nil
 }
 
+// Overrides returns the flags that replace inputs of flakes, with their values.
+func (c *Client) Overrides() (words []string) {
+	for i, word := range c.options.flakes {
+		if word == "--override-input" {
+			words = append(words, c.options.flakes[i:i+3]...)
+		}
+	}
+	return words
+}
+
 // argv returns the command line of a tool, with those flags of the user that the command understands.
 func (c *Client) argv(tool string, args ...string) []string {
 	argv := []string{tool}

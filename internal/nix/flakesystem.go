@@ -2,6 +2,7 @@ package nix
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
@@ -9,26 +10,6 @@ import (
 	"strings"
 	"sync"
 )
-
-// systemSets are the attributes of a flake that contain systems. The second is that of colmena.
-var systemSets = []string{"nixosConfigurations", "colmenaHive.nodes"}
-
-// flakeAttr is a system in a flake, such as ".#nixosConfigurations.web".
-type flakeAttr struct {
-	flake string   // "."
-	set   string   // "nixosConfigurations"
-	name  []string // "web"
-}
-
-func parseFlakeAttr(conf string) (flakeAttr, error) {
-	flake, attr, _ := strings.Cut(conf, "#")
-	for _, set := range systemSets {
-		if name, ok := strings.CutPrefix(attr, set+"."); ok && name != "" && flake != "" {
-			return flakeAttr{flake: flake, set: set, name: attrPath(name)}, nil
-		}
-	}
-	return flakeAttr{}, fmt.Errorf("%w: it must have the form FLAKE#nixosConfigurations.NAME or FLAKE#colmenaHive.nodes.NAME", ErrNotSystem)
-}
 
 // attrPath splits an attribute path as the commands of Nix do: names with dots are quoted.
 func attrPath(text string) []string {
@@ -49,32 +30,33 @@ func attrPath(text string) []string {
 	return append(names, name.String())
 }
 
-// identitiesExpr evaluates several systems of a flake, one after the other. It prints the identity of each
-// as a trace, so that nothing is lost if a later one fails. Before the first one, it prints whether the
+// identitiesExpr evaluates several members of a set, one after the other; see setArgv. It prints the identity or the
+// settings of each as a trace, so that nothing is lost if a later one fails. Before the first one, it prints whether the
 // evaluation is pure.
-const identitiesExpr = `systems:
-let
-  names = %s;
+const identitiesExpr = `let
   pure = if builtins ? currentSystem || builtins.getEnv "PATH" != "" then "impure" else "pure";
-  find = builtins.foldl' (set: name: set.${name} or (throw "the flake has no '%s.${name}'")) systems;
-  identity = name: (find name).config.system.build.toplevel.drvPath
-    or (throw "it is not a NixOS system, because it has no config.system.build.toplevel");
+  identity = name: set.identity (builtins.foldl' (all: name: all.${name} or (throw "there is no '%s${name}'")) set.nodes name);
+  describe = name: builtins.toJSON (
+    if name == [ ] then set.whole else if set.nodes ? ${builtins.head name} then set.describe set.nodes.${builtins.head name} else null
+  );
 in
 builtins.trace "tf-hosts: ${pure}" (
-  builtins.foldl' (n: name: builtins.trace "tf-hosts: ${identity name}" (n + 1)) 0 names
+  builtins.foldl' (n: result: builtins.trace "tf-hosts: ${result}" (n + 1)) 0 [ %s ]
 )`
 
 // traced finds what identitiesExpr prints.
 var traced = regexp.MustCompile(`^trace: tf-hosts: (.*)$`)
 
-func (c *Client) flakeArgv(systems []*evaluation) []string {
-	names := make([]string, len(systems))
+func (r *identification) flakeArgv(ctx context.Context, systems []*evaluation) ([]string, error) {
+	calls := make([]string, len(systems))
 	for i, e := range systems {
-		names[i] = nixList(e.attr.name)
+		calls[i] = "(identity " + nixList(e.attr.name) + ")"
+		if e.describes {
+			calls[i] = "(describe " + nixList(e.attr.name) + ")"
+		}
 	}
 	a := systems[0].attr
-	return c.argv("nix", "eval", "--json", a.flake+"#"+a.set,
-		"--apply", fmt.Sprintf(identitiesExpr, "[ "+strings.Join(names, " ")+" ]", a.set))
+	return r.setArgv(ctx, r.dir, a, "--json", fmt.Sprintf(identitiesExpr, strings.TrimPrefix(a.attribute+".", "."), strings.Join(calls, " ")))
 }
 
 // nixList returns a list of strings in the Nix language.
@@ -95,10 +77,20 @@ func (r *identification) evaluateFlake(ctx context.Context, systems []*evaluatio
 			failAll(systems, err)
 			break
 		}
-		together := systems[:n]
+		var together []*evaluation
+		for _, e := range systems[:n] {
+			if together = append(together, e); e.then != nil {
+				together = append(together, e.then)
+			}
+		}
 		systems = systems[n:]
 		running.Go(func() {
-			r.evaluations.end(n, r.evaluateTogether(ctx, together))
+			peakKiB := r.evaluateTogether(ctx, together)
+			if together[0].describes { // which says nothing about the memory of a system
+				r.evaluations.end(n, 0)
+				return
+			}
+			r.evaluations.end(n, peakKiB)
 			r.protect(ctx, together)
 		})
 	}
@@ -122,8 +114,12 @@ func (r *identification) evaluateTogether(ctx context.Context, systems []*evalua
 		if died(err) && len(now) > 1 {
 			most = 1 // perhaps they did not fit into the memory
 		} else if err != nil && settled < len(now) {
-			now[settled].err = err
-			settled++
+			failed := now[settled]
+			failed.err = err
+			if settled++; failed.then != nil { // which is next, and would fail in the same way
+				failed.then.err = err
+				settled++
+			}
 			r.reportProgress()
 		}
 		systems = systems[settled:]
@@ -143,7 +139,12 @@ func died(err error) bool {
 func (r *identification) evaluateOnce(ctx context.Context, systems []*evaluation) (settled, peakKiB int, err error) {
 	begun, impure := false, false
 	var messages strings.Builder // of the current system
-	res, err := r.runIn(ctx, r.dir, r.flakeArgv(systems), func(line string) {
+	argv, err := r.flakeArgv(ctx, systems)
+	if err != nil {
+		failAll(systems, err)
+		return len(systems), 0, nil
+	}
+	res, err := r.runIn(ctx, r.dir, argv, func(line string) {
 		m := traced.FindStringSubmatch(line)
 		switch {
 		case m == nil || settled == len(systems):
@@ -152,7 +153,13 @@ func (r *identification) evaluateOnce(ctx context.Context, systems []*evaluation
 			begun, impure = true, m[1] != "pure"
 		default:
 			e := systems[settled]
-			e.identity, e.err = oneDerivation(m[1])
+			if reason, isOther := strings.CutPrefix(m[1], "!"); isOther {
+				e.err = fmt.Errorf("%w: %s", ErrNotSystem, reason)
+			} else if e.describes {
+				e.description = json.RawMessage(m[1])
+			} else {
+				e.identity, e.err = oneDerivation(m[1])
+			}
 			e.impure, e.warnings = impure, nixosWarnings(messages.String())
 			e.announce()
 			messages.Reset()

@@ -2,6 +2,7 @@ package nix
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -32,8 +33,8 @@ type System struct {
 }
 
 // Identities returns a store path for each system that changes exactly when the system changes. A store
-// path or a .drv is its own identity. A .nix file, FLAKE#nixosConfigurations.NAME and
-// FLAKE#colmenaHive.nodes.NAME are evaluated, and the identity is the derivation of the system. It is then
+// path or a .drv is its own identity. A .nix file and a member of a set, such as
+// FLAKE#nixosConfigurations.NAME, are evaluated, and the identity is the derivation of the system. It is then
 // in the store and protected from the garbage collector. Relative paths start at dir.
 //
 // Systems that did not change since an earlier call are not evaluated again; see cache.go. One process
@@ -125,7 +126,7 @@ func (s System) known(dir string) (string, *evaluation, error) {
 		}
 		return "", &evaluation{file: path}, nil
 	}
-	return "", nil, fmt.Errorf("%w: it must be a store path, a .drv, a .nix file, FLAKE#nixosConfigurations.NAME or FLAKE#colmenaHive.nodes.NAME", ErrNotSystem)
+	return "", nil, fmt.Errorf("%w: it must be a store path, a .drv, a .nix file, or a system in a flake, such as FLAKE#nixosConfigurations.NAME", ErrNotSystem)
 }
 
 // Platform returns what a system is built for, such as "x86_64-linux", or "" if the system is not on
@@ -155,15 +156,20 @@ type evaluation struct {
 	// file is the absolute path of a .nix file. If it is empty, attr is the system.
 	file string
 	attr flakeAttr
+	// describes means that the result is a description instead of an identity; see Describe. then may be the system, which
+	// the same process evaluates next.
+	describes bool
+	then      *evaluation
 
 	// key identifies the result in the cache. It is empty if the result cannot be cached.
 	key string
 	// impure is set if the result depends on more than the key.
 	impure bool
 
-	identity string
-	warnings []string
-	err      error
+	identity    string
+	description json.RawMessage
+	warnings    []string
+	err         error
 }
 
 // announce passes the identity to those who wait for it, unless the evaluation has failed.
@@ -196,11 +202,13 @@ func (r *identification) evaluate(ctx context.Context, systems []*evaluation) {
 			running.Go(func() { r.evaluateFile(ctx, e); e.announce() })
 			continue
 		}
-		flake := e.attr.flake + "#" + e.attr.set
+		flake := e.attr.flake + e.attr.file + "#" + e.attr.attribute
 		flakes[flake] = append(flakes[flake], e)
 	}
 	for _, systems := range flakes {
-		running.Go(func() { r.warnUntracked(ctx, systems[0].attr.flake) })
+		if flake := systems[0].attr.flake; flake != "" {
+			running.Go(func() { r.warnUntracked(ctx, flake) })
+		}
 		running.Go(func() { r.evaluateFlake(ctx, systems) })
 	}
 	running.Wait()

@@ -47,6 +47,8 @@ type Config struct {
 	// CacheDir is the directory with the identities of earlier runs. If it is empty, every system is
 	// evaluated.
 	CacheDir string
+	// MachinesFile lists the remote builders, unless Options do. It may be empty.
+	MachinesFile string
 	// LogDir is the directory for the whole output of commands that fail. It may be empty.
 	LogDir string
 	// Events gets warnings and the progress.
@@ -68,9 +70,11 @@ type shared struct {
 
 	closures    sync.Map // store path to []Path
 	evaluations evaluations
-	warned      sync.Map    // texts of the warnings that were reported
-	sources     sync.Map    // directory and flake to *flakeSource
-	originals   sync.Map    // copy of a flake in the store to its directory
+	warned      sync.Map // texts of the warnings that were reported
+	sources     sync.Map // directory and flake to *flakeSource
+	originals   sync.Map // copy of a flake in the store to its directory
+	results     sync.Map // memoKey to cached, from Describe
+	colmena     evaluator
 	oldPathInfo atomic.Bool // "nix path-info" has no --json-format
 
 	settingsOnce       sync.Once
@@ -102,6 +106,13 @@ func (c *Client) WithEvents(events tfhosts.Events) *Client {
 func (c *Client) WithRoots(dir string) *Client {
 	other := *c
 	other.cfg.RootsDir = dir
+	return &other
+}
+
+// WithMachines returns the same client with another MachinesFile.
+func (c *Client) WithMachines(file string) *Client {
+	other := *c
+	other.cfg.MachinesFile = file
 	return &other
 }
 

@@ -126,27 +126,6 @@ func TestIdentityKinds(t *testing.T) {
 	}
 }
 
-// The flake has an input and no lock file.
-func TestEvaluateFlake(t *testing.T) {
-	c := client(t)
-	top := t.TempDir()
-	dir, input := filepath.Join(top, "a fleet"), filepath.Join(top, "input")
-	for _, d := range []string{dir, input} {
-		if err := os.Mkdir(d, 0o755); err != nil {
-			t.Fatal(err)
-		}
-	}
-	writeFile(t, input, "flake.nix", `{ outputs = _: { lib.name = "from the input"; }; }`)
-	writeFile(t, dir, "flake.nix", `{ inputs.other.url = "path:`+input+`"; outputs = { self, other }: { inherit (other.lib) name; b = throw "not needed"; }; }`)
-	got, err := c.EvaluateFlake(t.Context(), dir, `outputs: { inherit (outputs) name; all = builtins.attrNames outputs; }`)
-	if want := `{"all":["b","name"],"name":"from the input"}`; err != nil || strings.TrimSpace(string(got)) != want {
-		t.Errorf("EvaluateFlake = %s, %v, want %s", got, err, want)
-	}
-	if _, err := os.Stat(filepath.Join(dir, "flake.lock")); err == nil {
-		t.Error("a lock file was written")
-	}
-}
-
 func TestNewFileOfAFlakeIsUnknownToGit(t *testing.T) {
 	c := client(t)
 	top := filepath.Join(t.TempDir(), "fleet")
@@ -172,14 +151,14 @@ func TestNewFileOfAFlakeIsUnknownToGit(t *testing.T) {
 	if _, err := c.Identity(t.Context(), dir, ".#nixosConfigurations.a", ""); err == nil || !strings.Contains(err.Error(), "system.nix") {
 		t.Errorf("Identity = %v, want that only system.nix is missing", err)
 	}
-	if got, err := c.EvaluateFlake(t.Context(), dir, "outputs: builtins.attrNames outputs"); err != nil || strings.TrimSpace(string(got)) != `["nixosConfigurations"]` {
-		t.Errorf("EvaluateFlake in a directory of a repository = %s, %v", got, err)
+	if got, err := c.Attributes(t.Context(), dir, ".#nixosConfigurations"); err != nil || strings.Join(got, " ") != "a" {
+		t.Errorf("Attributes in a directory of a repository = %s, %v", got, err)
 	}
 	if out, err := exec.Command("git", "-C", top, "rm", "-q", "--cached", "hosts/flake.nix").CombinedOutput(); err != nil {
 		t.Fatalf("git rm: %v\n%s", err, out)
 	}
-	if _, err := c.EvaluateFlake(t.Context(), dir, "outputs: 1"); err == nil || !strings.Contains(err.Error(), "git does not track") {
-		t.Errorf("EvaluateFlake = %v, want an error with a command of git", err)
+	if _, err := c.Attributes(t.Context(), dir, ".#nixosConfigurations"); err == nil || !strings.Contains(err.Error(), "git does not track") {
+		t.Errorf("Attributes = %v, want an error with a command of git", err)
 	}
 }
 

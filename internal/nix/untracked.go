@@ -29,7 +29,7 @@ func explainUntracked(dir, flake string, err error) error {
 	}
 	message, _ := parseError(failed.stderr)
 	missing := untracked.FindStringSubmatch(strings.Join(slices.DeleteFunc(message, func(line string) bool { return strings.HasPrefix(line, "       at ") }), "\n"))
-	if missing == nil || strings.Contains(flake, ":") {
+	if missing == nil || flake == "" || strings.Contains(flake, ":") {
 		return err
 	}
 	file := missing[1] + missing[2]

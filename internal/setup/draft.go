@@ -2,22 +2,19 @@ package setup
 
 import (
 	"cmp"
-	_ "embed" // for FlakeHosts
-	"encoding/json"
+	"context"
+	"errors"
 	"fmt"
 	"net"
-	"regexp"
+	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
-
-// FlakeHosts is a Nix function. It takes the outputs of a flake and returns the argument of NewDraft.
-//
-//go:embed draft.nix
-var FlakeHosts string
 
 // Files beside a setup file that does not exist yet.
 const (
@@ -25,180 +22,144 @@ const (
 	HiveFile  = "hive.nix" // of colmena, without a flake
 )
 
-// Draft is a proposed setup file for the hosts of a flake.
+const systemsOutput = ".#nixosConfigurations"
+
+// Draft is what "tf-hosts init" adds to a setup file.
 type Draft struct {
-	// Nodes are the hosts to deploy. The user has to add the address of those that have no Host.
+	// NodesFrom is empty if the file already has it, or if the flake has neither a hive nor deploy.nodes.
+	NodesFrom []string
+	// Nodes are the hosts to deploy. The user has to add the address of those that NeedAddress.
 	Nodes map[string]*DraftNode
 	// Others are NixOS systems that colmena or deploy-rs does not deploy over SSH, such as laptops.
 	Others map[string]*DraftNode
-	// Present are the systems that the setup file already has; see Exclude.
+	// Present are the systems that the setup file already has.
 	Present map[string]*DraftNode
-	// Notes list settings of colmena or deploy-rs that the draft does not have.
-	Notes []string
-	// RawHive means that the flake has the output "colmena", but not "colmenaHive".
-	RawHive bool
+	// disabled are the nodes of NodesFrom that must not be deployed.
+	disabled []string
 }
 
-// DraftNode is a node in a new setup file. Settings with their default value are empty.
+// DraftNode is an entry in "nodes". Settings that have their default value, or that come from the flake, are empty.
 type DraftNode struct {
-	NixosConf string        `json:"nixos_conf"`
-	Host      string        `json:"host"`
-	HostKey   string        `json:"host_key,omitempty"`
-	Username  string        `json:"username,omitempty"`
-	SSHOpts   []string      `json:"ssh_opts,omitempty"`
-	Tags      []string      `json:"tags,omitempty"`
-	Runner    *draftSetting `json:"runner,omitempty"`
+	Enable    *bool    `json:"enable,omitempty"`
+	NixosConf string   `json:"nixos_conf,omitempty"`
+	Host      string   `json:"host,omitempty"`
+	HostKey   string   `json:"host_key,omitempty"`
+	Username  string   `json:"username,omitempty"`
+	SSHOpts   []string `json:"ssh_opts,omitempty"`
 
-	root bool // the user is root, and not only by default
+	root bool       // the user is root, and not only by default
+	from *flakeNode // nil unless it is in nodes_from
 }
 
-type draftSetting struct {
-	BuildOn string   `json:"build_on,omitempty"`
-	Become  []string `json:"become,omitempty"`
-	Guard   *bool    `json:"guard,omitempty"`
+// NeedsAddress reports whether neither the entry nor the flake has an address.
+func (n *DraftNode) NeedsAddress() bool {
+	return n.Host == "" && (n.from == nil || n.from.ssh.Host == "")
 }
 
-// DraftOptions are the options of NewDraft. Both are required.
-type DraftOptions struct {
-	// CheckOptions returns an error for unsupported OpenSSH options.
-	CheckOptions func(options []string) error
-	// Login returns the user that ssh logs in as if none is specified.
-	Login func(host string) string
-}
-
-// deployedHost is a host of colmena or deploy-rs, as FlakeHosts returns it.
-type deployedHost struct {
-	Attribute       []string `json:"attribute"`
-	Host            string   `json:"host"`
-	User            *string  `json:"user"`
-	Port            int      `json:"port"`
-	Arguments       []string `json:"arguments"` // of ssh
-	Tags            []string `json:"tags"`
-	BuildOnTarget   bool     `json:"build_on_target"`
-	Become          []string `json:"become"`
-	AsksForPassword bool     `json:"asks_for_password"`
-	NoGuard         bool     `json:"no_guard"`
-	Unsupported     []string `json:"unsupported"` // settings of deploy-rs
-	Keys            []string `json:"keys"`
-	Profiles        []string `json:"profiles"` // except "system"
-}
-
-// NewDraft returns the draft for a flake. hosts is the result of FlakeHosts as JSON.
-func NewDraft(hosts []byte, o DraftOptions) (*Draft, error) {
-	var flake struct {
-		Systems []string                `json:"systems"`
-		Nodes   map[string]deployedHost `json:"nodes"`
-		RawHive bool                    `json:"raw_hive"`
+// NewDraft returns the draft for the flake or hive beside the setup file at o.Path. file is nil if that file does not
+// exist. Of nodes_from, it evaluates only the new nodes that o.Need selects.
+func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
+	file = cmp.Or(file, &File{})
+	doc := file.doc
+	path, err := filepath.Abs(o.Path)
+	if err != nil {
+		return nil, fmt.Errorf("finding setup %q: %w", o.Path, err)
 	}
-	if err := json.Unmarshal(hosts, &flake); err != nil {
-		return nil, fmt.Errorf("reading the hosts of the flake: %w", err)
+	client := o.Nix(doc.Runner.NixOptions)
+	d := &Draft{Nodes: map[string]*DraftNode{}, Others: map[string]*DraftNode{}, Present: map[string]*DraftNode{}}
+	l := loader{options: o, env: o.Env, setup: &tfhosts.Setup{Path: path, Dir: filepath.Dir(path)}}
+	systems, sets, err := findNodes(ctx, client, l.setup.Dir)
+	if err != nil {
+		return nil, err
 	}
-	d := &Draft{Nodes: map[string]*DraftNode{}, Others: map[string]*DraftNode{}, RawHive: flake.RawHive}
-	used := map[string]bool{}
-	for _, name := range tfhosts.SortedNames(flake.Nodes) {
-		host := flake.Nodes[name]
-		switch {
-		case host.Attribute == nil:
-			d.note(name, "left out, because nixosConfigurations does not have its system")
-		case !nameForm.MatchString(name):
-			d.note(name, "left out, because tf-hosts does not support its name")
-		default:
-			used[host.Attribute[len(host.Attribute)-1]] = true
-			node := d.node(name, host, o)
-			if host.Host == "" {
-				d.Others[name] = node
-				continue
+	if len(doc.NodesFrom) == 0 {
+		doc.NodesFrom, d.NodesFrom = sets, sets
+	}
+	for name := range doc.Nodes {
+		d.Present[name] = &DraftNode{}
+		l.options.Need.On = append(l.options.Need.On, "!"+name)
+	}
+	fromFlake, err := l.readFlake(ctx, doc)
+	if err = cmp.Or(err, l.found.err(path)); err != nil {
+		return nil, err
+	}
+	broken := map[string]error{}
+	for _, name := range tfhosts.SortedNames(fromFlake) {
+		from := fromFlake[name]
+		switch n := (&DraftNode{from: from}); {
+		case d.Present[name] != nil:
+			if entry := doc.Nodes[name]; d.NodesFrom != nil && entry.NixosConf+entry.Host != "" {
+				o.Events.Warn("init", fmt.Sprintf("the setup file overrides what the flake says about %q", name), tfhosts.Say("to follow the flake, keep only host_key there")...)
 			}
-			d.Nodes[name] = node
+		case from.notNixOS, file.deploys(from.conf), file.deploys(nix.NodeConf(systemsOutput, name)): // or under another name
+			d.disabled = append(d.disabled, name)
+		case from.unread != nil && !errors.Is(from.unread, errNotSelected):
+			broken[name] = from.unread
+		case from.unread == nil && !slices.Contains(systems, name) && client.IsOtherProfile(ctx, l.setup.Dir, from.conf):
+			o.Events.Warn("init", name+": left out, because it has no NixOS system")
+			d.disabled = append(d.disabled, name)
+		case from.unread == nil && n.NeedsAddress():
+			d.Others[name] = n
+		default:
+			d.Nodes[name] = n
 		}
 	}
-	rest := d.Others
-	if len(flake.Nodes) == 0 {
-		rest = d.Nodes
+	if err := nix.JoinFailures(broken, strconv.Quote); err != nil {
+		if len(d.Nodes)+len(d.Present) == 0 {
+			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", err)
+		}
+		o.Events.Warn("init", err.Error(), tfhosts.Say(`fix the node and run the same command again, or set its "enable" to false in the setup file`)...)
 	}
-	for _, name := range flake.Systems {
-		switch {
-		case used[name]:
+	for _, name := range systems {
+		switch n := (&DraftNode{NixosConf: nix.NodeConf(systemsOutput, name)}); {
+		case fromFlake[name] != nil, d.Present[name] != nil:
 		case !nameForm.MatchString(name):
-			d.note(name, "left out, because tf-hosts does not support its name")
+			o.Events.Warn("init", fmt.Sprintf("%q is left out, because tf-hosts does not support its name", name))
+		case file.deploys(n.NixosConf):
+			d.Present[name] = n
+		case len(doc.NodesFrom) > 0:
+			d.Others[name] = n
 		default:
-			rest[name] = &DraftNode{NixosConf: flakeConf("nixosConfigurations", name)}
+			d.Nodes[name] = n
 		}
 	}
 	return d, nil
 }
 
-func (d *Draft) note(name, text string) { d.Notes = append(d.Notes, name+": "+text) }
-
-// node translates the settings of colmena or deploy-rs.
-func (d *Draft) node(name string, host deployedHost, o DraftOptions) *DraftNode {
-	n := &DraftNode{NixosConf: flakeConf(host.Attribute...), Host: host.Host}
-	options, user, unknown := sshArguments(host.Arguments)
-	if host.Port != 0 {
-		n.setPort(strconv.Itoa(host.Port))
+// findNodes returns the names in nixosConfigurations of the flake in dir, and the entries for nodes_from.
+func findNodes(ctx context.Context, client *nix.Client, dir string) (systems, sets []string, err error) {
+	outputs := []string{systemsOutput, ".#colmenaHive", ".#colmena", ".#deploy.nodes"}
+	names, errs := make([][]string, len(outputs)), make([]error, len(outputs))
+	if _, err := os.Stat(filepath.Join(dir, FlakeFile)); err == nil {
+		tfhosts.Each(len(outputs), len(outputs), func(i int) { names[i], errs[i] = client.Attributes(ctx, dir, outputs[i]) })
 	}
-	for _, option := range options {
-		if err := o.CheckOptions([]string{option}); err != nil {
-			unknown = append(unknown, option)
-			continue
+	if len(names[1]) > 0 { // as in colmena, the newer output takes precedence
+		names[2], errs[2] = nil, nil
+	}
+	if err := cmp.Or(errs...); err != nil {
+		return nil, nil, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("evaluating the flake in %q: %w", dir, err))
+	}
+	if _, err := os.Stat(filepath.Join(dir, HiveFile)); err == nil && len(names[1])+len(names[2])+len(names[3]) == 0 {
+		sets = []string{HiveFile}
+	}
+	for i := 1; i < len(outputs); i++ {
+		if len(names[i]) > 0 {
+			sets = append(sets, outputs[i])
 		}
-		n.SSHOpts = append(n.SSHOpts, option)
 	}
-	if len(unknown) > 0 {
-		d.note(name, "these arguments of ssh are not supported and left out: "+strings.Join(unknown, " "))
-	}
-	if host.User != nil {
-		user = *host.User
-	}
-	if user == "" && host.Host != "" {
-		user = o.Login(host.Host)
-	}
-	n.setUser(user)
-	for _, tag := range host.Tags {
-		if !nameForm.MatchString(tag) {
-			d.note(name, fmt.Sprintf("tf-hosts does not support the tag %q", tag))
-			continue
-		}
-		n.Tags = append(n.Tags, tag)
-	}
-	var runner draftSetting
-	if host.BuildOnTarget {
-		runner.BuildOn = "target"
-	}
-	if n.Username != "" && len(host.Become) > 0 && !slices.Equal(host.Become, []string{"sudo", "-H", "--"}) { // the default of colmena
-		runner.Become = host.Become
-	}
-	if host.NoGuard {
-		runner.Guard = new(bool)
-	}
-	if runner.BuildOn != "" || runner.Become != nil || runner.Guard != nil {
-		n.Runner = &runner
-	}
-	if host.AsksForPassword {
-		d.note(name, "sudo asks for a password: write it to a file, and set become_password_file in runner")
-	}
-	if len(host.Unsupported) > 0 {
-		d.note(name, "these settings of deploy-rs are not supported and left out: "+strings.Join(host.Unsupported, ", "))
-	}
-	if len(host.Keys) > 0 {
-		d.note(name, "tf-hosts does not upload deployment.keys: "+strings.Join(host.Keys, ", "))
-	}
-	if len(host.Profiles) > 0 {
-		d.note(name, "tf-hosts deploys only the profile system, not "+strings.Join(host.Profiles, ", "))
-	}
-	return n
+	return names[0], sets, nil
 }
 
 func (n *DraftNode) setUser(user string) {
 	n.Username, n.root = user, user == "root"
-	if n.root {
+	if n.root && n.from == nil {
 		n.Username = ""
 	}
 }
 
 func (n *DraftNode) setPort(port string) {
 	n.SSHOpts = slices.DeleteFunc(n.SSHOpts, func(o string) bool { return strings.HasPrefix(o, "Port=") })
-	if port != "22" {
+	if port != "22" || n.from != nil {
 		n.SSHOpts = append([]string{"Port=" + port}, n.SSHOpts...)
 	}
 }
@@ -235,20 +196,6 @@ func cutUser(address string) (user, host string, hasUser bool) {
 	return address[:max(i, 0)], address[i+1:], i >= 0
 }
 
-// Exclude moves the systems that a setup file has to Present.
-func (d *Draft) Exclude(f *File) {
-	d.Present = map[string]*DraftNode{}
-	for _, nodes := range []map[string]*DraftNode{d.Nodes, d.Others} {
-		for name, n := range nodes {
-			if f.has(name, n) {
-				d.Present[name] = n
-				delete(nodes, name)
-				d.Notes = slices.DeleteFunc(d.Notes, func(note string) bool { return strings.HasPrefix(note, name+": ") })
-			}
-		}
-	}
-}
-
 // Add returns the node of a system. If the system is one of the Others, it becomes a node.
 func (d *Draft) Add(name string) (*DraftNode, error) {
 	if n, ok := d.Others[name]; ok {
@@ -276,6 +223,9 @@ func (d *Draft) Select(pattern string) error {
 	}
 	for name := range systems {
 		if !slices.Contains(names, name) {
+			if n := d.Nodes[name]; n != nil && n.from != nil && d.NodesFrom != nil { // a later init only pins host keys
+				d.disabled = append(d.disabled, name)
+			}
 			delete(d.Nodes, name)
 		} else if d.Present[name] == nil {
 			if _, err := d.Add(name); err != nil {
@@ -291,64 +241,42 @@ func (d *Draft) systems() map[string]tfhosts.SetupNode {
 	all := map[string]tfhosts.SetupNode{}
 	for _, nodes := range []map[string]*DraftNode{d.Nodes, d.Others, d.Present} {
 		for name, n := range nodes {
-			all[name] = tfhosts.SetupNode{Tags: n.Tags}
+			all[name] = tfhosts.SetupNode{Tags: cmp.Or(n.from, &flakeNode{}).tags}
 		}
 	}
 	return all
 }
 
-// Text returns the setup file.
+// Entries returns the new entries of "nodes". A node of nodes_from has none unless there is something to store.
+func (d *Draft) Entries() map[string]*DraftNode {
+	entries := map[string]*DraftNode{}
+	for name, n := range d.Nodes {
+		if n.Host+n.HostKey != "" {
+			entries[name] = n
+		}
+	}
+	for _, name := range d.disabled {
+		entries[name] = &DraftNode{Enable: new(false)}
+	}
+	return entries
+}
+
+// nodesFrom returns the value of nodes_from, or nil.
+func (d *Draft) nodesFrom() any {
+	switch len(d.NodesFrom) {
+	case 0:
+		return nil
+	case 1:
+		return d.NodesFrom[0]
+	}
+	return d.NodesFrom
+}
+
+// Text returns a new setup file.
 func (d *Draft) Text() []byte {
 	return append(marshal(struct {
-		Version int                   `json:"version"`
-		Nodes   map[string]*DraftNode `json:"nodes"`
-	}{1, d.Nodes}, "", "  "), '\n')
-}
-
-var plainAttribute = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_'-]*$`)
-
-// flakeConf returns the nixos_conf for an attribute of the flake beside the setup file.
-func flakeConf(path ...string) string {
-	quoted := make([]string, len(path))
-	for i, name := range path {
-		quoted[i] = name
-		if !plainAttribute.MatchString(name) {
-			quoted[i] = `"` + name + `"`
-		}
-	}
-	return ".#" + strings.Join(quoted, ".")
-}
-
-// sshArguments translates arguments of ssh into options and a user. It leaves out flags that make
-// no difference for a deploy, and returns unknown ones.
-func sshArguments(arguments []string) (options []string, user string, unknown []string) {
-	keys := map[byte]string{'b': "BindAddress", 'c': "Ciphers", 'i': "IdentityFile", 'J': "ProxyJump", 'm': "MACs", 'p': "Port"}
-	for i := 0; i < len(arguments); i++ {
-		word := arguments[i]
-		if len(word) < 2 || word[0] != '-' {
-			unknown = append(unknown, word)
-			continue
-		}
-		flag, value := word[1], word[2:]
-		if strings.IndexByte("BbcDEeFIiJLlmOopQRSWw", flag) >= 0 && value == "" && i+1 < len(arguments) {
-			i++
-			value = arguments[i]
-		}
-		switch {
-		case flag == '4':
-			options = append(options, "AddressFamily=inet")
-		case flag == '6':
-			options = append(options, "AddressFamily=inet6")
-		case flag == 'l':
-			user = value
-		case flag == 'o':
-			options = append(options, value)
-		case keys[flag] != "":
-			options = append(options, keys[flag]+"="+value)
-		case strings.IndexByte("AaCnqTtvXxYy", flag) >= 0:
-		default:
-			unknown = append(unknown, strings.TrimSpace("-"+string(flag)+" "+value))
-		}
-	}
-	return options, user, unknown
+		Version   int                   `json:"version"`
+		NodesFrom any                   `json:"nodes_from,omitempty"`
+		Nodes     map[string]*DraftNode `json:"nodes"`
+	}{1, d.nodesFrom(), d.Entries()}, "", "  "), '\n')
 }

@@ -1,217 +1,99 @@
 package setup_test
 
 import (
-	"errors"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strings"
+	"encoding/json"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// draftOf evaluates a flake. Nobody named the user of a host that ends with "mine".
-func draftOf(t *testing.T, flake string) *setup.Draft {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("runs Nix, which -short leaves out")
-	}
-	if _, err := exec.LookPath("nix"); err != nil {
-		t.Skip(err)
-	}
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "flake.nix"), []byte(flake), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	hosts, err := nix.New(nix.Config{}).EvaluateFlake(t.Context(), dir, setup.FlakeHosts)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return newDraft(t, hosts)
-}
-
-func newDraft(t *testing.T, hosts []byte) *setup.Draft {
-	t.Helper()
-	d, err := setup.NewDraft(hosts, setup.DraftOptions{
-		Login: func(host string) string { return "me-on-" + host },
-		CheckOptions: func(options []string) error {
-			if strings.HasPrefix(options[0], "Unsupported") {
-				return errors.New("not supported")
-			}
-			return nil
+func TestDraft(t *testing.T) {
+	t.Parallel()
+	const hive = `colmenaHive = makeHive { a.deployment.tags = [ "web" ]; b = { }; laptop.deployment.targetHost = null; };`
+	for name, c := range map[string]struct {
+		outputs, before, on string
+		// after is the setup file, and nodes are the nodes whose host keys init reads.
+		after         string
+		nodes, others []string
+	}{
+		"hive": {
+			outputs: hive + `colmena = throw "not needed"; nixosConfigurations = { a = 1; iso = 1; };`,
+			after:   `{"version": 1, "nodes_from": ".#colmenaHive", "nodes": {}}`, nodes: []string{"a", "b"}, others: []string{"iso", "laptop"},
 		},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return d
-}
-
-// wantDraft compares the setup file, which must be valid once every node has a host.
-func wantDraft(t *testing.T, d *setup.Draft, want string, others, notes []string) {
-	t.Helper()
-	if diff := cmp.Diff(want, string(d.Text())); diff != "" {
-		t.Errorf("the setup (-want +got):\n%s", diff)
-	}
-	if diff := cmp.Diff(others, tfhosts.SortedNames(d.Others)); diff != "" {
-		t.Errorf("systems without an address (-want +got):\n%s", diff)
-	}
-	if len(d.Notes) != len(notes) {
-		t.Errorf("notes = %q, want %d", d.Notes, len(notes))
-	}
-	for i := range min(len(notes), len(d.Notes)) {
-		for word := range strings.FieldsSeq(notes[i]) {
-			if !strings.Contains(d.Notes[i], word) {
-				t.Errorf("note %q does not contain %q", d.Notes[i], word)
+		"selection by tag": {
+			outputs: hive, on: "@web",
+			after: `{"version": 1, "nodes_from": ".#colmenaHive", "nodes": {"b": {"enable": false}}}`, nodes: []string{"a"}, others: []string{"laptop"},
+		},
+		"a broken node that is not selected": {
+			outputs: `colmenaHive = makeHive { a = { }; b = throw "broken"; };`, on: "a",
+			after: `{"version": 1, "nodes_from": ".#colmenaHive", "nodes": {"b": {"enable": false}}}`, nodes: []string{"a"},
+		},
+		"a broken node": {
+			outputs: `colmenaHive = makeHive { a = { }; b = throw "broken"; };`,
+			after:   `{"version": 1, "nodes_from": ".#colmenaHive", "nodes": {}}`, nodes: []string{"a"},
+		},
+		"a later selection disables nothing": {
+			outputs: hive, before: `{"version": 1, "nodes_from": ".#colmenaHive"}`, on: "a",
+			after: `{"version": 1, "nodes_from": ".#colmenaHive"}`, nodes: []string{"a"},
+		},
+		"a file that has a node under another name": {
+			outputs: hive, before: `{"nodes": {"prod.b": {"nixos_conf": ".#colmenaHive.nodes.\"b\""}}}`,
+			after: `{"nodes_from": ".#colmenaHive", "nodes": {"prod.b": {"nixos_conf": ".#colmenaHive.nodes.\"b\""}, "b": {"enable": false}}}`,
+			nodes: []string{"a"}, others: []string{"laptop"},
+		},
+		"the old output and deploy-rs": {
+			outputs: `colmena.a = { }; deploy.nodes = {
+			  b = { hostname = "b"; profiles.system.path = activate.nixos (system "b"); };
+			  ubuntu = { hostname = "u"; profiles.system.path = activate.custom (drv "system-manager") ""; };
+			  home = { hostname = "h"; profiles.me.path = activate.custom (drv "home-manager-generation") ""; };
+			};`,
+			after: `{"version": 1, "nodes_from": [".#colmena", ".#deploy.nodes"], "nodes": {"home": {"enable": false}, "ubuntu": {"enable": false}}}`,
+			nodes: []string{"a", "b"},
+		},
+		"only systems, and packages with the names of the tools": {
+			outputs: `nixosConfigurations = { a = 1; b = 1; c = throw "not needed"; "a b" = 1; };
+			  legacyPackages.x86_64-linux = { colmena = drv "colmena"; deploy = drv "deploy"; };`,
+			before: `{"nodes": {"a": {"nixos_conf": "./a.nix"}, "prod.b": {"nixos_conf": ".#nixosConfigurations.b"}}}`,
+			after:  `{"nodes": {"a": {"nixos_conf": "./a.nix"}, "prod.b": {"nixos_conf": ".#nixosConfigurations.b"}}}`, nodes: []string{"c"},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFlake(t, c.outputs)
+			o := f.options(c.before, setup.Need{On: []string{"*"}, IfBroken: setup.LeaveUnread})
+			if c.on != "" {
+				o.Need.On = []string{c.on}
 			}
-		}
-	}
-	if _, err := setup.Load(t.Context(), setup.Options{Text: d.Text()}); err != nil {
-		t.Error(err)
-	}
-}
-
-// The nodes of the hive have the options that colmena declares in src/nix/hive/options.nix, and their
-// defaults. colmena evaluates a node only when somebody asks for it.
-func TestDraftOfAHive(t *testing.T) {
-	wantDraft(t, draftOf(t, `{
-  outputs = { self }: let
-    node = name: deployment: {
-      config = {
-        deployment = {
-          targetHost = name; targetPort = null; targetUser = "root"; allowLocalDeployment = false; buildOnTarget = false;
-          tags = [ ]; keys = { }; replaceUnknownProfiles = true; privilegeEscalationCommand = [ "sudo" "-H" "--" ]; sshOptions = [ ];
-        } // deployment;
-        system.build.toplevel = throw "no system is evaluated";
-      };
-    };
-  in {
-    colmenaHive = {
-      __schema = "v0.5";
-      nodes = builtins.mapAttrs node {
-        plain = { };
-        "db1.example.org" = { targetHost = "192.0.2.1"; targetPort = 2222; targetUser = "admin"; tags = [ "db" "a b" ]; buildOnTarget = true; };
-        mine = { targetUser = null; privilegeEscalationCommand = [ "doas" ]; sshOptions = [ "-J" "jump" "-oUnsupported=x" ]; };
-        secret = { keys."token.txt" = { text = throw "no secret is read"; }; };
-        laptop = { targetHost = null; };
-      };
-      introspect = throw "not needed";
-    };
-    packages = throw "not needed";
-  };
-}`), `{
-  "version": 1,
-  "nodes": {
-    "db1.example.org": {
-      "nixos_conf": ".#colmenaHive.nodes.\"db1.example.org\"",
-      "host": "192.0.2.1",
-      "username": "admin",
-      "ssh_opts": [
-        "Port=2222"
-      ],
-      "tags": [
-        "db"
-      ],
-      "runner": {
-        "build_on": "target"
-      }
-    },
-    "mine": {
-      "nixos_conf": ".#colmenaHive.nodes.mine",
-      "host": "mine",
-      "username": "me-on-mine",
-      "ssh_opts": [
-        "ProxyJump=jump"
-      ],
-      "runner": {
-        "become": [
-          "doas"
-        ]
-      }
-    },
-    "plain": {
-      "nixos_conf": ".#colmenaHive.nodes.plain",
-      "host": "plain"
-    },
-    "secret": {
-      "nixos_conf": ".#colmenaHive.nodes.secret",
-      "host": "secret"
-    }
-  }
-}
-`, []string{"laptop"}, []string{`db1.example.org: "a b"`, "mine: Unsupported=x", "secret: deployment.keys token.txt"})
-}
-
-// The settings of a profile come before those of its node, and these before those of all nodes, as in
-// make_deploy_data of deploy-rs. activate.nixos names the profile.
-func TestDraftOfDeployRS(t *testing.T) {
-	wantDraft(t, draftOf(t, `{
-  outputs = { self }: let
-    system = name: { config.system = { inherit name; nixos.label = "26.05"; build.toplevel = throw "no system is evaluated"; }; };
-    activate = name: { type = "derivation"; name = "activatable-nixos-system-${name}-26.05"; drvPath = throw "no profile is evaluated"; };
-  in {
-    nixosConfigurations = builtins.mapAttrs (name: _: system name) { web1 = 1; db1 = 1; iso = 1; };
-    deploy = {
-      sshUser = "deploy";
-      sshOpts = [ "-p" "2121" ];
-      remoteBuild = true;
-      autoRollback = true;
-      nodes = {
-        web1 = { hostname = "web1.example.org"; sshUser = "other"; profiles.system = { sshUser = "root"; path = activate "web1"; }; profiles.home = { }; };
-        database = { hostname = "192.0.2.1"; sshOpts = [ "-i" "~/.ssh/db" "-A" ]; remoteBuild = false; sudo = "doas -u"; interactiveSudo = true; magicRollback = false; autoRollback = false; profiles.system = { confirmTimeout = 60; magicRollback = false; }; profiles.system.path = activate "db1"; };
-        mac = { hostname = "mac"; profiles.system.path = activate "mac"; };
-      };
-    };
-  };
-}`), `{
-  "version": 1,
-  "nodes": {
-    "database": {
-      "nixos_conf": ".#nixosConfigurations.db1",
-      "host": "192.0.2.1",
-      "username": "deploy",
-      "ssh_opts": [
-        "IdentityFile=~/.ssh/db",
-        "Port=2121"
-      ],
-      "runner": {
-        "become": [
-          "doas",
-          "-u",
-          "root"
-        ],
-        "guard": false
-      }
-    },
-    "web1": {
-      "nixos_conf": ".#nixosConfigurations.web1",
-      "host": "web1.example.org",
-      "ssh_opts": [
-        "Port=2121"
-      ],
-      "runner": {
-        "build_on": "target"
-      }
-    }
-  }
-}
-`, []string{"iso"}, []string{"database: password become_password_file", "database: autoRollback, confirmTimeout", "mac: nixosConfigurations", "web1: profile home"})
-}
-
-// A flake with systems alone, and one with a hive that is not evaluated.
-func TestDraftWithoutAddresses(t *testing.T) {
-	d := draftOf(t, `{ outputs = _: { nixosConfigurations = { web1 = throw "not needed"; "a b" = 1; }; colmena = throw "not needed"; }; }`)
-	if len(d.Nodes) != 1 || d.Nodes["web1"].Host != "" || !d.RawHive || len(d.Notes) != 1 {
-		t.Errorf("draft = %+v", d)
-	}
-	if d = draftOf(t, `{ outputs = _: { }; }`); len(d.Nodes)+len(d.Others)+len(d.Notes) != 0 || d.RawHive {
-		t.Errorf("draft of an empty flake = %+v", d)
+			var file *setup.File
+			var err error
+			if c.before != "" {
+				if file, err = setup.ReadFile(o.Path); err != nil {
+					t.Fatal(err)
+				}
+			}
+			d, err := setup.NewDraft(t.Context(), o, file)
+			if err == nil && c.on != "" {
+				err = d.Select(c.on)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			text := d.Text()
+			if file != nil {
+				text = file.With(d)
+			}
+			var got, want any
+			if err := json.Unmarshal(text, &got); err != nil || json.Unmarshal([]byte(c.after), &want) != nil || !cmp.Equal(got, want) {
+				t.Errorf("the setup file is %s, want %s", text, c.after)
+			}
+			if diff := cmp.Diff([][]string{c.nodes, c.others}, [][]string{tfhosts.SortedNames(d.Nodes), tfhosts.SortedNames(d.Others)}, cmpopts.EquateEmpty()); diff != "" {
+				t.Errorf("nodes and others (-want +got):\n%s", diff)
+			}
+		})
 	}
 }
 
@@ -239,20 +121,5 @@ func TestAddressOfADraft(t *testing.T) {
 		if err := n.SetAddress(text); err == nil || n.Host != "old" {
 			t.Errorf("%q: %+v, %v; want an error and no change", text, n, err)
 		}
-	}
-}
-
-func TestSelectionOfADraft(t *testing.T) {
-	d := newDraft(t, []byte(`{"systems": ["a", "b", "laptop"], "nodes": {
-		"a": {"attribute": ["nixosConfigurations", "a"], "host": "a", "tags": ["web"]},
-		"b": {"attribute": ["nixosConfigurations", "b"], "host": "b"}}}`))
-	if _, err := d.Add("lapto"); tfhosts.ExitCodeOf(err) != tfhosts.ExitUsage {
-		t.Errorf("an unknown system: %v", err)
-	}
-	if err := d.Select("@web,laptop"); err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff([]string{"a", "laptop"}, tfhosts.SortedNames(d.Nodes)); diff != "" {
-		t.Errorf("nodes (-want +got):\n%s", diff)
 	}
 }

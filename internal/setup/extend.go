@@ -73,33 +73,37 @@ func ReadFile(path string) (*File, error) {
 // Username returns the user of nodes that have none.
 func (f *File) Username() string { return cmp.Or(string(f.doc.SSH.Username), "root") }
 
-// has reports whether a node has the name or the system of a new one.
-func (f *File) has(name string, node *DraftNode) bool {
-	if _, ok := f.doc.Nodes[name]; ok {
-		return true
-	}
+// deploys reports whether a node has this nixos_conf.
+func (f *File) deploys(conf string) bool {
 	for _, n := range f.doc.Nodes {
-		if strings.ReplaceAll(n.NixosConf, `"`, "") == strings.ReplaceAll(node.NixosConf, `"`, "") {
+		if strings.ReplaceAll(n.NixosConf, `"`, "") == strings.ReplaceAll(conf, `"`, "") {
 			return true
 		}
 	}
 	return false
 }
 
-// With returns the text of the file with more nodes. Everything else in it stays as it is.
-func (f *File) With(nodes map[string]*DraftNode) []byte {
+// With returns the text of the file with the additions of a draft. Everything else in it stays as it is.
+func (f *File) With(d *Draft) []byte {
+	text := f.text
+	if from := d.nodesFrom(); from != nil {
+		text = insert(text, gjson.ParseBytes(text), 1, map[string]any{"nodes_from": from})
+	}
 	added := map[string]any{}
-	for name, n := range nodes {
+	for name, n := range d.Entries() {
 		node := *n
 		if node.root && f.Username() != "root" {
 			node.Username = "root"
 		}
 		added[name] = node
 	}
-	if object := gjson.GetBytes(f.text, "nodes"); object.Exists() {
-		return insert(f.text, object, 2, added)
+	if len(added) == 0 {
+		return text
 	}
-	return insert(f.text, gjson.ParseBytes(f.text), 1, map[string]any{"nodes": added})
+	if object := gjson.GetBytes(text, "nodes"); object.Exists() {
+		return insert(text, object, 2, added)
+	}
+	return insert(text, gjson.ParseBytes(text), 1, map[string]any{"nodes": added})
 }
 
 // Write replaces the file, unless somebody has changed it since it was read.

@@ -42,11 +42,11 @@ func TestAddNodesToAFile(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			d := newDraft(t, []byte(`{"systems": ["web1"]}`))
+			d := &setup.Draft{Nodes: map[string]*setup.DraftNode{"web1": {NixosConf: ".#nixosConfigurations.web1"}}}
 			if err := d.Nodes["web1"].SetAddress("root@192.0.2.1"); err != nil {
 				t.Fatal(err)
 			}
-			text := f.With(d.Nodes)
+			text := f.With(d)
 			if err := f.Write(text); err != nil {
 				t.Fatal(err)
 			}
@@ -61,28 +61,5 @@ func TestAddNodesToAFile(t *testing.T) {
 				t.Error("Write replaced a file that had changed since it was read")
 			}
 		})
-	}
-}
-
-// A system is in the file if a node has its name or deploys it.
-func TestOnlyMissingSystemsAreNew(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "tf-hosts.json")
-	if err := os.WriteFile(path, []byte(`{"nodes": {"a": {"nixos_conf": "./a.nix"}, "prod.b": {"nixos_conf": ".#nixosConfigurations.\"b\""}}}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	f, err := setup.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	d := newDraft(t, []byte(`{"systems": ["a", "b", "c", "d"]}`))
-	d.Exclude(f)
-	if err := d.Select("!d"); err != nil {
-		t.Fatal(err)
-	}
-	if len(d.Nodes) != 1 || d.Nodes["c"] == nil {
-		t.Errorf("new nodes = %v, want c", d.Nodes)
-	}
-	if _, err := d.Add("b"); err == nil {
-		t.Error("a system that is in the file can be added")
 	}
 }

@@ -16,7 +16,7 @@ func Groups(s *tfhosts.Setup) ([]string, error) {
 	for _, name := range tfhosts.SortedNames(s.Nodes) {
 		if group := s.Nodes[name].Group; group != "" {
 			groups[group] = true
-		} else {
+		} else if s.Nodes[name].Unread == nil { // otherwise it is not selected, and may not even have an address
 			without = append(without, name)
 		}
 	}

@@ -67,6 +67,10 @@ func (p *problems) addf(path, format string, args ...any) {
 	p.add(path, fmt.Sprintf(format, args...), "")
 }
 
+func (p *problems) has(path string) bool {
+	return slices.ContainsFunc(p.list, func(problem Problem) bool { return problem.Path == path })
+}
+
 // err returns the problems as an error with exit code 64, or nil if there are none. If several
 // nodes inherit a wrong default, it is listed once.
 func (p *problems) err(file string) error {

@@ -19,6 +19,7 @@ import (
 	"strings"
 	"syscall"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -35,14 +36,21 @@ type Options struct {
 	// CheckOptions returns an error for invalid or unsupported OpenSSH options. If it is nil, they are
 	// not checked.
 	CheckOptions func(options []string) error
-	// CheckNixOptions does the same for runner.nix_options.
-	CheckNixOptions func(options []string) error
 	// WithoutSecrets does not read the backend's password and PEM files. It is for verbs that do
 	// not connect to the backend.
 	WithoutSecrets bool
 	// WithoutInvalidHostKeys ignores values of host_key that are not host keys. It is for the verb
 	// that prints the right ones.
 	WithoutInvalidHostKeys bool
+
+	// Nix returns the client that evaluates nodes_from, given the nix_options of the file. If it is nil, the setup has
+	// only the nodes of the file.
+	Nix  func(options []string) *nix.Client
+	Need Need
+	// StateDir keeps the last good settings of nodes_from. It may be empty.
+	StateDir string
+	// Events gets warnings about nodes_from.
+	Events tfhosts.Events
 }
 
 // Load reads and checks a setup. Errors have the exit code 64. If the file can be read, the error
@@ -154,6 +162,7 @@ func HasFlake(dir string) bool {
 // document is the content of the setup file. Values with the wrong type are zero; the schema has
 // already reported them.
 type document struct {
+	NodesFrom          stringList           `json:"nodes_from"`
 	Nodes              map[string]nodeEntry `json:"nodes"`
 	SSH                sshEntry             `json:"ssh"`
 	HTTPBackend        backendEntry         `json:"http_backend"`
@@ -169,6 +178,7 @@ type document struct {
 
 type nodeEntry struct {
 	sshEntry
+	Enable         *bool                  `json:"enable"`
 	NixosConf      string                 `json:"nixos_conf"`
 	ConfigIdentity string                 `json:"config_identity"`
 	Group          string                 `json:"group"`
@@ -176,6 +186,8 @@ type nodeEntry struct {
 	Keys           map[string]tfhosts.Key `json:"keys"`
 	Runner         runnerEntry            `json:"runner"`
 }
+
+func (e nodeEntry) disabled() bool { return e.Enable != nil && !*e.Enable }
 
 type runnerEntry struct {
 	tfhosts.NodeSettings
@@ -205,7 +217,7 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 		return fmt.Errorf("decoding setup %q: %w", l.setup.Path, err)
 	}
 	l.found.noNUL("$", value)
-	if object, ok := value.(map[string]any); ok && len(doc.Nodes) == 0 && len(doc.Circuits) == 0 && doc.RootModule == "" {
+	if object, ok := value.(map[string]any); ok && len(doc.Nodes)+len(doc.NodesFrom)+len(doc.Circuits) == 0 && doc.RootModule == "" {
 		if nodes, given := object["nodes"]; !given {
 			l.found.add("$.nodes", "missing", "")
 		} else if empty, ok := nodes.(map[string]any); ok && len(empty) == 0 {
@@ -213,7 +225,20 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 		}
 	}
 	l.variables()
-	if err := l.nodes(doc); err != nil {
+	l.setup.Runner = tfhosts.RunnerSettings{
+		NodeSettings: l.nodeSettings("$.runner", doc.Runner),
+		Parallelism:  doc.Runner.Parallelism,
+		NixOptions:   doc.Runner.NixOptions,
+		Waves:        doc.Runner.Waves,
+	}
+	if err := nix.CheckOptions(doc.Runner.NixOptions); err != nil {
+		l.found.addf("$.runner.nix_options", "%v", err)
+	}
+	fromFlake, err := l.readFlake(ctx, doc)
+	if err != nil {
+		return err
+	}
+	if err := l.nodes(doc, fromFlake); err != nil {
 		return err
 	}
 	l.backend(ctx, doc.HTTPBackend)
@@ -297,21 +322,6 @@ func (l *loader) otherSettings(doc document) {
 		}
 	}
 	l.circuits(doc)
-	if check := l.options.CheckNixOptions; check != nil {
-		if err := check(doc.Runner.NixOptions); err != nil {
-			l.found.addf("$.runner.nix_options", "%v", err)
-		}
-	}
-	s.Runner = tfhosts.RunnerSettings{
-		NodeSettings: l.nodeSettings("$.runner", doc.Runner),
-		Parallelism:  doc.Runner.Parallelism,
-		NixOptions:   doc.Runner.NixOptions,
-		Waves:        doc.Runner.Waves,
-	}
-	for name, n := range s.Nodes {
-		n.Runner = mergeSettings(s.Runner.NodeSettings, n.Runner)
-		s.Nodes[name] = n
-	}
 }
 
 // circuits sets the circuits and the root module. Without root_module, that is the only directory among the circuits.

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -84,9 +86,8 @@ func (id *identity) override(e sshEntry, where string) {
 	}
 }
 
-// nodes reads the nodes. Their SSH settings come from several sources, each of which overrides
-// the one before: the defaults, "ssh" in the file, SSH_USER, the node, SSH_NODES (spec 004, FR-013).
-func (l *loader) nodes(doc document) error {
+// nodes reads the nodes of the file, and those of nodes_from.
+func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 	var byEnv map[string]sshEntry
 	where := l.env.source("SSH_NODES")
 	if text := l.env.Value("SSH_NODES"); text != "" {
@@ -94,40 +95,43 @@ func (l *loader) nodes(doc document) error {
 			return err
 		}
 	}
+	all := map[string]*flakeNode{}
+	for name, entry := range doc.Nodes {
+		if !entry.disabled() && (entry.NixosConf != "" || len(doc.NodesFrom) == 0) {
+			all[name] = &flakeNode{}
+		}
+	}
+	maps.Copy(all, fromFlake)
 	for _, name := range tfhosts.SortedNames(byEnv) {
-		if _, ok := doc.Nodes[name]; !ok {
-			l.found.add(member(where, name), "there is no such node", tfhosts.Suggest(name, tfhosts.SortedNames(doc.Nodes)))
+		if _, inFile := doc.Nodes[name]; !inFile && all[name] == nil && (fromFlake != nil || len(doc.NodesFrom) == 0) {
+			l.found.add(member(where, name), "there is no such node", tfhosts.Suggest(name, tfhosts.SortedNames(all)))
 		}
 	}
 
-	l.setup.Nodes = make(map[string]tfhosts.SetupNode, len(doc.Nodes))
+	l.setup.Nodes = make(map[string]tfhosts.SetupNode, len(all))
 	taken := make(map[string]string)
-	for _, name := range tfhosts.SortedNames(doc.Nodes) {
-		entry := doc.Nodes[name]
-		at := member("$.nodes", name)
-		if !nameForm.MatchString(name) {
-			l.found.add(at, "invalid name", "use letters, digits, - and _, with single dots between the parts")
+	for _, name := range tfhosts.SortedNames(all) {
+		from, entry, at := all[name], doc.Nodes[name], member("$.nodes", name)
+		id := l.identity(doc, name, from, byEnv[name])
+		var unread error
+		switch {
+		case from.unread != nil && (id.host.value == "" || !from.mayGuess):
+			id.host.value, unread = "", from.unread
+		case from.conf != "" && entry.NixosConf == "" && (id.host.value == "" || from.notNixOS):
+			if slices.Contains(tfhosts.Selectors(l.options.Need.On), name) {
+				l.options.Events.Warn("nodes", fmt.Sprintf("%s is not a node, because it has no address or no NixOS system", from.conf))
+			}
+			continue
+		default:
+			l.checkIdentity(at, id)
+			l.found.checkPlace(at, id, taken)
 		}
-		if urlPassword.MatchString(entry.NixosConf) {
-			l.found.add(at+".nixos_conf", "must not contain a password, which the plan and the state would show", "use access-tokens or netrc-file in nix.conf, or a credential helper of git")
-		}
-		id := identity{username: field{value: "root"}}
-		id.override(doc.SSH, "$.ssh")
-		id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
-		id.override(entry.sshEntry, at)
-		if id.username.value == tfhosts.OwnLogin { // SSH_USER is how you name your own login
-			id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
-		}
-		id.override(byEnv[name], member(where, name))
-		if text, _ := hostKeyProblem(id.hostKey.value); text != "" && l.options.WithoutInvalidHostKeys {
-			id.hostKey.value = ""
-		}
-
-		l.checkIdentity(at, id)
-		l.found.checkPlace(at, id, taken)
+		l.checkEntry(at, name, entry, from.conf)
+		keys := maps.Collect(maps.All(from.keys))
+		maps.Copy(keys, entry.Keys)
 		l.setup.Nodes[name] = tfhosts.SetupNode{
 			Node: tfhosts.Node{
-				NixosConf:      entry.NixosConf,
+				NixosConf:      cmp.Or(entry.NixosConf, from.conf),
 				ConfigIdentity: entry.ConfigIdentity,
 				Username:       id.username.value,
 				Host:           id.host.value,
@@ -135,13 +139,53 @@ func (l *loader) nodes(doc document) error {
 				HostKey:        strings.TrimSpace(id.hostKey.value), // a final line break must not change the trigger
 				SSHOpts:        tfhosts.EncodeOptions(id.options.options),
 			},
+			Unread: unread,
 			Group:  entry.Group,
-			Tags:   entry.Tags,
-			Keys:   l.keys(at+".keys", entry.Keys),
-			Runner: l.nodeSettings(at+".runner", entry.Runner),
+			Tags:   slices.Concat(from.tags, entry.Tags),
+			Keys:   l.keys(at+".keys", keys),
+			Runner: mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner)),
 		}
 	}
 	return nil
+}
+
+// identity returns the SSH settings of a node. They come from several sources, each of which overrides the one before:
+// the defaults, the flake, "ssh" in the file, SSH_USER, the node, SSH_NODES (spec 004, FR-013).
+func (l *loader) identity(doc document, name string, from *flakeNode, byEnv sshEntry) identity {
+	id := identity{username: field{value: "root"}}
+	flake := from.ssh
+	flake.SSHOpts = optionsList{}
+	id.override(flake, from.conf)
+	id.override(doc.SSH, "$.ssh")
+	id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
+	id.override(doc.Nodes[name].sshEntry, member("$.nodes", name))
+	if id.username.value == tfhosts.OwnLogin { // SSH_USER is how you name your own login
+		id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
+	}
+	id.override(byEnv, member(l.env.source("SSH_NODES"), name))
+	// Keep the options of the flake, such as its port. The first value of an option counts.
+	id.options.options = slices.Concat(id.options.options, from.ssh.SSHOpts.options)
+	if text, _ := hostKeyProblem(id.hostKey.value); text != "" && l.options.WithoutInvalidHostKeys {
+		id.hostKey.value = ""
+	}
+	return id
+}
+
+// checkEntry checks the name and the system of a node. flakeConf is its system in nodes_from, or "".
+func (l *loader) checkEntry(at, name string, entry nodeEntry, flakeConf string) {
+	if !nameForm.MatchString(name) {
+		l.found.add(at, "invalid name", "use letters, digits, - and _, with single dots between the parts")
+	}
+	if entry.NixosConf+flakeConf == "" && !l.found.has(at+".nixos_conf") {
+		l.found.add(at+".nixos_conf", "missing", "")
+	}
+	l.checkNoPassword(at+".nixos_conf", entry.NixosConf)
+}
+
+func (l *loader) checkNoPassword(where, flake string) {
+	if urlPassword.MatchString(flake) {
+		l.found.add(where, "must not contain a password, which the plan and the state would show", "use access-tokens or netrc-file in nix.conf, or a credential helper of git")
+	}
 }
 
 // checkPlace reports two nodes on the same host. They would overwrite each other.
@@ -160,7 +204,7 @@ func (p *problems) checkPlace(at string, id identity, taken map[string]string) {
 	place := strings.ToLower(strings.Trim(host, "[]"))
 	key := strings.Join([]string{place, port, jump, command}, "\x00")
 	if other, ok := taken[key]; ok {
-		p.addf(at+".host", "same host and port as %s: %s port %s", other, place, port)
+		p.add(at+".host", fmt.Sprintf("same host and port as %s: %s port %s", other, place, port), `to leave one of them out, set its "enable" to false`)
 		return
 	}
 	taken[key] = at

@@ -16,71 +16,78 @@ const selectorHint = `select a node by its name, a pattern such as "prod.*", or 
 //
 // A selector that matches no node is an error with ExitUsage, and so is an empty selection.
 func Select(nodes map[string]SetupNode, patterns []string) ([]string, error) {
-	var words []string
-	for _, p := range patterns {
-		for word := range strings.SplitSeq(p, ",") {
-			words = append(words, strings.TrimSpace(word))
-		}
-	}
-	in, out := map[string]bool{}, map[string]bool{}
-	includes := false
+	words := Selectors(patterns)
 	for _, word := range words {
-		pattern, exclude := strings.CutPrefix(word, "!")
-		matched, err := matching(nodes, pattern)
-		if err != nil {
+		if err := checkSelector(nodes, strings.TrimPrefix(word, "!")); err != nil {
 			return nil, fmt.Errorf("selecting %q: %w", word, err)
 		}
-		to := in
-		if exclude {
-			to = out
-		} else {
-			includes = true
-		}
-		for _, name := range matched {
-			to[name] = true
-		}
 	}
-	selected := slices.DeleteFunc(SortedNames(nodes), func(name string) bool { return out[name] || includes && !in[name] })
-	if len(selected) == 0 || len(words) == 0 {
+	selected := Matching(nodes, words)
+	if len(selected) == 0 {
 		return nil, WithExit(ExitUsage, selectorHint,
 			fmt.Errorf("selecting %q: no node is left", strings.Join(words, ",")))
 	}
 	return selected, nil
 }
 
-// matching returns the nodes that match a selector without its "!". If there are none, it
-// returns an error.
-func matching(nodes map[string]SetupNode, pattern string) ([]string, error) {
+// Selectors splits comma-separated selectors.
+func Selectors(patterns []string) (words []string) {
+	for _, p := range patterns {
+		for word := range strings.SplitSeq(p, ",") {
+			words = append(words, strings.TrimSpace(word))
+		}
+	}
+	return words
+}
+
+// Matching is Select without its errors. It ignores selectors that match no node.
+func Matching(nodes map[string]SetupNode, patterns []string) []string {
+	words := Selectors(patterns)
+	onlyExcludes := len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !strings.HasPrefix(word, "!") })
+	return slices.DeleteFunc(SortedNames(nodes), func(name string) bool {
+		in := onlyExcludes
+		for _, word := range words {
+			if pattern, exclude := strings.CutPrefix(word, "!"); matches(pattern, name, nodes[name].Tags) {
+				if exclude {
+					return true
+				}
+				in = true
+			}
+		}
+		return !in
+	})
+}
+
+// matches reports whether a selector without its "!" matches a node.
+func matches(pattern, name string, tags []string) bool {
+	glob, byTag := strings.CutPrefix(pattern, "@")
+	if !byTag {
+		tags = []string{name}
+	}
+	return slices.ContainsFunc(tags, func(word string) bool {
+		ok, err := path.Match(glob, word)
+		return ok && err == nil
+	})
+}
+
+// checkSelector returns an error if a selector without its "!" is invalid or matches no node.
+func checkSelector(nodes map[string]SetupNode, pattern string) error {
 	glob, byTag := strings.CutPrefix(pattern, "@")
 	if _, err := path.Match(glob, ""); err != nil || glob == "" {
-		return nil, WithExit(ExitUsage, selectorHint, fmt.Errorf("invalid selector %q", pattern))
+		return WithExit(ExitUsage, selectorHint, fmt.Errorf("invalid selector %q", pattern))
 	}
 	tags := map[string]bool{}
-	var names []string
-	for _, name := range SortedNames(nodes) {
-		words := []string{name}
-		if byTag {
-			words = nodes[name].Tags
+	for name, n := range nodes {
+		if matches(pattern, name, n.Tags) {
+			return nil
 		}
-		for _, tag := range nodes[name].Tags {
-			tags[tag] = true
+		for _, tag := range n.Tags {
+			tags["@"+tag] = true
 		}
-		if slices.ContainsFunc(words, func(w string) bool {
-			ok, err := path.Match(glob, w)
-			return ok && err == nil // the pattern was checked above
-		}) {
-			names = append(names, name)
-		}
-	}
-	if len(names) > 0 {
-		return names, nil
 	}
 	known, what := SortedNames(nodes), "node"
 	if byTag {
-		known, what = nil, "tag"
-		for _, tag := range SortedNames(tags) {
-			known = append(known, "@"+tag)
-		}
+		known, what = SortedNames(tags), "tag"
 	}
-	return nil, WithExit(ExitUsage, SuggestOrList(pattern, what, known), fmt.Errorf("no %s matches", what))
+	return WithExit(ExitUsage, SuggestOrList(pattern, what, known), fmt.Errorf("no %s matches", what))
 }

@@ -16,6 +16,7 @@ type Setup struct {
 	// Dir is the directory of the file, where relative paths in it start.
 	Dir   string
 	Nodes map[string]SetupNode
+	Hive  HiveSettings
 	// Backend is where the state is. Its Address is LocalAddress if there is no state server.
 	Backend HTTPBackend
 	// LocalAddress names the state that tf-hosts keeps on this machine if the setup has no state
@@ -42,8 +43,26 @@ type Setup struct {
 	Group, BaseAddress string
 }
 
+// HiveSettings come from the meta of a hive in nodes_from.
+type HiveSettings struct {
+	// NeedsSelection is allowApplyAll = false: an apply must select its nodes.
+	NeedsSelection bool
+	// MachinesFile lists the remote builders of Nix, or is "".
+	MachinesFile string
+}
+
 // IsLocal reports whether tf-hosts keeps the state on this machine, without a state server.
 func (s *Setup) IsLocal() bool { return s.LocalAddress != "" && s.Backend.Address == s.LocalAddress }
+
+// HasUnread reports whether the settings of a node are missing; see SetupNode.Unread.
+func (s *Setup) HasUnread() bool {
+	for _, n := range s.Nodes {
+		if n.Unread != nil {
+			return true
+		}
+	}
+	return false
+}
 
 // InGraph reports whether a node belongs to the graph of the setup.
 func (s *Setup) InGraph(node string) bool { return s.Group == "" || s.Nodes[node].Group == s.Group }
@@ -51,8 +70,11 @@ func (s *Setup) InGraph(node string) bool { return s.Group == "" || s.Nodes[node
 // SetupNode is a node with the settings that are not part of the graph.
 type SetupNode struct {
 	Node
-	Group string
-	Tags  []string
+	// Unread is the reason why the settings of a node of nodes_from are missing: the verb does not need them, or they do
+	// not evaluate. The node then has no Host.
+	Unread error
+	Group  string
+	Tags   []string
 	// Keys are the secret files of the node, by name.
 	Keys map[string]Key
 	// Runner has the settings of all nodes, overridden by those of this node.
