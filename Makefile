@@ -1,6 +1,6 @@
 # Everybody can start with "make demo" and "make test". Both first install what they need.
 .DEFAULT_GOAL := help
-.PHONY: help build release deps test test-slow test-race test-nixos unit demo fleet docs pictures macos lint bench update clean clean-cache
+.PHONY: help build release deps test test-slow test-race test-nix test-nixos unit demo fleet docs pictures macos lint bench update clean clean-cache
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 # As root, the tests on real hosts must run: if something is missing, they fail instead of being skipped.
@@ -12,7 +12,7 @@ export CGO_ENABLED ?= 0
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 # The tests sync many small files, which is much quicker in memory. They need less than 4 GB there.
 # Do not set GOTMPDIR: t.TempDir prefers it to TMPDIR.
-test test-slow test-race unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
+test test-slow test-race test-nix unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
 	[ "$$(df -Pk /dev/shm | awk 'END { print $$4 }')" -gt 4000000 ]; then echo /dev/shm; else echo "$${TMPDIR:-/tmp}"; fi 2>/dev/null)
 # Without -buildvcs=false, a clone, a worktree and an archive of one commit would give different binaries.
 BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
@@ -56,6 +56,12 @@ test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs,
 test-race: ## Run the quick tests with the race detector
 	@tools/deps race
 	CGO_ENABLED=1 go test -race -short -skip '$(SLOW)' $(TESTFLAGS) ./...
+
+test-nix: ## Run the tests of internal/nix with the Nix of Debian unstable; needs root
+	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
+	@# The default build hook is /proc/self/exe, which is the dynamic loader here.
+	bin=$$(tools/nix-unstable) && export PATH="$$bin:$$PATH" NIX_CONFIG='build-hook =' && nix --version && \
+		go test -count=1 -skip '$(SLOW)' $(TESTFLAGS) ./internal/nix
 
 test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in TF_HOSTS_NIXPKGS
 	@tools/deps tests
@@ -106,4 +112,4 @@ clean: ## Remove everything that make created here, even ./fleet with your setup
 	@if [ "$$(id -u)" = 0 ]; then go run ./tools/hosts sweep; fi
 
 clean-cache: clean ## Remove the cached base image, programs and evaluations too
-	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/identities"
+	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable"

@@ -57,6 +57,11 @@ func (s *session) applyChanges(ctx context.Context) (applied, error) {
 		return done, err
 	}
 	s.Events.Notice(planAgain)
+	if s.nodesInPlan {
+		if err := s.evaluateAfterAll(ctx); err != nil {
+			return applied{}, err
+		}
+	}
 	plan, changed, err := s.makePlan(ctx, s.args.flags, s.Stderr)
 	if err == nil && s.args.savedPlan != "" {
 		err = s.checkSaved(ctx, plan, &done.Planned)
@@ -135,10 +140,15 @@ func (s *session) checkSaved(ctx context.Context, plan string, reviewed *tofu.Pl
 		return err
 	}
 	if other := slices.Concat(planned.Beyond(reviewed), planned.Omits(reviewed)); len(other) > 0 {
-		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one, with the same flags as before", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
-			fmt.Errorf("the saved plan is out of date, and a new one differs in %s", listResources(other)))
+		return s.outOfDate(other)
 	}
 	return nil
+}
+
+// outOfDate returns the error for a saved plan in which some resources are no longer right.
+func (s *session) outOfDate(addresses []string) error {
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one, with the same flags as before", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
+		fmt.Errorf("the saved plan is out of date, and a new one differs in %s", listResources(addresses)))
 }
 
 // applyPlan shows, builds and applies a plan that was made with the given flags. If it changes
@@ -190,6 +200,11 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	if err := s.state.CheckPlan(planned); err != nil {
 		return nil, err
 	}
+	for _, c := range planned.Nodes {
+		if c.Deploys && !c.Unknown && c.After.NixosConf != "" && c.After.ConfigIdentity == "" { // see evaluate
+			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "make a plan without --on", fmt.Errorf("the plan deploys %q, whose system was not evaluated", c.Name))
+		}
+	}
 	s.announce(planned)
 	if s.Verb.Name == "apply" && s.removesServer(planned) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put the node back into the setup file; to remove the whole fleet, which first moves the state to this machine", tfhosts.Cmd("destroy")),
@@ -197,6 +212,11 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	}
 	if err := s.tofu.ShowCircuits(s.planOutput(), planned); err != nil {
 		return nil, err
+	}
+	if s.nodesInPlan {
+		if err := s.checkSavedNodes(ctx, planned.Nodes); err != nil {
+			return nil, err
+		}
 	}
 	s.fleet.nodes.FollowPlan(planned.Nodes)
 	if err := s.compareKeys(ctx, planned.Covers); err != nil { // before the build, because a source may ask for a passphrase

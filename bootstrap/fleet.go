@@ -33,6 +33,7 @@ type fleet struct {
 	// showPlan prints the table of a plan. With whatRestarts, the units that would restart follow it.
 	showPlan     func(tfhosts.Plan) error
 	whatRestarts bool
+	early        *earlyBuilds // may be nil
 
 	mu       sync.Mutex // several nodes are deployed at once
 	nodes    nodes.Set
@@ -57,14 +58,18 @@ func (f *fleet) warn(op string, err error) {
 	}
 }
 
-// identify finds the config identity of every node, which OpenTofu needs for a plan. The error names all
-// nodes that fail.
-func (f *fleet) identify(ctx context.Context) error {
-	if len(f.nodes) == 0 {
+// identify finds the config identities of nodes, which OpenTofu needs for a plan. found may be nil; see Hosts. The
+// error names all nodes that fail.
+func (f *fleet) identify(ctx context.Context, names []string, found func(node, identity string)) error {
+	if len(names) == 0 {
 		return nil
 	}
-	f.events.Step("identify", "reading the configuration of "+english.Plural(len(f.nodes), "node", ""))
-	identities, failures := f.hosts.Identities(ctx, f.nodes)
+	set := nodes.Set{}
+	for _, name := range names {
+		set[name] = f.nodes[name]
+	}
+	f.events.Step("identify", "reading the configuration of "+english.Plural(len(set), "node", ""))
+	identities, failures := f.hosts.Identities(ctx, set, found)
 	if err := tfhosts.Interrupted(ctx, "before the plan"); err != nil {
 		return err
 	}
@@ -94,7 +99,7 @@ func evaluationError(set nodes.Set, failures map[string]error) error {
 // Identity returns the config identity of one node.
 func Identity(ctx context.Context, hosts Hosts, node nodes.Node) (string, error) {
 	set := nodes.Set{node.Name: node}
-	identities, failures := hosts.Identities(ctx, set)
+	identities, failures := hosts.Identities(ctx, set, nil)
 	return identities[node.Name], evaluationError(set, failures)
 }
 
@@ -119,7 +124,13 @@ func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	limited, cancel := context.WithTimeoutCause(ctx, limit, tfhosts.WithExit(tfhosts.ExitFailed, "raise runner.limits.build, or build the systems before the apply",
 		fmt.Errorf("the build did not finish within %s", limit)))
 	defer cancel()
-	built, err := f.hosts.Build(limited, identities)
+	built := f.early.finish(limited, identities, f.events)
+	var err error
+	if identities = slices.DeleteFunc(identities, func(id string) bool { _, done := built[id]; return done }); len(identities) > 0 {
+		var rest map[string]nix.BuildResult
+		rest, err = f.hosts.Build(limited, identities)
+		maps.Copy(built, rest)
+	}
 	if err := tfhosts.Interrupted(ctx, "during the build; nothing was changed"); err != nil {
 		return err
 	}

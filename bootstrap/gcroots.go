@@ -54,14 +54,20 @@ func (f *fleet) releaseRoots(before *workdir.Record) error {
 
 func plannedDir(workDir string) string { return filepath.Join(workDir, "planned") }
 
-// savePlanned records the systems that a plan evaluated and built, by config identity. They are GC
+// plannedSystem is the system of a node in a plan. Built may be empty.
+type plannedSystem struct {
+	Identity string `json:"identity"`
+	Built    string `json:"built,omitempty"`
+}
+
+// savePlanned records the systems that a plan evaluated and built, by node. They are GC
 // roots until an apply supersedes them. Each run has its own file, since several plans can run
 // beside an apply.
 func (f *fleet) savePlanned(changes []tofu.NodeChange) error {
-	planned := map[string]string{}
+	planned := map[string]plannedSystem{}
 	for _, c := range changes {
 		if id := c.After.ConfigIdentity; c.Deploys && id != "" {
-			planned[id] = f.built[id].Out
+			planned[c.Name] = plannedSystem{id, f.built[id].Out}
 		}
 	}
 	if len(planned) == 0 {
@@ -93,16 +99,16 @@ func (f *fleet) superseded(before *workdir.Record) (paths, files []string, err e
 			continue
 		}
 		file := filepath.Join(dir, e.Name())
-		planned := map[string]string{}
+		planned := map[string]plannedSystem{}
 		if _, err := workdir.ReadJSON(file, &planned); err != nil {
 			return nil, nil, fmt.Errorf("reading the planned systems: %w", err)
 		}
 		over := true
-		for id, system := range planned {
-			if needed[id] {
+		for name, system := range planned {
+			if n, inSetup := f.nodes[name]; needed[system.Identity] || inSetup && n.ConfigIdentity == "" { // it was not evaluated
 				over = false
 			} else {
-				paths = append(paths, id, system)
+				paths = append(paths, system.Identity, system.Built)
 			}
 		}
 		if over {

@@ -20,8 +20,8 @@ import (
 // Hosts does the work on the nodes. NewHosts returns the real one.
 type Hosts interface {
 	// Identities returns the config identities of nodes, which change when their systems change, or
-	// the errors of their evaluation.
-	Identities(ctx context.Context, set nodes.Set) (map[string]string, map[string]error)
+	// the errors of their evaluation. found may be nil; see nix.System.Found.
+	Identities(ctx context.Context, set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error)
 	// Names evaluates published_names_expr for a submission, which is a JSON file. An error without
 	// an exit code is that of the expression or the submission.
 	Names(ctx context.Context, expr, submission string) ([]string, error)
@@ -100,15 +100,18 @@ func (h *sshHosts) With(events func(tfhosts.Event)) Hosts {
 	return NewHosts(cfg)
 }
 
-func (h *sshHosts) Identities(ctx context.Context, set nodes.Set) (map[string]string, map[string]error) {
+func (h *sshHosts) Identities(ctx context.Context, set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error) {
 	names := tfhosts.SortedNames(set)
 	systems := make([]nix.System, len(names))
 	for i, name := range names {
 		systems[i] = nix.System{Node: name, Conf: set[name].NixosConf, Identity: set[name].ConfigIdentity}
+		if found != nil {
+			systems[i].Found = func(identity string) { found(name, identity) }
+		}
 	}
-	var found []string
+	var ids []string
 	var failed []error
-	err := workspace.WithoutGenerated(ctx, h.cfg.RootModule, h.cfg.Events, func() { found, failed = h.Client.Identities(ctx, h.cfg.Dir, systems) })
+	err := workspace.WithoutGenerated(ctx, h.cfg.RootModule, h.cfg.Events, func() { ids, failed = h.Client.Identities(ctx, h.cfg.Dir, systems) })
 	if err != nil {
 		failed = slices.Repeat([]error{err}, len(names))
 	}
@@ -117,7 +120,7 @@ func (h *sshHosts) Identities(ctx context.Context, set nodes.Set) (map[string]st
 		if failed[i] != nil {
 			failures[name] = failed[i]
 		} else {
-			identities[name] = found[i]
+			identities[name] = ids[i]
 		}
 	}
 	return identities, failures

@@ -214,7 +214,7 @@ func TestEvaluationSeesNoGeneratedFiles(t *testing.T) {
 		t.Fatalf("the killed run left only %v", files)
 	}
 	hosts := NewHosts(HostsConfig{RootModule: root, Nix: nix.New(nix.Config{})})
-	hosts.Identities(t.Context(), nil)
+	hosts.Identities(t.Context(), nil, nil)
 	r.wantProject(t, "main.tf")
 
 	r.fault = func(op string) error { // a running OpenTofu needs the files, so the evaluation waits

@@ -281,6 +281,9 @@ func (r *rig) waiting(t testing.TB) []string {
 
 // modelHosts implements Hosts without hosts and without Nix. Functions that are nil do nothing.
 type modelHosts struct {
+	// identities replaces the default, which returns the config_identity of each node.
+	identities func(set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error)
+
 	names    func(ctx context.Context, expr, submission string) ([]string, error)
 	build    func(ctx context.Context, ids []string) (map[string]nix.BuildResult, error)
 	outputs  func(ids []string) map[string]string
@@ -296,7 +299,10 @@ type modelHosts struct {
 
 func (m *modelHosts) With(func(tfhosts.Event)) Hosts { return m }
 
-func (m *modelHosts) Identities(_ context.Context, set nodes.Set) (map[string]string, map[string]error) {
+func (m *modelHosts) Identities(_ context.Context, set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error) {
+	if m.identities != nil {
+		return m.identities(set, found)
+	}
 	identities, failures := map[string]string{}, map[string]error{}
 	for name, node := range set {
 		if message, wrong := strings.CutPrefix(node.ConfigIdentity, "error: "); wrong {

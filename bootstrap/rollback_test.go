@@ -147,9 +147,9 @@ type freshHosts struct {
 	evaluated atomic.Bool
 }
 
-func (h *freshHosts) Identities(ctx context.Context, set nodes.Set) (map[string]string, map[string]error) {
+func (h *freshHosts) Identities(ctx context.Context, set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error) {
 	defer h.evaluated.Store(true)
-	return h.Hosts.Identities(ctx, set)
+	return h.Hosts.Identities(ctx, set, found)
 }
 
 func (h *freshHosts) Outputs(_ context.Context, identities []string) (map[string]string, error) {

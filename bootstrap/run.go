@@ -47,7 +47,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 			errors.New("the last destroy moved the state from its server to this machine"))
 	}
 	if s.Verb.NeedsNodes {
-		if err := s.fleet.identify(ctx); err != nil {
+		if err := s.evaluate(ctx); err != nil {
 			return err
 		}
 	}

@@ -30,6 +30,8 @@ type session struct {
 	jsonInto io.WriteCloser
 	// selected are the nodes of --on and --on-failed; nil is all.
 	selected []string
+	// nodesInPlan is set while OpenTofu takes the nodes from a saved plan.
+	nodesInPlan bool
 	// skipped are the hosts that --skip-unreachable left out, by address.
 	skipped map[string]error
 	// lockouts are the verdicts of hosts whose steps were not confirmed.
@@ -80,7 +82,7 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 
 // connectTofu makes the state available to OpenTofu, and prepares the directory in which it runs.
 func (s *session) connectTofu(ctx context.Context) (err error) {
-	g := workspace.Graph{Upgrade: s.args.upgrade, RefreshesAll: s.refreshesAll()}
+	g := workspace.Graph{Upgrade: s.args.upgrade, RefreshesAll: s.refreshesAll(), NodesInPlan: s.nodesInPlan}
 	if g.Nodes, err = s.fleet.nodes.Entries(); err != nil {
 		return err
 	}
@@ -124,6 +126,7 @@ func (s *session) servesItself() bool {
 }
 
 func (s *session) close() error {
+	s.fleet.stopEarlyBuilds()
 	err := s.tofu.Close()
 	if s.jsonInto != nil {
 		err = errors.Join(err, s.jsonInto.Close())

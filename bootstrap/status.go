@@ -51,7 +51,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	var identities map[string]string
 	var failures map[string]error
 	var evaluating sync.WaitGroup
-	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, set) })
+	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, set, nil) })
 	for name, w := range all {
 		if w.system == "" && !w.Tainted { // a fresh machine gets the derivation from the evaluation
 			evaluating.Wait()

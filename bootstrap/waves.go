@@ -154,7 +154,11 @@ func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tof
 
 // storeMoves applies the moved blocks and nothing else. Until then, OpenTofu refuses to plan only some nodes.
 func (s *session) storeMoves(ctx context.Context) error {
-	plan, _, err := s.makePlan(ctx, []string{"-refresh-only"}, nil)
+	flags := []string{"-refresh-only"}
+	if slices.ContainsFunc(s.args.flags, narrows) { // outputs must not see nodes that were not evaluated
+		flags = append(flags, targets(s.selected)...)
+	}
+	plan, _, err := s.makePlan(ctx, flags, nil)
 	if err != nil {
 		return err
 	}

@@ -436,10 +436,15 @@ func TestBuildOnTarget(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := b.system().Running
+	// The host could not build with the last two.
+	b.cfg.Nix = nix.New(nix.Config{Options: []string{"-L", "--cores", "1", "-j0", "--option", "post-build-hook", "/only/on/this/machine"}})
 	v := b.deploy(runner.Request{Node: b.node(c.File), Settings: tfhosts.NodeSettings{BuildOn: "target"}})
 	b.want(v, tfhosts.Deployed, c.Out)
 	// Only the host can compare the packages, and it does so before the activation.
 	b.mu.Lock()
+	if !slices.ContainsFunc(b.events, func(e tfhosts.Event) bool { return e.Op == "build.log" && strings.Contains(e.Message, c.Drv) }) {
+		t.Errorf("events = %+v, want the log of the build", b.events)
+	}
 	reported := slices.IndexFunc(b.events, func(e tfhosts.Event) bool { return e.Kind == tfhosts.EventDiff })
 	started := slices.IndexFunc(b.events, func(e tfhosts.Event) bool { return e.Op == "activate.start" })
 	if reported < 0 || reported > started || b.events[reported].Diff.Old != old || b.events[reported].Diff.New != c.Out || len(b.events[reported].Diff.Added) == 0 || b.events[reported].Diff.NewSize == 0 {

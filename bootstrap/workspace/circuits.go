@@ -81,6 +81,20 @@ func (w *Workspace) MayEncrypt() bool {
 		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return encryptionBlock.Match(f.Text) })
 }
 
+var (
+	nodesVariable = regexp.MustCompile(`\bvar\s*\.\s*nodes\b`)
+	nodesResource = regexp.MustCompile(`\bterraform_data\W+nixos\b`)
+)
+
+// MayStoreNodes reports whether a plan for some nodes may store values of the others. OpenTofu updates an output if it
+// depends on a target, so that needs both the variable and the resource of the nodes in the user's files.
+func (w *Workspace) MayStoreNodes() bool {
+	mentions := func(name *regexp.Regexp) bool {
+		return slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return name.Match(f.Text) })
+	}
+	return w.circuits != nil && mentions(nodesVariable) && mentions(nodesResource)
+}
+
 // CircuitDir returns the directory of the setup's circuits, where relative paths in their ssh blocks start.
 func CircuitDir(s *tfhosts.Setup) string {
 	if len(s.Circuits) == 0 {

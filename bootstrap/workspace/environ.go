@@ -13,7 +13,6 @@ import (
 	"github.com/mattn/go-shellwords"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -63,13 +62,16 @@ func exists(path string) bool {
 	return err == nil
 }
 
-func (w *Workspace) setEnviron(endpoint relay.Endpoint, nodes map[string]tfhosts.Node) error {
+func (w *Workspace) setEnviron(g Graph) (err error) {
 	data := filepath.Base(w.tree.DataDir()) // relative, so that a provisioner that runs tofu elsewhere does not get our backend
 	if w.overlay != nil {
 		data = w.overlay.shownData()
 	}
-	variable, _, err := setup.NodesVariable(w.tree.GeneratedDir(), nodes)
-	w.env = slices.Concat(Environ(w.cfg.Environ, w.cfg.CallerDir), endpoint.Env(), variable,
+	var variable []string
+	if !g.NodesInPlan {
+		variable, _, err = setup.NodesVariable(w.tree.GeneratedDir(), g.Nodes)
+	}
+	w.env = slices.Concat(Environ(w.cfg.Environ, w.cfg.CallerDir), g.Endpoint.Env(), variable,
 		// abspath keeps the links in PWD, as after "cd", if it names the directory in which OpenTofu runs.
 		[]string{"TF_DATA_DIR=" + data, "PWD=" + cmp.Or(w.tree.Root, w.tree.Dir)})
 	return err

@@ -116,6 +116,8 @@ type Graph struct {
 	Endpoint relay.Endpoint
 	State    []byte
 	Nodes    map[string]tfhosts.Node
+	// NodesInPlan leaves Nodes out, because OpenTofu refuses a saved plan that has another value.
+	NodesInPlan bool
 	// RefreshesAll is set if OpenTofu is going to read every resource of the state.
 	RefreshesAll bool
 	// Upgrade installs and pins the newest providers and modules, like "tofu init -upgrade".
@@ -127,7 +129,7 @@ func (w *Workspace) Connect(ctx context.Context, g Graph) error {
 	if err := w.checkOwnState(g.State); err != nil {
 		return err
 	}
-	if err := w.setEnviron(g.Endpoint, g.Nodes); err != nil {
+	if err := w.setEnviron(g); err != nil {
 		return err
 	}
 	graph, err := tfgen.Graph(tfgen.Options{

@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -164,4 +165,48 @@ func TestUnchangedFlakeNodes(t *testing.T) {
 		t.Error("the plan uses derivations that were removed")
 	}
 	wantNone("apply")
+}
+
+// One system is broken, and another needs --impure. The evaluation of the last one ends only after the build of the first has
+// begun. The provisioner's command does nothing.
+func TestOnlyTheNecessaryNixWork(t *testing.T) {
+	t.Parallel()
+	fleettest.Require(t)
+	r := newRig(t, nil)
+	r = r.with("TF_HOSTS_TOFU="+tofutest.Engine(t).Path, "TF_HOSTS_CACHE="+filepath.Join(r.dir, "cache"))
+	r.more = map[string]any{"deploy_runner": []string{"true"}}
+	dir := t.TempDir()
+	if err := syscall.Mkfifo(filepath.Join(dir, "built"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r.writeFile("flake.nix", `{ outputs = _: let
+		system = name: script: { config.system.build.toplevel = derivation { inherit name; system = "x86_64-linux"; builder = "/bin/sh"; PATH = "/bin";
+			args = [ "-c" "${script}; mkdir -p $out/bin; : >$out/bin/switch-to-configuration # `+dir+`" ]; }; };
+	in { nixosConfigurations = {
+		a = system "a" "echo LOGGED; printf b >`+dir+`/built";
+		b = system (builtins.readFile "`+dir+`/built") "true";
+		broken = throw "unfinished";
+	}; }; }`)
+	flake := t.TempDir()
+	if err := os.Rename(filepath.Join(r.dir, "flake.nix"), filepath.Join(flake, "flake.nix")); err != nil {
+		t.Fatal(err)
+	}
+	for i, name := range []string{"a", "b", "broken"} {
+		r.nodes[name] = map[string]any{"nixos_conf": "path:" + flake + "#nixosConfigurations." + name, "host": fmt.Sprintf("127.0.0.%d", i+1), "ssh_opts": []string{"Port=1"}}
+	}
+	run := func(code int, args ...string) string {
+		t.Helper()
+		res := r.finish(r.command(args...))
+		if res.code != code {
+			t.Fatalf("tf-hosts %q: exit %d, want %d\n%s%s", args, res.code, code, res.stdout, res.stderr)
+		}
+		return res.stderr
+	}
+	run(1, "plan", "--on", "b")
+	if log := run(0, "apply", "--on", "a,b", "--impure", "-L"); !strings.Contains(log, "a> LOGGED") {
+		t.Errorf("the log of the build is missing:\n%s", log)
+	}
+	run(0, "plan", "--on", "a", "-detailed-exitcode")
+	r.more["runner"] = map[string]any{"nix_options": []string{"--impur"}}
+	run(64, "plan", "--on", "a")
 }

@@ -142,8 +142,6 @@ func (r *identification) recall(ctx context.Context) (missing []*evaluation) {
 		if e.err != nil { // it was removed just now
 			e.err = nil
 			missing = append(missing, e)
-		} else {
-			e.announce()
 		}
 	}
 	return missing

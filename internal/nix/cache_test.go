@@ -210,7 +210,7 @@ func TestSystemsShareAProcess(t *testing.T) {
 	for _, killed := range []bool{false, true} {
 		want := 1
 		if killed { // the system does that if the memory is used up
-			writeFile(t, n.dir, "before", `case $call in *'] ['*) kill -9 $$ ;; esac`)
+			writeFile(t, n.dir, "before", `case $call in *') (identity'*) kill -9 $$ ;; esac`)
 			want += len(confs)
 		}
 		_ = os.Remove(filepath.Join(n.dir, "calls"))

@@ -85,3 +85,11 @@ func TestVersionOfOtherImplementations(t *testing.T) {
 		}
 	}
 }
+
+func TestHostsGetOnlySettingsThatFitThem(t *testing.T) {
+	c := New(Config{Options: strings.Fields("--impure -j0 --cores 2 --builders ssh://a --option access-tokens x -K --extra-substituters y")})
+	got, err := c.HostOptions(t.Context())
+	if want := "--option cores 2 --option keep-failed true --option extra-substituters y"; err != nil || strings.Join(got, " ") != want {
+		t.Errorf("HostOptions = %q, %v, want %s", got, err, want)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -27,7 +28,7 @@ type System struct {
 	Conf string
 	// Identity is the config_identity of the node. If it is set, nothing is evaluated.
 	Identity string
-	// Found may be nil. It gets the identity as soon as it is known, while other systems may still be evaluated. It
+	// Found may be nil. It gets the identity as soon as it is known, unless no system at all has to be evaluated. It
 	// must not block. Several goroutines can call it at once.
 	Found func(identity string)
 }
@@ -54,9 +55,6 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 			c.useFlake(dir, attr.flake)
 		}
 		if ids[i], e, errs[i] = s.known(dir); e == nil {
-			if errs[i] == nil && s.Found != nil {
-				s.Found(ids[i])
-			}
 			continue
 		}
 		if byConf[s.Conf] == nil {
@@ -71,6 +69,14 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 	}
 	r.findKeys(ctx)
 	missing := r.recall(ctx)
+	for i, s := range systems {
+		if e := evaluations[i]; e != nil && !slices.Contains(missing, e) {
+			ids[i], errs[i] = e.identity, e.err
+		}
+		if len(missing) > 0 && s.Found != nil && ids[i] != "" && errs[i] == nil {
+			s.Found(ids[i])
+		}
+	}
 	r.evaluate(ctx, missing)
 	r.remember(ctx, missing)
 	r.reportWarnings()

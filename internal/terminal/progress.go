@@ -110,8 +110,8 @@ func (p *progress) noted(e tfhosts.Event) bool {
 	if e.Node == "" {
 		n = p.run
 	}
-	// What an activation prints may arrive during the next operation.
-	if n == nil || n.op != e.Op && e.Op != "activate.wait" {
+	// What an activation prints may arrive during the next operation, and builds begin during the evaluation.
+	if n == nil || n.op != e.Op && e.Op != "activate.wait" && e.Op != "build" {
 		return false
 	}
 	n.note = e.Message
