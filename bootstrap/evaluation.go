@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"reflect"
 	"slices"
@@ -14,6 +15,9 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
+// ErrNeedsAllNodes means that Run has done nothing, and needs a setup with the settings of all nodes.
+var ErrNeedsAllNodes = errors.New("your OpenTofu files can store the variable \"nodes\", but not all nodes were read")
+
 // evaluate finds the config identities that the plans of this run need. The other nodes keep an empty identity in the
 // variable "nodes". OpenTofu does not read it, because the plans are limited with -target.
 func (s *session) evaluate(ctx context.Context) error {
@@ -22,10 +26,18 @@ func (s *session) evaluate(ctx context.Context) error {
 		return nil
 	}
 	names := tfhosts.SortedNames(s.fleet.nodes)
-	if s.selected != nil && !s.tofu.MayStoreNodes() {
+	if mayStore := s.tofu.MayStoreNodes(); mayStore && s.Setup.HasUnread() {
+		return ErrNeedsAllNodes
+	} else if s.selected != nil && !mayStore {
 		names = slices.DeleteFunc(names, func(name string) bool {
 			return !slices.Contains(s.selected, name) && (!twoCycles || s.Setup.Self == nil || name != s.Setup.Self.Node)
 		})
+	}
+	for _, name := range names {
+		if s.Setup.Nodes[name].Unread != nil {
+			_, err := s.fleet.nodes[name].Entry()
+			return err
+		}
 	}
 	// The first cycle must not wait for the builds of the second, and other flags may leave a changed node out.
 	flags := s.args.flags
@@ -72,7 +84,10 @@ func (s *session) checkSavedNodes(ctx context.Context, changes []tofu.NodeChange
 		return err
 	}
 	for _, c := range changes {
-		now, _ := s.fleet.nodes[c.Name].Entry() // it is empty if the node has left the setup
+		now, err := s.fleet.nodes[c.Name].Entry() // it is empty if the node has left the setup
+		if s.Setup.Nodes[c.Name].Unread != nil {
+			return err
+		}
 		if !c.Unknown && !reflect.DeepEqual(now.Triggers(), c.After.Triggers()) {
 			changed = append(changed, tfhosts.NodeAddress(c.Name))
 		}

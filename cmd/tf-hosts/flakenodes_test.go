@@ -194,19 +194,43 @@ func TestOnlyTheNecessaryNixWork(t *testing.T) {
 	for i, name := range []string{"a", "b", "broken"} {
 		r.nodes[name] = map[string]any{"nixos_conf": "path:" + flake + "#nixosConfigurations." + name, "host": fmt.Sprintf("127.0.0.%d", i+1), "ssh_opts": []string{"Port=1"}}
 	}
-	run := func(code int, args ...string) string {
-		t.Helper()
-		res := r.finish(r.command(args...))
-		if res.code != code {
-			t.Fatalf("tf-hosts %q: exit %d, want %d\n%s%s", args, res.code, code, res.stdout, res.stderr)
-		}
-		return res.stderr
-	}
-	run(1, "plan", "--on", "b")
-	if log := run(0, "apply", "--on", "a,b", "--impure", "-L"); !strings.Contains(log, "a> LOGGED") {
+	r.want(1, "plan", "--on", "b")
+	if log := r.want(0, "apply", "--on", "a,b", "--impure", "-L").stderr; !strings.Contains(log, "a> LOGGED") {
 		t.Errorf("the log of the build is missing:\n%s", log)
 	}
-	run(0, "plan", "--on", "a", "-detailed-exitcode")
+	r.want(0, "plan", "--on", "a", "-detailed-exitcode")
 	r.more["runner"] = map[string]any{"nix_options": []string{"--impur"}}
-	run(64, "plan", "--on", "a")
+	r.want(64, "plan", "--on", "a")
+}
+
+// The settings of unselected nodes of a hive are not read, unless an output would store them.
+func TestSelectionInAHive(t *testing.T) {
+	t.Parallel()
+	fleettest.Require(t)
+	r := newRig(t, nil)
+	r = r.with("TF_HOSTS_TOFU="+tofutest.Engine(t).Path, "TF_HOSTS_CACHE="+filepath.Join(r.dir, "cache"))
+	flake, root := t.TempDir(), t.TempDir()
+	r.more = map[string]any{"nodes_from": "path:" + flake + "#colmenaHive"}
+	hive := func(b string) {
+		t.Helper()
+		text := `{ outputs = _: let node = targetHost: { config.deployment = { inherit targetHost; targetPort = 1; };
+			config.system.build.toplevel = derivation { name = "system"; system = "x86_64-linux"; builder = "/bin/sh"; PATH = "/bin";
+				args = [ "-c" "mkdir -p $out/bin; : >$out/bin/switch-to-configuration" ]; }; };
+		in { colmenaHive.nodes = { a = node "127.0.0.1"; b = ` + b + `; }; }; }`
+		if err := os.WriteFile(filepath.Join(flake, "flake.nix"), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hive(`throw "unfinished"`)
+	r.want(6, "apply", "--on", "a")
+	r.want(2, "plan", "--on-failed", "-detailed-exitcode")
+
+	hive(`node "127.0.0.2"`)
+	if err := os.WriteFile(filepath.Join(root, "main.tf"), []byte(`output "all" { value = [var.nodes, length(terraform_data.nixos)] }`), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	r.more["root_module"], r.more["deploy_runner"] = root, []string{"true"}
+	if out := r.want(0, "apply", "--on", "a").stdout; !strings.Contains(out, "127.0.0.2") || strings.Contains(out, ".invalid") {
+		t.Errorf("the outputs have a placeholder:\n%s", out)
+	}
 }

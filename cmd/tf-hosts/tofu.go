@@ -34,7 +34,15 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			if slices.ContainsFunc(args, func(a string) bool { return a == "-help" || a == "--help" || a == "-h" }) {
 				return tofuHelp(c.Context(), p, verb)
 			}
-			return runGraph(c.Context(), p, verb, p.needOf(verb, args), args, run)
+			need := p.needOf(verb, args)
+			if f := c.Flag("on-failed"); f != nil && f.Changed { // only the run knows which nodes it selects
+				need.IfBroken, need.Systems = setup.LeaveUnread, false
+			}
+			err := runGraph(c.Context(), p, verb, need, args, run)
+			if errors.Is(err, bootstrap.ErrNeedsAllNodes) {
+				return runGraph(c.Context(), p, verb, setup.Need{On: []string{"*"}, IfBroken: setup.Fail}, args, run)
+			}
+			return err
 		},
 	}
 }

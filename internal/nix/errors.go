@@ -66,7 +66,7 @@ var (
 	// frameFile matches a file in a frame. The group is set if it is in the store.
 	frameFile = regexp.MustCompile("[ '\"`](/nix/store)?/[^ ]")
 	// position matches a frame of the evaluator itself, which is not a remark of a library.
-	position = regexp.MustCompile(` at [/«<]|^from call site|^while calling the '`)
+	position = regexp.MustCompile(` at [/«<]|^from call site|^while calling the '|^while evaluating the \w+ argument passed to `)
 )
 
 // parseError returns the message of the last error in the output of a tool, and the frames of its trace, the innermost
@@ -106,7 +106,7 @@ func errorText(stderr string, whole bool) string {
 	if more := len(lines) - mostLines; more > 0 && !whole {
 		lines = append(lines[:mostLines], "("+english.Plural(more, "more line", "")+"; --show-trace shows everything)")
 	}
-	count := map[string]int{}
+	named, count := slices.ContainsFunc(lines, frameFile.MatchString), map[string]int{}
 	for _, frame := range frames {
 		kind := "library"
 		if slices.ContainsFunc(frameFile.FindAllStringSubmatch(frame, -1), func(m []string) bool { return m[1] == "" }) {
@@ -120,7 +120,7 @@ func errorText(stderr string, whole bool) string {
 		}
 	}
 	// The files of mkSetup are in the store, like those of a library.
-	if i := slices.IndexFunc(frames, frameFile.MatchString); i >= 0 && !whole && count["user"] == 0 && !slices.Contains(lines, "… "+frames[i]) {
+	if i := slices.IndexFunc(frames, frameFile.MatchString); i >= 0 && !whole && !named && count["user"] == 0 && !slices.Contains(lines, "… "+frames[i]) {
 		lines = append(lines, "… "+frames[i])
 	}
 	return strings.Join(lines, "\n")
