@@ -18,7 +18,7 @@ let
     }).config.system.build.toplevel;
 in
 {
-  FIRST = build "host" { };
+  FIRST = build "nixos" { };
   STATE_1 = build "state" systems.state1;
   APP1_1 = build "app1" systems.app1;
   APP1_2 = build "app1" systems.app2;

@@ -23,7 +23,7 @@ import (
 
 // copySystem makes sure that the host has all of the system, and returns how many bytes it sent.
 func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State) (sent int64, err error) {
-	if err := checkProcessor(h, want.Path, before.Machine); err != nil {
+	if err := cmp.Or(checkProcessor(h, want.Path, before.Machine), checkLocalName(h, before, want.Path)); err != nil {
 		return 0, err
 	}
 	source := cmp.Or(want.Derivation, want.Path)
@@ -50,7 +50,7 @@ func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wante
 		}
 	}
 	return sent, h.Step(ctx, "copy.check", h.Limits.Command, func(ctx context.Context) error {
-		return checkSystem(ctx, h, want)
+		return checkSystem(ctx, h, want, before)
 	})
 }
 
@@ -345,27 +345,28 @@ const checkScript = `
 nix-store --check-validity "$1" || exit 3
 [ -x "$1/bin/switch-to-configuration" ] || { echo "it has no bin/switch-to-configuration"; exit 4; }
 [ -e "$1/nixos-version" ] || { echo "it has no nixos-version"; exit 4; }
+[ ! -h "$1/nixos-version" ] || { unwrap "$1" && [ "$base" = "$1" ]; } || { echo "it only has links to $base; deploy that path"; exit 4; }
 `
 
 //go:embed bootspace.sh
 var bootSpaceScript string
 
-// checkSystem checks that the host has the system, and room for it on the boot partition.
-func checkSystem(ctx context.Context, h *host.Host, want system.Wanted) error {
-	script := checkScript
+// checkSystem checks that the host has the system, that it is for this host, and that it fits on the boot partition.
+func checkSystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+	script := system.Systems + checkScript + fitScript
 	if want.Goal != system.Test {
 		script += bootSpaceScript
 	}
-	res, err := h.Run(ctx, script, nil, want.Path)
+	res, err := h.Run(ctx, script, nil, want.Path, before.Specialisation, before.DefaultSpecialisation)
 	if err != nil {
 		return err
 	}
 	reason := host.Tail(res.Stdout, 1)
 	switch res.Code {
 	case 0:
-		return nil
+		return checkFit(h, before, string(res.Stdout))
 	case 4:
-		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason)}
+		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason), hint: "correct nixos_conf"}
 	case 5:
 		return &failure{
 			status: tfhosts.CheckRefused, err: fmt.Errorf("%s; nothing was changed", reason),

@@ -54,6 +54,9 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if want.Goal == system.DryActivate {
 		return r.dryActivate(ctx, h, want, before, v)
 	}
+	if err := checkKnown(ctx, h, want, before); err != nil {
+		return err
+	}
 	unitsFailed := len(before.Failed) > 0 && want.Goal != system.Boot // an activation starts them again
 	var newKeys []tfhosts.KeyChange                                   // another system gets all keys, and its host compares them
 	if before.Has(want) {
@@ -114,7 +117,7 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	if err != nil {
 		return unknownResult(h, outcome, err, v.Log)
 	}
-	v.NewPath, v.Generation = after.Running, after.Generation
+	v.NewPath, v.Generation, v.Specialisation = after.Running, after.Generation, after.Specialisation
 	var unhealthy error
 	if !outcome.Checked && after.Running == a.Path {
 		if h.Settings.Guarded() { // the system was activated again, without a guard
@@ -189,7 +192,7 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			hint: "install Nix on the host; tf-hosts deploys NixOS systems",
 		}
 	}
-	v.OldPath, v.NewPath, v.Generation = s.Running, s.Running, s.Generation
+	v.OldPath, v.NewPath, v.Generation, v.Specialisation = s.Running, s.Running, s.Generation, s.Specialisation
 	return s, err
 }
 

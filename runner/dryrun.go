@@ -14,12 +14,13 @@ import (
 
 // dryActivate copies the system to the host, and has it print what an activation would do.
 func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Wanted, before system.State, v *tfhosts.Verdict) (err error) {
+	h.Settings.AllowRename = new(true) // nothing changes, so a warning is enough
 	if v.BytesCopied, err = r.copySystem(ctx, h, want, before); err != nil {
 		return err
 	}
 	return h.Step(ctx, "activate.dry", h.Limits.Activate, func(ctx context.Context) error {
-		const script = `timeout -k 5 "$2" "$1/bin/switch-to-configuration" dry-activate </dev/null 2>&1`
-		res, err := h.Run(ctx, script, nil, want.Path, strconv.Itoa(host.TimeoutSeconds(ctx)))
+		const script = `special=$3; specialise "$1"; timeout -k 5 "$2" "$variant/bin/switch-to-configuration" dry-activate </dev/null 2>&1`
+		res, err := h.Run(ctx, system.Systems+script, nil, want.Path, strconv.Itoa(host.TimeoutSeconds(ctx)), before.Specialisation)
 		if err != nil {
 			return err
 		}

@@ -59,7 +59,10 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 	if err != nil {
 		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: "apply again"}
 	}
-	v.NewPath, v.Generation = after.Running, after.Generation
+	if v.Specialisation != "" && v.Specialisation != after.Specialisation {
+		h.Warn("verify", fmt.Sprintf("the reboot has ended the specialisation %q, because it is not the boot default", v.Specialisation))
+	}
+	v.NewPath, v.Generation, v.Specialisation = after.Running, after.Generation, after.Specialisation
 	failed := after.FailedSince(failedBefore)
 	if wrong := after.Differences(system.Wanted{Path: want.Path, Goal: system.Switch}); len(wrong) > 0 {
 		return &failure{

@@ -7,6 +7,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // Rollback activates req.Built, a system that the host still has. Nothing is built or copied, and
@@ -27,7 +28,12 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 	if err != nil {
 		return err
 	}
+	h.Settings.AllowRename = new(true) // a rollback also undoes a rename
 	before, err := observe(ctx, h, want, v)
+	if err == nil && before.Unwrapped != "" && before.Unwrapped != want.Path {
+		want.Path = before.Unwrapped
+		before, err = system.Observe(ctx, h, "observe", want.Path)
+	}
 	if err != nil {
 		return err
 	}

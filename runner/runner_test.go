@@ -31,7 +31,7 @@ func TestScriptsAreCleanPOSIX(t *testing.T) {
 	if err != nil || len(files) < 10 {
 		t.Fatalf("scripts: %v, %v", files, err)
 	}
-	for name, text := range map[string]string{"check": checkScript, "realise": realiseScript} {
+	for name, text := range map[string]string{"check": checkScript + fitScript, "known": knownScript, "realise": realiseScript} {
 		file := filepath.Join(dir, name)
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -30,7 +30,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 		return seen
 	}
 	seen.Running, seen.Profile, seen.Default, seen.Booted = s.Running, s.Profile, s.Default, s.Booted
-	seen.Generation, seen.FailedUnits = s.Generation, s.Failed
+	seen.Generation, seen.FailedUnits, seen.Specialisation = s.Generation, s.Failed, s.Specialisation
 	seen.Since, seen.BootedAt, seen.NeedsReboot = s.Since, s.BootedAt, s.NeedsReboot
 	if req.Built == "" {
 		return seen

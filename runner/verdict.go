@@ -133,6 +133,9 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 		_, name, _ := strings.Cut(filepath.Base(want.Path), "-")
 		v.Sentence = "runs " + name + " again"
 	}
+	if s.Specialisation != "" {
+		v.Sentence += " in the specialisation " + s.Specialisation
+	}
 	if want.Goal == system.Test {
 		v.Sentence += " until the next boot; profile and boot default are unchanged"
 	}

@@ -32,7 +32,8 @@ func variablesByCommand() map[string][]string {
 	graph := slices.Concat(state, engine, []string{
 		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW_EMPTY",
 	})
-	apply := slices.Concat(graph, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES", "TF_HOSTS_REBOOT_IF_NEEDED"})
+	deploy := []string{"TF_HOSTS_ALLOW_RENAME", "TF_HOSTS_REPLACE_UNKNOWN", "TF_HOSTS_REBOOT_IF_NEEDED"}
+	apply := slices.Concat(graph, deploy, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES"})
 	commands := map[string][]string{
 		"all":              apply, // they can stand before the verb
 		"backend serve":    nil,
@@ -48,7 +49,7 @@ func variablesByCommand() map[string][]string {
 		"pass":             {"BOOTSTRAP_STATE_DIR"},
 		"provider install": nil,
 		"rollback":         append(slices.Clone(graph), "TF_HOSTS_REBOOT_IF_NEEDED"),
-		"run":              append(slices.Clone(hosts), "TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS", "TF_HOSTS_REBOOT_IF_NEEDED"),
+		"run":              slices.Concat(hosts, deploy, []string{"TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS"}),
 		"schema":           nil,
 		"ssh":              hosts,
 		"state migrate":    graph,

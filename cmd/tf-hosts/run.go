@@ -137,7 +137,7 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 	}
 	settings.Goal = cmp.Or(goal, settings.Goal)
 	s := &tfhosts.Setup{Dir: p.dir, Nodes: map[string]tfhosts.SetupNode{node.Host: {Node: node, Runner: settings}}}
-	if err := setReboot(p.env, s); err != nil {
+	if err := setDeployFlags(p.env, s); err != nil {
 		return verdict, err
 	}
 	options, err := node.Options()

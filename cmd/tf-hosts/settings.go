@@ -119,15 +119,23 @@ func colored(env setup.Environment, w io.Writer) bool {
 	return err == nil && !off && env.Getenv("TERM") != "dumb" && terminal.Is(w)
 }
 
-// setReboot applies --reboot-if-needed to all nodes.
-func setReboot(env setup.Environment, s *tfhosts.Setup) error {
-	reboot, err := isSet(env, "TF_HOSTS_REBOOT_IF_NEEDED")
-	if err != nil || !reboot {
-		return err
-	}
-	for name, node := range s.Nodes {
-		node.Runner.RebootIfNeeded = &reboot
-		s.Nodes[name] = node
+// setDeployFlags applies --reboot-if-needed, --allow-rename and --replace-unknown to all nodes.
+func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
+	for variable, turnOn := range map[string]func(*tfhosts.NodeSettings){
+		"TF_HOSTS_REBOOT_IF_NEEDED": func(n *tfhosts.NodeSettings) { n.RebootIfNeeded = new(true) },
+		"TF_HOSTS_ALLOW_RENAME":     func(n *tfhosts.NodeSettings) { n.AllowRename = new(true) },
+		"TF_HOSTS_REPLACE_UNKNOWN":  func(n *tfhosts.NodeSettings) { n.ReplaceUnknown = new(true) },
+	} {
+		set, err := isSet(env, variable)
+		if err != nil {
+			return err
+		}
+		for name, node := range s.Nodes {
+			if set {
+				turnOn(&node.Runner)
+				s.Nodes[name] = node
+			}
+		}
 	}
 	return nil
 }

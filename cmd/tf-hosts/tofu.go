@@ -76,7 +76,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if err != nil {
 		return err
 	}
-	if err := setReboot(p.env, s); err != nil {
+	if err := setDeployFlags(p.env, s); err != nil {
 		return err
 	}
 	cfg, err := graphConfig(p, verb, s)

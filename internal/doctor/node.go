@@ -183,7 +183,11 @@ func (n node) connectHint(err error) string {
 	case errors.As(err, new(*remote.OptionError)):
 		return "correct ssh_opts in the setup file, or the OpenSSH configuration"
 	case errors.Is(err, remote.ErrAuth):
-		return "add the key to the host: ssh-copy-id -i " + shellescape.Quote(n.config.KeyFile+".pub") + " " + shellescape.Quote(n.config.Destination()) + "; to see why it is refused: " + n.ssh("true")
+		argv := []string{"ssh-copy-id"}
+		if n.config.KeyFile != "" {
+			argv = append(argv, "-i", n.config.KeyFile+".pub")
+		}
+		return "add the key to the host: " + shellescape.QuoteCommand(append(argv, n.config.Destination())) + "; to see why it is refused: " + n.ssh("true")
 	}
 	return "try to log in: " + n.ssh("true")
 }

@@ -43,6 +43,8 @@ type ClosureSpec struct {
 	// "init-interface-version", "boot-counting" (only whether it exists) and
 	// "user-activation/NAME", a script for the user NAME.
 	Files map[string]string
+	// Specialisations are other systems, by their name in the directory "specialisation".
+	Specialisations map[string]*Closure
 	// PreSwitch is a shell script that runs as the pre-switch check of the system. Its arguments
 	// are the system and the action.
 	PreSwitch string

@@ -90,6 +90,7 @@ func mergeSettings(fleet, node tfhosts.NodeSettings) tfhosts.NodeSettings {
 		Goal:               cmp.Or(node.Goal, fleet.Goal),
 		OnInhibitor:        cmp.Or(node.OnInhibitor, fleet.OnInhibitor),
 		RebootIfNeeded:     cmp.Or(node.RebootIfNeeded, fleet.RebootIfNeeded),
+		AllowRename:        cmp.Or(node.AllowRename, fleet.AllowRename),
 		ReplaceUnknown:     cmp.Or(node.ReplaceUnknown, fleet.ReplaceUnknown),
 		Health:             mergeHealth(fleet.Health, node.Health),
 		Limits: tfhosts.Limits{

@@ -63,6 +63,8 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_NO_WAVES", Flag: "no-waves", Bool: true, Doc: "deploy all nodes at once, without waves"},
 		{Name: "DEPLOYMENT", Flag: "deployment", Value: "JSON", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
 		{Name: "TF_HOSTS_ALLOW_EMPTY", Flag: "allow-empty", Bool: true, Doc: "allow DEPLOYMENT to turn off all nodes"},
+		{Name: "TF_HOSTS_ALLOW_RENAME", Flag: "allow-rename", Bool: true, Doc: "deploy systems that change the host name"},
+		{Name: "TF_HOSTS_REPLACE_UNKNOWN", Flag: "replace-unknown", Bool: true, Doc: "replace unknown systems although replace_unknown is false"},
 		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel, initrd or init"},
 		{Name: "NO_COLOR", Flag: "no-color", Bool: true, Doc: "do not use colours"},
 	}

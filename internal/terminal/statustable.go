@@ -61,6 +61,9 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 // notes returns what a person should know about the next boot of a node.
 func notes(o tfhosts.Observed) string {
 	var notes []string
+	if o.Specialisation != "" {
+		notes = append(notes, "specialisation "+o.Specialisation)
+	}
 	if o.Default != "" && o.Default != o.Running {
 		notes = append(notes, "boots "+versionOf(o.Default))
 	}

@@ -35,6 +35,8 @@ type Observed struct {
 	Default    string `json:"default,omitempty"`
 	Booted     string `json:"booted,omitempty"`
 	Generation int    `json:"generation,omitempty"`
+	// Specialisation is the name of the specialisation of Running that the host runs, if it runs one.
+	Specialisation string `json:"specialisation,omitempty"`
 	// Since is when the running system was activated, BootedAt when the host started. Both
 	// use the host's clock.
 	Since    time.Time `json:"since,omitzero"`

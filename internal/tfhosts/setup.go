@@ -159,6 +159,8 @@ type NodeSettings struct {
 	// RebootIfNeeded reboots the host if the kernel, initrd or init has changed, and waits for
 	// it.
 	RebootIfNeeded *bool `json:"reboot_if_needed,omitempty"`
+	// AllowRename allows a system with another host name than the host has.
+	AllowRename *bool `json:"allow_rename,omitempty"`
 	// ReplaceUnknown is false to refuse a host whose system tf-hosts did not deploy, unless it is in the local Nix store.
 	ReplaceUnknown *bool         `json:"replace_unknown,omitempty"`
 	Health         []HealthCheck `json:"health,omitempty"`

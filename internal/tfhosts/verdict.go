@@ -31,8 +31,8 @@ const (
 	// CopyFailed: the system could not be copied completely, for example because the disk
 	// is full.
 	CopyFailed Status = "copy_failed"
-	// CheckRefused: a health check failed before the activation, a key could not be read, or the new system
-	// cannot be activated without a reboot. Nothing was changed.
+	// CheckRefused: a health check failed before the activation, a key could not be read, the new system has
+	// another host name, the old one is unknown, or the new one cannot be activated without a reboot. Nothing was changed.
 	CheckRefused Status = "check_refused"
 	// Timeout: a step exceeded its time limit.
 	Timeout Status = "timeout"
@@ -89,6 +89,8 @@ type Verdict struct {
 	OldPath    string `json:"old_path,omitempty"`
 	NewPath    string `json:"new_path,omitempty"`
 	Generation int    `json:"generation,omitempty"`
+	// Specialisation is the name of the specialisation of NewPath that the host runs, if it runs one.
+	Specialisation string `json:"specialisation,omitempty"`
 	// FailedUnits lists the units that failed because of this deploy.
 	FailedUnits []string `json:"failed_units,omitempty"`
 	// Health has the results of the health checks.

@@ -1,5 +1,5 @@
 # Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection
-# ends. bootdefault.sh, failedunits.sh, records.sh, deployer.sh and keys.sh come before this text.
+# ends. systems.sh, bootdefault.sh, failedunits.sh, records.sh, deployer.sh and keys.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON
 #
@@ -16,6 +16,9 @@
 #   guard limit check units steady wait         times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
 #   failed_before                               profile, the boot default, the boot, and the failed units
+#   runs boots                                  what to run and to boot: the new system, or its specialisation with the
+#                                               name of the one that the host ran or booted by default
+#   oldbase                                     the old system, or its parent if it is a specialisation
 #   phase                                       how far the activation has come
 #   code failed_new                             exit code of the switch, and units that failed with it
 #   verdict                                     the result: WORD REASON
@@ -40,6 +43,7 @@ verb=$1 record=$2 reason=${3-the unit ended: ${SERVICE_RESULT:-it was gone}}
 P=/nix/var/nix/profiles/system
 LOCK=/run/tf-hosts.lock
 ROOTS=/nix/var/nix/gcroots/tf-hosts
+LEFT=/nix/var/tf-hosts-left-specialisation
 SPARE=/nix/var/tf-hosts-spare RUN_SPARE=/run/tf-hosts-spare
 # systemd runs "settle" after each activation, and most of them have a result.
 load_record "$record" && [ -z "$verdict" ] || exit 0
@@ -47,7 +51,7 @@ read -r boot </proc/sys/kernel/random/boot_id
 
 cur() { cd -P /run/current-system 2>/dev/null && pwd -P; }
 
-profile() { cd -P "$P" 2>/dev/null && pwd -P; }
+profile() { unwrap "$P" && echo "$base"; }
 
 # Use the tools of the system that runs now, because the switch changes the links.
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
@@ -256,12 +260,12 @@ commit() {
 		note phase committed
 		return 0
 	fi
-	[ "$(cur)" != "$new" ] || unchecked=1 # its checks have passed
+	[ "$(cur)" != "$runs" ] || unchecked=1 # its checks have passed
 	! waits_for_boot || place_keys pending || { reason=$key_error; return 1; }
 	put phase set || { reason="the record could not be written"; return 1; }
 	set_profile || { reason="the profile could not be set"; return 1; }
 	put phase boot || { reason="the record could not be written"; return 1; }
-	stc "$new" boot "$limit" || { reason=$(ended "making it the boot default" "$?"); return 1; }
+	stc "$boots" boot "$limit" || { reason=$(ended "making it the boot default" "$?"); return 1; }
 	note phase committed
 	return 0
 }
@@ -269,6 +273,16 @@ commit() {
 # waits_for_boot reports whether only a boot can start the new system, because its init interface changed (exit code 100) or
 # because its checks refused the switch.
 waits_for_boot() { case $code in 100 | refused) ;; *) return 1 ;; esac; }
+
+# remember records that tf-hosts has deployed the new system, and whether the host leaves a specialisation with it.
+remember() {
+	echo "$new" >>"$DEPLOYED"
+	if [ "$old" != "$oldbase" ] && [ "$runs" = "$new" ]; then
+		echo "$oldbase $old $olddefault" >"$LEFT"
+	elif [ -e "$LEFT" ] && [ "$oldbase" != "$new" ]; then
+		rm -f "$LEFT"
+	fi
+}
 
 # succeed writes the result for a system that stays. It also records which units had failed before the activation, so that
 # the next deploy of the same system reports the same units as new failures. Entries that start with "!" are managers of
@@ -280,6 +294,7 @@ succeed() {
 		done >>"$BEFORE.new"
 		keep "$BEFORE.new" && mv "$BEFORE.new" "$BEFORE"
 	fi
+	[ "$action" = keys ] || remember
 	case $code in
 	100) finish "reboot_pending the init interface changed (exit 100)" ;;
 	refused) finish "reboot_pending the system refused to be switched to" ;;
@@ -302,13 +317,13 @@ settle() { # $1 = reason
 		;;
 	set | boot)
 		# The deployer confirmed it, or only a boot can start it.
-		if { [ "$(cur)" = "$new" ] || waits_for_boot; } && commit; then
+		if { [ "$(cur)" = "$runs" ] || waits_for_boot; } && commit; then
 			succeed
 			return
 		fi
 		;;
 	esac
-	if ! same_boot && [ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ] && [ "$keys $old" != "true $new" ]; then
+	if ! same_boot && [ "$(cur)" = "$boots" ] && [ "$(profile)" = "$new" ] && [ "$keys $oldbase" != "true $new" ]; then
 		finish "deployed by a reboot"
 	else
 		back "$1"
@@ -364,13 +379,29 @@ new_failures() {
 	return 0
 }
 
+# choose_variants keeps the specialisations that the host runs and boots. A rollback returns to those that it has left.
+choose_variants() {
+	find_system /run/current-system "$new"
+	note oldbase "$base"
+	[ "$action" != keys ] || note new "$base"
+	if [ "$rollback" = true ] && [ -e "$LEFT" ] && read -r left ran booted <"$LEFT" && [ "$left" = "$new" ]; then
+		find_system "$ran"
+	else
+		booted=${default:-/run/current-system}
+	fi
+	specialise "$new" && note runs "$variant"
+	find_system "$booted" "$new"
+	specialise "$new" && note boots "$variant"
+	[ "$action" != boot ] || note runs "$boots"
+}
+
 # observe records the running system, the profile and the boot default. They may be three different systems.
 observe() {
 	old=$(cur) default=$(boot_default) invoked=$(invocations)
-	[ "$action" != keys ] || note new "$old"
 	case $default in '' | unknown) default=$(profile) ;; esac
+	choose_variants
 	# If the same system is activated again, the units that failed with it the first time still count as its own.
-	if [ "$old" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
+	if [ "$oldbase" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
 		failed=$(sed '1d; /^!/d' "$BEFORE" | paste -sd' ')
 	fi
 	# Another activation may have changed the running system since the deployer made this root.
@@ -397,7 +428,7 @@ switch_failed() { # $1 = exit code
 }
 
 inhibitors_differ() {
-	[ -e "$old/switch-inhibitors" ] && [ -e "$new/switch-inhibitors" ] && ! cmp -s "$old/switch-inhibitors" "$new/switch-inhibitors"
+	[ -e "$old/switch-inhibitors" ] && [ -e "$runs/switch-inhibitors" ] && ! cmp -s "$old/switch-inhibitors" "$runs/switch-inhibitors"
 }
 
 # checked runs the pre-switch checks of the new system before anything is changed. It fails if that led to a result. The
@@ -411,7 +442,7 @@ checked() {
 		return 0
 	fi
 	! among "$action" 'boot keys' || return 0
-	stc "$new" check "$check"
+	stc "$runs" check "$check"
 	code=$?
 	case $code in
 	0)
@@ -445,7 +476,7 @@ deployer_survives() {
 	vital=$(deployer_units "$deployer") || { finish "not_started systemd does not answer"; return 1; }
 	[ -n "$vital" ] || return 0
 	status=0
-	[ "$action" = keys ] || stc "$new" dry-activate "$limit"
+	[ "$action" = keys ] || stc "$runs" dry-activate "$limit"
 	if [ -n "$busy" ]; then
 		finish "locked $busy"
 	elif [ "$status" != 0 ] && [ "$status" != 100 ]; then
@@ -465,7 +496,7 @@ deployer_survives() {
 # activated checks the host after a switch with the exit code 0 or 4. It fails if the host rolled back, because the new
 # system does not run or because its units failed.
 activated() { # $1 = exit code
-	if [ "$(cur)" != "$new" ]; then
+	if [ "$(cur)" != "$runs" ]; then
 		back "the switch exited with code $1, but did not activate the system"
 	elif ! uneventful && ! watch_units; then
 		back "systemd does not answer"
@@ -524,7 +555,7 @@ guarded() {
 		;;
 	esac
 	if [ "$guard" = 0 ]; then
-		# The action is "test", and nobody has to confirm it.
+		# Nobody has to confirm it.
 		if commit; then succeed; else back "$reason"; fi
 		return
 	fi
@@ -550,7 +581,7 @@ guarded() {
 # lock. A second switch would restart the services again.
 done_meanwhile() {
 	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ -z "$failed" ] && [ "$keys" != true ] &&
-		[ "$(cur)" = "$new" ] && [ "$(profile)" = "$new" ]
+		find_system /run/current-system "$new" && [ "$base" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 
 patience=$wait
@@ -579,7 +610,7 @@ run)
 		finish "not_started the record could not be written"
 	elif ! checked || ! deployer_survives; then
 		:
-	elif [ "$guard" -gt 0 ] || among "$action" 'test keys'; then
+	elif [ "$guard" -gt 0 ] || among "$action" 'test keys' || [ "$runs" != "$boots" ]; then
 		guarded
 	else
 		plain

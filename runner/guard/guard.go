@@ -159,7 +159,7 @@ var (
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte("#!/bin/sh\n" + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.DeployerFunctions + keyFunctions + activateBody)
+	return []byte("#!/bin/sh\n" + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.DeployerFunctions + keyFunctions + activateBody)
 }
 
 // start starts the activation on the host.

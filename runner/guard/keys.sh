@@ -30,11 +30,11 @@ switch_with_keys() { # $1 = test, switch or boot
 	began=$now switched=0
 	if [ "$action" != keys ]; then
 		place_keys before || return
-		stc "$new" "$1" "$limit"
+		stc "$runs" "$1" "$limit"
 		switched=$?
 	fi
 	[ "$keys" = true ] && among "$switched" '0 4' || return "$switched"
-	if [ "$(cur)" != "$new" ]; then
+	if [ "$(cur)" != "$runs" ]; then
 		place_keys pending || return
 		return "$switched"
 	elif [ "$action" = keys ] && [ "$(profile)" != "$new" ]; then # the system of the next boot may create an owner

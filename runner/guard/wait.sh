@@ -25,7 +25,7 @@ while :; do
 done
 say state "$state"
 [ -z "$phase" ] || say phase "$phase"
-[ -z "$old" ] || say old "$old"
+[ -z "$old" ] || say old "$oldbase"
 if [ "$state" = ended ]; then
 	say verdict "$verdict"
 	for unit in $failed_new; do say new "$unit"; done

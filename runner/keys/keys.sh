@@ -241,7 +241,7 @@ end) end ;;
 boot)
 	failed=0
 	# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
-	[ "$old" != "$new" ] && [ "$new" -ef /run/current-system ] || back
+	[ "$oldbase" != "$new" ] && [ "$boots" -ef /run/current-system ] || back
 	[ "$failed" = 0 ] && end
 	;;
 esac

@@ -27,7 +27,7 @@ type Closure struct {
 func Closures(ctx context.Context, h *host.Host, systems ...string) ([]Closure, error) {
 	var all []Closure
 	err := h.Step(ctx, "diff.closure", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, closureScript, nil, systems...)
+		res, err := h.Run(ctx, Systems+closureScript, nil, systems...)
 		if err != nil {
 			return err
 		}

@@ -1,7 +1,7 @@
 # Prints the running system and the systems "$@", each with the paths of its closure and then their sizes in the same
 # order.
 
-running=$(readlink -f /run/current-system) && [ -n "$running" ] || { echo "no system runs" >&2; exit 1; }
+find_system /run/current-system && running=$base || { echo "no system runs" >&2; exit 1; }
 for system in "$running" "$@"; do
 	paths=$(nix-store --query --requisites "$system") || exit 1
 	echo "system $system"

@@ -1,5 +1,5 @@
 # Prints what a host runs, in lines of the form "KEY VALUE". The last line is "end yes".
-# bootdefault.sh, failedunits.sh and records.sh come before this text.
+# systems.sh, bootdefault.sh, failedunits.sh and records.sh come before this text.
 #
 # $1 = the wanted system, or nothing
 # $2 = the step: observe, verify, or status.observe
@@ -7,7 +7,6 @@
 
 P=/nix/var/nix/profiles/system
 say() { printf '%s %s\n' "$1" "$2"; }
-link() { cd -P "$2" 2>/dev/null && say "$1" "$PWD"; }
 # shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
 same() { [ "$1" -ef "$2" ]; }
 
@@ -22,13 +21,22 @@ differs_from_boot() {
 	done
 }
 
-link running /run/current-system
-link booted /run/booted-system
-link profile "$P"
+unwrap "$P" && say profile "$base"
+profile=$base
 say generation "$(readlink "$P")"
+find_system /run/booted-system "$1" && say booted "$base"
 default=$(boot_default)
-[ -z "$default" ] || say default "$default"
-differs_from_boot "$1" | while read -r part; do say pending "$part"; done
+if [ -n "$default" ]; then
+	find_system "$default" "$1"
+	say default "${base:-$default}"
+	say default_specialisation "$special"
+fi
+unwrap "${1:-/nonexistent}" && say unwrapped "$base"
+find_system /run/current-system "$1" && say running "$base"
+running=$base
+say specialisation "$special"
+specialise "$1"
+differs_from_boot "$variant" | while read -r part; do say pending "$part"; done
 
 # The file that activate.sh leaves beside its records; see its function succeed.
 if [ -e "$BEFORE" ]; then
@@ -37,14 +45,14 @@ if [ -e "$BEFORE" ]; then
 		say unproven "$unproven"
 		while read -r unit; do
 			case $unit in
-			!*) ! same "$unproven" /run/current-system || say failed "${unit#!}" ;;
+			!*) [ "$unproven" != "$running" ] || say failed "${unit#!}" ;;
 			*) say failed_before "$unit" ;;
 			esac
 		done
 	} <"$BEFORE"
 fi
 # A host that gets another system lists its failed units when the activation begins.
-if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$P"; then
+if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" || same "$1" "$profile"; then
 	steady=$3
 	scan_units '*.service' || exit
 	for unit in $failed; do say failed "$unit"; done
@@ -53,6 +61,11 @@ fi
 case $2 in
 observe)
 	say machine "$(uname -m)"
+	for system in $running $profile; do
+		name=
+		[ ! -e "$system/etc/hostname" ] || read -r name <"$system/etc/hostname"
+		say hostname "$name"
+	done
 	command -v nix-store >/dev/null && say nix yes
 	[ -e "$1" ] && nix-store --check-validity "$1" 2>/dev/null && say complete yes
 	stat -f -c '%a %S %c %d' /nix/store 2>/dev/null | {

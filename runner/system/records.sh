@@ -3,6 +3,7 @@
 # A switch may mount over any directory of the host, and may fill any disk. So a record is in memory, directly in /run. Its
 # copy for the next boot is a file directly in /nix/var, which no system can hide without losing its own profile.
 RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run. BEFORE=/nix/var/tf-hosts-failed-before
+DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has activated
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 
 # load_record sets D to the directory of the record $1, COPY to its copy, and one variable for each of its keys. The last
@@ -11,12 +12,14 @@ load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
 	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
+	runs='' boots='' oldbase=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
 	[ -e "$1" ] || return
 	while read -r key value; do
 		case $key in '' | *[!a-z_]*) ;; *) eval "$key=\$value" ;; esac
 	done <"$1"
+	runs=${runs:-$new} boots=${boots:-$new} oldbase=${oldbase:-$old}
 }
 
 # claim_record succeeds once for each record, and stores the ID of this process.

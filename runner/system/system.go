@@ -37,6 +37,13 @@ type Wanted struct {
 // State is what a host runs. Paths are store paths, and empty if the host has none.
 type State struct {
 	Running, Booted string
+	// Specialisation is the name of the specialisation of Running that the host runs, if it runs one.
+	// DefaultSpecialisation is the same for Default.
+	Specialisation, DefaultSpecialisation string
+	// HostNames are the names that Running and Profile declare. A name is empty if the network assigns it.
+	HostNames []string
+	// Unwrapped is the wanted system without the links that deploy-rs has put around it, if the host has it.
+	Unwrapped string
 	// Profile is the system of the profile, and Generation its number.
 	Profile    string
 	Generation int
@@ -68,6 +75,11 @@ type State struct {
 	NeedsReboot     bool
 }
 
+// Systems has the shell functions that find the system behind a specialisation or a tree of links.
+//
+//go:embed systems.sh
+var Systems string
+
 // BootDefault has the shell function that returns what the host boots next.
 //
 //go:embed bootdefault.sh
@@ -91,7 +103,7 @@ var observeScript string
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
 	var s State
 	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
+		res, err := h.Run(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
 		if err != nil {
 			return err
 		}
@@ -114,6 +126,14 @@ func parseState(text string) (State, error) {
 		switch key {
 		case "running":
 			s.Running = value
+		case "specialisation":
+			s.Specialisation = value
+		case "default_specialisation":
+			s.DefaultSpecialisation = value
+		case "hostname":
+			s.HostNames = append(s.HostNames, value)
+		case "unwrapped":
+			s.Unwrapped = value
 		case "booted":
 			s.Booted = value
 		case "profile":

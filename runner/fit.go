@@ -1,0 +1,116 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/system"
+)
+
+// oldName returns the host name that the host loses if it gets a system with this name, or "" if it loses none. It
+// compares what the systems declare, because the name of the kernel may come from DHCP or a cloud.
+func oldName(before system.State, name string) string {
+	old := ""
+	for _, own := range before.HostNames {
+		if strings.EqualFold(own, name) {
+			return ""
+		}
+		if !slices.Contains([]string{"nixos", "localhost", "installer", "nixos-installer"}, strings.ToLower(own)) { // generic images
+			old = cmp.Or(old, own)
+		}
+	}
+	return old
+}
+
+// checkName refuses a system with another host name. It is probably for another host, and the guard would not notice.
+func checkName(h *host.Host, before system.State, name string) error {
+	old := oldName(before, name)
+	if allowed := h.Settings.AllowRename; old == "" || allowed != nil && *allowed {
+		return nil
+	}
+	return &failure{
+		status: tfhosts.CheckRefused,
+		err:    fmt.Errorf("the host is named %q, but the system has networking.hostName = %q; nothing was changed", old, name),
+		hint:   "check whether the node has the address or the system of another host; to rename the host, run the command again with --allow-rename",
+	}
+}
+
+// checkLocalName is checkName before the copy, if this machine has the system.
+func checkLocalName(h *host.Host, before system.State, path string) error {
+	if name, err := os.ReadFile(path + "/etc/hostname"); err == nil {
+		return checkName(h, before, strings.TrimSpace(string(name)))
+	}
+	return nil // checkSystem asks the host
+}
+
+// fitScript prints the host name of the system $1, and which of the specialisations in the other arguments it lacks.
+const fitScript = `
+name=
+[ ! -e "$1/etc/hostname" ] || read -r name <"$1/etc/hostname"
+printf 'name %s\n' "$name"
+for name in "$2" "$3"; do [ -z "$name" ] || [ -e "$1/specialisation/$name" ] || printf 'lacks %s\n' "$name"; done
+`
+
+// checkFit checks the output of fitScript, and warns about what the host loses.
+func checkFit(h *host.Host, before system.State, output string) error {
+	for _, line := range slices.Compact(strings.Split(output, "\n")) {
+		switch key, name, _ := strings.Cut(line, " "); key {
+		case "name":
+			if err := checkName(h, before, name); err != nil {
+				return err
+			}
+			if old := oldName(before, name); old != "" {
+				h.Warn("copy.check", fmt.Sprintf("this system changes the host name from %q to %q", old, name))
+			}
+		case "lacks":
+			h.Warn("copy.check", fmt.Sprintf("the host uses the specialisation %q, but this system has none of that name, so the host leaves it", name))
+		}
+	}
+	return nil
+}
+
+// knownScript records $1 as deployed, unless it is empty. It prints the other arguments that were never deployed.
+const knownScript = `
+[ -z "$1" ] || grep -qsxF "$1" "$DEPLOYED" || echo "$1" >>"$DEPLOYED" || code=1
+shift
+for system; do grep -qsxF "$system" "$DEPLOYED" || echo "$system"; done
+exit "${code:-0}"`
+
+// checkKnown refuses to replace a system that somebody else has made, if the settings of the node ask for that. A system is
+// known if this machine has it, or if tf-hosts has deployed it to the host.
+func checkKnown(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+	if h.Settings.ReplaceUnknown == nil {
+		return nil
+	}
+	args := []string{""}
+	if before.Has(want) { // there may be no activation that records it
+		args[0] = want.Path
+	}
+	for _, path := range slices.Compact([]string{before.Running, before.Profile}) {
+		if _, err := os.Stat(path); err != nil && path != "" && path != want.Path && !*h.Settings.ReplaceUnknown {
+			args = append(args, path)
+		}
+	}
+	return h.Step(ctx, "observe.known", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, system.RecordFunctions+knownScript, nil, args...)
+		switch unknown := strings.Fields(string(res.Stdout)); {
+		case err != nil:
+			return err
+		case len(unknown) > 0:
+			return &failure{
+				status: tfhosts.CheckRefused,
+				err:    fmt.Errorf("the host has %s, which tf-hosts did not deploy and this machine does not have; nothing was changed", strings.Join(unknown, " and ")),
+				hint:   "find out who deployed it; replace_unknown is false, so to replace it anyway, run the command again with --replace-unknown",
+			}
+		case res.Code != 0:
+			h.Warn("observe.known", "cannot record the system on the host: "+host.Tail(res.Stderr, 1))
+		}
+		return nil
+	})
+}

@@ -1,0 +1,180 @@
+package runner_test
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+func (b *bed) request(system string) runner.Request {
+	return runner.Request{Name: "prod.h1", Node: b.node(""), Built: system}
+}
+
+func (b *bed) rollback(system string) tfhosts.Verdict {
+	v := runner.New(b.cfg).Rollback(b.t.Context(), b.request(system), func(context.Context) error { return nil })
+	b.t.Log(v)
+	return v
+}
+
+// warned reports whether a warning since the last call of ops contains a word.
+func (b *bed) warned(word string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.ContainsFunc(b.events, func(e tfhosts.Event) bool { return e.Kind == tfhosts.EventWarning && strings.Contains(e.Message, word) })
+}
+
+// named returns a system with a networking.hostName.
+func named(name, version string) fleettest.ClosureSpec {
+	spec := fleettest.ClosureSpec{Name: "named", Version: version, Bare: true}
+	if name != "" {
+		spec.Files = map[string]string{"etc/hostname": name + "\n"}
+	}
+	return spec
+}
+
+func TestSystemOfAnotherHostIsRefused(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	image, db, web := b.closure(named("nixos", "1")), b.closure(named("db", "1")), b.closure(named("web", "1"))
+	b.want(b.deploy(runner.Request{Built: image.Out}), tfhosts.Deployed, image.Out)
+	b.want(b.deploy(runner.Request{Built: db.Out}), tfhosts.Deployed, db.Out)
+	for _, goal := range []string{"switch", "boot", "test"} {
+		v := b.deploy(runner.Request{Built: web.Out, Settings: tfhosts.NodeSettings{Goal: goal}})
+		if b.want(v, tfhosts.CheckRefused, db.Out); v.BytesCopied > 0 {
+			t.Errorf("with the goal %s, the system was copied", goal)
+		}
+	}
+	for _, other := range []*fleettest.Closure{image, b.closure(named("", "1"))} {
+		b.want(b.deploy(runner.Request{Built: other.Out}), tfhosts.CheckRefused, db.Out)
+	}
+	unbuilt, err := fleettest.NewClosure(t.TempDir(), named("web", "on-the-host"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.want(b.deploy(runner.Request{Node: b.node(unbuilt.File), Settings: tfhosts.NodeSettings{BuildOn: "target"}}), tfhosts.CheckRefused, db.Out)
+	b.want(b.deploy(runner.Request{Built: web.Out, Settings: tfhosts.NodeSettings{Goal: "dry-activate"}}), tfhosts.DryRun, db.Out)
+	if !b.warned(`"web"`) {
+		t.Error("a dry run does not warn about the name")
+	}
+
+	// A rename has to be allowed only once, also if it waits for the next boot.
+	v := b.deploy(runner.Request{Built: web.Out, Settings: tfhosts.NodeSettings{Goal: "boot", AllowRename: new(true)}})
+	b.wantEach(v, tfhosts.RebootPending, db.Out, web.Out, web.Out)
+	b.want(b.deploy(runner.Request{Built: web.Out}), tfhosts.Deployed, web.Out)
+	b.want(b.rollback(db.Out), tfhosts.Deployed, db.Out)
+}
+
+func TestHostStaysInItsSpecialisation(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	pair := func(version string) (base, gpu string) {
+		special := b.closure(fleettest.ClosureSpec{Name: "gpu", Version: version, Bare: true})
+		return b.closure(fleettest.ClosureSpec{Version: version, Bare: true, Specialisations: map[string]*fleettest.Closure{"gpu": special}}).Out, special.Out
+	}
+	one, oneGPU := pair("1")
+	two, twoGPU := pair("2")
+	three, threeGPU := pair("3")
+	b.want(b.deploy(runner.Request{Built: one}), tfhosts.Deployed, one)
+
+	// The host boots the base system.
+	b.shell(one + "/specialisation/gpu/bin/switch-to-configuration test")
+	if seen := runner.New(b.cfg).Observe(t.Context(), b.request(one)); len(seen.Drift) > 0 || seen.Running != one || seen.Specialisation != "gpu" {
+		t.Errorf("Observe = %+v, want the specialisation and no drift", seen)
+	}
+	b.wantEach(b.deploy(runner.Request{Built: one}), tfhosts.Unchanged, oneGPU, one, one)
+	v := b.deploy(runner.Request{Built: two, Settings: tfhosts.NodeSettings{Guard: new(false)}})
+	if b.wantEach(v, tfhosts.Deployed, twoGPU, two, two); v.OldPath != one || v.NewPath != two || v.Specialisation != "gpu" {
+		t.Errorf("verdict = %+v, want the base systems and the name", v)
+	}
+	if running, earlier, err := runner.New(b.cfg).Generations(t.Context(), b.request(""), ""); running != two || earlier != one {
+		t.Errorf("Generations = %s, %s, %v; want the base systems", running, earlier, err)
+	}
+
+	// The host boots the specialisation, as after "nixos-rebuild switch --specialisation gpu".
+	b.shell(two + "/specialisation/gpu/bin/switch-to-configuration switch")
+	unhealthy := []tfhosts.HealthCheck{{Name: "false", Command: []string{"false"}, When: tfhosts.HealthAfter, Retries: new(0)}}
+	b.wantEach(b.deploy(runner.Request{Built: three, Settings: tfhosts.NodeSettings{Health: unhealthy}}), tfhosts.RolledBack, twoGPU, two, twoGPU)
+	b.wantEach(b.deploy(runner.Request{Built: three, Settings: tfhosts.NodeSettings{Goal: "test"}}), tfhosts.Deployed, threeGPU, two, twoGPU)
+	b.wantEach(b.rollback(one), tfhosts.Deployed, oneGPU, one, oneGPU)
+	b.wantEach(b.deploy(runner.Request{Built: two, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, oneGPU, two, twoGPU)
+	b.wantEach(b.deploy(runner.Request{Built: three}), tfhosts.Deployed, threeGPU, three, threeGPU)
+	if b.warned("gpu") {
+		t.Error("there is a warning, although every system had the specialisation")
+	}
+	plain := b.closure(fleettest.ClosureSpec{Version: "4", Bare: true}).Out
+	if b.want(b.deploy(runner.Request{Built: plain}), tfhosts.Deployed, plain); !b.warned("gpu") {
+		t.Error("the host has left the specialisation without a warning")
+	}
+	b.wantEach(b.rollback(three), tfhosts.Deployed, threeGPU, three, threeGPU)
+}
+
+// asDeployRS activates a system like deploy-rs (activate.nixos in its flake.nix). The profile gets a buildEnv, which has a
+// link to each entry of the system, and two scripts.
+func (b *bed) asDeployRS(system string) (wrapper string) {
+	b.t.Helper()
+	if err := b.host.CopyClosure(b.t.Context(), system); err != nil {
+		b.t.Fatal(err)
+	}
+	return b.shell(`tree=$(mktemp -d)/activatable-nixos-system; mkdir $tree; ln -s ` + system + `/* $tree; touch $tree/deploy-rs-activate $tree/activate-rs
+		wrapper=$(nix-store --add $tree)
+		nix-env -p /nix/var/nix/profiles/system --set $wrapper
+		$wrapper/bin/switch-to-configuration switch >&2
+		echo $wrapper`)
+}
+
+func TestGenerationsOfDeployRS(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	one, two := b.closure(named("db", "1")).Out, b.closure(named("db", "2")).Out
+	oneWrapped, twoWrapped := b.asDeployRS(one), b.asDeployRS(two)
+	r := runner.New(b.cfg)
+	if seen := r.Observe(t.Context(), b.request(two)); len(seen.Drift) > 0 || seen.Profile != two {
+		t.Errorf("Observe = %+v, want no drift", seen)
+	}
+	b.wantEach(b.deploy(runner.Request{Built: two}), tfhosts.Unchanged, two, twoWrapped, two)
+	for _, number := range []string{"", "2"} {
+		if running, earlier, err := r.Generations(t.Context(), b.request(""), number); running != two || earlier != one {
+			t.Errorf("Generations(%q) = %s, %s, %v; want %s and %s", number, running, earlier, err, two, one)
+		}
+	}
+	broken := named("db", "3") // fails last, so the guard has to restore everything
+	broken.Behaviour = map[string]fleettest.Behaviour{"boot": {Exit: 1}}
+	b.wantEach(b.deploy(runner.Request{Built: b.closure(broken).Out}), tfhosts.RolledBack, two, twoWrapped, two)
+	b.wantEach(b.deploy(runner.Request{Built: oneWrapped}), tfhosts.CheckRefused, two, twoWrapped, two)
+	b.want(b.rollback(oneWrapped), tfhosts.Deployed, one)
+}
+
+func TestUnknownSystemIsNotReplaced(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	careful := tfhosts.NodeSettings{ReplaceUnknown: new(false)}
+	// Only the host builds these, so this machine never has them.
+	remote := func(version string, settings tfhosts.NodeSettings) tfhosts.Verdict {
+		c, err := fleettest.NewClosure(t.TempDir(), named("db", "only-on-the-host-"+version))
+		if err != nil {
+			t.Fatal(err)
+		}
+		settings.BuildOn = "target"
+		return b.deploy(runner.Request{Node: b.node(c.File), Settings: settings})
+	}
+	want := func(what string, v tfhosts.Verdict, status tfhosts.Status) {
+		t.Helper()
+		if v.Status != status {
+			t.Fatalf("%s: %s, want %s", what, v, status)
+		}
+	}
+	b.asDeployRS(b.closure(named("db", "1")).Out)
+	want("this machine has the old system", remote("a", careful), tfhosts.Deployed)
+	want("tf-hosts has deployed the old system", remote("b", careful), tfhosts.Deployed)
+	b.shell("rm /nix/var/tf-hosts-deployed") // as if another tool had deployed it
+	want("the old system is unknown", remote("a", careful), tfhosts.CheckRefused)
+	want("the old system is the wanted one", remote("b", careful), tfhosts.Unchanged)
+	want("the old system was taken over", remote("a", careful), tfhosts.Deployed)
+	b.shell("rm /nix/var/tf-hosts-deployed")
+	want("forced", remote("b", tfhosts.NodeSettings{ReplaceUnknown: new(true)}), tfhosts.Deployed)
+}
