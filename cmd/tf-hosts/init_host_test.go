@@ -329,7 +329,7 @@ in { colmenaHive = import ./tools/eval.nix { rawHive = {` + fmt.Sprintf(nodes, a
 	n.types("tf-hosts apply ../plan")
 	r.wantRuns(two, db, "2")
 	hive(`web = syntax error`)
-	for _, line := range []string{"exec --on web -- true", "status", "rollback db", "state list"} {
+	for _, line := range []string{"exec --on web -- true", "status --on web", "rollback db", "state list"} {
 		if out := n.types("tf-hosts " + line); !strings.Contains(out, "last good") {
 			t.Errorf("%s does not warn:\n%s", line, out)
 		}

@@ -1,6 +1,7 @@
 package nix
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -192,6 +193,8 @@ type identification struct {
 	*Client
 	dir string
 	all []*evaluation
+	// what names an evaluation in the progress. The default is "system".
+	what string
 
 	mu              sync.Mutex // guards what follows
 	evaluated, want int
@@ -229,7 +232,7 @@ func (r *identification) reportProgress() {
 		r.reported = now
 		r.cfg.Events.Send(tfhosts.Event{
 			Kind: tfhosts.EventStep, Op: "identify", Done: int64(r.evaluated), Total: int64(r.want),
-			Message: fmt.Sprintf("evaluated %d of %s", r.evaluated, english.Plural(r.want, "system", "")),
+			Message: fmt.Sprintf("evaluated %d of %s", r.evaluated, english.Plural(r.want, cmp.Or(r.what, "system"), "")),
 		})
 	}
 }

@@ -148,7 +148,7 @@ const WholeSet = ""
 // The modules of a node take a fifth of the evaluation of its system. With withSystems, the same process goes on to evaluate
 // the system, for the next call of Identities.
 func (c *Client) Describe(ctx context.Context, dir, set string, names []string, withSystems bool) (map[string]json.RawMessage, map[string]error) {
-	r := &identification{Client: c, dir: dir}
+	r := &identification{Client: c, dir: dir, what: "node"}
 	described, failed := map[string]json.RawMessage{}, map[string]error{}
 	var wanted []*evaluation
 	for _, name := range names {

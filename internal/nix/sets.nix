@@ -63,14 +63,15 @@ in
       given = set: removeAttrs set (filter (name: settings ? ${name} && set.${name} == null) (attrNames set));
 
       # A profile is a tree of links to what it activates, and is named after that.
-      wrapped = path: match "activatable-(nixos-system-.*)" path.name or "";
+      isDarwin = path: match ".*-darwin" path.system or "" != null;
+      wrapped = path: if isDarwin path then null else match "activatable-(nixos-system-.*)" path.name or "";
       # The name of a system takes most of its evaluation, so until then, trust a profile that looks like a system.
       looksLikeSystem =
         node:
         let
           s = given deploy // given node // given node.profiles.system;
         in
-        node ? profiles.system && s.user or s.sshUser or "root" == "root" && match ".*-darwin" s.path.system or "" == null;
+        node ? profiles.system && s.user or s.sshUser or "root" == "root" && !isDarwin s.path or { };
       profileOf =
         node:
         let

@@ -43,7 +43,7 @@ func nixosWarnings(stderr string) []string {
 
 var (
 	// messageStart matches the first line of anything that Nix prints during an evaluation.
-	messageStart = regexp.MustCompile(`(?m)^(?:(?:trace|warning|evaluation warning|error):|(?:building|copying|unpacking|fetching|downloading|these|this) |Using saved setting)`)
+	messageStart = regexp.MustCompile(`(?m)^(?:(?:trace|warning|evaluation warning|error(?: \(ignored\))?):|(?:building|copying|unpacking|fetching|downloading|these|this) |Using saved setting)`)
 	// expected matches what Nix prints because of the way that this package runs it, or in almost every run.
 	expected = regexp.MustCompile(`^trace: tf-hosts|^warning: (?:Git tree .* (?:is dirty|has uncommitted changes)|you did not specify '--add-root'|` +
 		`not writing modified lock file|Nix search path entry |.*SQLite database .* is busy)`)
