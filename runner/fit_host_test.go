@@ -111,6 +111,12 @@ func TestHostStaysInItsSpecialisation(t *testing.T) {
 		t.Error("the host has left the specialisation without a warning")
 	}
 	b.wantEach(b.rollback(three), tfhosts.Deployed, threeGPU, three, threeGPU)
+
+	// A specialisation that was deployed by its own path is a system like any other.
+	b.want(b.deploy(runner.Request{Built: twoGPU}), tfhosts.Deployed, twoGPU)
+	if v = b.deploy(runner.Request{Built: one, Settings: tfhosts.NodeSettings{Goal: "boot"}}); v.NewPath != twoGPU {
+		t.Errorf("the host runs %s, want %s", v.NewPath, twoGPU)
+	}
 }
 
 // asDeployRS activates a system like deploy-rs (activate.nixos in its flake.nix). The profile gets a buildEnv, which has a

@@ -13,13 +13,18 @@ unwrap() {
 }
 
 # find_system is like unwrap. If $1 is a specialisation, base is its parent, and special is its name. The system $2 and the
-# system of the profile never count as specialisations.
+# generations of the profile never count as specialisations.
 find_system() {
 	special=
 	unwrap /nix/var/nix/profiles/system
 	parent=$base
 	unwrap "$1" || return
-	[ "$base" = "$parent" ] || [ "$base" = "${2-}" ] || is_parent "$parent" && return
+	[ "$base" = "$parent" ] || [ "$base" = "${2-}" ] && return
+	for generation in /nix/var/nix/profiles/system-*-link; do
+		# shellcheck disable=SC3013 # see is_parent
+		[ "$generation" -ef "$base" ] && return
+	done
+	is_parent "$parent" && return
 	for parent in $(nix-store --query --referrers "$base" 2>/dev/null); do
 		is_parent "$parent" && return
 	done
