@@ -116,6 +116,11 @@ var libRows = []libRow{
 		expr: `(s: [ s.ssh s.nodes."prod.app1".username s.nodes."prod.app1".host s.nodes."prod.app2".username ]) (setupOf { caller = callers + "/fleet.nix"; getEnv = env { SSH_USER = "user"; SSH_NODES = ''{"prod.app1":{"host":"h"},"prod.app2":{"username":"x"}}''; }; })`,
 		want: `[{"username":"user","key_file":"~/key"},"entry","h","x"]`,
 	},
+	{
+		name: "setup: everybody's own login",
+		expr: `map (vars: (setupOf { caller = callers + "/own-login.nix"; getEnv = env vars; }).nodes.app.username) [ { } { SSH_USER = "ann"; } ]`,
+		want: `[null,"ann"]`,
+	},
 	{name: "setup: SSH_NODES of a node that is not there", expr: `setupOf { caller = callers + "/fleet.nix"; getEnv = env { SSH_NODES = ''{"prod.app3":{}}''; }; }`, fails: "SSH_NODES:"},
 	{name: "setup: the caller's groups", expr: `builtins.mapAttrs (_: n: n.group or null) (setupOf { ` + fleetNix + ` }).nodes`, want: `{"prod.app1":"own","prod.app2":null}`},
 	{name: "setup: other groups replace the caller's", expr: `builtins.mapAttrs (_: n: n.group or null) (setupOf { ` + fleetNix + ` groups.web = [ "prod.app2" ]; }).nodes`, want: `{"prod.app1":null,"prod.app2":"web"}`},

@@ -237,7 +237,7 @@ func sshOptionsDoc(t *testing.T) string {
 		})
 	}
 	accepted := names["canBeIgnored"]
-	reserved := []string{"`user`", "`pubkeyauthentication`", "`knownhostscommand`", "`proxyusefdpass`"}
+	reserved := []string{"`user`", "`pubkeyauthentication`", "`pkcs11provider`", "`controlpath`", "`knownhostscommand`", "`proxyusefdpass`"}
 	followed := slices.DeleteFunc(names["set"], func(name string) bool { return slices.Contains(reserved, name) })
 	if len(followed) == 0 || len(accepted) == 0 {
 		t.Fatalf("internal/remote/sshopts.go lists its options in another way: %v", names)

@@ -83,7 +83,7 @@ func TestOwnLoginAndOneQuestionForSudo(t *testing.T) {
 	if code, _ := r.typing("\x03", "status"); code != 130 {
 		t.Errorf("Ctrl-C at the question: exit %d, want 130", code)
 	}
-	for _, args := range [][]string{{"apply"}, {"status"}, {"exec", "--on", "app", "--sudo", "--", "true"}} {
+	for _, args := range [][]string{{"apply"}, {"status"}, {"doctor"}, {"exec", "--on", "app", "--sudo", "--", "true"}} {
 		if code, asked := r.typing(password+"\n", args...); code != 0 || asked != 1 {
 			t.Fatalf("%q: exit %d after %d questions, want 0 after one", args, code, asked)
 		}

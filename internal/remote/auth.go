@@ -303,15 +303,17 @@ func (p *Person) unlock(ctx context.Context, path string, text []byte) (ssh.Sign
 	if ask == nil {
 		return nil, errors.New("the key is encrypted, and the agent does not have it; load it with ssh-add")
 	}
+	// A guard may be waiting for this login, so a known key must not wait for another question.
+	if u, asked := p.key(path); asked {
+		return u.signer, u.err
+	}
 	defer hold(ctx)()
 	ctx, endTurn := context.WithCancel(ctx)
 	defer endTurn()
 	if !p.takeTurn(ctx) {
 		return nil, context.Cause(ctx)
 	}
-	p.mu.Lock()
-	u, asked := p.keys[path]
-	p.mu.Unlock()
+	u, asked := p.key(path)
 	for try := 0; !asked && u.signer == nil && try < tries; try++ {
 		passphrase, err := ask(ctx, fmt.Sprintf("Enter passphrase for key '%s':", path))
 		if ctx.Err() != nil {
@@ -329,6 +331,13 @@ func (p *Person) unlock(ctx context.Context, path string, text []byte) (ssh.Sign
 	defer p.mu.Unlock()
 	p.keys[path] = u
 	return u.signer, u.err
+}
+
+func (p *Person) key(path string) (u unlockedKey, asked bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	u, asked = p.keys[path]
+	return u, asked
 }
 
 // readPublicKey returns the public key or certificate in a file, or nil.

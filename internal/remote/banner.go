@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -21,6 +22,7 @@ const (
 type banner struct {
 	text string
 	stop func()
+	wg   sync.WaitGroup
 }
 
 // add adds to the text, and shows it if the host stays silent. A link also stops the time limits of ctx.
@@ -29,7 +31,7 @@ func (b *banner) add(ctx context.Context, p *Pool, node, more string) {
 	b.clear()
 	ctx, b.stop = context.WithCancel(ctx)
 	b.text = text
-	p.wg.Go(func() {
+	b.wg.Go(func() {
 		if tfhosts.Sleep(ctx, bannerSilence) != nil {
 			return
 		}
@@ -45,6 +47,7 @@ func (b *banner) clear() {
 	if b.text = ""; b.stop != nil {
 		b.stop()
 	}
+	b.wg.Wait()
 }
 
 // bannerError is the banner with which a host has ended a login.

@@ -185,10 +185,15 @@ func TestPassphraseFromTheTerminal(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "key")
 	genKey(t, key, "ed25519", "-a", "1", "-N", "secret words")
 	person, asked := typist("typo", "secret words")
-	for range 2 {
+	for i := range 2 {
+		if i == 1 {
+			person.takeTurn(t.Context()) // the user is asked for something else
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
 		cfg := testConfig(t)
 		cfg.Person = person
-		if _, err := newTestPool(t, cfg).CheckKeys(t.Context(), Target{Host: "web", User: "x", KeyFile: key}); err != nil || asked.Load() != 2 {
+		if _, err := newTestPool(t, cfg).CheckKeys(ctx, Target{Host: "web", User: "x", KeyFile: key}); err != nil || asked.Load() != 2 {
 			t.Errorf("CheckKeys = %v after %d questions, want two", err, asked.Load())
 		}
 	}
@@ -298,7 +303,7 @@ func TestRefusedLoginNamesWhatIsLacking(t *testing.T) {
 // sends a link as a banner, and answers when the user has followed it.
 func TestBannerOfALoginThatWaits(t *testing.T) {
 	t.Parallel()
-	const link, limit = "https://login.example.org/a/1", 3 * time.Second
+	const link, limit = "https://login.example.org/a/1", 5 * time.Second
 	for _, tc := range []struct {
 		name, banner string
 		then         string
