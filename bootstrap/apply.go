@@ -222,7 +222,7 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	if err := s.compareKeys(ctx, planned.Covers); err != nil { // before the build, because a source may ask for a passphrase
 		return nil, err
 	}
-	if err := s.checkSavedKeys(); err != nil {
+	if err := s.checkSavedKeys(planned.Covers); err != nil {
 		return nil, err
 	}
 	if err := s.fleet.build(ctx, planned.Nodes); err != nil {

@@ -34,8 +34,7 @@ func (s *session) evaluate(ctx context.Context) error {
 		})
 	}
 	for _, name := range names {
-		if s.Setup.Nodes[name].Unread != nil {
-			_, err := s.fleet.nodes[name].Entry()
+		if err := s.fleet.nodes[name].Unread(); err != nil {
 			return err
 		}
 	}

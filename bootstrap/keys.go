@@ -142,7 +142,7 @@ func (f *fleet) recordKeys(r *workdir.Record) {
 	for _, name := range tfhosts.SortedNames(r.Nodes) {
 		last := r.Nodes[name]
 		node, ok := f.nodes[name]
-		if _, compared := f.keys[name]; !ok || !compared && len(node.Keys) > 0 {
+		if _, compared := f.keys[name]; !ok || node.Unread() != nil || !compared && len(node.Keys) > 0 {
 			continue
 		}
 		gone := last.Keys
@@ -199,8 +199,8 @@ func (s *session) saveKeys(plan string) error {
 
 // checkSavedKeys refuses a saved plan if a key has changed since, here or on its host. The state does not show that a colleague
 // has rotated a key, and the plan would undo it. A key that the host has only lost is brought back.
-func (s *session) checkSavedKeys() error {
-	if s.args.savedPlan == "" || len(s.fleet.keys) == 0 {
+func (s *session) checkSavedKeys(covers []string) error {
+	if s.args.savedPlan == "" {
 		return nil
 	}
 	var shown map[string]plannedKey
@@ -215,6 +215,16 @@ func (s *session) checkSavedKeys() error {
 		is := now[name]
 		return known && (was.Hash == is.Hash || was.Hash == "" || is.Hash == "") && (was.Changes || !is.Changes)
 	})
+	for _, name := range tfhosts.SortedNames(shown) { // the plan has promised these keys
+		node, _, _ := strings.Cut(name, "/")
+		if _, compared := now[name]; compared || !shown[name].Changes || !slices.Contains(covers, node) {
+			continue
+		}
+		if err := s.fleet.nodes[node].Unread(); err != nil {
+			return err
+		}
+		changed = append(changed, name)
+	}
 	if len(changed) == 0 {
 		return nil
 	}

@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"testing"
@@ -97,7 +98,19 @@ func TestKeysFollowThePlan(t *testing.T) {
 		t.Errorf("keys have changed the resources of the state:\n%s\nwere\n%s", now, resources)
 	}
 
-	r.changeNode(a, func(n *tfhosts.SetupNode) { n.Keys = nil })
+	// The keys of a node whose settings were not read are unknown, and not gone.
+	k.rotate("4", a)
+	r.want(0, "plan", "-out=plan")
+	r.changeNode(a, func(n *tfhosts.SetupNode) { n.Keys, n.Unread = nil, errors.New("typo") })
+	k.want(nil, tfhosts.ExitFailed, "apply", "plan")
+	observing := r.configure
+	r.configure = func(cfg *Config) { observing(cfg); cfg.On = []string{b} }
+	if o := k.want(nil, 0, "apply"); o.warns() {
+		t.Error("there is a warning about a node that is not selected")
+	}
+	r.configure = observing
+
+	r.changeNode(a, func(n *tfhosts.SetupNode) { n.Unread = nil })
 	if o := k.want(nil, 0, "apply"); !o.warns() || !o.says("/k") {
 		t.Error("there is no warning about the key that stays on its host")
 	}

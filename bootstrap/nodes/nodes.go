@@ -67,10 +67,18 @@ func (n Node) With(entry tfhosts.Node) Node {
 // Known reports whether the address of the node is known.
 func (n Node) Known() bool { return n.address != nil }
 
+// Unread returns an error if the settings of the node are missing; see tfhosts.SetupNode.
+func (n Node) Unread() error {
+	if n.unread == nil {
+		return nil
+	}
+	return fmt.Errorf("reading the settings of %q: %w", n.Name, n.unread)
+}
+
 // Entry returns the entry of the node in the OpenTofu variable "nodes".
 func (n Node) Entry() (tfhosts.Node, error) {
-	if n.unread != nil {
-		return tfhosts.Node{}, fmt.Errorf("reading the settings of %q: %w", n.Name, n.unread)
+	if err := n.Unread(); err != nil {
+		return tfhosts.Node{}, err
 	}
 	if !n.Known() {
 		return tfhosts.Node{}, fmt.Errorf("node %q: %w", n.Name, ErrNotKnownYet)
