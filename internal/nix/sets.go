@@ -107,21 +107,27 @@ func (c *Client) setArgv(ctx context.Context, dir string, a flakeAttr, format, b
 		}
 		value = fmt.Sprintf("(%s { rawHive = output; hermetic = %t; })", evaluator, a.file == "")
 	}
-	function := fmt.Sprintf("output: let set = (%s).%s %s; in %s", setsExpr, a.reader, value, body)
+	function := fmt.Sprintf("output: if %s then throw %q else let set = (%s).%s %s; in %s", isPackage, hiddenByPackage, setsExpr, a.reader, value, body)
 	return c.argv("nix", slices.Concat([]string{"eval", format}, source, []string{"--apply", function})...), nil
 }
 
-// installable returns the argument of Nix for the output of a flake. Nix prefers a package with the same name, and
-// legacyPackages has "colmena". Only Nix 2.19 and newer can ask for the output itself; Lix counts from 2.90.
+const (
+	isPackage       = `output.type or "" == "derivation"`
+	hiddenByPackage = "a package of the flake has the same name as this output; rename the package, or use Nix 2.19 or newer"
+)
+
+// installable returns the argument of Nix for the output of a flake. Nix prefers a package with the same name:
+// legacyPackages has "colmena", and a script is often called "deploy". Only Nix 2.19 and newer can ask for the output
+// itself; Lix counts from 2.90.
 func (c *Client) installable(ctx context.Context, output string) string {
-	flake, ok := strings.CutSuffix(output, "#colmena")
-	if !ok {
+	flake, name, _ := strings.Cut(output, "#")
+	if name != "colmena" && name != "deploy" {
 		return output
 	}
 	var major, minor int
 	version, _ := c.Version(ctx) // the evaluation reports a missing Nix
 	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && (major > 2 || minor >= 19 && minor < 90) {
-		return flake + "#.colmena"
+		return flake + "#." + name
 	}
 	return output
 }

@@ -40,6 +40,8 @@ const (
 	Fail
 	// LeaveUnread is for init, and for a saved plan, which fails only if it deploys the node.
 	LeaveUnread
+	// lastGoodOrFail is UseLastGood for a selection by tags, which would silently miss a node without settings.
+	lastGoodOrFail
 )
 
 var errNotSelected = errors.New("its settings were not read, because it is not selected")
@@ -190,12 +192,14 @@ func (r *flakeReader) policies(doc document) map[string]Broken {
 			}
 		}
 	}
-	on := tfhosts.Selectors(r.Need.On)
+	on, policy := tfhosts.Selectors(r.Need.On), r.Need.IfBroken
 	if slices.ContainsFunc(on, func(word string) bool { return strings.Contains(word, "@") }) { // any node may have the tag
-		on = append(on, "*")
+		if on = append(on, "*"); policy == UseLastGood {
+			policy = lastGoodOrFail
+		}
 	}
 	for _, name := range tfhosts.Matching(all, on) {
-		policies[name] = r.Need.IfBroken
+		policies[name] = policy
 	}
 	return policies
 }
@@ -210,7 +214,7 @@ func (r *flakeReader) nodes(doc document, policies map[string]Broken) (map[strin
 			}
 			n := &flakeNode{conf: nix.NodeConf(set.ref, name), unread: errNotSelected}
 			if policy, needed := policies[name]; needed {
-				if n = r.node(set, name, policy); n.unread != nil && policy == Fail {
+				if n = r.node(set, name, policy); n.unread != nil && (policy == Fail || policy == lastGoodOrFail) {
 					failures[name] = n.unread
 				}
 			}
@@ -234,7 +238,7 @@ func (r *flakeReader) nodes(doc document, policies map[string]Broken) (map[strin
 func (r *flakeReader) node(set *nodeSet, name string, policy Broken) *flakeNode {
 	conf := nix.NodeConf(set.ref, name)
 	description, err := set.described[name], cmp.Or(set.broken, set.failed[name])
-	if last := r.lastGood.get(set.ref, name); err != nil && last != nil && policy == UseLastGood {
+	if last := r.lastGood.get(set.ref, name); err != nil && last != nil && (policy == UseLastGood || policy == lastGoodOrFail) {
 		if set.broken == nil {
 			r.guessed[name] = err
 		}

@@ -403,6 +403,11 @@ func TestLastGoodSettings(t *testing.T) {
 	}
 
 	f.home = t.TempDir() // another machine
+	for on, fails := range map[string]bool{"@tag": true, "!@tag": true, "@tag,!a": false, "*": false} {
+		if _, err := setup.Load(t.Context(), f.options(text, setup.Need{On: []string{on}})); (err != nil) != fails {
+			t.Errorf("exec --on %s, while the tags of a are unknown: %v", on, err)
+		}
+	}
 	f.edit("colmenaHive = typo;")
 	want("", 1)
 	want("given", 1, `SSH_NODES={"a": {"host": "given"}}`)
@@ -431,6 +436,23 @@ func TestTextOfAKey(t *testing.T) {
 	})
 	if err != nil || files < 3 {
 		t.Errorf("searched %d files: %v", files, err)
+	}
+}
+
+// Nix prefers a package to an output with the same name, and only newer versions can be told not to.
+func TestPackageNamedLikeTheOutput(t *testing.T) {
+	t.Parallel()
+	f := newFlake(t, `colmena.a = { }; deploy.nodes.a = { hostname = "a"; profiles.system.path = activate.nixos (system "a"); };
+	legacyPackages = builtins.mapAttrs (_: _: { colmena = drv "colmena"; deploy = drv "deploy"; }) { x86_64-linux = 1; aarch64-linux = 1; };`)
+	for _, set := range []string{".#colmena", ".#deploy.nodes"} {
+		s, err := f.plan(from(set), "*")
+		if version, _ := f.client.Version(t.Context()); strings.HasPrefix(version, "2.8.") {
+			if err == nil || !strings.Contains(err.Error(), "rename") {
+				t.Errorf("%s: %v", set, err)
+			}
+		} else if err != nil || len(s.Nodes) != 1 {
+			t.Errorf("%s: %v", set, err)
+		}
 	}
 }
 
