@@ -16,7 +16,7 @@ import (
 )
 
 // ErrNeedsAllNodes means that Run has done nothing, and needs a setup with the settings of all nodes.
-var ErrNeedsAllNodes = errors.New("your OpenTofu files can store the variable \"nodes\", but not all nodes were read")
+var ErrNeedsAllNodes = errors.New("your circuits or OpenTofu files may use any node, but not all nodes were read")
 
 // evaluate finds the config identities that the plans of this run need. The other nodes keep an empty identity in the
 // variable "nodes". OpenTofu does not read it, because the plans are limited with -target.
@@ -26,7 +26,9 @@ func (s *session) evaluate(ctx context.Context) error {
 		return nil
 	}
 	names := tfhosts.SortedNames(s.fleet.nodes)
-	if mayStore := s.tofu.MayStoreNodes(); mayStore && s.Setup.HasUnread() {
+	// A step that depends on the nodes goes with any of them, and needs the login of its own.
+	removesSteps := len(s.Setup.Circuits) > 0 && (s.Verb.Name == "destroy" || IsFlagOn(s.args.flags, "destroy", false))
+	if mayStore := s.tofu.MayStoreNodes(); (mayStore || removesSteps) && s.Setup.HasUnread() {
 		return ErrNeedsAllNodes
 	} else if s.selected != nil && !mayStore {
 		names = slices.DeleteFunc(names, func(name string) bool {

@@ -537,8 +537,9 @@ func TestCircuitOnANode(t *testing.T) {
   step "motd" {
     depends_on = [terraform_data.nixos]
     file {
-      path   = "/etc/motd"
-      source = "files/motd"
+      path      = "/etc/motd"
+      source    = "files/motd"
+      on_remove = "delete"
     }
   }
 }
@@ -564,6 +565,19 @@ func TestCircuitOnANode(t *testing.T) {
 		t.Errorf("host_key is %q, want the node's", got)
 	}
 	r.converged()
+
+	// The step depends on all nodes, so it goes with any of them. That takes the login of a node that is not selected.
+	flake := t.TempDir()
+	hive := `{ outputs = _: { colmenaHive.nodes."prod.app1".config.deployment = { }; }; }`
+	if err := os.WriteFile(filepath.Join(flake, "flake.nix"), []byte(hive), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	r.more["nodes_from"], r.more["deploy_runner"] = "path:"+flake+"#colmenaHive", []string{"true"}
+	r.nodes["other"] = map[string]any{"nixos_conf": r.nodes["prod.app1"]["nixos_conf"], "host": "127.0.0.1", "ssh_opts": []string{"Port=1"}}
+	r.want(0, "apply", "--on", "other")
+	r.want(0, "destroy", "--on", "other", "-auto-approve")
+	r.on("app1", "test ! -e /etc/motd")
+
 	r.circuit("app.circuit.hcl", `circuit "app" {
   hosts = { app1 = { node = "prod.app2" } }
 }
