@@ -195,12 +195,16 @@ func TestEverySettingOfColmena(t *testing.T) {
 		{"targetPort", "2222", options("Port=2222"), ""},
 		{"targetUser", `"admin"`, func(n *tfhosts.SetupNode) { n.Username = "admin" }, ""},
 		{"targetUser", "null", func(n *tfhosts.SetupNode) { n.Username = tfhosts.OwnLogin }, ""},
-		{"sshOptions", `[ "-J" "jump" "-t4p 23" "-o" "ConnectTimeout 5" "-A" ]; targetPort = 24`,
-			options("ProxyJump=jump", "AddressFamily=inet", "Port=23", "ConnectTimeout 5", "ForwardAgent=yes", "Port=24"), ""},
-		{"sshOptions", `[ "-l" "me" "-i" "./key" "-i~/other" ]; targetUser = null`,
+		{
+			"sshOptions", `[ "-J" "jump" "-t4p 23" "-o" "ConnectTimeout 5" "-A" ]; targetPort = 24`,
+			options("ProxyJump=jump", "AddressFamily=inet", "Port=23", "ConnectTimeout 5", "ForwardAgent=yes", "Port=24"), "",
+		},
+		{
+			"sshOptions", `[ "-l" "me" "-i" "./key" "-i~/other" ]; targetUser = null`,
 			func(n *tfhosts.SetupNode) {
 				n.Username, n.KeyFile, n.SSHOpts = "me", "/key", `["IdentityFile=~/other"]`
-			}, ""},
+			}, "",
+		},
 		{"sshOptions", `[ "-F" "config" ]`, nil, "-F config"},
 		{"sshOptions", `[ "-oNoSuchOption=1" ]`, nil, "NoSuchOption"},
 		{"tags", `[ "web" "role:db" ]`, func(n *tfhosts.SetupNode) { n.Tags = []string{"web", "role:db"} }, ""},
@@ -439,7 +443,7 @@ func TestTextOfAKey(t *testing.T) {
 	}
 }
 
-// Nix prefers a package to an output with the same name, and only newer versions can be told not to.
+// Nix prefers a package to an output with the same name. Only newer versions can ask for the output itself.
 func TestPackageNamedLikeTheOutput(t *testing.T) {
 	t.Parallel()
 	f := newFlake(t, `colmena.a = { }; deploy.nodes.a = { hostname = "a"; profiles.system.path = activate.nixos (system "a"); };
