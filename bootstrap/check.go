@@ -73,9 +73,9 @@ func (c *Config) checkOperands(args *arguments) error {
 	if info, err := os.Stat(args.savedPlan); err == nil && !info.IsDir() { // a directory often has the name of its node
 		return nil
 	}
-	_, err := tfhosts.Select(c.Setup.Nodes, operands)
+	nodes := strings.ReplaceAll(strings.Join(operands, ","), ".#", "") // as in "deploy .#web1"
+	_, err := tfhosts.Select(c.Setup.Nodes, []string{nodes})
 	if err == nil {
-		nodes := strings.Join(operands, ",")
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(c.Verb.Command(), "--on", nodes)),
 			fmt.Errorf("%s selects nodes with --on, not with the argument %q", c.Verb.Command(), operands[0]))
 	}

@@ -28,7 +28,8 @@ var (
 // or by default the one that ran before the last deploy. It taints the resource right before the host changes, so that the
 // state is correct even if the run is killed. If the host refuses before that, nothing is tainted.
 func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
-	cfg.Verb, cfg.Args = VerbRollback(), append(slices.Clip(cfg.Args), node)
+	// Another tool or a colleague with another state may have deployed the node. The next apply then deploys it anyway.
+	cfg.Verb, cfg.Args = VerbRollback(), append(slices.Clip(cfg.Args), "-allow-missing", node)
 	if to != "" && !systemPath.MatchString(to) && !generationNumber.MatchString(to) {
 		return tfhosts.WithExit(tfhosts.ExitUsage, listGenerations(node), fmt.Errorf("invalid system %q: must be the number of a generation, or a store path", to))
 	}

@@ -170,8 +170,8 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 		if err := draft.Select(on); err != nil {
 			return err
 		}
-	} else if len(draft.Others) > 0 {
-		p.log.Notice("skipped "+strings.Join(tfhosts.SortedNames(draft.Others), ", ")+": the flake has no address under that name",
+	} else if skipped := draft.Skipped(); len(skipped) > 0 {
+		p.log.Notice("skipped "+strings.Join(skipped, ", ")+": no address in the flake",
 			tfhosts.Advise("to add one", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
 	}
 	return completeAddresses(ctx, p, draft, opts.hosts, username)

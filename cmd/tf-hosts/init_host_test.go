@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -334,6 +335,11 @@ in { colmenaHive = import ./tools/eval.nix { rawHive = {` + fmt.Sprintf(nodes, a
 			t.Errorf("%s does not warn:\n%s", line, out)
 		}
 	}
+
+	// A colleague has neither these addresses nor a state.
+	colleague := *n
+	colleague.environ = append(slices.Clone(n.environ), "BOOTSTRAP_STATE_DIR="+filepath.Join(n.repo, "../colleague"), fmt.Sprintf(`SSH_NODES={"web": {"host": %q}}`, one.Addr()))
+	colleague.types("tf-hosts rollback web --to " + web.Out)
 
 	// A new address. The pinned key is that of the old machine, which must not get the system either.
 	n.system("web", "2")

@@ -112,7 +112,7 @@ func (r *run) checkSetup(context.Context) {
 	}
 	var problems *setup.ProblemsError
 	if !errors.As(r.SetupErr, &problems) {
-		r.add("setup", Fail, r.SetupErr.Error(), subject{run: r}.hintOf(r.SetupErr, r.text(tfhosts.Advise("", tfhosts.Cmd("schema")))))
+		r.add("setup", Fail, r.SetupErr.Error(), subject{run: r}.hintOf(r.SetupErr, "fix the file that the error names"))
 		return
 	}
 	for _, p := range problems.Problems {

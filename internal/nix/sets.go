@@ -12,6 +12,9 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
+
+	"al.essio.dev/pkg/shellescape"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -172,11 +175,13 @@ func (c *Client) Describe(ctx context.Context, dir, set string, names []string, 
 		}
 		wanted, r.all = append(wanted, e), append(r.all, e)
 	}
+	defer time.AfterFunc(time.Second, func() { // most runs find everything in the cache, and need no line for this
+		if _, shown := c.warned.LoadOrStore("nodes of "+set, true); !shown {
+			c.cfg.Events.Step("nodes", "reading the nodes of "+set)
+		}
+	}).Stop()
 	r.findKeys(ctx)
 	missing := slices.DeleteFunc(slices.Clone(wanted), func(e *evaluation) bool { return e.err != nil || r.recallDescription(e) })
-	if slices.ContainsFunc(missing, func(e *evaluation) bool { return e.attr.name != nil }) {
-		r.cfg.Events.Step("nodes", "reading the nodes of "+set)
-	}
 	r.evaluate(ctx, missing)
 	for _, e := range missing {
 		if e.err == nil {
@@ -250,7 +255,11 @@ func (c *Client) KeyText(ctx context.Context, dir, conf, key string) ([]byte, er
 	}
 	res, err := c.withoutOutput().evaluate(ctx, dir, argv)
 	if err != nil {
-		return nil, fmt.Errorf("evaluating its text: %w", err)
+		command := []string{"nix", "eval", fmt.Sprintf("%s.config.deployment.keys.%q.text", conf, key)}
+		if attr.raw {
+			command = []string{"colmena", "eval", "-E", fmt.Sprintf("hive: hive.nodes.%q.config.deployment.keys.%q.text", attr.name[0], key)}
+		}
+		return nil, fmt.Errorf("evaluating its text: %w; to see it, run: %s", err, shellescape.QuoteCommand(command))
 	}
 	return []byte(res.stdout), nil
 }

@@ -36,6 +36,8 @@ type Draft struct {
 	Present map[string]*DraftNode
 	// disabled are the nodes of NodesFrom that must not be deployed.
 	disabled []string
+	// renames means that a node of deploy-rs does not have the name of a system.
+	renames bool
 }
 
 // DraftNode is an entry in "nodes". Settings that have their default value, or that come from the flake, are empty.
@@ -86,6 +88,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	broken := map[string]error{}
 	for _, name := range tfhosts.SortedNames(fromFlake) {
 		from := fromFlake[name]
+		d.renames = d.renames || strings.Contains(from.conf, "#deploy.") && !from.notNixOS && !slices.Contains(systems, name)
 		switch n := (&DraftNode{from: from}); {
 		case d.Present[name] != nil:
 			if entry := doc.Nodes[name]; d.NodesFrom != nil && entry.NixosConf+entry.Host != "" {
@@ -245,6 +248,14 @@ func (d *Draft) systems() map[string]tfhosts.SetupNode {
 		}
 	}
 	return all
+}
+
+// Skipped returns the Others, unless a node of deploy-rs may activate one of them under another name.
+func (d *Draft) Skipped() []string {
+	if d.renames {
+		return nil
+	}
+	return tfhosts.SortedNames(d.Others)
 }
 
 // Entries returns the new entries of "nodes". A node of nodes_from has none unless there is something to store.

@@ -142,7 +142,8 @@ func (r *flakeReader) open(ctx context.Context, ref string, names []string, doc 
 	meta := set.described[nix.WholeSet]
 	if set.broken = set.failed[nix.WholeSet]; set.broken != nil {
 		if r.Need.IfBroken != UseLastGood {
-			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("reading the nodes of %q: %w", ref, set.broken))
+			return nil, withFallbackHint("fix the configuration; if your hosts are now in another output or file, change nodes_from in the setup file",
+				fmt.Errorf("reading the nodes of %q: %w", ref, set.broken))
 		}
 		r.guessed[ref] = set.broken
 		if meta = r.lastGood.get(ref, nix.WholeSet); meta == nil { // the setup file has their names if it has their host keys
@@ -227,11 +228,19 @@ func (r *flakeReader) nodes(doc document, policies map[string]Broken) (map[strin
 	if len(failures) == 0 {
 		return nodes, nil
 	}
-	var hint tfhosts.Hint
-	if first := tfhosts.SortedNames(failures)[0]; len(failures) < len(nodes) && plainNames(r.Need.On) == nil && len(tfhosts.ExitErrors(failures[first])) == 0 {
-		hint = tfhosts.Say(fmt.Sprintf("fix the configuration, or leave the node out with --on '!%s'", first))
+	hint := ""
+	if len(failures) < len(nodes) && plainNames(r.Need.On) == nil {
+		hint = fmt.Sprintf("fix the configuration, or leave the node out with --on '!%s'", tfhosts.SortedNames(failures)[0])
 	}
-	return nil, tfhosts.WithExit(tfhosts.ExitFailed, hint, nix.JoinFailures(failures, strconv.Quote))
+	return nil, withFallbackHint(hint, nix.JoinFailures(failures, strconv.Quote))
+}
+
+// withFallbackHint adds a hint to the error of an evaluation, unless it has a better one.
+func withFallbackHint(hint string, err error) error {
+	if len(tfhosts.ExitErrors(err)) > 0 {
+		return err
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, hint, err)
 }
 
 // node returns a node of a set that has been evaluated.
@@ -313,7 +322,7 @@ func (r *flakeReader) warn(nodes map[string]*flakeNode, doc document) {
 	for _, name := range tfhosts.SortedNames(doc.Nodes) {
 		if doc.Nodes[name].NixosConf == "" && !slices.Contains(known, name) {
 			r.Events.Warn("nodes", fmt.Sprintf("the setup file has settings for %q, but %s has no such node", name, strings.Join(doc.NodesFrom, " or ")),
-				tfhosts.Say(tfhosts.Suggest(name, known)).Say("if you have removed the node, remove its settings too")...)
+				tfhosts.Say("correct the name, or remove the settings")...)
 		}
 	}
 	for _, text := range tfhosts.SortedNames(notes) {

@@ -417,6 +417,16 @@ func TestLastGoodSettings(t *testing.T) {
 	want("given", 1, `SSH_NODES={"a": {"host": "given"}}`)
 }
 
+func TestTwoNodesAtOneAddress(t *testing.T) {
+	t.Parallel()
+	f := newFlake(t, `colmenaHive = makeHive { a = { }; copy.deployment.targetHost = "a"; };`)
+	load(t, f.options(from(".#colmenaHive"), setup.Need{On: []string{"*"}}))
+	got := problemsOf(t, f.options(from(".#colmenaHive"), setup.Need{On: []string{"*"}, IfBroken: setup.Fail}))
+	if len(got) != 1 || !strings.HasPrefix(got[0].Path, ".#colmenaHive.nodes.copy") {
+		t.Errorf("got %v, want one problem in the hive", got)
+	}
+}
+
 func TestTextOfAKey(t *testing.T) {
 	t.Parallel()
 	f := newFlake(t, `colmena.a.deployment.keys = let secret = "MAR" + "KER\n"; in { good.text = builtins.trace secret secret; bad.text = throw secret; };`)

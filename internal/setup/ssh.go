@@ -116,7 +116,10 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 		var unread error
 		switch {
 		case from.unread != nil && (id.host.value == "" || !from.mayGuess):
-			id.host.value, unread = "", from.unread
+			if id.host.value, unread = "", from.unread; from.mayGuess {
+				unread = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("to reach it without the flake, set its address and user",
+					tfhosts.Shell(fmt.Sprintf(`export SSH_NODES='{%q: {"host": "ADDRESS", "username": "USER"}}'`, name))), unread)
+			}
 		case from.conf != "" && entry.NixosConf == "" && (id.host.value == "" || from.notNixOS):
 			if slices.Contains(tfhosts.Selectors(l.options.Need.On), name) {
 				l.options.Events.Warn("nodes", fmt.Sprintf("%s is not a node, because it has no address or no NixOS system", from.conf))
@@ -124,7 +127,11 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 			continue
 		default:
 			l.checkIdentity(at, id)
-			l.found.checkPlace(at, id, taken)
+			if inFlake := id.host.value == from.ssh.Host && from.conf != ""; !inFlake {
+				l.found.checkPlace(at, id, taken)
+			} else if l.options.Need.IfBroken != UseLastGood { // a copied file must not keep you from your hosts
+				l.found.checkPlace(from.conf, id, taken)
+			}
 		}
 		l.checkEntry(at, name, entry, from.conf)
 		keys := maps.Collect(maps.All(from.keys))

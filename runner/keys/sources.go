@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"time"
 
@@ -51,7 +52,11 @@ func (s *Sources) Read(ctx context.Context, node string, keys map[string]tfhosts
 func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Events) ([]byte, error) {
 	switch {
 	case f.File != "":
-		return setup.ReadInput(ctx, f.File)
+		content, err := setup.ReadInput(ctx, f.File)
+		if errors.Is(err, os.ErrNotExist) && strings.HasPrefix(f.File, "/nix/store/") {
+			err = fmt.Errorf("%w; a flake has only the files that Git tracks, so write the absolute path as a string", err)
+		}
+		return content, err
 	case f.Env != "":
 		if value := os.Getenv(f.Env); value != "" {
 			return []byte(value), nil
