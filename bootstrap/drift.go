@@ -14,7 +14,7 @@ import (
 // changes nothing. The result is the table of the nodes and the text of the plan; with -json it is
 // one object for each line.
 func (s *session) drift(ctx context.Context) error {
-	body, err := s.state.Read(ctx)
+	body, err := s.currentState(ctx)
 	if err != nil {
 		return err
 	}
@@ -46,10 +46,19 @@ func (s *session) drift(ctx context.Context) error {
 	return errors.Join(tfhosts.Exit(seen.Code()), others)
 }
 
+// currentState is readableState, but asks the backend again.
+func (s *session) currentState(ctx context.Context) ([]byte, error) {
+	body, err := s.state.Read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return s.tofu.Readable(ctx, body)
+}
+
 // compareOthers runs OpenTofu to compare the resources of a state with reality. It returns the text
 // of the plan, and an error with ExitChanges if something has changed.
 func (s *session) compareOthers(ctx context.Context, body []byte) (text []byte, err error) {
-	if root := gjson.ParseBytes(body); !root.Get("encrypted_data").Exists() && len(root.Get("resources").Array()) == 0 {
+	if len(gjson.GetBytes(body, "resources").Array()) == 0 {
 		// OpenTofu would report the missing outputs as a change.
 		s.Events.Notice("the state has no resources: there is nothing else to compare")
 		return nil, nil

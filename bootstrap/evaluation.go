@@ -9,7 +9,6 @@ import (
 	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -46,29 +45,20 @@ func (s *session) evaluate(ctx context.Context) error {
 		IsFlagOn(flags, "destroy", false) || IsFlagOn(flags, "refresh-only", false) {
 		return s.fleet.identify(ctx, names, nil)
 	}
-	body, err := s.state.Known()
+	body, err := s.readableState(ctx)
 	if err != nil {
 		return err
 	}
-	changed := s.changedSince(body)
+	deployed, err := state.Nodes(body)
+	if err != nil {
+		return err
+	}
 	s.fleet.early = newEarlyBuilds(ctx, s.fleet.hosts, s.Events)
 	return s.fleet.identify(ctx, names, func(name, identity string) {
-		if s.fleet.nodes[name].Settings.BuildOn != "target" && (s.selected == nil || slices.Contains(s.selected, name)) && changed(name, identity) {
+		if s.fleet.nodes[name].Settings.BuildOn != "target" && (s.selected == nil || slices.Contains(s.selected, name)) && deployed[name].Triggers.ConfigIdentity != identity {
 			s.fleet.early.add(identity)
 		}
 	})
-}
-
-// changedSince returns a function that reports whether a node is known to have another system than in a state. For an
-// encrypted state, only the last verdict on this machine can show that.
-func (s *session) changedSince(body []byte) func(name, identity string) bool {
-	if deployed, err := state.Nodes(body); err == nil {
-		return func(name, identity string) bool { return deployed[name].Triggers.ConfigIdentity != identity }
-	}
-	record, err := workdir.ReadRecord(s.dir.Path)
-	return func(name, identity string) bool {
-		return err == nil && record.Nodes[name].Identity != "" && record.Nodes[name].Identity != identity
-	}
 }
 
 // checkSavedNodes evaluates the nodes that a saved plan deploys, which also creates their derivations on another machine.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"strings"
 
-	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -28,7 +27,7 @@ func (s *session) explain(ctx context.Context, failure error) error {
 	if why != nil {
 		return why
 	}
-	hint := tfhosts.Say(s.decryptHint())
+	var hint tfhosts.Hint
 	if s.state.Served() == nil && s.Verb.Addresses != 0 && !s.Verb.NeedsNodes { // OpenTofu suggests its flag -state
 		hint = tfhosts.Say("nothing has been applied yet, so there is no state")
 	}
@@ -39,14 +38,6 @@ func (s *session) explain(ctx context.Context, failure error) error {
 		hint = tfhosts.Advise("if your configuration has changed since the plan, make and review a new one", tfhosts.Cmd("plan", "-out="+s.args.operands[0]))
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, failure)
-}
-
-// decryptHint returns a hint if OpenTofu may have failed to decrypt the state.
-func (s *session) decryptHint() string {
-	if meta, err := api.ParseMeta(s.state.Served()); err != nil || !meta.Encrypted || s.state.StoredCount() > 0 {
-		return ""
-	}
-	return "the state is encrypted: if OpenTofu could not decrypt it, restore the encryption block or the TF_ENCRYPTION with which it was written; nothing is lost"
 }
 
 // skipHint returns a hint if hosts of circuits did not answer.

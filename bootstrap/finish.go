@@ -113,23 +113,18 @@ func countFailed(verdicts map[string]tfhosts.Verdict) int {
 
 // printOutputs prints the outputs as "tofu output -json" does, but sensitive values only with
 // -show-sensitive, because the log of a CI job has this text. They come from the state that OpenTofu
-// stored last, or from OpenTofu if that state is encrypted.
+// stored last.
 func (s *session) printOutputs(ctx context.Context) error {
-	body := s.state.Served()
-	all := gjson.GetBytes(body, "outputs")
-	if gjson.GetBytes(body, "encrypted_data").Exists() {
-		// Read the outputs even after an interrupt.
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
-		defer cancel()
-		out, err := s.tofu.Outputs(ctx)
-		if err != nil {
-			return s.explain(ctx, err)
-		}
-		all = gjson.ParseBytes(out)
-	} else if len(body) > 0 && !json.Valid(body) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // even after an interrupt
+	defer cancel()
+	body, err := s.readableState(ctx)
+	if err != nil {
+		return err
+	}
+	if len(body) > 0 && !json.Valid(body) {
 		return errors.New("printing the outputs: the state is not valid JSON")
 	}
-	doc, err := outputs(all, IsFlagOn(s.args.flags, "show-sensitive", false))
+	doc, err := outputs(gjson.GetBytes(body, "outputs"), IsFlagOn(s.args.flags, "show-sensitive", false))
 	if err != nil {
 		return fmt.Errorf("printing the outputs: %w", err)
 	}

@@ -89,7 +89,11 @@ func (s *session) planQuietly(ctx context.Context, flags []string) (file string,
 
 // showNodeChanges shows what a plan changes on the nodes. planned has the changes of other resources.
 func (s *session) showNodeChanges(ctx context.Context, changes []tofu.NodeChange, planned *tofu.Planned) error {
-	if err := s.fleet.nodes.Complete(changes, s.state.Served()); err != nil {
+	body, err := s.readableState(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.fleet.nodes.Complete(changes, body); err != nil {
 		return err
 	}
 	planned.Nodes = changes

@@ -129,7 +129,7 @@ func (s *session) addRedeploys(ctx context.Context) error {
 // drifted returns the nodes whose hosts have drifted. It warns about hosts that it cannot look at.
 func (s *session) drifted(ctx context.Context, names []string) ([]string, error) {
 	s.Events.Step("observe", "checking the hosts for drift")
-	body, err := s.state.Read(ctx)
+	body, err := s.currentState(ctx)
 	if err != nil {
 		return nil, err
 	}

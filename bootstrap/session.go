@@ -86,13 +86,26 @@ func (s *session) connectTofu(ctx context.Context) (err error) {
 	if g.Nodes, err = s.fleet.nodes.Entries(); err != nil {
 		return err
 	}
-	if g.State, err = s.state.Known(); err != nil {
-		return err
+	if s.Verb.Name != "validate" && s.Verb.Name != "force-unlock" { // they need no key
+		if g.State, err = s.readableState(ctx); err != nil {
+			return err
+		}
 	}
 	if g.Endpoint, err = s.state.Serve(ctx); err != nil {
 		return err
 	}
 	return s.explain(ctx, s.tofu.Connect(ctx, g))
+}
+
+// readableState returns the state as this run saw it last, without its encryption; nil if there is none. See
+// workspace.Readable.
+func (s *session) readableState(ctx context.Context) (body []byte, err error) {
+	if body = s.state.Served(); body == nil {
+		if body, err = s.state.Known(); err != nil {
+			return nil, err
+		}
+	}
+	return s.tofu.Readable(ctx, body)
 }
 
 // disconnectTofu undoes connectTofu. It records the last state and releases the lock if OpenTofu left it.
@@ -115,7 +128,7 @@ func (s *session) stateConfig() state.Config {
 		Setup: s.Setup, Nodes: s.graphNodes().KnownEntries(), Verb: s.Verb, StateDir: s.StateDir,
 		Force: s.Verb.Name == "state-push" && IsFlagOn(s.args.flags, "force", false), ExitCodeMatters: s.args.detailedExitcode,
 		Bootstrap: s.Bootstrap, AllowLost: s.AllowLost, ReclaimOwnLock: s.ReclaimOwnLock, SelfServed: s.servesItself(),
-		Engine: s.tofu.Engine(), Wait: s.Wait, Forward: s.forward,
+		Engine: s.tofu.Engine(), Wait: s.Wait, Forward: s.forward, Readable: s.tofu.Readable,
 		Events: s.Events, Fault: s.Fault, LastResort: s.Stderr,
 	}
 }

@@ -236,9 +236,6 @@ func (c *Config) addPending(ctx context.Context, seen []tfhosts.Observed, all ma
 }
 
 func (c *Config) observeSteps(ctx context.Context, body []byte) ([]tfhosts.ObservedStep, error) {
-	if c.Steps != nil && gjson.GetBytes(body, "encrypted_data").Exists() {
-		return c.Steps.Unread(), nil // OpenTofu has compared the others
-	}
 	if c.Steps == nil || !bytes.Contains(body, []byte(provider.Source)) {
 		return nil, nil
 	}

@@ -153,10 +153,10 @@ func (s Set) FollowPlan(changes []tofu.NodeChange) {
 }
 
 // Complete adds the triggers to the changes of a plan that was not saved: the old ones from a state,
-// unless it is encrypted, and the new ones from the set.
+// and the new ones from the set.
 func (s Set) Complete(changes []tofu.NodeChange, body []byte) error {
 	deployed, err := state.Nodes(body)
-	if err != nil && !errors.Is(err, state.ErrEncrypted) {
+	if err != nil {
 		return err
 	}
 	for i, c := range changes {

@@ -35,7 +35,9 @@ type Config struct {
 	// Forward opens a connection to a node and dials through it. It is nil if no node can be
 	// reached.
 	Forward func(ctx context.Context, name string) (Forward, error)
-	Events  tfhosts.Events
+	// Readable returns a state without its encryption. If it is nil, the content of an encrypted state is not checked.
+	Readable func(ctx context.Context, state []byte) ([]byte, error)
+	Events   tfhosts.Events
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
 	// LastResort is where a state is printed that cannot be saved anywhere.

@@ -42,7 +42,7 @@ type situation struct {
 	backend   *api.Meta
 	// gone is set if the server reports that it lost the state (410).
 	gone bool
-	// nodes are in the state on the backend. There are none if it is encrypted.
+	// nodes are in the state on the backend. They are nil if it could not be decrypted.
 	nodes map[string]Node
 	// unrelated is set if the state has nodes, but none of them are in the setup.
 	unrelated bool
@@ -55,11 +55,16 @@ type situation struct {
 
 // withBackend adds what the backend returned to a situation. ours are the nodes of the setup.
 func (sit situation) withBackend(b *server, ours map[string]tfhosts.SetupNode) situation {
-	sit.reachable, sit.gone, sit.backend, sit.nodes = true, b.gone, nil, nil
+	sit.reachable, sit.gone, sit.backend = true, b.gone, nil
 	if meta, err := api.ParseMeta(b.body); err == nil { // there is one
 		sit.backend = &meta
-		sit.nodes, _ = Nodes(b.body) // it may be encrypted
 	}
+	return sit.withNodes(b.body, ours)
+}
+
+// withNodes adds the nodes of the state on the backend to a situation.
+func (sit situation) withNodes(body []byte, ours map[string]tfhosts.SetupNode) situation {
+	sit.nodes, _ = Nodes(body) // it may be encrypted
 	isOurs := func(name string) bool { _, ok := ours[name]; return ok }
 	sit.unrelated = len(sit.nodes) > 0 && !slices.ContainsFunc(tfhosts.SortedNames(sit.nodes), isOurs)
 	return sit

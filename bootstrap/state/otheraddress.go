@@ -25,7 +25,7 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 	// If this machine uses the address for the first time and finds only other nodes there, decide has
 	// refused already. The refusal should name the right address, too.
 	refused := d.lost != "" && (sit.ledger.known() || !sit.unrelated)
-	unreadable := sit.backend != nil && sit.backend.Encrypted
+	unreadable := sit.backend != nil && sit.nodes == nil
 	if refused || unreadable || d.elsewhere || d.unreachable || sit.local != nil || sit.ledger.Mode == ModeDetached || c.Verb.Name == push {
 		return d, nil
 	}

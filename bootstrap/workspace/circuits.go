@@ -68,19 +68,6 @@ func (w *Workspace) readCircuits() (*circuit.Program, error) {
 	return parsed, nil
 }
 
-// Both patterns may match too much, which only costs time.
-var (
-	encryptionBlock = regexp.MustCompile(`(?m)^\s*encryption\b|"encryption"`)
-	// usesModule matches settings that depend on the root module: on its values, or on relative paths.
-	usesModule = regexp.MustCompile(`\b(var|local|path)\.|file|command`)
-)
-
-// MayEncrypt reports whether the user's files or TF_ENCRYPTION may configure encryption.
-func (w *Workspace) MayEncrypt() bool {
-	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" ||
-		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return encryptionBlock.Match(f.Text) })
-}
-
 var (
 	nodesVariable = regexp.MustCompile(`\bvar\s*\.\s*nodes\b`)
 	nodesResource = regexp.MustCompile(`\bterraform_data\W+nixos\b`)
@@ -129,13 +116,13 @@ func (w *Workspace) writeCircuits(ctx context.Context, state []byte, upgrade boo
 	if w.cfg.Steps != nil {
 		t.Options.Source = provider.Source
 	}
-	if !isEncrypted(state) {
-		t.Instances = instancesIn(state)
-	}
+	t.Instances = instancesIn(state)
 	if err := t.Write(w.circuits); err != nil {
 		return err
 	}
-	t.Warn(ctx, w.cfg.Events)
+	if !w.initialized {
+		t.Warn(ctx, w.cfg.Events)
+	}
 	return nil
 }
 

@@ -163,13 +163,6 @@ func (w *Workspace) Apply(ctx context.Context, o ApplyOptions) (err error) {
 	return w.run(ctx, "apply", call, func(c tofu.Call) error { return w.runner.Apply(ctx, c, o.Plan, o.Parallelism, o.JSONInto) })
 }
 
-// Outputs returns the answer of "tofu output -json".
-func (w *Workspace) Outputs(ctx context.Context) ([]byte, error) {
-	var out bytes.Buffer
-	err := w.run(ctx, "output", tofu.Call{Flags: []string{"-json"}, Stdout: &out}, func(c tofu.Call) error { return w.runner.Output(ctx, c) })
-	return out.Bytes(), err
-}
-
 // RunVerb runs a verb that is a single command of OpenTofu. The number of operands must fit the verb.
 func (w *Workspace) RunVerb(ctx context.Context, flags, operands []string, parallelism int, stdout io.Writer) error {
 	r, name := w.runner, strings.Join(w.cfg.Verb.Tofu, " ")

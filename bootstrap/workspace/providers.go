@@ -137,8 +137,7 @@ func (w *Workspace) pinnedHint() tfhosts.Hint {
 
 // checkProviders refuses a state that needs a provider which the configuration does not
 // name. Init has not installed such a provider, so OpenTofu could only fail and suggest to
-// install it. If the state is encrypted, the providers that it needs are not known here,
-// and OpenTofu reports the missing one.
+// install it.
 func (w *Workspace) checkProviders(state []byte) error {
 	if !needsConfiguration(w.cfg.Verb) || w.cfg.Verb.Name == "validate" {
 		return nil

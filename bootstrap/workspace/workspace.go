@@ -15,8 +15,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/tidwall/gjson"
-
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -57,12 +55,15 @@ type Workspace struct {
 	cfg    Config
 	engine *tofu.Engine // without a path if the verb does not run OpenTofu
 	runner *tofu.Runner
-	env    []string
+	env    []string // nil unless it is connected
 	// circuits are the user's files, or nil if the verb does not need them. tree is their configuration with that of all
 	// modules.
 	circuits *circuit.Program
 	tree     *module.Tree
 	overlay  *overlay // nil without a root module
+
+	// pulled is the last result of Readable, for the state pulledFrom.
+	pulledFrom, pulled []byte
 
 	initialized bool
 	// steps serves the provider of the host steps, and serving is its part for the current
@@ -112,7 +113,7 @@ func (w *Workspace) File(name string) string { return filepath.Join(w.tree.Priva
 
 // Graph is what the commands work on.
 type Graph struct {
-	// Endpoint serves the state. State is its content, or nil.
+	// Endpoint serves the state. State is its readable content, or nil.
 	Endpoint relay.Endpoint
 	State    []byte
 	Nodes    map[string]tfhosts.Node
@@ -129,6 +130,14 @@ func (w *Workspace) Connect(ctx context.Context, g Graph) error {
 	if err := w.checkOwnState(g.State); err != nil {
 		return err
 	}
+	if err := w.configure(ctx, g); err != nil {
+		return err
+	}
+	return w.checkProviders(g.State)
+}
+
+// configure is Connect without the checks of the state.
+func (w *Workspace) configure(ctx context.Context, g Graph) error {
 	if err := w.setEnviron(g); err != nil {
 		return err
 	}
@@ -158,7 +167,7 @@ func (w *Workspace) Connect(ctx context.Context, g Graph) error {
 		}
 		w.initialized = true
 	}
-	return w.checkProviders(g.State)
+	return nil
 }
 
 // generate adds a file to the root module.
@@ -172,7 +181,7 @@ func (w *Workspace) generate(name string, text []byte) error {
 // serveSteps serves the provider of the host steps if the configuration or the state may need it.
 func (w *Workspace) serveSteps(ctx context.Context, g Graph) (err error) {
 	hosts := w.cfg.Steps
-	if hosts == nil || w.circuits == nil && !bytes.Contains(g.State, []byte(provider.Source)) && !isEncrypted(g.State) {
+	if hosts == nil || w.circuits == nil && !bytes.Contains(g.State, []byte(provider.Source)) {
 		return nil
 	}
 	if w.steps == nil {
@@ -202,8 +211,6 @@ func (w *Workspace) serveSteps(ctx context.Context, g Graph) (err error) {
 // ServesSteps reports whether OpenTofu can use the provider of the host steps.
 func (w *Workspace) ServesSteps() bool { return w.steps != nil }
 
-func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_data").Exists() }
-
 // RecallLogins reads the logins of the last plan on this machine, for a saved plan. Some come from data sources, which
 // OpenTofu does not read again in an apply.
 func (w *Workspace) RecallLogins() error {
@@ -215,6 +222,7 @@ func (w *Workspace) RecallLogins() error {
 
 // Disconnect undoes Connect.
 func (w *Workspace) Disconnect() {
+	w.env = nil
 	if w.serving != nil {
 		w.serving.Stop()
 		w.serving = nil

@@ -75,7 +75,6 @@ type Hosts struct {
 	hosts      map[string]*host        // by login
 	tofuDir    string                  // see SetTofuDir
 	unrecorded map[string]instance     // see Adopt
-	unread     []tfhosts.ObservedStep  // see Unread
 	takenOver  map[string]bool         // steps that are not removed from their hosts
 	created    []NewStep
 	guards     map[guardKey]*steps.Guard

@@ -54,11 +54,6 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 	if reading.Obstacle != "" && at.step.Args.IsAbsent() {
 		reading.Err = fmt.Errorf("%w: %s", steps.ErrObstacle, reading.Obstacle)
 	}
-	if why := cmp.Or(err, reading.Err); why != nil {
-		r.hosts.mu.Lock()
-		r.hosts.unread = append(r.hosts.unread, tfhosts.ObservedStep{Address: at.step.Title(), Host: at.login.address(), Error: why.Error()})
-		r.hosts.mu.Unlock()
-	}
 	switch {
 	case imported && (err != nil || reading.Err != nil):
 		diags.fail("reading "+at.title(), errors.Join(err, reading.Err).Error())

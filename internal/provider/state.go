@@ -32,7 +32,7 @@ type storedStep struct {
 	step    *steps.Step
 }
 
-// readState parses a state. An encrypted one has no resources.
+// readState parses a state.
 func readState(state []byte) (file stateFile, _ error) {
 	if len(state) > 0 {
 		if err := json.Unmarshal(state, &file); err != nil {
@@ -127,7 +127,7 @@ type fetch struct {
 // PrepareRefresh prepares for a refresh of the steps in a state: the first read of a walk then reads all steps of its
 // host in one round trip. OpenTofu itself reads one step after the other, because they depend on each other.
 // If OpenTofu will refresh all of them, connections to their hosts are opened as soon as the configuration
-// has named the logins. An encrypted state changes nothing.
+// has named the logins.
 func (h *Hosts) PrepareRefresh(state []byte, all bool) error {
 	file, err := readState(state)
 	if err != nil {

@@ -46,13 +46,6 @@ func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observed
 // would count a change as drift.
 func (h *Hosts) OnlyCompare() { h.compares.Store(true) }
 
-// Unread returns the steps that a refresh of this process could not read.
-func (h *Hosts) Unread() []tfhosts.ObservedStep {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Clone(h.unread)
-}
-
 // Unchecked returns an error for each host of the configuration, for a state whose steps are not known.
 func (h *Hosts) Unchecked(why string) (all []tfhosts.ObservedStep) {
 	h.configured.mu.Lock()

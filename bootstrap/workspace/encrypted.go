@@ -1,0 +1,91 @@
+package workspace
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/backend/relay"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// Both patterns may match too much, which only costs time.
+var (
+	encryptionBlock = regexp.MustCompile(`(?m)^\s*encryption\b|"encryption"`)
+	// usesModule matches settings that depend on the root module: on its values, or on relative paths.
+	usesModule = regexp.MustCompile(`\b(var|local|path)\.|file|command`)
+)
+
+// MayEncrypt reports whether the user's files or TF_ENCRYPTION may configure encryption.
+func (w *Workspace) MayEncrypt() bool {
+	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" ||
+		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return encryptionBlock.Match(f.Text) })
+}
+
+func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_data").Exists() }
+
+// Readable returns a state without its encryption. The result is only in memory. If encryption is configured, OpenTofu also
+// has to accept a plain state, because anybody who can write to the backend can forge one.
+//
+// It works before and after Connect. It runs OpenTofu unless the last call had the same state, so no other command may be
+// running then.
+func (w *Workspace) Readable(ctx context.Context, state []byte) ([]byte, error) {
+	if state == nil || w.runner == nil || !isEncrypted(state) && !w.MayEncrypt() {
+		return state, nil
+	}
+	if !bytes.Equal(state, w.pulledFrom) {
+		pulled, err := w.pull(ctx, state)
+		if err != nil {
+			return nil, cmp.Or(tfhosts.Interrupted(ctx, "while reading the state"), err)
+		}
+		w.pulledFrom, w.pulled = state, pulled
+	}
+	return w.pulled, nil
+}
+
+// pull runs "tofu state pull" on a copy of a state, so that it records nothing and needs no backend.
+func (w *Workspace) pull(ctx context.Context, state []byte) (_ []byte, err error) {
+	r, err := relay.New(relay.Config{Upstream: stateCopy{state: state}, ReadOnly: true})
+	if err != nil {
+		return nil, err
+	}
+	endpoint, err := r.Start(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, r.Close(context.WithoutCancel(ctx))) }()
+	if w.env == nil {
+		defer w.Disconnect()
+		if err := w.configure(ctx, Graph{Endpoint: endpoint, NodesInPlan: true}); err != nil {
+			return nil, err
+		}
+	}
+	var stdout, stderr bytes.Buffer
+	err = w.run(ctx, "state pull", tofu.Call{Env: endpoint.Env(), Stdout: &stdout, Stderr: &stderr}, func(c tofu.Call) error { return w.runner.StatePull(ctx, c) })
+	pulled := stdout.Bytes()
+	pulled = pulled[bytes.LastIndex(pulled, []byte("\n{"))+1:] // warnings come first
+	if err == nil && gjson.ValidBytes(pulled) {
+		return pulled, nil
+	}
+	what, hint := "decrypt the state", "use the encryption block or the TF_ENCRYPTION with which it was written, and their variables; nothing is lost"
+	if !isEncrypted(state) {
+		what, hint = "read the state, which is not encrypted", `if you are turning encryption on, add a fallback with the method "unencrypted" for one apply`
+	}
+	return nil, tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("OpenTofu cannot %s:\n%s", what, cmp.Or(string(bytes.TrimSpace(stderr.Bytes())), fmt.Sprint(err))))
+}
+
+// stateCopy is an upstream for a command that neither writes nor locks.
+type stateCopy struct {
+	relay.Upstream
+	state []byte
+}
+
+func (c stateCopy) Get(context.Context) ([]byte, error) { return c.state, nil }
