@@ -18,6 +18,8 @@ type Config struct {
 	Verb  tfhosts.Verb
 	// Args are the words after the verb: flags of OpenTofu and operands.
 	Args []string
+	// Origin is where the run comes from. It is set for the verbs that plan or change hosts.
+	Origin tfhosts.Origin
 	// StateDir is BOOTSTRAP_STATE_DIR. The working directory is in it.
 	StateDir string
 	// CallerDir is the directory of relative paths in Args.

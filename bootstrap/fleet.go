@@ -24,6 +24,7 @@ import (
 // fleet is the nodes of the graph during a run: their systems, and the verdicts of their deploys.
 type fleet struct {
 	verb     tfhosts.Verb
+	origin   tfhosts.Origin
 	settings tfhosts.RunnerSettings
 	dir      *workdir.Dir
 	hosts    Hosts
@@ -44,7 +45,7 @@ type fleet struct {
 
 func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 	return &fleet{
-		verb: cfg.Verb, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
+		verb: cfg.Verb, origin: cfg.Origin, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
 		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
 	}
@@ -176,7 +177,7 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, onlyKeys bool) tf
 	f.mu.Lock()
 	built := f.built[node.ConfigIdentity]
 	f.mu.Unlock()
-	req.Built, req.BuildErr = built.Out, built.Err
+	req.Built, req.BuildErr, req.Origin = built.Out, built.Err, f.origin
 	if req.OnlyKeys = onlyKeys; len(node.Keys) > 0 {
 		req.Keys = f.hosts.ReadKeys(ctx, node)
 	}

@@ -112,7 +112,10 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, e
 // rollback activates a system that is on the host of a node.
 func (s *session) rollback(ctx context.Context, req runner.Request, to string) error {
 	node := req.Name
-	req.Settings.Goal, req.Built = "switch", to
+	req.Settings.Goal, req.Built, req.Origin = "switch", to, s.Origin
+	body, _ := s.state.Known()
+	stored, _ := state.Nodes(body) // if it is unreadable, the history takes the identity of the last deploy
+	req.Node.ConfigIdentity = stored[node].Triggers.ConfigIdentity
 	if n, reboots := nodes.Of(s.Setup)[node], req.Settings.RebootIfNeeded; len(n.Keys) > 0 && reboots != nil && *reboots {
 		req.Keys = s.Hosts.ReadKeys(ctx, n)
 	}

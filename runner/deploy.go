@@ -41,6 +41,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if err != nil {
 		return err
 	}
+	h.Entry.System = want.Path
 	endTurn, err := r.waitForTurn(ctx)
 	if err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 func (r *Runner) Rollback(ctx context.Context, req Request, announce func(context.Context) error) tfhosts.Verdict {
 	h := r.host(req)
 	defer h.Close()
+	h.Entry.Rollback = true
 	v := tfhosts.Verdict{Node: req.Name, Rollback: true, Started: time.Now()}
 	err := r.rollback(ctx, h, req, announce, &v)
 	return finish(ctx, h, v, err)

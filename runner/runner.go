@@ -23,6 +23,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // Config configures a Runner. Only Dial is required.
@@ -77,11 +78,17 @@ type Request struct {
 	Keys []tfhosts.KeyFile
 	// OnlyKeys makes Deploy update the keys, and leave the system alone.
 	OnlyKeys bool
+	// Origin is for the history of the host.
+	Origin tfhosts.Origin
 }
 
 func (r *Runner) host(req Request) *host.Host {
+	entry := tfhosts.HistoryEntry{Origin: req.Origin, OnlyKeys: req.OnlyKeys, Test: req.Settings.Goal == system.Test}
+	if !entry.OnlyKeys && !entry.Test {
+		entry.Identity = req.Node.ConfigIdentity
+	}
 	return host.New(host.Config{
-		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, RunID: r.cfg.RunID,
+		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
 		Dial: r.cfg.Dial, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }

@@ -1,15 +1,19 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -28,8 +32,16 @@ func (c *connections) close() error {
 	return errors.Join(c.steps.Close(), c.pool.Close(), os.RemoveAll(c.temporary))
 }
 
+// origin returns where a run comes from. A setup in the Nix store has no repository, so the current directory stands in.
+func (p *program) origin(ctx context.Context, s *tfhosts.Setup) tfhosts.Origin {
+	if strings.HasPrefix(s.Path, nix.DefaultStore+"/") {
+		return history.Origin(ctx, s, p.dir, p.environ)
+	}
+	return history.Origin(ctx, s, s.Dir, p.environ)
+}
+
 // newConnections is for a verb that changes hosts. The keys of new hosts are added to the known_hosts of workDir.
-func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections {
+func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhosts.Origin) *connections {
 	known := workdir.KnownHosts(workDir)
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person})
 	return &connections{
@@ -38,7 +50,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string) *connections 
 			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithMachines(s.Hive.MachinesFile).WithRoots(workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
 		}),
 	}
 }

@@ -26,7 +26,7 @@ func TestForwardSurvivesItsConnection(t *testing.T) {
 	p := newProgram()
 	p.log = terminal.NewPrinter(io.Discard)
 	defer p.log.Close()
-	conns := p.newConnections(&tfhosts.Setup{Dir: dir}, dir)
+	conns := p.newConnections(&tfhosts.Setup{Dir: dir}, dir, tfhosts.Origin{})
 	defer conns.close()
 	ctx := context.Background()
 	f, err := conns.hosts.Forward(ctx, nodes.Node{Name: "prod.state"}.With(tfhosts.Node{

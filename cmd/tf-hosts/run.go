@@ -109,7 +109,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	if err != nil {
 		return err
 	}
-	verdict, err := buildAndDeploy(ctx, conns.hosts, node)
+	verdict, err := buildAndDeploy(ctx, conns.hosts, node, p.origin(ctx, s))
 	if err := errors.Join(err, conns.close()); err != nil {
 		return err
 	}
@@ -155,13 +155,13 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 	if err := workdir.MakePrivate(workDir); err != nil {
 		return verdict, err
 	}
-	conns := p.newConnections(s, workDir)
-	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host])
+	conns := p.newConnections(s, workDir, tfhosts.Origin{})
+	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host], p.origin(ctx, s))
 	return verdict, errors.Join(err, conns.close())
 }
 
 // buildAndDeploy deploys one node. An interrupt stops it, unless the activation has begun.
-func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node) (tfhosts.Verdict, error) {
+func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node, origin tfhosts.Origin) (tfhosts.Verdict, error) {
 	req, err := node.Request()
 	if err != nil {
 		return tfhosts.Verdict{}, err
@@ -181,5 +181,6 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node)
 		return tfhosts.Verdict{}, err
 	}
 	req.Node.ConfigIdentity, req.Built, req.BuildErr = identity, built[identity].Out, built[identity].Err
+	req.Origin = origin
 	return hosts.Deploy(ctx, req), nil
 }

@@ -96,7 +96,10 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if p.env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
 	}
-	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address))
+	if verb.NeedsNodes || verb.Name == "rollback" {
+		cfg.Origin = p.origin(ctx, s)
+	}
+	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
 	cfg.Hosts, cfg.Steps = conns.hosts, conns.steps
 	return errors.Join(run(ctx, cfg), conns.close())
 }

@@ -60,6 +60,7 @@ func (h *Hosts) Confirm(ctx context.Context, complete bool) []tfhosts.Verdict {
 			}
 		})
 	}
+	endEntries(ctx, hosts, complete, verdicts)
 	return verdicts
 }
 

@@ -40,6 +40,8 @@ type HostsConfig struct {
 	// Node returns the node of the setup with this address, if there is one. What the ssh block of a step does not set
 	// is taken from that node. Nil means that there are no nodes.
 	Node func(host string, port int64, jumps []string) (Node, bool)
+	// Origin is that of steps.Config.
+	Origin tfhosts.Origin
 	// Fault is that of steps.Config, for tests.
 	Fault func(op string) error
 }
@@ -201,7 +203,7 @@ func (h *Hosts) host(l login) *host {
 	made := &host{login: l}
 	pool, target := h.reach(l)
 	cfg := steps.Config{
-		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault, Run: h.run,
+		Name: l.address(), Become: l.become(), Fault: h.cfg.Fault, Run: h.run, Origin: h.cfg.Origin,
 		Dial: func(ctx context.Context) (*remote.Conn, error) {
 			if err := os.MkdirAll(filepath.Dir(h.cfg.KnownHosts), 0o700); err != nil {
 				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)

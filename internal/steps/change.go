@@ -71,7 +71,8 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 		guard = "found() (\nset -- " + quoteAll(q.args) + "\n" + q.script + "\n)\n" + `case $(found </dev/null) in - | "-
 "*) ;; *) exit ` + strconv.Itoa(codeFound) + " ;; esac\n"
 	}
-	b.add(section{script: guard + s.receiptFunctions() + c.script, args: c.args, stdin: true})
+	entry := flag(action != "receipt", h.beginEntry())
+	b.add(section{script: guard + entry + s.receiptFunctions() + c.script, args: c.args, stdin: true})
 	queries := b.addQueries([]*Step{s})
 	answers, res, err := b.run(ctx, h, script{input: c.input, limit: c.limit, ownSession: c.ownSession})
 	if err != nil {
@@ -87,6 +88,9 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 	code := answers[0].code
 	if s.onlyIfAbsent && code == codeFound {
 		return after, errFound
+	}
+	if entry != "" {
+		h.entered.Store(true)
 	}
 	if after != nil && after.Link && after.Err == nil {
 		after.Err = fmt.Errorf("%s was replaced with a symbolic link right after it was written", s.Name)

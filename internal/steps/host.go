@@ -26,6 +26,8 @@ type Config struct {
 	Become bool
 	// Run is a word that the Hosts of one run have in common, so that they do not wait for each other. The default is random.
 	Run string
+	// Origin is for the history of the host. Without it, no history is written.
+	Origin tfhosts.Origin
 	// Fault is called with the name of each operation, "observe" or "file.create", right before it.
 	// An error fails the operation. For tests.
 	Fault func(op string) error
@@ -49,6 +51,8 @@ type Host struct {
 	dialing turn
 	reading turn // held by the call that reads for all waiting ones
 	trips   atomic.Int64
+	entered atomic.Bool                            // this run has an entry in the history
+	history atomic.Pointer[[]tfhosts.HistoryEntry] // nil until it is read
 
 	mu       sync.Mutex
 	conn     *remote.Conn

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/internal/history"
 )
 
 // Read returns what is on the host. If Prefetch has read an equal step, Read returns that result
@@ -142,6 +144,10 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	}
 	b.add(section{script: readTrials}) // first, because a rollback can follow at any moment
 	queries := b.addQueries(steps)
+	_, hasHistory := h.History()
+	if !hasHistory {
+		b.add(section{script: readHistory})
+	}
 	limit := readLimit
 	if slices.ContainsFunc(steps, func(s *Step) bool { return s.Type.CheckArgument(s.Args) != "" }) {
 		limit = noLimit
@@ -149,6 +155,9 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	answers, res, err := b.run(ctx, h, script{limit: limit, again: true})
 	if err != nil {
 		return nil, err
+	}
+	if !hasHistory {
+		h.history.CompareAndSwap(nil, new(history.Parse(answers[len(answers)-1].out)))
 	}
 	if h.cfg.Guard != nil {
 		h.cfg.Guard.notice(h, answers[0].out)

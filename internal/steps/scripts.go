@@ -15,8 +15,12 @@ func loadScript(name string) string {
 	if err != nil {
 		panic(err)
 	}
+	return withoutComments(string(text))
+}
+
+func withoutComments(text string) string {
 	var b strings.Builder
-	for line := range strings.Lines(string(text)) {
+	for line := range strings.Lines(text) {
 		if code := strings.TrimSpace(line); code != "" && code[0] != '#' {
 			b.WriteString(line)
 		}

@@ -230,7 +230,7 @@ func doing(op string) string {
 		"build": "building", "connect": "connecting", "observe": "connecting", "record": "connecting",
 		"root": "copying", "substitute": "copying", "space": "copying", "copy": "copying",
 		"activate": "activating", "health": "checking", "verify": "confirming", "units": "confirming",
-		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting",
+		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting", "history": "confirming",
 	}
 	return cmp.Or(words[first], op)
 }

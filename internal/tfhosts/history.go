@@ -19,14 +19,29 @@ type Origin struct {
 type HistoryEntry struct {
 	Origin
 	// Time is when the change began, by the clock of the host.
-	Time time.Time `json:"time"`
+	Time time.Time `json:"time,omitzero"`
 	// Rollback means that "tf-hosts rollback" made the change.
 	Rollback bool `json:"rollback,omitempty"`
+	// OnlyKeys means that the run left the system alone, and deployed only keys. Test means that the system was activated
+	// with the goal "test". Neither changes what the state has for the node, and neither has an Identity.
+	OnlyKeys bool `json:"only_keys,omitempty"`
+	Test     bool `json:"test,omitempty"`
 	// System is the store path that was activated, and Before the one that ran until then. Identity is the config identity
-	// of System. All are empty for the steps of circuits.
+	// of System, or for a rollback the one in the state. All are empty for the steps of circuits.
 	System   string `json:"system,omitempty"`
 	Before   string `json:"before,omitempty"`
 	Identity string `json:"identity,omitempty"`
 	// Verdict is the result as far as the host knows it. It is empty while the change is running, or if it was cut off.
 	Verdict Status `json:"verdict,omitempty"`
+	// Tolerated is that of Verdict.
+	Tolerated bool `json:"tolerated,omitempty"`
+}
+
+// Incomplete is the verdict in the history of a host whose steps were part of an apply that failed or was interrupted.
+const Incomplete Status = "incomplete"
+
+// Undone reports whether a node was the same after the entry as before it. If a host of a circuit rolls back, it undoes only
+// the steps that can break the login.
+func (e HistoryEntry) Undone() bool {
+	return e.System != "" && (e.Verdict == RolledBack || e.Verdict == CheckRefused || e.Verdict == Locked)
 }

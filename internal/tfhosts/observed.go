@@ -49,6 +49,8 @@ type Observed struct {
 	Keys []KeyChange `json:"keys,omitempty"`
 	// Drift lists what has changed since the last deploy: running, profile, default, units, keys (one is missing).
 	Drift []string `json:"drift,omitempty"`
+	// History is the history of the host, oldest first.
+	History []HistoryEntry `json:"-"`
 	// Status is the reason why the host could not be checked: unreachable, auth_failed,
 	// host_key_changed or timeout. It is empty if the check worked.
 	Status Status `json:"status,omitempty"`

@@ -1,5 +1,5 @@
 # Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection
-# ends. systems.sh, bootdefault.sh, failedunits.sh, records.sh, deployer.sh and keys.sh come before this text.
+# ends. systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, deployer.sh and keys.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON
 #
@@ -13,6 +13,7 @@
 #   new action policy inhibitor rollback        the new system, and how to activate it
 #   keys                                        true if keys come with it; the action "keys" changes nothing else
 #   who deployer                                the run, and how to recognise its process
+#   details                                     the JSON for the history
 #   guard limit check units steady wait         times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
 #   failed_before                               profile, the boot default, the boot, and the failed units
@@ -57,7 +58,7 @@ profile() { unwrap "$P" && echo "$base"; }
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-unchecked='' busy='' locked='' logged=0 key_error='' retried=''
+unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered=''
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
@@ -92,16 +93,28 @@ put() {
 	[ "$saved" = 0 ] && unsaved=
 }
 
-save() { printf '%s\n%s %s\n' "${unsaved-}" "$1" "$2" >>"$COPY" && keep "$COPY" "${COPY%/*}"; }
+save() { printf '%s\n%s %s\n' "${unsaved-}" "$1" "$2" >>"$COPY" && keep "$COPY" "${COPY%/*}" ${entered:+"$HISTORY"}; }
 
 # Older versions of sync take no files.
 keep() { sync "$@" 2>/dev/null || sync; }
+
+# end_entry writes the verdict to the entry that observe has begun in the history. An activation goes on if its history
+# cannot be written.
+end_entry() { # $1 = the first word of the result
+	case $1 in
+	deployed) [ "$action" != boot ] || [ "$oldbase" = "$new" ] || set -- reboot_pending ;;
+	degraded | reboot_pending | rolled_back | rollback_failed | locked) ;;
+	*) set -- check_refused ;;
+	esac
+	add_history "$HISTORY" "$record" "$1" && entered=yes
+}
 
 # finish ends the activation with a result.
 finish() {
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
 	uncover
 	end_keys "$1"
+	[ -z "$oldboot" ] || end_entry "${1%% *}"
 	put verdict "$1"
 	notify
 }
@@ -411,7 +424,8 @@ observe() {
 	# shellcheck disable=SC2086 # one line for each unit
 	printf '%s\n' "$new" $failed >"$BEFORE.new" && reserve || return
 	note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
-		note olddefault "${default:-$old}" && note oldboot "$boot"
+		note olddefault "${default:-$old}" && note oldboot "$boot" || return
+	if add_history "$HISTORY" "$record" - "$oldbase" "$new" "${details:-null}"; then entered=yes; else echo "cannot write $HISTORY"; fi
 }
 
 switch_failed() { # $1 = exit code

@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/keys"
@@ -137,7 +138,11 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 	if a.Begun != nil {
 		a.Begun()
 	}
-	return wait(ctx, h, h.ID, check)
+	o, err := wait(ctx, h, h.ID, check)
+	if o.Reason != "by another run" && a.Goal != system.Boot { // the first has no entry, and the second another verdict
+		h.Entry.Verdict = tfhosts.Status(o.Result)
+	}
+	return o, err
 }
 
 var (
@@ -159,7 +164,7 @@ var (
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte("#!/bin/sh\n" + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.DeployerFunctions + keyFunctions + activateBody)
+	return []byte("#!/bin/sh\n" + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + system.DeployerFunctions + keyFunctions + activateBody)
 }
 
 // start starts the activation on the host.
@@ -179,7 +184,8 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"who "+strings.ReplaceAll(h.RunID, "\n", " ")+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
-			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0))
+			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
+			"details "+history.Details(h.Entry))
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}

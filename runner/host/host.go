@@ -24,6 +24,8 @@ type Config struct {
 	Settings tfhosts.NodeSettings
 	// Keys are the keys of the node.
 	Keys []tfhosts.KeyFile
+	// Entry is that of the deploy in the history of the host. Its verdict is the one that the host has written.
+	Entry tfhosts.HistoryEntry
 	// RunID names the run in the records that it leaves on the host.
 	RunID string
 	// Dial opens a connection, as remote.Pool.Dial does.

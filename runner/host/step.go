@@ -83,7 +83,7 @@ func part(op string) string {
 		return "build"
 	case "activate.reconnect", "activate.confirm", "activate.result":
 		return "confirm"
-	case "rollback.login", "root.release", "units.prove":
+	case "rollback.login", "root.release", "units.prove", "history.write":
 		return "verify"
 	}
 	first, _, _ := strings.Cut(op, ".")

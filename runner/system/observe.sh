@@ -1,5 +1,5 @@
 # Prints what a host runs, in lines of the form "KEY VALUE". The last line is "end yes".
-# systems.sh, bootdefault.sh, failedunits.sh and records.sh come before this text.
+# systems.sh, bootdefault.sh, failedunits.sh, records.sh and history.sh come before this text.
 #
 # $1 = the wanted system, or nothing
 # $2 = the step: observe, verify, or status.observe
@@ -94,6 +94,7 @@ status.observe)
 	ticks=$(sed 's/.*) //' /proc/1/stat 2>/dev/null | cut -d ' ' -f 20)
 	say booted_at "$((${began:-0} + ${ticks:-0} / 100))"
 	[ -z "$(differs_from_boot /run/current-system)" ] || say reboot yes
+	print_history "$HISTORY"
 	;;
 esac
 say end yes

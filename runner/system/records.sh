@@ -4,13 +4,14 @@
 # copy for the next boot is a file directly in /nix/var, which no system can hide without losing its own profile.
 RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run. BEFORE=/nix/var/tf-hosts-failed-before
 DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has activated
+HISTORY=/nix/var/tf-hosts-history # see package history
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 
 # load_record sets D to the directory of the record $1, COPY to its copy, and one variable for each of its keys. The last
 # line of a key counts. It fails if there is no such record.
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
-	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys=''
+	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' details=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''

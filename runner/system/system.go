@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
@@ -73,6 +75,7 @@ type State struct {
 	// and whether the running system needs a restart.
 	Since, BootedAt time.Time
 	NeedsReboot     bool
+	History         []tfhosts.HistoryEntry
 }
 
 // Systems has the shell functions that find the system behind a specialisation or a tree of links.
@@ -103,7 +106,7 @@ var observeScript string
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
 	var s State
 	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
+		res, err := h.Run(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+history.Functions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
 		if err != nil {
 			return err
 		}
@@ -118,7 +121,7 @@ func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error
 var errIncomplete = errors.New("the output of the host is incomplete")
 
 func parseState(text string) (State, error) {
-	s := State{FreeBytes: -1, FreeInodes: -1}
+	s := State{FreeBytes: -1, FreeInodes: -1, History: history.Parse(text)}
 	complete := false
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")

@@ -1,0 +1,68 @@
+package provider
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// Histories returns the histories of the hosts whose steps this run has read, by address, as they were before the run changed
+// anything. It asks no host.
+func (h *Hosts) Histories() map[string][]tfhosts.HistoryEntry {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	all := map[string][]tfhosts.HistoryEntry{}
+	for _, key := range tfhosts.SortedNames(h.hosts) {
+		entries, known := h.hosts[key].History()
+		if address := h.hosts[key].login.address(); known {
+			all[address] = merge(all[address], entries)
+		}
+	}
+	return all
+}
+
+// merge adds the history of another login. Each user who is not root has a separate one.
+func merge(have, more []tfhosts.HistoryEntry) []tfhosts.HistoryEntry {
+	if len(have) == 0 {
+		return more
+	}
+	all := slices.Concat(have, slices.DeleteFunc(slices.Clone(more), func(e tfhosts.HistoryEntry) bool { return slices.Contains(have, e) }))
+	if len(all) > len(have) {
+		slices.SortStableFunc(all, func(a, b tfhosts.HistoryEntry) int { return a.Time.Compare(b.Time) })
+	}
+	return all
+}
+
+// ReadHistories asks for the histories that Histories does not have yet, such as those of hosts whose steps are all new. It
+// uses the logins of the configuration whose address is wanted, and returns the errors by address.
+func (h *Hosts) ReadHistories(ctx context.Context, wanted func(address string) bool) map[string]error {
+	h.configured.mu.Lock()
+	logins := slices.Concat(slices.Collect(maps.Values(h.configured.logins))...)
+	h.configured.mu.Unlock()
+	logins = slices.DeleteFunc(logins, func(l login) bool { return !wanted(l.address()) })
+	errs := make([]error, len(logins))
+	tfhosts.Each(len(logins), hostsAtOnce, func(i int) { _, errs[i] = h.host(logins[i]).ReadHistory(ctx) })
+	failures := map[string]error{}
+	for i, err := range errs {
+		if err != nil {
+			failures[logins[i].address()] = err
+		}
+	}
+	return failures
+}
+
+// endEntries writes the verdict of an apply to the hosts that it has changed. lockouts are the verdicts of Confirm.
+func endEntries(ctx context.Context, hosts []*host, complete bool, lockouts []tfhosts.Verdict) {
+	tfhosts.Each(len(hosts), hostsAtOnce, func(i int) {
+		switch j := slices.IndexFunc(lockouts, func(v tfhosts.Verdict) bool { return v.Node == hosts[i].Name() }); {
+		case j >= 0:
+			hosts[i].EndEntry(ctx, lockouts[j].Status)
+		case complete:
+			hosts[i].EndEntry(ctx, tfhosts.Deployed)
+		default:
+			hosts[i].EndEntry(ctx, tfhosts.Incomplete)
+		}
+	})
+}

@@ -1,0 +1,82 @@
+package steps
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// A login keeps its history next to its receipts. The first change of a run begins the entry, and the first reading brings
+// the history along, so neither needs a round trip.
+
+var (
+	historyFunctions = withoutComments(history.Functions) + `history=$state_dir/history` + "\n"
+	readHistory      = historyFunctions + `print_history "$history"`
+)
+
+// beginEntry returns the script that adds this run to the history, or "" if it is there already. If the login cannot write
+// the history, the step runs anyway.
+func (h *Host) beginEntry() string {
+	if h.cfg.Origin == (tfhosts.Origin{}) || h.entered.Load() {
+		return ""
+	}
+	return fmt.Sprintf("(\n%s"+`[ -f "$history" ] && grep -q ^%[2]s "$history" || { mkdir -p "$state_dir" && add_history "$history" %[2]s - - - %s; }`+"\n) </dev/null 2>/dev/null\n",
+		historyFunctions, quote(h.cfg.Run), quote(history.Details(tfhosts.HistoryEntry{Origin: h.cfg.Origin})))
+}
+
+// EndEntry writes the verdict of this run to the history, if the run has changed the host. It does not log in again,
+// because the run may have ended this login.
+func (h *Host) EndEntry(ctx context.Context, verdict tfhosts.Status) {
+	if !h.entered.Load() || h.cfg.Dial != nil && h.user() == "" {
+		return
+	}
+	var err error
+	if h.cfg.Fault != nil {
+		err = h.cfg.Fault("history.write")
+	}
+	if err == nil {
+		_, err = h.runHistory(context.WithoutCancel(ctx), historyFunctions+`add_history "$history" "$@"`, h.cfg.Run, string(verdict))
+	}
+	if err != nil {
+		h.warn("the result could not be added to the history: " + err.Error())
+	}
+}
+
+// History returns the history as the first reading of steps has found it, or false if nothing was read.
+func (h *Host) History() ([]tfhosts.HistoryEntry, bool) {
+	if entries := h.history.Load(); entries != nil {
+		return *entries, true
+	}
+	return nil, false
+}
+
+// ReadHistory is History, but asks the host if nothing was read yet.
+func (h *Host) ReadHistory(ctx context.Context) ([]tfhosts.HistoryEntry, error) {
+	if _, known := h.History(); !known {
+		if err := h.Connect(ctx); err != nil {
+			return nil, err
+		}
+		out, err := h.runHistory(ctx, readHistory)
+		if err != nil {
+			return nil, err
+		}
+		h.history.CompareAndSwap(nil, new(history.Parse(out)))
+	}
+	return *h.history.Load(), nil
+}
+
+func (h *Host) runHistory(ctx context.Context, text string, args ...string) (string, error) {
+	b := newBatch()
+	b.add(section{script: text, args: args})
+	answers, res, err := b.run(ctx, h, script{limit: 20 * time.Second})
+	if err != nil {
+		return "", err
+	}
+	if answers[0].code != 0 {
+		err = &ScriptError{Host: h.cfg.Name, What: "history", Code: answers[0].code, Output: endOf(string(res.Stderr), 3)}
+	}
+	return answers[0].out, err
+}

@@ -1,0 +1,37 @@
+package guard
+
+import (
+	"context"
+	"errors"
+
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/system"
+)
+
+// AddToHistory writes the verdict of a deploy to the history of its host, unless activate.sh has written the same one. The
+// host does not know about a deploy that needs no activation, about health checks after an activation, or about a reboot.
+func AddToHistory(ctx context.Context, h *host.Host, v tfhosts.Verdict) {
+	e := h.Entry
+	switch {
+	case v.Status != tfhosts.Degraded && (v.Failed() || v.Status == tfhosts.DryRun), v.Status == e.Verdict && !v.Tolerated:
+		return
+	case e.Origin == tfhosts.Origin{}, e.Rollback && v.Unit == "": // there is nothing to record, or nothing was rolled back
+		return
+	case e.System == "":
+		e.System = v.NewPath
+	}
+	e.Tolerated = v.Tolerated
+	err := h.Step(context.WithoutCancel(ctx), "history.write", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, system.RecordFunctions+history.Functions+`add_history "$HISTORY" "$@"`, nil,
+			h.ID, string(v.Status), v.OldPath, e.System, history.Details(e))
+		if err == nil && res.Code != 0 {
+			err = errors.New(host.Tail(res.Stderr, 3))
+		}
+		return err
+	})
+	if err != nil {
+		h.Warn("history.write", "the result could not be added to the history on the host: "+err.Error())
+	}
+}
