@@ -112,4 +112,4 @@ clean: ## Remove everything that make created here, even ./fleet with your setup
 	@if [ "$$(id -u)" = 0 ]; then go run ./tools/hosts sweep; fi
 
 clean-cache: clean ## Remove the cached base image, programs and evaluations too
-	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable"
+	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/s3" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable"

@@ -21,9 +21,9 @@ func (e *dialError) Error() string { return e.err.Error() }
 
 func (e *dialError) Unwrap() error { return e.err }
 
-// classify adds the error of package api to an error of the transport. It removes the *url.Error,
+// Classify adds the error of package api to an error of the transport. It removes the *url.Error,
 // which quotes the whole address with its query.
-func classify(ctx context.Context, err error) error {
+func Classify(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -63,7 +63,7 @@ func retry(ctx context.Context, resp *http.Response, err error) (bool, error) {
 	}
 	var again, doubt bool
 	if err != nil {
-		err = classify(ctx, err)
+		err = Classify(ctx, err)
 		again, doubt = !errors.Is(err, api.ErrTLS), errors.Is(err, api.ErrUnavailable)
 	} else {
 		again = errors.Is(api.FromStatus(resp.StatusCode), api.ErrUnavailable)

@@ -70,7 +70,7 @@ func New(cfg Config) (*Client, error) {
 		}
 	}
 	c.shown = cmp.Or(cfg.Name, show(c.state))
-	transport, err := newTransport(cfg)
+	transport, err := NewTransport(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -315,14 +315,14 @@ func (c *Client) do(ctx context.Context, method string, u *url.URL, body []byte)
 	doubtful := false
 	req, err := c.request(context.WithValue(ctx, doubtKey{}, &doubtful), method, u, body)
 	if err != nil {
-		return response{}, classify(ctx, err)
+		return response{}, Classify(ctx, err)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
 		if resp != nil {
 			err = errors.Join(err, resp.Body.Close())
 		}
-		return response{}, classify(ctx, err)
+		return response{}, Classify(ctx, err)
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(io.LimitReader(resp.Body, maxBody+1))

@@ -124,7 +124,9 @@ func parseAddress(s string) (*url.URL, error) {
 
 func show(u *url.URL) string { return u.Scheme + "://" + u.Host + u.EscapedPath() }
 
-func newTransport(cfg Config) (http.RoundTripper, error) {
+// NewTransport returns the transport for the TLS and dial settings of cfg. Classify explains its errors.
+func NewTransport(cfg Config) (http.RoundTripper, error) {
+	cfg.setDefaults()
 	if cfg.Transport != nil {
 		return cfg.Transport, nil
 	}
