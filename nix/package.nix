@@ -37,7 +37,7 @@ buildGoModule {
       else
         builtins.match ".*[.](go|mod|sum|sh|json|tmpl)" name != null
         || folder == "closure" # internal/fleettest embeds it
-        || folder == "setup"; # internal/setup embeds a Nix function
+        || name == "sets.nix"; # internal/nix embeds it
   };
 
   # `make update` writes it.
