@@ -36,7 +36,7 @@ func (r *Relay) lock(w http.ResponseWriter, req *http.Request, body []byte) {
 		r.holder = &locked.Holder
 	}
 	if err == nil {
-		r.held, r.conflict = &info, nil
+		r.held, r.conflict, r.lockWasLost = &info, nil, false
 	}
 	r.mu.Unlock()
 	if err != nil {

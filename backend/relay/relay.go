@@ -139,6 +139,9 @@ type Relay struct {
 	giveUp   context.CancelFunc
 	handlers sync.WaitGroup
 	writes   sync.Mutex // held by the POST, LOCK or UNLOCK that is served
+	// lockWasLost means that another run may have written since OpenTofu read the state. Until the
+	// state proves to be unchanged, no write is safe, even under the lock. writes guards it.
+	lockWasLost bool
 
 	interrupted chan struct{} // closed by Interrupted
 

@@ -244,6 +244,7 @@ func TestBackendThatForgetsLocks(t *testing.T) {
 			g := start(t)
 			g.backend.put(storetest.State(2, "l", "other"))
 			g.do(412, "POST", "?ID=a", state(3))
+			g.do(412, "POST", "?ID=a", state(4)) // the relay has the lock again, and OpenTofu sends its final state
 			if s, _ := g.backend.has(); s != string(storetest.State(2, "l", "other")) {
 				t.Errorf("the backend has %q, want the other's state", s)
 			}

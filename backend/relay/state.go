@@ -166,6 +166,11 @@ func (r *Relay) save(serial uint64, body []byte) {
 // send sends a state until the upstream has it, or refuses it for good.
 func (r *Relay) send(ctx context.Context, id string, body []byte) error {
 	post := func(ctx context.Context) error { return r.cfg.Upstream.Post(ctx, id, body) }
+	if r.lockWasLost {
+		if done, err := r.checkUnchanged(ctx, body); done || err != nil {
+			return err
+		}
+	}
 	serverErrors := 0
 	out := r.try(ctx, opPost, func(ctx context.Context) error {
 		err := post(ctx)
@@ -209,6 +214,7 @@ func (r *Relay) lockAgain(ctx context.Context, id string, why error) error {
 	if errors.As(err, &locked) && locked.Holder.ID == "" {
 		return why // the lock was not lost, or an admin has released it
 	}
+	r.lockWasLost = true // even after an error, because the request may have arrived
 	if err != nil {
 		return fmt.Errorf("taking the lock again: %w (after: %s)", err, why.Error())
 	}
@@ -229,6 +235,7 @@ func (r *Relay) checkLock(ctx context.Context, id string, why error) error {
 	if err := r.cfg.Upstream.Lock(ctx, trial); err != nil {
 		return why
 	}
+	r.lockWasLost = true
 	if err := errors.Join(r.cfg.Upstream.Unlock(ctx, trial), r.cfg.Upstream.Lock(ctx, held)); err != nil {
 		return why
 	}
@@ -257,6 +264,7 @@ func (r *Relay) checkUnchanged(ctx context.Context, body []byte) (done bool, err
 	case !seen || !SameState(got, last):
 		return false, fmt.Errorf("%w: the backend lost the lock, and another run has written the state", api.ErrStale)
 	}
+	r.lockWasLost = false
 	r.event(tfhosts.EventWarning, opLock, "the state backend lost the lock; it was taken again, and the state is unchanged")
 	return done, nil
 }
