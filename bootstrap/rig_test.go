@@ -672,6 +672,8 @@ type order struct {
 	Verb               string
 	Bootstrap, Reclaim bool
 	RestoreLocal       bool
+	// MoveFrom is that of Config.
+	MoveFrom *tfhosts.Setup
 	// Control is the server of the test: it deploys, and gets the name of each operation.
 	Control string
 	// Op is where to stop: by SIGKILL, or with Fail by an error each time.
@@ -814,6 +816,7 @@ func processMain() int {
 	case "state-restore":
 		err = Restore(context.Background(), cfg, o.RestoreLocal)
 	case "state-migrate":
+		cfg.MoveFrom = o.MoveFrom
 		err = Migrate(context.Background(), cfg)
 	case "rollback":
 		err = Rollback(context.Background(), cfg, rolledBack, rolledBackTo)

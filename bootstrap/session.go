@@ -124,7 +124,12 @@ func (s *session) refreshesAll() bool {
 }
 
 func (s *session) stateConfig() state.Config {
+	ask := s.asker()
+	if s.Setup.Group != "" { // groups run at the same time
+		ask = nil
+	}
 	return state.Config{
+		NewState: s.NewState, Ask: ask,
 		Setup: s.Setup, Nodes: s.graphNodes().KnownEntries(), Verb: s.Verb, StateDir: s.StateDir,
 		Force: s.Verb.Name == "state-push" && IsFlagOn(s.args.flags, "force", false), ExitCodeMatters: s.args.detailedExitcode,
 		Bootstrap: s.Bootstrap, AllowLost: s.AllowLost, ReclaimOwnLock: s.ReclaimOwnLock, SelfServed: s.servesItself(),

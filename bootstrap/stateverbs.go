@@ -5,20 +5,26 @@ import (
 	"errors"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // VerbMigrate is the verb "state-migrate". It does not run OpenTofu.
 func VerbMigrate() tfhosts.Verb { return tfhosts.Verb{Name: "state-migrate", Writes: true} }
 
-// Migrate moves the state that this machine keeps for the setup to the state server of the setup.
-func Migrate(ctx context.Context, cfg Config) error {
+// Migrate moves the state from Config.MoveFrom to the address in the setup.
+func Migrate(ctx context.Context, cfg Config) (err error) {
 	cfg.Verb, cfg.Deployment = VerbMigrate(), ""
+	if cfg.MoveFrom != nil && cfg.Setup.Group != "" {
+		if cfg.MoveFrom, err = setup.ForGroup(cfg.MoveFrom, cfg.Setup.Group); err != nil {
+			return err
+		}
+	}
 	s, err := prepare(ctx, &cfg)
 	if err != nil {
 		return err
 	}
-	return errors.Join(state.Migrate(ctx, s.dir, s.stateConfig()), s.close())
+	return errors.Join(state.Migrate(ctx, s.dir, s.stateConfig(), cfg.MoveFrom), s.close())
 }
 
 // VerbRestore is the verb "state-restore". It does not run OpenTofu.

@@ -91,7 +91,7 @@ func (c *Config) wantedNow(ctx context.Context, names []string) (map[string]want
 		}
 		// If this machine has deployed nothing, use the states of the groups only if there is no
 		// other state.
-		if _, groupErr := setup.Groups(c.Setup); plain || body != nil || err != nil || groupErr != nil {
+		if _, groupErr := setup.Groups(c.Setup); plain || body != nil || err != nil && !errors.Is(err, api.ErrNotFound) || groupErr != nil {
 			all, err := c.wanted(ctx, names, body, err)
 			return all, body, err
 		}
@@ -141,8 +141,10 @@ func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 	switch {
 	case errors.Is(err, api.ErrUnreachable) && e.Body != nil:
 		err = nil
+	case err == nil && e.IsNew:
+		err = tfhosts.WithExit(tfhosts.ExitLostState, e.LostHint, fmt.Errorf("there is %w at %s", api.ErrNotFound, c.Setup.Backend.Address))
 	case err == nil && e.Lost != "":
-		err = errors.New(e.Lost)
+		err = tfhosts.WithExit(tfhosts.ExitLostState, e.LostHint, errors.New(e.Lost))
 	}
 	if err = errors.Join(err, e.Close()); err != nil {
 		return nil, err
@@ -156,6 +158,9 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 	record, rerr := workdir.ReadRecord(workdir.Path(c.StateDir, c.Setup.Backend.Address))
 	if rerr != nil {
 		return nil, rerr
+	}
+	if err != nil && len(record.Nodes) == 0 && tfhosts.IsStore(c.Setup.Backend.Address) { // there is nothing to compare with
+		return nil, err
 	}
 	var stored map[string]state.Node
 	if err == nil {

@@ -236,6 +236,19 @@ func TestPlainHTTPFromAVariable(t *testing.T) {
 	}
 }
 
+func TestSetupOfTheLibraryWithAStore(t *testing.T) {
+	requireNix(t)
+	const address = "postgres://ann@db.example.org:5432/states"
+	text := evaluate(t, `setupOf { `+fleetNix+` settings.state = "`+address+`"; }`)
+	s, err := setup.Load(t.Context(), setup.Options{Path: "tf-hosts.json", Text: []byte(text), Env: setup.Environment{Getenv: func(name string) string { return map[string]string{"HOME": "/home/x"}[name] }}})
+	if err != nil || s.Backend.Address != address || s.Bootstrap {
+		t.Errorf("setup: %+v, %v", s, err)
+	}
+	if got := evaluate(t, `{ ok = (builtins.tryEval (setupOf { `+fleetNix+` settings.state = "postgres://ann:secret@db/states"; })).success; }`); gjson.Get(got, "ok").Raw != "false" {
+		t.Errorf("with a password: %s", got)
+	}
+}
+
 // TestSetupOfTheLibrary loads the result of setupOf with package setup.
 func TestSetupOfTheLibrary(t *testing.T) {
 	requireNix(t)

@@ -33,7 +33,7 @@ func (s *State) adopt(ctx context.Context) (adopted bool, err error) {
 	case run.Upstream == upstreamFile:
 		return true, s.serveUntilEnd(ctx, s.records.localFile(), run, pid)
 	case s.backend != nil:
-		return true, s.serveUntilEnd(ctx, s.locks.record(s.backend.client.Once()), run, pid)
+		return true, s.serveUntilEnd(ctx, s.locks.record(s.backend.once(false)), run, pid)
 	}
 	return false, tfhosts.WithExit(tfhosts.ExitUnreachable, "check that the backend answers, then run the same command again",
 		fmt.Errorf("OpenTofu from an earlier run (pid %d) is still running and needs the backend: %w", pid, api.ErrUnreachable))

@@ -25,6 +25,8 @@ func (c Config) hint(err error) tfhosts.Hint {
 		return tfhosts.Say("fix the error above in " + LocalStore(workdir.Path(c.StateDir, c.Setup.Backend.Address)) + ", then run the same command again")
 	case errors.Is(err, api.ErrUnreachable), errors.Is(err, api.ErrUnavailable):
 		return tfhosts.Say(unreachableHint(c.Setup.Backend))
+	case tfhosts.IsStore(c.Setup.Backend.Address):
+		return storeHint(c.Setup.Backend.Address, err)
 	case errors.Is(err, api.ErrUnauthorized), errors.Is(err, api.ErrForbidden):
 		return tfhosts.Say("set http_backend.username and http_backend.password_file, or TF_HTTP_USERNAME and TF_HTTP_PASSWORD")
 	case errors.Is(err, api.ErrBadRequest):
@@ -42,6 +44,9 @@ func (c Config) hint(err error) tfhosts.Hint {
 }
 
 func unreachableHint(b tfhosts.HTTPBackend) string {
+	if tfhosts.IsStore(b.Address) {
+		return `check that the server is running, and check "state" in the setup file`
+	}
 	if b.Unconfigured {
 		return "the setup has no address for the state server: set http_backend.address, or TF_HTTP_ADDRESS"
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -14,7 +14,7 @@ type Examination struct {
 	// Tried are the places in the order in which they were tried. It is empty if the state is detached.
 	Tried []Tried
 	// Client talks to the place that serves the state; nil if none does.
-	Client *client.Client
+	Client relay.Upstream
 	// State describes the state on the backend; nil if there is none.
 	State *api.Meta
 	// Body is the state, from the backend or from the local file.
@@ -24,6 +24,8 @@ type Examination struct {
 	// Lost is why a writing verb would end with exit code 3, and LostHint what to do.
 	Lost     string
 	LostHint tfhosts.Hint
+	// IsNew is set if the reason is only that nobody has created the state in a store yet.
+	IsNew bool
 
 	server *server
 }
@@ -56,6 +58,9 @@ func Examine(ctx context.Context, cfg Config) (*Examination, error) {
 	sit, d, err := l.decidePlace(ctx, sit)
 	if err != nil {
 		return e, err
+	}
+	if e.IsNew = l.needsNewState(sit, d); e.IsNew {
+		d = l.noState()
 	}
 	if e.Lost = d.lost; e.Lost != "" {
 		e.LostHint = l.records.lostHint(d, l.backend.state())

@@ -17,6 +17,7 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -45,9 +46,9 @@ type finder struct {
 	warned bool
 }
 
-// server is a state server that answered.
+// server is a state server, a bucket or a database that answered.
 type server struct {
-	client *client.Client
+	client relay.Upstream
 	served Served
 	// body is the state on the server, nil if there is none.
 	body []byte
@@ -70,6 +71,19 @@ func (b *server) state() []byte {
 		return nil
 	}
 	return b.body
+}
+
+// once returns a client that does not retry. With force, it asks the server to accept any state. The clients of
+// stores never retry, and a store accepts any state.
+func (b *server) once(force bool) relay.Upstream {
+	c, ok := b.client.(*client.Client)
+	switch {
+	case !ok:
+		return b.client
+	case force:
+		return c.Once().Forced()
+	}
+	return c.Once()
 }
 
 // Tried is a place where tf-hosts looked for the backend.
@@ -202,6 +216,9 @@ func (f *finder) isPlaceholder(p place) bool {
 
 // try asks the server at one place for the state.
 func (f *finder) try(ctx context.Context, p place) (*server, error) {
+	if tfhosts.IsStore(p.Address) {
+		return tryStore(ctx, p.Address)
+	}
 	b := &server{served: p.Served, close: func() error { return nil }}
 	if f.setup.IsLocal() && f.readOnly {
 		if _, err := os.Stat(f.localStore); errors.Is(err, fs.ErrNotExist) {

@@ -127,7 +127,7 @@ type recorder struct {
 }
 
 // record returns the client of a backend with recorded locks. A run that only reads has no ledger to write.
-func (l *locks) record(c *client.Client) relay.Upstream {
+func (l *locks) record(c relay.Upstream) relay.Upstream {
 	if !l.writes {
 		return c
 	}
@@ -160,7 +160,7 @@ func (r recorder) Unlock(ctx context.Context, info api.LockInfo) error {
 //
 // The holder is what the server reports over HTTP, never the text of OpenTofu, which shows the
 // requester if the server does not name the holder.
-func (l *locks) reclaim(ctx context.Context, c *client.Client) error {
+func (l *locks) reclaim(ctx context.Context, c relay.Upstream) error {
 	fromDead := l.writes && (l.reclaimOwn || l.local)
 	if !fromDead && !l.ledger.hasLeftLock() {
 		return nil

@@ -42,6 +42,8 @@ type situation struct {
 	backend   *api.Meta
 	// gone is set if the server reports that it lost the state (410).
 	gone bool
+	// movedTo is where the state on the backend was moved to, if it is an old copy.
+	movedTo string
 	// nodes are in the state on the backend. They are nil if it could not be decrypted.
 	nodes map[string]Node
 	// unrelated is set if the state has nodes, but none of them are in the setup.
@@ -55,7 +57,7 @@ type situation struct {
 
 // withBackend adds what the backend returned to a situation. ours are the nodes of the setup.
 func (sit situation) withBackend(b *server, ours map[string]tfhosts.SetupNode) situation {
-	sit.reachable, sit.gone, sit.backend = true, b.gone, nil
+	sit.reachable, sit.gone, sit.backend, sit.movedTo = true, b.gone, nil, b.movedTo()
 	if meta, err := api.ParseMeta(b.body); err == nil { // there is one
 		sit.backend = &meta
 	}
@@ -115,6 +117,8 @@ const alreadyMoved Place = -1
 // decide is the table of all situations.
 func decide(s situation) decision {
 	switch {
+	case s.movedTo != "":
+		return decideMoved(s.movedTo)
 	case s.ledger.MovedTo != "":
 		return decideMoved(s.ledger.MovedTo)
 	case s.ledger.Mode == ModeDetached:
@@ -182,8 +186,11 @@ func (s *State) refuse(d decision) error {
 
 // decideMoved refuses to use the old copy of a state that was moved away.
 func decideMoved(to string) decision {
-	hint := tfhosts.Say(`name the state server in the setup file: "http_backend": { "address": "`+to+`" }`).
-		Advise("or, to use the old copy on this machine", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+	hint := tfhosts.Say(SetupAdvice(to)).Advise("or move the state back", tfhosts.Cmd("state migrate", "--from", to)).
+		Advise("or, to use the old copy", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+	if to == tfhosts.LocalState {
+		to = "the machine of the person who moved it"
+	}
 	if filepath.IsAbs(to) {
 		hint = tfhosts.Advise("use that setup file, or move the state here", tfhosts.Cmd("state migrate"))
 	}

@@ -1,31 +1,198 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 
+	"github.com/tidwall/gjson"
+	"github.com/tidwall/sjson"
+
+	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Migrate moves the state that this machine keeps for a setup to the address in the setup. That is usually
-// the address of a state server that was added to the setup.
-func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config) (err error) {
-	s, err := Open(ctx, dir, cfg)
+// movedKey marks the old copy of a state that was moved, and has its new address. Without it, a checkout with the old
+// address would continue with a second state. The address is only printed, never used.
+const movedKey = "tf_hosts_moved_to"
+
+// movedTo returns where the state of a server was moved to, or "".
+func (b *server) movedTo() string { return gjson.GetBytes(b.state(), movedKey).Str }
+
+// SetupAdvice returns how to change the setup file for a state at an address.
+func SetupAdvice(address string) string {
+	switch {
+	case address == tfhosts.LocalState:
+		return `on the machine that has the state, remove "state", http_backend and self_backend from the setup file`
+	case tfhosts.IsStore(address):
+		return fmt.Sprintf(`name only the new address in the setup file: "state": %q`, address)
+	}
+	return fmt.Sprintf(`name only the new address in the setup file: "http_backend": { "address": %q }`, address)
+}
+
+// Migrate moves a state to the address in the setup. from is the setup with the old address. If it is nil, Migrate
+// moves the state that this machine keeps for the setup.
+func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config, from *tfhosts.Setup) (err error) {
+	s, err := newState(dir, cfg)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	switch {
+	if from != nil {
+		return s.moveFrom(ctx, from)
+	}
+	switch err := s.prepare(ctx); {
+	case s.backend.movedTo() == tfhosts.LocalState && cfg.Setup.LocalAddress != "" && !cfg.Setup.IsLocal(): // it comes back
+		local := *cfg.Setup
+		local.Backend, local.Self = tfhosts.HTTPBackend{Address: local.LocalAddress}, nil
+		return s.moveFrom(ctx, &local)
+	case err != nil:
+		return err
 	case s.Place == Unmoved:
 		if err := s.SendToBackend(ctx); err != nil {
 			return err
 		}
 		return s.FinishMove()
 	case s.backend.body == nil:
-		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("if you moved the project, a plan finds its state", tfhosts.Cmd("plan")).Advise("otherwise deploy the fleet", tfhosts.Cmd("apply")),
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("if you moved the project, a plan finds its state", tfhosts.Cmd("plan")).
+			Advise("if the state is on a server", tfhosts.Cmd("state migrate", "--from", "ADDRESS")).Advise("otherwise deploy the fleet", tfhosts.Cmd("apply")),
 			errors.New("this machine keeps no state of this setup, so there is nothing to move"))
 	}
 	s.Events.Notice("nothing to move: the state is already where the setup expects it")
 	return nil
+}
+
+// moveFrom copies the state of another address here, and then marks the old copy. It holds the lock of the old address
+// for both steps, and each step can be repeated.
+func (s *State) moveFrom(ctx context.Context, from *tfhosts.Setup) (err error) {
+	if from.Backend.Address == s.Setup.Backend.Address {
+		return tfhosts.WithExit(tfhosts.ExitUsage, "put the new address into the setup file first", errors.New("the old and the new address of the state are the same"))
+	}
+	dir, err := workdir.Open(ctx, workdir.Path(s.StateDir, from.Backend.Address), workdir.Options{Verb: migrate, Writes: true, Notice: s.Events.Notice})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dir.Close()) }()
+	cfg := s.Config
+	cfg.Setup = from
+	old, err := newState(dir, cfg)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, old.Close()) }()
+	sit, err := old.reachForMove(ctx)
+	if err != nil {
+		return err
+	}
+	if sit.backend == nil {
+		return tfhosts.WithExit(tfhosts.ExitLostState, "check the old address", fmt.Errorf("there is no state %s, so there is nothing to move", atAddress(from.Backend.Address)))
+	}
+	if d := decide(sit); d.lost != "" && sit.movedTo == "" {
+		return old.refuse(d)
+	}
+	if _, err := s.reachForMove(ctx); err != nil {
+		return err
+	}
+	s.Events.Phase("migrate", "moving the state from "+old.Address()+" to "+s.Address())
+	ctx = context.WithoutCancel(ctx) // complete it after an interrupt
+	id, release, err := old.locks.take(ctx, old.locks.record(old.backend.client), "leave")
+	if err != nil {
+		return old.explain(err)
+	}
+	defer func() { err = errors.Join(err, release()) }()
+	if old.backend.body, err = old.backend.client.Get(ctx); err != nil {
+		return old.explain(err)
+	}
+	if err := s.copyFrom(ctx, old); err != nil {
+		return s.explain(err)
+	}
+	if err := dir.CopyHostData(s.dir.Path, s.Fault); err != nil {
+		return err
+	}
+	s.records.Mode, s.records.Served, s.records.MovedTo, s.records.Project = ModeRemote, &s.backend.served, "", old.records.Project
+	if err := s.records.remember(s.backend.body); err != nil {
+		return err
+	}
+	if err := old.markMoved(ctx, id, s.Setup); err != nil {
+		return tfhosts.WithExit(tfhosts.ExitFailed, "run the same command again", fmt.Errorf("the state was copied, but the old copy is not marked as moved: %w", err))
+	}
+	if from.IsLocal() {
+		return old.records.moveTo(s.Setup.Backend.Address)
+	}
+	return nil
+}
+
+// reachForMove finds the backend, and stores what earlier runs could not store there.
+func (s *State) reachForMove(ctx context.Context) (situation, error) {
+	sit, err := s.look(ctx, s.finder.find)
+	switch {
+	case err != nil:
+		return sit, err
+	case !sit.reachable:
+		return sit, s.unreachableError(sit.backendErr, s.records.known())
+	case sit.isInFile():
+		return sit, tfhosts.WithExit(tfhosts.ExitLostState, "finish the bootstrap or the migration that has left it there, or move the file away",
+			fmt.Errorf("the state %s is in %s", atAddress(s.Setup.Backend.Address), s.records.localPath()))
+	}
+	sit, err = s.repair(ctx, sit)
+	return sit, s.explain(err)
+}
+
+// copyFrom stores the state of old, unless an earlier run has done so. It replaces only older versions of that state.
+func (s *State) copyFrom(ctx context.Context, old *State) error {
+	body, to, isOldCopy := old.backend.body, s.backend.client, s.backend.movedTo() != ""
+	meta, err := api.ParseMeta(body)
+	if err != nil {
+		return err
+	}
+	have, _ := api.ParseMeta(s.backend.body) // zero if there is none
+	switch order, moved := have.Compare(meta), old.backend.movedTo(); {
+	case moved != "" && (isOldCopy || have.Lineage != meta.Lineage):
+		return s.refuse(decideMoved(moved))
+	case moved != "":
+		return nil
+	case s.backend.body == nil, order == api.Older:
+	case isOldCopy && order != api.Unrelated && meta.Encrypted: // its serial cannot be raised
+		to = s.backend.once(true)
+	case isOldCopy && order != api.Unrelated: // the mark has used up a serial
+		if body, err = sjson.SetBytes(body, "serial", have.Serial+1); err != nil {
+			return fmt.Errorf("raising the serial: %w", err)
+		}
+	case order == api.Newer, sameState(s.backend.body, body):
+		return nil
+	default:
+		return s.refuse(decision{
+			lost: fmt.Sprintf("there is already another state %s, with serial %d of lineage %s", atAddress(s.Setup.Backend.Address), have.Serial, have.Lineage),
+			hint: tfhosts.Say("choose another address"),
+		})
+	}
+	if err := s.locks.put(ctx, s.locks.record(to), "migrate", body, s.backend.body); err != nil {
+		return err
+	}
+	s.backend.body = body
+	return nil
+}
+
+// markMoved adds movedKey to the state. The caller holds the lock with this ID.
+func (s *State) markMoved(ctx context.Context, id string, to *tfhosts.Setup) error {
+	if err := s.Fault.At("leave.mark"); err != nil || s.backend.movedTo() != "" {
+		return err
+	}
+	address := cmp.Or(to.BaseAddress, to.Backend.Address)
+	if to.IsLocal() {
+		address = tfhosts.LocalState
+	} else if !tfhosts.IsStore(address) {
+		address, _, _ = strings.Cut(address, "?") // the query may have a token
+	}
+	body, err := sjson.SetBytes(s.backend.body, movedKey, address)
+	if err == nil { // a state server accepts each serial once
+		body, err = sjson.SetBytes(body, "serial", gjson.GetBytes(body, "serial").Uint()+1)
+	}
+	if err != nil {
+		return err
+	}
+	return s.backend.client.Post(ctx, id, body)
 }

@@ -70,6 +70,9 @@ func (s *State) prepare(ctx context.Context) error {
 	if err == nil {
 		d, err = s.checkAddress(sit, d)
 	}
+	if err == nil {
+		d, err = s.checkNewState(sit, d)
+	}
 	if err != nil {
 		return err
 	}
@@ -132,6 +135,9 @@ func (l *location) decrypt(ctx context.Context, sit situation) (_ situation, bod
 func (l *location) decidePlace(ctx context.Context, sit situation) (situation, decision, error) {
 	if l.Verb.Name == migrate && !sit.reachable {
 		return sit, decision{unreachable: true}, nil
+	}
+	if sit.movedTo != "" && !l.AllowLost {
+		return sit, decide(sit), nil
 	}
 	kept, err := l.kept(sit)
 	if err != nil || kept == nil || l.Verb.Name == push || l.Verb.Name == forceUnlock {

@@ -61,14 +61,15 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 func (c Config) wrongAddress(other *Ledger, why string) decision {
 	d := decision{lost: why}
 	d.hint = tfhosts.Say("if the address is wrong, correct http_backend.address or TF_HTTP_ADDRESS")
-	if c.Setup.Group == "" {
+	if tfhosts.IsStore(c.Setup.Backend.Address) || tfhosts.IsStore(other.Address) {
+		d.hint = tfhosts.Say(`if the address is wrong, correct "state" in the setup file`)
+	} else if c.Setup.Group == "" {
 		d.hint = d.hint.Advise("to try the other one", tfhosts.Cmd("plan").With("TF_HTTP_ADDRESS", other.Address))
 	}
 	if d.elsewhere = filepath.IsAbs(other.Address); d.elsewhere { // kept on this machine for another setup file
 		d.hint = tfhosts.Advise("if the setup file was moved or copied, move the state", tfhosts.Cmd("state migrate"))
-	} else if c.Verb.Name == migrate {
-		d.hint = tfhosts.Advise("to copy it", tfhosts.Command{Verb: "state pull", Args: ">moved.tfstate"}.With("TF_HTTP_ADDRESS", other.Address)).
-			Advise("then", tfhosts.Cmd("state push", "moved.tfstate"))
+	} else if c.Setup.Group == "" {
+		d.hint = d.hint.Advise("to move the other state here", tfhosts.Cmd("state migrate", "--from", other.Address))
 	}
 	d.hint = d.hint.Advise("to start a new state here", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
 	return d
@@ -208,7 +209,7 @@ func (c Config) giveUp(ctx context.Context, kept *Ledger) error {
 func (c Config) keptElsewhere(sit situation, other bool) decision {
 	refused := decision{
 		elsewhere: true,
-		lost:      "the setup names a state server, but the state is still on this machine",
+		lost:      "the setup names a server, but the state is still on this machine",
 		hint:      tfhosts.Advise("move it there", tfhosts.Cmd("state migrate")),
 	}
 	switch {

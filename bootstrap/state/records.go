@@ -202,6 +202,10 @@ func (r *records) lastKnown() (*entry, error) {
 			best = e
 		}
 	}
+	if best == nil && tfhosts.IsStore(r.Address) {
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("run this command on the machine that deployed last, or store a backup", tfhosts.Cmd("state push", "FILE")),
+			fmt.Errorf("this machine has no state for %s", r.Address))
+	}
 	if best == nil {
 		return nil, tfhosts.WithExit(tfhosts.ExitFailed,
 			tfhosts.Advise("if the server is tf-hosts backend serve, it keeps old versions", tfhosts.Shell("curl --user USER "+shellescape.Quote(r.Address+"/versions"))).Advise("to store one", tfhosts.Cmd("state push", "FILE")),

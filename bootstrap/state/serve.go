@@ -67,10 +67,7 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 
 // upstream returns the backend as the relay uses it.
 func (s *State) upstream() relay.Upstream {
-	c := s.backend.client.Once()
-	if s.Force {
-		c = c.Forced()
-	}
+	c := s.backend.once(s.Force)
 	if s.backend.gone {
 		return givenUp{s.locks.record(c)}
 	}

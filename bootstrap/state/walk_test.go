@@ -100,7 +100,7 @@ func newLocalRig(t *testing.T) *rig {
 func (r *rig) migrate() (err error) {
 	dir, cfg := r.open(migrate, nil)
 	defer func() { err = errors.Join(err, dir.Close()) }()
-	return Migrate(context.Background(), dir, cfg)
+	return Migrate(context.Background(), dir, cfg, nil)
 }
 
 // bootstrap does what BOOTSTRAP=1 tf-hosts apply does with the state. The first apply starts the server.

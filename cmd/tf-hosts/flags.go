@@ -30,7 +30,7 @@ func variablesByCommand() map[string][]string {
 	hosts := slices.Concat(nodes, []string{"TF_HTTP_ADDRESS", "BOOTSTRAP_STATE_DIR"}) // these two choose the known_hosts
 	state := slices.Concat(hosts, backend, []string{"BOOTSTRAP_SELF_BACKEND"})
 	graph := slices.Concat(state, engine, []string{
-		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW_EMPTY",
+		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW_EMPTY",
 	})
 	deploy := []string{"TF_HOSTS_ALLOW_RENAME", "TF_HOSTS_REPLACE_UNKNOWN", "TF_HOSTS_REBOOT_IF_NEEDED"}
 	apply := slices.Concat(graph, deploy, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES"})

@@ -24,6 +24,8 @@ import (
 type initOptions struct {
 	hosts   []string
 	upgrade bool
+	// takeBackend takes over a backend block without a question.
+	takeBackend bool
 	// variables are the flags -var and -var-file for an upgrade.
 	variables []string
 }
@@ -44,6 +46,9 @@ In a script, set it with --host. To select systems, use --on.
 init also pins the host keys in tf-hosts.json. It asks before it uses SSH
 options that can run a command or use your files and keys, such as ProxyCommand.
 
+If your root module has a backend "s3" or "pg" block, init offers to replace it
+with "state" in tf-hosts.json. The state itself stays where it is.
+
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
 providers in .terraform.lock.hcl, and downloads all modules again.`,
 		Example: "  tf-hosts init\n  tf-hosts init --host web1=192.0.2.10 --host db1=admin@db1.example.org\n  tf-hosts init --on '!laptop'",
@@ -52,6 +57,7 @@ providers in .terraform.lock.hcl, and downloads all modules again.`,
 	}
 	c.Flags().StringArrayVar(&opts.hosts, "host", nil, "set the address of a system: `SYSTEM=ADDRESS`, where ADDRESS is [USER@]HOST[:PORT]; can be repeated")
 	c.Flags().BoolVar(&opts.upgrade, "upgrade", false, "update the providers to the newest versions that your files allow")
+	c.Flags().BoolVar(&opts.takeBackend, "take-backend", false, "take over the backend block of the root module without asking")
 	for name, usage := range map[string]string{"var": "set a variable for --upgrade: `NAME=VALUE`", "var-file": "read variables for --upgrade from `FILE`"} {
 		c.Flags().Func(name, usage, func(value string) error {
 			opts.variables = append(opts.variables, "-"+name+"="+value)
@@ -71,12 +77,51 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 		return err
 	}
 	if _, err := os.Lstat(path); err == nil {
+		if err := offerTakeover(ctx, p, path, opts.takeBackend); err != nil {
+			return err
+		}
 		return extendSetup(ctx, p, path, opts)
+	}
+	if opts.takeBackend {
+		return tfhosts.WithExit(tfhosts.ExitUsage, `create it first, and set its "root_module"`, errors.New("--take-backend needs a setup file"))
 	}
 	if _, err := createSetup(ctx, p, path, opts); err != nil {
 		return err
 	}
 	p.log.Notice("", tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
+	return nil
+}
+
+// offerTakeover replaces the backend block of the root module with the setting "state", if the user agrees.
+func offerTakeover(ctx context.Context, p *program, path string, agreed bool) error {
+	file, err := setup.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	t, err := file.FindTakeover(p.env)
+	if err != nil || t == nil {
+		if err == nil && agreed {
+			p.log.Notice(`nothing to take over: the *.tf files of the root module do not have exactly one backend "s3" or "pg" block`)
+		}
+		return err
+	}
+	if len(t.Unused) > 0 {
+		p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Message: "tf-hosts does not use these settings of the backend block: " + strings.Join(t.Unused, ", ")})
+	}
+	change := fmt.Sprintf(`the backend block in %s with "state": %q`, t.File, t.Address)
+	if !agreed && p.hasTerminal() {
+		if agreed, err = p.ask(ctx)("Replace " + change + "?"); err != nil {
+			return err
+		}
+	}
+	if !agreed {
+		p.log.Notice("tf-hosts cannot run with a backend block", tfhosts.Advise("to replace "+change, tfhosts.Cmd("init", "--take-backend"))...)
+		return nil
+	}
+	if err := file.TakeOver(t); err != nil {
+		return err
+	}
+	p.log.Notice("replaced " + change + "; from now on, use tf-hosts instead of tofu there")
 	return nil
 }
 

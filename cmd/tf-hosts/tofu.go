@@ -130,6 +130,7 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 		"BOOTSTRAP": &cfg.Bootstrap, "BOOTSTRAP_SELF_BACKEND": &cfg.SelfBackend,
 		"BOOTSTRAP_ALLOW_LOST_STATE": &cfg.AllowLost, "TF_RECLAIM_OWN_LOCK": &cfg.ReclaimOwnLock,
 		"TF_HOSTS_ALLOW_EMPTY": &cfg.AllowEmpty, "TF_HOSTS_NO_WAVES": &cfg.NoWaves,
+		"TF_HOSTS_NEW_STATE": &cfg.NewState,
 	} {
 		if *set, err = isSet(p.env, variable); err != nil {
 			return cfg, err

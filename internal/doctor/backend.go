@@ -12,6 +12,7 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -66,20 +67,27 @@ func (s subject) checkState(ctx context.Context) {
 		s.addPlaces(ctx, e, err)
 	}
 	switch {
+	case e.IsNew && s.group == "" && s.hasGroups():
+		s.add("backend state", Warn, e.Lost, `if you deploy with "tf-hosts all", only the states of the groups matter`)
 	case e.Lost != "":
 		s.add("backend state", Fail, e.Lost, s.text(e.LostHint))
 	case e.Client != nil, local && err == nil:
 		s.add("backend state", OK, describe(e), "")
 	}
 	if e.Client != nil {
-		if !local {
-			s.checkBackendClock(ctx, e.Client)
+		if c, ok := e.Client.(*client.Client); ok && !local {
+			s.checkBackendClock(ctx, c)
 		}
 		s.checkLock(ctx, e.Client)
 	}
 	if err := e.Close(); err != nil {
 		s.add("backend close", Warn, err.Error(), "run the same command again")
 	}
+}
+
+func (s subject) hasGroups() bool {
+	_, err := setup.Groups(s.Setup)
+	return err == nil
 }
 
 func describe(e *state.Examination) string {
@@ -121,6 +129,8 @@ func (s subject) addPlaces(ctx context.Context, e *state.Examination, err error)
 			s.add(check, OK, p.Address+through+" answers", "")
 		case err == nil:
 			s.add(check, OK, "skipped"+through+": "+p.Err.Error(), "")
+		case tfhosts.IsStore(p.Address):
+			s.add(check, Fail, p.Err.Error(), s.hintOf(err, `check "state" in the setup file`))
 		case ctx.Err() != nil:
 			s.add(check, Fail, fmt.Sprintf("%s%s: %v", p.Address, through, err), "see what answers: curl -i "+shellescape.Quote(p.Address))
 		default: // the error contains the address
@@ -150,9 +160,12 @@ func (s subject) checkBackendClock(ctx context.Context, c *client.Client) {
 const unlockLimit = 30 * time.Second
 
 // checkLock takes the lock, checks that a second holder does not get it, and releases it.
-func (s subject) checkLock(ctx context.Context, c *client.Client) {
+func (s subject) checkLock(ctx context.Context, c relay.Upstream) {
 	const check = "backend lock"
-	const serverHint = "use a server that implements OpenTofu's http protocol, such as tf-hosts backend serve, or set http_backend.lock_address and lock_method as described in its manual"
+	serverHint := "use a server that implements OpenTofu's http protocol, such as tf-hosts backend serve, or set http_backend.lock_address and lock_method as described in its manual"
+	if tfhosts.IsStore(s.Setup.Backend.Address) {
+		serverHint = "check that you may write there; a bucket needs conditional writes, and a database needs a connection that is not pooled by transaction"
+	}
 	mine, other := client.NewLockInfo("doctor", ""), client.NewLockInfo("doctor", "")
 	var locked *api.LockedError
 	if err := c.Lock(ctx, mine); errors.As(err, &locked) {

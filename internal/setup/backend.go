@@ -91,7 +91,7 @@ func (l *loader) useLocalState(file any) {
 	if namesServer(file) || b.FromVariable || hasPassword || l.env.Value("BOOTSTRAP_SELF_BACKEND") != "" {
 		return
 	}
-	b.Address, b.LockAddress, b.UnlockAddress, b.Unconfigured = path, "", "", false
+	setAddress(b, path)
 }
 
 // pick returns the value of a variable. If it is not set, pick returns the value in the file,

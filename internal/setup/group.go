@@ -45,6 +45,10 @@ func ForGroup(s *tfhosts.Setup, group string) (*tfhosts.Setup, error) {
 		own.Backend.Address = own.LocalAddress
 		return &own, nil
 	}
+	if strings.HasPrefix(s.Backend.Address, "postgres") {
+		own.Backend.Address = addToWorkspace(s.Backend.Address, group)
+		return &own, nil
+	}
 	var errs []error
 	add := func(key string, address *string, stem string) {
 		if *address == "" {
@@ -59,6 +63,9 @@ func ForGroup(s *tfhosts.Setup, group string) (*tfhosts.Setup, error) {
 	}
 	stem := pathStem(s.Backend.Address)
 	add("http_backend.address", &own.Backend.Address, stem)
+	if tfhosts.IsStore(s.Backend.Address) {
+		return &own, errors.Join(errs...)
+	}
 	add("http_backend.lock_address", &own.Backend.LockAddress, stem)
 	add("http_backend.unlock_address", &own.Backend.UnlockAddress, stem)
 	if s.Self != nil {

@@ -34,6 +34,9 @@ func Origins(ctx context.Context, o Options) ([]Origin, error) {
 			if v.Name == "TF_HTTP_ADDRESS" && namesServer(file) {
 				origin.Value = defaultAddress
 			}
+			if _, ok := valueAt(file, "$.state"); ok && v.Name == "TF_HTTP_ADDRESS" {
+				origin.Value = ""
+			}
 			if value, ok := valueAt(file, v.Key); ok {
 				origin.Value, origin.From = value, FromFile
 			}

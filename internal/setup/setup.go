@@ -165,6 +165,7 @@ type document struct {
 	NodesFrom          stringList           `json:"nodes_from"`
 	Nodes              map[string]nodeEntry `json:"nodes"`
 	SSH                sshEntry             `json:"ssh"`
+	State              string               `json:"state"`
 	HTTPBackend        backendEntry         `json:"http_backend"`
 	SelfBackend        *selfEntry           `json:"self_backend"`
 	Bootstrap          *bool                `json:"bootstrap"`
@@ -245,6 +246,7 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 	l.selfBackend(doc.SelfBackend)
 	l.otherSettings(doc)
 	l.useLocalState(value)
+	l.useStore(doc.State, value)
 	return nil
 }
 

@@ -57,6 +57,7 @@ func Variables() []Variable {
 		{Name: "BOOTSTRAP", Flag: "bootstrap", Bool: true, Doc: "bootstrap a fleet that serves its own state"},
 		{Name: "BOOTSTRAP_SELF_BACKEND", Flag: "self-backend", Bool: true, Doc: "a node of the setup runs the state server"},
 		{Name: "BOOTSTRAP_ALLOW_LOST_STATE", Flag: "allow-lost-state", Bool: true, Doc: "continue even if the state is lost; tf-hosts keeps a copy of the last one"},
+		{Name: "TF_HOSTS_NEW_STATE", Flag: "new-state", Bool: true, Doc: "start a new state if the bucket or the database has none"},
 		{Name: "TF_RECLAIM_OWN_LOCK", Flag: "reclaim-own-lock", Bool: true, Doc: "release your own lock if its run was killed on this machine"},
 		{Name: "BOOTSTRAP_STATE_DIR", Flag: "state-dir", Value: "DIR", Default: "$XDG_STATE_HOME/tf-hosts", Doc: "directory with the working directories"},
 		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select nodes: names, patterns or @tags, separated by commas; ! excludes"},

@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/url"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -17,7 +18,8 @@ type Setup struct {
 	Dir   string
 	Nodes map[string]SetupNode
 	Hive  HiveSettings
-	// Backend is where the state is. Its Address is LocalAddress if there is no state server.
+	// Backend is where the state is. Its Address is LocalAddress if there is no state server, and the URL of
+	// the setting "state" for a bucket or a database.
 	Backend HTTPBackend
 	// LocalAddress names the state that tf-hosts keeps on this machine if the setup has no state
 	// server. It is the path of the setup file, or empty for a file in the Nix store, whose path
@@ -53,6 +55,15 @@ type HiveSettings struct {
 
 // IsLocal reports whether tf-hosts keeps the state on this machine, without a state server.
 func (s *Setup) IsLocal() bool { return s.LocalAddress != "" && s.Backend.Address == s.LocalAddress }
+
+// LocalState stands for the state on this machine where an address is expected.
+const LocalState = "local"
+
+// IsStore reports whether an address is in an S3 bucket or a PostgreSQL database.
+func IsStore(address string) bool {
+	scheme, _, _ := strings.Cut(address, "://")
+	return scheme == "s3" || scheme == "postgres" || scheme == "postgresql"
+}
 
 // HasUnread reports whether the settings of a node are missing; see SetupNode.Unread.
 func (s *Setup) HasUnread() bool {

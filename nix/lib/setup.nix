@@ -147,15 +147,22 @@ in
       throw "tf-hosts.lib: SSH_NODES: there is no node ${builtins.head unknown}"
     else
       {
-        bootstrap = true;
+        bootstrap = !(top ? state);
         published_names_expr = config.publishedNames place;
       }
       // top
       // {
         version = 1;
         nodes = builtins.mapAttrs node entries;
-        http_backend = backend.httpBackend ((top.http_backend or { }) // { inherit getEnv; });
       }
+      // (
+        if !(top ? state) then
+          { http_backend = backend.httpBackend ((top.http_backend or { }) // { inherit getEnv; }); }
+        else if builtins.match "[^/]*//[^/@]*:[^/]*@.*|.*[?&](ssl)?password=.*" top.state != null then
+          throw "tf-hosts.lib: state must not contain a password, which everybody could read in the Nix store; use PGPASSWORD or ~/.pgpass"
+        else
+          { }
+      )
       // (
         let
           ssh = (top.ssh or { }) // variables.ssh;
