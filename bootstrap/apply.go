@@ -261,17 +261,32 @@ func (s *session) runApply(ctx context.Context, plan string) error {
 	return errors.Join(err, s.explain(ctx, failure))
 }
 
-// isStale reports whether a plan was made for a different state than the current one.
+// stateNote is the entry of an encrypted plan with the lineage and serial of its state. It only decides whether a plan that
+// OpenTofu has refused is made again.
+const stateNote = "tf-hosts-state"
+
+// version returns what tells a state from its other versions.
+func version(state []byte) string {
+	return fmt.Sprint(gjson.GetBytes(state, "lineage").Str, " ", gjson.GetBytes(state, "serial").Int())
+}
+
+// noteState adds the stateNote to a new plan that may be encrypted.
+func (s *session) noteState(plan string) error {
+	if !s.tofu.MayEncrypt() {
+		return nil
+	}
+	return s.tofu.AddNote(plan, stateNote, version(s.state.Served()))
+}
+
+// isStale reports whether a plan was made for a different state than the current one. If it cannot tell, OpenTofu's own error
+// explains the failure.
 func isStale(plan string, current []byte) bool {
 	r, err := zip.OpenReader(plan)
 	if err != nil {
-		return false // OpenTofu's own error explains it
+		noted := ""
+		return workspace.ReadNote(plan, stateNote, &noted) == nil && noted != "" && noted != version(current)
 	}
 	defer r.Close()
 	planned, err := fs.ReadFile(r, "tfstate")
-	if err != nil || current == nil {
-		return false
-	}
-	was, is := gjson.GetManyBytes(planned, "lineage", "serial"), gjson.GetManyBytes(current, "lineage", "serial")
-	return was[0].Str != is[0].Str || was[1].Int() != is[1].Int()
+	return err == nil && current != nil && version(planned) != version(current)
 }

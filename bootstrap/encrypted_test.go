@@ -2,19 +2,26 @@ package bootstrap
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // encryption returns a TF_ENCRYPTION that refuses unencrypted states.
@@ -276,4 +283,131 @@ func TestEncryptionTurnedOnWithoutChanges(t *testing.T) {
 	apply(encryptedWith(next, rightPassphrase))
 	apply(encryptedWith(next)) // reads nothing that has the old passphrase
 	r.whole(t)
+}
+
+// runAny also runs the verbs that Run does not have.
+func (r *rig) runAny(verb string, args ...string) outcome {
+	r.tb.Helper()
+	switch verb {
+	case "status":
+		return r.runBy(tfhosts.Verb{Name: verb}, args, func(ctx context.Context, cfg Config) error {
+			seen, err := Status(ctx, cfg, tfhosts.SortedNames(r.setup.Nodes))
+			return errors.Join(err, tfhosts.Exit(seen.Code()), cfg.Display.Status(cfg.Stdout, seen))
+		})
+	case "rollback":
+		return r.runBy(VerbRollback(), args, func(ctx context.Context, cfg Config) error {
+			cfg.Hosts.(*modelHosts).rollback = func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
+				if err := changing(ctx); err != nil {
+					return tfhosts.Verdict{Node: req.Name, Status: tfhosts.CheckRefused, Rollback: true}
+				}
+				return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, NewPath: req.Built}
+			}
+			return Rollback(ctx, cfg, "prod.app1", rolledBackTo)
+		})
+	}
+	return r.run(verb, args...)
+}
+
+// resultsOfAllVerbs runs each verb on a new machine, and returns what it has done and printed. args are for all of them.
+func resultsOfAllVerbs(t *testing.T, r *rig, args ...string) (results []string) {
+	t.Helper()
+	differs := regexp.MustCompile(`.*Refreshing state.*|[0-9a-f]{8}-[0-9a-f-]{27}|"serial": ?\d+|` + regexp.QuoteMeta(r.dir))
+	run := func(code int, command string) outcome {
+		t.Helper()
+		r.work = fmt.Sprint("runner", len(results))
+		words := strings.Fields(command)
+		out := r.runAny(words[0], slices.Concat(args, words[1:])...)
+		if out.code != code {
+			t.Fatalf("%s: code %d (%v), want %d\n%s%s", command, out.code, out.err, code, out.stdout, tail(out.stderr))
+		}
+		results = append(results, fmt.Sprintln(command, sorted(out.deployed), diffs(out), out.warns(), differs.ReplaceAllString(out.stdout, "")))
+		return out
+	}
+	r.looking(nil)
+	run(0, "apply")
+	for _, command := range []string{"apply", "status", "drift", "output", "show", "refresh", "state-list", "state-show prod.app0", "validate"} {
+		run(0, command)
+	}
+	r.looking(nil, "prod.app1")
+	run(tfhosts.ExitChanges, "status")
+	run(tfhosts.ExitChanges, "drift")
+	r.looking([]string{redeployDrifted}, "prod.app1")
+	wantDeployed(t, run(0, "apply"), "prod.app1")
+	r.looking(nil)
+	r.change()
+	run(tfhosts.ExitChanges, "plan -detailed-exitcode")
+	run(0, "plan -out=saved")
+	run(0, "taint prod.app1")
+	run(0, "untaint prod.app1")
+	wantDeployed(t, run(0, "apply saved"), "prod.app0") // it is stale, but a new one is the same
+	run(0, "rollback")
+	run(tfhosts.ExitChanges, "status")
+	r.writeProjectFile(t, "pulled", run(0, "state-pull").stdout)
+	run(0, "state-mv prod.app1 terraform_data.other")
+	run(0, "state-rm terraform_data.other")
+	run(0, "state-push -force pulled")
+
+	nodes := r.setup.Nodes // the address of another fleet
+	r.setup.Nodes = map[string]tfhosts.SetupNode{"other": nodes["prod.app0"]}
+	run(tfhosts.ExitLostState, "apply")
+	run(tfhosts.ExitLostState, "status")
+	r.setup.Nodes = nodes
+	run(0, "destroy -auto-approve")
+	return results
+}
+
+func (r *rig) writeProjectFile(t *testing.T, name, text string) {
+	t.Helper()
+	if err := os.WriteFile(filepath.Join(r.dir, name), []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestSlowEncryptionChangesNoResult(t *testing.T) {
+	t.Parallel()
+	plain := resultsOfAllVerbs(t, newRig(t, 2))
+	for _, kind := range []string{"TF_ENCRYPTION", "block"} {
+		t.Run(kind, func(t *testing.T) {
+			r, args := newRig(t, 2), []string{}
+			if r.environ = []string{encryption(rightPassphrase)}; kind == "block" {
+				block := strings.NewReplacer("TF_ENCRYPTION=", "", `"KEY"`, "var.key").Replace(encryption("KEY"))
+				r.inProject("main.tf", "variable \"key\" {}\nterraform {\nencryption {\n"+block+"\n}\n}\n")
+				r.environ, args = nil, []string{"-var=key=" + rightPassphrase}
+			}
+			if diff := cmp.Diff(plain, resultsOfAllVerbs(t, r, args...)); diff != "" {
+				t.Errorf("(-plain +encrypted):\n%s", diff)
+			}
+			for _, stored := range r.host.Stored() {
+				wantEncrypted(t, "a stored state", stored.Body)
+			}
+			if found, _ := exec.Command("grep", "-rl", `"instances"`, r.dir, "--exclude=pulled").Output(); len(found) > 0 { // it fails if there is none
+				t.Errorf("files with a plain state:\n%s", found)
+			}
+		})
+	}
+}
+
+// Without the right key nothing is fine, although this machine has deployed the nodes. Neither is a plain state, which anybody
+// can write.
+func TestStateThatOpenTofuRefuses(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 2)
+	r.looking(nil)
+	refuses := func(what string, environ ...string) {
+		t.Helper()
+		before := r.state(t)
+		r.environ = environ
+		for _, verb := range []string{"status", "drift", "apply", "rollback"} {
+			if out := r.runAny(verb); out.code != tfhosts.ExitFailed || len(out.deployed) > 0 || hintOf(out.err) == "" || out.stderr != "" {
+				t.Errorf("%s: %s: code %d (%v), deployed %q\n%s", what, verb, out.code, out.err, out.deployed, out.stderr)
+			}
+		}
+		wantBytes(t, "the state", r.state(t), before)
+	}
+	r.want(0, "apply")
+	refuses("a plain state", encryption(rightPassphrase))
+	r.environ = []string{encryptedWith(rightPassphrase, "")}
+	r.want(0, "apply")
+	refuses("no key")
+	refuses("a wrong key", encryptedWith("correct-but-not-the-same"))
 }

@@ -40,7 +40,7 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	if !o.Shown && workspace.IsFile(o.Out) {
-		if err := s.saveKeys(o.Out); err != nil {
+		if err := errors.Join(s.noteState(o.Out), s.saveKeys(o.Out)); err != nil {
 			return err
 		}
 	}
@@ -70,6 +70,9 @@ func (s *session) makePlan(ctx context.Context, flags []string, stdout io.Writer
 	o := s.planOptions(flags)
 	o.Out = s.tofu.NewPlan()
 	summary, err := s.tofu.Plan(ctx, o, stdout)
+	if err == nil {
+		err = s.noteState(o.Out)
+	}
 	return o.Out, summary.Changes, s.explain(ctx, err)
 }
 

@@ -123,7 +123,7 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen, err := Status(t.Context(), cfg, tfhosts.SortedNames(r.setup.Nodes))
-	if err != nil || len(seen.Nodes) != 1 || stateWord(t, seen.Nodes[0]) != "ok" {
+	if err == nil || len(seen.Nodes) != 1 || stateWord(t, seen.Nodes[0]) != "unknown" {
 		t.Errorf("status = %+v, %v", seen, err)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -39,12 +40,11 @@ func (w wanted) waitsForBoot(o tfhosts.Observed) bool {
 }
 
 // Status compares nodes with the state, and also the host steps of the state. It takes no lock and
-// changes nothing. If the state cannot be read, it warns and compares the nodes with the verdicts
-// of this machine.
+// changes nothing. If the state cannot be read, it returns that error together with what the hosts run.
 func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResult, error) {
-	all, body, err := cfg.wantedNow(ctx, names)
-	if err != nil {
-		return tfhosts.StatusResult{}, err
+	all, body, unread := cfg.wantedNow(ctx, names)
+	if all == nil {
+		return tfhosts.StatusResult{}, unread
 	}
 	set := nodes.Of(cfg.Setup)
 	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !slices.Contains(names, name) })
@@ -67,11 +67,15 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	if err := evaluationError(set, failures); err != nil {
 		cfg.Events.Warn("identify", fmt.Sprintf("cannot check whether a deploy is pending: %v", err))
 	}
+	if unread != nil {
+		return seen, unread
+	}
 	cfg.addPending(ctx, seen.Nodes, all, identities)
 	if cfg.Steps != nil && !gjson.GetBytes(body, "resources").Exists() {
-		seen.Steps = cfg.Steps.Unchecked("the state is missing, encrypted or unreadable; try tf-hosts drift")
+		seen.Steps = cfg.Steps.Unchecked("the state is missing; try tf-hosts drift")
 		return seen, nil
 	}
+	var err error
 	seen.Steps, err = cfg.observeSteps(ctx, body)
 	return seen, err
 }
@@ -137,6 +141,7 @@ func (c *Config) wantedInGroup(ctx context.Context, group string, names []string
 func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 	e, err := state.Examine(ctx, state.Config{
 		Setup: c.Setup, Nodes: c.graphNodes().KnownEntries(), StateDir: c.StateDir, Forward: c.forward, Events: c.Events, Fault: c.Fault,
+		Readable: c.Readable,
 	})
 	switch {
 	case errors.Is(err, api.ErrUnreachable) && e.Body != nil:
@@ -146,14 +151,36 @@ func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 	case err == nil && e.Lost != "":
 		err = tfhosts.WithExit(tfhosts.ExitLostState, e.LostHint, errors.New(e.Lost))
 	}
-	if err = errors.Join(err, e.Close()); err != nil {
+	if err = errors.Join(cmp.Or(err, e.Unreadable), e.Close()); err != nil {
 		return nil, err
 	}
 	return e.Body, nil
 }
 
-// wanted returns what nodes should run according to a state. If the state cannot be read (err), it
-// warns and uses the verdicts.
+// Readable is workspace.Readable outside of a run. Args can have variables for the encryption.
+func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error) {
+	if !workspace.NeedsTofu(c.Setup, c.Environ, body) {
+		return body, nil
+	}
+	own := Config{
+		Setup: c.Setup, StateDir: c.StateDir, CallerDir: c.CallerDir, Engine: c.Engine, Environ: c.Environ, Stderr: c.Stderr, Events: c.Events,
+		Executable: []string{"false"}, Steps: provider.NewHosts(provider.HostsConfig{}), // neither is used, but the configuration names them
+	}
+	defer func() { err = errors.Join(err, own.Steps.Close()) }()
+	own.Verb, _ = tfhosts.LookupVerb("state-pull")
+	if own.Args, err = WithEnvArgs(own.Verb, c.Args, c.Environ, c.Setup.RootModule); err != nil {
+		return nil, err
+	}
+	s, err := prepare(ctx, &own)
+	if err != nil {
+		return nil, err
+	}
+	body, err = s.tofu.Readable(ctx, body)
+	return body, errors.Join(err, s.close())
+}
+
+// wanted returns what nodes should run according to a state. If the state cannot be read (err), that is unknown for all of
+// them, and wanted also returns the error.
 func (c *Config) wanted(ctx context.Context, names []string, body []byte, err error) (map[string]wanted, error) {
 	record, rerr := workdir.ReadRecord(workdir.Path(c.StateDir, c.Setup.Backend.Address))
 	if rerr != nil {
@@ -166,16 +193,9 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 	if err == nil {
 		stored, err = state.Nodes(body)
 	}
-	if err != nil {
-		c.Events.Warn("state", fmt.Sprintf("%v; comparing with what this machine deployed last", err))
-		stored = map[string]state.Node{}
-		for name, n := range record.Nodes {
-			stored[name] = state.Node{Triggers: tfhosts.Node{ConfigIdentity: n.Identity}, Tainted: n.Failed() && !n.OnlyKeys}
-		}
-	}
 	all := map[string]wanted{}
 	for _, name := range names {
-		if n, ok := stored[name]; ok {
+		if n, ok := stored[name]; ok || err != nil {
 			w := wanted{Node: n, last: record.Nodes[name], group: c.Setup.Group}
 			if !n.Tainted {
 				w.system = c.systemOf(ctx, w.last, n.Triggers.ConfigIdentity)
@@ -185,7 +205,7 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 			all[name] = w
 		}
 	}
-	return all, nil
+	return all, err
 }
 
 // systemOf returns the store path of the system with a config identity: from the last verdict, or

@@ -20,10 +20,8 @@ func TestWantedSystems(t *testing.T) {
 		"a": {Identity: "/nix/store/one.drv", Built: "/nix/store/one", Verdict: tfhosts.Verdict{Status: tfhosts.Deployed}},
 		"b": {Identity: "/nix/store/old.drv", Built: "/nix/store/old", Verdict: tfhosts.Verdict{Status: tfhosts.Degraded}},
 	}}
-	var warned []string
 	cfg := &Config{
 		Setup: &tfhosts.Setup{Backend: tfhosts.HTTPBackend{Address: "http://h/s"}}, StateDir: dir,
-		Events: func(e tfhosts.Event) { warned = append(warned, e.Message) },
 		Hosts: &modelHosts{outputs: func(ids []string) map[string]string {
 			if ids[0] == "/nix/store/known.drv" {
 				return map[string]string{ids[0]: "/nix/store/known"}
@@ -46,27 +44,22 @@ func TestWantedSystems(t *testing.T) {
 		name  string
 		state string
 		err   error
-		warns bool
+		fails bool
 		want  map[string]string // system by node
 	}{
 		{"verdict, then Nix", stateOf(instance("a", "/nix/store/one.drv", ""), known), nil, false, map[string]string{"a": "/nix/store/one", "c": "/nix/store/known"}},
 		{"a store path", stateOf(instance("a", "/nix/store/path", ""), known), nil, false, map[string]string{"a": "/nix/store/path", "c": "/nix/store/known"}},
 		{"a tainted node", stateOf(instance("a", "/nix/store/one.drv", ""), instance("b", "/nix/store/two.drv", "tainted")), nil, false, map[string]string{"a": "/nix/store/one", "b": ""}},
 		{"a derivation that is not here", stateOf(instance("a", "/nix/store/away.drv", ""), known), nil, false, map[string]string{"a": "", "c": "/nix/store/known"}},
-		{"no backend: the verdicts, of which one failed", "", errors.New("away"), true, map[string]string{"a": "/nix/store/one", "b": ""}},
-		{"an encrypted state", `{"encrypted_data":"x"}`, nil, true, map[string]string{"a": "/nix/store/one", "b": ""}},
+		{"no backend: the verdicts do not count", "", errors.New("away"), true, map[string]string{"a": "", "b": "", "c": ""}},
 	} {
-		warned = nil
 		nodes, err := cfg.wanted(t.Context(), []string{"a", "b", "c"}, []byte(c.state), c.err)
-		if err != nil {
-			t.Fatalf("%s: %v", c.name, err)
-		}
 		got := map[string]string{}
 		for name, n := range nodes {
 			got[name] = n.system
 		}
-		if diff := cmp.Diff(c.want, got); diff != "" || len(warned) > 0 != c.warns {
-			t.Errorf("%s: warned %q (-want +got):\n%s", c.name, warned, diff)
+		if diff := cmp.Diff(c.want, got); diff != "" || err != nil != c.fails {
+			t.Errorf("%s: %v (-want +got):\n%s", c.name, err, diff)
 		}
 	}
 }

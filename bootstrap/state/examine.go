@@ -17,8 +17,9 @@ type Examination struct {
 	Client relay.Upstream
 	// State describes the state on the backend; nil if there is none.
 	State *api.Meta
-	// Body is the state, from the backend or from the local file.
-	Body []byte
+	// Body is the state, from the backend or from the local file. Unreadable is the error of Config.Readable for it.
+	Body       []byte
+	Unreadable error
 	// Gone is set if the server reports that it lost the state.
 	Gone bool
 	// Lost is why a writing verb would end with exit code 3, and LostHint what to do.
@@ -54,6 +55,11 @@ func Examine(ctx context.Context, cfg Config) (*Examination, error) {
 		e.Client, e.Body = l.backend.client, l.backend.body
 	} else if e.Body, err = readState(l.records.localPath()); err != nil {
 		return e, err
+	}
+	if l.Readable != nil {
+		if e.Body, e.Unreadable = l.Readable(ctx, e.Body); sit.backend != nil {
+			sit = sit.withNodes(e.Body, l.Setup.Nodes)
+		}
 	}
 	sit, d, err := l.decidePlace(ctx, sit)
 	if err != nil {

@@ -63,8 +63,13 @@ func (s *State) prepare(ctx context.Context) error {
 	if sit, err = s.repair(ctx, sit); err != nil {
 		return err
 	}
-	if sit, _, err = s.decrypt(ctx, sit); err != nil {
-		return err
+	// A state that is refused anyway needs no key, and neither does an old copy.
+	if sit.backend != nil && s.Readable != nil && s.Verb.Name != forceUnlock && !sit.isInFile() && decide(sit).lost == "" {
+		body, err := s.Readable(ctx, s.backend.body)
+		if err != nil {
+			return err
+		}
+		sit = sit.withNodes(body, s.Setup.Nodes)
 	}
 	sit, d, err := s.decidePlace(ctx, sit)
 	if err == nil {
@@ -114,19 +119,6 @@ func (l *location) look(ctx context.Context, find func(context.Context, *Served)
 		}
 	}
 	return sit, nil
-}
-
-// decrypt returns the situation with the nodes of an encrypted state on the backend, and that state in readable form. A
-// state that is refused anyway needs no key.
-func (l *location) decrypt(ctx context.Context, sit situation) (_ situation, body []byte, err error) {
-	if sit.backend == nil {
-		return sit, nil, nil
-	}
-	if l.Readable == nil || l.Verb.Name == forceUnlock || sit.isInFile() || decide(sit).lost != "" {
-		return sit, l.backend.body, nil
-	}
-	body, err = l.Readable(ctx, l.backend.body)
-	return sit.withNodes(body, l.Setup.Nodes), body, err
 }
 
 // decidePlace decides where the verb works. Before that, it looks for a state that this machine keeps for the

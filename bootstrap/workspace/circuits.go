@@ -53,8 +53,7 @@ func (w *Workspace) readCircuits() (*circuit.Program, error) {
 		return nil, nil
 	}
 	sources, err := CircuitSources(w.cfg.Setup, w.cfg.CallerDir)
-	encrypts := slices.ContainsFunc(sources, func(s circuit.Source) bool { return encryptionBlock.Match(s.Text) })
-	if !needsConfiguration(w.cfg.Verb) && !encrypts && !usesModule.MatchString(getenv(w.cfg.Environ, "TF_ENCRYPTION")) {
+	if !needsConfiguration(w.cfg.Verb) && !hasEncryptionBlock(sources) && !usesModule.MatchString(getenv(w.cfg.Environ, "TF_ENCRYPTION")) {
 		return nil, nil
 	}
 	if err != nil {

@@ -30,6 +30,16 @@ func (w *Workspace) MayEncrypt() bool {
 		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return encryptionBlock.Match(f.Text) })
 }
 
+// NeedsTofu reports whether Readable would run OpenTofu for a state. It is cheaper than Open.
+func NeedsTofu(s *tfhosts.Setup, environ []string, state []byte) bool {
+	sources, _ := circuit.Read(s.Circuits...) // a plain state does not depend on broken files
+	return state != nil && (isEncrypted(state) || getenv(environ, "TF_ENCRYPTION") != "" || hasEncryptionBlock(sources))
+}
+
+func hasEncryptionBlock(sources []circuit.Source) bool {
+	return slices.ContainsFunc(sources, func(s circuit.Source) bool { return encryptionBlock.Match(s.Text) })
+}
+
 func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_data").Exists() }
 
 // Readable returns a state without its encryption. The result is only in memory. If encryption is configured, OpenTofu also

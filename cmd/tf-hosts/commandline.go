@@ -82,7 +82,7 @@ func separateTofuFlags(root *cobra.Command, args []string) []string {
 			if rest = ours; len(tofus) > 0 {
 				rest = slices.Concat(ours, []string{"--"}, tofus)
 			}
-		} else if c.Name() == "init" {
+		} else if c.Name() == "init" || c.Flag("var-file") != nil {
 			rest = withTwoDashes(c, rest)
 		}
 		return slices.Concat(strings.Fields(c.CommandPath())[1:], before, rest)

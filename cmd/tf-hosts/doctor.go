@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
+	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/internal/doctor"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -18,6 +19,7 @@ import (
 
 func newDoctorCommand(p *program) *cobra.Command {
 	format := ""
+	var variables []string
 	c := &cobra.Command{
 		Use:   "doctor",
 		Short: "check everything that a deploy needs",
@@ -30,20 +32,25 @@ It only counts the checks that passed. With --verbose, it prints them too.
 The exit code is 1 if a check has failed, and 0 otherwise, even if there are
 warnings.`,
 		Args: noArguments,
-		RunE: func(c *cobra.Command, _ []string) error { return runDoctor(c.Context(), p, format) },
+		RunE: func(c *cobra.Command, _ []string) error { return runDoctor(c.Context(), p, format, variables) },
 	}
 	c.Flags().StringVar(&format, "format", "text", "print the results as `FORMAT`: text or json")
 	c.Flags().BoolVar(&p.verbose, "verbose", false, "also print the checks that passed")
+	addEncryptionVariables(c, &variables)
 	return c
 }
 
-func runDoctor(ctx context.Context, p *program, format string) error {
+func runDoctor(ctx context.Context, p *program, format string, variables []string) error {
 	if format != "text" && format != "json" {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("doctor", "--format", "json")), fmt.Errorf("unknown --format %q: must be text or json", format))
 	}
 	cfg, done, err := doctorConfig(ctx, p)
 	if err != nil {
 		return err
+	}
+	cfg.Readable = func(ctx context.Context, s *tfhosts.Setup, state []byte) ([]byte, error) {
+		reader := bootstrap.Config{Setup: s, StateDir: cfg.StateDir, Args: variables, CallerDir: p.dir, Engine: cfg.Engine, Environ: p.environ, Stderr: p.log}
+		return reader.Readable(ctx, state)
 	}
 	results := doctor.Run(ctx, cfg)
 	switch {

@@ -54,7 +54,7 @@ func variablesByCommand() map[string][]string {
 		"ssh":              hosts,
 		"state migrate":    graph,
 		"state restore":    graph,
-		"status":           append(slices.Clone(state), "TF_HOSTS_ON"),
+		"status":           slices.Concat(state, engine, []string{"TF_HOSTS_ON"}),
 	}
 	for _, verb := range tfhosts.Verbs() {
 		switch {

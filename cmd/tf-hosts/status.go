@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 )
 
 func newStatusCommand(p *program) *cobra.Command {
+	var variables []string
 	c := &cobra.Command{
 		Use:   "status",
 		Short: "show what your hosts run, and which have changed",
@@ -47,8 +49,8 @@ The steps of circuits are checked too, unless --on selects nodes. A table shows
 how many steps have changed on each host, and a line for each of them shows
 what has changed.
 
-If tf-hosts cannot read the state, it prints a warning and compares the hosts
-with what this machine deployed last.
+If tf-hosts cannot read the state, it still shows what the nodes run, calls them
+unknown, and fails with the reason.
 
 The exit code is 6 if a node or step could not be checked or is unknown. It is 0
 if all are ok, pending, reboot_pending or not deployed, and no unit has failed.
@@ -60,13 +62,24 @@ Otherwise it is 2.`,
 			}
 			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("status", "--on", args[0])), fmt.Errorf("unexpected argument %q", args[0]))
 		},
-		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p) },
+		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
 	}
 	addVerbose(c, &p.verbose)
+	addEncryptionVariables(c, &variables)
 	return c
 }
 
-func runStatus(ctx context.Context, p *program) error {
+// addEncryptionVariables adds -var and -var-file to a command that runs OpenTofu only to decrypt the state.
+func addEncryptionVariables(c *cobra.Command, args *[]string) {
+	for name, usage := range map[string]string{"var": "set a variable for the encryption of the state, as `NAME=VALUE`", "var-file": "read variables for the encryption of the state from `FILE`"} {
+		c.Flags().Func(name, usage, func(value string) error {
+			*args = append(*args, "-"+name+"="+value)
+			return nil
+		})
+	}
+}
+
+func runStatus(ctx context.Context, p *program, variables []string) error {
 	s, err := p.loadSetup(ctx, setup.Need{On: p.onOrAll(), Systems: true})
 	if err != nil {
 		return err
@@ -86,12 +99,17 @@ func runStatus(ctx context.Context, p *program) error {
 	if err != nil {
 		return err
 	}
+	engine, err := engineConfig(p.env, p.log.Event)
+	if err != nil {
+		return err
+	}
 	conns, err := p.newReadOnlyConnections(s, nil)
 	if err != nil {
 		return err
 	}
 	cfg := bootstrap.Config{
 		Setup: s, StateDir: stateDir, SelfBackend: self || s.Bootstrap, Events: p.log.Event, Hosts: conns.hosts,
+		Args: variables, CallerDir: p.dir, Engine: engine, Environ: p.environ, Stderr: p.log,
 	}
 	if on == "" { // for the hosts of steps, use the logins in the setup, or those of the last plan on this machine
 		cfg.Steps = conns.steps
@@ -103,9 +121,9 @@ func runStatus(ctx context.Context, p *program) error {
 	if !p.verbose && !p.json {
 		out = p.brief()
 	}
-	seen, err := bootstrap.Status(ctx, cfg, names)
-	if err := errors.Join(err, conns.close()); err != nil {
-		return err
+	seen, failure := bootstrap.Status(ctx, cfg, names)
+	if failure = errors.Join(failure, conns.close()); failure != nil && (len(seen.Nodes) == 0 || ctx.Err() != nil) {
+		return failure
 	}
 	switch {
 	case p.json:
@@ -119,5 +137,5 @@ func runStatus(ctx context.Context, p *program) error {
 		return err
 	}
 	seen.ReportErrors(p.log.Event)
-	return tfhosts.Exit(seen.Code())
+	return cmp.Or(failure, tfhosts.Exit(seen.Code()))
 }

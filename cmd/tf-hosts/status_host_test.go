@@ -170,10 +170,10 @@ func TestStatus(t *testing.T) {
 		t.Errorf("a tainted node: %+v", o)
 	}
 
-	// Without the backend, the last verdicts are used.
+	// Without the backend, nothing shows what the hosts should run.
 	r.server.Close()
-	res = r.want(tfhosts.ExitChanges, "status", "--on", "prod.byhand,prod.good")
-	if !strings.Contains(res.stderr, "warning: ") || !strings.Contains(res.stdout, "drifted: profile") {
+	res = r.want(tfhosts.ExitUnreachable, "status", "--on", "prod.byhand,prod.good")
+	if strings.Count(res.stdout, "unknown") < 2 {
 		t.Errorf("without a backend, stdout:\n%s\nstderr:\n%s", res.stdout, res.stderr)
 	}
 }

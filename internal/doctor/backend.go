@@ -59,6 +59,9 @@ func (s subject) checkState(ctx context.Context) {
 		}
 		cfg.Setup, cfg.SelfServed = own, own.Self != nil && own.InGraph(own.Self.Node)
 	}
+	if s.Readable != nil {
+		cfg.Readable = func(ctx context.Context, body []byte) ([]byte, error) { return s.Readable(ctx, cfg.Setup, body) }
+	}
 	e, err := state.Examine(ctx, cfg)
 	local := cfg.Setup.IsLocal()
 	if local && err == nil {
@@ -71,6 +74,8 @@ func (s subject) checkState(ctx context.Context) {
 		s.add("backend state", Warn, e.Lost, `if you deploy with "tf-hosts all", only the states of the groups matter`)
 	case e.Lost != "":
 		s.add("backend state", Fail, e.Lost, s.text(e.LostHint))
+	case e.Unreadable != nil:
+		s.add("backend state", Fail, strings.Join(strings.Fields(e.Unreadable.Error()), " "), s.hintOf(e.Unreadable, "run tf-hosts state list"))
 	case e.Client != nil, local && err == nil:
 		s.add("backend state", OK, describe(e), "")
 	}

@@ -57,6 +57,8 @@ type Config struct {
 	Nix     *nix.Client
 	// Pool connects to the nodes. The caller closes it.
 	Pool *remote.Pool
+	// Readable returns the state of a setup or group without its encryption. If it is nil, the key is not checked.
+	Readable func(context.Context, *tfhosts.Setup, []byte) ([]byte, error)
 	// Limit bounds each check; zero is one minute.
 	Limit time.Duration
 	// Scope is for the commands in hints.
