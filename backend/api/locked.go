@@ -20,8 +20,11 @@ func (e *LockedError) Error() string {
 	if e.Holder.ID == "" {
 		return "state is locked, and the server does not name the holder"
 	}
-	return fmt.Sprintf("state is locked by %q since %s for %q, lock ID %q",
-		e.Holder.Who, e.Holder.Created.UTC().Format(time.RFC3339), e.Holder.Operation, e.Holder.ID)
+	since := ""
+	if !e.Holder.Created.IsZero() { // PostgreSQL hides the time from other users
+		since = " since " + e.Holder.Created.UTC().Format(time.RFC3339)
+	}
+	return fmt.Sprintf("state is locked by %q%s for %q, lock ID %q", e.Holder.Who, since, e.Holder.Operation, e.Holder.ID)
 }
 
 // Is makes errors.Is(err, ErrLocked) true.

@@ -83,9 +83,11 @@ func configure(u url.URL, query url.Values, getenv func(string) string) (*pgx.Co
 	if err != nil {
 		return nil, err
 	}
-	if config.TLSConfig != nil && !client.IsLoopback(config.Host) && !query.Has("sslmode") && getenv("PGSSLMODE") == "" {
+	if !query.Has("sslmode") && getenv("PGSSLMODE") == "" {
 		// The default of libpq falls back to plain text. OpenTofu's driver does not.
-		config.Fallbacks = slices.DeleteFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.TLSConfig == nil })
+		config.Fallbacks = slices.DeleteFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
+			return f.TLSConfig == nil && !client.IsLoopback(f.Host) && !filepath.IsAbs(f.Host)
+		})
 	}
 	config.Password = cmp.Or(getenv("PGPASSWORD"), config.Password)
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, 10*time.Second)

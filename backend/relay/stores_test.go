@@ -1,10 +1,14 @@
 package relay_test
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 
@@ -106,5 +110,89 @@ func TestStoresHaveOneHolder(t *testing.T) {
 		if holder, err := ann.Holder(ctx); holder != nil || err != nil {
 			t.Errorf("holder at the end = %v, %v", holder, err)
 		}
+	})
+}
+
+func TestStoresExplainWrongSettings(t *testing.T) {
+	onEachStore(t, func(t *testing.T, server *servertest.Server) {
+		missing := strings.NewReplacer("//states/", "//mistyped/", "/postgres", "/mistyped").Replace(server.Address)
+		for name, row := range map[string]struct {
+			address string
+			env     []string
+			want    error // nil for an error that names "mistyped"
+		}{
+			"wrong secret": {server.Address, []string{"AWS_SECRET_ACCESS_KEY=x" + servertest.Secret, "PGPASSWORD=x" + servertest.Secret}, api.ErrUnauthorized},
+			"wrong user":   {strings.Replace(server.Address, "tester@", "", 1), []string{"AWS_ACCESS_KEY_ID=other", "PGUSER=other"}, api.ErrUnauthorized},
+			"unknown CA":   {server.Address, []string{"AWS_CA_BUNDLE=", "PGSSLROOTCERT="}, api.ErrTLS},
+			"missing":      {missing, nil, nil},
+		} {
+			env := servertest.Server{Env: slices.Concat(server.Env, row.env)}
+			c := openStore(t, row.address, env.Getenv)
+			_, read := c.Get(t.Context())
+			for _, err := range []error{read, c.Lock(t.Context(), client.NewLockInfo("apply", ""))} {
+				if err == nil || api.ExitCode(err) != 1 || row.want != nil && !errors.Is(err, row.want) ||
+					row.want == nil && !strings.Contains(err.Error(), `"mistyped"`) || strings.Contains(err.Error(), servertest.Secret) {
+					t.Errorf("%s: error = %v, want %v with exit code 1 and without the secret", name, err, row.want)
+				}
+			}
+			t.Log(read)
+		}
+	})
+}
+
+func TestStoresAreSharedWithPlainTofu(t *testing.T) {
+	onEachStore(t, func(t *testing.T, server *servertest.Server) {
+		ctx, c := t.Context(), openStore(t, server.Address, server.Getenv)
+		tf := newTofu(t, server.Env, "terraform {\n"+server.Backend+"\n}\noutput \"by\" { value = \"tofu\" }\n")
+		info := client.NewLockInfo("apply", "")
+		wantError(t, "lock", c.Lock(ctx, info), nil)
+		wantError(t, "write", c.Post(ctx, info.ID, []byte(
+			`{"version": 4, "terraform_version": "1.12.0", "lineage": "l", "serial": 1, "outputs": {"by": {"type": "string", "value": "us"}}}`)), nil)
+		tf.run(0, "init")
+		if got := tf.run(0, "output", "-raw", "by"); got != "us" {
+			t.Errorf("OpenTofu reads %q", got)
+		}
+		tf.run(1, "apply", "-auto-approve")
+		wantError(t, "unlock", c.Unlock(ctx, info), nil)
+
+		apply := exec.CommandContext(ctx, tf.bin, "apply", "-no-color")
+		apply.Dir, apply.Env, apply.Stderr = tf.dir, tf.env, t.Output()
+		stdin, _ := apply.StdinPipe()
+		stdout, _ := apply.StdoutPipe()
+		wantError(t, "starting OpenTofu", apply.Start(), nil)
+		for lines := bufio.NewScanner(stdout); lines.Scan() && !strings.Contains(lines.Text(), "'yes'"); {
+		}
+		if locked, ok := errors.AsType[*api.LockedError](c.Lock(ctx, info)); !ok || locked.Holder.ID == "" || locked.Holder.Who == "" {
+			t.Errorf("lock while OpenTofu waits for approval = %v, want its holder", locked)
+		}
+		_, _ = io.WriteString(stdin, "yes\n")
+		_, _ = io.Copy(io.Discard, stdout)
+		wantError(t, "apply of OpenTofu", apply.Wait(), nil)
+		wantError(t, "lock after OpenTofu", c.Lock(ctx, info), nil)
+		if body, err := c.Get(ctx); err != nil || !bytes.Contains(body, []byte(`"tofu"`)) {
+			t.Errorf("state of OpenTofu = %s, %v", body, err)
+		}
+	})
+}
+
+func TestStoresGiveALostLockBackOnlyIfNobodyWrote(t *testing.T) {
+	onEachStore(t, func(t *testing.T, server *servertest.Server) {
+		ctx, other := t.Context(), openStore(t, server.Address, server.Getenv)
+		g := &rig{t: t}
+		g.relay, g.ep = startRelay(t, relay.Config{Upstream: openStore(t, server.Address, server.Getenv)})
+		g.do(200, "LOCK", "", lockJSON("a"))
+		g.do(200, "POST", "?ID=a", state(1))
+		server.Restart()
+		g.do(200, "POST", "?ID=a", state(2))
+
+		wantError(t, "force-unlock", other.ForceUnlock(ctx, "a"), nil)
+		wantError(t, "lock", other.Lock(ctx, api.LockInfo{ID: "b"}), nil)
+		g.do(423, "POST", "?ID=a", state(3))
+		wantError(t, "write", other.Post(ctx, "b", stateBy("other", 3)), nil)
+		wantError(t, "unlock", other.ForceUnlock(ctx, "b"), nil)
+		g.do(412, "POST", "?ID=a", state(4))
+		g.do(412, "POST", "?ID=a", state(5))
+		g.do(200, "UNLOCK", "", lockJSON("a"))
+		wantStored(t, other, stateBy("other", 3))
 	})
 }

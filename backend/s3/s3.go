@@ -224,7 +224,10 @@ func (c *Client) request(ctx context.Context, send func(context.Context) error) 
 	}
 	response, ok := errors.AsType[minio.ErrorResponse](err)
 	if !ok {
-		return client.Classify(ctx, err)
+		if err = client.Classify(ctx, err); errors.Is(err, api.ErrTLS) {
+			return fmt.Errorf("%w; check the endpoint and AWS_CA_BUNDLE", err)
+		}
+		return err
 	}
 	switch response.Code {
 	case "NoSuchKey":
@@ -235,7 +238,7 @@ func (c *Client) request(ctx context.Context, send func(context.Context) error) 
 		return errCondition
 	case "NotImplemented":
 		return ErrNoConditions
-	case "InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "ExpiredToken":
+	case "InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "ExpiredToken", "XAdminUserNotFound":
 		return fmt.Errorf("%w (%s); check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or the profile", api.ErrUnauthorized, response.Code)
 	case "AuthorizationHeaderMalformed", "InvalidRegion", "PermanentRedirect":
 		return fmt.Errorf("the bucket is in another region; set region in the address, or AWS_REGION: %q", response.Message)
