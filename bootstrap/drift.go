@@ -28,6 +28,7 @@ func (s *session) drift(ctx context.Context) error {
 	if seen.Steps, err = s.observeSteps(ctx, body); err != nil {
 		return err
 	}
+	seen.LastApplies = s.lastApplies()
 	if err := tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return err
 	}

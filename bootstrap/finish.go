@@ -220,10 +220,7 @@ func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) e
 		next := last.Next(f.dir.Run.RunID, v)
 		next.Identity, next.Built = node.ConfigIdentity, f.built[node.ConfigIdentity].Out
 		if v.OnlyKeys {
-			next.Identity, next.Built, next.Broken = last.Identity, last.Built, last.Broken
-			if last.Status == tfhosts.RebootPending && last.NewPath == v.NewPath && !v.Failed() {
-				next.Status = last.Status // the host still waits for its boot
-			}
+			next.Identity, next.Built = last.Identity, last.Built
 		}
 		r.Nodes[name] = next
 	}

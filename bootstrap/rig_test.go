@@ -85,6 +85,9 @@ const statePath = "/state/prod/fleet"
 // rig runs verbs with a real tofu and a real state server, or a model of another one. Only the
 // hosts are models.
 type rig struct {
+	// history is that of the host of newRollbackRig.
+	history []tfhosts.HistoryEntry
+
 	tb    testing.TB
 	dir   string
 	setup *tfhosts.Setup

@@ -9,7 +9,6 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -80,26 +79,26 @@ func (f *fleet) systemOfGeneration(ctx context.Context, req runner.Request, numb
 	return system, nil
 }
 
-// systemBefore returns the system that a node ran before the last deploy that changed it. If
-// another machine has deployed the node since, or this machine has no record, systemBefore asks the
-// host. It never returns a system whose last deploy failed, such as the one that an earlier
-// rollback left.
-func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (string, error) {
-	node := req.Name
-	record, err := workdir.ReadRecord(f.dir.Path)
-	if err != nil {
-		return "", err
-	}
-	last := record.Nodes[node]
-	running, before, err := f.hosts.Generations(ctx, req, "")
+// systemBefore returns the system that a node ran before the last deploy that changed it. If another tool has changed the
+// host since, or the host has no history, that is its previous generation. It never returns a system whose last deploy
+// failed, such as the one that an earlier rollback left.
+func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (before string, err error) {
+	node, seen := req.Name, f.hosts.Observe(ctx, req)
+	last := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return e.Before != "" && e.Before != e.System && !e.Undone() })
 	switch {
-	case systemPath.MatchString(last.Before) && (err != nil || running == last.RunningSystem()):
-		before = last.Before // if the host cannot be reached, the rollback reports the reason
-	case err != nil:
+	case seen.Status != "":
+		err = tfhosts.WithExit(tfhosts.ExitNodesFailed, tfhosts.Advise("", tfhosts.Shell(seen.Hint)), errors.New(seen.Error))
+	case last != nil && (seen.Running == last.System || last.Verdict == tfhosts.RebootPending && seen.Running == last.Before):
+		before = last.Before
+	default:
+		_, before, err = f.hosts.Generations(ctx, req, "")
+	}
+	if err != nil {
 		return "", fmt.Errorf("looking for an earlier system of %q: %w", node, err)
 	}
+	its := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return e.System == before && !e.OnlyKeys && !e.Undone() })
 	switch {
-	case before != "" && before == last.Broken:
+	case its != nil && its.Verdict == tfhosts.Degraded && !its.Tolerated:
 		return "", tfhosts.WithExit(tfhosts.ExitFailed,
 			listGenerations(node).Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "GENERATION")),
 			fmt.Errorf("the system before the current one is %s, whose last deploy failed; nothing was changed", before))

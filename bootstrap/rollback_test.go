@@ -17,12 +17,16 @@ import (
 func (r *rig) rollBack(code int, to string) outcome {
 	r.tb.Helper()
 	r.configure = func(c *Config) {
+		c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
+			return tfhosts.Observed{Node: req.Name, Running: r.running[req.Name], History: r.history}
+		}
 		c.Hosts.(*modelHosts).rollback = func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
 			if err := changing(ctx); err != nil {
 				return tfhosts.Verdict{Node: req.Name, Status: tfhosts.CheckRefused, Rollback: true, Sentence: err.Error()}
 			}
 			v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, OldPath: r.running[req.Name], NewPath: req.Built}
 			r.running[req.Name] = req.Built
+			r.addToHistory(req, v)
 			return v
 		}
 	}
@@ -32,6 +36,12 @@ func (r *rig) rollBack(code int, to string) outcome {
 		r.tb.Fatalf("rollback: code %d (%v), want %d\n%s", out.code, out.err, code, tail(out.stderr))
 	}
 	return out
+}
+
+func (r *rig) addToHistory(req runner.Request, v tfhosts.Verdict) {
+	r.history = append(r.history, tfhosts.HistoryEntry{
+		Rollback: v.Rollback, Before: v.OldPath, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: v.Status,
+	})
 }
 
 // newRollbackRig returns a host that ran version 1, and then got version 2 with the given result.
@@ -45,6 +55,7 @@ func newRollbackRig(t *testing.T, result tfhosts.Status) *diffRig {
 			v.Status = result
 		}
 		r.running[req.Name] = req.Built
+		r.addToHistory(req, v)
 		return v
 	}
 	r.want(0, "apply")
@@ -138,6 +149,29 @@ func TestStatusOnAFreshMachine(t *testing.T) {
 	cfg.Hosts = &freshHosts{Hosts: cfg.Hosts}
 	if seen, err := Status(t.Context(), cfg, []string{"prod.app0"}); err != nil || seen.Code() != tfhosts.ExitChanges {
 		t.Errorf("status = %+v, %v; want drift", seen, err)
+	}
+}
+
+// A machine that has neither verdicts nor derivations takes the deployed system and the cause of a taint from the host.
+func TestStatusFromTheHistory(t *testing.T) {
+	t.Parallel()
+	for result, want := range map[tfhosts.Status]string{tfhosts.Deployed: "ok", tfhosts.RolledBack: "rolled_back", tfhosts.Degraded: "failed"} {
+		r := newRollbackRig(t, result)
+		r.work = "other-machine"
+		cfg := r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil)
+		cfg.Hosts = &modelHosts{
+			outputs: func([]string) map[string]string { return nil },
+			observe: func(req runner.Request) tfhosts.Observed {
+				return tfhosts.Observed{Node: req.Name, Wanted: req.Built, History: r.history}
+			},
+		}
+		seen, err := Status(t.Context(), cfg, []string{"prod.app0"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := stateWord(t, seen.Nodes[0]); got != want {
+			t.Errorf("after %s: %s, want %s", result, got, want)
+		}
 	}
 }
 

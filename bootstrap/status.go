@@ -35,8 +35,9 @@ type wanted struct {
 
 // waitsForBoot reports whether a host is still as a deploy for its next boot has left it.
 func (w wanted) waitsForBoot(o tfhosts.Observed) bool {
-	return w.last.Status == tfhosts.RebootPending && w.last.Identity == w.Triggers.ConfigIdentity &&
-		o.Running == w.last.NewPath && !o.BootedAt.After(w.last.Ended)
+	e := lastOfSystem(o.History)
+	return e != nil && e.Verdict == tfhosts.RebootPending && !e.Rollback && e.Identity == w.Triggers.ConfigIdentity &&
+		o.Running == e.Before && !o.BootedAt.After(e.Time)
 }
 
 // Status compares nodes with the state, and also the host steps of the state. It takes no lock and
@@ -77,6 +78,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	}
 	var err error
 	seen.Steps, err = cfg.observeSteps(ctx, body)
+	seen.LastApplies = cfg.lastApplies()
 	return seen, err
 }
 
@@ -234,6 +236,13 @@ func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all
 		} else {
 			req.Built, req.Keys = w.system, files[i]
 			seen[i] = c.Hosts.Observe(ctx, req)
+			if e := seen[i].DeployOf(w.Triggers.ConfigIdentity); e != nil && w.system == "" && !w.Tainted { // Nix does not have it here
+				req.Built = e.System
+				seen[i] = c.Hosts.Observe(ctx, req)
+			}
+		}
+		if w.Tainted {
+			w.reason = cmp.Or(causeOnHost(seen[i].History, w.Triggers.ConfigIdentity), w.reason)
 		}
 		seen[i].Tainted, seen[i].Reason, seen[i].New, seen[i].Group = w.Tainted, w.reason, !deployed, w.group
 		if seen[i].RebootPending = w.waitsForBoot(seen[i]); seen[i].RebootPending {
@@ -265,4 +274,18 @@ func (c *Config) observeSteps(ctx context.Context, body []byte) ([]tfhosts.Obser
 		return nil, nil
 	}
 	return c.Steps.FindDrift(ctx, body)
+}
+
+// lastApplies returns the last entry of each host whose steps this run has read.
+func (c *Config) lastApplies() map[string]tfhosts.HistoryEntry {
+	if c.Steps == nil {
+		return nil
+	}
+	all := map[string]tfhosts.HistoryEntry{}
+	for address, history := range c.Steps.Histories() {
+		if len(history) > 0 {
+			all[address] = tfhosts.LastChange(history)
+		}
+	}
+	return all
 }

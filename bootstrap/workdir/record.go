@@ -37,12 +37,6 @@ type NodeRecord struct {
 	Built    string `json:"built,omitempty"`
 	// System is the system that a run last found on the host.
 	System string `json:"system,omitempty"`
-	// Before is the system that ran before the current one: the target of a rollback. Runs that
-	// change nothing leave it as it is.
-	Before string `json:"before,omitempty"`
-	// Broken is the system whose deploy failed last although the host ran it. A later success of the
-	// same system clears it.
-	Broken string `json:"broken,omitempty"`
 	// Keys are the paths of the keys that the node had in the last apply.
 	Keys []string `json:"keys,omitempty"`
 	// Restarted is when a run restarted the host, if no run has reached it since.
@@ -58,22 +52,13 @@ func (n NodeRecord) RunningSystem() string {
 // Next returns the record that follows n after a new verdict. The caller adds what the run
 // deployed.
 func (n NodeRecord) Next(run string, v tfhosts.Verdict) NodeRecord {
-	next := NodeRecord{Run: run, Verdict: v, Before: n.Before, System: v.NewPath, Broken: n.Broken, Keys: n.Keys}
+	next := NodeRecord{Run: run, Verdict: v, System: v.NewPath, Keys: n.Keys}
 	seen := v.OldPath != "" || v.NewPath != ""
 	if !seen {
 		next.System, next.Restarted = n.RunningSystem(), n.Restarted
 	}
 	if v.Seconds["reboot"] > 0 && v.Failed() && v.Status != tfhosts.Degraded { // the host did not come back
 		next.Restarted = time.Now()
-	}
-	if v.OldPath != "" && v.NewPath != "" && v.OldPath != v.NewPath || v.Status == tfhosts.RebootPending {
-		next.Before = v.OldPath
-	}
-	switch {
-	case v.Status == tfhosts.Degraded && v.Failed():
-		next.Broken = v.NewPath
-	case !v.Failed() && v.NewPath == n.Broken:
-		next.Broken = ""
 	}
 	return next
 }

@@ -46,7 +46,7 @@ func newRootCommand(p *program) *cobra.Command {
 	root.AddCommand(
 		newRunCommand(p), newBackendCommand(p), newEnvCommand(p), newSchemaCommand(p),
 		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), newHostKeysCommand(p), newSSHCommand(p), newInitCommand(p),
-		newRollbackCommand(p), newDiffCommand(p), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
+		newRollbackCommand(p), newHistoryCommand(p), newDiffCommand(p), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
 	)
 	addVariableFlags(root)
 	addHelp(root, all)

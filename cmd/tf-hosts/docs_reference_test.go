@@ -49,6 +49,15 @@ func TestReferenceGolden(t *testing.T) {
 		"observed-step": func(t *testing.T) string {
 			return fieldsDoc(t, "internal/tfhosts/observed.go", "ObservedStep", reflect.TypeFor[tfhosts.ObservedStep]())
 		},
+		"host-history": func(t *testing.T) string {
+			return fieldsDoc(t, "internal/tfhosts/history.go", "HostHistory", reflect.TypeFor[tfhosts.HostHistory]())
+		},
+		"history-entry": func(t *testing.T) string {
+			return fieldsDoc(t, "internal/tfhosts/history.go", "HistoryEntry", reflect.TypeFor[tfhosts.HistoryEntry]())
+		},
+		"origin": func(t *testing.T) string {
+			return fieldsDoc(t, "internal/tfhosts/history.go", "Origin", reflect.TypeFor[tfhosts.Origin]())
+		},
 		"event": func(t *testing.T) string {
 			return fieldsDoc(t, "internal/tfhosts/event.go", "Event", reflect.TypeFor[tfhosts.Event]())
 		},

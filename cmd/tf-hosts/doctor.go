@@ -36,7 +36,7 @@ warnings.`,
 	}
 	c.Flags().StringVar(&format, "format", "text", "print the results as `FORMAT`: text or json")
 	c.Flags().BoolVar(&p.verbose, "verbose", false, "also print the checks that passed")
-	addEncryptionVariables(c, &variables)
+	addTofuVariables(c, &variables, "the encryption of the state")
 	return c
 }
 

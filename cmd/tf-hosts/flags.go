@@ -44,6 +44,7 @@ func variablesByCommand() map[string][]string {
 		"doctor":           slices.Concat(state, engine),
 		"env":              all,
 		"exec":             hosts,
+		"history":          slices.Concat(hosts, engine),
 		"host-keys":        hosts,
 		"init":             append(slices.Clone(graph), "TF_HOSTS_ON"),
 		"pass":             {"BOOTSTRAP_STATE_DIR"},

@@ -27,7 +27,7 @@ func everydayCommands() []commandGroup {
 	return []commandGroup{
 		{"Start", []string{"init", "doctor"}},
 		{"Deploy", []string{"plan", "apply", "rollback", "destroy"}},
-		{"Check your hosts", []string{"status", "diff", "exec", "ssh"}},
+		{"Check your hosts", []string{"status", "history", "diff", "exec", "ssh"}},
 		{"Configure hosts without NixOS", []string{"circuit", "pass"}},
 	}
 }

@@ -35,15 +35,16 @@ STATE is ok, or
   rolled_back       it failed, and the host has undone it
   restored          "tf-hosts rollback" has activated an earlier system
   interrupted       the last apply was interrupted
-  tainted           somebody tainted the node, or one of the four above happened
-                    on another machine; the next apply deploys such nodes again
+  tainted           somebody tainted the node, or a deploy on another machine
+                    failed before it reached the host; the next apply deploys it
   not deployed      the node is not in the state
   unknown           this machine does not know which system was deployed last
   unreachable, auth_failed, host_key_changed or timeout
                     tf-hosts could not check the host
 
 GEN is the generation of the running system. SINCE is when the host switched to
-it, by the host's own clock.
+it, by the host's own clock. BY is who changed the host last, and from which
+commit; "tf-hosts history" shows more.
 
 The steps of circuits are checked too, unless --on selects nodes. A table shows
 how many steps have changed on each host, and a line for each of them shows
@@ -65,13 +66,13 @@ Otherwise it is 2.`,
 		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
 	}
 	addVerbose(c, &p.verbose)
-	addEncryptionVariables(c, &variables)
+	addTofuVariables(c, &variables, "the encryption of the state")
 	return c
 }
 
-// addEncryptionVariables adds -var and -var-file to a command that runs OpenTofu only to decrypt the state.
-func addEncryptionVariables(c *cobra.Command, args *[]string) {
-	for name, usage := range map[string]string{"var": "set a variable for the encryption of the state, as `NAME=VALUE`", "var-file": "read variables for the encryption of the state from `FILE`"} {
+// addTofuVariables adds -var and -var-file to a command that runs OpenTofu for a single purpose.
+func addTofuVariables(c *cobra.Command, args *[]string, purpose string) {
+	for name, usage := range map[string]string{"var": "set a variable for " + purpose + ", as `NAME=VALUE`", "var-file": "read variables for " + purpose + " from `FILE`"} {
 		c.Flags().Func(name, usage, func(value string) error {
 			*args = append(*args, "-"+name+"="+value)
 			return nil

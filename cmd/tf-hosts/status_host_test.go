@@ -126,7 +126,7 @@ func TestStatus(t *testing.T) {
 		Node: "prod.good", Wanted: out, Running: out, Profile: out, Default: all["prod.good"].Default,
 		Booted: old.Booted, Generation: all["prod.good"].Generation, NeedsReboot: false,
 	}
-	if diff := cmp.Diff(want, all["prod.good"], cmpopts.IgnoreFields(tfhosts.Observed{}, "Since", "BootedAt")); diff != "" {
+	if diff := cmp.Diff(want, all["prod.good"], cmpopts.IgnoreFields(tfhosts.Observed{}, "Since", "BootedAt", "Last")); diff != "" {
 		t.Errorf("prod.good (-want +got):\n%s", diff)
 	}
 	if o := all["prod.good"]; began.Sub(o.Since).Abs() > 5*time.Minute || o.BootedAt.After(o.Since) || began.Sub(o.BootedAt) > time.Hour {

@@ -66,3 +66,6 @@ func endEntries(ctx context.Context, hosts []*host, complete bool, lockouts []tf
 		}
 	})
 }
+
+// Address returns the address in the ssh block of a plan or a state in JSON.
+func Address(ssh any) string { return jsonLogin(ssh).address() }

@@ -18,7 +18,7 @@ import (
 // Status prints a table of the nodes, a table of the hosts with steps, and a line for each step that has
 // drifted.
 func (t Tables) Status(w io.Writer, seen tfhosts.StatusResult) error {
-	return errors.Join(t.writeNodes(w, seen.Nodes), t.writeSteps(w, seen.Steps))
+	return errors.Join(t.writeNodes(w, seen.Nodes), t.writeSteps(w, seen.Steps, seen.LastApplies))
 }
 
 // writeNodes prints the nodes that need attention first. The explanations are below the table, where nothing is cut off.
@@ -30,6 +30,14 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 	if t.Verbose {
 		rows[0] = cells(dim, "NODE", "STATE", "RUNNING", "GEN", "DEFAULT", "BOOTED", "SINCE")
 	}
+	hasHistory := slices.ContainsFunc(nodes, func(o tfhosts.Observed) bool { return o.Last.Who != "" })
+	by := len(rows[0]) - 1 // before the notes
+	if t.Verbose {
+		by = len(rows[0])
+	}
+	if hasHistory {
+		rows[0] = slices.Insert(rows[0], by, cell{"BY", dim})
+	}
 	var okRows [][]cell
 	var notOK, below []string
 	for _, o := range nodes {
@@ -39,6 +47,9 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 			details = cells("", orDash(nix.ShortPath(o.Running)), generation, besideRunning(o, o.Default), bootedWord(o), clock(o.Since))
 		}
 		row := append([]cell{{o.Node, bold}, {stateWord(o), green}}, details...)
+		if hasHistory {
+			row = slices.Insert(row, by, cell{text: lastChange(o.Last)})
+		}
 		if stateWord(o) == "ok" {
 			okRows = append(okRows, row)
 			continue
@@ -126,13 +137,19 @@ func generationWord(number int, runs bool) string {
 	return strconv.Itoa(number)
 }
 
-func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep) error {
+func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep, last map[string]tfhosts.HistoryEntry) error {
 	if len(steps) == 0 {
 		return nil
 	}
 	rows := [][]cell{cells(dim, "HOST", "ADDRESS", "STEPS", "STATE")}
 	for _, host := range stepHosts(steps) {
 		rows = append(rows, cells("", host.name, host.address, strconv.Itoa(host.steps), host.word()))
+		if len(last) > 0 {
+			rows[len(rows)-1] = append(rows[len(rows)-1], cell{text: lastChange(last[host.address])})
+		}
+	}
+	if len(last) > 0 {
+		rows[0] = append(rows[0], cell{"BY", dim})
 	}
 	var drifted []string
 	for _, o := range steps {

@@ -31,9 +31,10 @@ type HistoryEntry struct {
 	System   string `json:"system,omitempty"`
 	Before   string `json:"before,omitempty"`
 	Identity string `json:"identity,omitempty"`
-	// Verdict is the result as far as the host knows it. It is empty while the change is running, or if it was cut off.
+	// Verdict is the result as far as the host knows it, or "incomplete" for steps whose apply failed.
+	// It is empty while the change is running, or if it was cut off.
 	Verdict Status `json:"verdict,omitempty"`
-	// Tolerated is that of Verdict.
+	// Tolerated means that a degraded node counted as a success because of on_degraded = "warn".
 	Tolerated bool `json:"tolerated,omitempty"`
 }
 
@@ -44,4 +45,23 @@ const Incomplete Status = "incomplete"
 // the steps that can break the login.
 func (e HistoryEntry) Undone() bool {
 	return e.System != "" && (e.Verdict == RolledBack || e.Verdict == CheckRefused || e.Verdict == Locked)
+}
+
+// LastChange returns the newest entry that the host has not undone, or the zero entry.
+func LastChange(history []HistoryEntry) HistoryEntry {
+	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() }); e != nil {
+		return *e
+	}
+	return HistoryEntry{}
+}
+
+// HostHistory is a host in the result of "tf-hosts history".
+type HostHistory struct {
+	// Host is the name of a node, or of a host in a circuit. Only the second has an Address.
+	Host    string `json:"host"`
+	Address string `json:"address,omitempty"`
+	// Entries are sorted by time, oldest first.
+	Entries []HistoryEntry `json:"entries"`
+	// Error is why the host could not be asked.
+	Error string `json:"error,omitempty"`
 }

@@ -22,7 +22,7 @@ type Observed struct {
 	New     bool `json:"new,omitempty"`
 	// Reason is why the node is tainted: "failed" (the last deploy or rollback), "rolled_back" (it
 	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
-	// this machine has no record of the cause.
+	// neither the host nor this machine has a record of the cause.
 	Reason string `json:"reason,omitempty"`
 	// RebootPending means that the last deploy left its system for the next boot, and the host has
 	// not booted since.
@@ -49,6 +49,8 @@ type Observed struct {
 	Keys []KeyChange `json:"keys,omitempty"`
 	// Drift lists what has changed since the last deploy: running, profile, default, units, keys (one is missing).
 	Drift []string `json:"drift,omitempty"`
+	// Last is the last change in the history of the host: who deployed which commit.
+	Last HistoryEntry `json:"last,omitzero"`
 	// History is the history of the host, oldest first.
 	History []HistoryEntry `json:"-"`
 	// Status is the reason why the host could not be checked: unreachable, auth_failed,
@@ -84,6 +86,8 @@ type StatusResult struct {
 	Nodes []Observed `json:"nodes"`
 	// Steps are the host steps of the state.
 	Steps []ObservedStep `json:"steps,omitempty"`
+	// LastApplies has the last entry in the history of each host of Steps, by address.
+	LastApplies map[string]HistoryEntry `json:"last_applies,omitempty"`
 }
 
 // Code returns the exit code: 6 if a node, a key or a step could not be checked, otherwise 2 if one has drifted,

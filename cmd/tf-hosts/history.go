@@ -1,0 +1,85 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func newHistoryCommand(p *program) *cobra.Command {
+	var variables []string
+	c := &cobra.Command{
+		Use:   "history [HOST]",
+		Short: "show who deployed what, and when",
+		Long: `Shows the history that each host keeps, oldest entry first. It needs no state,
+and changes nothing. HOST selects nodes, or is the name or the address of a host
+of a circuit. The default is all hosts.
+
+A node has an entry for each deploy, rollback and change of its keys. A host of
+a circuit has one for each apply or destroy that changed it. TIME is by the
+host's own clock. A * after the commit means that files had uncommitted changes.
+
+RESULT is a verdict, or
+  incomplete   the apply of the steps failed or was interrupted
+  unfinished   the run is still going on, or was killed
+
+The exit code is 6 if a host could not be asked.`,
+		Example: "  tf-hosts history\n  tf-hosts history web1 --json",
+		Args: func(c *cobra.Command, args []string) error {
+			return noArguments(c, args[min(len(args), 1):])
+		},
+		ValidArgsFunction: p.completeNodes,
+		RunE: func(c *cobra.Command, args []string) error {
+			return runHistory(c.Context(), p, strings.Join(args, ""), variables)
+		},
+	}
+	addTofuVariables(c, &variables, "the hosts of circuits")
+	return c
+}
+
+func runHistory(ctx context.Context, p *program, host string, variables []string) error {
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{"*"}})
+	if err != nil {
+		return err
+	}
+	cfg := bootstrap.Config{
+		Setup: s, Args: variables, CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event,
+		Executable: []string{"false"}, // nothing is deployed
+	}
+	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
+		return err
+	}
+	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
+		return err
+	}
+	conns, err := p.newReadOnlyConnections(s, nil)
+	if err != nil {
+		return err
+	}
+	cfg.Hosts, cfg.Steps = conns.hosts, conns.steps
+	out := p.stdout
+	if !p.json {
+		out = p.brief()
+	}
+	all, err := bootstrap.History(ctx, cfg, host)
+	if err = errors.Join(err, conns.close()); err != nil && len(all) == 0 {
+		return err
+	}
+	for i, h := range all {
+		all[i].Entries = append([]tfhosts.HistoryEntry{}, h.Entries...) // not null in JSON
+		if h.Error != "" {
+			err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("reading the history of %q: %s", h.Host, tfhosts.Printable(h.Error))))
+		}
+	}
+	if p.json {
+		return errors.Join(printJSON(out, "the history", map[string]any{"hosts": all}), err)
+	}
+	return errors.Join(p.tables(p.stdout).History(out, all), err)
+}
