@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -84,7 +85,9 @@ func (s *session) checkSavedNodes(ctx context.Context, changes []tofu.NodeChange
 		}
 	}
 	if len(changed) > 0 {
-		return s.outOfDate(changed)
+		return tfhosts.WithExit(tfhosts.ExitFailed,
+			tfhosts.Advise("check out the commit of the plan, or make and review a new plan", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
+			fmt.Errorf("the saved plan was made from another configuration: this checkout differs in %s", listResources(changed)))
 	}
 	return nil
 }

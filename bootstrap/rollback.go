@@ -112,7 +112,7 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (before st
 func (s *session) rollback(ctx context.Context, req runner.Request, to string) error {
 	node := req.Name
 	req.Settings.Goal, req.Built, req.Origin = "switch", to, s.Origin
-	body, _ := s.state.Known()
+	body, _ := s.readableState(ctx)
 	stored, _ := state.Nodes(body) // if it is unreadable, the history takes the identity of the last deploy
 	req.Node.ConfigIdentity = stored[node].Triggers.ConfigIdentity
 	if n, reboots := nodes.Of(s.Setup)[node], req.Settings.RebootIfNeeded; len(n.Keys) > 0 && reboots != nil && *reboots {

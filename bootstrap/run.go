@@ -27,9 +27,6 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
-	if some, err := s.selectNodes(); err != nil || !some { // --on-failed may select none
-		return err
-	}
 	if s.Verb.Name == "validate" { // needs no state
 		s.state, err = state.OpenLocal(s.dir, s.stateConfig())
 	} else {
@@ -45,6 +42,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if s.Verb.Name == "apply" && place == state.InFile {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the fleet and its state server again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
 			errors.New("the last destroy moved the state from its server to this machine"))
+	}
+	if some, err := s.selectNodes(ctx); err != nil || !some { // --on-failed may select none
+		return err
 	}
 	if s.Verb.NeedsNodes {
 		if err := s.evaluate(ctx); err != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -64,7 +65,7 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 
 // selectNodes limits the run to the nodes of --on and --on-failed. It returns false if there are none. A
 // node that a submission turns off can be selected, too: it then leaves the graph.
-func (s *session) selectNodes() (some bool, err error) {
+func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 	if len(s.On) == 0 && !s.OnFailed {
 		return true, nil
 	}
@@ -82,9 +83,17 @@ func (s *session) selectNodes() (some bool, err error) {
 		if err != nil {
 			return false, tfhosts.WithExit(tfhosts.ExitFailed, "run it without --on-failed: the next apply writes a new file", err)
 		}
+		body, err := s.readableState(ctx)
+		if err != nil {
+			return false, err
+		}
+		stored, err := state.Nodes(body)
+		if err != nil {
+			return false, err
+		}
 		s.selected = slices.DeleteFunc(s.selected, func(name string) bool {
-			last, deployed := record.Nodes[name]
-			return !deployed || !last.Failed()
+			last, tried := record.Nodes[name] // the state does not show failures of keys, or that all builds failed
+			return !stored[name].Tainted && (!tried || !last.Failed())
 		})
 	}
 	if len(s.selected) == 0 {

@@ -56,6 +56,7 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+	dir.Run.Job = cfg.Origin.Link
 	if cfg.Setup.Group == "" {
 		if err := state.CheckNoGroups(cfg.StateDir, cfg.Setup.Backend.Address, cfg.Verb); err != nil {
 			return nil, errors.Join(err, dir.Close())

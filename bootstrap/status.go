@@ -145,6 +145,7 @@ func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 		Setup: c.Setup, Nodes: c.graphNodes().KnownEntries(), StateDir: c.StateDir, Forward: c.forward, Events: c.Events, Fault: c.Fault,
 		Readable: c.Readable,
 	})
+	c.warnIfLocked(ctx, e.Client)
 	switch {
 	case errors.Is(err, api.ErrUnreachable) && e.Body != nil:
 		err = nil
@@ -157,6 +158,21 @@ func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 		return nil, err
 	}
 	return e.Body, nil
+}
+
+// warnIfLocked names the holder of the lock, because hosts may be ahead of the state during its run, and after it was killed.
+func (c *Config) warnIfLocked(ctx context.Context, backend any) {
+	reader, ok := backend.(interface {
+		Holder(context.Context) (*api.LockInfo, error)
+	})
+	if !ok {
+		return
+	}
+	if holder, err := reader.Holder(ctx); err != nil {
+		c.Events.Warn("lock", err.Error())
+	} else if holder != nil {
+		c.Events.Warn("lock", fmt.Sprintf("%v; hosts may be ahead of the state", &api.LockedError{Holder: *holder}))
+	}
 }
 
 // Readable is workspace.Readable outside of a run. Args can have variables for the encryption.

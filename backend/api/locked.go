@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"strings"
+	"strconv"
 	"time"
 
 	"github.com/tidwall/gjson"
@@ -20,11 +21,14 @@ func (e *LockedError) Error() string {
 	if e.Holder.ID == "" {
 		return "state is locked, and the server does not name the holder"
 	}
-	since := ""
-	if !e.Holder.Created.IsZero() { // PostgreSQL hides the time from other users
-		since = " since " + e.Holder.Created.UTC().Format(time.RFC3339)
+	details := ""
+	if job := gjson.Get(e.Holder.Info, "job").Str; job != "" {
+		details = " in the CI job " + strconv.Quote(job)
 	}
-	return fmt.Sprintf("state is locked by %q%s for %q, lock ID %q", e.Holder.Who, since, e.Holder.Operation, e.Holder.ID)
+	if !e.Holder.Created.IsZero() { // PostgreSQL hides the time from other users
+		details += " since " + e.Holder.Created.UTC().Format(time.RFC3339)
+	}
+	return fmt.Sprintf("state is locked by %q%s for %q, lock ID %q", e.Holder.Who, details, e.Holder.Operation, e.Holder.ID)
 }
 
 // Is makes errors.Is(err, ErrLocked) true.

@@ -212,6 +212,16 @@ func (c *Client) Unlock(ctx context.Context, info api.LockInfo) error {
 	return c.fail("unlocking state at", err)
 }
 
+// Holder returns who has the lock, without taking it. It returns nil if nobody does, or if the server cannot tell: only that
+// of tf-hosts can.
+func (c *Client) Holder(ctx context.Context) (*api.LockInfo, error) {
+	a, err := c.Once().do(ctx, http.MethodGet, c.state.JoinPath("lock"), nil)
+	if holder, ok := api.ParseHolder(a.body); err == nil && a.status == http.StatusOK && ok {
+		return &holder, nil
+	}
+	return nil, c.fail("reading the lock at", err)
+}
+
 // ServerTime returns the time on the server, with a precision of a second. It is zero if the server does
 // not send the time.
 func (c *Client) ServerTime(ctx context.Context) (time.Time, error) {

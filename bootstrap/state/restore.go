@@ -79,7 +79,11 @@ func (s *State) restoreBackend(ctx context.Context, last *entry) (err error) {
 			fmt.Errorf("the backend is not empty: it has serial %d of lineage %s; the last known state has serial %d of lineage %s", have.Serial, have.Lineage, last.meta.Serial, last.meta.Lineage))
 	default:
 		s.Events.Report("restore", fmt.Sprintf("storing the state with serial %d on the backend", last.meta.Serial))
-		if err := s.locks.put(ctx, s.locks.record(s.backend.client), "restore", last.body, nil); err != nil {
+		if err := s.locks.put(ctx, s.locks.record(s.backend.client), "restore", last.body, nil); errors.Is(err, api.ErrStale) {
+			return tfhosts.WithExit(api.ExitCode(err), tfhosts.Advise("on the machine that applied last, run", tfhosts.Cmd("state restore")).
+				Advise("if no newer copy exists, an admin can store this one", tfhosts.Cmd("state push", "-force", last.path)),
+				fmt.Errorf("the backend has had a newer or another state than this machine's copy, which has serial %d: %w", last.meta.Serial, err))
+		} else if err != nil {
 			return s.explain(err)
 		}
 	}

@@ -152,7 +152,12 @@ func (s *State) Failure() error {
 	if h, ok := s.relay.LockHolder(); ok {
 		return lockedError(&api.LockedError{Holder: h})
 	}
-	return s.explain(s.relay.LastError())
+	err := s.relay.LastError()
+	if s.Verb.Name == forceUnlock && errors.Is(err, api.ErrForbidden) { // the password is right, because the state was read
+		return tfhosts.WithExit(tfhosts.ExitFailed, "run the command as the backend's user who took the lock, or as an admin",
+			fmt.Errorf("your user may not release this lock: %w", err))
+	}
+	return s.explain(err)
 }
 
 // Known returns the state as this run found it, before OpenTofu changed it; nil if there is none.

@@ -31,6 +31,8 @@ type Run struct {
 	// StartTime is the start of the process: on Linux in clock ticks after boot, as in
 	// /proc/PID/stat. The kernel reuses PIDs.
 	StartTime uint64 `json:"start_time"`
+	// Job is the address of the CI job, or "".
+	Job string `json:"job,omitempty"`
 }
 
 // ThisRun identifies this process as a run.
