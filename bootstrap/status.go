@@ -204,9 +204,6 @@ func (c *Config) wanted(ctx context.Context, names []string, body []byte, err er
 	if rerr != nil {
 		return nil, rerr
 	}
-	if err != nil && len(record.Nodes) == 0 && tfhosts.IsStore(c.Setup.Backend.Address) { // there is nothing to compare with
-		return nil, err
-	}
 	var stored map[string]state.Node
 	if err == nil {
 		stored, err = state.Nodes(body)

@@ -61,7 +61,7 @@ func TestSlowKillWalkOfMigrations(t *testing.T) {
 		}
 		r.want(0, "plan", "-detailed-exitcode")
 	}
-	if t.Log(kills, "kills:", ops); kills < 60 {
+	if t.Log(kills, "kills"); kills < 60 {
 		t.Errorf("only %d kills", kills)
 	}
 }

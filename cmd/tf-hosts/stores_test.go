@@ -145,10 +145,10 @@ func TestSlowNewStateOnATerminalAndForceUnlock(t *testing.T) {
 		hanging, _, _ := p.command("apply", "-auto-approve", "-var=hold=hanging")
 		_ = p.whileHeld(hanging, "hanging", func() { // it may find that its lock is gone
 			colleague := p.fresh()
-			id := regexp.MustCompile(`force-unlock (\S+)`).FindStringSubmatch(colleague.want(tfhosts.ExitLocked, "plan", "-lock-timeout=0s").stderr)[1]
+			id := regexp.MustCompile(`force-unlock (\S+)`).FindStringSubmatch(colleague.want(tfhosts.ExitLocked, "refresh", "-lock-timeout=0s").stderr)[1]
 			colleague.want(tfhosts.ExitLocked, "force-unlock", "-force", "another")
 			colleague.want(0, "force-unlock", "-force", id)
-			colleague.want(0, "plan", "-lock-timeout=0s")
+			colleague.want(0, "refresh", "-lock-timeout=0s")
 		})
 	})
 }
