@@ -110,10 +110,12 @@ func lastOfSystem(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
 }
 
 // causeOnHost returns why a node with this identity in the state is tainted, in the words of tfhosts.Observed. It returns ""
-// if the host does not know that, because the cause has never reached it.
+// if the host does not know that, as after "tf-hosts taint".
 func causeOnHost(history []tfhosts.HistoryEntry, identity string) string {
 	switch e := lastOfSystem(history); {
-	case e == nil || e.Identity != identity:
+	case e == nil:
+	case e.Identity != identity: // the deploy has not come as far as the activation
+		return "failed"
 	case e.Verdict == "":
 		return "interrupted"
 	case e.Verdict == tfhosts.RolledBack:

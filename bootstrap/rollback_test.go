@@ -155,8 +155,11 @@ func TestStatusOnAFreshMachine(t *testing.T) {
 // A machine that has neither verdicts nor derivations takes the deployed system and the cause of a taint from the host.
 func TestStatusFromTheHistory(t *testing.T) {
 	t.Parallel()
-	for result, want := range map[tfhosts.Status]string{tfhosts.Deployed: "ok", tfhosts.RolledBack: "rolled_back", tfhosts.Degraded: "failed"} {
+	for result, want := range map[tfhosts.Status]string{tfhosts.Deployed: "ok", tfhosts.RolledBack: "rolled_back", tfhosts.Degraded: "failed", tfhosts.CopyFailed: "failed"} {
 		r := newRollbackRig(t, result)
+		if result == tfhosts.CopyFailed { // the host has no entry for it
+			r.history = r.history[:1]
+		}
 		r.work = "other-machine"
 		cfg := r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil)
 		cfg.Hosts = &modelHosts{

@@ -1,19 +1,15 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
-	"fediversity.eu/tf-hosts/internal/history"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -30,14 +26,6 @@ type connections struct {
 
 func (c *connections) close() error {
 	return errors.Join(c.steps.Close(), c.pool.Close(), os.RemoveAll(c.temporary))
-}
-
-// origin returns where a run comes from. A setup in the Nix store has no repository, so the current directory stands in.
-func (p *program) origin(ctx context.Context, s *tfhosts.Setup) tfhosts.Origin {
-	if strings.HasPrefix(s.Path, nix.DefaultStore+"/") {
-		return history.Origin(ctx, s, p.dir, p.environ)
-	}
-	return history.Origin(ctx, s, s.Dir, p.environ)
 }
 
 // newConnections is for a verb that changes hosts. The keys of new hosts are added to the known_hosts of workDir.

@@ -13,6 +13,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -109,7 +110,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	if err != nil {
 		return err
 	}
-	verdict, err := buildAndDeploy(ctx, conns.hosts, node, p.origin(ctx, s))
+	verdict, err := buildAndDeploy(ctx, conns.hosts, node, history.Origin(ctx, s, p.dir, p.environ))
 	if err := errors.Join(err, conns.close()); err != nil {
 		return err
 	}
@@ -156,7 +157,7 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 		return verdict, err
 	}
 	conns := p.newConnections(s, workDir, tfhosts.Origin{})
-	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host], p.origin(ctx, s))
+	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host], history.Origin(ctx, s, p.dir, p.environ))
 	return verdict, errors.Join(err, conns.close())
 }
 

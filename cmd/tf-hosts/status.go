@@ -35,8 +35,8 @@ STATE is ok, or
   rolled_back       it failed, and the host has undone it
   restored          "tf-hosts rollback" has activated an earlier system
   interrupted       the last apply was interrupted
-  tainted           somebody tainted the node, or a deploy on another machine
-                    failed before it reached the host; the next apply deploys it
+  tainted           somebody tainted the node, or the cause is not known; the
+                    next apply deploys the node again
   not deployed      the node is not in the state
   unknown           this machine does not know which system was deployed last
   unreachable, auth_failed, host_key_changed or timeout

@@ -15,6 +15,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -97,7 +98,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
 	}
 	if verb.NeedsNodes || verb.Name == "rollback" {
-		cfg.Origin = p.origin(ctx, s)
+		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
 	}
 	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
 	cfg.Hosts, cfg.Steps = conns.hosts, conns.steps

@@ -79,7 +79,7 @@ func TestOriginFromGit(t *testing.T) {
 	}
 	want := func(commit string, dirty bool) {
 		t.Helper()
-		o := Origin(t.Context(), &tfhosts.Setup{}, dir, []string{"USER=ann", "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)})
+		o := Origin(t.Context(), &tfhosts.Setup{Path: path("setup.json"), Dir: "/nix/store"}, dir, []string{"USER=ann", "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)})
 		if !strings.HasPrefix(o.Who, "ann@") || o.Commit != commit || o.Dirty != dirty {
 			t.Errorf("origin = %+v, want commit %q and dirty %t", o, commit, dirty)
 		}
@@ -104,7 +104,7 @@ func TestOriginFromCI(t *testing.T) {
 		"CI=woodpecker CI_COMMIT_AUTHOR=ann CI_PIPELINE_URL=https://ci.test/2 CI_COMMIT_SHA=%s":                "/2",
 		"BUILDKITE=true BUILDKITE_BUILD_CREATOR=ann BUILDKITE_BUILD_URL=https://ci.test/3 BUILDKITE_COMMIT=%s": "/3",
 	} {
-		got := Origin(t.Context(), &tfhosts.Setup{}, "/", strings.Fields(fmt.Sprintf(env, commit)))
+		got := Origin(t.Context(), &tfhosts.Setup{Dir: "/"}, "", strings.Fields(fmt.Sprintf(env, commit)))
 		if want := (tfhosts.Origin{Who: "ann", Link: "https://ci.test" + link, Commit: commit}); got != want {
 			t.Errorf("%s: %+v, want %+v", env, got, want)
 		}
@@ -115,10 +115,12 @@ func TestNameOfTheState(t *testing.T) {
 	self := &tfhosts.SelfBackend{Node: "state", Path: "/state/a"}
 	at := func(address string) tfhosts.HTTPBackend { return tfhosts.HTTPBackend{Address: address} }
 	for want, setups := range map[string][]tfhosts.Setup{
-		"":                         {{}, {Backend: at("/a/tf-hosts.json"), LocalAddress: "/a/tf-hosts.json"}},
-		"http://s.test/a":          {{Backend: at("https://S.test:443/a/?token=secret")}, {Backend: at("http://s.test/a-web"), BaseAddress: "http://s.test/a"}},
-		"http://localhost/a":       {{Backend: at("http://127.0.0.1:1/a")}, {Backend: at("http://localhost:2/a")}},
-		"postgres://db.test/fleet": {{Backend: at("postgresql://ann:secret@db.test:5432/fleet?sslmode=require")}},
+		"":                                     {{}, {Backend: at("/a/tf-hosts.json"), LocalAddress: "/a/tf-hosts.json"}},
+		"http://s.test/a":                      {{Backend: at("https://S.test:443/a/?token=secret")}, {Backend: at("http://s.test/a-web"), BaseAddress: "http://s.test/a"}},
+		"http://localhost/a":                   {{Backend: at("http://127.0.0.1:1/a")}, {Backend: at("http://localhost:2/a")}},
+		"postgres://db.test/fleet":             {{Backend: at("postgresql://ann:secret@db.test:5432/fleet?sslmode=require")}},
+		"postgres://db.test/fleet?workspace=a": {{Backend: at("postgres://db.test/fleet?password=secret&workspace=a")}},
+		"s3://b/k":                             {{Backend: at("s3://b/k?profile=ann")}},
 		"node://state/state/a": {
 			{Backend: at("http://localhost:8080/example"), Self: self},
 			{Backend: tfhosts.HTTPBackend{Address: "https://s.test/state/a", Pinned: true}, Self: self},

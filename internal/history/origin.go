@@ -3,6 +3,7 @@ package history
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net"
 	"net/url"
 	"os"
@@ -13,9 +14,16 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Origin returns where a run comes from. dir is in the Git repository of the setup, if there is one. Whatever cannot be
-// found out stays empty.
-func Origin(ctx context.Context, s *tfhosts.Setup, dir string, environ []string) tfhosts.Origin {
+// GitDir returns where to run Git for a setup. One in the Nix store has no repository, so the current directory stands in.
+func GitDir(s *tfhosts.Setup, callerDir string) string {
+	if strings.HasPrefix(s.Path, "/nix/store/") {
+		return callerDir
+	}
+	return s.Dir
+}
+
+// Origin returns where a run comes from. Whatever cannot be found out stays empty.
+func Origin(ctx context.Context, s *tfhosts.Setup, callerDir string, environ []string) tfhosts.Origin {
 	env := map[string]string{}
 	for _, pair := range environ {
 		name, value, _ := strings.Cut(pair, "=")
@@ -31,7 +39,7 @@ func Origin(ctx context.Context, s *tfhosts.Setup, dir string, environ []string)
 		o.Who = cmp.Or(env["SUDO_USER"], name) + "@" + host
 	}
 	git := exec.CommandContext(ctx, "git", "--no-optional-locks", "status", "--porcelain=v2", "--branch", "--no-ahead-behind", "--untracked-files=no")
-	git.Dir, git.Env = dir, environ
+	git.Dir, git.Env = GitDir(s, callerDir), environ
 	if out, err := git.Output(); err == nil {
 		for line := range strings.Lines(string(out)) {
 			if commit, ok := strings.CutPrefix(line, "# branch.oid "); ok {
@@ -66,8 +74,10 @@ func fromCI(env map[string]string) tfhosts.Origin {
 	return tfhosts.Origin{}
 }
 
-// stateOf returns a name of the shared state of a setup that is the same on all machines. It has no user and no query,
-// which may be credentials. The node of self_backend stands for all its addresses, and "localhost" for all tunnels. Groups
+// stateOf returns a name of the shared state of a setup that is the same on all machines. It has no user, and of the
+// query only what selects a state in a database, because the rest may be credentials.
+//
+// The node of self_backend stands for all its addresses, and "localhost" for all tunnels. Groups
 // have the name of the whole setup, so that a node can change its group.
 func stateOf(s *tfhosts.Setup) string {
 	u, err := url.Parse(cmp.Or(s.BaseAddress, s.Backend.Address))
@@ -84,5 +94,9 @@ func stateOf(s *tfhosts.Setup) string {
 		host = "localhost"
 	}
 	host = strings.TrimSuffix(strings.TrimSuffix(strings.TrimSuffix(host, ":80"), ":443"), ":5432")
-	return scheme + "://" + host + strings.TrimRight(path, "/")
+	query := u.Query()
+	maps.DeleteFunc(query, func(key string, _ []string) bool {
+		return scheme != "postgres" || key != "schema" && key != "table" && key != "workspace"
+	})
+	return strings.TrimSuffix(scheme+"://"+host+strings.TrimRight(path, "/")+"?"+query.Encode(), "?")
 }

@@ -38,7 +38,11 @@ func (h *Host) EndEntry(ctx context.Context, verdict tfhosts.Status) {
 		err = h.cfg.Fault("history.write")
 	}
 	if err == nil {
-		_, err = h.runHistory(context.WithoutCancel(ctx), historyFunctions+`add_history "$history" "$@"`, h.cfg.Run, string(verdict))
+		limit := historyLimit
+		if ctx.Err() != nil { // somebody is waiting for the run to end
+			limit /= 10
+		}
+		_, err = h.runHistory(context.WithoutCancel(ctx), limit, historyFunctions+`add_history "$history" "$@"`, h.cfg.Run, string(verdict))
 	}
 	if err != nil {
 		h.warn("the result could not be added to the history: " + err.Error())
@@ -59,7 +63,7 @@ func (h *Host) ReadHistory(ctx context.Context) ([]tfhosts.HistoryEntry, error) 
 		if err := h.Connect(ctx); err != nil {
 			return nil, err
 		}
-		out, err := h.runHistory(ctx, readHistory)
+		out, err := h.runHistory(ctx, historyLimit, readHistory)
 		if err != nil {
 			return nil, err
 		}
@@ -68,10 +72,12 @@ func (h *Host) ReadHistory(ctx context.Context) ([]tfhosts.HistoryEntry, error) 
 	return *h.history.Load(), nil
 }
 
-func (h *Host) runHistory(ctx context.Context, text string, args ...string) (string, error) {
+const historyLimit = 20 * time.Second
+
+func (h *Host) runHistory(ctx context.Context, limit time.Duration, text string, args ...string) (string, error) {
 	b := newBatch()
 	b.add(section{script: text, args: args})
-	answers, res, err := b.run(ctx, h, script{limit: 20 * time.Second})
+	answers, res, err := b.run(ctx, h, script{limit: limit})
 	if err != nil {
 		return "", err
 	}
