@@ -28,7 +28,7 @@ type applied struct {
 }
 
 // apply deploys what has changed and reports the verdicts. Without changes it stops after the plan:
-// nothing is built, and only nodes with keys are contacted. first is what the first cycle of a bootstrap has done.
+// nothing is built, and the hosts are only asked. first is what the first cycle of a bootstrap has done.
 func (s *session) apply(ctx context.Context, first applied) error {
 	done, err := s.applyChanges(ctx)
 	if err == nil && s.Steps != nil && s.Verb.Name == "apply" {
@@ -70,7 +70,7 @@ func (s *session) applyChanges(ctx context.Context) (applied, error) {
 		changed, err = s.keysChange(ctx, plan)
 	}
 	if err == nil && !changed {
-		err = s.fleet.show(ctx, &tofu.Planned{}, s.args.flags)
+		err = s.checkUnchanged(ctx, plan)
 	}
 	if err != nil || !changed {
 		return applied{}, err
@@ -99,7 +99,10 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 	if err != nil || changed {
 		return plan, err
 	}
-	return "", errors.Join(s.fleet.show(ctx, &tofu.Planned{}, s.args.flags), s.applyUnchanged(ctx, plan), s.confirmSteps(ctx, false))
+	if err := s.checkUnchanged(ctx, plan); err != nil {
+		return "", err
+	}
+	return "", errors.Join(s.applyUnchanged(ctx, plan), s.confirmSteps(ctx, false))
 }
 
 // errStale is the error of a plan that OpenTofu refused, because the state has changed. Nothing was done then.
@@ -223,6 +226,9 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 		return nil, err
 	}
 	if err := s.checkSavedKeys(planned.Covers); err != nil {
+		return nil, err
+	}
+	if err := s.checkHosts(ctx, planned); err != nil {
 		return nil, err
 	}
 	if err := s.fleet.build(ctx, planned.Nodes); err != nil {

@@ -67,6 +67,8 @@ type Config struct {
 	// Redeploy names nodes to deploy again although they did not change; "drifted" is all nodes
 	// that have drifted.
 	Redeploy []string
+	// AllowUndo changes hosts even if the checkout does not contain the commit of their last deploy.
+	AllowUndo bool
 	// BuildPlan builds the systems of a plan, to compare their packages. WhatRestarts also copies
 	// them to the hosts, to list what their activation would restart.
 	BuildPlan, WhatRestarts bool

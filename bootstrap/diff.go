@@ -80,10 +80,10 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 			if c.Reason == "tainted" {
 				systems[c.Name] = ""
 			}
-		} else if systems[c.Name] != "" {
+		} else if seen := f.answers[c.Name].Running; systems[c.Name] != "" && (seen == "" || seen == systems[c.Name]) {
 			continue
 		}
-		if req, err := f.nodes[c.Name].Request(); err == nil { // a host without an address cannot be asked
+		if req, err := f.nodes[c.Name].Request(); err == nil && f.answers[c.Name].Status == "" { // a host without an address cannot be asked
 			ask = append(ask, req)
 		}
 	}

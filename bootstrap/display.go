@@ -46,10 +46,13 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 		Unchanged: f.unchanged(slices.Concat(planned.Nodes, keysOnly), flags), IfEmpty: f.describeEmpty(planned, flags),
 		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false),
 	}
-	diffs := f.diffs(ctx, planned.Nodes)
+	diffs := f.diffs(ctx, f.withoutHeld(planned.Nodes))
 	for _, c := range planned.Nodes {
 		d := diffs[c.Name]
 		switch {
+		case f.held[c.Name]:
+			plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, Held: true})
+			continue
 		case c.Deploys:
 			message := cmp.Or(nix.ShortPath(d.Old), "unknown") + " -> " + cmp.Or(nix.ShortPath(d.New), "unknown")
 			if c.Reason != "" {
@@ -76,7 +79,7 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 	if err := f.showPlan(plan); err != nil {
 		return err
 	}
-	return f.showRestarts(ctx, planned.Nodes)
+	return f.showRestarts(ctx, f.withoutHeld(planned.Nodes))
 }
 
 // describeEmpty returns what it means if a plan with these flags changes no resource.
@@ -90,7 +93,7 @@ func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) tfhosts.Hin
 		return tfhosts.Say("Only the state changes. Your hosts stay as they are.")
 	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Was != "" }):
 		return tfhosts.Say("Only addresses in the state change. Your hosts stay as they are.")
-	case len(f.nodes) > 0: // OpenTofu does not contact the nodes
+	case len(f.nodes) > 0:
 		return tfhosts.Advise("No node has changed since the last apply. To look at the hosts", tfhosts.Cmd("status"))
 	}
 	return tfhosts.Say("No resource has changed since the last apply.") // an output may have changed

@@ -47,11 +47,12 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 	if s.Verb.Name != "destroy" && s.state.IsServed() && (failure == nil || failed > 0) {
 		err = errors.Join(err, s.printOutputs(ctx))
 	}
-	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(err), done.Nodes, done.notBegun))
+	strayed := s.strayedError()
+	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(errors.Join(err, strayed)), done.Nodes, done.notBegun))
 	if text := done.summary(); err == nil && text != "" {
 		_, err = fmt.Fprintln(s.Stderr, text)
 	}
-	return errors.Join(err, s.reportVerdicts())
+	return errors.Join(err, strayed, s.reportVerdicts())
 }
 
 // reportVerdicts passes the verdicts to Config.Verdicts, or prints them.

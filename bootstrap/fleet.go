@@ -19,6 +19,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // fleet is the nodes of the graph during a run: their systems, and the verdicts of their deploys.
@@ -36,6 +37,14 @@ type fleet struct {
 	whatRestarts bool
 	early        *earlyBuilds // may be nil
 
+	// answers are those of the hosts, see ask. held are the nodes that stay as a rollback has left them.
+	answers    map[string]tfhosts.Observed
+	held       map[string]bool
+	asking     sync.WaitGroup
+	stopAsking context.CancelFunc
+	// check is called before the deploy of a host that has not answered. It may be nil.
+	check func(context.Context, runner.Request, tfhosts.Observed) error
+
 	mu       sync.Mutex // several nodes are deployed at once
 	nodes    nodes.Set
 	built    map[string]nix.BuildResult // by config identity
@@ -48,6 +57,7 @@ func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 		verb: cfg.Verb, origin: cfg.Origin, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
 		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
+		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, stopAsking: func() {},
 	}
 }
 
@@ -111,7 +121,7 @@ const buildLimit = 2 * time.Hour
 // built before. A system that does not build only fails its own node.
 func (f *fleet) build(ctx context.Context, changes []tofu.NodeChange) error {
 	var identities []string
-	for _, c := range changes {
+	for _, c := range f.withoutHeld(changes) {
 		id := c.After.ConfigIdentity
 		if _, built := f.built[id]; built || !c.Deploys || slices.Contains(identities, id) || f.nodes[c.Name].Settings.BuildOn == "target" {
 			continue
@@ -153,7 +163,15 @@ func (f *fleet) deploy(ctx context.Context, name string, entry tfhosts.Node) tfh
 		f.nodes[name] = node
 	}
 	f.mu.Unlock()
-	v := f.activate(ctx, node, false)
+	// OpenTofu stores a held node as deployed. That ends its taint, and it stays unchanged until its system changes.
+	now, running := time.Now(), f.answers[name].Running
+	v := tfhosts.Verdict{
+		Node: name, Status: tfhosts.Unchanged, Sentence: "keeps the system that a rollback has restored",
+		OldPath: running, NewPath: running, Generation: f.answers[name].Generation, Started: now, Ended: now,
+	}
+	if !f.held[name] || len(f.keys[name].changes) > 0 {
+		v = f.activate(ctx, node, f.held[name])
+	}
 	f.addVerdict(v)
 	return v
 }
@@ -181,6 +199,9 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, onlyKeys bool) tf
 	if req.OnlyKeys = onlyKeys; len(node.Keys) > 0 {
 		req.Keys = f.hosts.ReadKeys(ctx, node)
 	}
+	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
+		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }
+	}
 	return f.hosts.Deploy(ctx, req)
 }
 
@@ -206,7 +227,7 @@ func (f *fleet) failed(node string) bool {
 // countUnbuilt counts the nodes whose systems do not build.
 func (f *fleet) countUnbuilt(changes []tofu.NodeChange) int {
 	n := 0
-	for _, c := range changes {
+	for _, c := range f.withoutHeld(changes) {
 		if c.Deploys && f.built[c.After.ConfigIdentity].Err != nil {
 			n++
 		}

@@ -71,18 +71,19 @@ type HostsConfig struct {
 	Fault func(op string) error
 
 	sources *keys.Sources // all groups share them
+	kept    *sync.Map     // and the connections, see host.Config
 }
 
 // NewHosts returns Hosts that builds with Nix and reaches the nodes over SSH.
 func NewHosts(cfg HostsConfig) Hosts {
 	if cfg.sources == nil {
-		cfg.sources = keys.NewSources(cfg.Dir)
+		cfg.sources, cfg.kept = keys.NewSources(cfg.Dir), &sync.Map{}
 	}
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshHosts{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
+		Runner: runner.New(runner.Config{Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
+		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
 	}
 }
 

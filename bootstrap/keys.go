@@ -64,6 +64,7 @@ func (s *session) compareKeys(ctx context.Context, names []string) error {
 	}
 	files := s.readKeys(ctx, f.nodes, names)
 	s.Events.Step("keys.compare", "comparing the keys of "+english.Plural(len(names), "node", ""))
+	f.asking.Wait() // to use the same connections
 	changes := make([][]tfhosts.KeyChange, len(names))
 	tfhosts.Each(len(names), f.settings.AtOnce(), func(i int) { changes[i] = f.askForKeys(ctx, f.nodes[names[i]], files[i]) })
 	record, err := workdir.ReadRecord(f.dir.Path)
@@ -85,7 +86,7 @@ func (f *fleet) askForKeys(ctx context.Context, node nodes.Node, files []tfhosts
 	}
 	req, err := node.Request()
 	if err == nil {
-		req.Keys = files
+		req.Keys, req.OnlyKeys = files, true
 		seen := f.hosts.Observe(ctx, req)
 		if seen.Status == "" {
 			return seen.Keys

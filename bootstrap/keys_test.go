@@ -35,6 +35,9 @@ func withKeys(r *rig) *keyHosts {
 	r.configure = func(cfg *Config) {
 		k.read = nil
 		cfg.Hosts.(*modelHosts).observe = func(req runner.Request) (seen tfhosts.Observed) {
+			if len(req.Keys) == 0 {
+				return seen
+			}
 			if has, ok := k.has.Load(req.Name); !ok {
 				seen.Keys = []tfhosts.KeyChange{{Name: "k", Change: tfhosts.KeyMissing}}
 			} else if has != string(req.Keys[0].Content) {

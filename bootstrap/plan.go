@@ -100,6 +100,9 @@ func (s *session) showNodeChanges(ctx context.Context, changes []tofu.NodeChange
 		return err
 	}
 	planned.Nodes = changes
+	if err := s.checkHosts(ctx, planned); err != nil {
+		return err
+	}
 	var notBuilt error
 	if s.BuildPlan || s.WhatRestarts {
 		notBuilt = s.fleet.build(ctx, changes)

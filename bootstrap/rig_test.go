@@ -365,6 +365,9 @@ func (m *modelHosts) Rollback(ctx context.Context, req runner.Request, changing 
 }
 
 func (m *modelHosts) Observe(_ context.Context, req runner.Request) tfhosts.Observed {
+	if m.observe == nil {
+		return tfhosts.Observed{Node: req.Name}
+	}
 	return m.observe(req)
 }
 

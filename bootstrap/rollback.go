@@ -144,7 +144,7 @@ func (s *session) rollback(ctx context.Context, req runner.Request, to string) e
 	if tainted {
 		message := "the next apply will deploy the system of your setup again"
 		if !verdict.Failed() {
-			message += "; to prevent that, undo the change in your configuration"
+			message = "it keeps this system until you change its configuration, or name it in --redeploy"
 		}
 		s.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: node, Op: "rollback", Message: message})
 	}

@@ -47,6 +47,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	if s.Verb.NeedsNodes {
+		if err := s.startAsking(ctx); err != nil {
+			return err
+		}
 		if err := s.evaluate(ctx); err != nil {
 			return err
 		}
@@ -90,6 +93,12 @@ func (s *session) runCommand(ctx context.Context) (err error) {
 		return err
 	}
 	switch err = s.explain(ctx, err); {
+	case err == nil && s.Verb.Name == "force-unlock":
+		s.Events.Send(tfhosts.Event{
+			Kind: tfhosts.EventWarning, Op: "state", Message: "the run that held the lock may have changed hosts without storing that in the state",
+			Hint: tfhosts.Advise("to bring all hosts to your setup", tfhosts.Cmd("apply", "--redeploy", redeployDrifted)),
+		})
+		return nil
 	case !isPush:
 		return err
 	case err != nil:

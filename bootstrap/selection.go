@@ -112,13 +112,13 @@ const redeployDrifted = "drifted"
 // addRedeploys adds a -replace flag for each selected node of --redeploy. Nodes that the first
 // cycle of a bootstrap has just deployed are left out.
 func (s *session) addRedeploys(ctx context.Context) error {
-	if len(s.Redeploy) == 0 {
-		return nil
+	again := slices.Clone(s.Redeploy)
+	if s.Setup.Runner.RedeployDrifted && s.asksAll() {
+		again = append(again, redeployDrifted)
 	}
 	members := slices.DeleteFunc(tfhosts.SortedNames(s.fleet.nodes), func(name string) bool {
 		return s.selected != nil && !slices.Contains(s.selected, name)
 	})
-	again := slices.Clone(s.Redeploy)
 	if slices.Contains(again, redeployDrifted) {
 		drifted, err := s.drifted(ctx, members)
 		if err != nil {
@@ -138,6 +138,8 @@ func (s *session) addRedeploys(ctx context.Context) error {
 // drifted returns the nodes whose hosts have drifted. It warns about hosts that it cannot look at.
 func (s *session) drifted(ctx context.Context, names []string) ([]string, error) {
 	s.Events.Step("observe", "checking the hosts for drift")
+	s.fleet.asking.Wait()
+	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return s.fleet.answers[name].Status != "" }) // checkHosts warns
 	body, err := s.currentState(ctx)
 	if err != nil {
 		return nil, err
@@ -151,7 +153,7 @@ func (s *session) drifted(ctx context.Context, names []string) ([]string, error)
 		switch {
 		case o.Status != "":
 			s.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: o.Node, Message: tfhosts.Printable(fmt.Sprintf("cannot check for drift: %s: %s", o.Status, o.Error))})
-		case len(o.Drift) > 0:
+		case len(o.Drift) > 0 && !o.Held:
 			drifted = append(drifted, o.Node)
 			fields = append(fields, fmt.Sprintf("%s (%s)", o.Node, strings.Join(o.Drift, ", ")))
 		}

@@ -36,6 +36,11 @@ type session struct {
 	skipped map[string]error
 	// lockouts are the verdicts of hosts whose steps were not confirmed.
 	lockouts []tfhosts.Verdict
+	// askedAt is the state at the time when the hosts were asked. isFirst is set if the run would start a shared state.
+	askedAt []byte
+	isFirst bool
+	// strayed are the unchanged nodes that run another system.
+	strayed map[string]bool
 }
 
 // prepare checks the arguments, opens the working directory and finds OpenTofu. It does not open
@@ -62,7 +67,7 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 			return nil, errors.Join(err, dir.Close())
 		}
 	}
-	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir)}
+	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir), strayed: map[string]bool{}}
 	s.tofu, err = workspace.Open(ctx, workspace.Config{
 		Setup: cfg.Setup, Verb: cfg.Verb, Dir: dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
 		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
@@ -145,6 +150,8 @@ func (s *session) servesItself() bool {
 }
 
 func (s *session) close() error {
+	s.fleet.stopAsking()
+	s.fleet.asking.Wait()
 	s.fleet.stopEarlyBuilds()
 	err := s.tofu.Close()
 	if s.jsonInto != nil {

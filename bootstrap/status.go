@@ -261,6 +261,9 @@ func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all
 		if seen[i].RebootPending = w.waitsForBoot(seen[i]); seen[i].RebootPending {
 			seen[i].Drift = slices.DeleteFunc(seen[i].Drift, func(part string) bool { return part == "running" })
 		}
+		if seen[i].Held = deployed && seen[i].HeldRollback(w.Triggers.ConfigIdentity) != nil; seen[i].Held {
+			seen[i].Reason, seen[i].Drift = "restored", nil
+		}
 		if deployed && slices.ContainsFunc(seen[i].Keys, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
 			seen[i].Drift = append(seen[i].Drift, "keys")
 		}

@@ -3,6 +3,7 @@ package runner
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -180,6 +181,9 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 	if err := h.Connect(ctx); err != nil {
 		return system.State{}, err
 	}
+	if err := checkHistory(ctx, h); err != nil {
+		return system.State{}, err
+	}
 	s, err := system.Observe(ctx, h, "observe", want.Path)
 	if err == nil {
 		var changed bool
@@ -195,6 +199,21 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 	}
 	v.OldPath, v.NewPath, v.Generation, v.Specialisation = s.Running, s.Running, s.Generation, s.Specialisation
 	return s, err
+}
+
+// checkHistory calls Request.Check.
+func checkHistory(ctx context.Context, h *host.Host) error {
+	if h.Check == nil {
+		return nil
+	}
+	s, err := system.Observe(ctx, h, "status.observe", "")
+	if err != nil {
+		return err
+	}
+	if err := h.Check(tfhosts.Observed{Running: s.Running, Profile: s.Profile, History: s.History}); err != nil {
+		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err), hint: "run the same command again to see what you can do"}
+	}
+	return nil
 }
 
 // checkExisting checks a host that already has the wanted system. Normally, this ends the deploy with a verdict or an

@@ -31,6 +31,8 @@ type Config struct {
 	// Dial opens a connection, as remote.Pool.Dial does. A deploy needs one, another one to
 	// confirm the activation, and one more each time that a connection is lost.
 	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
+	// Kept has the connections that Observe and Closure leave open for the next method; see host.Config. It may be nil.
+	Kept *sync.Map
 	// Nix builds and copies. The default runs the programs on PATH.
 	Nix *nix.Client
 	// Dir is the directory of relative paths in nixos_conf.
@@ -76,10 +78,12 @@ type Request struct {
 	BuildErr error
 	// Keys are the keys of the node. Rollback needs them only to bring back those that a reboot removes.
 	Keys []tfhosts.KeyFile
-	// OnlyKeys makes Deploy update the keys, and leave the system alone.
+	// OnlyKeys makes Deploy update the keys and Observe compare them. Both leave the system alone.
 	OnlyKeys bool
 	// Origin is for the history of the host.
 	Origin tfhosts.Origin
+	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
+	Check func(tfhosts.Observed) error
 }
 
 func (r *Runner) host(req Request) *host.Host {
@@ -89,7 +93,7 @@ func (r *Runner) host(req Request) *host.Host {
 	}
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		Dial: r.cfg.Dial, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
+		Dial: r.cfg.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }
 

@@ -14,11 +14,11 @@ import (
 // explain why.
 func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	h := r.host(req)
-	defer h.Close()
+	defer h.Keep()
 	seen := tfhosts.Observed{Node: req.Name, Wanted: req.Built}
 	err := h.Connect(ctx)
 	var s system.State
-	if err == nil {
+	if err == nil && !req.OnlyKeys {
 		s, err = system.Observe(ctx, h, "status.observe", req.Built)
 	}
 	if err == nil {
@@ -50,7 +50,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 // sizes. It changes nothing on the host.
 func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure []nix.Path, err error) {
 	h := r.host(req)
-	defer h.Close()
+	defer h.Keep()
 	err = h.Connect(ctx)
 	var closures []system.Closure
 	if err == nil {

@@ -14,10 +14,10 @@ import (
 func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
 	var redeploy []string
-	ask, goal := false, ""
+	ask, allowUndo, goal := false, false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
-		cfg.Redeploy = redeploy
+		cfg.Redeploy, cfg.AllowUndo = redeploy, allowUndo
 		if err := setGoal(&cfg, goal); err != nil {
 			return err
 		}
@@ -46,6 +46,10 @@ If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. A node that fails does not stop the others. The next apply
 deploys it again.
 
+It also asks the hosts of unchanged nodes, unless you use -refresh=false. If one
+runs another system, the exit code is 2. It stops before it changes a host whose
+last deploy came from a commit that your checkout does not contain.
+
 With --goal boot, the new systems start at the next boot, and the nodes count
 as deployed. To switch to one of them before that, use --redeploy.
 
@@ -53,6 +57,7 @@ PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().BoolVar(&ask, "ask", false, "show the plan and ask before anything is deployed")
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
 	c.Flags().StringSliceVar(&redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
+	c.Flags().BoolVar(&allowUndo, "allow-undo", false, "change hosts even if your checkout does not contain the commit of their last deploy")
 	planning.addFlags(c, "then ask before anything is deployed")
 	addVerbose(c, &p.verbose)
 	return c

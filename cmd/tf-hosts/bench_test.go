@@ -50,8 +50,31 @@ func BenchmarkUnchanged(b *testing.B) {
 		setupNodes[name] = map[string]any{"nixos_conf": n.NixosConf, "host": n.Host, "ssh_opts": []string{"Port=1"}}
 	}
 	c := newComparison(b, setupNodes, graphNodes)
-	c.measure(func() []*exec.Cmd { return []*exec.Cmd{c.ours("apply")} },
+	c.measure(func() []*exec.Cmd { return []*exec.Cmd{c.ours("apply", "-refresh=false")} },
 		func() []*exec.Cmd { return []*exec.Cmd{c.bare("apply", "-auto-approve")} })
+}
+
+// BenchmarkUnchangedHosts compares an apply of 20 unchanged real hosts with the sum of a bare "tofu apply" of the
+// same graph and one "ssh true" to all hosts at once. The ratio should be at most 1.2.
+func BenchmarkUnchangedHosts(b *testing.B) {
+	p := newPeers(b, 20)
+	p.runner = map[string]any{} // the default settings
+	p.own(len(p.names))
+	graphNodes, script := map[string]tfhosts.Node{}, ""
+	config := p.sshConfig()
+	for i, name := range p.names {
+		system, host := p.systems[name].Out, p.fleet.Hosts[i].Addr()
+		graphNodes[name] = tfhosts.Node{NixosConf: system, ConfigIdentity: system, Username: "root", Host: host, SSHOpts: "[]"}
+		script += fmt.Sprintf("{ ssh -F %s root@%s true || kill $$; } &\n", config, host)
+	}
+	c := newComparison(b, nil, graphNodes)
+	c.measure(func() []*exec.Cmd {
+		cmd, _, _ := p.command("apply")
+		cmd.Path, cmd.Stdout, cmd.Stderr = p.binary, nil, nil
+		return []*exec.Cmd{cmd}
+	}, func() []*exec.Cmd {
+		return []*exec.Cmd{c.bare("apply", "-auto-approve"), exec.Command("sh", "-c", script+"wait")}
+	})
 }
 
 // BenchmarkUnchangedFlake compares a plan of 20 unchanged nodes of a flake with a bare "tofu plan" of the
@@ -129,7 +152,9 @@ func newComparison(b *testing.B, setupNodes map[string]any, graphNodes map[strin
 	c.environ = append(os.Environ(), variable...)
 	c.timed(c.bare("init"))
 	for range 2 { // deploy, then warm up
-		c.timed(c.ours("apply"))
+		if setupNodes != nil {
+			c.timed(c.ours("apply", "-refresh=false"))
+		}
 		c.timed(c.bare("apply", "-auto-approve"))
 	}
 	return c

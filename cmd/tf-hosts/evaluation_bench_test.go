@@ -112,9 +112,9 @@ func BenchmarkEvaluateAndBuild(b *testing.B) {
 	var together, inTurn, plain, ratios []float64
 	for range 3 * b.N {
 		s.change(systems)
-		x := s.timed(s.ours("apply", "--max-jobs", "2")).Seconds()
+		x := s.timed(s.ours("apply", "-refresh=false", "--max-jobs", "2")).Seconds()
 		s.change(systems)
-		y := (s.timed(s.ours("plan"), s.ours("apply", "--max-jobs", "2")) - s.timed(s.ours("plan"))).Seconds()
+		y := (s.timed(s.ours("plan"), s.ours("apply", "-refresh=false", "--max-jobs", "2")) - s.timed(s.ours("plan"))).Seconds()
 		s.change(systems)
 		together, inTurn, plain, ratios = append(together, x), append(inTurn, y), append(plain, s.timed(s.nix(build...)).Seconds()), append(ratios, x/y)
 	}

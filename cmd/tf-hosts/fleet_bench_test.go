@@ -23,6 +23,22 @@ type peers struct {
 	systems map[string]*fleettest.Closure
 }
 
+func newPeers(b *testing.B, hosts int) *peers {
+	b.Helper()
+	fleettest.Require(b)
+	for _, kv := range fleettest.NixEnv() {
+		k, v, _ := strings.Cut(kv, "=")
+		b.Setenv(k, v)
+	}
+	fleet := fleettest.New(b, fleettest.Config{Hosts: fleettest.Hosts(hosts)})
+	p := &peers{rig: newRig(b, fleet), binary: buildProgram(b), systems: map[string]*fleettest.Closure{}}
+	p.runner = map[string]any{"parallelism": hosts}
+	for i := range hosts {
+		p.names = append(p.names, fmt.Sprintf("bench.h%02d", i+1))
+	}
+	return p
+}
+
 // next builds a new system for all hosts, so that no tool finds its work done.
 func (p *peers) next() {
 	p.t.Helper()
@@ -223,25 +239,15 @@ func (p *peers) sshConfig() string {
 // TF_HOSTS_BENCH_MORPH names.
 func BenchmarkTwentyHosts(b *testing.B) {
 	const hosts = 20
-	fleettest.Require(b)
-	for _, kv := range fleettest.NixEnv() {
-		k, v, _ := strings.Cut(kv, "=")
-		b.Setenv(k, v)
-	}
-	fleet := fleettest.New(b, fleettest.Config{Hosts: fleettest.Hosts(hosts)})
-	p := &peers{rig: newRig(b, fleet), binary: buildProgram(b), systems: map[string]*fleettest.Closure{}}
-	p.runner = map[string]any{"parallelism": hosts}
-	for i := range hosts {
-		p.names = append(p.names, fmt.Sprintf("bench.h%02d", i+1))
-	}
+	p := newPeers(b, hosts)
 	p.own(hosts) // the first apply creates the resources, and learns the SSH settings
 	for b.Loop() {
 		one := p.own(1)
 		spent := p.record().Nodes[p.names[0]].Seconds
 		activation := spent["activate"] + spent["confirm"] + spent["verify"]
-		before := p.sshCount(fleet.Hosts[hosts-1])
+		before := p.sshCount(p.fleet.Hosts[hosts-1])
 		all := p.own(hosts)
-		after := p.sshCount(fleet.Hosts[hosts-1])
+		after := p.sshCount(p.fleet.Hosts[hosts-1])
 		b.Logf("%d cores: one host %.1f s, %d hosts %.1f s, %d authentications a host", runtime.NumCPU(), one, hosts, all, after.Accepted-before.Accepted)
 		b.ReportMetric(all/one, "fleet/one")
 		b.ReportMetric(float64(after.Accepted-before.Accepted), "auth/host")

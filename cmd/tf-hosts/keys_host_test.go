@@ -117,12 +117,12 @@ func TestKeysOfNodes(t *testing.T) {
 		if res := run(r, 0, "plan"); !strings.Contains(res.stdout, "not checked") {
 			t.Errorf("the plan does not show the failed source:\n%s", res.stdout)
 		}
-		before := r.sshCount(b)
+		before := r.historyFile(b)
 		run(r, tfhosts.ExitNodesFailed, "apply")
 		r.wantVerdicts(map[string]tfhosts.Status{"a": tfhosts.Deployed, "b": tfhosts.CheckRefused})
 		wantStarts(a, "1 2 bad 2 2")
-		if after := r.sshCount(b); after != before {
-			t.Errorf("connections to the host whose source fails: %+v, were %+v", after, before)
+		if after := r.historyFile(b); after != before {
+			t.Errorf("the host whose source fails was deployed:\n%s", after)
 		}
 
 		// The command asks for a passphrase on the terminal.

@@ -39,9 +39,9 @@ func TestSlowNoStateIsLost(t *testing.T) {
 	// wantDone requires that nothing is left to deploy, and that nobody holds the lock.
 	wantDone := func(t *testing.T, r *rig) {
 		t.Helper()
-		logins := r.sshCount(s.apps[0])
+		before := r.historyFile(s.apps[0])
 		res := r.want(0, "apply", "-lock-timeout=0s")
-		if now := r.sshCount(s.apps[0]); now != logins {
+		if r.historyFile(s.apps[0]) != before {
 			t.Errorf("the next apply deployed again:\n%s", res.stderr)
 		}
 	}
@@ -70,7 +70,7 @@ func TestSlowNoStateIsLost(t *testing.T) {
 	})
 
 	s.row(t, "the first apply is interrupted", func(t *testing.T, r *rig) {
-		r = r.elsewhere("first")
+		r = r.elsewhere("first").with("BOOTSTRAP_ALLOW_LOST_STATE=1") // the host knows another state
 		r.nodes = map[string]map[string]any{"prod.app1": r.nodes["prod.app1"]}
 		target, err := url.Parse(r.address)
 		if err != nil {

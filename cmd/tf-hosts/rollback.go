@@ -25,9 +25,9 @@ A second rollback returns the host to the system that it started with. tf-hosts
 refuses that if the last deploy of that system failed. To go further back, use
 --to.
 
-The next apply deploys the system of your setup again, so undo the change there
-too. Until then, OpenTofu calls the node "tainted". If the host refuses the
-rollback before anything is changed, the node is not tainted.
+The host keeps the restored system until the system in your setup changes, or
+"tf-hosts apply --redeploy NODE" names it. Until the next apply, OpenTofu calls
+the node "tainted", unless the host has refused the rollback.
 
 If the encryption of your state needs variables, add -var or -var-file.
 

@@ -58,8 +58,8 @@ func TestGoalsAndGenerations(t *testing.T) {
 	status(tfhosts.ExitChanges, "restored", "1.0", restored)
 }
 
-// A rollback activates the previous system and taints the node, so that the next apply deploys it
-// again. If the host refuses before it changes anything, the node is not tainted.
+// A rollback activates the previous system and taints the node. An apply deploys it again
+// only on request. If the host refuses before it changes anything, the node is not tainted.
 func TestSlowRollbackNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "app", NetAdmin: true}}})
@@ -116,6 +116,8 @@ func TestSlowRollbackNode(t *testing.T) {
 	r.wantRuns(h, one, "one")
 
 	r.want(0, "apply")
+	r.wantRuns(h, one, "one")
+	r.want(0, "apply", "--redeploy", "prod.app")
 	r.wantRuns(h, two, "two")
 	r.wantPlan(0)
 
@@ -173,7 +175,7 @@ func TestSlowRollbackOfTheBackendNode(t *testing.T) {
 	}
 	s.wantNodes(s.served(), stateNode+" (tainted)")
 	s.want(0, "plan", "-lock=true", "-lock-timeout=0s") // nobody holds the lock
-	s.want(0, "apply")
+	s.want(0, "apply", "--redeploy", stateNode)
 	s.wantVerdicts(deployed(stateNode))
 	s.wantNodes(s.served(), stateNode)
 	s.wantNoGap()

@@ -149,12 +149,12 @@ func TestSlowSecondMachine(t *testing.T) {
 
 	// Try a third machine after the bootstrap, with and without BOOTSTRAP=1, and the first one
 	// again.
-	count := s.sshCount(s.apps[0])
+	count := s.historyFile(s.apps[0])
 	for _, r := range []*rig{s.elsewhere("third").with("BOOTSTRAP=1"), s.elsewhere("fourth"), s.rig, first} {
 		r.want(0, "apply")
 	}
-	if got := s.sshCount(s.apps[0]); got != count {
-		t.Errorf("SSH to the app's host: %+v, want %+v", got, count)
+	if got := s.historyFile(s.apps[0]); got != count {
+		t.Errorf("history of the app's host: %s, want %s", got, count)
 	}
 	s.wantNoGap()
 	if got := s.served().Get("lineage").Str; got != lineage {
@@ -301,7 +301,7 @@ func TestSlowBackendMachineIsLostForGood(t *testing.T) {
 	s.version("1")
 	s.with("BOOTSTRAP=1").want(0, "apply")
 	lineage, serial := s.served().Get("lineage").Str, s.served().Get("serial").Int()
-	app := s.sshCount(s.apps[0])
+	app := s.historyFile(s.apps[0])
 
 	if err := s.state.Crash(t.Context()); err != nil {
 		t.Fatal(err)
@@ -319,8 +319,8 @@ func TestSlowBackendMachineIsLostForGood(t *testing.T) {
 			got.Get("lineage").Str, got.Get("serial").Int(), lineage, serial)
 	}
 	s.wantNodes(s.served(), stateNode, "prod.app1")
-	if got := s.sshCount(s.apps[0]); got != app {
-		t.Errorf("SSH to the app's host: %+v, want %+v", got, app)
+	if got := s.historyFile(s.apps[0]); got != app {
+		t.Errorf("history of the app's host: %s, want %s", got, app)
 	}
 	s.want(0, "plan", "--", "-detailed-exitcode")
 }

@@ -136,14 +136,15 @@ func deploymentTFHostsBootstrap(t *testing.T, st stage) {
 			s.wantNoGap()
 
 			node, app := s.sshCount(s.state), s.sshCount(s.apps[0])
-			if app.Connections != 3 {
-				t.Errorf("connections to the app's host = %d, want one each to plan, deploy and confirm", app.Connections)
+			if app.Connections != 2 {
+				t.Errorf("connections to the app's host = %d, want one to plan and deploy, and one to confirm", app.Connections)
 			}
 			s.want(0, "apply")
 			s.wantVerdicts(map[string]tfhosts.Status{})
 			s.want(0, "plan", "--", "-detailed-exitcode")
 			wantNode := node // the server is reached through SSH
-			wantNode.Connections, wantNode.Accepted = node.Connections+2, node.Accepted+2
+			wantNode.Connections, wantNode.Accepted = node.Connections+3, node.Accepted+3
+			app.Connections, app.Accepted = app.Connections+1, app.Accepted+1 // the apply asks both hosts
 			if got := s.sshCount(s.state); got != wantNode {
 				t.Errorf("SSH to the backend's host after two steady runs: %+v, want %+v", got, wantNode)
 			}

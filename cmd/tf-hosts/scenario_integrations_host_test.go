@@ -188,7 +188,7 @@ func integrationsSteadyRefusesLostState(t *testing.T, _ stage) {
 	r.want(0, "apply")
 	kept := r.backendState()
 	key := filepath.Join(r.dir, "states", "test", "fleet")
-	ssh := r.sshCount(fleet.Hosts[0])
+	history := r.historyFile(fleet.Hosts[0])
 
 	// The server itself reports with status 410 that it once had the state.
 	head, err := os.ReadFile(filepath.Join(key, "head"))
@@ -225,8 +225,8 @@ func integrationsSteadyRefusesLostState(t *testing.T, _ stage) {
 	}
 	r.want(0, "apply")
 	r.wantVerdicts(map[string]tfhosts.Status{})
-	if got := r.sshCount(fleet.Hosts[0]); got != ssh {
-		t.Errorf("SSH while the state was lost and restored: %+v, want %+v", got, ssh)
+	if got := r.historyFile(fleet.Hosts[0]); got != history {
+		t.Errorf("the host was deployed while the state was lost and restored:\n%s", got)
 	}
 
 	if err := os.RemoveAll(key); err != nil {

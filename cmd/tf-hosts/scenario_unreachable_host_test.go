@@ -63,7 +63,7 @@ func TestSlowUnreachableBackendStartsNoSecondState(t *testing.T) {
 	s.with("BOOTSTRAP=1").want(0, "apply")
 	lineage, serials := s.served().Get("lineage").Str, len(s.serials())
 	direct := s.address
-	app := s.sshCount(s.apps[0])
+	app := s.historyFile(s.apps[0])
 
 	check := func(t *testing.T, r *rig, code int) {
 		t.Helper()
@@ -94,8 +94,8 @@ func TestSlowUnreachableBackendStartsNoSecondState(t *testing.T) {
 		if got := cmd.ProcessState.ExitCode(); got != code || code != 0 && !strings.Contains(text, "hint:") {
 			t.Errorf("exit %d, want %d and a way out:\n%s", got, code, text)
 		}
-		if got := s.sshCount(s.apps[0]); got != app {
-			t.Errorf("SSH to the app's host: %+v, want %+v", got, app)
+		if got := s.historyFile(s.apps[0]); got != app {
+			t.Errorf("history of the app's host: %s, want %s", got, app)
 		}
 	}
 	front := newFront(t, direct)

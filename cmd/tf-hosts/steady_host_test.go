@@ -32,12 +32,12 @@ func TestSteadyApply(t *testing.T) {
 		t.Fatalf("stdout of apply is not the outputs as one JSON document: %v\n%s", err, first.stdout)
 	}
 	for _, h := range fleet.Hosts {
-		if n := r.sshCount(h); n.Connections != 4 || n.Accepted != 4 {
-			t.Errorf("host %q after its deploy: %+v, want a connection for each of the two plans, one to deploy and one to confirm", h.Name, n)
+		if n := r.sshCount(h); n.Connections != 3 || n.Accepted != 3 {
+			t.Errorf("host %q after its deploy: %+v, want a connection each for the plan, the apply and its confirmation", h.Name, n)
 		}
 	}
 
-	// Nothing changed: nothing is deployed and no host is contacted.
+	// Nothing changed: nothing is deployed, and only the apply asks the hosts.
 	r.want(0, "plan", "--", "-detailed-exitcode")
 	again := r.want(0, "apply")
 	if again.stdout != first.stdout {
@@ -46,7 +46,7 @@ func TestSteadyApply(t *testing.T) {
 	r.wantVerdicts(map[string]tfhosts.Status{})
 	for _, h := range fleet.Hosts {
 		if n := r.sshCount(h); n.Connections != 4 {
-			t.Errorf("host %q after an apply without changes: %+v, want no new connection", h.Name, n)
+			t.Errorf("host %q after an apply without changes: %+v, want one new connection", h.Name, n)
 		}
 	}
 
@@ -58,8 +58,8 @@ func TestSteadyApply(t *testing.T) {
 	r.wantRuns(h1, one, "2")
 	r.wantRuns(h2, two, "1")
 	r.want(0, "plan", "--", "-detailed-exitcode")
-	if n := r.sshCount(h2); n.Connections != 4 {
-		t.Errorf("host %q, unchanged: %+v, want no new connection", h2.Name, n)
+	if n := r.sshCount(h2); n.Connections != 5 {
+		t.Errorf("host %q, unchanged: %+v, want one new connection", h2.Name, n)
 	}
 
 	// The pinned key and the SSH options are triggers, too (FR-002). The host already runs its
@@ -151,8 +151,8 @@ func TestLacksASignatureByATrustedKey(t *testing.T) {
 	r.want(0, "apply")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Deployed})
 	r.wantRuns(fleet.Hosts[0], one, "1")
-	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 3 || n.Accepted != 3 {
-		t.Errorf("deploy through sudo: %+v, want a connection each to plan, deploy and confirm", n)
+	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 2 || n.Accepted != 2 {
+		t.Errorf("deploy through sudo: %+v, want one connection to plan and deploy, and one to confirm", n)
 	}
 
 	r.nodes["prod.app1"]["username"] = "careful"

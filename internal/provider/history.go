@@ -53,6 +53,26 @@ func (h *Hosts) ReadHistories(ctx context.Context, wanted func(address string) b
 	return failures
 }
 
+// ReadHistory adds the history of a login in a plan to Histories. stored means that the ssh block comes from the state. The
+// apply may use a login that is refused now, because it may create the user first.
+func (h *Hosts) ReadHistory(ctx context.Context, ssh any, stored bool) error {
+	read := func(one *host) error {
+		_, err := one.ReadHistory(ctx)
+		if isRefused(err) {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			pool, _ := h.reach(one.login)
+			pool.ForgetRefusals()
+			delete(h.hosts, one.login.key())
+		}
+		return err
+	}
+	if stored {
+		return h.withLogin(ctx, jsonLogin(ssh), read)
+	}
+	return read(h.host(jsonLogin(ssh)))
+}
+
 // endEntries writes the verdict of an apply to the hosts that it has changed. lockouts are the verdicts of Confirm.
 func endEntries(ctx context.Context, hosts []*host, complete bool, lockouts []tfhosts.Verdict) {
 	tfhosts.Each(len(hosts), hostsAtOnce, func(i int) {

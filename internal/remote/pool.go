@@ -123,6 +123,13 @@ func (p *Pool) Close() error {
 	return nil
 }
 
+// ForgetRefusals lets the pool try the logins again that hosts have refused so far.
+func (p *Pool) ForgetRefusals() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	clear(p.refused)
+}
+
 // waitForTurn waits until the address may be dialled again.
 func (p *Pool) waitForTurn(ctx context.Context, address string) error {
 	p.mu.Lock()

@@ -195,6 +195,8 @@ type runnerEntry struct {
 	Parallelism int        `json:"parallelism"`
 	NixOptions  []string   `json:"nix_options"`
 	Waves       [][]string `json:"waves"`
+
+	RedeployDrifted bool `json:"redeploy_drifted"`
 }
 
 type loader struct {
@@ -231,6 +233,8 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 		Parallelism:  doc.Runner.Parallelism,
 		NixOptions:   doc.Runner.NixOptions,
 		Waves:        doc.Runner.Waves,
+
+		RedeployDrifted: doc.Runner.RedeployDrifted,
 	}
 	if err := nix.CheckOptions(doc.Runner.NixOptions); err != nil {
 		l.found.addf("$.runner.nix_options", "%v", err)

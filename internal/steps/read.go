@@ -50,6 +50,9 @@ func (h *Host) DropCache() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.cache = nil
+	if !h.entered.Load() { // another run may have changed the host since
+		h.history.Store(nil)
+	}
 }
 
 // cacheKey includes the key: two equal commands have different receipts.

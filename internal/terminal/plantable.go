@@ -120,6 +120,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	if c.Leaves {
 		return []cell{{c.Name, bold}, {"will be removed from the state; the host keeps running", yellow}}
 	}
+	if c.Held {
+		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}
+	}
 	if c.OnlyKeys {
 		return []cell{{c.Name, bold}, {"only its keys", yellow}}
 	}

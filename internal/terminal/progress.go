@@ -227,7 +227,7 @@ func doing(op string) string {
 	}
 	first, _, _ := strings.Cut(op, ".")
 	words := map[string]string{
-		"build": "building", "connect": "connecting", "observe": "connecting", "record": "connecting",
+		"build": "building", "connect": "connecting", "observe": "connecting", "status": "connecting", "record": "connecting",
 		"root": "copying", "substitute": "copying", "space": "copying", "copy": "copying",
 		"activate": "activating", "health": "checking", "verify": "confirming", "units": "confirming",
 		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting", "history": "confirming",

@@ -113,6 +113,8 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	}
 	switch {
 	case o.Status != "": // see ReportErrors
+	case o.Held:
+		hint = hint.Advise("it stays until its system changes; to deploy it anyway", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
 		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
 	case o.Tainted:
@@ -226,7 +228,7 @@ func stateWord(o tfhosts.Observed) string {
 		return "not deployed"
 	case len(o.FailedUnits) > 0:
 		return "degraded"
-	case o.Tainted:
+	case o.Tainted, o.Held:
 		return cmp.Or(o.Reason, "tainted")
 	case o.Wanted == "" && o.Pending != "":
 		return "unknown; pending"

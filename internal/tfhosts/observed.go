@@ -24,6 +24,8 @@ type Observed struct {
 	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
 	// neither the host nor this machine has a record of the cause.
 	Reason string `json:"reason,omitempty"`
+	// Held means that the host is as a rollback has left it. An apply leaves it alone until its system changes.
+	Held bool `json:"held,omitempty"`
 	// RebootPending means that the last deploy left its system for the next boot, and the host has
 	// not booted since.
 	RebootPending bool `json:"reboot_pending,omitempty"`
@@ -103,7 +105,7 @@ func (seen StatusResult) Code() int {
 		}
 	}
 	for _, o := range seen.Nodes {
-		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted)
+		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted || o.Held)
 	}
 	for _, o := range seen.Steps {
 		add(o.Error != "", len(o.Drift) > 0)

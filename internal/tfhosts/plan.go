@@ -30,4 +30,6 @@ type PlannedNode struct {
 	// Keys has a line for each key that changes or was not checked. With OnlyKeys, the system stays.
 	Keys     []string
 	OnlyKeys bool
+	// Held is set if the host keeps the system that a rollback has restored.
+	Held bool
 }

@@ -151,6 +151,8 @@ type RunnerSettings struct {
 	// Waves are deployed one after the other. Each is a list of selectors (see Select). Nodes
 	// that are in no wave come last.
 	Waves [][]string
+	// RedeployDrifted makes "--redeploy drifted" the default of an apply.
+	RedeployDrifted bool
 }
 
 // NodeSettings are the settings for deploying a node. Changing them does not deploy it again.

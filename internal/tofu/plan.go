@@ -55,6 +55,8 @@ type Planned struct {
 	Nodes []NodeChange
 	// Covers are the names of the nodes that the plan has looked at and keeps, also those that do not change.
 	Covers []string
+	// Systems has the config identities of these nodes.
+	Systems map[string]string
 	// Others are in the order of OpenTofu, and include resources that do not change.
 	Others []Change
 	// Drift is what the refresh found changed since the last apply.
@@ -126,11 +128,12 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	}
 	p := &Planned{
 		Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift),
-		Inputs: map[string]any{}, all: byAddress(plan),
+		Inputs: map[string]any{}, Systems: map[string]string{}, all: byAddress(plan),
 	}
 	for _, rc := range plan.ResourceChanges {
 		if name, ok := rc.Index.(string); ok && isNode(rc.ModuleAddress, rc.Type, rc.Name) && rc.Change != nil && rc.Change.After != nil {
-			p.Covers = append(p.Covers, name)
+			after, _ := tfhosts.FromTriggers(object(rc.Change.After)["triggers_replace"])
+			p.Covers, p.Systems[name] = append(p.Covers, name), after.ConfigIdentity
 		}
 	}
 	if plan.Config != nil && plan.Config.RootModule != nil {

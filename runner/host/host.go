@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
 	"strings"
 	"sync"
@@ -30,6 +31,11 @@ type Config struct {
 	RunID string
 	// Dial opens a connection, as remote.Pool.Dial does.
 	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
+	// Kept has an open connection for each name of a node, from Keep until Connect. Their pool closes those that are left. It may
+	// be nil.
+	Kept *sync.Map
+	// Check is runner.Request.Check.
+	Check func(tfhosts.Observed) error
 	// Events is called from several goroutines.
 	Events tfhosts.Events
 	// Fault is called before each step, and its error fails the step. It is for tests.
@@ -69,7 +75,7 @@ func (h *Host) Connect(ctx context.Context) error {
 	err := h.step(ctx, "connect", h.Limits.Connect, remote.WithLimit, func(ctx context.Context) error {
 		target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
 		if err == nil {
-			h.conn, err = h.Dial(ctx, target)
+			h.conn, err = h.open(ctx, target)
 		}
 		if err == nil {
 			h.Node.Username = h.conn.Settings().User // for hints, if ssh has chosen it
@@ -88,6 +94,26 @@ func (h *Host) Connect(ctx context.Context) error {
 		return nil
 	}
 	return err
+}
+
+// open returns the kept connection if it still leads to the target, and otherwise a new one.
+func (h *Host) open(ctx context.Context, target remote.Target) (*remote.Conn, error) {
+	if h.Kept != nil {
+		kept, _ := h.Kept.LoadAndDelete(h.Name)
+		if conn, ok := kept.(*remote.Conn); ok && conn.Err() == nil && reflect.DeepEqual(conn.Target(), target) {
+			return conn, nil
+		}
+	}
+	return h.Dial(ctx, target)
+}
+
+// Keep is like Close, but leaves the connection to the next Host of the node.
+func (h *Host) Keep() {
+	if conn := h.Conn(); conn != nil && h.Kept != nil {
+		h.Kept.Store(h.Name, conn)
+		return
+	}
+	h.Close()
 }
 
 // Close closes the connection, if there is one.

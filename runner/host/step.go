@@ -73,7 +73,7 @@ func (h *Host) step(ctx context.Context, op string, limit time.Duration, withLim
 // part returns the key of tfhosts.Verdict.Seconds that a step counts for.
 func part(op string) string {
 	switch op {
-	case "record.settle", "record.read", "keys.compare":
+	case "status.observe", "record.settle", "record.read", "keys.compare":
 		return "observe"
 	case "root.link", "substitute", "space.check", "copy.check", "keys.stage":
 		return "copy"

@@ -1,0 +1,194 @@
+package bootstrap
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// checkHistories refuses to change hosts if that would undo somebody's work, or start a second state for them. For the verb
+// plan, it only warns.
+func (s *session) checkHistories(ctx context.Context, histories map[string][]tfhosts.HistoryEntry) error {
+	err := s.checkFirstApply(histories)
+	if err == nil {
+		err = s.checkCommits(ctx, histories)
+	}
+	if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok && s.Verb.Name == "plan" {
+		s.warnAbout("", "an apply would stop: "+err.Error(), exit.Hint)
+		return nil
+	}
+	return cmp.Or(tfhosts.Interrupted(ctx, "while reading the histories; nothing was changed"), err)
+}
+
+// checkFirstApply refuses to start a shared state for hosts that have another one. A fresh machine has no other way to notice a
+// mistyped address. It also looks at hosts that only the second cycle of a bootstrap would change.
+func (s *session) checkFirstApply(histories map[string][]tfhosts.HistoryEntry) error {
+	if !s.isFirst {
+		return nil
+	}
+	for _, host := range slices.Concat(tfhosts.SortedNames(histories), tfhosts.SortedNames(s.fleet.answers)) {
+		history := slices.Concat(s.fleet.answers[host].History, histories[host])
+		if e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.State != "" }); e != nil && e.State != s.Origin.State {
+			return tfhosts.WithExit(tfhosts.ExitLostState,
+				tfhosts.Advise("check the address (http_backend, TF_HTTP_ADDRESS); to start a new state there", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1")),
+				errors.New(tfhosts.Printable(fmt.Sprintf("there is no state at %s, but %s changed %q with the state at %s", s.Origin.State, describeRun(e), host, e.State))))
+		}
+	}
+	return nil
+}
+
+// checkCommits refuses to change hosts whose last deploy came from a commit that the checkout does not contain.
+func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhosts.HistoryEntry) error {
+	if s.Origin.Commit == "" || s.AllowUndo {
+		return nil
+	}
+	git := checkout{dir: s.Setup.Dir, head: s.Origin.Commit}
+	if strings.HasPrefix(s.Setup.Path, nix.DefaultStore+"/") { // as for Origin
+		git.dir = s.CallerDir
+	}
+	relations := map[string]relation{}
+	var undone []string
+	for _, host := range tfhosts.SortedNames(histories) {
+		last := tfhosts.LastEntry(histories[host], func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.Undone() })
+		if last == nil || last.Commit == "" {
+			continue
+		}
+		if _, known := relations[last.Commit]; !known {
+			relations[last.Commit] = git.relationTo(ctx, last.Commit)
+		}
+		deploy := fmt.Sprintf("%s deployed commit %.12s", describeRun(last), last.Commit)
+		switch r := relations[last.Commit]; {
+		case r == missing:
+			undone = append(undone, host+": "+deploy)
+		case r == cutOff:
+			s.warnAbout(host, deploy+"; cannot check whether your checkout contains it, because it is not a full clone", tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
+		case last.Dirty && last.Who != s.Origin.Who:
+			s.warnAbout(host, deploy+" with uncommitted changes, which your checkout may not have", nil)
+		}
+	}
+	if len(undone) == 0 {
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, "pull or merge first; to undo that work on purpose, add --allow-undo to the apply",
+		errors.New(tfhosts.Printable("your checkout does not contain the last deploy of "+strings.Join(undone, "; "))))
+}
+
+// describeRun returns who made an entry and when, as the subject of a sentence.
+func describeRun(e *tfhosts.HistoryEntry) string {
+	return fmt.Sprintf("%s (%s)", cmp.Or(e.Who, "somebody"), strings.TrimSuffix(e.Time.UTC().Format("2006-01-02 15:04 UTC")+", "+e.Link, ", "))
+}
+
+// stepHistories returns the histories of the hosts on which a plan changes steps, by address. The refresh has read most of them.
+func (s *session) stepHistories(ctx context.Context, planned *tofu.Planned) map[string][]tfhosts.HistoryEntry {
+	histories := map[string][]tfhosts.HistoryEntry{}
+	if !s.tofu.ServesSteps() || !s.isFirst && (s.Origin.Commit == "" || s.AllowUndo) {
+		return histories
+	}
+	changes := map[string]tofu.Change{} // one for each host
+	for _, c := range planned.Others {
+		if key, ssh := loginOf(c); key != "" && c.Action != "" && c.After["skipped"] != true {
+			if address := provider.Address(ssh); changes[address].Before == nil { // a new login may not work yet
+				changes[address] = c
+			}
+		}
+	}
+	known := s.Steps.Histories()
+	unread := slices.DeleteFunc(tfhosts.SortedNames(changes), func(address string) bool {
+		_, read := known[address]
+		return read || s.Verb.Name == "plan"
+	})
+	tfhosts.Each(len(unread), connectsAtOnce, func(i int) {
+		c := changes[unread[i]]
+		_, ssh := loginOf(c)
+		if c.Unknown["ssh"] == true {
+			s.warnAbout("", fmt.Sprintf("cannot check who changed %s last: its login is not known yet", unread[i]), nil)
+		} else if err := s.Steps.ReadHistory(ctx, ssh, c.After == nil); err != nil && ctx.Err() == nil {
+			s.warnAbout("", fmt.Sprintf("cannot check who changed %s last: %v", unread[i], err), nil)
+		}
+	})
+	known = s.Steps.Histories()
+	for address := range changes {
+		histories[address] = known[address]
+	}
+	return histories
+}
+
+// relation is whether a checkout contains a commit.
+type relation int
+
+const (
+	contained relation = iota
+	missing
+	cutOff // unknown: the clone is shallow, or a CI job has no repository
+)
+
+// checkout is a Git repository at a commit.
+type checkout struct{ dir, head string }
+
+// git returns the output of a command, and whether it succeeded. A partial clone fetches nothing.
+func (c checkout) git(ctx context.Context, args ...string) (string, bool) {
+	cmd := exec.CommandContext(ctx, "git", args...)
+	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "GIT_NO_LAZY_FETCH=1")
+	out, err := cmd.Output()
+	return strings.TrimSpace(string(out)), err == nil
+}
+
+// reaches reports whether a commit is one of the tips, or an ancestor of one.
+func (c checkout) reaches(ctx context.Context, commit string, tips ...string) bool {
+	if slices.Contains(tips, commit) {
+		return true
+	}
+	beyond, ok := c.git(ctx, slices.Concat([]string{"rev-list", "--max-count=1", commit, "--not"}, tips, []string{"--"})...)
+	return ok && beyond == ""
+}
+
+func (c checkout) relationTo(ctx context.Context, commit string) relation {
+	switch {
+	case c.reaches(ctx, commit, c.head):
+		return contained
+	case c.reaches(ctx, c.head, commit): // the checkout is older, however it got there
+		return missing
+	case c.reaches(ctx, commit, c.rewritten(ctx)...):
+		return contained
+	}
+	if shallow, _ := c.git(ctx, "rev-parse", "--is-shallow-repository"); shallow != "false" {
+		return cutOff
+	}
+	return missing
+}
+
+// rewritten returns the head, and the commits that were amended or rebased in this clone to make it. Other entries of the reflog
+// do not count, such as a branch that was only checked out.
+func (c checkout) rewritten(ctx context.Context) []string {
+	log, _ := c.git(ctx, "log", "--walk-reflogs", "--no-show-signature", "--max-count=1000", "--format=%H %gs", "HEAD", "--") // there may be none
+	tips := []string{c.head}
+	result, replaces := "", false
+	for line := range strings.Lines(log) { // the newest is first
+		commit, message, _ := strings.Cut(line, " ")
+		if replaces && c.reaches(ctx, result, tips...) {
+			tips = append(tips, commit)
+		}
+		if replaces {
+			result, replaces = "", false
+		}
+		switch action, _, _ := strings.Cut(message, ": "); {
+		case strings.HasSuffix(action, "(finish)"):
+			result = commit
+		case strings.HasSuffix(action, "(start)"):
+			replaces = result != "" // otherwise the rebase was aborted
+		case strings.HasSuffix(action, "(amend)") && result == "":
+			result, replaces = commit, true
+		}
+	}
+	return tips
+}

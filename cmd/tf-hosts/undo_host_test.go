@@ -1,0 +1,88 @@
+package main
+
+import (
+	"os/exec"
+	"strings"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// historyFile returns the history of a node as its host stores it. Every deploy adds to it.
+func (r *rig) historyFile(h *fleettest.Host) string {
+	r.t.Helper()
+	text, err := h.ReadFile(r.t.Context(), "/nix/var/tf-hosts-history")
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return text
+}
+
+// An older commit changes neither a step nor a node, and a fresh machine starts no second state for them.
+func TestHistoriesStopAnApply(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "web", "app")
+	git := func(args ...string) {
+		t.Helper()
+		if out, err := exec.Command("git", append([]string{"-C", r.dir, "-c", "user.name=a", "-c", "user.email=a@example.org"}, args...)...).CombinedOutput(); err != nil {
+			t.Fatalf("git %q: %v\n%s", args, err, out)
+		}
+	}
+	write := func(step, text string) {
+		r.circuit("main.circuit.hcl", `circuit "main" {
+  hosts = { web = "{web}" }
+  ssh {
+    user             = "root"
+    private_key_file = "{key}"
+  }
+  step "`+step+`" {
+    file {
+      path    = "/srv/key"
+      content = "`+text+`"
+    }
+  }
+}`)
+	}
+	git("init", "-q")
+	git("commit", "--allow-empty", "-m", "older")
+	git("commit", "--allow-empty", "-m", "newer")
+	write("key", "new")
+	r.want(0, "apply")
+
+	fresh := r.elsewhere("typo")
+	fresh.address += "-typo"
+	fresh.want(tfhosts.ExitLostState, "apply")
+
+	r.onHost("app", r.hosts["app"])
+	system := r.system("app", fleettest.ClosureSpec{Version: "2"})
+	r.want(0, "apply")
+
+	git("reset", "-q", "HEAD~")
+	write("key", "revoked")
+	r.want(tfhosts.ExitFailed, "apply")
+	write("renamed", "revoked")
+	if res := r.want(0, "plan", "-out=saved"); !strings.Contains(res.stderr, "--allow-undo") {
+		t.Errorf("the plan does not warn:\n%s", res.stderr)
+	}
+	r.elsewhere("runner").want(tfhosts.ExitFailed, "apply", "saved")
+	if got := r.on("web", "cat /srv/key"); got != "new" {
+		t.Errorf("the host has the key %q", got)
+	}
+
+	write("key", "new")
+	older := r.system("app", fleettest.ClosureSpec{Version: "1"})
+	r.want(tfhosts.ExitFailed, "apply")
+	r.wantRuns(r.hosts["app"], system, "2")
+	r.want(0, "apply", "--allow-undo")
+	r.wantRuns(r.hosts["app"], older, "1")
+
+	r.want(0, "rollback", "app")
+	for range 2 { // the first ends the taint
+		r.elsewhere("runner").want(0, "apply", "--redeploy", "drifted")
+		r.wantRuns(r.hosts["app"], system, "2")
+		if o := r.elsewhere("runner").observed(tfhosts.ExitChanges, "--on", "app")["app"]; o.Reason != "restored" {
+			t.Errorf("status = %+v, want a restored node", o)
+		}
+	}
+}
