@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -410,4 +411,33 @@ func TestStateThatOpenTofuRefuses(t *testing.T) {
 	r.want(0, "apply")
 	refuses("no key")
 	refuses("a wrong key", encryptedWith("correct-but-not-the-same"))
+
+	c, err := client.New(client.Config{Address: r.setup.Backend.Address})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	lock := client.NewLockInfo("apply", "")
+	if err := c.Lock(t.Context(), lock); err != nil {
+		t.Fatal(err)
+	}
+	r.environ = nil
+	r.want(0, "force-unlock", lock.ID)
+}
+
+func TestSlowEncryptedGroups(t *testing.T) {
+	t.Parallel()
+	r := newGroupRig(t)
+	r.environ = []string{encryption(rightPassphrase)}
+	r.looking(nil, "prod.app4")
+	r.wantAll(0, "apply")
+	r.work = "other-machine"
+	if out := r.runAny("status"); out.code != tfhosts.ExitChanges || strings.Count(out.stdout, " ok ") != 5 {
+		t.Errorf("status: code %d (%v)\n%s", out.code, out.err, out.stdout)
+	}
+	r.wantAll(tfhosts.ExitChanges, "drift")
+	r.environ = nil
+	if out := r.runAny("status"); out.code != tfhosts.ExitFailed {
+		t.Errorf("status without the key: code %d (%v)", out.code, out.err)
+	}
 }
