@@ -83,7 +83,7 @@ type Request struct {
 	// Origin is for the history of the host.
 	Origin tfhosts.Origin
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
-	Check func(tfhosts.Observed) error
+	Check func(tfhosts.Observed) error `json:"-"`
 }
 
 func (r *Runner) host(req Request) *host.Host {
