@@ -35,21 +35,26 @@ func (f *fleet) diffs(ctx context.Context, changes []tofu.NodeChange) map[string
 	f.addPackages(ctx, packages, running, systems)
 	for _, c := range changes {
 		d := f.diff(c, running[c.Name], systems[c.After.ConfigIdentity], packages)
-		d.Reason = reason(c, record)
+		d.Reason = reason(c, f.answers[c.Name].History, record)
 		diffs[c.Name] = d
 	}
 	return diffs
 }
 
 // reason returns why a plan deploys a node although its setup may not have changed, see tfhosts.Diff.
-func reason(c tofu.NodeChange, record *workdir.Record) string {
+func reason(c tofu.NodeChange, history []tfhosts.HistoryEntry, record *workdir.Record) string {
 	if c.Reason != "tainted" {
 		return c.Reason
 	}
-	return whyTainted(c.Name, c.Before.ConfigIdentity, record)
+	cause := causeOnHost(history, c.Before.ConfigIdentity)
+	if cause == string(tfhosts.RolledBack) {
+		return "failed"
+	}
+	return cmp.Or(cause, whyTainted(c.Name, c.Before.ConfigIdentity, record))
 }
 
-// whyTainted returns why a node with this identity in the state is tainted, in the words of tfhosts.Diff.
+// whyTainted returns why a node with this identity in the state is tainted, in the words of tfhosts.Diff. It has only the
+// verdicts of this machine, and is for causes that the history of the host does not have.
 func whyTainted(node, identity string, record *workdir.Record) string {
 	switch last := record.Nodes[node]; {
 	case last.Status == "", identity != "" && last.Identity != "" && last.Identity != identity:

@@ -199,7 +199,11 @@ func (h *freshHosts) Outputs(_ context.Context, identities []string) (map[string
 func TestReasonAfterAFailedRollback(t *testing.T) {
 	t.Parallel()
 	record := &workdir.Record{Nodes: map[string]workdir.NodeRecord{"a": {Verdict: tfhosts.Verdict{Status: tfhosts.CheckRefused, Rollback: true}}}}
-	if got := reason(tofu.NodeChange{Name: "a", Reason: "tainted"}, record); got != "failed" {
+	if got := reason(tofu.NodeChange{Name: "a", Reason: "tainted"}, nil, record); got != "failed" {
 		t.Errorf("reason %q, want failed", got)
+	}
+	history := []tfhosts.HistoryEntry{{Rollback: true, Verdict: tfhosts.RolledBack}}
+	if got := reason(tofu.NodeChange{Name: "a", Reason: "tainted"}, history, &workdir.Record{}); got != "failed" {
+		t.Errorf("on another machine: reason %q, want failed", got)
 	}
 }

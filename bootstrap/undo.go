@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -52,10 +52,7 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 	if s.Origin.Commit == "" || s.AllowUndo {
 		return nil
 	}
-	git := checkout{dir: s.Setup.Dir, head: s.Origin.Commit}
-	if strings.HasPrefix(s.Setup.Path, nix.DefaultStore+"/") { // as for Origin
-		git.dir = s.CallerDir
-	}
+	git := checkout{dir: history.GitDir(s.Setup, s.CallerDir), head: s.Origin.Commit}
 	relations := map[string]relation{}
 	var undone []string
 	for _, host := range tfhosts.SortedNames(histories) {

@@ -473,6 +473,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"refresh"},
 		{"drift"},
 		{"status", "--json"},
+		{"history", "--json"},
 		{"doctor", "--verbose"},
 		{"state", "list"},
 		{"state", "show", file},

@@ -14,7 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// GitDir returns where to run Git for a setup. One in the Nix store has no repository, so the current directory stands in.
+// GitDir returns where to run Git for a setup. One in the Nix store has no repository, so it uses the current directory.
 func GitDir(s *tfhosts.Setup, callerDir string) string {
 	if strings.HasPrefix(s.Path, "/nix/store/") {
 		return callerDir
