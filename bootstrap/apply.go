@@ -268,10 +268,10 @@ func (s *session) runApply(ctx context.Context, plan string) error {
 }
 
 // stateNote is the entry of an encrypted plan with the lineage and serial of its state. It only decides whether a plan that
-// OpenTofu has refused is made again.
+// OpenTofu has refused is replaced.
 const stateNote = "tf-hosts-state"
 
-// version returns what tells a state from its other versions.
+// version returns the lineage and serial of a state.
 func version(state []byte) string {
 	return fmt.Sprint(gjson.GetBytes(state, "lineage").Str, " ", gjson.GetBytes(state, "serial").Int())
 }
