@@ -44,7 +44,12 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 	keysOnly := f.keysOnly(planned)
 	plan := tfhosts.Plan{
 		Unchanged: f.unchanged(slices.Concat(planned.Nodes, keysOnly), flags), IfEmpty: f.describeEmpty(planned, flags),
-		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false),
+		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false), Actions: map[string]string{},
+	}
+	for _, c := range planned.Others {
+		if c.Action != "" {
+			plan.Actions[c.Address] = c.Action
+		}
 	}
 	diffs := f.diffs(ctx, f.withoutHeld(planned.Nodes))
 	for _, c := range planned.Nodes {

@@ -2,20 +2,33 @@ package main
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
 
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
-	build := false
+	build, markdown := false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
 		cfg.BuildPlan = build
-		return run(ctx, cfg)
+		if markdown == "" {
+			return run(ctx, cfg)
+		}
+		file, err := os.Create(markdown)
+		if err != nil {
+			return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("creating the file of --markdown: %w", err))
+		}
+		cfg.Display = withMarkdown{cfg.Display, file}
+		return errors.Join(run(ctx, cfg), file.Close())
 	})
 	c.Long = `Compares your setup with the state, and shows what apply would do. For circuits,
 it also reads the hosts. It changes nothing on your hosts. You can run it during
@@ -23,9 +36,20 @@ an apply.
 
 For systems that are not built yet, --build shows which packages change.`
 	c.Flags().BoolVar(&build, "build", false, "build the new systems, to show which packages change")
+	c.Flags().StringVar(&markdown, "markdown", "", "also write the table to `FILE` as Markdown, for a pull request")
 	planning.addFlags(c, "restarts nothing")
 	addVerbose(c, &p.verbose)
 	return c
+}
+
+// withMarkdown is a display that also writes plans to a file.
+type withMarkdown struct {
+	bootstrap.Display
+	file *os.File
+}
+
+func (d withMarkdown) Plan(w io.Writer, plan tfhosts.Plan) error {
+	return errors.Join(d.Display.Plan(w, plan), terminal.Markdown(d.file, plan))
 }
 
 // planningOptions are those of plan and apply.

@@ -10,6 +10,8 @@ type Plan struct {
 	// ChangesOthers is set if resources besides the nodes change. Others counts those that are not steps.
 	ChangesOthers bool
 	Others        string
+	// Actions has the action of each step and other resource that changes, by its address.
+	Actions map[string]string
 	// IfEmpty replaces the table if no resource changes.
 	IfEmpty Hint
 }
