@@ -48,7 +48,7 @@ func TestDocsCommandsExist(t *testing.T) {
 
 // otherTools lists the commands on the pages that do not belong to this project.
 var otherTools = []string{
-	"cat", "cd", "curl", "echo", "head", "base64", "ls", "sed", "sha256sum", "sort", "ssh-keygen", "umask", ".", "git", "tofu", "sudo", "mkdir",
+	"cat", "cd", "curl", "jq", "printenv", "install", "echo", "head", "base64", "ls", "sed", "sha256sum", "sort", "ssh-keygen", "umask", ".", "git", "tofu", "sudo", "mkdir",
 }
 
 // checkShell checks every command of a script, and counts those of tf-hosts.
