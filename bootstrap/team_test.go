@@ -133,3 +133,23 @@ func TestFreshRunnerListsPackages(t *testing.T) {
 		}
 	}
 }
+
+// A colleague moves the state while an apply evaluates.
+func TestStateIsMovedDuringAnApply(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 1)
+	r.want(0, "apply")
+	ann := r.onMachine("ann")
+	ann.setup = setupAt(t, r.setup, r.setup.Backend.Address+"-new")
+	ann.configure = func(c *Config) { c.MoveFrom = r.setup }
+	r.change()
+	r.fault = func(op string) error {
+		if op == "plan" {
+			return ann.runBy(VerbMigrate(), nil, Migrate).err
+		}
+		return nil
+	}
+	if out := r.want(tfhosts.ExitLostState, "apply"); len(out.deployed) > 0 || !strings.Contains(hintOf(out.err), ann.setup.Backend.Address) {
+		t.Errorf("deployed %q: %v, with the hint %q", out.deployed, out.err, hintOf(out.err))
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -20,7 +21,21 @@ import (
 const movedKey = "tf_hosts_moved_to"
 
 // movedTo returns where the state of a server was moved to, or "".
-func (b *server) movedTo() string { return gjson.GetBytes(b.state(), movedKey).Str }
+func (b *server) movedTo() string { return movedTo(b.state()) }
+
+func movedTo(state []byte) string { return tfhosts.Printable(gjson.GetBytes(state, movedKey).Str) }
+
+// notMoved refuses a state that somebody moves during this run. OpenTofu would drop the mark, and continue with the old copy.
+type notMoved struct{ relay.Upstream }
+
+func (n notMoved) Get(ctx context.Context) ([]byte, error) {
+	body, err := n.Upstream.Get(ctx)
+	if to := movedTo(body); to != "" {
+		d := decideMoved(to)
+		return nil, tfhosts.WithExit(tfhosts.ExitLostState, d.hint, fmt.Errorf("%w: during this run, %s", api.ErrStale, d.lost))
+	}
+	return body, err
+}
 
 // SetupAdvice returns how to change the setup file for a state at an address.
 func SetupAdvice(address string) string {

@@ -67,11 +67,14 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 
 // upstream returns the backend as the relay uses it.
 func (s *State) upstream() relay.Upstream {
-	c := s.backend.once(s.Force)
-	if s.backend.gone {
-		return givenUp{s.locks.record(c)}
+	c := s.locks.record(s.backend.once(s.Force))
+	if s.backend.movedTo() == "" { // otherwise, the user has chosen the old copy
+		c = notMoved{c}
 	}
-	return s.locks.record(c)
+	if s.backend.gone {
+		return givenUp{c}
+	}
+	return c
 }
 
 // givenUp is a backend whose lost state the user has given up. OpenTofu sees a backend without a state.
