@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -40,7 +41,7 @@ func (s *session) checkFirstApply(histories map[string][]tfhosts.HistoryEntry) e
 		history := slices.Concat(s.fleet.answers[host].History, histories[host])
 		if e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.State != "" }); e != nil && e.State != s.Origin.State {
 			return tfhosts.WithExit(tfhosts.ExitLostState,
-				tfhosts.Advise("check the address (http_backend, TF_HTTP_ADDRESS); to start a new state there", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1")),
+				tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to start a new state there`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1")),
 				errors.New(tfhosts.Printable(fmt.Sprintf("there is no state at %s, but %s changed %q with the state at %s", s.Origin.State, describeRun(e), host, e.State))))
 		}
 	}
@@ -56,21 +57,21 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 	relations := map[string]relation{}
 	var undone []string
 	for _, host := range tfhosts.SortedNames(histories) {
-		last := tfhosts.LastEntry(histories[host], func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.Undone() })
-		if last == nil || last.Commit == "" {
-			continue
-		}
-		if _, known := relations[last.Commit]; !known {
-			relations[last.Commit] = git.relationTo(ctx, last.Commit)
-		}
-		deploy := fmt.Sprintf("%s deployed commit %.12s", describeRun(last), last.Commit)
-		switch r := relations[last.Commit]; {
-		case r == missing:
-			undone = append(undone, host+": "+deploy)
-		case r == cutOff:
-			s.warnAbout(host, deploy+"; cannot check whether your checkout contains it, because it is not a full clone", tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
-		case last.Dirty && last.Who != s.Origin.Who:
-			s.warnAbout(host, deploy+" with uncommitted changes, which your checkout may not have", nil)
+		for _, last := range lastDeploys(histories[host], s.Origin.State) {
+			if _, known := relations[last.Commit]; !known {
+				relations[last.Commit] = git.relationTo(ctx, last.Commit)
+			}
+			deploy := fmt.Sprintf("%s deployed commit %.12s", describeRun(last), last.Commit)
+			switch r := relations[last.Commit]; {
+			case r != contained && last.System == "" && last.State != s.Origin.State && !git.has(ctx, last.Commit):
+				s.warnAbout(host, deploy+" with another state; your clone does not have it, so it counts as another project", nil)
+			case r == missing:
+				undone = append(undone, host+": "+deploy)
+			case r == cutOff:
+				s.warnAbout(host, deploy+"; cannot check whether your checkout contains it, because it is not a full clone", tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
+			case last.Dirty && last.Who != s.Origin.Who:
+				s.warnAbout(host, deploy+" with uncommitted changes, which your checkout may not have", nil)
+			}
 		}
 	}
 	if len(undone) == 0 {
@@ -78,6 +79,16 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, "pull or merge first; to undo that work on purpose, add --allow-undo to the apply",
 		errors.New(tfhosts.Printable("your checkout does not contain the last deploy of "+strings.Join(undone, "; "))))
+}
+
+// lastDeploys returns the last deploy in a history, if it has a commit. Several projects can have steps on one host, so for
+// steps it adds the last deploy with this state.
+func lastDeploys(history []tfhosts.HistoryEntry, state string) []*tfhosts.HistoryEntry {
+	all := []*tfhosts.HistoryEntry{tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.Undone() })}
+	if last := all[0]; last != nil && last.System == "" && last.State != state {
+		all = append(all, tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.System == "" && e.State == state }))
+	}
+	return slices.DeleteFunc(all, func(e *tfhosts.HistoryEntry) bool { return e == nil || e.Commit == "" })
 }
 
 // describeRun returns who made an entry and when, as the subject of a sentence.
@@ -140,6 +151,12 @@ func (c checkout) git(ctx context.Context, args ...string) (string, bool) {
 	return strings.TrimSpace(string(out)), err == nil
 }
 
+// has reports whether a commit is anywhere in the repository.
+func (c checkout) has(ctx context.Context, commit string) bool {
+	_, ok := c.git(ctx, "cat-file", "-e", commit)
+	return ok
+}
+
 // reaches reports whether a commit is one of the tips, or an ancestor of one.
 func (c checkout) reaches(ctx context.Context, commit string, tips ...string) bool {
 	if slices.Contains(tips, commit) {
@@ -164,28 +181,50 @@ func (c checkout) relationTo(ctx context.Context, commit string) relation {
 	return missing
 }
 
-// rewritten returns the head, and the commits that were amended or rebased in this clone to make it. Other entries of the reflog
+// rewritten returns the head, and the commits that were amended or rebased in this clone to make it. Other entries of the reflogs
 // do not count, such as a branch that was only checked out.
+//
+// The reflog of a branch also has the work of other worktrees, and knows what "git rebase UPSTREAM BRANCH" has replaced. That of
+// HEAD is for branches that were deleted since.
 func (c checkout) rewritten(ctx context.Context) []string {
-	log, _ := c.git(ctx, "log", "--walk-reflogs", "--no-show-signature", "--max-count=1000", "--format=%H %gs", "HEAD", "--") // there may be none
+	replaced := c.replacements(ctx, "HEAD")
+	maps.Copy(replaced, c.replacements(ctx, "--branches"))
 	tips := []string{c.head}
-	result, replaces := "", false
-	for line := range strings.Lines(log) { // the newest is first
-		commit, message, _ := strings.Cut(line, " ")
-		if replaces && c.reaches(ctx, result, tips...) {
-			tips = append(tips, commit)
-		}
-		if replaces {
-			result, replaces = "", false
-		}
-		switch action, _, _ := strings.Cut(message, ": "); {
-		case strings.HasSuffix(action, "(finish)"):
-			result = commit
-		case strings.HasSuffix(action, "(start)"):
-			replaces = result != "" // otherwise the rebase was aborted
-		case strings.HasSuffix(action, "(amend)") && result == "":
-			result, replaces = commit, true
+	for have := 0; have < len(tips) && len(replaced) > 0; {
+		have = len(tips)
+		// Git lists the results that the tips do not reach, and their ancestors.
+		beyond, ok := c.git(ctx, slices.Concat([]string{"rev-list"}, tfhosts.SortedNames(replaced), []string{"--not"}, tips, []string{"--"})...)
+		for result, old := range replaced {
+			if ok && !strings.Contains(beyond, result) {
+				tips = append(tips, old)
+				delete(replaced, result)
+			}
 		}
 	}
 	return tips
+}
+
+// replacements returns the commit that each amend or rebase in some reflogs has replaced, by its result.
+func (c checkout) replacements(ctx context.Context, refs string) map[string]string {
+	log, _ := c.git(ctx, "log", "--walk-reflogs", "--no-show-signature", "--max-count=1000", "--format=%gD %H %gs", refs, "--") // there may be none
+	replaced := map[string]string{}
+	results, rebased := map[string]string{}, "" // results has the one that replaces the next commit of each reflog
+	for line := range strings.Lines(log) {      // the newest is first
+		words := strings.SplitN(line+"  ", " ", 3)
+		ref, _, _ := strings.Cut(words[0], "@{")
+		commit := words[1]
+		if result := results[ref]; result != "" && result != commit {
+			replaced[result] = commit
+		}
+		delete(results, ref)
+		switch action, _, _ := strings.Cut(words[2], ": "); {
+		case strings.HasSuffix(action, "(finish)") && ref == "HEAD":
+			rebased = commit
+		case strings.HasSuffix(action, "(start)"): // without a result, the rebase was aborted
+			results[ref], rebased = rebased, ""
+		case strings.HasSuffix(action, "(finish)"), strings.HasSuffix(action, "(amend)") && rebased == "":
+			results[ref] = commit
+		}
+	}
+	return replaced
 }

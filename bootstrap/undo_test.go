@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // inGit runs a script in a directory, and returns its output. The function c commits a new file.
@@ -29,20 +31,24 @@ func TestWhetherACheckoutContainsACommit(t *testing.T) {
 		":":                            contained,
 		"c newer":                      contained,
 		"git commit -q --amend -m new": contained,
-		"git commit -q --amend -m new; git rebase -q other; c more":                     contained,
-		"c more; git pull -q --rebase . other":                                          contained,
-		"git rebase -q other; git checkout -q other; git merge -q main":                 contained,
-		"git reset -q --hard HEAD~":                                                     missing,
-		"git checkout -q HEAD~":                                                         missing,
-		"git rebase -q --onto HEAD~ HEAD":                                               missing,
-		"git reset -q --hard HEAD~; c instead":                                          missing,
-		"git checkout -q other; git commit -q --amend -m new":                           missing,
-		"git commit -q --amend -m new; git checkout -q other":                           missing,
-		"git rebase -q -x false other || git rebase --abort; git checkout -q other":     missing,
-		clone + `--single-branch -b other "file://$PWD/../origin" .`:                    missing,
-		"c newer; " + clone + `--depth 1 "file://$PWD/../origin" .`:                     cutOff,
-		"c newer; " + clone + `--depth 2 "file://$PWD/../origin" .`:                     contained,
-		clone + `--depth 2 "file://$PWD/../origin" .; git reset -q --hard origin/main~`: missing,
+		"git commit -q --amend -m new; git rebase -q other; c more":                                                     contained,
+		"c more; git pull -q --rebase . other":                                                                          contained,
+		"git rebase -q other; git checkout -q other; git merge -q main":                                                 contained,
+		"git checkout -q other; git rebase -q other main":                                                               contained,
+		"git rebase -q other; git checkout -q other; git merge -q main; git branch -qD main":                            contained,
+		"git checkout -q other; git worktree add -q ../w main; git -C ../w commit -q --amend -m new; git merge -q main": contained,
+		"git checkout -qb side HEAD~; c side; git checkout -q main; git rebase -q other side":                           missing,
+		"git reset -q --hard HEAD~":                                                                                     missing,
+		"git checkout -q HEAD~":                                                                                         missing,
+		"git rebase -q --onto HEAD~ HEAD":                                                                               missing,
+		"git reset -q --hard HEAD~; c instead":                                                                          missing,
+		"git checkout -q other; git commit -q --amend -m new":                                                           missing,
+		"git commit -q --amend -m new; git checkout -q other":                                                           missing,
+		"git rebase -q -x false other || git rebase --abort; git checkout -q other":                                     missing,
+		clone + `--single-branch -b other "file://$PWD/../origin" .`:                                                    missing,
+		"c newer; " + clone + `--depth 1 "file://$PWD/../origin" .`:                                                     cutOff,
+		"c newer; " + clone + `--depth 2 "file://$PWD/../origin" .`:                                                     contained,
+		clone + `--depth 2 "file://$PWD/../origin" .; git reset -q --hard origin/main~`:                                 missing,
 	} {
 		dir := filepath.Join(t.TempDir(), "clone")
 		if err := os.Mkdir(dir, 0o700); err != nil {
@@ -52,6 +58,32 @@ func TestWhetherACheckoutContainsACommit(t *testing.T) {
 		head := inGit(t, dir, "{ "+script+"; } >&2; git rev-parse HEAD")
 		if got := (checkout{dir, head}).relationTo(t.Context(), deployed); got != want {
 			t.Errorf("after %q: relation %d, want %d", script, got, want)
+		}
+	}
+}
+
+func TestProjectsShareTheHostOfACircuit(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	older := inGit(t, dir, "git init -q; c older; git rev-parse HEAD")
+	newer, unknown := inGit(t, dir, "c newer; git rev-parse HEAD"), strings.Repeat("a", 40)
+	s := &session{Config: &Config{Setup: &tfhosts.Setup{Dir: dir}, Origin: tfhosts.Origin{Commit: older, State: "ours"}}}
+	steps := func(state, commit string) tfhosts.HistoryEntry {
+		return tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: commit, State: state}}
+	}
+	node := steps("theirs", unknown)
+	node.System = "/nix/store/other"
+	for _, c := range []struct {
+		history []tfhosts.HistoryEntry
+		stops   bool
+	}{
+		{[]tfhosts.HistoryEntry{steps("ours", older), steps("theirs", unknown)}, false},
+		{[]tfhosts.HistoryEntry{steps("ours", unknown), steps("theirs", older)}, true},
+		{[]tfhosts.HistoryEntry{steps("theirs", newer)}, true},
+		{[]tfhosts.HistoryEntry{node}, true},
+	} {
+		if err := s.checkCommits(t.Context(), map[string][]tfhosts.HistoryEntry{"web": c.history}); (err != nil) != c.stops {
+			t.Errorf("after %+v: %v", c.history, err)
 		}
 	}
 }
