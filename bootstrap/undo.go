@@ -59,7 +59,7 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 	for _, host := range tfhosts.SortedNames(histories) {
 		for _, last := range lastDeploys(histories[host], s.Origin.State) {
 			if _, known := relations[last.Commit]; !known {
-				relations[last.Commit] = git.relationTo(ctx, last.Commit)
+				relations[last.Commit] = git.relationTo(ctx, last)
 			}
 			deploy := fmt.Sprintf("%s deployed commit %.12s", describeRun(last), last.Commit)
 			switch r := relations[last.Commit]; {
@@ -77,7 +77,7 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 	if len(undone) == 0 {
 		return nil
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "pull or merge first; to undo that work on purpose, add --allow-undo to the apply",
+	return tfhosts.WithExit(tfhosts.ExitFailed, "pull or merge first; if that commit was rewritten in another clone, or to undo it on purpose, add --allow-undo to the apply",
 		errors.New(tfhosts.Printable("your checkout does not contain the last deploy of "+strings.Join(undone, "; "))))
 }
 
@@ -166,19 +166,29 @@ func (c checkout) reaches(ctx context.Context, commit string, tips ...string) bo
 	return ok && beyond == ""
 }
 
-func (c checkout) relationTo(ctx context.Context, commit string) relation {
-	switch {
+func (c checkout) relationTo(ctx context.Context, deploy *tfhosts.HistoryEntry) relation {
+	switch commit := deploy.Commit; {
 	case c.reaches(ctx, commit, c.head):
 		return contained
 	case c.reaches(ctx, c.head, commit): // the checkout is older, however it got there
 		return missing
-	case c.reaches(ctx, commit, c.rewritten(ctx)...):
+	case c.reaches(ctx, commit, c.rewritten(ctx)...), c.repeats(ctx, deploy):
 		return contained
 	}
 	if shallow, _ := c.git(ctx, "rev-parse", "--is-shallow-repository"); shallow != "false" {
 		return cutOff
 	}
 	return missing
+}
+
+// repeats reports whether the files of a deploy were committed again after it, as in a squash merge. An earlier commit with the
+// same files does not count, because the deploy may have been a revert to it.
+func (c checkout) repeats(ctx context.Context, deploy *tfhosts.HistoryEntry) bool {
+	if deploy.Tree == "" {
+		return false
+	}
+	trees, _ := c.git(ctx, "log", "--no-show-signature", "--format=%T", fmt.Sprintf("--max-age=%d", deploy.Time.Unix()+1), c.head, "--")
+	return slices.Contains(strings.Fields(trees), deploy.Tree)
 }
 
 // rewritten returns the head, and the commits that were amended or rebased in this clone to make it. Other entries of the reflogs

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -49,14 +50,17 @@ func TestWhetherACheckoutContainsACommit(t *testing.T) {
 		"c newer; " + clone + `--depth 1 "file://$PWD/../origin" .`:                                                     cutOff,
 		"c newer; " + clone + `--depth 2 "file://$PWD/../origin" .`:                                                     contained,
 		clone + `--depth 2 "file://$PWD/../origin" .; git reset -q --hard origin/main~`:                                 missing,
+		`GIT_COMMITTER_DATE=2090-01-01T00:00 git commit -q --amend -m new; ` + clone + `"file://$PWD/../origin" .`:      contained,
+		`GIT_COMMITTER_DATE=2020-01-01T00:00 git commit -q --amend -m old; ` + clone + `"file://$PWD/../origin" .`:      missing,
 	} {
 		dir := filepath.Join(t.TempDir(), "clone")
 		if err := os.Mkdir(dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
 		deployed := inGit(t, dir, "git init -qb other; c first; git branch main; c aside; git checkout -q main; c deployed; git rev-parse HEAD")
+		entry := &tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: deployed, Tree: inGit(t, dir, "git rev-parse HEAD^{tree}")}, Time: time.Now()}
 		head := inGit(t, dir, "{ "+script+"; } >&2; git rev-parse HEAD")
-		if got := (checkout{dir, head}).relationTo(t.Context(), deployed); got != want {
+		if got := (checkout{dir, head}).relationTo(t.Context(), entry); got != want {
 			t.Errorf("after %q: relation %d, want %d", script, got, want)
 		}
 	}

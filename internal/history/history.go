@@ -83,6 +83,7 @@ var (
 // clean returns an entry whose values are safe to print, and to pass to Git and Nix.
 func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Who, e.State, e.Link, e.Commit = oneLine(e.Who, 80), oneLine(e.State, 300), linkForm.FindString(e.Link), commitForm.FindString(e.Commit)
+	e.Tree = commitForm.FindString(e.Tree)
 	e.System, e.Before, e.Identity = pathForm.FindString(e.System), pathForm.FindString(e.Before), pathForm.FindString(e.Identity)
 	if e.Verdict != tfhosts.Incomplete && !slices.Contains(tfhosts.Statuses(), e.Verdict) {
 		e.Verdict = ""

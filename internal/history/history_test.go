@@ -80,7 +80,7 @@ func TestOriginFromGit(t *testing.T) {
 	want := func(commit string, dirty bool) {
 		t.Helper()
 		o := Origin(t.Context(), &tfhosts.Setup{Path: path("setup.json"), Dir: "/nix/store"}, dir, []string{"USER=ann", "GIT_CEILING_DIRECTORIES=" + filepath.Dir(dir)})
-		if !strings.HasPrefix(o.Who, "ann@") || o.Commit != commit || o.Dirty != dirty {
+		if !strings.HasPrefix(o.Who, "ann@") || o.Commit != commit || o.Dirty != dirty || len(o.Tree) != len(commit) {
 			t.Errorf("origin = %+v, want commit %q and dirty %t", o, commit, dirty)
 		}
 	}

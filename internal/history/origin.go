@@ -48,6 +48,12 @@ func Origin(ctx context.Context, s *tfhosts.Setup, callerDir string, environ []s
 			o.Dirty = o.Dirty || line[0] != '#'
 		}
 	}
+	if commitForm.MatchString(o.Commit) {
+		git = exec.CommandContext(ctx, "git", "rev-parse", "--verify", "--quiet", o.Commit+"^{tree}")
+		git.Dir, git.Env = GitDir(s, callerDir), environ
+		out, _ := git.Output() // a CI job may have no repository
+		o.Tree = strings.TrimSpace(string(out))
+	}
 	o.State = stateOf(s)
 	return clean(tfhosts.HistoryEntry{Origin: o}).Origin
 }

@@ -10,6 +10,8 @@ type Origin struct {
 	// Commit is HEAD of the Git repository of the setup, or "" if there is none. Dirty means that tracked files differed.
 	Commit string `json:"commit,omitempty"`
 	Dirty  bool   `json:"dirty,omitempty"`
+	// Tree is the hash of the files of Commit, which a squash merge or a new message does not change.
+	Tree string `json:"tree,omitempty"`
 	// State is the address of a shared state without credentials, or "" for a local one.
 	State string `json:"state,omitempty"`
 }
