@@ -75,7 +75,7 @@ func (s subject) checkState(ctx context.Context) {
 	case e.Lost != "":
 		s.add("backend state", Fail, e.Lost, s.text(e.LostHint))
 	case e.Unreadable != nil:
-		s.add("backend state", Fail, strings.Join(strings.Fields(e.Unreadable.Error()), " "), s.hintOf(e.Unreadable, "run tf-hosts state list"))
+		s.add("backend state", Fail, strings.Join(strings.Fields(e.Unreadable.Error()), " "), s.hintOf(e.Unreadable, s.text(tfhosts.Advise("to see the whole error", tfhosts.Cmd("state list")))))
 	case e.Client != nil, local && err == nil:
 		s.add("backend state", OK, describe(e), "")
 	}

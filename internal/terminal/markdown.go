@@ -19,7 +19,7 @@ const resourcesShown = 200
 // resources, but not their values, because more people can read a pull request than a state.
 func Markdown(w io.Writer, plan tfhosts.Plan) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "### %s\n\n", escape(strings.TrimSpace("tf-hosts plan "+plan.Group)))
+	fmt.Fprintf(&b, "### %s\n\n", escape(strings.TrimSpace("Plan "+plan.Group)))
 	var nodes, resources [][]cell
 	for _, n := range plan.Nodes {
 		nodes = append(nodes, planRow(n))
