@@ -227,7 +227,9 @@ func workAsATeam(t *testing.T, tm *team) {
 	}
 	killed.killAll(cmd.Process.Pid)
 	close(dead)
-	<-ended
+	if err := <-ended; err == nil {
+		t.Fatal("the job was not killed")
+	}
 	lock := regexp.MustCompile(`force-unlock \S+`).FindString(bob.says(tfhosts.ExitLocked, "apply -lock-timeout=0s", link))
 	if res := bob.tfHosts("status"); !strings.Contains(res.stdout+res.stderr, link) {
 		t.Errorf("status does not show the lock:\n%s%s", res.stdout, res.stderr)
