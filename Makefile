@@ -19,7 +19,7 @@ BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
 # "make test-slow" runs the tests that match this pattern, and "make test" runs all others.
 SLOW := ^TestSlow|OnEachHost$$/^(bookworm|busybox)$$
 # Tests on real hosts often wait, so run more of them than there are cores. The longest packages come first.
-TEST := n=$$(($$(getconf _NPROCESSORS_ONLN) + 1)); TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$n -parallel $$((n + 1)) -timeout 45m
+TEST := n=$$(($$(getconf _NPROCESSORS_ONLN) + 1)); TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$n -parallel $$((n + 1)) -timeout 60m
 PACKAGES := ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./nix ./...
 
 help: ## Show the targets
