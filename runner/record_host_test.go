@@ -23,7 +23,7 @@ func added(before, after []string) []string {
 	return slices.DeleteFunc(after, func(f string) bool { return slices.Contains(before, f) })
 }
 
-// A deploy leaves only generations, garbage collector roots, a log, and files below /run. A killed
+// A deploy leaves only generations, garbage collector roots, its history, a log, and files below /run. A killed
 // deployer also leaves its record, until the next run has read it.
 func TestSlowNothingIsLeftBehind(t *testing.T) {
 	t.Parallel()
@@ -31,7 +31,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 	before := b.listing()
 	want := []string{
 		"/nix/var/nix/gcroots/tf-hosts", "/nix/var/nix/gcroots/tf-hosts/old",
-		"/nix/var/nix/profiles/system-2-link",
+		"/nix/var/nix/profiles/system-2-link", "/nix/var/tf-hosts-deployed", "/nix/var/tf-hosts-history",
 		"/run/tf-hosts", "/run/tf-hosts.lock", "/run/tf-hosts/copy",
 		"/var/log/tf-hosts", "/var/log/tf-hosts/activation.log",
 	}

@@ -277,7 +277,8 @@ func TestSlowKilledInCycleOne(t *testing.T) {
 	}
 
 	res := boot.want(0, "apply")
-	wantInOrder(t, res.stderr, fmt.Sprint(tofus[0]), "[cycle 1/2]", "[migrate]", "[cycle 2/2]", "[verdict]")
+	// On a busy machine, the host may have finished its switch by now. The state server then answers, and cycle 1 is not repeated.
+	wantInOrder(t, res.stderr, fmt.Sprint(tofus[0]), "[migrate]", "[cycle 2/2]", "[verdict]")
 	s.wantNodes(s.served(), stateNode, "prod.app1")
 	if got, want := s.served().Get("lineage").Str, s.stateFile("terraform.tfstate.migrated").Get("lineage").Str; got != want {
 		t.Errorf("lineage on the backend = %q, that of cycle 1 = %q", got, want)
