@@ -263,6 +263,8 @@ func TestSlowKilledInCycleOne(t *testing.T) {
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	s := newSelfRig(t, st, fleet, fleet.Hosts)
 	s.switching = slowSwitch()
+	// Hold the switch. If the state server answered before the second run looks for it, that run would not repeat cycle 1.
+	s.preSwitch = "touch /var/lib/held; until [ -e /var/lib/go-on ]; do sleep 0.1; done"
 	s.version("1")
 	boot := s.with("BOOTSTRAP=1")
 	cmd, stderr := boot.start("apply", "--verbose")
@@ -276,9 +278,19 @@ func TestSlowKilledInCycleOne(t *testing.T) {
 		t.Fatal("tofu ended with the program")
 	}
 
-	res := boot.want(0, "apply")
-	// On a busy machine, the host may have finished its switch by now. The state server then answers, and cycle 1 is not repeated.
-	wantInOrder(t, res.stderr, fmt.Sprint(tofus[0]), "[migrate]", "[cycle 2/2]", "[verdict]")
+	cmd, stderr = boot.start("apply")
+	eventually(t, 2*time.Minute, "cycle 1 to begin again", func() bool { return strings.Contains(stderr.String(), "[cycle 1/2]") })
+	for _, h := range fleet.Hosts {
+		if err := h.WriteFile(t.Context(), "/var/lib/go-on", "", 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	wantExit(t, 0, cmd, stderr)
+	if _, err := s.state.ReadFile(t.Context(), "/var/lib/held"); err != nil {
+		t.Errorf("the switch was not held: %v", err)
+	}
+	boot.checkSecrets(result{stderr: stderr.String()})
+	wantInOrder(t, stderr.String(), fmt.Sprint(tofus[0]), "[cycle 1/2]", "[migrate]", "[cycle 2/2]", "[verdict]")
 	s.wantNodes(s.served(), stateNode, "prod.app1")
 	if got, want := s.served().Get("lineage").Str, s.stateFile("terraform.tfstate.migrated").Get("lineage").Str; got != want {
 		t.Errorf("lineage on the backend = %q, that of cycle 1 = %q", got, want)

@@ -101,6 +101,8 @@ type selfRig struct {
 	listen    string
 	before    int
 	switching map[string]fleettest.Behaviour
+	// preSwitch is the pre-switch check of the systems.
+	preSwitch string
 }
 
 // newSelfRig uses the first host for the backend. The others are prod.app1 and so on.
@@ -143,7 +145,7 @@ func (s *selfRig) stateVersion(version string) {
 		before = fmt.Sprintf("sleep %d; ", s.before)
 	}
 	s.system(stateNode, fleettest.ClosureSpec{
-		Version: version, Files: map[string]string{"bin/tf-hosts": readFile(s.t, s.stage.binary)}, Behaviour: s.switching,
+		Version: version, Files: map[string]string{"bin/tf-hosts": readFile(s.t, s.stage.binary)}, PreSwitch: s.preSwitch, Behaviour: s.switching,
 		Units: map[string]string{backendUnit: serveUnit(before, "--dir "+statesDir+" --listen "+s.listen)},
 	})
 }
