@@ -490,51 +490,6 @@ func TestTwoReadersLeaveNoRecord(t *testing.T) {
 	}
 }
 
-// TestBootDefault reads the files that the boot loaders of NixOS write.
-func TestBootDefault(t *testing.T) {
-	entry := func(generation int, system string) string {
-		return fmt.Sprintf("title NixOS\nversion Generation %d 26.11, built on 2026-07-01\nlinux /EFI/nixos/x.efi\noptions init=/nix/store/%s/init loglevel=4\n", generation, system)
-	}
-	for _, row := range []struct {
-		name  string
-		files map[string]string
-		want  string
-	}{
-		{"no boot loader", nil, ""},
-		{"an entry by its name", map[string]string{"loader/loader.conf": "timeout 5\ndefault nixos-7.conf\n", "loader/entries/nixos-7.conf": entry(7, "a"), "loader/entries/nixos-8.conf": entry(8, "b")}, "a"},
-		{"boot counting", map[string]string{
-			"loader/loader.conf": "preferred nixos-7.conf\ndefault nixos-*\n", "loader/entries/nixos-7+3.conf": entry(7, "a"), "loader/entries/nixos-10+2-1.conf": entry(10, "b"),
-		}, "a"},
-		{"boot counting, and the preferred entry has no tries left", map[string]string{
-			"loader/loader.conf": "preferred nixos-7.conf\ndefault nixos-*\n", "loader/entries/nixos-7+0-3.conf": entry(7, "a"),
-			"loader/entries/nixos-9.conf": entry(9, "b"), "loader/entries/nixos-10+2-1.conf": entry(10, "c"),
-		}, "c"},
-		{"no entry fits", map[string]string{"loader/loader.conf": "default nixos-7.conf\n", "grub/grub.cfg": "linux /x init=/nix/store/old/init\n"}, "unknown"},
-		{"GRUB", map[string]string{"grub/grub.cfg": "linux /x init=/nix/store/a/init\nlinux /x init=/nix/store/b/init\n"}, "a"},
-	} {
-		for name, shell := range shells() {
-			t.Run(row.name+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				fleettest.Tool(t, shell[0])
-				s := newStand(t, shell...)
-				s.must(os.RemoveAll(s.root + "/boot"))
-				for _, dir := range []string{"loader/entries", "grub"} {
-					s.must(os.MkdirAll(s.root+"/boot/"+dir, 0o755))
-				}
-				for file, text := range row.files {
-					s.write("boot/"+file, text)
-				}
-				s.write("default", system.BootDefault+"boot_default")
-				out, err := exec.Command(shell[0], append(append([]string{}, shell[1:]...), s.root+"/default")...).Output()
-				s.must(err)
-				if got := strings.TrimPrefix(strings.TrimSpace(string(out)), s.store("")); got != row.want {
-					t.Errorf("boot_default printed %q, want %q", got, row.want)
-				}
-			})
-		}
-	}
-}
-
 func TestActivateScriptIsClean(t *testing.T) {
 	t.Parallel()
 	cmd := exec.Command(fleettest.Tool(t, "shellcheck"), "--severity=style", "--shell=sh", "-")

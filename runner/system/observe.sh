@@ -10,17 +10,6 @@ say() { printf '%s %s\n' "$1" "$2"; }
 # shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
 same() { [ "$1" -ef "$2" ]; }
 
-# differs_from_boot prints the parts of the system $1 that only a boot starts, and that differ from those of the booted
-# system: the kernel, the initrd, the modules, and NixOS's own number for an init that needs a restart.
-differs_from_boot() {
-	[ -e "$1" ] && [ -e /run/booted-system ] || return 0
-	for part in kernel initrd kernel-modules init-interface-version; do
-		new=$1/$part old=/run/booted-system/$part
-		[ -e "$new" ] || [ -e "$old" ] || continue
-		same "$new" "$old" || cmp -s "$new" "$old" || echo "$part"
-	done
-}
-
 unwrap "$P" && say profile "$base"
 profile=$base
 say generation "$(readlink "$P")"

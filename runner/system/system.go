@@ -83,7 +83,7 @@ type State struct {
 //go:embed systems.sh
 var Systems string
 
-// BootDefault has the shell function that returns what the host boots next.
+// BootDefault has the shell functions that find the boot loader, what it starts next, and what only a boot starts.
 //
 //go:embed bootdefault.sh
 var BootDefault string
