@@ -117,12 +117,12 @@ func TestLoadEverything(t *testing.T) {
 				Runner: tfhosts.NodeSettings{
 					Guard: &no, OnDegraded: "warn", BuildOn: "target", Become: []string{"doas"},
 					BecomePasswordFile: "/home/me/become", Substitute: &no, Goal: "boot",
-					OnInhibitor: "boot", RebootIfNeeded: &yes,
+					OnInhibitor: "boot", RebootIfNeeded: &yes, UnguardedReboot: &yes,
 					Health: []tfhosts.HealthCheck{ // the fleet's "up" is replaced
 						{Name: "up", Unit: "app.service"},
 						{Name: "page", HTTP: &tfhosts.HTTPCheck{URL: "https://localhost/", Status: []int{200}, CAFile: filepath.Join(dir, "ca.pem")}},
 					},
-					Limits: tfhosts.Limits{Connect: 5, Copy: 60, Guard: 30, Reboot: 90},
+					Limits: tfhosts.Limits{Connect: 5, Copy: 60, Guard: 30, BootGuard: 45, Reboot: 90},
 				},
 			},
 			"prod.state": {

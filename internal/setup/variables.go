@@ -67,6 +67,7 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_ALLOW_RENAME", Flag: "allow-rename", Bool: true, Doc: "deploy systems that change the host name"},
 		{Name: "TF_HOSTS_REPLACE_UNKNOWN", Flag: "replace-unknown", Bool: true, Doc: "replace unknown systems although replace_unknown is false"},
 		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel, initrd or init"},
+		{Name: "TF_HOSTS_UNGUARDED_REBOOT", Flag: "unguarded-reboot", Bool: true, Doc: "allow reboots of hosts that cannot boot a system on trial"},
 		{Name: "NO_COLOR", Flag: "no-color", Bool: true, Doc: "do not use colours"},
 	}
 }

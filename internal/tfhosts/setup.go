@@ -172,6 +172,10 @@ type NodeSettings struct {
 	// RebootIfNeeded reboots the host if the kernel, initrd or init has changed, and waits for
 	// it.
 	RebootIfNeeded *bool `json:"reboot_if_needed,omitempty"`
+	// Reboot reboots the host even if nothing needs it. Only "apply --reboot" sets it.
+	Reboot bool `json:"-"`
+	// UnguardedReboot allows a reboot where the boot guard cannot try the system first, as in a container.
+	UnguardedReboot *bool `json:"unguarded_reboot,omitempty"`
 	// AllowRename allows a system with another host name than the host has.
 	AllowRename *bool `json:"allow_rename,omitempty"`
 	// ReplaceUnknown is false to refuse a host whose system tf-hosts did not deploy, unless it is in the local Nix store.
@@ -194,4 +198,6 @@ type Limits struct {
 	Reboot   int `json:"reboot,omitempty"`   // a rebooted host answers again, default 600
 	Units    int `json:"units,omitempty"`    // services that failed at first come up, default 30
 	Steady   int `json:"steady,omitempty"`   // a service that systemd would restart has to stay up, default 15
+
+	BootGuard int `json:"boot_guard,omitempty"` // a system that boots on trial waits for the login, default 300
 }
