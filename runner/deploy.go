@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,7 @@ import (
 // If the host is healthy and already has the system, Deploy changes nothing. Otherwise it copies the
 // system to the host, which activates it. The host rolls back unless Deploy can log in again and the
 // health checks pass. Finally, Deploy checks what the host runs. If a part of the system only starts
-// with a reboot, such as a new kernel, it reboots the host, if the settings of the node allow that.
+// with a reboot, such as a new kernel, and the settings of the node allow a reboot, the trial is a boot instead of a switch.
 func (r *Runner) Deploy(ctx context.Context, req Request) tfhosts.Verdict {
 	h := r.host(req)
 	defer h.Close()
@@ -86,11 +87,12 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	}
 	a := activationOf(h, want, before, len(newKeys) > 0)
 	a.Begun, a.Keys = endTurn, h.Keys
-	return activate(ctx, h, a, v)
+	return activateOrBoot(ctx, h, a, before, v)
 }
 
 // activate has the host activate a system, observes the host again, and judges what it has.
 func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.Verdict) error {
+	a.LostKeys = func(ctx context.Context) ([]tfhosts.KeyFile, error) { return lostKeys(ctx, h, v.Rollback) }
 	outcome, err := guard.Activate(ctx, h, a, func(ctx context.Context) error {
 		return checkHealth(ctx, h, tfhosts.HealthAfter, v)
 	})
@@ -108,8 +110,12 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	switch {
 	case err != nil:
 		return unknownResult(h, outcome, err, v.Log)
+	case !outcome.Succeeded() && outcome.Rebooted:
+		return afterFailedTrial(ctx, h, outcome, notActivated(h, a, outcome, v))
 	case !outcome.Succeeded():
 		return notActivated(h, a, outcome, v)
+	case outcome.Rebooted:
+		a.Goal, outcome.Reason = system.Switch, "rebooted for: "+cmp.Or(a.Trial, "an earlier run")
 	case outcome.Result == "reboot_pending":
 		a.Goal = system.Boot
 	}
@@ -135,9 +141,9 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	}
 	guard.Release(begun, h, outcome.Record, guard.Settled{
 		Rooted:  a.Goal != system.Test,
-		Healthy: v.Status == tfhosts.Deployed && rebootReason(h, a.Goal, after.Pending, v) == "",
+		Healthy: v.Status == tfhosts.Deployed && (outcome.Rebooted || rebootReason(h, a.Goal, after.Pending, false) == ""),
 	})
-	if err != nil {
+	if err != nil || outcome.Rebooted {
 		return err
 	}
 	return rebootIfNeeded(ctx, h, a.Wanted, after.Pending, outcome.FailedBefore, v)
@@ -187,7 +193,7 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 	s, err := system.Observe(ctx, h, "observe", want.Path)
 	if err == nil {
 		var changed bool
-		if changed, err = guard.FinishEarlier(ctx, h, s.Activations); err == nil && changed {
+		if changed, err = guard.FinishEarlier(ctx, h, want, s.Activations); err == nil && changed {
 			s, err = system.Observe(ctx, h, "observe", want.Path)
 		}
 	}

@@ -88,14 +88,23 @@ func verifyKeys(ctx context.Context, h *host.Host, s system.State, counts func(t
 	return nil
 }
 
-// keysAfterReboot brings back the keys that a reboot has removed, and gives keys to owners that the new system has created. It
-// does not wait for the end of the boot, because services may be waiting for their keys. A rollback leaves other keys alone.
-func keysAfterReboot(ctx context.Context, h *host.Host, path string, failedBefore []string, v *tfhosts.Verdict) error {
-	counts := func(c tfhosts.KeyChange) bool { return !v.Rollback || c.Change == tfhosts.KeyMissing }
+// countsAfterReboot returns which differences of keys are repaired after a reboot.
+func countsAfterReboot(onlyMissing bool) func(tfhosts.KeyChange) bool {
+	return func(c tfhosts.KeyChange) bool { return !onlyMissing || c.Change == tfhosts.KeyMissing }
+}
+
+// lostKeys returns the keys that a reboot has removed and, unless onlyMissing is set, those that differ in other ways.
+func lostKeys(ctx context.Context, h *host.Host, onlyMissing bool) ([]tfhosts.KeyFile, error) {
 	changes, err := keys.Compare(ctx, h)
-	due := slices.DeleteFunc(slices.Clone(h.Keys), func(f tfhosts.KeyFile) bool {
-		return f.Err != nil || !slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Name == f.Name && counts(c) })
-	})
+	return slices.DeleteFunc(slices.Clone(h.Keys), func(f tfhosts.KeyFile) bool {
+		return f.Err != nil || !slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Name == f.Name && countsAfterReboot(onlyMissing)(c) })
+	}), err
+}
+
+// keysAfterReboot brings back the keys that a reboot has removed, and gives keys to owners that the new system has created. It
+// does not wait for the end of the boot, because services may be waiting for their keys. A rollback sets onlyMissing.
+func keysAfterReboot(ctx context.Context, h *host.Host, path string, failedBefore []string, onlyMissing bool) error {
+	due, err := lostKeys(ctx, h, onlyMissing)
 	if len(due) > 0 {
 		guard.RememberFailures(ctx, h, path, failedBefore) // all other failed units are started again
 		var o guard.Outcome
@@ -103,11 +112,11 @@ func keysAfterReboot(ctx context.Context, h *host.Host, path string, failedBefor
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {
 			guard.Release(ctx, h, o.Record, guard.Settled{})
 		} else if err == nil {
-			err = notActivated(h, a, o, v)
+			err = notActivated(h, a, o, &tfhosts.Verdict{Log: o.Log})
 		}
 	}
 	if err != nil {
 		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys: %w", err), hint: "apply again"}
 	}
-	return verifyKeys(ctx, h, system.State{}, counts)
+	return verifyKeys(ctx, h, system.State{}, countsAfterReboot(onlyMissing))
 }

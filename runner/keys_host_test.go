@@ -107,7 +107,7 @@ func TestSlowKeysReturnAfterAReboot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	yes := true
-	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, Limits: tfhosts.Limits{Steady: 1, Units: 1, Reboot: 120}}
+	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1, Units: 1, Reboot: 120}}
 	k, onDisk := key("/run/keys/token", "1"), key("/var/lib/keys/token", "1")
 	k.Owner, k.Group = "app", "app"
 	spec := fleettest.ClosureSpec{Files: map[string]string{"kernel": "1"}, Units: map[string]string{

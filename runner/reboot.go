@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -13,23 +14,105 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// rebootReason returns why the host should restart after a good deploy, or "" if it should not.
-// pending are the parts of the system that only a boot starts.
-func rebootReason(h *host.Host, goal string, pending []string, v *tfhosts.Verdict) string {
-	switch allowed := h.Settings.RebootIfNeeded; {
-	case allowed == nil || !*allowed || goal == system.Test:
+// Reboot restarts a host into the system of its profile if only a boot starts all of that, or if Settings.Reboot is set.
+// Nothing is built or copied. The reboot is a trial, as in Deploy.
+func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
+	req.Settings.RebootIfNeeded, req.Settings.Goal = new(true), system.Switch
+	h := r.host(req)
+	defer h.Close()
+	v := tfhosts.Verdict{Node: req.Name, Started: time.Now()}
+	err := rebootIntoProfile(ctx, h, &v)
+	return finish(ctx, h, v, err)
+}
+
+func rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
+	if err := checkSources(h); err != nil { // the reboot would remove keys that cannot be brought back
+		return err
+	}
+	s, err := observe(ctx, h, system.Wanted{Path: "/nix/var/nix/profiles/system"}, v)
+	if err != nil {
+		return err
+	}
+	if s.Profile == "" || s.Default != "" && s.Default != s.Profile {
+		return &failure{
+			status: tfhosts.CheckRefused, err: fmt.Errorf("the host would boot %q, but its profile is %q; nothing was changed", s.Default, s.Profile),
+			hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String(),
+		}
+	}
+	h.Entry.System = s.Profile
+	v.Status, v.Sentence = tfhosts.Unchanged, "needs no reboot"
+	if s.Running != s.Profile {
+		v.Status, v.Sentence = tfhosts.RebootPending, "the next boot starts the new system"
+	}
+	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.Failed, v)
+}
+
+// rebootReason returns why the host should restart, or "" if it should not. pending are the parts of the system that only
+// a boot starts. staged means that the system does not run before the boot.
+func rebootReason(h *host.Host, goal string, pending []string, staged bool) string {
+	switch {
+	case !mayReboot(h, goal):
 		return ""
-	case v.Status == tfhosts.RebootPending:
+	case staged:
 		return "the new system"
+	case len(pending) == 0 && h.Settings.Reboot:
+		return "--reboot"
 	}
 	return strings.Join(pending, " ")
 }
 
-// rebootIfNeeded restarts the host after a good deploy if only that starts all of the system, and
-// judges the host again. failedBefore are the units that had failed before the system was
-// activated.
+func mayReboot(h *host.Host, goal string) bool {
+	return goal != system.Test && (h.Settings.Reboot || h.Settings.RebootIfNeeded != nil && *h.Settings.RebootIfNeeded)
+}
+
+// canTry reports whether the reboot can be a trial. If it cannot, it fails unless the settings allow the reboot anyway.
+func canTry(ctx context.Context, h *host.Host, boot guard.Boot) (bool, error) {
+	if boot.Proven || !h.Settings.Guarded() {
+		return false, nil
+	}
+	own := false
+	if err := h.Step(ctx, "reboot.check", h.Limits.Command, func(ctx context.Context) (err error) {
+		own, err = system.RunsDeployer(ctx, h)
+		return err
+	}); err != nil || own { // reboot refuses such a host
+		return false, err
+	}
+	if allowed := h.Settings.UnguardedReboot; boot.Obstacle == "" || allowed != nil && *allowed {
+		return boot.Obstacle == "", nil
+	}
+	return false, &failure{
+		status: tfhosts.CheckRefused, err: fmt.Errorf("refusing to reboot a host that cannot roll back if the boot fails: %s", boot.Obstacle),
+		hint: "if you can reach its console, run the command again with --unguarded-reboot, or set unguarded_reboot in the runner of the node",
+	}
+}
+
+// activateOrBoot is activate. If the host would have to reboot afterwards, it boots the system on trial instead of switching
+// to it. Services then restart only once, and the boot loader does not change before the system has booted.
+func activateOrBoot(ctx context.Context, h *host.Host, a guard.Activation, before system.State, v *tfhosts.Verdict) error {
+	if !mayReboot(h, a.Goal) {
+		return activate(ctx, h, a, v)
+	}
+	boot, err := guard.CheckBoot(ctx, h, a.Path)
+	if err != nil {
+		return err
+	}
+	reason := rebootReason(h, a.Goal, boot.Pending, a.Goal == system.Boot && before.Running != a.Path)
+	if reason != "" {
+		possible, err := canTry(ctx, h, boot)
+		if err != nil {
+			return err
+		}
+		if possible {
+			a.Guarded, a.Trial = true, reason
+		}
+	}
+	return activate(ctx, h, a, v)
+}
+
+// rebootIfNeeded restarts a host that has the system if only that starts all of it, and judges the host again.
+// failedBefore are the units that had failed before the system was activated.
 func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pending, failedBefore []string, v *tfhosts.Verdict) error {
-	reason := rebootReason(h, want.Goal, pending, v)
+	reason := rebootReason(h, want.Goal, pending, v.Status == tfhosts.RebootPending)
 	if reason == "" {
 		return nil
 	}
@@ -39,14 +122,39 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 		return nil
 	}
 	ctx = context.WithoutCancel(ctx)
+	boot, err := guard.CheckBoot(ctx, h, want.Path)
+	possible := false
+	if err == nil {
+		possible, err = canTry(ctx, h, boot)
+	}
+	if f, ok := errors.AsType[*failure](err); ok && v.Unit != "" {
+		f.status, f.err = tfhosts.Degraded, fmt.Errorf("%s; %w", v.Sentence, f.err)
+	}
+	if err != nil {
+		return err
+	}
+	if !possible {
+		return rebootUnguarded(ctx, h, want, boot, reason, failedBefore, v)
+	}
+	h.NewID() // an earlier activation of this deploy has used its record
+	a := activationOf(h, want, system.State{}, false)
+	a.Goal, a.Guarded, a.Trial, a.Rollback = system.Switch, true, reason, v.Rollback
+	return activate(ctx, h, a, v)
+}
+
+// rebootUnguarded restarts the host into its boot default.
+func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot guard.Boot, reason string, failedBefore []string, v *tfhosts.Verdict) error {
+	if boot.Obstacle != "" {
+		h.Warn("reboot.start", "rebooting although the host cannot roll back if the boot fails: "+boot.Obstacle)
+	}
 	bootID, err := reboot(ctx, h)
 	if err == nil && len(h.Keys) > 0 {
-		if err = waitForBoot(ctx, h, bootID, v.OldPath, (*remote.Conn).WaitForLogin); err == nil {
-			err = keysAfterReboot(ctx, h, want.Path, failedBefore, v)
+		if err = waitForBoot(ctx, h, bootID, boot.Booted, (*remote.Conn).WaitForLogin); err == nil {
+			err = keysAfterReboot(ctx, h, want.Path, failedBefore, v.Rollback)
 		}
 	}
 	if err == nil {
-		err = waitForBoot(ctx, h, bootID, v.OldPath, (*remote.Conn).WaitForRestart)
+		err = waitForBoot(ctx, h, bootID, boot.Booted, (*remote.Conn).WaitForRestart)
 	}
 	if err != nil {
 		return err
@@ -134,7 +242,31 @@ func notBack(err error, oldSystem string) error {
 		f.status = tfhosts.AuthFailed
 		f.hint = "check the host's console: it refuses a login that it accepted before the reboot"
 	default:
-		f.hint = "check the host's console, where you can boot the old system, " + oldSystem + "; if the host just boots slowly, raise runner.limits.reboot"
+		f.hint = "check the host's console, where you can select the system that booted last, " + oldSystem + "; if the host just boots slowly, raise runner.limits.reboot"
+	}
+	return f
+}
+
+// afterFailedTrial completes the error of a trial boot after which the host has booted an old system. That boot has removed
+// its keys in /run, too.
+func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err error) error {
+	f, ok := errors.AsType[*failure](err)
+	if !ok || f.status != tfhosts.RolledBack {
+		return err
+	}
+	f.hint = "watch the host's console during the next try; if the host boots slowly or asks for a password, raise runner.limits.boot_guard"
+	if o.TrialBoot != "" {
+		f.hint = "fix the system and apply again; to see the journal of the failed boot: " + h.SSHRoot("journalctl --boot="+o.TrialBoot)
+	}
+	if o.Rejected != nil && !strings.Contains(o.Reason, strings.Join(strings.Fields(o.Rejected.Error()), " ")) {
+		f.err = fmt.Errorf("%w: %w", f.err, o.Rejected)
+	}
+	if len(h.Keys) > 0 {
+		h.NewID()
+		h.Entry.OnlyKeys, h.Entry.Identity = true, ""
+		if err := keysAfterReboot(context.WithoutCancel(ctx), h, o.Old, o.FailedBefore, true); err != nil {
+			f.err = fmt.Errorf("%w; %w", f.err, err)
+		}
 	}
 	return f
 }

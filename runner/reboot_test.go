@@ -17,7 +17,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	node := b.node("")
 	node.Username = "deploy"
 	yes := true
-	settings := tfhosts.NodeSettings{RebootIfNeeded: &yes, Limits: tfhosts.Limits{Steady: 1}, Health: []tfhosts.HealthCheck{{Name: "demo", Unit: fleettest.DemoUnit}}}
+	settings := tfhosts.NodeSettings{RebootIfNeeded: &yes, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}, Health: []tfhosts.HealthCheck{{Name: "demo", Unit: fleettest.DemoUnit}}}
 	boots := b.host.Boots()
 	deploy := func(c *fleettest.Closure, s tfhosts.NodeSettings) tfhosts.Verdict {
 		b.t.Helper()
@@ -39,6 +39,13 @@ func TestRebootIfNeeded(t *testing.T) {
 	if !strings.Contains(v.Sentence, "kernel") || !strings.Contains(v.Hint, "systemctl reboot") {
 		t.Errorf("verdict = %+v, want it to say that the kernel waits for a boot", v)
 	}
+	wantBoots(0)
+
+	guarded := settings
+	guarded.UnguardedReboot = nil
+	b.want(deploy(one, guarded), tfhosts.CheckRefused, one.Out) // a container has no trial boot
+	other := b.closure(fleettest.ClosureSpec{Name: "other", Files: map[string]string{"kernel": "linux 3"}})
+	b.want(deploy(other, guarded), tfhosts.CheckRefused, one.Out)
 	wantBoots(0)
 
 	v = deploy(one, settings)
@@ -75,7 +82,7 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	yes := true
-	boot := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, Limits: tfhosts.Limits{Steady: 1}}
+	boot := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}}
 
 	failing := b.closure(fleettest.ClosureSpec{Name: "failing", Units: map[string]string{"broken.service": fleettest.FailingUnit()}})
 	v := b.deploy(runner.Request{Built: failing.Out, Settings: boot})

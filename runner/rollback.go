@@ -58,7 +58,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 	}
 	a := activationOf(h, want, before, false)
 	a.Rollback = true
-	return activate(ctx, h, a, v)
+	return activateOrBoot(ctx, h, a, before, v)
 }
 
 // announceChange has no time limit, because another run may hold the lock of the state for a while.

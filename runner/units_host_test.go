@@ -54,7 +54,7 @@ func TestSlowCrashLoopAfterAReboot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "booted", Units: restarting("sleep 6; exit 1", 0)})
-	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: new(true), Limits: tfhosts.Limits{Units: 1, Steady: 9}}
+	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: new(true), UnguardedReboot: new(true), Limits: tfhosts.Limits{Units: 1, Steady: 9}}
 	b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Degraded, c.Out)
 }
 

@@ -129,7 +129,7 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 		}
 		return
 	}
-	v.Status, v.Sentence = tfhosts.Deployed, "runs the new system"
+	v.Status, v.Sentence, v.Hint = tfhosts.Deployed, "runs the new system", ""
 	if v.Rollback {
 		_, name, _ := strings.Cut(filepath.Base(want.Path), "-")
 		v.Sentence = "runs " + name + " again"
@@ -140,10 +140,11 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 	if want.Goal == system.Test {
 		v.Sentence += " until the next boot; profile and boot default are unchanged"
 	}
+	if reason != "" {
+		v.Sentence += ", " + reason
+	}
 	if len(s.Failed) > 0 {
 		v.Sentence += "; units that had failed before: " + strings.Join(s.Failed, " ")
-	} else if reason != "" {
-		v.Sentence += ", " + reason
 	}
 	if s.DefaultUnknown {
 		v.Sentence += "; the boot default could not be read"
@@ -162,6 +163,9 @@ func mentionRestart(h *host.Host, want system.Wanted, s system.State, v *tfhosts
 func unknownResult(h *host.Host, o guard.Outcome, err error, log []string) error {
 	if o.Record == "" { // it has not begun
 		return err
+	}
+	if step, ok := errors.AsType[*host.StepError](err); ok && step.Op == "reboot.wait" {
+		return notBack(err, o.Fallback)
 	}
 	return &failure{
 		status: statusOf(err), log: log,
@@ -331,9 +335,9 @@ func statusOf(err error) tfhosts.Status {
 		return tfhosts.BuildFailed
 	case "root.link", "substitute", "space.check", "copy", "copy.check":
 		return tfhosts.CopyFailed
-	case "health.before", "keys.compare", "keys.stage", "activate.start":
+	case "health.before", "reboot.check", "keys.compare", "keys.stage", "activate.start":
 		return tfhosts.CheckRefused
-	case "activate.wait", "activate.result", "verify":
+	case "activate.wait", "activate.result", "reboot.start", "reboot.resume", "verify":
 		return tfhosts.Timeout
 	}
 	return tfhosts.Unreachable

@@ -18,9 +18,10 @@ import (
 //go:embed bootid.sh
 var BootIDScript string
 
-// restartScript restarts the host. It returns before the host goes down.
+// restartScript restarts the host through its boot loader. It returns before the host goes down.
 const restartScript = `
 PATH=$PATH:/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin
+export SYSTEMCTL_SKIP_AUTO_KEXEC=1 SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT=1
 if [ -d /run/systemd/system ]; then systemctl --no-block reboot; else reboot; fi
 `
 

@@ -1,10 +1,12 @@
 # Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection
-# ends. systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, deployer.sh and keys.sh come before this text.
+# ends. systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, deployer.sh, launch.sh, keys.sh, entries.sh and
+# boot.sh come before this text.
 #
-# usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON
+# usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD
 #
 # "run" activates the system. "settle" ends an activation whose process is gone: it completes it, or rolls back.
-# "settle-held" is the same for a caller that holds the lock.
+# "settle-held" is the same for a caller that holds the lock. "resume" continues in a trial boot, and "wake" starts
+# "settle" after one; see boot.sh.
 #
 # RECORD is the name of a directory in memory; see records.sh. Its file "record" has lines of the form "KEY VALUE", and only
 # grows. Each line also goes to a copy on disk, which survives a reboot. This script has each key as a variable, so a
@@ -114,12 +116,15 @@ finish() {
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
 	uncover
 	end_keys "$1"
+	[ -z "$fallback" ] || end_trial "${1%% *}"
 	[ -z "$oldboot" ] || end_entry "${1%% *}"
 	put verdict "$1"
 	notify
 }
 
 same_boot() { [ "$oldboot" = "$boot" ]; }
+
+stopping() { [ "$(systemctl is-system-running 2>/dev/null)" = stopping ]; }
 
 before_end() { clock && [ "$now" -lt "$end" ]; }
 
@@ -251,6 +256,16 @@ back() { # $1 = reason
 		return
 	fi
 	ok=yes
+	if in_trial "$record"; then
+		leave_trial "$1"
+		return
+	elif [ -n "$fallback" ] && same_boot; then
+		finish "not_started $1"
+		return
+	elif [ -n "$fallback" ]; then
+		return_home || ok=
+		set -- "$why"
+	fi
 	case $phase in
 	boot | switch | back-boot) put phase back-boot ;;
 	*) put phase back ;;
@@ -276,6 +291,7 @@ commit() {
 	[ "$(cur)" != "$runs" ] || unchecked=1 # its checks have passed
 	! waits_for_boot || place_keys pending || { reason=$key_error; return 1; }
 	put phase set || { reason="the record could not be written"; return 1; }
+	[ -z "$fallback" ] || keep_trial || { reason="its boot entry could not be written"; return 1; }
 	set_profile || { reason="the profile could not be set"; return 1; }
 	put phase boot || { reason="the record could not be written"; return 1; }
 	stc "$boots" boot "$limit" || { reason=$(ended "making it the boot default" "$?"); return 1; }
@@ -315,10 +331,15 @@ succeed() {
 	esac
 }
 
+# reload reads the record again after the wait for the lock. It fails if there is nothing left to do.
+reload() {
+	load_record "$record" && [ -z "$verdict" ] || return
+	[ -e "$D/record" ] || { cp "$COPY" "$D/record.tmp" && mv "$D/record.tmp" "$D/record"; } || : # the host has rebooted
+}
+
 # settle ends an activation whose process is gone. The caller holds the lock.
 settle() { # $1 = reason
-	load_record "$record" && [ -z "$verdict" ] || return 0
-	[ -e "$D/record" ] || { cp "$COPY" "$D/record.tmp" && mv "$D/record.tmp" "$D/record"; } # the host has rebooted
+	reload || return 0
 	if [ -z "$phase" ]; then
 		finish "not_started $1"
 		return
@@ -336,7 +357,7 @@ settle() { # $1 = reason
 		fi
 		;;
 	esac
-	if ! same_boot && [ "$(cur)" = "$boots" ] && [ "$(profile)" = "$new" ] && [ "$keys $oldbase" != "true $new" ]; then
+	if ! same_boot && ! in_trial "$record" && [ "$(cur)" = "$boots" ] && [ "$(profile)" = "$new" ] && [ "$keys $oldbase" != "true $new" ]; then
 		finish "deployed by a reboot"
 	else
 		back "$1"
@@ -571,8 +592,13 @@ guarded() {
 	if [ "$guard" = 0 ]; then
 		# Nobody has to confirm it.
 		if commit; then succeed; else back "$reason"; fi
-		return
+	else
+		await_decision
 	fi
+}
+
+# await_decision commits the system on trial if the deployer confirms it in time, and otherwise rolls back.
+await_decision() {
 	note phase confirm || { back "the record could not be written"; return; }
 	notify
 	listen host
@@ -594,7 +620,7 @@ guarded() {
 # done_meanwhile reports whether another activation has already activated the same system while this one waited for the
 # lock. A second switch would restart the services again.
 done_meanwhile() {
-	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ -z "$failed" ] && [ "$keys" != true ] &&
+	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ -z "$failed" ] && [ "$keys" != true ] &&
 		find_system /run/current-system "$new" && [ "$base" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 
@@ -622,18 +648,22 @@ run)
 		finish "deployed by another run"
 	elif ! observe; then
 		finish "not_started the record could not be written"
+	elif may_try; then
+		arm
 	elif ! checked || ! deployer_survives; then
 		:
-	elif [ "$guard" -gt 0 ] || among "$action" 'test keys' || [ "$runs" != "$boots" ]; then
+	elif { [ "$guard" -gt 0 ] && [ "$action" != boot ]; } || among "$action" 'test keys' || [ "$runs" != "$boots" ]; then
 		guarded
 	else
 		plain
 	fi
 	;;
 settle)
-	[ "$(systemctl is-system-running 2>/dev/null)" = stopping ] && exit 0
+	stopping && exit 0
 	lock 600 && settle "$reason"
 	;;
+resume) lock "$wait" && reload && resume ;;
+wake) install_program <"$0" && launch "$record" settle ;;
 settle-held)
 	locked=yes
 	settle "$reason"

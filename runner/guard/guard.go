@@ -5,6 +5,8 @@
 // on if the connection breaks or the deployer dies. It writes each step into a record, which is in
 // memory and has a copy on disk. With the record, the host recovers after a crash, and the next
 // deploy finds out how the activation ended.
+//
+// A system is tried by a switch, or by a boot: see trial.go and boot.sh.
 package guard
 
 import (
@@ -17,6 +19,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/keys"
@@ -39,6 +42,10 @@ type Activation struct {
 	Keys []tfhosts.KeyFile
 	// OnlyKeys leaves the running system alone. The goal is Test.
 	OnlyKeys bool
+	// Trial is why the host boots the system once instead of switching to it, or "" if it does not. Guarded must be set.
+	Trial string
+	// LostKeys returns the keys that the host needs after that boot, if Keys is empty. It may be nil.
+	LostKeys func(context.Context) ([]tfhosts.KeyFile, error)
 	// Earlier are the records that system.Observe found on the host.
 	Earlier []string
 	// Begun is called when the host has started the activation.
@@ -80,7 +87,16 @@ type Outcome struct {
 	// Stranded is why nobody can log in after the rollback.
 	Stranded error
 
-	state  string // of the activation: alive, ended, gone (it ended without a result), or none (there is no record)
+	// Fallback is the system that the host boots if a trial boot fails. It is empty without a trial boot.
+	Fallback string
+	// Rebooted: the host has restarted for a trial boot. TrialBoot is its boot ID, if the host knows it.
+	Rebooted  bool
+	TrialBoot string
+
+	// state is that of the activation: alive, ended, gone (it ended without a result), or none (there is no record). A trial
+	// boot adds armed (it waits for the reboot), booted (it waits for the deployer) and leaving (it reboots into Fallback).
+	state  string
+	boot   string // remote.Conn.BootID, during a trial boot
 	phase  string // the last one in the record; see activate.sh
 	logged int    // the lines of the log that were read
 }
@@ -122,13 +138,13 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 	ctx = context.WithoutCancel(ctx)
 	if name := underWay(a); name != "" && len(a.Keys) == 0 { // the other run may have other keys
 		h.Notice("activate.wait", "another run is already activating this system on the host: "+name)
-		o, err := wait(ctx, h, name, check)
+		o, err := wait(ctx, h, name, a, check)
 		if err != nil || o.Succeeded() || o.Rejected != nil {
 			return o, err
 		}
 	}
 	if len(a.Keys) > 0 {
-		if err := keys.Stage(ctx, h, a.Keys); err != nil {
+		if err := keys.Stage(ctx, h, h.ID, a.Keys); err != nil {
 			return Outcome{}, err
 		}
 	}
@@ -138,8 +154,8 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 	if a.Begun != nil {
 		a.Begun()
 	}
-	o, err := wait(ctx, h, h.ID, check)
-	if o.Reason != "by another run" && a.Goal != system.Boot { // the first has no entry, and the second another verdict
+	o, err := wait(ctx, h, h.ID, a, check)
+	if o.Reason != "by another run" && (a.Goal != system.Boot || o.Rebooted) { // the first has no entry, and the second another verdict
 		h.Entry.Verdict = tfhosts.Status(o.Result)
 	}
 	return o, err
@@ -150,6 +166,10 @@ var (
 	activateBody string
 	//go:embed keys.sh
 	keyFunctions string
+	//go:embed entries.sh
+	entryFunctions string
+	//go:embed boot.sh
+	bootFunctions string
 	//go:embed launch.sh
 	launchFunction string
 	//go:embed start.sh
@@ -164,15 +184,19 @@ var (
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte("#!/bin/sh\n" + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + system.DeployerFunctions + keyFunctions + activateBody)
+	return []byte("#!/bin/sh\n" + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + system.DeployerFunctions +
+		launchFunction + keyFunctions + entryFunctions + bootFunctions + activateBody)
 }
 
 // start starts the activation on the host.
 func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	var o Outcome
-	guard := time.Duration(0)
+	var guard, trial time.Duration
 	if a.Guarded {
 		guard = h.Limits.Guard
+	}
+	if a.Trial != "" {
+		trial = h.Limits.BootGuard
 	}
 	if a.OnlyKeys {
 		a.Goal = "keys"
@@ -185,7 +209,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
-			"details "+history.Details(h.Entry))
+			"trial "+host.Seconds(trial), "details "+history.Details(h.Entry))
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}
@@ -200,11 +224,11 @@ func lockWait(l host.Limits) time.Duration { return l.Command + l.Guard }
 
 // wait waits for an activation to end. If the host waits for a confirmation, wait confirms the new
 // system or makes the host roll back.
-func wait(ctx context.Context, h *host.Host, record string, check func(context.Context) error) (Outcome, error) {
+func wait(ctx context.Context, h *host.Host, record string, a Activation, check func(context.Context) error) (Outcome, error) {
 	o, l := Outcome{Record: record}, h.Limits
 	// Two locks, the checks, the switch, its units, and a rollback with two more switches.
 	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Units + l.Steady + 2*l.Connect
-	if err := h.Step(ctx, "activate.wait", limit, func(ctx context.Context) error { return o.follow(ctx, h, "confirm") }); err != nil {
+	if err := o.await(ctx, h, "activate.wait", limit, "confirm", &a); err != nil {
 		return o, err
 	}
 	if o.state == "alive" {
@@ -212,7 +236,7 @@ func wait(ctx context.Context, h *host.Host, record string, check func(context.C
 			h.Warn("activate.confirm", "the new system was not confirmed: "+err.Error())
 		}
 		limit := l.Guard + 4*l.Activate + 2*l.Connect + l.Command
-		if err := h.Step(ctx, "activate.result", limit, func(ctx context.Context) error { return o.follow(ctx, h, "") }); err != nil {
+		if err := o.await(ctx, h, "activate.result", limit, "", nil); err != nil {
 			return o, err
 		}
 	}
@@ -300,7 +324,7 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 			if tries == settleTries {
 				return nil
 			}
-			res, err := h.Run(ctx, system.RecordFunctions+launchFunction+settleBody, activateScript(), o.Record)
+			res, err := o.launch(ctx, h, "settle")
 			if err != nil {
 				return err
 			}
@@ -316,10 +340,15 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 	}
 }
 
+// launch runs a verb of activate.sh in a new unit.
+func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (remote.Result, error) {
+	return h.Run(ctx, system.RecordFunctions+launchFunction+settleBody, activateScript(), o.Record, verb)
+}
+
 // poll reads the progress of the activation from the host. If nothing has changed, it waits a few
 // seconds.
 func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
-	res, err := h.Run(ctx, system.RecordFunctions+waitBody, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID)
+	res, err := h.Run(ctx, system.RecordFunctions+"boot_id() (\n"+remote.BootIDScript+")\n"+waitBody, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID)
 	if err != nil {
 		return err
 	}
@@ -345,6 +374,14 @@ func (o Outcome) with(answer string) (Outcome, bool) {
 			o.phase = value
 		case "old":
 			o.Old = value
+		case "fallback":
+			o.Fallback = value
+		case "boot":
+			o.boot = value
+		case "trialboot":
+			o.TrialBoot = strings.ReplaceAll(value, "-", "") // as journalctl expects it
+		case "rebooted":
+			o.Rebooted = true
 		case "verdict":
 			o.Result, o.Reason, _ = strings.Cut(value, " ")
 		case "before":

@@ -33,10 +33,16 @@ switch_with_keys() { # $1 = test, switch or boot
 		stc "$runs" "$1" "$limit"
 		switched=$?
 	fi
-	[ "$keys" = true ] && among "$switched" '0 4' || return "$switched"
+	! among "$switched" '0 4' || keys_after_switch || return
+	return "$switched"
+}
+
+# keys_after_switch writes the remaining keys, and restarts their units.
+keys_after_switch() {
+	[ "$keys" = true ] || return 0
 	if [ "$(cur)" != "$runs" ]; then
-		place_keys pending || return
-		return "$switched"
+		place_keys pending
+		return
 	elif [ "$action" = keys ] && [ "$(profile)" != "$new" ]; then # the system of the next boot may create an owner
 		place_keys pending || return
 	else
@@ -53,7 +59,6 @@ switch_with_keys() { # $1 = test, switch or boot
 	fi
 	# shellcheck disable=SC2086 # one argument for each unit
 	run_keys restart $retried || { key_error=$(ended "the restart of the units of the keys" "$?"); return 1; }
-	return "$switched"
 }
 
 # end_keys keeps the new keys if the new system stays, and otherwise restores the old ones.

@@ -14,7 +14,7 @@ import (
 // record describes an activation on the host, which may still be running.
 type record struct {
 	name   string
-	state  string // alive, ended, or gone (the activation ended without a result)
+	state  string // see Outcome
 	phase  string
 	action string
 	system string
@@ -39,14 +39,19 @@ func parseRecords(lines []string) []record {
 // ending reports whether an activation without a result changes the host until it ends, and no
 // longer waits for a confirmation.
 func (r record) ending() bool {
-	return r.state == "gone" || r.state == "alive" && slices.Contains([]string{"set", "boot", "committed", "back", "back-boot"}, r.phase)
+	return r.state == "gone" || r.state == "booted" || r.state == "alive" && slices.Contains([]string{"set", "boot", "committed", "back", "back-boot"}, r.phase)
+}
+
+// tries reports whether the host has booted the wanted system on trial, and waits for a deployer.
+func (r record) tries(want system.Wanted) bool {
+	return r.state == "booted" && r.system == want.Path && (want.Goal == system.Switch || want.Goal == system.Boot)
 }
 
 // underWay returns the record of an activation of the same system that is waiting for a
 // confirmation, or has not reached that point yet.
 func underWay(a Activation) string {
 	for _, r := range parseRecords(a.Earlier) {
-		if r.state == "alive" && !r.ending() && a.Goal == system.Switch && r.action == a.Goal && r.system == a.Path {
+		if r.tries(a.Wanted) || r.state == "alive" && !r.ending() && a.Goal == system.Switch && r.action == a.Goal && r.system == a.Path {
 			return r.name
 		}
 	}
@@ -57,20 +62,20 @@ func underWay(a Activation) string {
 // reports how. It returns true if the host may have changed since the records were listed.
 //
 // It does not wait for an activation that needs a confirmation: Activate confirms it, or the
-// host ends it before it begins the next one.
-func FinishEarlier(ctx context.Context, h *host.Host, earlier []string) (changed bool, err error) {
+// host ends it before it begins the next one. A trial boot is rolled back, unless Activate can take it over.
+func FinishEarlier(ctx context.Context, h *host.Host, want system.Wanted, earlier []string) (changed bool, err error) {
 	unread := false
 	for _, r := range parseRecords(earlier) {
 		if r.state == "ended" {
 			unread = true
 		}
-		if !r.ending() {
+		if !r.ending() || r.tries(want) && len(h.Keys) == 0 {
 			continue
 		}
 		changed, unread = true, true
 		o := Outcome{Record: r.name}
 		limit := 4*h.Limits.Activate + 2*h.Limits.Connect + h.Limits.Command
-		if err := h.Step(ctx, "record.settle", limit, func(ctx context.Context) error { return o.follow(ctx, h, "") }); err != nil {
+		if err := o.await(ctx, h, "record.settle", limit, "", nil); err != nil {
 			return true, err
 		}
 		if o.state == "gone" {

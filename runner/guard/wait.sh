@@ -1,5 +1,5 @@
 # Waits for the result of an activation or for a phase. Then prints the state of the record in lines of the form "KEY
-# VALUE". The last line is "end yes". records.sh comes before this text.
+# VALUE". The last line is "end yes". records.sh and the function boot_id come before this text.
 #
 # $1 = the name of the record
 # $2 = how many seconds to wait at most
@@ -20,11 +20,26 @@ while :; do
 	if alive "$1"; then state=alive; else state=gone; fi
 	load_record "$1" || state=none
 	[ -z "$verdict" ] || state=ended
+	if [ -n "$fallback" ]; then
+		in_trial "$1" && here=trial || here=other
+		read -r boot </proc/sys/kernel/random/boot_id
+		case $state:$here:$phase in
+		alive:other:trial) [ "$boot" != "$oldboot" ] || state=armed ;;
+		gone:trial:trial) state=booted ;;
+		alive:trial:back*) state=leaving ;;
+		esac
+	fi
 	[ "$state" = alive ] && [ "${now%.*}" -lt "$end" ] && [ "$phase" != "${4:-none}" ] || break
 	await 3
 done
 say state "$state"
 [ -z "$phase" ] || say phase "$phase"
+if [ -n "$fallback" ]; then
+	say fallback "$fallback"
+	say boot "$(boot_id)"
+	say trialboot "$trialboot"
+	[ "$boot" = "$oldboot" ] || say rebooted yes
+fi
 [ -z "$old" ] || say old "$oldbase"
 if [ "$state" = ended ]; then
 	say verdict "$verdict"

@@ -62,6 +62,9 @@ func New(cfg Config) *Host {
 	return &Host{Config: cfg, Limits: limitsOf(cfg.Settings.Limits), ID: newID(cfg.Name, cfg.RunID), Seconds: map[string]float64{}}
 }
 
+// NewID gives the deploy a new ID, for a further activation.
+func (h *Host) NewID() { h.ID = newID(h.Name, h.RunID) }
+
 var notInUnits = regexp.MustCompile(`[^A-Za-z0-9_.-]`)
 
 // newID returns a new name that can be part of a unit's name, which has at most 255 bytes.

@@ -103,8 +103,8 @@ var (
 	stageBody string
 )
 
-// Stage copies keys into the memory of a host, for the activation h.ID. It changes nothing else.
-func Stage(ctx context.Context, h *host.Host, files []tfhosts.KeyFile) error {
+// Stage copies keys into the memory of a host, for the activation with this record. It changes nothing else.
+func Stage(ctx context.Context, h *host.Host, record string, files []tfhosts.KeyFile) error {
 	var contents []byte
 	var list strings.Builder
 	for i, f := range files {
@@ -114,7 +114,7 @@ func Stage(ctx context.Context, h *host.Host, files []tfhosts.KeyFile) error {
 	}
 	program := steps.FileFunctions() + system.RecordFunctions + programBody
 	return h.Step(ctx, "keys.stage", h.Limits.Copy, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+stageBody, contents, h.ID, list.String(), program)
+		res, err := h.Run(ctx, system.RecordFunctions+stageBody, contents, record, list.String(), program)
 		if err == nil && res.Code != 0 {
 			err = errors.New(host.Tail(res.Stderr, 3))
 		}

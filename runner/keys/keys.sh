@@ -239,6 +239,7 @@ back)
 	;;
 end) end ;;
 boot)
+	! in_trial "$name" || exit 0 # the old keys are needed until the system is confirmed
 	failed=0
 	# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
 	[ "$oldbase" != "$new" ] && [ "$boots" -ef /run/current-system ] || back

@@ -71,6 +71,8 @@ observe)
 			state=ended
 		elif alive "$name"; then
 			state=alive
+		elif [ "$phase" = trial ] && in_trial "$name"; then
+			state=booted
 		fi
 		say activation "$name $state ${phase:-none} ${action:-none} ${new:-none}"
 	done

@@ -13,7 +13,7 @@ load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
 	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' details=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
-	runs='' boots='' oldbase=''
+	runs='' boots='' oldbase='' trial=0 fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
 	[ -e "$1" ] || return
@@ -21,6 +21,12 @@ load_record() {
 		case $key in '' | *[!a-z_]*) ;; *) eval "$key=\$value" ;; esac
 	done <"$1"
 	runs=${runs:-$new} boots=${boots:-$new} oldbase=${oldbase:-$old}
+}
+
+# in_trial reports whether this boot is the trial boot of the record $1; see boot.sh in package guard.
+in_trial() {
+	{ read -r cmdline </proc/cmdline; } 2>/dev/null
+	case " ${cmdline-} " in *" tf-hosts.trial=$1 "*) ;; *) return 1 ;; esac
 }
 
 # claim_record succeeds once for each record, and stores the ID of this process.

@@ -1,0 +1,177 @@
+# These functions are the part of activate.sh that tries a system by booting it. entries.sh comes before this text.
+#
+# One record covers up to three boots:
+#
+#   the old boot     arm writes both entries (phase arm), and waits for the deployer's reboot (phase trial).
+#   the trial        A timer reboots the host, unless the deployer logs in and starts resume (phase booted). From there on,
+#                    the phases are those of a switch. A rollback is a reboot.
+#   the fallback     The host starts the system that it had booted before, and settles the record by itself.
+#
+# Nothing is added to the systems. The timer and the unit that settles are on the kernel command line, as credentials for
+# systemd-debug-generator(8). So the deadline also holds in an initrd with systemd.
+#
+# More keys of the record:
+#
+#   trial        seconds from the start of the kernel until resume; 0 if the system is not to be booted
+#   fallback     the system that had booted; set as soon as there may be entries
+#   home         the system that the host has after a rollback; see choose_home
+#   trialloader  the boot loader that has the entries, and its paths
+#   trialboot    the boot ID of the trial
+#   why          why the host has left the trial
+
+PROGRAM=/nix/var/tf-hosts-trial.sh # this script, for the unit that settles
+BOOTED=/run/tf-hosts/booted        # disarms the timer; a stopped timer would start again with default.target
+
+# unit prints the kernel parameter that adds the unit $1 with the other arguments as its lines.
+unit() {
+	printf 'systemd.set_credential_binary=systemd.extra-unit.%s:' "$1"
+	shift
+	printf '%s\n' '[Unit]' "$@" | base64 | tr -d '\n'
+}
+
+# trial_parameters make every failure a reboot. A counted entry must not mark itself as good.
+trial_parameters() {
+	set -- DefaultDependencies=no IgnoreOnIsolate=yes "ConditionPathExists=!$BOOTED"
+	echo "tf-hosts.trial=$record panic=3 boot.panic_on_fail systemd.crash_action=reboot systemd.mask=systemd-bless-boot.service" \
+		systemd.wants=tf-hosts-trial.timer rd.systemd.wants=tf-hosts-trial.timer \
+		"$(unit tf-hosts-trial.timer "$@" '[Timer]' "OnBootSec=$trial" AccuracySec=1)" \
+		"$(unit tf-hosts-trial.service "$@" SuccessAction=reboot-force)"
+}
+
+# fallback_parameters make the host settle the record without a deployer. systemd ignores them before version 256.
+fallback_parameters() {
+	echo systemd.wants=tf-hosts-settle.service \
+		"$(unit tf-hosts-settle.service "ConditionPathExists=$COPY" '[Service]' Type=oneshot "ExecStart=-/bin/sh $PROGRAM wake $record")"
+}
+
+# may_try reports whether the pre-switch checks allow the trial. Switch inhibitors forbid only a switch, and dry-activate
+# runs all checks except those. If the checks fail, the usual path decides what that means.
+may_try() {
+	[ "$trial" -gt 0 ] || return
+	[ "$rollback" = true ] || [ "$(profile)" = "$new" ] && return
+	if inhibitors_differ; then stc "$boots" dry-activate "$limit"; else stc "$boots" check "$check"; fi
+	among "$?" '0 100'
+}
+
+# choose_home prints the system that the host has after a failed trial. The host boots the fallback, which may be many
+# deploys old. It then switches to the system that it ran, unless that one has a kernel or an initrd that never booted.
+choose_home() {
+	find_system "$olddefault" "$new"
+	if [ "$base" = "$oldbase" ] && [ "$base" != "$new" ] && [ -z "$(differs_from_boot "$olddefault")" ]; then
+		echo "$olddefault"
+	else
+		echo "$fallback"
+	fi
+}
+
+# arm prepares the trial, and waits for the reboot. Nobody would confirm a later one, so it does not wait for long.
+arm() {
+	if ! find_entries || ! remove_entries; then
+		finish "not_started the boot entries of an earlier trial could not be removed"
+		return
+	fi
+	note action switch && note runs "$boots" && note code 0 && note trialloader "$loader|$loader_file|$loader_entries"
+	note fallback "$(readlink -f /run/booted-system)" && note home "$(choose_home)"
+	if ! { ln -sfn "$fallback" "$ROOTS/fallback" && replace "$PROGRAM" <"$0" && put phase arm; }; then
+		finish "not_started the record could not be written"
+	elif ! write_fallback "$fallback" "$(fallback_parameters)" || [ "$(boot_default)" != "$fallback" ]; then
+		finish "not_started the boot entry of $fallback could not be made the default"
+	elif ! place_keys pending; then # the boot may need them, and so may the secrets of the initrd
+		finish "not_started $key_error"
+	elif ! write_trial "$boots" "$(trial_parameters)" || ! put phase trial; then
+		finish "not_started the boot entry of the trial could not be written"
+	else
+		notify
+		sleep "$guard"
+		while stopping; do sleep 1; done
+		finish "not_started nobody rebooted the host within $guard s"
+	fi
+}
+
+# await_boot waits at most $1 seconds until systemd has started everything.
+await_boot() {
+	among "$(timeout "$1" systemctl is-system-running --wait)" 'running degraded'
+}
+
+# resume continues in the trial, after the deployer has logged in. If this unit is killed, settle leaves the trial.
+resume() {
+	[ "$phase" = trial ] && in_trial "$record" || return 0
+	mkdir -p "${BOOTED%/*}" && true >"$BOOTED" && note trialboot "$boot" || return
+	[ ! -d "$D/keys" ] || note keys true
+	put phase booted || { back "the record could not be written"; return; }
+	began=0 invoked=''
+	if ! keys_after_switch; then # first, because units may be waiting for them
+		back "$key_error"
+	elif ! await_boot "$limit"; then
+		back "$(ended "the boot" 124)"
+	elif activated 0; then
+		await_decision
+	fi
+}
+
+# keep_trial makes the confirmed system the default before NixOS installs it, because the installer may first remove the
+# kernel of the fallback. If there is no room for both copies of the new kernel, the installer needs it more.
+keep_trial() {
+	find_entries && cancel_trial || return
+	if [ "$(room)" -gt "$(size_of "$boots")" ]; then
+		write_fallback "$boots" "$(fallback_parameters)"
+	else
+		hash=${boots#/nix/store/}
+		rm -f "$files/${hash%%-*}"-*
+	fi
+}
+
+# leave_trial reboots into the fallback. The old keys return first, because the old system may need them to boot.
+leave_trial() { # $1 = reason
+	[ -n "$why" ] || note why "$1"
+	if [ "$phase" = boot ] || [ "$phase" = back-boot ]; then put phase back-boot; else put phase back; fi
+	notify
+	run_keys back
+	if find_entries && cancel_trial && { [ "$(boot_default)" = "$fallback" ] || write_fallback "$fallback" "$(fallback_parameters)"; }; then
+		SYSTEMCTL_SKIP_AUTO_KEXEC=1 SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT=1 systemctl --no-block reboot && sleep "$limit"
+		systemctl --force reboot && sleep "$limit"
+	fi
+	finish "rollback_failed $why"
+}
+
+# return_home changes the record, so that back restores the system home. Only the system of the newest generation is sure to
+# get a boot entry, whatever configurationLimit is.
+return_home() {
+	if [ -z "$trialboot" ]; then
+		previous=$(journalctl --boot=-1 --lines=1 --output=export --output-fields=_BOOT_ID 2>/dev/null | sed -n 's/^_BOOT_ID=//p')
+		[ "$previous" = "$(echo "$oldboot" | tr -d -)" ] || note trialboot "$previous"
+	fi
+	case $why:$phase in
+	:arm) note why "the host restarted before the trial" ;;
+	:trial) note why "the new system did not boot, or nobody could log in to it within $trial s" ;;
+	:*) note why "the host restarted during the trial" ;;
+	esac
+	trial_journal >"$D/journal" 2>/dev/null
+	restore_profile
+	find_system "$home"
+	note old "$home" && note oldbase "$base"
+	if [ "$olddefault" != "$home" ] || [ "$(profile)" != "$oldbase" ]; then
+		nix-env -p "$P" --set "$oldbase" || return
+		note oldgen "$(readlink "$P")" && note olddefault "$home" && put phase back-boot
+	fi
+	[ "$(cur)" = "$home" ] || await_boot "$wait" || : # a boot that waits for keys must not block the rollback
+}
+
+# trial_journal prints the warnings of the trial and the last lines of its failed units, or else its last lines.
+trial_journal() {
+	[ -n "$trialboot" ] || return 0
+	set -- --boot="$(echo "$trialboot" | tr -d -)" --quiet --no-pager --no-hostname --output=short-monotonic
+	journalctl "$@" --priority=warning --lines=15 | grep . || journalctl "$@" --lines=10
+	for unit in $failed_new; do journalctl "$@" --unit="$unit" --lines=10; done
+}
+
+# end_trial removes the entries. After a failed rollback, the fallback stays the default.
+end_trial() { # $1 = the first word of the result
+	if [ "$1" = rollback_failed ]; then
+		find_entries && cancel_trial
+	elif find_entries && remove_entries; then
+		rm -f "$PROGRAM" "$ROOTS/fallback"
+	else
+		echo "the boot entries of the trial could not be removed"
+	fi
+}

@@ -1,0 +1,122 @@
+package guard
+
+import (
+	"context"
+	_ "embed" // the script
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/keys"
+	"fediversity.eu/tf-hosts/runner/system"
+)
+
+// Boot describes a reboot into a system that the host has in its store.
+type Boot struct {
+	// Pending are the parts of the system that only a boot starts, and that differ from the booted ones.
+	Pending []string
+	// Booted is the system that the host has booted.
+	Booted string
+	// Proven: the host has booted this very system, so a trial has nothing to return to.
+	Proven bool
+	// Obstacle is why the host cannot boot the system on trial, as a clause about the host. It is empty if it can.
+	Obstacle string
+}
+
+//go:embed checkboot.sh
+var checkBootBody string
+
+// CheckBoot returns what a reboot into a system would mean for the host. It changes nothing.
+func CheckBoot(ctx context.Context, h *host.Host, path string) (Boot, error) {
+	var b Boot
+	err := h.Step(ctx, "reboot.check", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, system.Systems+system.BootDefault+entryFunctions+checkBootBody, nil, path)
+		if err != nil {
+			return err
+		}
+		for line := range strings.Lines(string(res.Stdout)) {
+			switch key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key {
+			case "pending":
+				b.Pending = append(b.Pending, value)
+			case "booted":
+				b.Booted = value
+			case "proven":
+				b.Proven = true
+			case "obstacle":
+				b.Obstacle = value
+			case "end":
+				return nil
+			}
+		}
+		return fmt.Errorf("the output of the host is incomplete: %s", host.Tail(res.Stderr, 3))
+	})
+	return b, err
+}
+
+// await is follow as a step, through all reboots of a trial boot. It starts and resumes the trial only for an activation a.
+// If a is nil, the host rolls back.
+func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time.Duration, phase string, a *Activation) error {
+	for range settleTries {
+		err := h.Step(ctx, op, limit, func(ctx context.Context) error { return o.follow(ctx, h, phase) })
+		switch {
+		case err != nil && (o.boot == "" || host.Temporary(err) || ctx.Err() != nil):
+			return err
+		case err != nil, o.state == "leaving": // a host that starts may refuse logins
+			err = o.waitForBoot(ctx, h)
+		case o.state == "armed" && a != nil:
+			h.Notice("reboot.start", fmt.Sprintf("booting the system on trial; unless tf-hosts can log in within %s, the host returns to %s", h.Limits.BootGuard, o.Fallback))
+			if err = h.Step(ctx, "reboot.start", h.Limits.Command, h.Conn().Restart); err == nil {
+				err = o.waitForBoot(ctx, h)
+			}
+		case o.state == "booted" && a != nil:
+			err = o.resume(ctx, h, a)
+		case o.state == "booted":
+			h.Notice(op, "the host is in the trial boot of an earlier run; rebooting into "+o.Fallback)
+			err = h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
+				_, err := o.launch(ctx, h, "settle")
+				return err
+			})
+		default:
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("the trial boot does not get beyond the state %q", o.state)
+}
+
+// waitForBoot waits until somebody can log in to the next boot, or to the one after it if the next one fails. Another host key
+// does not end the wait: it may be that of an initrd that asks for a password, or of a system that is about to be rolled back.
+func (o *Outcome) waitForBoot(ctx context.Context, h *host.Host) error {
+	return h.Step(ctx, "reboot.wait", h.Limits.BootGuard+2*h.Limits.Reboot, func(ctx context.Context) error {
+		for {
+			err := h.WaitForRestart(ctx, o.boot, (*remote.Conn).WaitForLogin)
+			if !errors.As(err, new(*remote.HostKeyError)) || !host.Pause(ctx, 5*time.Second) {
+				return err
+			}
+		}
+	})
+}
+
+// resume gives the host the keys that the reboot has removed, and stops the timer of the trial. If the keys cannot be sent,
+// the host rolls back.
+func (o *Outcome) resume(ctx context.Context, h *host.Host, a *Activation) (err error) {
+	files, verb := a.Keys, "resume"
+	if len(files) == 0 && a.LostKeys != nil {
+		files, err = a.LostKeys(ctx)
+	}
+	if err == nil && len(files) > 0 {
+		err = keys.Stage(ctx, h, o.Record, files)
+	}
+	if err != nil {
+		o.Rejected, verb = fmt.Errorf("the host did not get its keys: %w", err), "settle"
+	}
+	return h.Step(ctx, "reboot.resume", h.Limits.Command, func(ctx context.Context) error {
+		_, err := o.launch(ctx, h, verb) // if it has not worked, the next poll shows that
+		return err
+	})
+}
