@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,13 +22,13 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// copySystem makes sure that the host has all of the system, and returns how many bytes it sent.
+// copySystem makes sure that the host has all of the system, undamaged and on its disk, and returns how many bytes it sent.
 func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State) (sent int64, err error) {
 	if err := cmp.Or(checkProcessor(h, want.Path, before.Machine), checkLocalName(h, before, want.Path)); err != nil {
 		return 0, err
 	}
 	source := cmp.Or(want.Derivation, want.Path)
-	missing, err := r.findMissing(ctx, h, want.Path, source, before)
+	missing, err := r.findMissing(ctx, h, want, source, before)
 	if err != nil {
 		return 0, err
 	}
@@ -49,14 +50,17 @@ func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wante
 			return sent, err
 		}
 	}
+	if _, err := syncStore(ctx, h, want, before); err != nil {
+		return sent, err
+	}
 	return sent, h.Step(ctx, "copy.check", h.Limits.Command, func(ctx context.Context) error {
 		return checkSystem(ctx, h, want, before)
 	})
 }
 
-// findMissing protects the system on the host, and returns the paths in the closure of source that the
-// host does not have. If the settings allow that, the host downloads what its own substituters have.
-func (r *Runner) findMissing(ctx context.Context, h *host.Host, path, source string, before system.State) (missing []nix.Path, err error) {
+// findMissing protects the system on the host, repairs what the host has of the closure of source, and returns
+// the other paths. If the settings allow that, the host downloads what its own substituters have.
+func (r *Runner) findMissing(ctx context.Context, h *host.Host, want system.Wanted, source string, before system.State) (missing []nix.Path, err error) {
 	var closure []nix.Path
 	err = h.Step(ctx, "root.link", h.Limits.Command, func(ctx context.Context) (err error) {
 		if !before.Complete { // the host may have a system that this machine does not have
@@ -64,9 +68,22 @@ func (r *Runner) findMissing(ctx context.Context, h *host.Host, path, source str
 				return err
 			}
 		}
-		missing, err = rootSystem(ctx, h, path, closure)
+		missing, err = rootSystem(ctx, h, want.Path, closure)
 		return err
 	})
+	if err != nil {
+		return nil, err
+	}
+	// Repair first: Nix cannot import a derivation that needs a damaged one.
+	absent := make(map[nix.Path]bool, len(missing))
+	for _, p := range missing {
+		absent[p] = true
+	}
+	present, drv := slices.DeleteFunc(slices.Clone(closure), func(p nix.Path) bool { return absent[p] }), ""
+	if before.Complete {
+		present, drv = []nix.Path{{Path: want.Path}}, want.Derivation
+	}
+	_, err = r.repairStore(ctx, h, present, drv)
 	if s := h.Settings.Substitute; err != nil || len(missing) == 0 || s == nil || !*s {
 		return missing, err
 	}
@@ -74,7 +91,7 @@ func (r *Runner) findMissing(ctx context.Context, h *host.Host, path, source str
 		if err := substitute(ctx, h, missing); err != nil {
 			return err
 		}
-		missing, err = rootSystem(ctx, h, path, closure)
+		missing, err = rootSystem(ctx, h, want.Path, closure)
 		return err
 	})
 	return missing, err
@@ -324,6 +341,9 @@ func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
 // buildOnHost builds the system on the host, and reports which packages it changes there. They
 // cannot be compared earlier, because no other machine has the new system.
 func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Wanted) error {
+	if _, err := r.repairStore(ctx, h, nil, want.Derivation); err != nil {
+		return err
+	}
 	if err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) error { return r.realise(ctx, h, want.Derivation) }); err != nil {
 		return err
 	}

@@ -60,6 +60,10 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if err := checkKnown(ctx, h, want, before); err != nil {
 		return err
 	}
+	repaired, err := r.repairUnbooted(ctx, h, want, before)
+	if err != nil {
+		return err
+	}
 	unitsFailed := len(before.Failed) > 0 && want.Goal != system.Boot // an activation starts them again
 	var newKeys []tfhosts.KeyChange                                   // another system gets all keys, and its host compares them
 	if before.Has(want) {
@@ -67,7 +71,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 			return err
 		}
 	}
-	if len(newKeys) > 0 && !unitsFailed {
+	if len(newKeys) > 0 && !unitsFailed && !repaired {
 		endTurn()
 		if err := changeKeys(ctx, h, before, newKeys, v); err != nil {
 			return err
@@ -75,7 +79,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		succeed(h, want, before, "with new keys", v)
 		return rebootIfNeeded(ctx, h, want, before.Pending, before.Failed, v)
 	}
-	if before.Has(want) && !unitsFailed {
+	if before.Has(want) && !unitsFailed && !repaired {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
 			return err
 		}

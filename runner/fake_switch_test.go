@@ -180,7 +180,7 @@ func fakeSwitches() []fakeSwitch {
 		},
 		{
 			name: "an empty switch-to-configuration is confirmed", files: map[string]string{"bin/switch-to-configuration": "#!/bin/sh\n"},
-			want: tfhosts.RolledBack, says: "did not activate the system", hint: "nix-store --verify --check-contents --repair",
+			want: tfhosts.RolledBack, says: "did not activate the system", hint: "nix-store --verify --check-contents",
 		},
 		{name: "without a guard: succeeds", want: tfhosts.Deployed, settings: unguarded()},
 		{

@@ -346,7 +346,7 @@ func TestSlowFaultAtEachOperation(t *testing.T) {
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "faults"})
 	health := []tfhosts.HealthCheck{{Name: "true", Command: []string{"true"}, When: tfhosts.HealthBoth}}
-	ops := []string{"connect", "observe", "health.before", "root.link", "space.check", "copy", "copy.check", "activate.start", "activate.wait", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release"}
+	ops := []string{"connect", "observe", "health.before", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start", "activate.wait", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release"}
 	for _, failing := range ops {
 		b.failAt(failing)
 		// The host waits for a confirmation that never comes. One that comes may take longer on a busy machine.

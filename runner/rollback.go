@@ -10,7 +10,7 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// Rollback activates req.Built, a system that the host still has. Nothing is built or copied, and
+// Rollback activates req.Built, a system that the host still has. Only damaged paths are copied, and
 // health checks and pre-switch checks before the activation are skipped, because the current system
 // may be unhealthy. Otherwise it is like Deploy.
 //
@@ -38,7 +38,11 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 	if err != nil {
 		return err
 	}
-	if before.Has(want) {
+	repaired, err := r.repairUnbooted(ctx, h, want, before)
+	if err != nil {
+		return err
+	}
+	if before.Has(want) && !repaired {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
 			return err
 		}
@@ -50,7 +54,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 			hint:   "list the systems on the host: " + h.SSH("ls -l /nix/var/nix/profiles") + "; or undo the change in your setup, then apply",
 		}
 	}
-	if _, err := r.copySystem(ctx, h, want, before); err != nil { // only protects and checks the system
+	if _, err := r.copySystem(ctx, h, want, before); err != nil { // only protects, repairs and checks the system
 		return err
 	}
 	if err := announceChange(ctx, h, announce); err != nil {

@@ -80,7 +80,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 	if v.Status != tfhosts.Deployed || !announced || v.OldPath != two.Out || v.NewPath != one.Out {
 		t.Fatalf("an undisturbed rollback: %+v", v)
 	}
-	want := strings.Fields("connect observe root.link copy.check rollback.taint activate.start activate.wait activate.reconnect health.after activate.confirm activate.result verify root.release")
+	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check rollback.taint activate.start activate.wait activate.reconnect health.after activate.confirm activate.result verify root.release")
 	if !slices.Equal(ops, want) {
 		t.Errorf("operations = %v, want %v", ops, want)
 	}

@@ -159,7 +159,7 @@ func TestDeployIsCheapForTheHost(t *testing.T) {
 	}{
 		{"processes and threads", number("echo $$") - first, 175},
 		{"calls of systemctl", number("wc -l </root/systemctl"), 7},
-		{"calls of sync", number("wc -l </root/sync"), 5},
+		{"calls of sync", number("wc -l </root/sync"), 6}, // the store once, and the record
 	} {
 		t.Logf("%d %s", cost.got, cost.what)
 		if cost.got > cost.most {

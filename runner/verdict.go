@@ -268,7 +268,7 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	unhealthy, isUnhealthy := errors.AsType[*health.Error](o.Rejected)
 	switch {
 	case strings.Contains(o.Reason, "did not activate the system"):
-		f.hint = "the system is damaged in the host's Nix store; to repair it: " + h.SSHRoot("nix-store --verify --check-contents --repair")
+		f.hint = "the host has the system as it was built, so the build is wrong; look for damaged inputs on the machine that built it: nix-store --verify --check-contents"
 	case isUnhealthy: // a check by hand would ask the old system
 		f.hint = "see what the new system logged before the rollback: " + h.SSHRoot("journalctl --boot --lines=200")
 		if len(f.units) == 0 {
@@ -333,7 +333,7 @@ func statusOf(err error) tfhosts.Status {
 	switch step.Op {
 	case "build":
 		return tfhosts.BuildFailed
-	case "root.link", "substitute", "space.check", "copy", "copy.check":
+	case "root.link", "substitute", "space.check", "copy", "copy.verify", "copy.repair", "copy.sync", "copy.check":
 		return tfhosts.CopyFailed
 	case "health.before", "reboot.check", "keys.compare", "keys.stage", "activate.start":
 		return tfhosts.CheckRefused

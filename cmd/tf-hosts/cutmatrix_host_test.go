@@ -41,7 +41,7 @@ type cutCell struct {
 func TestSlowApplyCutMatrix(t *testing.T) {
 	t.Parallel()
 	ops := []string{
-		"connect", "observe", "root.link", "space.check", "copy", "copy.check", "activate.start",
+		"connect", "observe", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start",
 		"activate.wait", "activate.reconnect", "activate.confirm", "activate.result", "verify", "root.release",
 	}
 	kinds := []cutKind{dies, cutShort, cutLong}

@@ -36,6 +36,9 @@ type HostConfig struct {
 	// StoreMiB puts /nix/store on a file system of this size, for tests of a full disk, unless it
 	// is 0. The base system needs less than 1 MiB of it.
 	StoreMiB int
+	// DurableStore puts /nix/store directly on the file system of CacheDir, for measurements. Otherwise, a host
+	// ignores syncs.
+	DurableStore bool
 	// Delay is added to each frame to the host and from it, so a round trip takes twice as long.
 	Delay time.Duration
 	// NetAdmin lets the host change its own network (CAP_NET_ADMIN).

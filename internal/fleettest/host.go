@@ -186,11 +186,15 @@ func (h *Host) writeFiles(ctx context.Context) error {
 	return nil
 }
 
-// makeStore gives the host a small store. It is outside of the host, so that its content survives a
-// reboot.
+// makeStore gives the host a small or a durable store. It is outside of the host, so that its content
+// survives a reboot.
 func (h *Host) makeStore(ctx context.Context) error {
 	if h.net.Mount == "" {
-		return nil
+		if !h.cfg.DurableStore {
+			return nil
+		}
+		_, err := command(ctx, "cp", "-a", filepath.Join(h.image.layer, "nix/store"), filepath.Join(h.dir, "store"))
+		return err
 	}
 	if err := os.Mkdir(h.net.Mount, 0o755); err != nil {
 		return err

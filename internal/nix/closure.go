@@ -51,11 +51,7 @@ func (c *Client) Closure(ctx context.Context, path string) ([]Path, error) {
 	if known, ok := c.closures.Load(path); ok {
 		return slices.Clone(known.([]Path)), nil
 	}
-	args := []string{path}
-	if IsDerivation(path) {
-		args = append(args, "--derivation")
-	}
-	all, err := c.pathInfo(ctx, args)
+	all, err := c.closureInfo(ctx, path)
 	if err != nil {
 		return nil, fmt.Errorf("reading the closure of %q: %w", path, err)
 	}
@@ -68,13 +64,9 @@ func (c *Client) Closures(ctx context.Context, paths []string) (map[string][]Pat
 	paths = slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return !IsStorePath(p) })
 	slices.Sort(paths)
 	paths = slices.Compact(paths)
-	invalid, err := c.invalid(ctx, paths)
-	if err != nil {
+	paths, err := c.Valid(ctx, paths)
+	if err != nil || len(paths) == 0 {
 		return nil, err
-	}
-	paths = slices.DeleteFunc(paths, func(p string) bool { return slices.Contains(invalid, p) })
-	if len(paths) == 0 {
-		return nil, nil
 	}
 	all, err := c.pathInfo(ctx, paths)
 	if err != nil {
@@ -88,6 +80,20 @@ func (c *Client) Closures(ctx context.Context, paths []string) (map[string][]Pat
 		c.closures.Store(p, closures[p])
 	}
 	return closures, nil
+}
+
+// Valid returns those of the paths that are in this store.
+func (c *Client) Valid(ctx context.Context, paths []string) ([]string, error) {
+	invalid, err := c.invalid(ctx, paths)
+	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return slices.Contains(invalid, p) }), err
+}
+
+// closureInfo is pathInfo for one store path or derivation.
+func (c *Client) closureInfo(ctx context.Context, path string) (map[string]referrer, error) {
+	if IsDerivation(path) {
+		return c.pathInfo(ctx, []string{path, "--derivation"})
+	}
+	return c.pathInfo(ctx, []string{path})
 }
 
 // pathInfo returns the size and the references of all paths in some closures.
@@ -111,6 +117,7 @@ func (c *Client) pathInfo(ctx context.Context, args []string) (map[string]referr
 // referrer is a path in the output of "nix path-info".
 type referrer struct {
 	Path       string   `json:"path"`
+	NarHash    string   `json:"narHash"`
 	NarSize    int64    `json:"narSize"`
 	References []string `json:"references"`
 }
@@ -148,7 +155,7 @@ func parsePathInfo(text []byte) (map[string]referrer, error) {
 		if r == nil { // Nix does not know it
 			return nil, fmt.Errorf("path %q is not in the store", path)
 		}
-		info := referrer{Path: path, NarSize: r.NarSize}
+		info := referrer{Path: path, NarHash: r.NarHash, NarSize: r.NarSize}
 		for _, ref := range r.References {
 			info.References = append(info.References, whole(ref))
 		}

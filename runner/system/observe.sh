@@ -50,6 +50,7 @@ fi
 case $2 in
 observe)
 	say machine "$(uname -m)"
+	read -r boot </proc/sys/kernel/random/boot_id && say boot_id "$boot"
 	for system in $running $profile; do
 		name=
 		[ ! -e "$system/etc/hostname" ] || read -r name <"$system/etc/hostname"

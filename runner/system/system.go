@@ -65,6 +65,8 @@ type State struct {
 	Complete bool
 	// FreeBytes and FreeInodes are those of the store, or -1 if they are unknown.
 	FreeBytes, FreeInodes int64
+	// BootID changes when the host restarts. Only the step "observe" reports it.
+	BootID string
 	// Machine is the processor, as uname prints it.
 	Machine string
 	HasNix  bool
@@ -165,6 +167,8 @@ func parseState(text string) (State, error) {
 			if numberErr == nil {
 				s.FreeInodes = number
 			}
+		case "boot_id":
+			s.BootID = value
 		case "machine":
 			s.Machine = value
 		case "nix":

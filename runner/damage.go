@@ -1,0 +1,140 @@
+package runner
+
+import (
+	"context"
+	_ "embed" // the scripts
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/system"
+)
+
+var (
+	//go:embed damaged.sh
+	damagedScript string
+	//go:embed repair.sh
+	repairScript string
+	//go:embed sync.sh
+	syncScript string
+)
+
+// repairUnbooted repairs a system that the host has already but has not booted yet. It reports whether anything was
+// damaged. The boot loader then has to be installed again, because it adds the secrets to the initrd.
+func (r *Runner) repairUnbooted(ctx context.Context, h *host.Host, want system.Wanted, before system.State) (bool, error) {
+	if !before.Has(want) || before.Running == want.Path && len(before.Pending) == 0 {
+		return false, nil
+	}
+	inStore, err := r.repairStore(ctx, h, []nix.Path{{Path: want.Path}}, "")
+	if err != nil {
+		return false, err
+	}
+	inBoot, err := syncStore(ctx, h, want, before)
+	return inStore || inBoot, err
+}
+
+// repairStore repairs the paths that the host has, and what it has for the build of drv, which may be empty. It reports
+// whether any of them were damaged. This machine sends the paths that it has, and the host downloads or builds the others.
+func (r *Runner) repairStore(ctx context.Context, h *host.Host, paths []nix.Path, drv string) (bool, error) {
+	var damaged []string
+	err := h.Step(ctx, "copy.verify", h.Limits.Copy, func(ctx context.Context) (err error) {
+		damaged, err = findDamaged(ctx, h, paths, drv)
+		return err
+	})
+	if err != nil || len(damaged) == 0 {
+		return false, err
+	}
+	h.Warn("copy.repair", "repairing damaged paths in the host's Nix store, as a power cut leaves them: "+someOf(damaged))
+	return true, h.Step(ctx, "copy.repair", h.Limits.Copy, func(ctx context.Context) error {
+		here, err := r.cfg.Nix.Valid(ctx, damaged)
+		if err == nil && len(here) > 0 {
+			err = r.sendAgain(ctx, h, here)
+		}
+		if err != nil {
+			return err
+		}
+		options, err := r.cfg.Nix.HostOptions(ctx)
+		if err != nil {
+			return err
+		}
+		others := slices.DeleteFunc(damaged, func(p string) bool { return slices.Contains(here, p) })
+		res, err := h.Run(ctx, `xargs -r nix-store --repair-path "$@" 2>&1 | tail -n 3`, []byte(strings.Join(others, "\n")), options...)
+		if err == nil {
+			damaged, err = findDamaged(ctx, h, paths, drv) // Nix may report a repair that it has not made
+		}
+		if err != nil || len(damaged) == 0 {
+			return err
+		}
+		return &failure{
+			status: tfhosts.CopyFailed, log: tfhosts.LastLines(string(res.Stdout), 3),
+			err:  fmt.Errorf("the host cannot download or build these damaged paths of its Nix store: %s; nothing was activated", someOf(damaged)),
+			hint: "build or copy these paths to this machine, then run the same command again; it sends them to the host",
+		}
+	})
+}
+
+func someOf(paths []string) string {
+	if len(paths) > 3 {
+		return fmt.Sprintf("%s and %d more", strings.Join(paths[:3], ", "), len(paths)-3)
+	}
+	return strings.Join(paths, ", ")
+}
+
+func findDamaged(ctx context.Context, h *host.Host, paths []nix.Path, drv string) ([]string, error) {
+	res, err := h.Run(ctx, damagedScript, pathList(paths), drv)
+	if err == nil && res.Code != 0 {
+		err = fmt.Errorf("verifying the host's Nix store: %s", host.Tail(res.Stderr, 3))
+	}
+	return strings.Fields(string(res.Stdout)), err
+}
+
+// sendAgain replaces paths on the host with those of this machine.
+func (r *Runner) sendAgain(ctx context.Context, h *host.Host, paths []string) error {
+	in, out := io.Pipe()
+	written := make(chan error, 1)
+	go func() {
+		err := r.cfg.Nix.WriteCache(ctx, out, paths)
+		_ = out.Close() // the host refuses an incomplete path
+		written <- err
+	}()
+	cmd := host.Command(repairScript, paths...)
+	cmd.Input, cmd.Timeout = in, host.Remaining(ctx)
+	res, err := h.Conn().Run(ctx, cmd)
+	_ = in.Close()
+	if err == nil && res.Code != 0 {
+		err = fmt.Errorf("sending damaged paths again: %s", host.Tail(res.Stderr, 3))
+	}
+	if writeErr := <-written; err != nil && writeErr != nil {
+		err = fmt.Errorf("%w; %w", err, writeErr)
+	}
+	return err
+}
+
+// syncStore waits until the host's store is on its disk, and reports whether it had to repair a file on the boot partition.
+func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before system.State) (repaired bool, err error) {
+	boots := ""
+	if want.Goal == system.Switch || want.Goal == system.Boot {
+		boots = want.Path
+	}
+	err = h.Step(ctx, "copy.sync", h.Limits.Copy, func(ctx context.Context) error {
+		res, err := h.Run(ctx, syncScript, nil, before.BootID, boots)
+		switch {
+		case err != nil:
+			return err
+		case res.Code == 3:
+			return errors.New("the host restarted during the copy, which may have damaged it; nothing was activated")
+		case res.Code != 0:
+			return fmt.Errorf("writing the system to the host's disk: %s", host.Tail(res.Stderr, 3))
+		}
+		if repaired = len(res.Stdout) > 0; repaired {
+			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+someOf(strings.Fields(string(res.Stdout))))
+		}
+		return nil
+	})
+	return repaired, err
+}
