@@ -9,6 +9,7 @@ let
 in
 lib.genAttrs [
   "apps-tf"
+  "boot-guard"
   "circuit"
   "deployment-tf-hosts"
   "deployment-tf-hosts-bootstrap"

@@ -24,6 +24,8 @@ in
   APP1_2 = build "app1" systems.app2;
   APP1_SLOW = build "app1" systems.slow;
   APP1_CUT = build "app1" systems.cut;
+  APP1_AUDIT = build "app1" systems.audit;
+  APP1_OFFLINE = build "app1" systems.offline;
   APP1_TLS = build "app1" systems.tls;
   APP2_1 = build "app2" systems.app1;
   APP2_TLS = build "app2" systems.tls;

@@ -6,6 +6,8 @@
   name,
   # For each host, its systems in systems.nix by the variable in the script.
   hosts,
+  # Whether the hosts start through systemd-boot, and can reboot.
+  boots ? false,
 }:
 let
   inherit (pkgs) lib;
@@ -19,10 +21,16 @@ let
       user = "root";
       keys = [ keys.snakeOilPublicKey ];
     };
-    virtualisation.writableStore = true;
+    virtualisation = {
+      writableStore = true;
+      useBootLoader = boots;
+      useEFIBoot = boots;
+    };
     system.switch.enable = true;
-    # VMs boot without a boot loader.
-    boot.loader.grub.enable = false;
+    boot.loader = {
+      grub.enable = false;
+      systemd-boot.enable = boots;
+    };
     nix.settings.substituters = lib.mkForce [ ];
     specialisation = builtins.mapAttrs (_: system: { configuration = systems.${system}; }) variants;
   };
@@ -89,7 +97,8 @@ pkgs.testers.runNixOSTest {
       );
     in
     ''
-      start_all()
+      for vm in machines:
+          vm.start(allow_reboot=True)
       deployer.wait_for_unit("multi-user.target")
       ${lib.concatMapStringsSep "\n" (host: ''${host}.wait_for_unit("sshd.service")'') (
         builtins.attrNames hosts

@@ -45,6 +45,16 @@ in
   };
   app1 = demo "1";
   app2 = demo "2";
+  # A system that needs a reboot.
+  audit = {
+    imports = [ (demo "audit") ];
+    boot.kernelParams = [ "audit=0" ];
+  };
+  # A system that has no network after a reboot.
+  offline = {
+    imports = [ (demo "offline") ];
+    boot.kernelParams = [ "module_blacklist=virtio_net" ];
+  };
   # A system with a slow activation.
   slow = {
     imports = [ (demo "slow") ];
