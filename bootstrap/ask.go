@@ -127,6 +127,9 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 			continue
 		case seen.Status != "":
 			s.warnAbout(name, fmt.Sprintf("cannot check what it runs: %s: %s", seen.Status, seen.Error), nil)
+		case held != nil && c.Before.ConfigIdentity == identity && s.onlyForLoader(name):
+			return tfhosts.WithExit(tfhosts.ExitUsage, redeployHint(name).Say("or leave the node out with --on"),
+				fmt.Errorf("--install-bootloader would undo the rollback of %q", name))
 		case held != nil && (!changed || c.Before.ConfigIdentity == identity && !s.isRequested(c)):
 			f.held[name], changed = true, false
 			s.warnAbout(name, describeHold(held), redeployHint(name))
@@ -152,7 +155,15 @@ func (f *fleet) deployedLast(c tofu.NodeChange) bool {
 
 // isRequested reports whether --redeploy or -replace names a node. For a tainted node, a saved plan does not record that.
 func (s *session) isRequested(c tofu.NodeChange) bool {
+	if s.onlyForLoader(c.Name) {
+		return false
+	}
 	return c.Reason == "requested" || s.args.out == "" && slices.Contains(s.args.flags, "-replace="+tfhosts.NodeAddress(c.Name))
+}
+
+// onlyForLoader reports whether --install-bootloader has put a node into the plan, and --redeploy does not name it.
+func (s *session) onlyForLoader(name string) bool {
+	return s.Setup.Nodes[name].Runner.InstallBootloader && !slices.Contains(s.Redeploy, name)
 }
 
 // checkLate is for a host that answers only when it is deployed. The error refuses that deploy.

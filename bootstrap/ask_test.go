@@ -162,6 +162,23 @@ func TestRollbackHolds(t *testing.T) {
 	a.deploys(0, app0)
 }
 
+func TestInstallBootloaderDeploysUnchangedNodes(t *testing.T) {
+	t.Parallel()
+	a := withHistories(newRig(t, 1))
+	a.deploys(0, app0)
+	a.want(0, "plan", "-out=plan")
+	node := a.setup.Nodes[app0]
+	node.Runner.InstallBootloader = true
+	a.setup.Nodes[app0] = node
+	a.deploys(tfhosts.ExitUsage, "", "plan")
+	a.deploys(0, app0)
+
+	a.activate(app0, tfhosts.HistoryEntry{Rollback: true, System: "/nix/store/earlier", Identity: node.ConfigIdentity, Verdict: tfhosts.Deployed})
+	a.deploys(tfhosts.ExitUsage, "")
+	a.redeploy = []string{app0}
+	a.deploys(0, app0)
+}
+
 func TestOlderCheckoutIsStopped(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))

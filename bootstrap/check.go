@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -121,6 +122,8 @@ func (c *Config) checkSavedPlan(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd("plan", "--on", "NODES", out)).Say("then apply that plan"), fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
 	case len(c.Redeploy) > 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --redeploy, or apply without the saved plan", fmt.Errorf("--redeploy cannot change the saved plan %q", args.operands[0]))
+	case slices.ContainsFunc(slices.Collect(maps.Values(c.Setup.Nodes)), func(n tfhosts.SetupNode) bool { return n.Runner.InstallBootloader }):
+		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --install-bootloader, or apply without the saved plan", fmt.Errorf("--install-bootloader cannot change the saved plan %q", args.operands[0]))
 	case c.OnFailed:
 		return refuse("--on-failed", "--on-failed", out)
 	case len(c.On) > 0:

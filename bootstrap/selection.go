@@ -109,7 +109,7 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 // redeployDrifted is the value of --redeploy for all nodes that have drifted.
 const redeployDrifted = "drifted"
 
-// addRedeploys adds a -replace flag for each selected node of --redeploy. Nodes that the first
+// addRedeploys adds a -replace flag for each selected node of --redeploy or --install-bootloader. Nodes that the first
 // cycle of a bootstrap has just deployed are left out.
 func (s *session) addRedeploys(ctx context.Context) error {
 	again := slices.Clone(s.Redeploy)
@@ -128,7 +128,7 @@ func (s *session) addRedeploys(ctx context.Context) error {
 	}
 	done := s.fleet.allVerdicts()
 	for _, name := range members {
-		if _, deployed := done[name]; !deployed && slices.Contains(again, name) {
+		if _, deployed := done[name]; !deployed && (slices.Contains(again, name) || s.Setup.Nodes[name].Runner.InstallBootloader) {
 			s.args.flags = append(s.args.flags, "-replace="+tfhosts.NodeAddress(name))
 		}
 	}

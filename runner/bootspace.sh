@@ -1,5 +1,5 @@
 # Exits with 5 and prints the reason if the boot partition has no room for the kernel and the initrd of the system $1.
-# Otherwise only the last step of a switch would find out, after it has switched all services.
+# Otherwise only the last step of a switch would find out, after it has switched all services. bootdefault.sh comes before this text.
 #
 # It counts in the same way as the boot loaders of NixOS. Both copy only files that they do not have yet. The installer
 # of systemd-boot first removes the files of generations beyond its limit; the one of GRUB removes them last.
@@ -7,11 +7,9 @@
 profile=/nix/var/nix/profiles/system
 [ "$1/kernel" -ef "$profile/kernel" ] && [ "$1/initrd" -ef "$profile/initrd" ] && exit 0
 dir=/boot/kernels end='' limit=''
-installer=$(grep -o "/nix/store/[^'\" ]*install-systemd-boot.sh" "$1/bin/switch-to-configuration" | head -n 1)
-if [ -n "$installer" ]; then
-	program=$(grep -o '/nix/store/[^ ]*/bin/systemd-boot' "$installer")
-	setting() { sed -n "s/^$1 = [^\"]*\"\([^\"]*\)\".*/\1/p" "$program"; }
-	dir=$(setting BOOT_MOUNT_POINT)/EFI/nixos end=.efi limit=$(setting CONFIGURATION_LIMIT)
+find_loader "$1"
+if [ "$loader_wanted" = systemd-boot ]; then
+	dir=$(installer_setting BOOT_MOUNT_POINT)/EFI/nixos end=.efi limit=$(installer_setting CONFIGURATION_LIMIT)
 	[ -n "$limit" ] || exit 0 # an unknown version of the installer
 fi
 cd "$dir" 2>/dev/null || exit 0

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // The files are named as the boot loaders of NixOS name them. "profile" is generation 5, and
@@ -70,7 +71,7 @@ func TestRoomOnTheBootPartition(t *testing.T) {
 				write("nix/store/x-install-systemd-boot.sh", "/nix/store/y/bin/systemd-boot \"$@\"\n")
 				write("nix/store/y/bin/systemd-boot", "BOOT_MOUNT_POINT = Path(\"/boot\")\nCONFIGURATION_LIMIT = int(\""+row.limit+"\")\n")
 			}
-			write("room", "df() { printf 'Filesystem\\nx 9 9 1024 9%% /boot\\n'; }\n"+bootSpaceScript)
+			write("room", "df() { printf 'Filesystem\\nx 9 9 1024 9%% /boot\\n'; }\n"+system.BootDefault+bootSpaceScript)
 			for _, shell := range [][]string{{"bash", "--posix"}, {"busybox", "sh"}, {"dash"}} {
 				fleettest.Tool(t, shell[0])
 				out, err := exec.Command(shell[0], append(shell[1:len(shell):len(shell)], dir+"/room", dir+"/nix/store/new")...).CombinedOutput()

@@ -371,9 +371,15 @@ nix-store --check-validity "$1" || exit 3
 //go:embed bootspace.sh
 var bootSpaceScript string
 
+//go:embed keepbooted.sh
+var keepBootedScript string
+
 // checkSystem checks that the host has the system, that it is for this host, and that it fits on the boot partition.
 func checkSystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
-	script := system.Systems + checkScript + fitScript
+	script := system.Systems + system.BootDefault + checkScript + fitScript
+	if want.Goal == system.Switch || want.Goal == system.Boot {
+		script += keepBootedScript
+	}
 	if want.Goal != system.Test {
 		script += bootSpaceScript
 	}

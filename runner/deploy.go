@@ -64,14 +64,15 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if err != nil {
 		return err
 	}
-	unitsFailed := len(before.Failed) > 0 && want.Goal != system.Boot // an activation starts them again
-	var newKeys []tfhosts.KeyChange                                   // another system gets all keys, and its host compares them
+	// An activation starts failed units again, and installs the boot loader and repaired files.
+	activateAgain := len(before.Failed) > 0 && want.Goal != system.Boot || repaired || h.Settings.InstallBootloader
+	var newKeys []tfhosts.KeyChange // another system gets all keys, and its host compares them
 	if before.Has(want) {
 		if newKeys, err = keys.Compare(ctx, h); err != nil {
 			return err
 		}
 	}
-	if len(newKeys) > 0 && !unitsFailed && !repaired {
+	if len(newKeys) > 0 && !activateAgain {
 		endTurn()
 		if err := changeKeys(ctx, h, before, newKeys, v); err != nil {
 			return err
@@ -79,7 +80,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		succeed(h, want, before, "with new keys", v)
 		return rebootIfNeeded(ctx, h, want, before.Pending, before.Failed, v)
 	}
-	if before.Has(want) && !unitsFailed && !repaired {
+	if before.Has(want) && !activateAgain {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
 			return err
 		}

@@ -68,6 +68,9 @@ func checkFit(h *host.Host, before system.State, output string) error {
 			if old := oldName(before, name); old != "" {
 				h.Warn("copy.check", fmt.Sprintf("this system changes the host name from %q to %q", old, name))
 			}
+		case "loses":
+			h.Warn("copy.check", "this deploy removes the last system that has booted from the boot menu: "+name+
+				"; reboot the host while you can reach its console, or allow more entries with configurationLimit")
 		case "lacks":
 			h.Warn("copy.check", fmt.Sprintf("the host uses the specialisation %q, but this system has none of that name, so the host leaves it", name))
 		}

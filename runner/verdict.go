@@ -61,11 +61,15 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	failed = slices.Compact(failed)
 	switch wrong := after.Differences(a.Wanted); {
 	case len(wrong) > 0:
-		return &failure{
+		f := &failure{
 			status: tfhosts.Degraded, units: failed, log: v.Log,
 			err:  errors.New("the activation has ended, but the host does not use the new system everywhere: " + joined(wrong)),
 			hint: "apply again; to see what the host runs: " + h.SSH(printSystems),
 		}
+		if len(wrong) == 1 && wrong[0].Part == "default" {
+			explainDefault(h, after, f)
+		}
+		return f
 	case unhealthy != nil:
 		what := "the host keeps the new system"
 		if a.OnlyKeys {
@@ -92,6 +96,27 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
 	return nil
+}
+
+// explainDefault adds to the failure where a wrong boot default comes from, and how to correct it.
+func explainDefault(h *host.Host, s system.State, f *failure) {
+	source := s.LoaderFile
+	switch {
+	case s.EarlierLoader != "":
+		source += ", because the firmware still starts " + s.EarlierLoader
+		f.hint = "put the new boot loader first in the firmware's boot order, for example with efibootmgr; or set boot.loader.efi.canTouchEfiVariables, and apply with --install-bootloader"
+	case s.LoaderVariable != "":
+		source = "the EFI variable LoaderEntry" + s.LoaderVariable
+		f.hint = "remove the variable, then apply again: " + h.SSHRoot("bootctl set-"+strings.ToLower(s.LoaderVariable)+` ""`)
+	default:
+		f.hint = "check whether the boot partition is mounted, and whether the system selects another entry; to install the boot loader again, apply with --install-bootloader"
+	}
+	f.err = fmt.Errorf("%w; the default is from %s", f.err, source)
+}
+
+// loaderFailed reports whether the installer of a boot loader has failed during the activation.
+func loaderFailed(o guard.Outcome) bool {
+	return slices.ContainsFunc(o.Log, func(line string) bool { return strings.Contains(line, "Failed to install bootloader") })
 }
 
 func joined(wrong []system.Difference) string {
@@ -147,7 +172,10 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 		v.Sentence += "; units that had failed before: " + strings.Join(s.Failed, " ")
 	}
 	if s.DefaultUnknown {
-		v.Sentence += "; the boot default could not be read"
+		v.Sentence += "; the boot default could not be read from " + cmp.Or(s.LoaderFile, "any known place")
+	}
+	if h.Settings.InstallBootloader && s.LoaderFile != "" {
+		v.Sentence += "; the boot loader was installed"
 	}
 	mentionRestart(h, want, s, v)
 }
@@ -203,6 +231,10 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		f.status = tfhosts.RollbackFailed
 		f.err = fmt.Errorf("%s, and the host could not roll back to %s completely", o.Reason, old)
 		f.hint = "see what the host runs: " + h.SSH(printSystems)
+		if loaderFailed(o) {
+			f.hint = "do not reboot before the boot loader is complete; fix the error above, then install it: " +
+				h.SSHRoot("env NIXOS_INSTALL_BOOTLOADER=1 /nix/var/nix/profiles/system/bin/switch-to-configuration boot")
+		}
 	case "init_changed":
 		f.err = errors.New("the new system needs a reboot: its init interface changed (exit 100); nothing was activated")
 		f.hint = `set runner.on_inhibitor to "boot" and apply again, then reboot the host: ` + h.SSHRoot("systemctl reboot")
@@ -269,6 +301,10 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	switch {
 	case strings.Contains(o.Reason, "did not activate the system"):
 		f.hint = "the host has the system as it was built, so the build is wrong; look for damaged inputs on the machine that built it: nix-store --verify --check-contents"
+	case strings.HasPrefix(o.Reason, "the host restarted"):
+		f.hint = "apply again; if it was not a power cut or somebody's reboot, see the end of the last boot: " + h.SSHRoot("journalctl --boot=-1 --lines=50")
+	case loaderFailed(o) && !h.Settings.InstallBootloader:
+		f.hint = "fix the error of the boot loader above; if the loader is missing or damaged, apply with --install-bootloader"
 	case isUnhealthy: // a check by hand would ask the old system
 		f.hint = "see what the new system logged before the rollback: " + h.SSHRoot("journalctl --boot --lines=200")
 		if len(f.units) == 0 {

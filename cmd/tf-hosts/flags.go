@@ -32,7 +32,7 @@ func variablesByCommand() map[string][]string {
 	graph := slices.Concat(state, engine, []string{
 		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW_EMPTY",
 	})
-	deploy := []string{"TF_HOSTS_ALLOW_RENAME", "TF_HOSTS_REPLACE_UNKNOWN", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"}
+	deploy := []string{"TF_HOSTS_INSTALL_BOOTLOADER", "TF_HOSTS_ALLOW_RENAME", "TF_HOSTS_REPLACE_UNKNOWN", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"}
 	apply := slices.Concat(graph, deploy, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES"})
 	commands := map[string][]string{
 		"all":              apply, // they can stand before the verb

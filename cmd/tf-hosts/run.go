@@ -52,6 +52,9 @@ The state does not change, so status reports a test as drift.`,
 			return noArguments(c, args)
 		},
 		RunE: func(c *cobra.Command, args []string) error {
+			if install, _ := isSet(p.env, "TF_HOSTS_INSTALL_BOOTLOADER"); install && len(args) == 1 { // see runAlone for the other form
+				return errLoaderUntouched(goal)
+			}
 			if len(args) == 1 {
 				return runFromSetup(c.Context(), p, args[0], goal)
 			}
@@ -60,6 +63,11 @@ The state does not change, so status reports a test as drift.`,
 	}
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`: switch, boot, test or dry-activate")
 	return c
+}
+
+func errLoaderUntouched(goal string) error {
+	return tfhosts.WithExit(tfhosts.ExitUsage, "remove --install-bootloader, or use the goal switch or boot",
+		fmt.Errorf("--install-bootloader has no effect with the goal %q", goal))
 }
 
 func runNode(ctx context.Context, p *program, goal string) error {
@@ -140,6 +148,9 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 	s := &tfhosts.Setup{Dir: p.dir, Nodes: map[string]tfhosts.SetupNode{node.Host: {Node: node, Runner: settings}}}
 	if err := setDeployFlags(p.env, s); err != nil {
 		return verdict, err
+	}
+	if s.Nodes[node.Host].Runner.InstallBootloader && (settings.Goal == "test" || settings.Goal == "dry-activate") {
+		return verdict, errLoaderUntouched(settings.Goal)
 	}
 	options, err := node.Options()
 	if err == nil {

@@ -122,10 +122,11 @@ func colored(env setup.Environment, w io.Writer) bool {
 // setDeployFlags applies --reboot-if-needed, --unguarded-reboot, --allow-rename and --replace-unknown to all nodes.
 func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
 	for variable, turnOn := range map[string]func(*tfhosts.NodeSettings){
-		"TF_HOSTS_REBOOT_IF_NEEDED": func(n *tfhosts.NodeSettings) { n.RebootIfNeeded = new(true) },
-		"TF_HOSTS_UNGUARDED_REBOOT": func(n *tfhosts.NodeSettings) { n.UnguardedReboot = new(true) },
-		"TF_HOSTS_ALLOW_RENAME":     func(n *tfhosts.NodeSettings) { n.AllowRename = new(true) },
-		"TF_HOSTS_REPLACE_UNKNOWN":  func(n *tfhosts.NodeSettings) { n.ReplaceUnknown = new(true) },
+		"TF_HOSTS_REBOOT_IF_NEEDED":   func(n *tfhosts.NodeSettings) { n.RebootIfNeeded = new(true) },
+		"TF_HOSTS_UNGUARDED_REBOOT":   func(n *tfhosts.NodeSettings) { n.UnguardedReboot = new(true) },
+		"TF_HOSTS_INSTALL_BOOTLOADER": func(n *tfhosts.NodeSettings) { n.InstallBootloader = true },
+		"TF_HOSTS_ALLOW_RENAME":       func(n *tfhosts.NodeSettings) { n.AllowRename = new(true) },
+		"TF_HOSTS_REPLACE_UNKNOWN":    func(n *tfhosts.NodeSettings) { n.ReplaceUnknown = new(true) },
 	} {
 		set, err := isSet(env, variable)
 		if err != nil {

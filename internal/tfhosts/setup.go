@@ -176,6 +176,8 @@ type NodeSettings struct {
 	Reboot bool `json:"-"`
 	// UnguardedReboot allows a reboot where the boot guard cannot try the system first, as in a container.
 	UnguardedReboot *bool `json:"unguarded_reboot,omitempty"`
+	// InstallBootloader installs the boot loader again, even if the system is unchanged. Only --install-bootloader sets it.
+	InstallBootloader bool `json:"-"`
 	// AllowRename allows a system with another host name than the host has.
 	AllowRename *bool `json:"allow_rename,omitempty"`
 	// ReplaceUnknown is false to refuse a host whose system tf-hosts did not deploy, unless it is in the local Nix store.

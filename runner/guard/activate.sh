@@ -14,6 +14,7 @@
 #
 #   new action policy inhibitor rollback        the new system, and how to activate it
 #   keys                                        true if keys come with it; the action "keys" changes nothing else
+#   install                                     1 if the boot loader is installed again, also by a rollback
 #   who deployer                                the run, and how to recognise its process
 #   details                                     the JSON for the history
 #   guard limit check units steady wait         times in seconds
@@ -152,7 +153,7 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 	while :; do
 		began=$now
 		[ -s "$D/log" ] && logged=$(wc -c <"$D/log") || logged=0
-		NIXOS_NO_CHECK=$unchecked timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&- 9>&-
+		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&- 9>&-
 		status=$?
 		uncover
 		[ "$status" != 0 ] && printed 'Could not acquire lock' || return "$status"
@@ -208,11 +209,29 @@ restore_profile() {
 	esac
 }
 
-# restore_default also succeeds on a full boot partition if the old default is still there.
+# drop_rejected deletes the generation of the new system. lanzaboote and Limine boot the newest generation, whichever system
+# installs them, and for the other loaders it would take the place of a good system in the menu.
+drop_rejected() {
+	find_system "$olddefault" "$new"
+	[ "$base" != "$new" ] || return 0
+	g=${oldgen#system-} g=${g%-link}
+	for link in "$P"-*-link; do
+		number=${link#"$P"-}
+		# shellcheck disable=SC3013 # see uncover
+		if [ "$link" -ef "$new" ] && [ "${number%-link}" -gt "$g" ] 2>/dev/null; then rm -f "$link"; fi
+	done
+}
+
+# restore_default also succeeds on a full boot partition if the old default is still there. If the old loader cannot be
+# installed again, it still needs its configuration, which the attempt may have removed.
 restore_default() {
-	system=$olddefault
-	[ -n "$system" ] || return
-	stc "$system" boot "$limit" || [ "$(boot_default)" = "$system" ]
+	[ -n "$olddefault" ] || return
+	drop_rejected
+	if stc "$olddefault" boot "$limit" || { [ -n "$install" ] && install= && stc "$olddefault" boot "$limit"; }; then
+		[ "$olddefault" = "$boots" ] || [ "$(boot_default)" != "$boots" ]
+	else
+		[ "$(boot_default)" = "$olddefault" ]
+	fi
 }
 
 # drop_unknown_units cleans up the lists of units that a killed switch had not started yet. Otherwise the old system would
@@ -340,6 +359,7 @@ reload() {
 # settle ends an activation whose process is gone. The caller holds the lock.
 settle() { # $1 = reason
 	reload || return 0
+	[ -z "$oldboot" ] || [ -n "$fallback" ] || same_boot || set -- "the host restarted during the activation"
 	if [ -z "$phase" ]; then
 		finish "not_started $1"
 		return
@@ -434,6 +454,8 @@ observe() {
 	old=$(cur) default=$(boot_default) invoked=$(invocations)
 	case $default in '' | unknown) default=$(profile) ;; esac
 	choose_variants
+	# Otherwise systemd-boot refuses to replace another loader, and GRUB trusts its record of an earlier installation.
+	! changes_loader "$new" || note install 1
 	# If the same system is activated again, the units that failed with it the first time still count as its own.
 	if [ "$oldbase" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
 		failed=$(sed '1d; /^!/d' "$BEFORE" | paste -sd' ')
@@ -620,7 +642,7 @@ await_decision() {
 # done_meanwhile reports whether another activation has already activated the same system while this one waited for the
 # lock. A second switch would restart the services again.
 done_meanwhile() {
-	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ -z "$failed" ] && [ "$keys" != true ] &&
+	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ -z "$failed" ] && [ "$keys" != true ] && [ -z "$install" ] &&
 		find_system /run/current-system "$new" && [ "$base" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 

@@ -136,7 +136,7 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 		return Outcome{}, host.Interrupted(ctx)
 	}
 	ctx = context.WithoutCancel(ctx)
-	if name := underWay(a); name != "" && len(a.Keys) == 0 { // the other run may have other keys
+	if name := underWay(a); name != "" && len(a.Keys) == 0 && !h.Settings.InstallBootloader { // the other run may have other keys
 		h.Notice("activate.wait", "another run is already activating this system on the host: "+name)
 		o, err := wait(ctx, h, name, a, check)
 		if err != nil || o.Succeeded() || o.Rejected != nil {
@@ -209,7 +209,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
-			"trial "+host.Seconds(trial), "details "+history.Details(h.Entry))
+			"trial "+host.Seconds(trial), "install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}

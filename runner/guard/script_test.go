@@ -322,12 +322,12 @@ func TestActivateScriptKilled(t *testing.T) {
 		{"in the switch", "test", "", false, "rolled_back killed", asBefore, "", ""},
 		{"while it waits", "confirm", "", false, "rolled_back killed", asBefore, "", ""},
 		{"after the confirmation", "boot", "confirmed", false, "deployed", asWanted, "", ""},
-		{"in the switch, and it booted", "test", "", true, "rolled_back killed", asBefore, "", ""},
-		{"after the confirmation, and it booted the old one", "boot", "confirmed", true, "rolled_back killed", asBefore, "", ""},
+		{"in the switch, and it booted", "test", "", true, "rolled_back the host restarted during the activation", asBefore, "", ""},
+		{"after the confirmation, and it booted the old one", "boot", "confirmed", true, "rolled_back the host restarted during the activation", asBefore, "", ""},
 		{"during the rollback", "back", "", false, "rolled_back killed", asBefore, "ran", "test"},
-		{"during the rollback, and it booted", "back", "", true, "rolled_back killed", asBefore, "ran", "test"},
+		{"during the rollback, and it booted", "back", "", true, "rolled_back the host restarted during the activation", asBefore, "ran", "test"},
 		{"at the boot default during the rollback", "back-boot", "confirmed", false, "rolled_back killed", asBefore, "default", "boot"},
-		{"at the boot default during the rollback, and it booted", "back-boot", "confirmed", true, "rolled_back killed", asBefore, "default", "boot"},
+		{"at the boot default during the rollback, and it booted", "back-boot", "confirmed", true, "rolled_back the host restarted during the activation", asBefore, "default", "boot"},
 		{"after the boot default during the rollback", "back-boot", "confirmed", false, "rolled_back killed", asBefore, "ran", "boot"},
 	} {
 		for name, shell := range shells() {

@@ -1,17 +1,19 @@
 # Which boot loader a host has, what it starts next, and what only a boot starts. observe.sh and activate.sh both use this.
 
-# find_loader sets loader to systemd-boot, lanzaboote, grub, limine or extlinux, or to nothing if it is none of them.
+# find_loader sets loader to systemd-boot, lanzaboote, grub, limine or extlinux, or to nothing for any other loader.
 # loader_file is its configuration, or empty if it has none yet. For systemd-boot, loader_entries is the directory of its
 # entries. installer is the program with which the system installs its loader.
 #
 # With $1, this is the loader of that system. Otherwise it is the one that starts next: the one that the firmware prefers,
-# or else that of the profile. Files alone prove nothing, because no loader removes those of an earlier one.
+# or else that of the profile, which is in loader_wanted. Files alone prove nothing, because no loader removes those of
+# an earlier one.
 find_loader() {
 	loader='' installer='' loader_file='' loader_entries='' loader_dirs='/boot/ /efi/ /boot/efi/'
 	set -- "${1:-/nix/var/nix/profiles/system}/bin/switch-to-configuration" "${1-}"
 	[ ! -e "$1" ] || while read -r loader_line; do
 		case $loader_line in
 		'export INSTALL_BOOTLOADER='*) installer=${loader_line#*\'} installer=${installer%\'} && break ;;
+		/nix/store/*-install-*.sh) installer=$loader_line && break ;; # NixOS before 24.11
 		esac
 	done <"$1"
 	case $installer in
@@ -22,6 +24,8 @@ find_loader() {
 	?*) loader=lanzaboote ;; # if it has its files; the name of an external installer means nothing
 	esac
 	[ "$loader" != systemd-boot ] || loader_dirs="$(installer_setting EFI_SYS_MOUNT_POINT)/ $loader_dirs"
+	# shellcheck disable=SC2034 # not every script needs it
+	loader_wanted=$loader
 	[ -n "$2" ] || prefer_firmware
 	for loader_dir in ${loader_dirs#/ }; do
 		set -- "$loader_dir"EFI/Linux/nixos-generation-*.efi
@@ -48,9 +52,12 @@ consider_loader() { # $1 = loader, $2 = file
 	if [ -z "$loader_file" ] || [ "$loader_dir$2" -nt "$loader_file" ]; then loader_found=$1 loader_file=$loader_dir$2; fi
 }
 
+# named_in prints the first store path in the file $1 that ends with $2.
+named_in() { grep -o "/nix/store/[^ \"']*$2" "$1" | head -n 1; }
+
 # installer_setting prints a setting of the installer of systemd-boot, or nothing for an unknown version of it.
 installer_setting() {
-	[ -f "$installer" ] && program=$(grep -o '/nix/store/[^ ]*/bin/systemd-boot' "$installer") || return 0
+	[ -f "$installer" ] && program=$(named_in "$installer" /bin/systemd-boot) && [ -n "$program" ] || return 0
 	sed -n "s/^$1 = [^\"]*\"\([^\"]*\)\".*/\1/p" "$program"
 }
 
@@ -67,6 +74,14 @@ prefer_firmware() {
 		*/limine/*) loader=limine ;;
 		esac
 	done
+}
+
+# changes_loader reports whether the system $1 has another boot loader than the profile.
+changes_loader() {
+	find_loader /nix/var/nix/profiles/system
+	set -- "$1" "$loader"
+	find_loader "$1"
+	[ "$loader" != "$2" ]
 }
 
 # boot_default prints the system that the boot loader starts next: nothing if there is no boot loader whose configuration

@@ -14,11 +14,17 @@ unwrap "$P" && say profile "$base"
 profile=$base
 say generation "$(readlink "$P")"
 find_system /run/booted-system "$1" && say booted "$base"
-default=$(boot_default)
+find_loader ''
+default=$(read_default)
 if [ -n "$default" ]; then
 	find_system "$default" "$1"
 	say default "${base:-$default}"
 	say default_specialisation "$special"
+	say loader_file "$loader_file"
+	[ "${loader_wanted:-$loader}" = "$loader" ] || say earlier_loader "$loader"
+	[ "${loader_file##*/}" != loader.conf ] || for name in Default Preferred OneShot; do # the last one wins
+		[ ! -e "/sys/firmware/efi/efivars/LoaderEntry$name-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f" ] || say loader_variable "$name"
+	done
 fi
 unwrap "${1:-/nonexistent}" && say unwrapped "$base"
 find_system /run/current-system "$1" && say running "$base"

@@ -53,6 +53,9 @@ type State struct {
 	// DefaultUnknown is set if there is a boot loader.
 	Default        string
 	DefaultUnknown bool
+	// LoaderFile is the configuration of the boot loader. LoaderVariable is set if an EFI variable overrides its default:
+	// Default, Preferred or OneShot. EarlierLoader is the loader that the firmware starts instead of the profile's.
+	LoaderFile, LoaderVariable, EarlierLoader string
 	// Failed are the units that have failed. FailedBefore are those that had failed before the
 	// system Unproven was activated. No deploy has seen that system without failed units yet.
 	// The step "observe" lists Failed only if the wanted system runs or is the profile.
@@ -149,6 +152,12 @@ func parseState(text string) (State, error) {
 			if s.DefaultUnknown = value == "unknown"; !s.DefaultUnknown {
 				s.Default = value
 			}
+		case "loader_file":
+			s.LoaderFile = value
+		case "loader_variable":
+			s.LoaderVariable = value
+		case "earlier_loader":
+			s.EarlierLoader = value
 		case "failed":
 			s.Failed = append(s.Failed, value)
 		case "failed_before":
