@@ -27,18 +27,9 @@ func (b *bed) wantWhole(path string) {
 	b.shell(`nix-store --verify-path $(nix-store -qR ` + path + `) && [ -z "$(find /nix/var -name 'tf-hosts-repair.*')" ]`)
 }
 
-// leave copies a system to the host as another program would, and damages it.
-func (b *bed) leave(path string) {
-	b.t.Helper()
-	if err := b.host.CopyClosure(b.t.Context(), path); err != nil {
-		b.t.Fatal(err)
-	}
-	b.damage(path)
-}
-
 func TestDamagedPathsAreSentAgain(t *testing.T) {
 	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
+	b := newBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}})
 	b.shell("ln -sfn bash /bin/sh") // as on NixOS; the slow test has dash
 	system := func(marker string) string {
 		return b.closure(fleettest.ClosureSpec{
@@ -47,8 +38,16 @@ func TestDamagedPathsAreSentAgain(t *testing.T) {
 	}
 	one, two := system("one"), system("two")
 	b.row(t, "another system needs a damaged path", func(*testing.T) {
-		b.leave(one)
-		b.want(b.deploy(runner.Request{Built: two}), tfhosts.Deployed, two)
+		b.shell("echo 'auto-optimise-store = true' >>/etc/nix/nix.conf") // the damage also reaches /nix/store/.links
+		if err := b.host.CopyClosure(t.Context(), one); err != nil {
+			b.t.Fatal(err)
+		}
+		b.damage(one)
+		b.shell("mount --bind -o ro /nix/store /nix/store") // as on NixOS
+		defer b.shell("umount /nix/store; sed -i /auto-optimise/d /etc/nix/nix.conf")
+		node := b.node("")
+		node.Username = "deploy"
+		b.want(b.deploy(runner.Request{Node: node, Built: two}), tfhosts.Deployed, two)
 		b.wantWhole(two)
 	})
 	boot := runner.Request{Built: one, Settings: tfhosts.NodeSettings{Goal: "boot"}}
@@ -156,5 +155,12 @@ func TestSlowDamageInEveryKindOfDeploy(t *testing.T) {
 	b.row(t, "the host builds the same system", func(*testing.T) {
 		b.want(build(one, ""), tfhosts.Deployed, one.Out)
 		b.wantWhole(one.Out)
+	})
+	b.row(t, "reboot", func(t *testing.T) {
+		b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, one.Out, c.Out, c.Out)
+		b.damage(c.Out)
+		req := runner.Request{Name: "prod.h1", Node: b.node(""), Settings: tfhosts.NodeSettings{UnguardedReboot: new(true)}}
+		b.want(runner.New(b.cfg).Reboot(t.Context(), req), tfhosts.Deployed, c.Out)
+		b.wantWhole(c.Out)
 	})
 }

@@ -15,17 +15,17 @@ import (
 )
 
 // Reboot restarts a host into the system of its profile if only a boot starts all of that, or if Settings.Reboot is set.
-// Nothing is built or copied. The reboot is a trial, as in Deploy.
+// Only damaged paths are copied. The reboot is a trial, as in Deploy.
 func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
 	req.Settings.RebootIfNeeded, req.Settings.Goal = new(true), system.Switch
 	h := r.host(req)
 	defer h.Close()
 	v := tfhosts.Verdict{Node: req.Name, Started: time.Now()}
-	err := rebootIntoProfile(ctx, h, &v)
+	err := r.rebootIntoProfile(ctx, h, &v)
 	return finish(ctx, h, v, err)
 }
 
-func rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
+func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 	if err := checkSources(h); err != nil { // the reboot would remove keys that cannot be brought back
 		return err
 	}
@@ -38,6 +38,9 @@ func rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts.Verdict) er
 			status: tfhosts.CheckRefused, err: fmt.Errorf("the host would boot %q, but its profile is %q; nothing was changed", s.Default, s.Profile),
 			hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String(),
 		}
+	}
+	if _, err := r.repairUnbooted(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Boot}, s); err != nil {
+		return err
 	}
 	h.Entry.System = s.Profile
 	v.Status, v.Sentence = tfhosts.Unchanged, "needs no reboot"
