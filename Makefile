@@ -1,18 +1,20 @@
 # Everybody can start with "make demo" and "make test". Both first install what they need.
 .DEFAULT_GOAL := help
-.PHONY: help build release deps test test-slow test-race test-nix test-nixos unit demo fleet docs pictures macos lint bench update clean clean-cache
+.PHONY: help build release deps test test-slow test-vm test-race test-nix test-nixos unit demo fleet docs pictures macos lint bench update clean clean-cache
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 # As root, the tests on real hosts must run: if something is missing, they fail instead of being skipped.
 HOSTS := $(if $(filter 0,$(shell id -u)),1,0)
 # More flags for go test: make test TESTFLAGS=-v
 TESTFLAGS ?=
+# "make test-vm VMTAGS=vm,vmall" also runs the cases that CI has no time for.
+VMTAGS ?= vm
 # The tests use the options of the releases, so they share compiled packages with the program and with other clones.
 export CGO_ENABLED ?= 0
 export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 # The tests sync many small files, which is much quicker in memory. They need less than 4 GB there.
 # Do not set GOTMPDIR: t.TempDir prefers it to TMPDIR.
-test test-slow test-race test-nix unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
+test test-slow test-vm test-race test-nix unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
 	[ "$$(df -Pk /dev/shm | awk 'END { print $$4 }')" -gt 4000000 ]; then echo /dev/shm; else echo "$${TMPDIR:-/tmp}"; fi 2>/dev/null)
 # Without -buildvcs=false, a clone, a worktree and an archive of one commit would give different binaries.
 BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
@@ -52,6 +54,13 @@ test: ## Test every feature; as root, also on real hosts
 test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs, other distributions
 	@tools/deps tests
 	$(TEST) -run '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+
+test-vm: ## Run the tests in virtual machines, with a real kernel and boot loader; needs root
+	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
+	@tools/deps vm
+	@# Each machine keeps a core busy.
+	TF_HOSTS_REQUIRE_HOSTS=1 go test -tags $(VMTAGS) -run '^TestVM' -p 1 -parallel $$(getconf _NPROCESSORS_ONLN) -timeout 60m $(TESTFLAGS) \
+		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -u | sed 's|^|./|')
 
 test-race: ## Run the quick tests with the race detector
 	@tools/deps race

@@ -63,6 +63,9 @@ type ClosureSpec struct {
 	Omit []string
 	// Bare leaves out the demo service.
 	Bare bool
+	// Boot makes the system one for a virtual machine. Such a system can be written only after a
+	// virtual machine was started, which fetches the kernel.
+	Boot *BootSpec
 }
 
 // Behaviour changes an action of switch-to-configuration. It sleeps, does its normal work, runs
@@ -106,7 +109,7 @@ func baseClosure() ClosureSpec {
 
 // baseClosureText returns everything that determines the base closure, as one string.
 func baseClosureText() (string, error) {
-	files, err := baseClosure().files()
+	files, err := baseClosure().files("")
 	if err != nil {
 		return "", err
 	}
@@ -120,12 +123,23 @@ func baseClosureText() (string, error) {
 // NewClosure writes the Nix files of a system into dir, and creates dir if it is missing. It does
 // not run Nix.
 func NewClosure(dir string, spec ClosureSpec) (*Closure, error) {
+	if spec.Boot == nil {
+		return newClosure(dir, spec, "")
+	}
+	cache, err := CacheDir()
+	if err != nil {
+		return nil, err
+	}
+	return newClosure(dir, spec, cache)
+}
+
+func newClosure(dir string, spec ClosureSpec, cache string) (*Closure, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
 	}
 	spec = spec.complete()
-	files, err := spec.files()
+	files, err := spec.files(cache)
 	if err != nil {
 		return nil, fmt.Errorf("writing closure %q: %w", spec.Name, err)
 	}
@@ -162,8 +176,8 @@ func (spec ClosureSpec) complete() ClosureSpec {
 	return spec
 }
 
-// files returns the files of the closure by their path in its directory.
-func (spec ClosureSpec) files() (map[string]string, error) {
+// files returns the files of the closure by their path in its directory. cache has the kernel for Boot.
+func (spec ClosureSpec) files(cache string) (map[string]string, error) {
 	spec = spec.complete()
 	word := regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]*$`)
 	if !word.MatchString(spec.Name) || !word.MatchString(spec.Version) {
@@ -219,6 +233,13 @@ func (spec ClosureSpec) files() (map[string]string, error) {
 			text = strings.NewReplacer("@marker@", spec.Marker, "@port@", port).Replace(text)
 		}
 		files[name] = text
+	}
+	if spec.Boot != nil {
+		boot, err := spec.Boot.files(bootFilesIn(cache), files["files/system/nixos-version"])
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(files, boot)
 	}
 	for name, text := range spec.Units {
 		files["files/system/etc/systemd/system/"+name] = text

@@ -60,6 +60,9 @@ type HostConfig struct {
 	// system, and later boots start the system of the profile. Users, StoreMiB, Suite, Packages,
 	// SSHDConfig and NoPenalties do not apply, because the system contains such settings.
 	System string
+	// VM makes the host a virtual machine with a real kernel, which boots in this way. Its systems need
+	// ClosureSpec.Boot. StoreMiB, Delay, Suite, Packages and System do not apply.
+	VM Loader
 }
 
 // Sudo is what a user can do as root: nothing, or the end of a rule for sudo.
@@ -134,6 +137,9 @@ func (cfg Config) complete() (Config, error) {
 		}
 		if h.System != "" && (len(h.Users) > 0 || h.StoreMiB > 0 || len(h.Packages) > 0 || h.SSHDConfig != "" || h.NoPenalties) {
 			errs = append(errs, fmt.Errorf("reading fleet config: host %q boots a NixOS system, which has to bring its own users, packages and sshd settings", h.Name))
+		}
+		if h.VM != "" && (h.StoreMiB > 0 || h.Delay > 0 || h.Suite != suite || len(h.Packages) > 0 || h.System != "") {
+			errs = append(errs, fmt.Errorf("reading fleet config: host %q is a virtual machine, and has a setting of containers", h.Name))
 		}
 		for _, u := range h.Users {
 			if !goodName.MatchString(u.Name) {

@@ -12,6 +12,9 @@
 //	h := fleet.Hosts[0]
 //	ssh(h.Addr(), fleet.KeyFile(), h.HostKey())
 //
+// With [HostConfig.VM], a host is a virtual machine on the same bridge instead: QEMU
+// in software emulation, with the same Debian, a real kernel, and systemd-boot or GRUB.
+//
 // The package never opens an SSH connection, so that a test can count them, and
 // ends only processes that it started. What it set up is recorded on disk
 // first; [Sweep] removes the leftovers of owners that died.

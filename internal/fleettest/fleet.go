@@ -52,6 +52,14 @@ func Start(ctx context.Context, cfg Config) (*Fleet, error) {
 			f.images = append(f.images, image{}) // the image is created in the directory of the fleet
 			continue
 		}
+		if hc.VM != "" {
+			disk, err := ensureDisk(ctx, cfg, hc.VM)
+			if err != nil {
+				return nil, err
+			}
+			f.images = append(f.images, image{disk: disk})
+			continue
+		}
 		img, err := ensureImage(ctx, cfg, hc.Suite, hc.Packages)
 		if err != nil {
 			return nil, err

@@ -31,9 +31,10 @@ type Host struct {
 	net   hostRecord
 
 	mu      sync.Mutex
-	nspawn  *exec.Cmd
+	process *exec.Cmd     // systemd-nspawn or QEMU
+	agent   *agent        // only in a virtual machine
 	gone    chan struct{} // closed when the current boot has ended
-	init    int           // PID of the host's first process on this machine
+	init    int           // PID of the host's first process on this machine, or of QEMU
 	boots   int
 	closing bool
 	delay   *delayLine
@@ -97,6 +98,9 @@ func (h *Host) create(ctx context.Context) error {
 	}
 	if err := h.writeFiles(ctx); err != nil {
 		return err
+	}
+	if h.cfg.VM != "" {
+		return h.createVM(ctx)
 	}
 	if err := h.makeStore(ctx); err != nil {
 		return err
@@ -226,6 +230,12 @@ func (h *Host) nspawnArgs() []string {
 
 // start boots the host and waits until it is up.
 func (h *Host) start(ctx context.Context) error {
+	if h.cfg.VM != "" {
+		if err := h.PowerOn(); err != nil {
+			return err
+		}
+		return h.waitVM(ctx, h.Boots())
+	}
 	// If the host took down its network interface before it ended, set it up again, as any boot
 	// does.
 	if _, err := command(ctx, "ip", "-n", h.net.Netns, "link", "set", "eth0", "up"); err != nil {
@@ -252,7 +262,7 @@ func (h *Host) start(ctx context.Context) error {
 		return errors.Join(err, console.Close())
 	}
 	gone := make(chan struct{})
-	h.nspawn, h.gone, h.init = cmd, gone, 0
+	h.process, h.gone, h.init = cmd, gone, 0
 	h.boots++
 	h.mu.Unlock()
 	h.fleet.wg.Go(func() { h.watch(cmd, gone, console) })
@@ -271,7 +281,7 @@ func (h *Host) start(ctx context.Context) error {
 
 func (h *Host) bootError(err error) error {
 	console, _ := h.Console()
-	return fmt.Errorf("%w\nconsole:\n%s", err, lastLines(console, 25))
+	return fmt.Errorf("%w\nconsole:\n%s", err, lastLines(plainConsole(console), 25))
 }
 
 // rebootCode is the exit code of systemd-nspawn after the host asked for a reboot, if
@@ -416,13 +426,13 @@ func (h *Host) end() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.closing = true
-	if h.nspawn == nil || isClosed(h.gone) {
+	if h.process == nil || isClosed(h.gone) {
 		return
 	}
-	if h.init != 0 {
+	if h.init != 0 && h.cfg.VM == "" {
 		_ = syscall.Kill(h.init, syscall.SIGKILL) // systemd-nspawn is its parent, and has not reaped it yet
 	}
-	_ = h.nspawn.Process.Kill()
+	_ = h.process.Process.Kill()
 }
 
 func (h *Host) consoleFile() string { return filepath.Join(h.dir, "console.log") }

@@ -31,6 +31,7 @@ type image struct {
 	base     string // Debian
 	layer    string // makes Debian look like NixOS, with a first system closure
 	packages string // additional packages; empty if there are none
+	disk     string // instead of the layers, for a virtual machine
 }
 
 // lower returns the layers in the form that overlayfs needs, the topmost one first.

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Exec runs a command as root in the host and returns its stdout. It uses neither the network nor
@@ -26,17 +28,26 @@ func (h *Host) Shell(ctx context.Context, script string) (string, error) {
 
 // ExecInput is Exec with the stdin of the command.
 func (h *Host) ExecInput(ctx context.Context, stdin string, argv ...string) (string, error) {
-	init := h.initPID()
+	h.mu.Lock()
+	init, agent := h.init, h.agent
+	h.mu.Unlock()
 	if init == 0 {
 		return "", fmt.Errorf("running %q on host %q: the host is down", argv, h.Name)
 	}
-	args := append([]string{
-		"--target", strconv.Itoa(init), "--mount", "--uts", "--ipc", "--net", "--pid", "--root", "--wd", "--",
+	argv = append([]string{
 		"env", "-i", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/run/current-system/sw/bin", "HOME=/root", "LANG=C.UTF-8",
 	}, argv...)
-	cmd := exec.CommandContext(ctx, "nsenter", args...)
-	cmd.Stdin = strings.NewReader(stdin)
-	out, err := runCommand(cmd)
+	var out string
+	var err error
+	if agent != nil {
+		out, err = agent.run(ctx, stdin, argv)
+	} else {
+		cmd := exec.CommandContext(ctx, "nsenter", append([]string{
+			"--target", strconv.Itoa(init), "--mount", "--uts", "--ipc", "--net", "--pid", "--root", "--wd", "--",
+		}, argv...)...)
+		cmd.Stdin = strings.NewReader(stdin)
+		out, err = runCommand(cmd)
+	}
 	if err != nil {
 		return out, fmt.Errorf("host %q: %w", h.Name, err)
 	}
@@ -64,10 +75,19 @@ type System struct {
 	Demo    string // the text of the demo service; empty if it does not run
 }
 
+// vmDefaultScript prints the system of the default entry in the files of the boot loader.
+const vmDefaultScript = `entries=/boot/grub/grub.cfg
+[ -e $entries ] || entries=/boot/loader/entries/$(sed -n 's/^default //p' /boot/loader/loader.conf)
+sed -n 's|.* init=\([^ ]*\)/init.*|\1|p' $entries | head -n 1`
+
 // System returns the systems of the host. The path of a system that does not exist is empty.
 func (h *Host) System(ctx context.Context) (System, error) {
+	bootDefault := "/boot/default"
+	if h.cfg.VM != "" {
+		bootDefault = `"$(` + vmDefaultScript + `)"`
+	}
 	out, err := h.Shell(ctx, `
-		for link in /run/current-system /nix/var/nix/profiles/system /boot/default /run/booted-system; do
+		for link in /run/current-system /nix/var/nix/profiles/system `+bootDefault+` /run/booted-system; do
 			readlink -f "$link" || echo
 		done
 		cat `+DemoFile+` 2>/dev/null || echo`)
@@ -124,8 +144,12 @@ func (h *Host) Boots() int {
 	return h.boots
 }
 
-// WaitBoot returns when the host has finished its boot number n.
+// WaitBoot returns when the host has finished its boot number n. A virtual machine may also have
+// finished a later one, after boot n failed.
 func (h *Host) WaitBoot(ctx context.Context, n int) error {
+	if h.cfg.VM != "" {
+		return h.waitVM(ctx, n)
+	}
 	err := poll(ctx, 2*bootLimit, fmt.Sprintf("boot %d of host %q", n, h.Name), func() (bool, error) {
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -141,8 +165,11 @@ func (h *Host) WaitBoot(ctx context.Context, n int) error {
 }
 
 // Crash stops the host at once, like a power cut, and does not start it again. Everything that the
-// host has written stays, whether it was synced or not.
+// host has written stays, whether it was synced or not, except in a virtual machine.
 func (h *Host) Crash(ctx context.Context) error {
+	if h.cfg.VM != "" {
+		return h.PowerCut(ctx)
+	}
 	h.mu.Lock()
 	init, gone := h.init, h.gone
 	h.mu.Unlock()
@@ -184,6 +211,9 @@ func (h *Host) WaitForUnits(ctx context.Context, pattern string) error {
 			return false, err
 		}
 		units, err := h.Exec(ctx, "systemctl", "list-units", "--plain", "--no-legend", pattern)
+		if units != "" && h.cfg.VM != "" {
+			return false, tfhosts.Sleep(ctx, time.Second) // leave the only processor to the units
+		}
 		return units == "", err
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"slices"
 	"testing"
 	"time"
 )
@@ -51,7 +52,12 @@ func New(t testing.TB, cfg Config) *Fleet {
 	if err := raiseInotify(); err != nil {
 		t.Log(err) // if the limit is too low, the hosts report it
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	limit, lines := 5*time.Minute, 20
+	if slices.ContainsFunc(cfg.Hosts, func(h HostConfig) bool { return h.VM != "" }) {
+		Tool(t, qemu)
+		limit, lines = 3*vmBootLimit, 120
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	f, err := Start(ctx, cfg)
 	if err != nil {
@@ -61,7 +67,7 @@ func New(t testing.TB, cfg Config) *Fleet {
 		if t.Failed() {
 			for _, h := range f.Hosts {
 				console, _ := h.Console()
-				t.Logf("console of %q, last lines:\n%s", h.Name, lastLines(console, 20))
+				t.Logf("console of %q, last lines:\n%s", h.Name, lastLines(plainConsole(console), lines))
 			}
 		}
 		if err := f.Close(); err != nil {
