@@ -31,7 +31,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	}
 	seen.Running, seen.Profile, seen.Default, seen.Booted = s.Running, s.Profile, s.Default, s.Booted
 	seen.Generation, seen.FailedUnits, seen.Specialisation = s.Generation, s.Failed, s.Specialisation
-	seen.Since, seen.BootedAt, seen.NeedsReboot, seen.History = s.Since, s.BootedAt, s.NeedsReboot, s.History
+	seen.Since, seen.BootedAt, seen.History = s.Since, s.BootedAt, s.History
+	seen.RebootFor, seen.OnTrial = s.RebootFor(), s.OnTrial
+	seen.NeedsReboot = len(seen.RebootFor) > 0
 	seen.Last = tfhosts.LastChange(s.History)
 	if req.Built == "" {
 		return seen

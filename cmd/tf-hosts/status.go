@@ -30,6 +30,7 @@ STATE is ok, or
                     deploys it
   keys not checked  the source of a key has failed
   reboot_pending    the next boot starts the system that was deployed
+  on trial          the host has booted a system that is not confirmed yet
   degraded          units have failed
   failed            the last deploy or rollback failed
   rolled_back       it failed, and the host has undone it
@@ -44,7 +45,7 @@ STATE is ok, or
 
 GEN is the generation of the running system. SINCE is when the host switched to
 it, by the host's own clock. BY is who changed the host last, and from which
-commit; "tf-hosts history" shows more.
+commit; "tf-hosts history" shows more. NOTES shows why a host needs a reboot.
 
 The steps of circuits are checked too, unless --on selects nodes. A table shows
 how many steps have changed on each host, and a line for each of them shows

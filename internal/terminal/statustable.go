@@ -79,7 +79,7 @@ func notes(o tfhosts.Observed) string {
 		notes = append(notes, "boots "+versionOf(o.Default))
 	}
 	if o.NeedsReboot {
-		notes = append(notes, "needs a reboot")
+		notes = append(notes, "needs a reboot: "+strings.Join(o.RebootFor, ", "))
 	}
 	return strings.Join(notes, "; ")
 }
@@ -113,6 +113,8 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	}
 	switch {
 	case o.Status != "": // see ReportErrors
+	case o.OnTrial:
+		hint = tfhosts.Say("it has booted this system on trial, and boots the old one again unless a run of tf-hosts confirms it")
 	case o.Held:
 		hint = hint.Advise("it stays until its system changes; to deploy it anyway", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
@@ -220,6 +222,8 @@ func stateWord(o tfhosts.Observed) string {
 	switch {
 	case o.Status != "":
 		return string(o.Status)
+	case o.OnTrial:
+		return "on trial"
 	case len(o.Drift) > 0 && o.Pending != "":
 		return "drifted: " + strings.Join(o.Drift, ",") + "; pending"
 	case len(o.Drift) > 0:
@@ -255,7 +259,7 @@ func besideRunning(o tfhosts.Observed, path string) string {
 func bootedWord(o tfhosts.Observed) string {
 	word := besideRunning(o, o.Booted)
 	if o.NeedsReboot {
-		word += ", needs reboot"
+		word += ", needs reboot: " + strings.Join(o.RebootFor, ", ")
 	}
 	return word
 }

@@ -16,7 +16,7 @@ func TestObservedTable(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 0, 0, time.Local)
 	const one, two = "/nix/store/0123456789abcdefghijklmnopqrstuv-one", "/nix/store/zyxwvutsrqponmlkjihgfedcba987654-two"
 	seen := []tfhosts.Observed{
-		{Node: "a", Wanted: one, Running: one, Profile: one, Generation: 7, Default: one, Booted: two, NeedsReboot: true, Since: at},
+		{Node: "a", Wanted: one, Running: one, Profile: one, Generation: 7, Default: one, Booted: two, NeedsReboot: true, RebootFor: []string{"kernel"}, Since: at},
 		{Node: "b", Wanted: one, Running: two, Profile: one, Generation: 7, Booted: two, Drift: []string{"running", "units"}, FailedUnits: []string{"x.service", "y\x1b.service"}, Pending: two},
 		{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
 		{Node: "d", Tainted: true, Pending: one},
@@ -35,7 +35,7 @@ d     tainted                         -              -   -        -             
 e     unknown; pending                -              -   -        -                            -
 f     pending                         01234567…-one  -   -        -                            -
 g     unknown                         -              -   -        -                            -
-a     ok                              01234567…-one  7   same     zyxwvuts…-two, needs reboot  2026-01-02 03:04
+a     ok                              01234567…-one  7   same     zyxwvuts…-two, needs reboot: kernel  2026-01-02 03:04
 `
 	table, _, _ := strings.Cut(b.String(), "\nb: ")
 	if diff := cmp.Diff(strings.Fields(want), strings.Fields(table)); diff != "" || strings.Contains(b.String(), "\x1b") {
@@ -53,6 +53,7 @@ a     ok                              01234567…-one  7   same     zyxwvuts…-
 		{seen[3:4], tfhosts.ExitChanges},
 		{seen[4:], tfhosts.ExitNodesFailed},
 		{seen[5:6], tfhosts.ExitOK},
+		{[]tfhosts.Observed{{Wanted: one, Running: one, OnTrial: true}}, tfhosts.ExitChanges},
 		{nil, tfhosts.ExitOK},
 	} {
 		if got := (tfhosts.StatusResult{Nodes: c.of}).Code(); got != c.want {

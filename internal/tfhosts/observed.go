@@ -43,9 +43,12 @@ type Observed struct {
 	// use the host's clock.
 	Since    time.Time `json:"since,omitzero"`
 	BootedAt time.Time `json:"booted_at,omitzero"`
-	// NeedsReboot means that the kernel, initrd or init of the running system differs from the
-	// one that the host has booted.
+	// NeedsReboot means that the host needs a reboot. RebootFor lists why: "staged system" if the profile waits for the next
+	// boot, and the parts of the profile that differ from the booted system, such as kernel, initrd or kernel-params.
 	NeedsReboot bool     `json:"needs_reboot,omitempty"`
+	RebootFor   []string `json:"reboot_for,omitempty"`
+	// OnTrial means that the host has booted a system on trial, and returns to the old one unless tf-hosts confirms it.
+	OnTrial     bool     `json:"on_trial,omitempty"`
 	FailedUnits []string `json:"failed_units,omitempty"`
 	// Keys are the keys that differ from the setup, or could not be checked.
 	Keys []KeyChange `json:"keys,omitempty"`
@@ -105,7 +108,7 @@ func (seen StatusResult) Code() int {
 		}
 	}
 	for _, o := range seen.Nodes {
-		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted || o.Held)
+		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted || o.Held || o.OnTrial)
 	}
 	for _, o := range seen.Steps {
 		add(o.Error != "", len(o.Drift) > 0)

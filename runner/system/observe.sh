@@ -91,7 +91,15 @@ status.observe)
 	began=$(sed -n 's/^btime //p' /proc/stat 2>/dev/null)
 	ticks=$(sed 's/.*) //' /proc/1/stat 2>/dev/null | cut -d ' ' -f 20)
 	say booted_at "$((${began:-0} + ${ticks:-0} / 100))"
-	[ -z "$(differs_from_boot /run/current-system)" ] || say reboot yes
+	specialise "$profile"
+	for part in $(differs_from_boot "$variant"); do say reboot "$part"; done
+	[ "$profile" = "$running" ] || say profile_since "$(stat -c %Y "$P" 2>/dev/null)"
+	read -r cmdline </proc/cmdline
+	case $cmdline in *tf-hosts.trial=*)
+		name=${cmdline##*tf-hosts.trial=} name=${name%% *}
+		load_record "$name" && [ -z "$verdict" ] && say trial yes
+		;;
+	esac
 	print_history "$HISTORY"
 	;;
 esac

@@ -76,11 +76,22 @@ type State struct {
 	// Activations are the records of earlier activations, for package guard.
 	Activations []string
 
-	// For "tf-hosts status" only: when the host switched to the system and when it booted,
-	// and whether the running system needs a restart.
-	Since, BootedAt time.Time
-	NeedsReboot     bool
-	History         []tfhosts.HistoryEntry
+	// For "tf-hosts status" only: when the host switched to the system, when it booted, and when it got a profile that it does
+	// not run. Unbooted is like Pending, for the profile. OnTrial is set during a trial boot that has no verdict yet.
+	Since, BootedAt, ProfileSince time.Time
+	Unbooted                      []string
+	OnTrial                       bool
+	History                       []tfhosts.HistoryEntry
+}
+
+// RebootFor returns why the host needs a reboot. A system that runs only as a test is newer than the profile, and is not a reason.
+func (s State) RebootFor() []string {
+	last := tfhosts.LastEntry(s.History, func(e tfhosts.HistoryEntry) bool { return !e.OnlyKeys && !e.Undone() })
+	staged := s.ProfileSince.After(s.Since) || last != nil && last.Verdict == tfhosts.RebootPending && last.System == s.Profile
+	if staged && s.Profile != s.Running {
+		return append([]string{"staged system"}, s.Unbooted...)
+	}
+	return s.Unbooted
 }
 
 // Systems has the shell functions that find the system behind a specialisation or a tree of links.
@@ -189,7 +200,11 @@ func parseState(text string) (State, error) {
 		case "booted_at":
 			s.BootedAt = timeOf(number)
 		case "reboot":
-			s.NeedsReboot = true
+			s.Unbooted = append(s.Unbooted, value)
+		case "profile_since":
+			s.ProfileSince = timeOf(number)
+		case "trial":
+			s.OnTrial = true
 		case "end":
 			complete = true
 		}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestParseState(t *testing.T) {
@@ -20,8 +22,8 @@ func TestParseState(t *testing.T) {
 		},
 		{"no boot loader that names a system", "default unknown\nend yes\n", State{DefaultUnknown: true, FreeBytes: -1, FreeInodes: -1}},
 		{
-			"status", "since 1700000000\nbooted_at 1700000000\nreboot yes\nend yes\n",
-			State{Since: at, BootedAt: at, NeedsReboot: true, FreeBytes: -1, FreeInodes: -1},
+			"status", "since 1700000000\nbooted_at 1700000000\nreboot kernel\ntrial yes\nend yes\n",
+			State{Since: at, BootedAt: at, Unbooted: []string{"kernel"}, OnTrial: true, FreeBytes: -1, FreeInodes: -1},
 		},
 		{"a host without stat and /proc", "since \nbooted_at 0\nend yes\n", State{FreeBytes: -1, FreeInodes: -1}},
 	} {
@@ -56,5 +58,25 @@ func TestDifferences(t *testing.T) {
 	s.Default = "" // no boot loader names a system
 	if !s.Has(Wanted{Path: "old", Goal: Boot}) {
 		t.Error("an unknown boot default counts as a difference")
+	}
+}
+
+func TestRebootFor(t *testing.T) {
+	t.Parallel()
+	early, late := time.Unix(1, 0), time.Unix(2, 0)
+	staged := []tfhosts.HistoryEntry{{System: "b", Verdict: tfhosts.RebootPending}, {System: "c", Verdict: tfhosts.RolledBack}}
+	for name, row := range map[string]struct {
+		state State
+		want  []string
+	}{
+		"switched":                 {State{Running: "a", Profile: "a", Unbooted: []string{"kernel"}}, []string{"kernel"}},
+		"staged by another tool":   {State{Running: "a", Profile: "b", Since: early, ProfileSince: late}, []string{"staged system"}},
+		"staged, then a bad test":  {State{Running: "a", Profile: "b", Since: late, ProfileSince: early, History: staged}, []string{"staged system"}},
+		"staged, and booted since": {State{Running: "b", Profile: "b", History: staged}, nil},
+		"a test":                   {State{Running: "b", Profile: "a", Since: late, ProfileSince: early}, nil},
+	} {
+		if diff := cmp.Diff(row.want, row.state.RebootFor()); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", name, diff)
+		}
 	}
 }
