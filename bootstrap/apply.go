@@ -21,7 +21,7 @@ import (
 // applied is what an apply has done, or was going to do when it failed.
 type applied struct {
 	tofu.Planned
-	// notBegun are the nodes of the waves that did not begin, because an earlier one failed.
+	// notBegun are the nodes of the waves and reboots that did not begin, because an earlier one failed.
 	notBegun []string
 	// leftOnHosts counts the removed steps whose targets had to stay.
 	leftOnHosts int
@@ -67,7 +67,7 @@ func (s *session) applyChanges(ctx context.Context) (applied, error) {
 		err = s.checkSaved(ctx, plan, &done.Planned)
 	}
 	if err == nil && !changed {
-		changed, err = s.keysChange(ctx, plan)
+		changed, err = s.hasJobs(ctx, plan)
 	}
 	if err == nil && !changed {
 		err = s.checkUnchanged(ctx, plan)
@@ -94,7 +94,7 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 	}
 	plan, changed, err := s.makePlan(ctx, s.args.flags, s.Stderr)
 	if err == nil && !changed {
-		changed, err = s.keysChange(ctx, plan)
+		changed, err = s.hasJobs(ctx, plan)
 	}
 	if err != nil || changed {
 		return plan, err
@@ -162,11 +162,11 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 		return applied{}, err
 	}
 	done.Planned = *planned
-	keysOnly := s.fleet.keysOnly(planned)
+	keysOnly, jobs := s.fleet.keysOnly(planned), s.fleet.jobs(planned)
 	unbuilt := s.fleet.countUnbuilt(planned.Nodes)
-	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() && len(keysOnly) == 0 {
+	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() && len(jobs) == 0 {
 		for _, c := range planned.Nodes { // they get their verdicts; applying the plan would only taint them
-			s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[c.Name], false))
+			s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[c.Name], wholeSystem))
 		}
 		return done, tfhosts.WithExit(tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again", errNothingBuilds)
 	}
@@ -180,11 +180,12 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	if err := s.state.RecordPlan(planned, s.tofu.MayEncrypt(), false); err != nil {
 		return applied{}, err
 	}
-	if stages := stagesOf(s.waves, slices.Concat(planned.Nodes, keysOnly)); len(stages) > 1 {
+	if stages := stagesOf(s.waves, slices.Concat(planned.Nodes, jobs)); len(stages) > 1 {
 		done, err = s.applyStages(ctx, stages, planned, flags)
 	} else {
 		err = s.runApply(ctx, plan)
 		done.Nodes = slices.Concat(done.Nodes, s.deployKeys(ctx, keysOnly, err))
+		err = s.reboot(ctx, &done, err, namesOf(s.fleet.onlyReboots(planned)))
 	}
 	if err != nil {
 		return done, err
@@ -229,6 +230,9 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 		return nil, err
 	}
 	if err := s.checkHosts(ctx, planned); err != nil {
+		return nil, err
+	}
+	if err := s.followSavedReboots(ctx, planned); err != nil {
 		return nil, err
 	}
 	if err := s.fleet.build(ctx, planned.Nodes); err != nil {

@@ -69,6 +69,19 @@ func (f *fleet) ask(ctx context.Context, names []string) {
 	})
 }
 
+// askHosts waits until the hosts of these nodes have answered.
+func (s *session) askHosts(ctx context.Context, names []string) error {
+	f := s.fleet
+	f.asking.Wait()
+	if now := s.state.Served(); !bytes.Equal(now, s.askedAt) { // another run has ended while this one waited for the lock
+		s.askedAt = now
+		clear(f.answers)
+	}
+	f.ask(ctx, names)
+	f.asking.Wait()
+	return tfhosts.Interrupted(ctx, "while asking the hosts; nothing was changed")
+}
+
 // checkUnchanged is checkHosts for a plan that changes nothing, and shows that plan.
 func (s *session) checkUnchanged(ctx context.Context, plan string) (err error) {
 	planned := &tofu.Planned{Covers: s.fleet.unchanged(nil, s.args.flags)}
@@ -89,11 +102,6 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 		return nil
 	}
 	f := s.fleet
-	f.asking.Wait()
-	if now := s.state.Served(); !bytes.Equal(now, s.askedAt) { // another run has ended while this one waited for the lock
-		s.askedAt = now
-		clear(f.answers)
-	}
 	changes, verdicts := map[string]tofu.NodeChange{}, f.allVerdicts()
 	for _, c := range planned.Nodes {
 		if c.Deploys {
@@ -106,13 +114,11 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 		_, hasKeys := f.keys[name]
 		c, changed := changes[name]
 		if s.Verb.Name == "plan" {
-			return !hasKeys && (!changed || c.Reason != "tainted" && f.deployedLast(c))
+			return !hasKeys && f.rebootMode(name) == "" && (!changed || c.Reason != "tainted" && f.deployedLast(c))
 		}
-		return done || !changed && len(f.keys[name].changes) == 0 && !s.asksAll()
+		return done || !changed && len(f.keys[name].changes) == 0 && f.rebootMode(name) == "" && !s.asksAll()
 	})
-	f.ask(ctx, names)
-	f.asking.Wait()
-	if err := tfhosts.Interrupted(ctx, "while asking the hosts; nothing was changed"); err != nil {
+	if err := s.askHosts(ctx, names); err != nil {
 		return err
 	}
 	unchanged, histories := map[string]string{}, s.stepHistories(ctx, planned)
@@ -121,7 +127,7 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 		c, changed := changes[name]
 		identity := cmp.Or(c.After.ConfigIdentity, planned.Systems[name], f.nodes[name].ConfigIdentity)
 		delete(f.held, name)
-		delete(s.strayed, name)
+		delete(f.strayed, name)
 		switch held := seen.HeldRollback(identity); {
 		case !asked, seen.Status != "" && (changed || len(f.keys[name].changes) > 0): // see checkLate
 			continue
@@ -130,6 +136,8 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 		case held != nil && c.Before.ConfigIdentity == identity && s.onlyForLoader(name):
 			return tfhosts.WithExit(tfhosts.ExitUsage, redeployHint(name).Say("or leave the node out with --on"),
 				fmt.Errorf("--install-bootloader would undo the rollback of %q", name))
+		case seen.OnTrial && !changed:
+			s.warnAbout(name, "cannot check what it runs: it is in a trial boot, and may still return to its old system", nil)
 		case held != nil && (!changed || c.Before.ConfigIdentity == identity && !s.isRequested(c)):
 			f.held[name], changed = true, false
 			s.warnAbout(name, describeHold(held), redeployHint(name))
@@ -208,7 +216,7 @@ func (s *session) findStrayed(ctx context.Context, identities map[string]string)
 		case seen.Profile == want && (deploy == nil || deploy.Verdict == tfhosts.RebootPending && seen.Running == deploy.Before && !seen.BootedAt.After(deploy.Time)):
 			// The next boot starts it.
 		default:
-			s.strayed[name] = true
+			f.strayed[name] = true
 			s.warnAbout(name, fmt.Sprintf("runs %s instead of %s", nix.ShortPath(seen.Running), nix.ShortPath(want)), nil)
 		}
 	}
@@ -216,7 +224,7 @@ func (s *session) findStrayed(ctx context.Context, identities map[string]string)
 
 // strayedError returns the error for the nodes that findStrayed has found, or nil.
 func (s *session) strayedError() error {
-	names := tfhosts.SortedNames(s.strayed)
+	names := tfhosts.SortedNames(s.fleet.strayed)
 	if len(names) == 0 {
 		return nil
 	}

@@ -144,8 +144,8 @@ func (c *Config) checkSelection(args *arguments) error {
 	}
 	narrower := slices.IndexFunc(args.flags, narrows)
 	switch {
-	case len(c.On) == 0 && !c.OnFailed && c.Setup.Hive.NeedsSelection && c.Verb.Name == "apply" && args.savedPlan == "":
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them", tfhosts.Cmd("apply", "--on", "*")),
+	case len(c.On) == 0 && !c.OnFailed && c.Setup.Hive.NeedsSelection && (c.Verb.Name == "apply" || c.Verb.Name == "reboot") && args.savedPlan == "":
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them", tfhosts.Cmd(c.Verb.Name, "--on", "*")),
 			errors.New("the hive sets meta.allowApplyAll to false"))
 	case len(c.On) == 0 && !c.OnFailed:
 		return nil

@@ -51,6 +51,8 @@ func (s *session) deployBackend(ctx context.Context, flags []string) (first appl
 // firstCycle applies on the local state and waits until the backend answers.
 func (s *session) firstCycle(ctx context.Context, flags []string) (done applied, err error) {
 	s.Events.Phase("cycle 1/2", "applying with a local state")
+	s.fleet.inFirstCycle = true
+	defer func() { s.fleet.inFirstCycle = false }()
 	resumed, err := s.state.BeginFirstCycle()
 	if err != nil {
 		return done, err

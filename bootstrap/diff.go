@@ -216,7 +216,7 @@ func (f *fleet) showRestarts(ctx context.Context, changes []tofu.NodeChange) err
 		}
 		node := f.nodes[c.Name]
 		node.Settings.Goal = "dry-activate"
-		v := f.activate(ctx, node, false)
+		v := f.activate(ctx, node, wholeSystem)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan.restarts"}
 		if v.Status != tfhosts.DryRun {
 			event.Kind, v.Log = tfhosts.EventWarning, []string{"cannot list the units that would restart: " + v.Sentence}

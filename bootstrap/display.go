@@ -41,9 +41,9 @@ func (c *Config) showPlan(plan tfhosts.Plan) error {
 
 // show reports what a plan with these flags changes on the nodes, as events and as a table.
 func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string) error {
-	keysOnly := f.keysOnly(planned)
+	jobs, reboots := f.jobs(planned), f.plannedReboots(planned)
 	plan := tfhosts.Plan{
-		Unchanged: f.unchanged(slices.Concat(planned.Nodes, keysOnly), flags), IfEmpty: f.describeEmpty(planned, flags),
+		Unchanged: f.unchanged(slices.Concat(planned.Nodes, jobs), flags), IfEmpty: f.describeEmpty(planned, flags),
 		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false), Actions: map[string]string{},
 	}
 	for _, c := range planned.Others {
@@ -72,10 +72,14 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: f.built[c.After.ConfigIdentity].Err,
 		})
 	}
-	for _, c := range keysOnly {
-		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, OnlyKeys: true})
+	for _, c := range jobs {
+		hasKeys := len(f.keys[c.Name].describe()) > 0
+		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, OnlyKeys: hasKeys, OnlyReboot: !hasKeys})
 	}
 	for i, n := range plan.Nodes {
+		if plan.Nodes[i].Reboot = reboots[n.Name]; reboots[n.Name] != "" {
+			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "reboots " + reboots[n.Name]})
+		}
 		plan.Nodes[i].Keys = f.keys[n.Name].describe()
 		for _, line := range plan.Nodes[i].Keys {
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: line})
@@ -90,6 +94,8 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 // describeEmpty returns what it means if a plan with these flags changes no resource.
 func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) tfhosts.Hint {
 	switch {
+	case f.verb.Name == "reboot":
+		return tfhosts.Say("No host needs a reboot.")
 	case f.verb.Name == "destroy" && slices.ContainsFunc(flags, narrows):
 		return tfhosts.Say("There is nothing to remove.")
 	case f.verb.Name == "destroy":

@@ -18,7 +18,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// finish ends an apply or destroy. It prints the outputs and the verdicts, records the verdicts,
+// finish ends an apply, destroy or reboot. It prints the outputs and the verdicts, records the verdicts,
 // and returns an error with everything that failed.
 func (s *session) finish(ctx context.Context, done applied, failure error) error {
 	if failure == nil {
@@ -37,6 +37,9 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 	}
 	failed := countFailed(s.fleet.allVerdicts())
 	err := deployError(failure, failed, deploys, len(done.notBegun), done.ChangesOthers())
+	if s.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
+		err = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("%s failed", english.Plural(failed, "reboot", ""))))
+	}
 	if len(s.skipped) > 0 {
 		err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitNodesFailed, "when they answer again, run the same command to bring them up to date",
 			fmt.Errorf("skipped hosts that do not answer: %s", strings.Join(tfhosts.SortedNames(s.skipped), ", "))))
@@ -44,7 +47,7 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 	if s.args.detailedExitcode && (len(done.Nodes) > 0 || done.ChangesOthers()) {
 		err = errors.Join(err, tfhosts.Exit(tfhosts.ExitChanges))
 	}
-	if s.Verb.Name != "destroy" && s.state.IsServed() && (failure == nil || failed > 0) {
+	if s.Verb.Name == "apply" && s.state.IsServed() && (failure == nil || failed > 0) {
 		err = errors.Join(err, s.printOutputs(ctx))
 	}
 	strayed := s.strayedError()
@@ -96,7 +99,7 @@ func deployError(failure error, failed, deploys, notBegun int, others bool) erro
 		hint += "; the other nodes are done"
 	}
 	if notBegun > 0 {
-		later = fmt.Sprintf("; %s in later waves not started", english.Plural(notBegun, "node", ""))
+		later = fmt.Sprintf("; %s not started", english.Plural(notBegun, "node", ""))
 		hint = "fix the errors above, then run the same command again: it begins with the failed nodes"
 	}
 	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("%d of %s failed%s", failed, english.Plural(deploys, "node", ""), later)))
@@ -220,7 +223,7 @@ func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) e
 		}
 		next := last.Next(f.dir.Run.RunID, v)
 		next.Identity, next.Built = node.ConfigIdentity, f.built[node.ConfigIdentity].Out
-		if v.OnlyKeys {
+		if v.OnlyKeys || v.OnlyReboot {
 			next.Identity, next.Built = last.Identity, last.Built
 		}
 		r.Nodes[name] = next

@@ -36,9 +36,13 @@ type fleet struct {
 	showPlan     func(tfhosts.Plan) error
 	whatRestarts bool
 	early        *earlyBuilds // may be nil
+	// inFirstCycle is set while a bootstrap has no state server, whose lock onlyReboots would need.
+	inFirstCycle bool
 
-	// answers are those of the hosts, see ask. held are the nodes that stay as a rollback has left them.
+	// answers are those of the hosts, see ask. held are the nodes that stay as a rollback has left them, and strayed
+	// the unchanged nodes that run another system.
 	answers    map[string]tfhosts.Observed
+	strayed    map[string]bool
 	held       map[string]bool
 	asking     sync.WaitGroup
 	stopAsking context.CancelFunc
@@ -57,7 +61,7 @@ func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 		verb: cfg.Verb, origin: cfg.Origin, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
 		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
-		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, stopAsking: func() {},
+		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, strayed: map[string]bool{}, stopAsking: func() {},
 	}
 }
 
@@ -169,15 +173,26 @@ func (f *fleet) deploy(ctx context.Context, name string, entry tfhosts.Node) tfh
 		Node: name, Status: tfhosts.Unchanged, Sentence: "keeps the system that a rollback has restored",
 		OldPath: running, NewPath: running, Generation: f.answers[name].Generation, Started: now, Ended: now,
 	}
-	if !f.held[name] || len(f.keys[name].changes) > 0 {
-		v = f.activate(ctx, node, f.held[name])
+	if !f.held[name] {
+		v = f.activate(ctx, node, wholeSystem)
+	} else if len(f.keys[name].changes) > 0 {
+		v = f.activate(ctx, node, onlyKeys)
 	}
 	f.addVerdict(v)
 	return v
 }
 
-// activate brings a node to its system, or only to its keys, when one of the slots is free.
-func (f *fleet) activate(ctx context.Context, node nodes.Node, onlyKeys bool) tfhosts.Verdict {
+// job is what a run does on a node.
+type job int
+
+const (
+	wholeSystem job = iota
+	onlyKeys
+	onlyReboot
+)
+
+// activate does a job on a node when one of the slots is free.
+func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts.Verdict {
 	req, err := node.Request()
 	if err != nil {
 		return tfhosts.Verdict{Node: node.Name, Status: tfhosts.Unreachable, Code: tfhosts.Unreachable.ExitCode(), Sentence: err.Error()}
@@ -195,10 +210,14 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, onlyKeys bool) tf
 	f.mu.Lock()
 	built := f.built[node.ConfigIdentity]
 	f.mu.Unlock()
-	req.Built, req.BuildErr, req.Origin = built.Out, built.Err, f.origin
-	if req.OnlyKeys = onlyKeys; len(node.Keys) > 0 {
+	req.Origin, req.OnlyKeys, req.OnlyReboot = f.origin, what == onlyKeys, what == onlyReboot
+	if len(node.Keys) > 0 {
 		req.Keys = f.hosts.ReadKeys(ctx, node)
 	}
+	if req.OnlyReboot {
+		return f.hosts.Reboot(ctx, req)
+	}
+	req.Built, req.BuildErr = built.Out, built.Err
 	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }
 	}

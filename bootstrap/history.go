@@ -106,7 +106,10 @@ func (c Config) findStepHosts(ctx context.Context) (names map[string]string, err
 
 // lastOfSystem returns the newest entry of a deploy or a rollback that the state knows about, or nil.
 func lastOfSystem(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
-	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.OnlyKeys && !e.Test })
+	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
+		changed := e.Verdict.ExitCode() != 0 && e.Verdict != tfhosts.CheckRefused && e.Verdict != tfhosts.Locked
+		return !e.OnlyKeys && !e.Test && (!e.OnlyReboot || changed) // only a failed reboot changes what the node has
+	})
 }
 
 // causeOnHost returns why a node with this identity in the state is tainted, in the words of tfhosts.Observed. It returns ""
@@ -114,7 +117,7 @@ func lastOfSystem(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
 func causeOnHost(history []tfhosts.HistoryEntry, identity string) string {
 	switch e := lastOfSystem(history); {
 	case e == nil:
-	case e.Identity != identity: // the deploy has not come as far as the activation
+	case e.Identity != identity && !e.OnlyReboot: // the deploy has not come as far as the activation
 		return "failed"
 	case e.Verdict == "":
 		return "interrupted"

@@ -41,6 +41,8 @@ type Hosts interface {
 	// Rollback activates a system that is on the host. It calls changing before it changes
 	// anything, and stops if that fails.
 	Rollback(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict
+	// Reboot reboots a host into the system of its profile, if it needs that or the settings ask for it.
+	Reboot(ctx context.Context, req runner.Request) tfhosts.Verdict
 	// Observe compares a node with req.Built and changes nothing.
 	Observe(ctx context.Context, req runner.Request) tfhosts.Observed
 	// Running returns the system that a node runs, and its packages.

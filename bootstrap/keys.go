@@ -31,10 +31,10 @@ type nodeKeys struct {
 	failed bool
 }
 
-// hasKeys reports whether a plan of this run may have to compare keys.
-func (s *session) hasKeys() bool {
+// mayHaveJobs reports whether a plan of this run may have to compare keys, or to reboot hosts.
+func (s *session) mayHaveJobs() bool {
 	for name, n := range s.fleet.nodes {
-		if len(n.Keys) > 0 && s.Verb.Name != "destroy" && (s.selected == nil || slices.Contains(s.selected, name)) {
+		if (len(n.Keys) > 0 || s.fleet.rebootMode(name) != "") && s.Verb.Name != "destroy" && (s.selected == nil || slices.Contains(s.selected, name)) {
 			return true
 		}
 	}
@@ -112,16 +112,25 @@ func (f *fleet) keysOnly(planned *tofu.Planned) (changes []tofu.NodeChange) {
 	return without(changes, planned.Nodes)
 }
 
-// keysChange reports whether there are keys to deploy with a plan that changes no resource.
-func (s *session) keysChange(ctx context.Context, plan string) (bool, error) {
-	if !s.hasKeys() {
+// jobs returns the nodes of a plan that need their keys or a reboot, but whose resources do not change.
+func (f *fleet) jobs(planned *tofu.Planned) []tofu.NodeChange {
+	keysOnly := f.keysOnly(planned)
+	return slices.Concat(keysOnly, without(f.onlyReboots(planned), slices.Concat(planned.Nodes, keysOnly)))
+}
+
+// hasJobs reports whether there are keys to deploy or hosts to reboot with a plan that changes no resource.
+func (s *session) hasJobs(ctx context.Context, plan string) (bool, error) {
+	if !s.mayHaveJobs() {
 		return false, nil
 	}
 	planned, err := s.readPlan(ctx, plan)
 	if err == nil {
 		err = s.compareKeys(ctx, planned.Covers)
 	}
-	return err == nil && len(s.fleet.keysOnly(planned)) > 0, err
+	if err == nil {
+		err = s.askHosts(ctx, s.fleet.mayReboot(planned.Covers))
+	}
+	return err == nil && len(s.fleet.jobs(planned)) > 0, err
 }
 
 // deployKeys deploys the keys of nodes after an apply that ended with failure. A resource that has failed does not hold them
@@ -132,7 +141,7 @@ func (s *session) deployKeys(ctx context.Context, changes []tofu.NodeChange, fai
 		return nil
 	}
 	tfhosts.Each(len(changes), s.args.parallelism, func(i int) {
-		s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[changes[i].Name], true))
+		s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[changes[i].Name], onlyKeys))
 	})
 	return changes
 }

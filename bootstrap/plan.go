@@ -17,7 +17,7 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	o, hasFiles := s.planOptions(s.args.flags), len(s.Setup.Circuits) > 0
-	if o.Out, o.Shown = s.args.out, s.args.out == ""; o.Shown && (hasFiles || s.hasKeys()) { // only a plan file contains the changes of files, and all its nodes
+	if o.Out, o.Shown = s.args.out, s.args.out == ""; o.Shown && (hasFiles || s.mayHaveJobs()) { // only a plan file contains the changes of files, and all its nodes
 		o.Out = s.tofu.NewPlan()
 	}
 	summary, err := s.tofu.Plan(ctx, o, s.Stdout)
@@ -25,7 +25,7 @@ func (s *session) plan(ctx context.Context) error {
 		return s.explain(ctx, err)
 	}
 	planned := &tofu.Planned{Covers: tfhosts.SortedNames(s.fleet.nodes)}
-	if (hasFiles && summary.Changes || s.hasKeys()) && workspace.IsFile(o.Out) { // reading the plan of 3000 steps takes seconds
+	if (hasFiles && summary.Changes || s.mayHaveJobs()) && workspace.IsFile(o.Out) { // reading the plan of 3000 steps takes seconds
 		if planned, err = s.readPlan(ctx, o.Out); err != nil {
 			return err
 		}
@@ -47,7 +47,12 @@ func (s *session) plan(ctx context.Context) error {
 	if err := s.showNodeChanges(ctx, summary.Nodes, planned); err != nil {
 		return err
 	}
-	if (summary.Changes || len(s.fleet.keysOnly(planned)) > 0) && s.args.detailedExitcode {
+	if !o.Shown && workspace.IsFile(o.Out) {
+		if err := s.saveReboots(o.Out, planned); err != nil {
+			return err
+		}
+	}
+	if (summary.Changes || len(s.fleet.jobs(planned)) > 0) && s.args.detailedExitcode {
 		return tfhosts.Exit(tfhosts.ExitChanges)
 	}
 	return nil

@@ -294,6 +294,7 @@ type modelHosts struct {
 	release  func(paths []string) error
 	deploy   func(ctx context.Context, req runner.Request) tfhosts.Verdict
 	rollback func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict
+	reboot   func(req runner.Request) tfhosts.Verdict
 	observe  func(req runner.Request) tfhosts.Observed
 	forward  func(name string) (state.Forward, error)
 	// running has the systems of the hosts that answer, and earlier the ones from before.
@@ -362,6 +363,10 @@ func (m *modelHosts) Deploy(ctx context.Context, req runner.Request) tfhosts.Ver
 
 func (m *modelHosts) Rollback(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
 	return m.rollback(ctx, req, changing)
+}
+
+func (m *modelHosts) Reboot(_ context.Context, req runner.Request) tfhosts.Verdict {
+	return m.reboot(req)
 }
 
 func (m *modelHosts) Observe(_ context.Context, req runner.Request) tfhosts.Observed {
@@ -824,6 +829,13 @@ func processMain() int {
 	case "state-migrate":
 		cfg.MoveFrom = o.MoveFrom
 		err = Migrate(context.Background(), cfg)
+	case "reboot":
+		hosts.observe = func(runner.Request) tfhosts.Observed { return tfhosts.Observed{RebootFor: []string{"kernel"}} }
+		hosts.reboot = func(req runner.Request) tfhosts.Verdict {
+			return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
+		}
+		cfg.Verb = VerbReboot()
+		err = Run(context.Background(), cfg)
 	case "rollback":
 		err = Rollback(context.Background(), cfg, rolledBack, rolledBackTo)
 	default:

@@ -54,12 +54,16 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 		return err
 	}
 	if s.state.Place != state.OnBackend {
-		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the backend first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")), errors.New("the state is not on the backend"))
+		return errNotOnBackend()
 	}
 	if err := s.connectTofu(ctx); err != nil {
 		return err
 	}
 	return s.rollback(ctx, req, to)
+}
+
+func errNotOnBackend() error {
+	return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the backend first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")), errors.New("the state is not on the backend"))
 }
 
 // listGenerations returns a hint that lists the generations of a node.

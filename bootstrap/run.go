@@ -55,6 +55,8 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		}
 	}
 	switch {
+	case s.Verb.Name == "reboot":
+		return s.rebootFleet(ctx)
 	case place == state.NoBackend, place == state.Unmoved: // only with BOOTSTRAP=1, which is for apply
 		return s.runTwoCycles(ctx)
 	case s.Verb.Name == "destroy":

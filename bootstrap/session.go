@@ -39,8 +39,6 @@ type session struct {
 	// askedAt is the state at the time when the hosts were asked. isFirst is set if the run would start a shared state.
 	askedAt []byte
 	isFirst bool
-	// strayed are the unchanged nodes that run another system.
-	strayed map[string]bool
 }
 
 // prepare checks the arguments, opens the working directory and finds OpenTofu. It does not open
@@ -67,7 +65,7 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 			return nil, errors.Join(err, dir.Close())
 		}
 	}
-	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir), strayed: map[string]bool{}}
+	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir)}
 	s.tofu, err = workspace.Open(ctx, workspace.Config{
 		Setup: cfg.Setup, Verb: cfg.Verb, Dir: dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
 		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,

@@ -84,7 +84,7 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 // lastDeploys returns the last deploy in a history, if it has a commit. Several projects can have steps on one host, so for
 // steps it adds the last deploy with this state.
 func lastDeploys(history []tfhosts.HistoryEntry, state string) []*tfhosts.HistoryEntry {
-	all := []*tfhosts.HistoryEntry{tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.Undone() })}
+	all := []*tfhosts.HistoryEntry{tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.OnlyReboot && !e.Undone() })}
 	if last := all[0]; last != nil && last.System == "" && last.State != state {
 		all = append(all, tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.System == "" && e.State == state }))
 	}

@@ -283,6 +283,7 @@ func scenarios() []scenario {
 				}
 			},
 		},
+		{name: "reboot", nodes: 3, prepare: bootstrapped, run: func(o *order) { o.Verb = "reboot" }},
 		{
 			name: "no state server", nodes: 2, inStore: true, prepare: func(_ *testing.T, w *walker) { w.withoutServer() },
 			run: func(o *order) { o.Verb = "apply" },

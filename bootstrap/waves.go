@@ -19,10 +19,10 @@ type wave struct {
 	nodes map[string]bool
 }
 
-// readWaves returns the waves for an apply. It returns nil for other verbs, for a saved plan and
+// readWaves returns the waves for an apply or a reboot. It returns nil for other verbs, for a saved plan and
 // with --no-waves.
 func (c *Config) readWaves(args *arguments) ([]wave, error) {
-	if c.Verb.Name != "apply" || args.savedPlan != "" || c.NoWaves {
+	if c.Verb.Name != "apply" && c.Verb.Name != "reboot" || args.savedPlan != "" || c.NoWaves {
 		return nil, nil
 	}
 	var waves []wave
@@ -121,9 +121,9 @@ func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tof
 			own = flagsFor(part.nodes, flags)
 		}
 		changes, err := s.applyStage(ctx, part, reviewed, own)
-		keysOnly := slices.DeleteFunc(s.fleet.keysOnly(reviewed), func(c tofu.NodeChange) bool { return !slices.Contains(part.nodes, c.Name) })
-		changes = slices.Concat(changes, s.deployKeys(ctx, keysOnly, err))
-		done.Nodes = append(done.Nodes, changes...)
+		isLater := func(c tofu.NodeChange) bool { return !slices.Contains(part.nodes, c.Name) }
+		done.Nodes = slices.Concat(done.Nodes, changes, s.deployKeys(ctx, slices.DeleteFunc(s.fleet.keysOnly(reviewed), isLater), err))
+		err = s.reboot(ctx, &done, err, namesOf(slices.DeleteFunc(s.fleet.onlyReboots(reviewed), isLater)))
 		if err != nil && ctx.Err() != nil {
 			for _, c := range without(reviewed.Nodes, done.Nodes) {
 				if c.Deploys { // finish adds a verdict for it
@@ -132,7 +132,7 @@ func (s *session) applyStages(ctx context.Context, stages []stage, reviewed *tof
 			}
 			return done, err
 		}
-		if err != nil || s.fleet.anyFailed(changes) {
+		if err != nil || s.fleet.anyFailed(done.Nodes) {
 			var titles []string
 			for _, next := range after {
 				titles = append(titles, next.String())

@@ -36,7 +36,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	without.RebootIfNeeded = nil
 	v := deploy(one, without)
 	b.want(v, tfhosts.Deployed, one.Out)
-	if !strings.Contains(v.Sentence, "kernel") || !strings.Contains(v.Hint, "systemctl reboot") {
+	if !strings.Contains(v.Sentence, "kernel") || !strings.Contains(v.Hint, "tf-hosts reboot") {
 		t.Errorf("verdict = %+v, want it to say that the kernel waits for a boot", v)
 	}
 	wantBoots(0)

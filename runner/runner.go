@@ -80,6 +80,8 @@ type Request struct {
 	Keys []tfhosts.KeyFile
 	// OnlyKeys makes Deploy update the keys and Observe compare them. Both leave the system alone.
 	OnlyKeys bool
+	// OnlyReboot is set for Reboot. It marks the verdict and the entry in the history.
+	OnlyReboot bool
 	// Origin is for the history of the host.
 	Origin tfhosts.Origin
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
@@ -87,8 +89,8 @@ type Request struct {
 }
 
 func (r *Runner) host(req Request) *host.Host {
-	entry := tfhosts.HistoryEntry{Origin: req.Origin, OnlyKeys: req.OnlyKeys, Test: req.Settings.Goal == system.Test}
-	if !entry.OnlyKeys && !entry.Test {
+	entry := tfhosts.HistoryEntry{Origin: req.Origin, OnlyKeys: req.OnlyKeys, OnlyReboot: req.OnlyReboot, Test: req.Settings.Goal == system.Test}
+	if !entry.OnlyKeys && !entry.OnlyReboot && !entry.Test {
 		entry.Identity = req.Node.ConfigIdentity
 	}
 	return host.New(host.Config{

@@ -44,6 +44,7 @@ func finish(ctx context.Context, h *host.Host, v tfhosts.Verdict, err error) tfh
 			v.Log = tfhosts.LastLines(system.Journal(context.WithoutCancel(ctx), h, f.units), 40)
 		}
 	}
+	v.OnlyReboot = h.Entry.OnlyReboot
 	guard.AddToHistory(ctx, h, v)
 	v.Seconds, v.Code, v.Ended = h.Seconds, v.ExitCode(), time.Now()
 	h.Event(tfhosts.Event{Kind: tfhosts.EventVerdict, Verdict: &v, Message: v.Sentence})
@@ -148,7 +149,7 @@ func unhealthyHost(err error, what string) *failure {
 // succeed fills in the verdict of a host that has the wanted system.
 func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v *tfhosts.Verdict) {
 	if want.Goal == system.Boot && s.Running != want.Path {
-		v.Status, v.Sentence, v.Hint = tfhosts.RebootPending, "the next boot starts the new system", h.SSHRoot("systemctl reboot")
+		v.Status, v.Sentence, v.Hint = tfhosts.RebootPending, "the next boot starts the new system", rebootCommand(h)
 		if reason != "" {
 			v.Sentence += ": " + reason
 		}
@@ -180,10 +181,15 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 	mentionRestart(h, want, s, v)
 }
 
+// rebootCommand returns the command that reboots the host on trial.
+func rebootCommand(h *host.Host) string {
+	return tfhosts.Advise("", tfhosts.Cmd("reboot", "--on", h.Name)).In(h.Scope).String()
+}
+
 func mentionRestart(h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) {
 	if len(s.Pending) > 0 && want.Goal != system.Test {
 		v.Sentence += "; needs a reboot for: " + strings.Join(s.Pending, " ")
-		v.Hint = h.SSHRoot("systemctl reboot")
+		v.Hint = rebootCommand(h)
 	}
 }
 
@@ -237,7 +243,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		}
 	case "init_changed":
 		f.err = errors.New("the new system needs a reboot: its init interface changed (exit 100); nothing was activated")
-		f.hint = `set runner.on_inhibitor to "boot" and apply again, then reboot the host: ` + h.SSHRoot("systemctl reboot")
+		f.hint = `set runner.on_inhibitor to "boot" and apply again, then reboot the host: ` + rebootCommand(h)
 	case "check_refused":
 		f.err = errors.New("the pre-switch checks of the new system failed; nothing was changed")
 		f.hint = "see why: " + h.SSHRoot(check) + `; if the system only needs a reboot, set runner.on_inhibitor to "boot" and apply again`

@@ -284,6 +284,9 @@ func oneAtATime(ask func(string) (bool, error)) func(string) (bool, error) {
 
 // inOrder returns the groups in batches. Those of a batch run at the same time.
 func inOrder(cfg *bootstrap.Config, groups []*group) [][]*group {
+	if cfg.Verb.Name == "reboot" { // no host may go down after a failure in another group
+		return slices.Collect(slices.Chunk(groups, 1))
+	}
 	if !cfg.Bootstrap && cfg.Verb.Name != "destroy" {
 		return [][]*group{groups}
 	}

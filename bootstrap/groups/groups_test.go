@@ -48,6 +48,9 @@ func newRig(t *testing.T) *rig {
 func (r *rig) verb(line string, names ...string) error {
 	words := strings.Fields(line)
 	verb, _ := tfhosts.LookupVerb(words[0])
+	if words[0] == "reboot" {
+		verb = bootstrap.VerbReboot()
+	}
 	r.cfg.Verb, r.cfg.Args, r.calls = verb, words[1:], nil
 	r.stdout.Reset()
 	err := Run(context.Background(), r.cfg, names, func(_ context.Context, cfg bootstrap.Config) error {
@@ -82,6 +85,16 @@ func TestArgumentsReachTheirGroup(t *testing.T) {
 		if err := r.verb(tt.verb, tt.names...); err != nil || !slices.Equal(r.calls, tt.want) {
 			t.Errorf("%s %q: %q, %v, want %q", tt.verb, tt.names, r.calls, err, tt.want)
 		}
+	}
+}
+
+func TestNoGroupRebootsAfterAFailure(t *testing.T) {
+	r := newRig(t)
+	r.run = func(cfg bootstrap.Config) error {
+		return map[string]error{"b": tfhosts.Exit(tfhosts.ExitNodesFailed)}[cfg.Setup.Group]
+	}
+	if err := r.verb("reboot"); tfhosts.ExitCodeOf(err) != tfhosts.ExitNodesFailed || !slices.Equal(r.calls, []string{"a", "b"}) {
+		t.Errorf("the groups %q have run: %v", r.calls, err)
 	}
 }
 

@@ -66,7 +66,7 @@ func printObject(cfg *bootstrap.Config, group string, line []byte) error {
 
 // printVerdicts prints one table for all groups, and the result of each group.
 func printVerdicts(cfg *bootstrap.Config, groups []*group) error {
-	if cfg.Verb.Name != "apply" && cfg.Verb.Name != "destroy" {
+	if cfg.Verb.Name != "apply" && cfg.Verb.Name != "destroy" && cfg.Verb.Name != "reboot" {
 		return nil
 	}
 	cfg.Events.Phase("verdict", "")

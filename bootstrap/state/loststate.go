@@ -299,7 +299,7 @@ func (c Config) runsOnLostState(sit situation, d decision) bool {
 		return !c.ExitCodeMatters || c.AllowLost
 	case forceUnlock: // writes no state
 		return true
-	case "apply", "import", "refresh", migrate:
+	case "apply", "import", "refresh", "reboot", migrate:
 		return false
 	}
 	return !c.Verb.Writes || !c.AllowLost && sit.reachable && !sit.gone && sit.backend == nil

@@ -163,6 +163,12 @@ func (w *Workspace) Apply(ctx context.Context, o ApplyOptions) (err error) {
 	return w.run(ctx, "apply", call, func(c tofu.Call) error { return w.runner.Apply(ctx, c, o.Plan, o.Parallelism, o.JSONInto) })
 }
 
+// Taint taints a resource if the state has it, whatever the verb of the run is.
+func (w *Workspace) Taint(ctx context.Context, address string) error {
+	call := tofu.Call{Flags: []string{"-allow-missing"}, Stdout: w.cfg.Stderr}
+	return w.run(ctx, "taint", call, func(c tofu.Call) error { return w.runner.Taint(ctx, c, address) })
+}
+
 // RunVerb runs a verb that is a single command of OpenTofu. The number of operands must fit the verb.
 func (w *Workspace) RunVerb(ctx context.Context, flags, operands []string, parallelism int, stdout io.Writer) error {
 	r, name := w.runner, strings.Join(w.cfg.Verb.Tofu, " ")

@@ -24,7 +24,7 @@ group of that node. Commands for a single state, such as force-unlock, need
 
 runner.parallelism limits the deploys of all groups together. With BOOTSTRAP=1,
 the group with the state server runs first. destroy runs it last, and asks only
-once.
+once. reboot runs one group after the other, and stops at the first failure.
 
 Each line on stderr begins with its [GROUP]. When all groups have finished,
 tf-hosts prints the results to stdout:

@@ -53,6 +53,9 @@ last deploy came from a commit that your checkout does not contain.
 With --goal boot, the new systems start at the next boot, and the nodes count
 as deployed. To switch to one of them before that, use --redeploy.
 
+With --reboot or --reboot-if-needed, a node that has changed reboots as a part
+of its deploy. The others then reboot one at a time, as in "tf-hosts reboot".
+
 PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().BoolVar(&ask, "ask", false, "show the plan and ask before anything is deployed")
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")

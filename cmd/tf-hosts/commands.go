@@ -80,12 +80,12 @@ func noArguments(c *cobra.Command, args []string) error {
 // asItIs returns the flow unchanged, for the commands outside of "tf-hosts all".
 func asItIs(run flow) flow { return run }
 
-// newTofuCommands returns the verbs of OpenTofu, and those for the state. "tf-hosts all" has them, too; there, each
+// newTofuCommands returns the verbs of OpenTofu, reboot, and those for the state. "tf-hosts all" has them, too; there, each
 // runs a flow for every group.
 func newTofuCommands(p *program, each func(flow) flow) []*cobra.Command {
 	state := newParentCommand("state", "list, change, move or restore the state", newStateRestoreCommand(p, each), newStateMigrateCommand(p, each))
-	all := []*cobra.Command{state}
 	run := each(bootstrap.Run)
+	all := []*cobra.Command{state, newRebootCommand(p, run)}
 	for _, verb := range tfhosts.Verbs() {
 		switch {
 		case verb.Name == "apply":

@@ -37,7 +37,7 @@ func (p *program) tables(w io.Writer) terminal.Tables {
 // depends on the devices.
 func (p *program) setDisplay(cfg *bootstrap.Config) {
 	asJSON := bootstrap.IsFlagOn(cfg.Args, "json", false)
-	deploys := slices.Contains([]string{"apply", "destroy", "rollback"}, cfg.Verb.Name)
+	deploys := slices.Contains([]string{"apply", "destroy", "rollback", "reboot"}, cfg.Verb.Name)
 	tables := p.tables(p.stdout)
 	if deploys || asJSON { // stdout is for JSON
 		tables = p.tables(p.stderr)

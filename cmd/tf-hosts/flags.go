@@ -49,6 +49,7 @@ func variablesByCommand() map[string][]string {
 		"init":             append(slices.Clone(graph), "TF_HOSTS_ON"),
 		"pass":             {"BOOTSTRAP_STATE_DIR"},
 		"provider install": nil,
+		"reboot":           append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_NO_WAVES", "TF_HOSTS_UNGUARDED_REBOOT"),
 		"rollback":         append(slices.Clone(graph), "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"),
 		"run":              slices.Concat(hosts, deploy, []string{"TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS"}),
 		"schema":           nil,
@@ -61,6 +62,8 @@ func variablesByCommand() map[string][]string {
 		switch {
 		case verb.Name == "apply":
 			commands[verb.Name] = apply
+		case verb.Name == "plan":
+			commands[verb.Name] = append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_REBOOT_IF_NEEDED")
 		case verb.Selects:
 			commands[verb.Command()] = append(slices.Clone(graph), "TF_HOSTS_ON")
 		default:

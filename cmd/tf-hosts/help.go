@@ -26,7 +26,7 @@ type commandGroup struct {
 func everydayCommands() []commandGroup {
 	return []commandGroup{
 		{"Start", []string{"init", "doctor"}},
-		{"Deploy", []string{"plan", "apply", "rollback", "destroy"}},
+		{"Deploy", []string{"plan", "apply", "reboot", "rollback", "destroy"}},
 		{"Check your hosts", []string{"status", "history", "diff", "exec", "ssh"}},
 		{"Configure hosts without NixOS", []string{"circuit", "pass"}},
 	}
@@ -34,7 +34,7 @@ func everydayCommands() []commandGroup {
 
 // rareFlags returns the flags that "tf-hosts COMMAND --help" leaves out: those of most variables.
 func rareFlags(root *cobra.Command) []*pflag.Flag {
-	everyday := []string{"setup", "on", "bootstrap", "no-waves", "reboot-if-needed", "sock", "node-settings"}
+	everyday := []string{"setup", "on", "bootstrap", "no-waves", "reboot-if-needed", "unguarded-reboot", "sock", "node-settings"}
 	rare := []*pflag.Flag{root.Flag("json")}
 	for _, v := range setup.Variables() {
 		if !slices.Contains(everyday, v.Flag) {
@@ -45,8 +45,7 @@ func rareFlags(root *cobra.Command) []*pflag.Flag {
 }
 
 const helpFooter = `tf-hosts COMMAND --help    explains a command
-tf-hosts --help --all      lists all commands and flags
-tf-hosts env               lists the environment variables and their values`
+tf-hosts --help --all      lists all commands and flags`
 
 // addHelp replaces the help of cobra. If all is true, it also has the commands and flags that are
 // rarely needed.

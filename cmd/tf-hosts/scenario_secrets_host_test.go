@@ -472,6 +472,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		append([]string{"pass", "pass.circuit.hcl"}, login...),
 		{"refresh"},
 		{"drift"},
+		{"reboot", "--verbose"},
 		{"status", "--json"},
 		{"history", "--json"},
 		{"doctor", "--verbose"},

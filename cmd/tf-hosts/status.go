@@ -58,17 +58,20 @@ The exit code is 6 if a node or step could not be checked or is unknown. It is 0
 if all are ok, pending, reboot_pending or not deployed, and no unit has failed.
 Otherwise it is 2.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
-		Args: func(_ *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return nil
-			}
-			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("status", "--on", args[0])), fmt.Errorf("unexpected argument %q", args[0]))
-		},
-		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
+		Args:    selectsWithOn,
+		RunE:    func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
 	}
 	addVerbose(c, &p.verbose)
 	addTofuVariables(c, &variables, "the encryption of the state")
 	return c
+}
+
+// selectsWithOn refuses the arguments of a command that selects its nodes with --on.
+func selectsWithOn(c *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", commandOf(c, "--on", args[0])), fmt.Errorf("unexpected argument %q", args[0]))
 }
 
 // addTofuVariables adds -var and -var-file to a command that runs OpenTofu for a single purpose.

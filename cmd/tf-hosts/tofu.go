@@ -97,7 +97,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if p.env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
 	}
-	if verb.NeedsNodes || verb.Name == "rollback" {
+	if verb.NeedsNodes || verb.Name == "rollback" || verb.Name == "reboot" {
 		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
 	}
 	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)

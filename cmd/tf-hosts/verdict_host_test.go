@@ -86,7 +86,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 		t.Errorf("verdict (-want +got):\n%s", diff)
 	}
 	for i := range reflect.TypeFor[tfhosts.Verdict]().NumField() {
-		if f := reflect.TypeFor[tfhosts.Verdict]().Field(i); reflect.ValueOf(first).Field(i).IsZero() && !slices.Contains([]string{"Tolerated", "Rollback", "OnlyKeys", "Specialisation"}, f.Name) {
+		if f := reflect.TypeFor[tfhosts.Verdict]().Field(i); reflect.ValueOf(first).Field(i).IsZero() && !slices.Contains([]string{"Tolerated", "Rollback", "OnlyKeys", "OnlyReboot", "Specialisation"}, f.Name) {
 			t.Errorf("%s is empty in %+v", f.Name, first)
 		}
 	}
@@ -122,7 +122,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 
 	three := r.system("prod.app1", fleettest.ClosureSpec{Version: "3", Marker: "three", Files: newKernel})
 	boots := h.Boots()
-	res := r.want(0, "apply", "--verbose", "--reboot-if-needed")
+	res := r.want(0, "apply", "--verbose", "--reboot-if-needed", "--unguarded-reboot")
 	r.wantRuns(h, three, "three")
 	if h.Boots() != boots+1 || !strings.Contains(res.stderr, "kernel") {
 		t.Errorf("%d restarts, stderr:\n%s", h.Boots()-boots, res.stderr)

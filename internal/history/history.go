@@ -49,7 +49,7 @@ func Parse(output string) []tfhosts.HistoryEntry {
 		} else if complete && !known {
 			if e.Rollback && e.Identity == "" {
 				e.Identity = identity
-			} else if !e.OnlyKeys && !e.Test {
+			} else if !e.OnlyKeys && !e.Test && !e.OnlyReboot {
 				identity = e.Identity
 			}
 			index[words[1]], all = len(all), append(all, e)

@@ -61,7 +61,7 @@ func Variables() []Variable {
 		{Name: "TF_RECLAIM_OWN_LOCK", Flag: "reclaim-own-lock", Bool: true, Doc: "release your own lock if its run was killed on this machine"},
 		{Name: "BOOTSTRAP_STATE_DIR", Flag: "state-dir", Value: "DIR", Default: "$XDG_STATE_HOME/tf-hosts", Doc: "directory with the working directories"},
 		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select nodes: names, patterns or @tags, separated by commas; ! excludes"},
-		{Name: "TF_HOSTS_NO_WAVES", Flag: "no-waves", Bool: true, Doc: "deploy all nodes at once, without waves"},
+		{Name: "TF_HOSTS_NO_WAVES", Flag: "no-waves", Bool: true, Doc: "ignore the waves of the setup"},
 		{Name: "DEPLOYMENT", Flag: "deployment", Value: "JSON", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
 		{Name: "TF_HOSTS_ALLOW_EMPTY", Flag: "allow-empty", Bool: true, Doc: "allow DEPLOYMENT to turn off all nodes"},
 		{Name: "TF_HOSTS_ALLOW_RENAME", Flag: "allow-rename", Bool: true, Doc: "deploy systems that change the host name"},

@@ -17,7 +17,7 @@ func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
 			below = append(below, h.Host+": no history yet")
 		}
 		for _, e := range h.Entries {
-			result := cell{cmp.Or(tfhosts.Verdict{Status: e.Verdict, Rollback: e.Rollback, OnlyKeys: e.OnlyKeys}.Result(), "unfinished"), green}
+			result := cell{cmp.Or(tfhosts.Verdict{Status: e.Verdict, Rollback: e.Rollback, OnlyKeys: e.OnlyKeys, OnlyReboot: e.OnlyReboot}.Result(), "unfinished"), green}
 			if e.Verdict.ExitCode() != 0 {
 				result.colour = red
 			}
@@ -28,6 +28,8 @@ func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
 				result.text += " (rollback)"
 			case e.OnlyKeys && e.Verdict != tfhosts.Deployed:
 				result.text += " (keys)"
+			case e.OnlyReboot && e.Verdict != tfhosts.Deployed:
+				result.text += " (reboot)"
 			}
 			system := orDash(versionOf(e.System))
 			if h.Address != "" {

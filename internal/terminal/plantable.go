@@ -78,8 +78,11 @@ func versionRows(nodes []tfhosts.PlannedNode) (rows [][]cell) {
 // resources.
 func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	unbuilt, unknown := false, ""
-	unlisted := map[string][]string{} // nodes by the reason
+	unlisted, reboots := map[string][]string{}, map[string][]string{} // nodes by the reason
 	for _, n := range plan.Nodes {
+		if n.Reboot != "" && !n.OnlyReboot {
+			reboots[n.Reboot] = append(reboots[n.Reboot], n.Name)
+		}
 		switch {
 		case n.Unbuilt:
 			unbuilt = true
@@ -99,6 +102,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 				notes = append(notes, "  | "+strings.TrimRight(line, "\n"))
 			}
 		}
+	}
+	for _, why := range tfhosts.SortedNames(reboots) {
+		notes = append(notes, tfhosts.Wrap(strings.Join(reboots[why], ", ")+": will reboot "+why, t.Width()))
 	}
 	for _, why := range tfhosts.SortedNames(unlisted) {
 		notes = append(notes, tfhosts.Wrap("Cannot list the packages of "+strings.Join(unlisted[why], ", ")+": "+why, t.Width()))
@@ -125,6 +131,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	}
 	if c.OnlyKeys {
 		return []cell{{c.Name, bold}, {"only its keys", yellow}}
+	}
+	if c.OnlyReboot {
+		return []cell{{c.Name, bold}, {"reboots " + c.Reboot, yellow}}
 	}
 	d := c.Diff
 	row := []cell{{c.Name, bold}, {versionChange(c), yellow}}

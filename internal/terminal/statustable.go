@@ -128,7 +128,8 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	case len(o.Drift) > 0:
 		hint = hint.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
 	case o.RebootPending:
-		hint = hint.Advise("the next boot starts the new system; to switch to it now", tfhosts.Cmd("apply", "--goal", "switch", "--on", o.Node, "--redeploy", o.Node))
+		hint = hint.Advise("the next boot starts the new system; to boot it now", tfhosts.Cmd("reboot", "--on", o.Node)).
+			Advise("to switch to it without a reboot", tfhosts.Cmd("apply", "--goal", "switch", "--on", o.Node, "--redeploy", o.Node))
 	}
 	return hint
 }

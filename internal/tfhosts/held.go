@@ -22,7 +22,9 @@ func (o Observed) DeployOf(identity string) *HistoryEntry {
 // HeldRollback returns the manual rollback that has taken a node away from the system with a config identity, if the host is
 // still as that rollback has left it. Otherwise it returns nil.
 func (o Observed) HeldRollback(identity string) *HistoryEntry {
-	e := LastEntry(o.History, func(e HistoryEntry) bool { return e.System != "" && !e.OnlyKeys && !e.Test && !e.Undone() })
+	e := LastEntry(o.History, func(e HistoryEntry) bool {
+		return e.System != "" && !e.OnlyKeys && !e.Test && !e.OnlyReboot && !e.Undone()
+	})
 	if e == nil || !e.Rollback || e.Identity != identity && e.Identity != "" || e.System != o.Profile {
 		return nil
 	}

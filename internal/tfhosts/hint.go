@@ -91,7 +91,7 @@ func (c Command) String() string {
 	if c.Setup != "" && !slices.Contains(withoutSetup, c.Verb) {
 		words = append(words, "--setup", c.Setup)
 	}
-	if _, ofTofu := LookupVerb(c.Verb); c.Group != "" && (ofTofu || strings.HasPrefix(c.Verb, "state ")) {
+	if _, ofTofu := LookupVerb(c.Verb); c.Group != "" && (ofTofu || c.Verb == "reboot" || strings.HasPrefix(c.Verb, "state ")) {
 		words = append(words, "all", "--group", c.Group)
 	}
 	return joinNonEmpty(" ", c.Env, shellescape.QuoteCommand(words), c.Verb, c.Args)

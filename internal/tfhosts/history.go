@@ -28,6 +28,8 @@ type HistoryEntry struct {
 	// with the goal "test". Neither changes what the state has for the node, and neither has an Identity.
 	OnlyKeys bool `json:"only_keys,omitempty"`
 	Test     bool `json:"test,omitempty"`
+	// OnlyReboot means that the run rebooted the host into a system that it already had. It has no Identity either.
+	OnlyReboot bool `json:"only_reboot,omitempty"`
 	// System is the store path that was activated, and Before the one that ran until then. Identity is the config identity
 	// of System, or for a rollback the one in the state. All are empty for the steps of circuits.
 	System   string `json:"system,omitempty"`
@@ -49,9 +51,9 @@ func (e HistoryEntry) Undone() bool {
 	return e.System != "" && (e.Verdict == RolledBack || e.Verdict == CheckRefused || e.Verdict == Locked)
 }
 
-// LastChange returns the newest entry that the host has not undone, or the zero entry.
+// LastChange returns the newest entry that the host has not undone, or the zero entry. A reboot is not a change.
 func LastChange(history []HistoryEntry) HistoryEntry {
-	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() }); e != nil {
+	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() && !e.OnlyReboot }); e != nil {
 		return *e
 	}
 	return HistoryEntry{}

@@ -32,6 +32,9 @@ type PlannedNode struct {
 	// Keys has a line for each key that changes or was not checked. With OnlyKeys, the system stays.
 	Keys     []string
 	OnlyKeys bool
+	// Reboot is why the host reboots, such as "for: kernel", or "". With OnlyReboot, nothing else happens to it.
+	Reboot     string
+	OnlyReboot bool
 	// Held is set if the host keeps the system that a rollback has restored.
 	Held bool
 }

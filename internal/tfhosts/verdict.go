@@ -99,6 +99,8 @@ type Verdict struct {
 	Rollback bool `json:"rollback,omitempty"`
 	// OnlyKeys means that the run has only updated the keys of the node.
 	OnlyKeys bool `json:"only_keys,omitempty"`
+	// OnlyReboot means that the run was to reboot the host, without deploying a system.
+	OnlyReboot bool `json:"only_reboot,omitempty"`
 	// Tolerated means that the node counts as a success because of on_degraded = "warn".
 	Tolerated bool `json:"tolerated,omitempty"`
 	// Log has the last lines of the activation, or the complete output of a dry run.
@@ -132,6 +134,9 @@ func (v Verdict) Result() string {
 	}
 	if v.OnlyKeys && v.Status == Deployed {
 		return "keys deployed"
+	}
+	if v.OnlyReboot && v.Status == Deployed {
+		return "rebooted"
 	}
 	return string(v.Status)
 }
