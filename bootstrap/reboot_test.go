@@ -178,6 +178,7 @@ func TestApplyRebootsUnchangedNodes(t *testing.T) {
 func TestSavedPlanHasItsReboots(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
+	r.environ = []string{encryption(rightPassphrase)}
 	b := withReboots(r)
 	r.want(0, "apply")
 	b.allow(false, true)
@@ -189,7 +190,7 @@ func TestSavedPlanHasItsReboots(t *testing.T) {
 	b.allow(false, false) // the flag was given only to the plan
 	b.ends = map[string]tfhosts.Status{app1: tfhosts.RolledBack}
 	b.want([]string{app1}, tfhosts.ExitNodesFailed, "apply", "saved")
-	b.wantTainted(app1)
+	b.want(nil, tfhosts.ExitChanges, "plan", "-detailed-exitcode")
 }
 
 func TestRebootsOfAFleetThatServesItsState(t *testing.T) {
@@ -213,4 +214,23 @@ func TestRebootsOfAFleetThatServesItsState(t *testing.T) {
 	}
 	b.want([]string{"prod.state"}, 0, "reboot")
 	r.whole(t)
+}
+
+// A reboot comes from any checkout and deploys nothing, so it must not hide the deploy or the rollback before it.
+func TestRebootsInTheHistory(t *testing.T) {
+	t.Parallel()
+	deploy := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: "new"}, System: "b", Identity: "id", Verdict: tfhosts.Deployed}
+	rollback := tfhosts.HistoryEntry{Rollback: true, System: "a", Identity: "id", Verdict: tfhosts.Deployed}
+	reboot := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: "old"}, OnlyReboot: true, System: "a", Verdict: tfhosts.Deployed}
+	seen := tfhosts.Observed{Running: "a", Profile: "a", History: []tfhosts.HistoryEntry{deploy, rollback, reboot}}
+	if seen.HeldRollback("id") == nil || causeOnHost(seen.History, "id") != "restored" {
+		t.Error("the reboot has ended the rollback")
+	}
+	if last := lastDeploys(seen.History, ""); len(last) != 1 || last[0].Commit != "new" {
+		t.Errorf("the last deploys are %+v", last)
+	}
+	reboot.Verdict = tfhosts.RolledBack
+	if cause := causeOnHost([]tfhosts.HistoryEntry{deploy, reboot}, "id"); cause != string(tfhosts.RolledBack) {
+		t.Errorf("after a failed trial, the cause is %q", cause)
+	}
 }

@@ -16,6 +16,7 @@ func TestStageNowRebootLater(t *testing.T) {
 	h := fleet.Hosts[0]
 	r := newRig(t, fleet)
 	r.onHost("app", h)
+	r.more = map[string]any{"http_backend": nil} // the state is on this machine
 	r.runner["limits"] = map[string]any{"steady": 1, "units": 1}
 	r.writeFile("token", "secret")
 	r.nodes["app"]["keys"] = map[string]any{"token": map[string]any{"file": "token"}}
@@ -38,8 +39,9 @@ func TestStageNowRebootLater(t *testing.T) {
 	one := r.system("app", fleettest.ClosureSpec{Version: "1", Marker: "one"})
 	r.want(0, "apply", "--goal", "boot")
 	wantReasons("staged system")
-	wantReboots(0, tfhosts.ExitNodesFailed, "reboot")
-	r.wantVerdicts(map[string]tfhosts.Status{"app": tfhosts.CheckRefused})
+	if v, _ := verdictEvent(t, wantReboots(0, tfhosts.ExitNodesFailed, "reboot", "--json").stderr); v.Status != tfhosts.CheckRefused || !v.OnlyReboot {
+		t.Errorf("without --unguarded-reboot: %+v", v)
+	}
 	wantReasons("staged system")
 	wantReboots(1, 0, "reboot", "--unguarded-reboot")
 	r.wantRuns(h, one, "one")
@@ -61,6 +63,19 @@ func TestStageNowRebootLater(t *testing.T) {
 	three := r.system("app", fleettest.ClosureSpec{Version: "3", Marker: "three", Files: map[string]string{"kernel": "new"}})
 	wantReboots(1, 0, "apply", "--reboot")
 	r.wantRuns(h, three, "three")
+	wantReasons()
+
+	// What a trial boot leaves for status to find: the command line, and a record.
+	if _, err := h.Shell(t.Context(), `echo 'quiet tf-hosts.trial=x panic=3' >/run/cmdline && mount --bind /run/cmdline /proc/cmdline &&
+		echo 'phase trial' >/nix/var/tf-hosts-run.x`); err != nil {
+		t.Fatal(err)
+	}
+	if o := r.observed(tfhosts.ExitChanges)["app"]; !o.OnTrial {
+		t.Errorf("during a trial: %+v", o)
+	}
+	if _, err := h.Shell(t.Context(), `echo 'verdict deployed' >>/nix/var/tf-hosts-run.x`); err != nil {
+		t.Fatal(err)
+	}
 	wantReasons()
 }
 
