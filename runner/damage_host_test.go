@@ -24,7 +24,7 @@ func (b *bed) damage(path string) {
 // wantWhole requires that a store path and everything that it needs is undamaged.
 func (b *bed) wantWhole(path string) {
 	b.t.Helper()
-	b.shell(`nix-store --verify-path $(nix-store -qR ` + path + `) && [ -z "$(find /nix/var -name 'tf-hosts-repair.*')" ]`)
+	b.shell(`paths=$(nix-store -qR ` + path + `) && nix-store --verify-path $paths && [ -z "$(find /nix/var -name 'tf-hosts-repair.*')" ]`)
 }
 
 func TestDamagedPathsAreSentAgain(t *testing.T) {

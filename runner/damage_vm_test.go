@@ -4,6 +4,7 @@ package runner_test
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -20,11 +21,15 @@ func TestVMPowerCutAfterTheCopy(t *testing.T) {
 		return b.closure(fleettest.ClosureSpec{Name: name, Bare: true, Boot: &fleettest.BootSpec{Loader: fleettest.SystemdBoot, Initrd: initrd}}).Out
 	}
 	synced, unsynced, next := system("synced", 1), system("unsynced", 2), system("next", 2)
-	b.failAt("activate.start")
-	b.deploy(runner.Request{Built: synced})
-	b.failAt("copy.sync")
-	b.deploy(runner.Request{Built: unsynced})
-	b.failAt()
+	deployUntil := func(op, system string) {
+		b.failAt(op)
+		defer b.failAt()
+		if v := b.deploy(runner.Request{Built: system}); !slices.Contains(b.ops(), op) {
+			t.Fatalf("the deploy ended before %s: %s", op, v)
+		}
+	}
+	deployUntil("copy.check", synced)
+	deployUntil("copy.sync", unsynced)
 	if err := errors.Join(b.host.PowerCut(t.Context()), b.host.Start(t.Context())); err != nil {
 		t.Fatal(err)
 	}
