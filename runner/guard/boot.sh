@@ -127,6 +127,8 @@ leave_trial() { # $1 = reason
 	if [ "$phase" = boot ] || [ "$phase" = back-boot ]; then put phase back-boot; else put phase back; fi
 	notify
 	run_keys back
+	# The firmware may already prefer a new boot loader, which is only half installed and does not have the fallback.
+	[ "$phase $install" != 'back-boot 1' ] || { restore_profile && restore_default; }
 	if find_entries && cancel_trial && { [ "$(boot_default)" = "$fallback" ] || write_fallback "$fallback" "$(fallback_parameters)"; }; then
 		SYSTEMCTL_SKIP_AUTO_KEXEC=1 SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT=1 systemctl --no-block reboot && sleep "$limit"
 		systemctl --force reboot && sleep "$limit"
