@@ -229,6 +229,8 @@ restore_default() {
 	drop_rejected
 	if stc "$olddefault" boot "$limit" || { [ -n "$install" ] && install= && stc "$olddefault" boot "$limit"; }; then
 		[ "$olddefault" = "$boots" ] || [ "$(boot_default)" != "$boots" ]
+	elif [ -n "$fallback" ]; then
+		find_entries && [ "$(installed_default)" = "$olddefault" ]
 	else
 		[ "$(boot_default)" = "$olddefault" ]
 	fi

@@ -127,6 +127,13 @@ without_entries() {
 	sed -e '/^# tf-hosts begin$/,/^# tf-hosts end$/d' -e '/^default tf-hosts-/d' -e 's/^#tf-hosts //' "$loader_file"
 }
 
+# installed_default prints the system that the host would boot after remove_entries. Call it in a subshell.
+installed_default() {
+	without_entries >"$D/loader" || return
+	loader_file=$D/loader system=''
+	if [ "$loader" = grub ]; then read_default; else { boot_entry preferred || boot_entry default; } && echo "$system"; fi
+}
+
 # set_default makes the entry $1 of systemd-boot the default. It may be a pattern.
 set_default() {
 	{ without_entries | sed -E 's/^(default|preferred)[[:space:]]/#tf-hosts &/' && printf '\ndefault %s\n' "$1"; } | grep . | replace "$loader_file"

@@ -69,6 +69,10 @@ func TestEntriesOfATrial(t *testing.T) {
 		withSystemdBoot())
 	run("the same with GRUB", `sed -n '/--id tf-hosts-fallback/,/}/p' "$loader_file" | sed 1d`,
 		"search --set=drive1 x linux ($drive1)/k init=old/init F initrd ($drive1)/i }", withGRUB())
+	const installed = `D=/run/bin; write_fallback /nix/store/new F; boot_default; (installed_default)`
+	for name, loader := range map[string]files{"systemd-boot": withSystemdBoot(), "GRUB": withGRUB()} {
+		run("the fallback hides the default of "+name, installed, "new old", loader)
+	}
 	run("firmware without variables", `ls "$loader_entries"; tail -n 1 "$loader_file"`,
 		"nixos-1.conf tf-hosts-fallback.conf tf-hosts-trial+1.conf default tf-hosts-*", withSystemdBoot(), files{"/boot/read-only": ""})
 	run("boot.json", `sed 1,2d "$loader_entries/tf-hosts-trial.conf"; cat "$files"/*; echo`,
