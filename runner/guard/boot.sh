@@ -59,9 +59,16 @@ choose_home() {
 	find_system "$olddefault" "$new"
 	if [ "$base" = "$oldbase" ] && [ "$base" != "$new" ] && [ -z "$(differs_from_boot "$olddefault")" ]; then
 		echo "$olddefault"
+	elif [ "$oldbase" != "$new" ] && [ -z "$(differs_from_boot "$old")" ] && was_installed "$oldbase"; then
+		echo "$old" # a deploy with the goal boot has replaced it as the default
 	else
 		echo "$fallback"
 	fi
+}
+
+was_installed() {
+	for link in "$P"-*-link; do unwrap "$link" && [ "$base" = "$1" ] && return; done
+	return 1
 }
 
 # arm prepares the trial, and waits for the reboot. Nobody would confirm a later one, so it does not wait for long.

@@ -3,6 +3,8 @@ package guard
 import (
 	"strings"
 	"testing"
+
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // trialScript puts the functions of a trial before a script. The programs in /run/bin describe the machine.
@@ -61,7 +63,7 @@ func TestEntriesOfATrial(t *testing.T) {
 	const write = `cp "$loader_file" /run/before; write_fallback /nix/store/old F && write_trial /nix/store/new T; `
 	const remove = `; remove_entries; cmp "$loader_file" /run/before; find /boot/ | grep tf-hosts; boot_default`
 	run := func(name, script, want string, layers ...files) {
-		script = trialScript(write+script+remove)
+		script = trialScript(write + script + remove)
 		printsWith(t, name, script, want+" old", append([]files{trialHost()}, layers...)...)
 	}
 	run("the fallback is NixOS's entry", `tail -n 2 "$loader_entries/tf-hosts-fallback.conf"; cat "$loader_file"`,
@@ -84,4 +86,17 @@ func TestEntriesOfATrial(t *testing.T) {
 				"org.nixos.bootspec.v1": {"kernel": "/nix/store/new/kernel", "initrd": "/nix/store/new/initrd", "initrdSecrets": "/nix/store/append"},
 				"org.nixos.extra-initrd.v1": {"paths": ["a.img", "b.img"]}, "org.nixos.systemd-boot": {"devicetree": "/nix/store/tree"}}`,
 		})
+}
+
+func TestHomeAfterAFailedTrial(t *testing.T) {
+	host := files{"/run/booted-system/kernel": "1", "/nix/store/ran/kernel": "1", "/nix/store/unbooted/kernel": "2", "/nix/store/new/kernel": "3"}
+	check := func(name, old, oldDefault, generation, want string) {
+		script := system.Systems + bootFunctions + "P=/run/booted-system/p fallback=booted new=/nix/store/new old=/nix/store/" + old +
+			"\noldbase=$old olddefault=/nix/store/" + oldDefault + "\nln -s /nix/store/" + generation + " $P-1-link; choose_home"
+		printsWith(t, name, script, want, host)
+	}
+	check("a switch", "ran", "ran", "ran", "ran")
+	check("a kernel that never booted", "unbooted", "unbooted", "unbooted", "booted")
+	check("after the goal boot", "ran", "new", "ran", "ran")
+	check("after the goal test", "ran", "new", "new", "booted")
 }
