@@ -108,7 +108,7 @@ func keysAfterReboot(ctx context.Context, h *host.Host, path string, failedBefor
 	if len(due) > 0 {
 		guard.RememberFailures(ctx, h, path, failedBefore) // all other failed units are started again
 		var o guard.Outcome
-		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true}
+		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true, Rollback: onlyMissing}
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {
 			guard.Release(ctx, h, o.Record, guard.Settled{})
 		} else if err == nil {

@@ -192,3 +192,23 @@ func TestSlowKeysOfAnInterruptedDeploy(t *testing.T) {
 		b.wantKeys(next)
 	})
 }
+
+// The record is that of a host that has booted its fallback. The switch to the system that ran waits for a key in /run.
+func TestSlowKeysReturnBeforeTheSwitchAfterAFailedTrial(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	k, booted := key("/run/keys/token", "1"), b.system().Running
+	ran := b.closure(fleettest.ClosureSpec{Bare: true, Units: map[string]string{
+		"wait.service": "[Service]\nType=oneshot\nRemainAfterExit=yes\nTimeoutStartSec=20\n" +
+			"ExecStart=/bin/sh -c 'until [ -e " + k.Path + " ]; do sleep 0.1; done'\nExecStopPost=/bin/sh -c 'echo $SERVICE_RESULT >>/srv/results'\n",
+	}}).Out
+	req := runner.Request{Built: ran, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Steady: 1, Units: 1}}, Keys: []tfhosts.KeyFile{k}}
+	b.want(b.deploy(req), tfhosts.Deployed, ran)
+	b.shell(fmt.Sprintf(`%[1]s/bin/switch-to-configuration test; rm %[3]s
+		printf '%%s\n' 'new /nix/store/bad' 'action switch' 'haskeys true' 'fallback %[1]s' 'old %[2]s' 'olddefault %[2]s' 'home %[2]s' \
+			'trialloader systemd-boot|/boot/loader/loader.conf|/boot/loader/entries' "oldgen $(readlink /nix/var/nix/profiles/system)" \
+			'oldboot earlier' 'phase trial' >/nix/var/tf-hosts-run.failed`, booted, ran, k.Path))
+	b.want(b.deploy(req), tfhosts.Unchanged, ran)
+	b.wantKeys(k)
+	b.shell("systemctl is-active wait.service && ! grep timeout /srv/results")
+}

@@ -33,6 +33,7 @@
 #   log journal                                 the output of the activation, and of the units that failed
 #   decision decided                            confirmed or expired, set once; the uptime when the host decided
 #   why                                         why the deployer wants the host to roll back
+#   keyless                                     asks the deployer for the keys after a failed trial boot
 #   reader.* pipe.* read                        who waits for the result, and whether somebody has read it
 #
 # The phases with a guard are test, confirm, set, boot and committed. Without a guard they are profile and switch. A rollback
@@ -61,7 +62,7 @@ profile() { unwrap "$P" && echo "$base"; }
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered=''
+unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned=''
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
@@ -293,9 +294,11 @@ back() { # $1 = reason
 	esac
 	run_keys back
 	restore_profile
+	[ -z "$fallback" ] || prepare_home
 	if [ "$phase" = back-boot ]; then restore_default || ok=; fi
 	if ! among "$action" 'boot keys'; then restore_running "$old" || ok=; fi
 	restore_profile # again, because the old system may have removed a mount that was in the way
+	[ -z "$returned" ] || { keys_after_switch && run_keys end; } # they stay; see prepare_home
 	run_keys back || ok=
 	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
 	if [ "$action" = keys ]; then run_keys restart $failed_new; else run_keys restart; fi

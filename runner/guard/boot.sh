@@ -16,6 +16,7 @@
 #   fallback     the system that had booted; set as soon as there may be entries
 #   home         the system that the host has after a rollback; see choose_home
 #   trialloader  the boot loader that has the entries, and its paths
+#   haskeys      true if the node has keys, whether or not they come with the activation
 #   trialboot    the boot ID of the trial
 #   why          why the host has left the trial
 
@@ -163,7 +164,19 @@ return_home() {
 		nix-env -p "$P" --set "$oldbase" || return
 		note oldgen "$(readlink "$P")" && note olddefault "$home" && put phase back-boot
 	fi
-	[ "$(cur)" = "$home" ] || await_boot "$wait" || : # a boot that waits for keys must not block the rollback
+}
+
+# prepare_home waits for what the way from the fallback to home needs: the keys that the reboot has removed, and the end of the
+# boot. A service that waits for its key would block the switch, and the installer reads the secrets of the initrd.
+prepare_home() {
+	if [ "$haskeys" = true ] && run_keys back && run_keys end; then
+		true >"$D/keyless" && notify
+		clock
+		end=$((now + wait))
+		while [ ! -e "$D/keys/list" ] && before_end; do sleep 1; done
+		[ ! -e "$D/keys/list" ] || { note keys true && returned=yes && place_keys pending; }
+	fi
+	[ "$(cur)" = "$home" ] || await_boot "$wait"
 }
 
 # trial_journal prints the warnings of the trial and the last lines of its failed units, or else its last lines.

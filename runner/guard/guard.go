@@ -94,7 +94,8 @@ type Outcome struct {
 	TrialBoot string
 
 	// state is that of the activation: alive, ended, gone (it ended without a result), or none (there is no record). A trial
-	// boot adds armed (it waits for the reboot), booted (it waits for the deployer) and leaving (it reboots into Fallback).
+	// boot adds armed (it waits for the reboot), booted (it waits for the deployer), leaving (it reboots into Fallback) and
+	// keyless (it has booted Fallback, and waits for its keys).
 	state  string
 	boot   string // remote.Conn.BootID, during a trial boot
 	phase  string // the last one in the record; see activate.sh
@@ -209,7 +210,8 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
-			"trial "+host.Seconds(trial), "install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
+			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0),
+			"install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
 		if err == nil && res.Code != 0 {
 			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}

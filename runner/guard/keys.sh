@@ -40,7 +40,9 @@ switch_with_keys() { # $1 = test, switch or boot
 # keys_after_switch writes the remaining keys, and restarts their units.
 keys_after_switch() {
 	[ "$keys" = true ] || return 0
-	if [ "$(cur)" != "$runs" ]; then
+	if [ -n "$returned" ] || [ "$action $rollback" = 'keys true' ]; then # an old system may lack the owner of a new key
+		place_keys pending || return
+	elif [ "$(cur)" != "$runs" ]; then
 		place_keys pending
 		return
 	elif [ "$action" = keys ] && [ "$(profile)" != "$new" ]; then # the system of the next boot may create an owner
@@ -49,7 +51,7 @@ keys_after_switch() {
 		place_keys after || return
 	fi
 	# Units may have failed only because a key was not there yet, or still belonged to root.
-	if [ -n "$placed" ] || [ "$action" = keys ]; then
+	if [ -n "$placed$returned" ] || [ "$action" = keys ]; then
 		scan_units '*.service'
 		again=
 		for unit in $failed $(complaints); do

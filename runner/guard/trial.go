@@ -5,10 +5,12 @@ import (
 	_ "embed" // the script
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
@@ -79,6 +81,10 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 				_, err := o.launch(ctx, h, "settle")
 				return err
 			})
+		case o.state == "keyless":
+			if err := o.sendMissingKeys(ctx, h); err != nil {
+				h.Warn(op, "the host rolls back without its keys: "+err.Error())
+			}
 		default:
 			return nil
 		}
@@ -119,4 +125,15 @@ func (o *Outcome) resume(ctx context.Context, h *host.Host, a *Activation) (err 
 		_, err := o.launch(ctx, h, verb) // if it has not worked, the next poll shows that
 		return err
 	})
+}
+
+// sendMissingKeys answers a host that rolls back and asks for its keys, even if none is missing.
+func (o *Outcome) sendMissingKeys(ctx context.Context, h *host.Host) error {
+	changes, err := keys.Compare(ctx, h)
+	if err != nil {
+		return err
+	}
+	return keys.Stage(ctx, h, o.Record, slices.DeleteFunc(slices.Clone(h.Keys), func(f tfhosts.KeyFile) bool {
+		return f.Err != nil || !slices.Contains(changes, tfhosts.KeyChange{Name: f.Name, Change: tfhosts.KeyMissing})
+	}))
 }

@@ -27,6 +27,7 @@ while :; do
 		alive:other:trial) [ "$boot" != "$oldboot" ] || state=armed ;;
 		gone:trial:trial) state=booted ;;
 		alive:trial:back*) state=leaving ;;
+		alive:other:back*) ! rm "$D/keyless" 2>/dev/null || state=keyless ;;
 		esac
 	fi
 	[ "$state" = alive ] && [ "${now%.*}" -lt "$end" ] && [ "$phase" != "${4:-none}" ] || break

@@ -9,7 +9,8 @@ for other in "$RECORDS"*/keys; do
 	[ -e "${other%/*}/record" ] || [ -z "$(find "$other" -prune -mmin +60 2>/dev/null)" ] || rm -rf "${other%/*}"
 done
 D=$RECORDS$1
-mkdir -p "$D/keys" && cat >"$D/keys/contents" && printf %s "$2" >"$D/keys/list" && printf %s "$3" >"$D/keys/keys.sh" &&
+mkdir -p "$D/keys" && cat >"$D/keys/contents" && printf %s "$3" >"$D/keys/keys.sh" &&
+	printf %s "$2" >"$D/keys/new" && mv "$D/keys/new" "$D/keys/list" && # a rollback may be waiting for the list
 	(umask 022 && mkdir -p /nix/var/nix/gcroots/tf-hosts) && exit
 rm -rf "$D"
 exit 1

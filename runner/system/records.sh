@@ -13,7 +13,7 @@ load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
 	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
-	runs='' boots='' oldbase='' trial=0 fallback='' home='' trialloader='' trialboot='' why=''
+	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
 	[ -e "$1" ] || return
