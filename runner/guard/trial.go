@@ -68,7 +68,7 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 			return err
 		case err != nil, o.state == "leaving": // a host that starts may refuse logins
 			err = o.waitForBoot(ctx, h)
-		case o.state == "armed" && a != nil:
+		case o.state == "armed" && a != nil && a.Trial != "": // a run that may not reboot lets the trial expire
 			h.Notice("reboot.start", fmt.Sprintf("booting the system on trial; unless tf-hosts can log in within %s, the host returns to %s", h.Limits.BootGuard, o.Fallback))
 			if err = h.Step(ctx, "reboot.start", h.Limits.Command, h.Conn().Restart); err == nil {
 				err = o.waitForBoot(ctx, h)
