@@ -199,7 +199,14 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 	if err == nil {
 		var changed bool
 		if changed, err = guard.FinishEarlier(ctx, h, want, s.Activations); err == nil && changed {
+			was := s
 			s, err = system.Observe(ctx, h, "observe", want.Path)
+			if err == nil && want.Path == profileLink && was.Running == was.Profile && s.Profile != was.Profile {
+				err = &failure{
+					status: tfhosts.RolledBack, err: fmt.Errorf("an earlier run did not confirm %s, so the host has returned to %s", was.Profile, s.Profile),
+					hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String(),
+				}
+			}
 		}
 	}
 	if err == nil && !s.HasNix {

@@ -14,6 +14,8 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
+const profileLink = "/nix/var/nix/profiles/system"
+
 // Reboot restarts a host into the system of its profile if only a boot starts all of that, or if Settings.Reboot is set.
 // Only damaged paths are copied. The reboot is a trial, as in Deploy.
 func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
@@ -29,7 +31,7 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 	if err := checkSources(h); err != nil { // the reboot would remove keys that cannot be brought back
 		return err
 	}
-	s, err := observe(ctx, h, system.Wanted{Path: "/nix/var/nix/profiles/system"}, v)
+	s, err := observe(ctx, h, system.Wanted{Path: profileLink}, v)
 	if err != nil {
 		return err
 	}
