@@ -58,9 +58,9 @@ test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs,
 test-vm: ## Run the tests in virtual machines, with a real kernel and boot loader; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
 	@tools/deps vm
-	@# Each machine keeps a core busy.
-	TF_HOSTS_REQUIRE_HOSTS=1 go test -tags $(VMTAGS) -run '^TestVM' -p 1 -parallel $$(getconf _NPROCESSORS_ONLN) -timeout 60m $(TESTFLAGS) \
-		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -u | sed 's|^|./|')
+	@# Machines also wait for deadlines, so run two packages at once. The longest one comes first.
+	TF_HOSTS_REQUIRE_HOSTS=1 go test -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $$(getconf _NPROCESSORS_ONLN) -timeout 60m $(TESTFLAGS) \
+		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -ru | sed 's|^|./|')
 
 test-race: ## Run the quick tests with the race detector
 	@tools/deps race

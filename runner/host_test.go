@@ -53,7 +53,11 @@ func newBed(t testing.TB, host fleettest.HostConfig) *bed {
 func newBeds(t testing.TB, hosts ...fleettest.HostConfig) []*bed {
 	t.Helper()
 	f := fleettest.New(t, fleettest.Config{Hosts: hosts})
-	pool := remote.NewPool(remote.Config{KnownHosts: filepath.Join(t.TempDir(), "known_hosts"), DeadAfter: 4 * time.Second, ConfigFile: "none"})
+	deadAfter := 4 * time.Second
+	if hosts[0].VM != "" {
+		deadAfter = 30 * time.Second // an emulator on a busy machine answers slowly
+	}
+	pool := remote.NewPool(remote.Config{KnownHosts: filepath.Join(t.TempDir(), "known_hosts"), DeadAfter: deadAfter, ConfigFile: "none"})
 	t.Cleanup(func() { pool.Close() })
 	roots := filepath.Join(t.TempDir(), "roots")
 	beds := make([]*bed, len(hosts))

@@ -1,0 +1,47 @@
+//go:build vm && vmall
+
+package runner_test
+
+import (
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+func TestVMOtherCasesOfTheBootGuard(t *testing.T) {
+	onEachLoader(t, func(t *testing.T, m machine) {
+		m.row(t, "emergency mode", func(*testing.T) {
+			old := m.system().Running
+			bad := m.bootable("emergency", fleettest.BootSpec{Params: []string{"systemd.unit=emergency.target"}})
+			m.wantSettled(m.try(bad, rebooting(shortDeadline), 2), tfhosts.RolledBack, old, old)
+		})
+		if m.loader == fleettest.GRUB {
+			m.row(t, "garbage kernel", func(*testing.T) { m.rollsBack(fleettest.GarbageKernel, 0, "invalid magic number") })
+			m.row(t, "two bad systems", func(*testing.T) { m.survivesTwoBadSystems() })
+		} else {
+			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })
+			m.row(t, "without EFI variables", func(*testing.T) { m.countsInsteadOfVariables() })
+		}
+		m.row(t, "staged system", func(t *testing.T) {
+			old, staged := m.system().Running, m.bootable("staged", fleettest.BootSpec{Initrd: 2})
+			m.wantEach(m.try(staged, tfhosts.NodeSettings{Goal: "boot"}, 0), tfhosts.RebootPending, old, staged, staged)
+			v := runner.New(m.cfg).Reboot(t.Context(), runner.Request{Name: "prod.h1", Node: m.node(""), Settings: rebooting(0)})
+			t.Log(v, v.Log)
+			m.wantSettled(v, tfhosts.Deployed, staged, staged)
+		})
+	})
+}
+
+// countsInsteadOfVariables tries a bad and a good system on a host whose EFI variables are read-only.
+func (m machine) countsInsteadOfVariables() {
+	const readOnly = "mount -o remount,ro /sys/firmware/efi/efivars"
+	old := m.system()
+	m.shell(readOnly)
+	m.wantSettled(m.try(m.bootable("bad", fleettest.BootSpec{Defect: fleettest.Panics}), rebooting(0), 2), tfhosts.RolledBack, old.Running, old.Booted)
+	m.wantConsole(1, "Kernel panic")
+	m.shell(readOnly)
+	good := m.bootable("good", fleettest.BootSpec{Initrd: 1})
+	m.wantSettled(m.try(good, rebooting(0), 1), tfhosts.Deployed, good, good)
+}

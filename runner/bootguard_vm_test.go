@@ -1,0 +1,210 @@
+//go:build vm
+
+package runner_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+// shortDeadline is the deadline of a trial to which nobody will log in, in seconds.
+const shortDeadline = 15
+
+// machine is a bed with a virtual machine. Each of its rows begins and ends with the host on one system.
+type machine struct {
+	*bed
+	loader fleettest.Loader
+}
+
+func newMachine(t *testing.T, loader fleettest.Loader) machine {
+	t.Helper()
+	return machine{newBed(t, fleettest.HostConfig{VM: loader}), loader}
+}
+
+// bootable builds a system for the machine's loader.
+func (m machine) bootable(name string, boot fleettest.BootSpec) string {
+	m.t.Helper()
+	boot.Loader = m.loader
+	return m.closure(fleettest.ClosureSpec{Name: name, Boot: &boot}).Out
+}
+
+// rebooting returns settings that allow a reboot. The deadline 0 is the default.
+func rebooting(deadline int) tfhosts.NodeSettings {
+	return tfhosts.NodeSettings{RebootIfNeeded: new(true), Limits: tfhosts.Limits{Steady: 1, BootGuard: deadline}}
+}
+
+// try deploys a system, and requires that the host boots this many times.
+func (m machine) try(system string, settings tfhosts.NodeSettings, boots int) tfhosts.Verdict {
+	m.t.Helper()
+	before := m.host.Boots()
+	v := m.deploy(runner.Request{Built: system, Settings: settings})
+	if got := m.host.Boots() - before; got != boots {
+		m.t.Errorf("the host has booted %d times, want %d", got, boots)
+	}
+	return v
+}
+
+// wantSettled is want for a host that has booted the system booted, and has nothing left of a trial.
+func (m machine) wantSettled(v tfhosts.Verdict, status tfhosts.Status, system, booted string) {
+	m.t.Helper()
+	m.want(v, status, system)
+	if v.NewPath != system {
+		m.t.Errorf("the verdict says that the host runs %q, want %s", v.NewPath, system)
+	}
+	if got := m.shell("readlink /run/booted-system"); got != booted {
+		m.t.Errorf("the host has booted %s, want %s", got, booted)
+	}
+	const leftovers = `find /boot /nix/var/tf-hosts-trial.sh /sys/firmware/efi/efivars -name 'tf-hosts*' -o -name 'LoaderEntryOneShot-*' 2>/dev/null
+		grep -s tf-hosts /boot/loader/loader.conf /boot/grub/grub.cfg`
+	if left := m.shell("set +e\n" + leftovers + "\ntrue"); left != "" {
+		m.t.Errorf("the trial left behind:\n%s", left)
+	}
+}
+
+// wantConsole requires a text on the console of the last boot, or of one that many boots ago.
+func (m machine) wantConsole(ago int, text string) {
+	m.t.Helper()
+	if console, err := m.host.ConsoleOfBoot(m.host.Boots() - ago); err != nil || !strings.Contains(console, text) {
+		m.t.Errorf("the console of boot %d does not have %q: %v\n%s", m.host.Boots()-ago, text, err, console)
+	}
+}
+
+// wantBootsAgain reboots the host without tf-hosts, and requires the system, from an entry of NixOS.
+func (m machine) wantBootsAgain(system string) {
+	m.t.Helper()
+	boots := m.host.Boots()
+	if err := m.host.Reboot(m.t.Context()); err != nil {
+		m.t.Fatal(err)
+	}
+	if got := m.shell("cat /proc/cmdline"); m.host.Boots() != boots+1 || !strings.Contains(got, "init="+system+"/init") || strings.Contains(got, "tf-hosts") {
+		m.t.Errorf("after %d boots, the host has the kernel parameters %s, want those of %s", m.host.Boots()-boots, got, system)
+	}
+}
+
+func onEachLoader(t *testing.T, run func(t *testing.T, m machine)) {
+	t.Parallel()
+	for _, loader := range []fleettest.Loader{fleettest.SystemdBoot, fleettest.GRUB} {
+		t.Run(string(loader), func(t *testing.T) {
+			t.Parallel()
+			run(t, newMachine(t, loader))
+		})
+	}
+}
+
+func TestVMBootGuard(t *testing.T) {
+	onEachLoader(t, func(t *testing.T, m machine) {
+		m.row(t, "panic", func(*testing.T) {
+			m.rollsBack(fleettest.Panics, 0, "Kernel panic")
+		})
+		m.row(t, "initrd without a disk", func(*testing.T) {
+			m.rollsBack(fleettest.NoDisk, 0, "found no disk")
+		})
+		m.row(t, "dead network", func(t *testing.T) {
+			v := m.rollsBack(fleettest.NoNetwork, shortDeadline, "virtio_net is blacklisted")
+			// On a slow machine, the deadline may pass before there is a journal.
+			if m.shell("journalctl --boot=-1 --dmesg | grep -c module_blacklist || true") != "0" && !strings.Contains(strings.Join(v.Log, "\n"), "virtio_net") {
+				t.Errorf("the verdict does not have the journal of the failed boot: %q", v.Log)
+			}
+		})
+		if m.loader == fleettest.GRUB {
+			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })
+		} else {
+			m.row(t, "two bad systems", func(*testing.T) { m.survivesTwoBadSystems() })
+		}
+		m.row(t, "good kernel", func(*testing.T) { m.keepsGoodKernel() })
+	})
+}
+
+// rollsBack deploys a system with a defect, whose boot prints the symptom.
+func (m machine) rollsBack(defect fleettest.Defect, deadline int, symptom string) tfhosts.Verdict {
+	old := m.system().Running
+	v := m.try(m.bootable(string(defect), fleettest.BootSpec{Defect: defect}), rebooting(deadline), 2)
+	m.wantSettled(v, tfhosts.RolledBack, old, old)
+	m.wantConsole(1, symptom)
+	return v
+}
+
+// failsHealthCheck begins with a system that the host has not booted, but to which it can switch.
+func (m machine) failsHealthCheck() {
+	booted, old := m.system().Booted, m.bootable("switched", fleettest.BootSpec{})
+	m.want(m.try(old, rebooting(0), 0), tfhosts.Deployed, old)
+	bad := m.closure(fleettest.ClosureSpec{
+		Name: "unhealthy", Boot: &fleettest.BootSpec{Loader: m.loader, Params: []string{"unhealthy=1"}},
+		Units: map[string]string{"warn.service": "[Service]\nType=oneshot\nExecStart=/bin/echo '<4>a warning of the trial'\n"},
+	}).Out
+	settings := rebooting(0)
+	settings.Health = []tfhosts.HealthCheck{{Name: "parameters", Command: []string{"grep", "-qv", "unhealthy=1", "/proc/cmdline"}, Retries: new(0)}}
+	v := m.try(bad, settings, 2)
+	m.wantSettled(v, tfhosts.RolledBack, old, booted)
+	m.wantConsole(1, "starting "+bad)
+	if got := results(v); got != "parameters after false" {
+		m.t.Errorf("checks: %s, want the one that failed", got)
+	}
+	if !strings.Contains(strings.Join(v.Log, "\n"), "a warning of the trial") {
+		m.t.Errorf("the verdict does not have the journal of the failed boot: %q", v.Log)
+	}
+}
+
+// survivesTwoBadSystems fills a menu of two entries with systems that do not boot.
+func (m machine) survivesTwoBadSystems() {
+	booted := m.system().Booted
+	for i := range 2 {
+		bad := m.bootable(fmt.Sprint("bad", i), fleettest.BootSpec{Defect: fleettest.Panics, Initrd: i, ConfigurationLimit: 2})
+		m.want(m.try(bad, tfhosts.NodeSettings{Limits: tfhosts.Limits{Steady: 1}}, 0), tfhosts.Deployed, bad)
+	}
+	v := runner.New(m.cfg).Reboot(m.t.Context(), runner.Request{Name: "prod.h1", Node: m.node(""), Settings: rebooting(0)})
+	m.t.Log(v, v.Log)
+	m.wantSettled(v, tfhosts.RolledBack, booted, booted)
+	m.wantConsole(1, "Kernel panic")
+	m.wantBootsAgain(booted)
+}
+
+func (m machine) keepsGoodKernel() {
+	const deadline = 120 // ten times as long as the boot takes on an idle machine
+	m.shell(`echo secret >/root/secret
+		mkdir -p /run/further/extra && cd /run/further && echo further >extra/further
+		find extra | busybox cpio -o -H newc >/boot/further.cpio`)
+	boot := fleettest.BootSpec{Loader: m.loader, Kernel: 1, InitrdSecret: "/root/secret", ExtraInitrds: []string{"further.cpio"}}
+	want := map[fleettest.Loader]string{fleettest.SystemdBoot: "further\nsecret", fleettest.GRUB: "secret"}[m.loader]
+	good := m.bootable("good", boot)
+	m.wantSettled(m.try(good, rebooting(deadline), 1), tfhosts.Deployed, good, good)
+	if got := m.shell("cat " + fleettest.InitrdExtraDir + "/*"); got != want {
+		m.t.Errorf("the initrd of the trial had %q, want %q", got, want)
+	}
+
+	// A real switch starts all active targets, and with them the timer of the trial.
+	const startTargets = "systemctl start default.target"
+	boots := m.host.Boots()
+	later := m.closure(fleettest.ClosureSpec{Name: "later", Boot: &boot, Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: startTargets}}}).Out
+	m.wantSettled(m.try(later, rebooting(deadline), 0), tfhosts.Deployed, later, good)
+	m.shell(fmt.Sprintf(`until read -r now _ </proc/uptime && [ "${now%%.*}" -gt %d ]; do sleep 1; done
+		%s
+		systemctl is-system-running`, deadline+5, startTargets))
+	if m.host.Boots() != boots {
+		m.t.Error("the confirmed system has not outlived its deadline")
+	}
+	m.wantBootsAgain(later)
+}
+
+// GRUB cannot write to btrfs, so it cannot record that it has started an entry.
+func TestVMGRUBOnBtrfsDoesNotLoop(t *testing.T) {
+	t.Parallel()
+	m := newMachine(t, fleettest.GRUBOnBtrfs)
+	old, bad := m.system().Running, m.bootable("bad", fleettest.BootSpec{Defect: fleettest.Panics})
+	v := m.try(bad, rebooting(0), 0)
+	m.wantSettled(v, tfhosts.CheckRefused, old, old)
+	if !strings.Contains(v.Sentence, "btrfs") {
+		t.Errorf("the verdict does not name the obstacle: %s", v)
+	}
+
+	// If tf-hosts takes such storage for writable, GRUB skips the trial.
+	m.shell(`mv /usr/bin/findmnt /usr/bin/findmnt.real
+		printf '#!/bin/sh\nfindmnt.real "$@" | sed s/btrfs/ext4/\n' >/usr/bin/findmnt
+		chmod +x /usr/bin/findmnt`)
+	m.wantSettled(m.try(bad, rebooting(0), 1), tfhosts.RolledBack, old, old)
+}
