@@ -148,6 +148,9 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 		Rooted:  a.Goal != system.Test,
 		Healthy: v.Status == tfhosts.Deployed && (outcome.Rebooted || rebootReason(h, a.Goal, after.Pending, false) == ""),
 	})
+	if err == nil && outcome.Rebooted && !outcome.Checked && len(h.Keys) > 0 { // the firmware has skipped the trial
+		err = keysAfterReboot(begun, h, a.Path, outcome.FailedBefore, v.Rollback)
+	}
 	if err != nil || outcome.Rebooted {
 		return err
 	}

@@ -74,8 +74,8 @@ was_installed() {
 
 # arm prepares the trial, and waits for the reboot. Nobody would confirm a later one, so it does not wait for long.
 arm() {
-	if ! find_entries || ! remove_entries; then
-		finish "not_started the boot entries of an earlier trial could not be removed"
+	if ! find_entries || ! cancel_trial; then
+		finish "not_started an earlier trial could not be cancelled"
 		return
 	fi
 	note action switch && note runs "$boots" && note code 0 && note trialloader "$loader|$loader_file|$loader_entries"
@@ -187,9 +187,9 @@ trial_journal() {
 	for unit in $failed_new; do journalctl "$@" --unit="$unit" --lines=10; done
 }
 
-# end_trial removes the entries. After a failed rollback, the fallback stays the default.
+# end_trial removes the entries. After a failed rollback, the fallback stays the default until NixOS has installed another.
 end_trial() { # $1 = the first word of the result
-	if [ "$1" = rollback_failed ]; then
+	if [ "$1" = rollback_failed ] || { [ "$1 $olddefault" = "not_started $fallback" ] && find_entries && [ "$(installed_default)" != "$fallback" ]; }; then
 		find_entries && cancel_trial
 	elif find_entries && remove_entries; then
 		rm -f "$PROGRAM" "$ROOTS/fallback"
