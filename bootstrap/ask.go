@@ -143,6 +143,8 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 			s.warnAbout(name, describeHold(held), redeployHint(name))
 		case !changed:
 			unchanged[name] = identity
+		case c.Before.ConfigIdentity == identity && didNotBoot(seen.History):
+			s.warnAbout(name, "the last reboot into this system was rolled back; without a reboot, a deploy makes it the boot default again", nil)
 		}
 		if changed || slices.ContainsFunc(keysOnly, func(c tofu.NodeChange) bool { return c.Name == name }) {
 			histories[name] = seen.History
@@ -153,6 +155,16 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 	}
 	s.findStrayed(ctx, unchanged)
 	return nil
+}
+
+// didNotBoot reports whether the last change of a system in a history is a reboot that was rolled back.
+func didNotBoot(history []tfhosts.HistoryEntry) bool {
+	for _, e := range slices.Backward(history) {
+		if !e.OnlyKeys {
+			return e.OnlyReboot && e.Verdict == tfhosts.RolledBack
+		}
+	}
+	return false
 }
 
 // deployedLast reports whether the last deploy of a changed node came from this machine. A plan then does not ask its host.

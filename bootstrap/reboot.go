@@ -11,6 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -53,6 +54,7 @@ func (s *session) rebootFleet(ctx context.Context) error {
 		waves = append(waves, part.nodes)
 	}
 	var done applied
+	s.Events.Step("reboot", "rebooting the hosts")
 	err := s.reboot(ctx, &done, nil, waves...)
 	return s.finish(ctx, done, err)
 }
@@ -89,6 +91,8 @@ func (f *fleet) whyReboot(name string) string {
 		return rebootIfNeeded + "; it could not be checked"
 	case seen.OnTrial:
 		return rebootIfNeeded + "; it is in a trial boot"
+	case len(seen.RebootFor) > 0 && seen.Booted != "" && seen.Booted != seen.Running:
+		return tfhosts.Printable(fmt.Sprintf("for: %s; it last booted %s", strings.Join(seen.RebootFor, ", "), nix.ShortPath(seen.Booted)))
 	case len(seen.RebootFor) > 0:
 		return "for: " + tfhosts.Printable(strings.Join(seen.RebootFor, ", "))
 	}

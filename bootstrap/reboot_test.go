@@ -233,4 +233,7 @@ func TestRebootsInTheHistory(t *testing.T) {
 	if cause := causeOnHost([]tfhosts.HistoryEntry{deploy, reboot}, "id"); cause != string(tfhosts.RolledBack) {
 		t.Errorf("after a failed trial, the cause is %q", cause)
 	}
+	if keys := (tfhosts.HistoryEntry{OnlyKeys: true}); !didNotBoot([]tfhosts.HistoryEntry{deploy, reboot, keys}) || didNotBoot([]tfhosts.HistoryEntry{reboot, deploy}) {
+		t.Error("a plan must warn about a system that did not boot, until the next deploy")
+	}
 }

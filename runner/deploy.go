@@ -116,6 +116,7 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	case err != nil:
 		return unknownResult(h, outcome, err, v.Log)
 	case !outcome.Succeeded() && outcome.Rebooted:
+		v.Generation = 0 // the old system may have got a new one
 		return afterFailedTrial(ctx, h, outcome, notActivated(h, a, outcome, v))
 	case !outcome.Succeeded():
 		return notActivated(h, a, outcome, v)

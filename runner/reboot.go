@@ -260,7 +260,9 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 		return err
 	}
 	f.hint = "watch the host's console during the next try; if the host boots slowly or asks for a password, raise runner.limits.boot_guard"
-	if o.TrialBoot != "" {
+	if o.TrialBoot == "" && h.Seconds["reboot"] < h.Limits.BootGuard.Seconds() {
+		f.hint = "the boot failed before its deadline, and left no journal: check the kernel, the initrd and their parameters, or watch the host's console during the next try"
+	} else if o.TrialBoot != "" {
 		f.hint = "fix the system and apply again; to see the journal of the failed boot: " + h.SSHRoot("journalctl --boot="+o.TrialBoot)
 	}
 	if o.Rejected != nil && !strings.Contains(o.Reason, strings.Join(strings.Fields(o.Rejected.Error()), " ")) {

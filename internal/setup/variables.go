@@ -66,7 +66,7 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_ALLOW_EMPTY", Flag: "allow-empty", Bool: true, Doc: "allow DEPLOYMENT to turn off all nodes"},
 		{Name: "TF_HOSTS_ALLOW_RENAME", Flag: "allow-rename", Bool: true, Doc: "deploy systems that change the host name"},
 		{Name: "TF_HOSTS_REPLACE_UNKNOWN", Flag: "replace-unknown", Bool: true, Doc: "replace unknown systems although replace_unknown is false"},
-		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel, initrd or init"},
+		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel or a staged system"},
 		{Name: "TF_HOSTS_UNGUARDED_REBOOT", Flag: "unguarded-reboot", Bool: true, Doc: "allow reboots of hosts that cannot boot a system on trial"},
 		{Name: "TF_HOSTS_INSTALL_BOOTLOADER", Flag: "install-bootloader", Bool: true, Doc: "install the boot loader again, also on nodes that have not changed"},
 		{Name: "NO_COLOR", Flag: "no-color", Bool: true, Doc: "do not use colours"},

@@ -88,7 +88,7 @@ func notes(o tfhosts.Observed) string {
 func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	words := map[string]string{
 		"failed":      "the last deploy or rollback failed",
-		"rolled_back": "the last deploy or rollback failed, and the host has undone it",
+		"rolled_back": "the last deploy, reboot or rollback failed, and the host has undone it",
 		"restored":    "a rollback has restored an earlier system",
 		"interrupted": "the last apply was interrupted",
 		"tainted":     "a deploy failed, or somebody restored an earlier system or tainted the node",

@@ -153,7 +153,7 @@ return_home() {
 	fi
 	case $why:$phase in
 	:arm) note why "the host restarted before the trial" ;;
-	:trial) note why "the new system did not boot, or nobody could log in to it within $trial s" ;;
+	:trial) note why "the new system did not boot, or nobody could log in to it in time" ;;
 	:*) note why "the host restarted during the trial" ;;
 	esac
 	trial_journal >"$D/journal" 2>/dev/null
