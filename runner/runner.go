@@ -82,6 +82,8 @@ type Request struct {
 	OnlyKeys bool
 	// OnlyReboot is set for Reboot. It marks the verdict and the entry in the history.
 	OnlyReboot bool
+	// Install may allow Deploy to install NixOS first.
+	Install tfhosts.InstallConsent
 	// Origin is for the history of the host.
 	Origin tfhosts.Origin
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.

@@ -18,6 +18,9 @@ type Setup struct {
 	Dir   string
 	Nodes map[string]SetupNode
 	Hive  HiveSettings
+	// MachinesFile is the absolute path of the setting "machines", or "". Machines is its content, which may be empty.
+	MachinesFile string
+	Machines     map[string]Machine
 	// Backend is where the state is. Its Address is LocalAddress if there is no state server, and the URL of
 	// the setting "state" for a bucket or a database.
 	Backend HTTPBackend
@@ -84,8 +87,12 @@ type SetupNode struct {
 	// Unread is the reason why the settings of a node of nodes_from are missing: the verb does not need them, or they do
 	// not evaluate. The node then has no Host.
 	Unread error
-	Group  string
-	Tags   []string
+	// AwaitsMachine: the node has no Host, because its address is going to come from Setup.Machines.
+	AwaitsMachine bool
+	// Installs: the node has the setting "install".
+	Installs bool
+	Group    string
+	Tags     []string
 	// Keys are the secret files of the node, by name.
 	Keys map[string]Key
 	// Runner has the settings of all nodes, overridden by those of this node.
