@@ -36,6 +36,8 @@ type Hosts interface {
 
 	// ReadKeys reads the keys of a node from their sources, each of them once in a run.
 	ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile
+	// Meet waits until a login to a new machine works, and returns its host key, or the verdict of the node.
+	Meet(ctx context.Context, req runner.Request) (hostKey string, failed *tfhosts.Verdict)
 	// Deploy activates a system. The end of ctx interrupts it, but not an activation that has begun.
 	Deploy(ctx context.Context, req runner.Request) tfhosts.Verdict
 	// Rollback activates a system that is on the host. It calls changing before it changes

@@ -392,6 +392,14 @@ func (m *modelHosts) Generations(_ context.Context, req runner.Request, _ string
 	return m.running[req.Name], m.earlier[req.Name], nil
 }
 
+// Meet finds every machine at once.
+func (m *modelHosts) Meet(_ context.Context, req runner.Request) (string, *tfhosts.Verdict) {
+	if req.Node.HostKey != "" {
+		return req.Node.HostKey, nil
+	}
+	return "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA", nil
+}
+
 // Forward connects to a node on which nothing listens, unless forward is set.
 func (m *modelHosts) Forward(_ context.Context, node nodes.Node) (state.Forward, error) {
 	if m.forward != nil {

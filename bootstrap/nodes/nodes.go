@@ -32,6 +32,7 @@ type Node struct {
 	username, keyFile string
 	address           *address // nil if it is not known yet
 	unread            error    // see tfhosts.SetupNode
+	awaitsMachine     bool     // its address in a plan is a placeholder
 }
 
 // address has the triggers that identify a machine. They are known together or not at all, because an empty
@@ -52,7 +53,7 @@ type Set map[string]Node
 func Of(s *tfhosts.Setup) Set {
 	set := make(Set, len(s.Nodes))
 	for name, n := range s.Nodes {
-		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys, unread: n.Unread}.With(n.Node)
+		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys, unread: n.Unread, awaitsMachine: n.AwaitsMachine}.With(n.Node)
 	}
 	return set
 }
@@ -65,7 +66,10 @@ func (n Node) With(entry tfhosts.Node) Node {
 }
 
 // Known reports whether the address of the node is known.
-func (n Node) Known() bool { return n.address != nil }
+func (n Node) Known() bool { return n.address != nil && !n.awaitsMachine }
+
+// AwaitsMachine reports whether the address of the node is going to come from the output "machines".
+func (n Node) AwaitsMachine() bool { return n.awaitsMachine }
 
 // Unread returns an error if the settings of the node are missing; see tfhosts.SetupNode.
 func (n Node) Unread() error {
@@ -80,6 +84,10 @@ func (n Node) Entry() (tfhosts.Node, error) {
 	if err := n.Unread(); err != nil {
 		return tfhosts.Node{}, err
 	}
+	if n.awaitsMachine {
+		return tfhosts.Node{}, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("create it", tfhosts.Cmd("apply")),
+			fmt.Errorf("node %q: %w", n.Name, tfhosts.ErrNoMachine))
+	}
 	if !n.Known() {
 		return tfhosts.Node{}, fmt.Errorf("node %q: %w", n.Name, ErrNotKnownYet)
 	}
@@ -89,11 +97,14 @@ func (n Node) Entry() (tfhosts.Node, error) {
 	}, nil
 }
 
-// orPlaceholder gives a node whose settings were not read an address that cannot exist (RFC 2606). OpenTofu needs one, but
-// a run never plans such a node.
+// orPlaceholder gives a node whose settings were not read, or that awaits its machine, an address that cannot exist
+// (RFC 2606). OpenTofu needs one, but a run never deploys such a node.
 func (n Node) orPlaceholder() Node {
-	if n.unread != nil {
-		n.unread, n.address = nil, &address{host: n.Name + ".invalid", sshOpts: tfhosts.EncodeOptions(nil)}
+	if n.awaitsMachine {
+		n.ConfigIdentity = cmp.Or(n.ConfigIdentity, "after its machine")
+	}
+	if n.unread != nil || n.awaitsMachine {
+		n.unread, n.awaitsMachine, n.address = nil, false, &address{host: n.Name + ".invalid", sshOpts: tfhosts.EncodeOptions(nil)}
 	}
 	return n
 }

@@ -37,6 +37,9 @@ type Target struct {
 	// RetryRefused dials a host again that has refused this login before. A host that is starting
 	// may do so. The caller must wait between the tries.
 	RetryRefused bool
+	// NewMachine accepts any host key, unless one is pinned or StrictHostKeyChecking is set, and remembers none. What
+	// known_hosts has for the host is about an earlier machine. See Conn.HostKey.
+	NewMachine bool
 	// Untrusted means that the user has not chosen this login, so it gets neither a typed password nor the agent.
 	Untrusted bool
 }

@@ -25,6 +25,7 @@ type Conn struct {
 	settings Settings
 	client   *ssh.Client
 	wire     *wire
+	hostKey  string
 	jump     bool // it is shared by the hosts behind a jump host
 
 	deadAfter, keepAlive time.Duration
@@ -41,9 +42,9 @@ type Conn struct {
 	cause  error
 }
 
-func newConn(p *Pool, r route, client *ssh.Client, w *wire) *Conn {
+func newConn(p *Pool, r route, client *ssh.Client, w *wire, hostKey string) *Conn {
 	c := &Conn{
-		pool: p, target: r.target, settings: r.settings, client: client, wire: w, jump: r.jump,
+		pool: p, target: r.target, settings: r.settings, client: client, wire: w, jump: r.jump, hostKey: hostKey,
 		deadAfter: p.cfg.DeadAfter, keepAlive: p.cfg.KeepAlive,
 		sessions: make(chan struct{}, p.cfg.MaxSessions),
 		root:     rootAccess{turn: make(chan struct{}, 1)},
@@ -65,6 +66,9 @@ func (c *Conn) Target() Target { return c.target }
 
 // Settings returns the settings of the connection.
 func (c *Conn) Settings() Settings { return c.settings }
+
+// HostKey returns the key that the host has shown, in the form of Target.HostKey.
+func (c *Conn) HostKey() string { return c.hostKey }
 
 // Done is closed when the connection has ended.
 func (c *Conn) Done() <-chan struct{} { return c.ended }

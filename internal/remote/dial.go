@@ -102,7 +102,7 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 		Auth: keys.methods(), AuthCallback: keys.noteMethods, HostKeyCallback: host.check, HostKeyAlgorithms: host.algorithms,
 	}, keys.close) // an agent may wait for a person
 	if err == nil {
-		return newConn(p, r, client, link), nil
+		return newConn(p, r, client, link, pinText(plainKey(host.shown))), nil
 	}
 	_ = link.Close()
 	var mismatch *ssh.AlgorithmNegotiationError
@@ -137,7 +137,7 @@ func (p *Pool) jumpHost(ctx context.Context, r route) (*Conn, error) {
 		return nil, nil
 	}
 	last := hops[len(hops)-1]
-	t := Target{Name: r.target.label() + " via " + last.Host, Host: last.Host, User: last.User}
+	t := Target{Name: r.target.label() + " via " + last.Host, Host: last.Host, User: last.User, RetryRefused: r.target.NewMachine} // it may be new, too
 	if last.Port != 0 {
 		t.Options = append(t.Options, "Port="+strconv.Itoa(last.Port))
 	}

@@ -29,6 +29,8 @@ type knownKeys struct {
 	node    string
 	address string // "host:port" in known_hosts, or the alias
 	strict  bool
+	anyKey  bool          // see Target.NewMachine
+	shown   ssh.PublicKey // by the host
 
 	revoked      *knownhosts.HostKeyDB // lines marked @revoked; nil if there are none
 	revokedFiles []string              // of RevokedHostKeys
@@ -77,6 +79,9 @@ func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 			}
 		}
 		return k, nil
+	}
+	if k.anyKey = r.target.NewMachine && !k.strict; k.anyKey {
+		configured, remembered = nil, nil
 	}
 	for _, text := range [][]byte{configured, remembered} {
 		db, err := parseKnownHosts(text, "")
@@ -178,6 +183,9 @@ func pinText(key ssh.PublicKey) string {
 
 // check is the HostKeyCallback of the handshake.
 func (k *knownKeys) check(_ string, _ net.Addr, key ssh.PublicKey) error {
+	if k.shown == nil { // later calls come from another goroutine, when the session keys are renewed
+		k.shown = key
+	}
 	k.err = k.verify(key)
 	return k.err
 }
@@ -187,7 +195,7 @@ func (k *knownKeys) verify(key ssh.PublicKey) error {
 		return err
 	}
 	switch {
-	case k.isPinned(key):
+	case k.isPinned(key), k.anyKey:
 		return nil
 	case len(k.pins) > 0:
 		return k.changed(key)

@@ -77,12 +77,15 @@ func (p *problems) err(file string) error {
 	if len(p.list) == 0 {
 		return nil
 	}
+	return tfhosts.WithExit(tfhosts.ExitUsage, "", &ProblemsError{Path: file, Problems: p.sorted()})
+}
+
+func (p *problems) sorted() []Problem {
 	list := slices.Clone(p.list)
 	slices.SortStableFunc(list, func(a, b Problem) int {
 		return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.Text, b.Text))
 	})
-	list = slices.Compact(list)
-	return tfhosts.WithExit(tfhosts.ExitUsage, "", &ProblemsError{Path: file, Problems: list})
+	return slices.Compact(list)
 }
 
 var plainKey = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)

@@ -164,6 +164,7 @@ func HasFlake(dir string) bool {
 type document struct {
 	NodesFrom          stringList           `json:"nodes_from"`
 	Nodes              map[string]nodeEntry `json:"nodes"`
+	Machines           string               `json:"machines"`
 	SSH                sshEntry             `json:"ssh"`
 	State              string               `json:"state"`
 	HTTPBackend        backendEntry         `json:"http_backend"`
@@ -238,6 +239,9 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 	}
 	if err := nix.CheckOptions(doc.Runner.NixOptions); err != nil {
 		l.found.addf("$.runner.nix_options", "%v", err)
+	}
+	if err := l.machines(doc.Machines); err != nil {
+		return err
 	}
 	fromFlake, err := l.readFlake(ctx, doc)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -73,6 +74,7 @@ type identity struct {
 	username, host, keyFile, hostKey field
 	options                          optionsList
 	optionsFrom                      string // where the options come from
+	prepended                        int    // how many options come before those of optionsFrom
 }
 
 // override replaces the settings that e has.
@@ -146,18 +148,19 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 				HostKey:        strings.TrimSpace(id.hostKey.value), // a final line break must not change the trigger
 				SSHOpts:        tfhosts.EncodeOptions(id.options.options),
 			},
-			Unread: unread,
-			Group:  entry.Group,
-			Tags:   slices.Concat(from.tags, entry.Tags),
-			Keys:   l.keys(at+".keys", keys),
-			Runner: mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner)),
+			Unread:        unread,
+			AwaitsMachine: unread == nil && id.host.value == "",
+			Group:         entry.Group,
+			Tags:          slices.Concat(from.tags, entry.Tags),
+			Keys:          l.keys(at+".keys", keys),
+			Runner:        mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner)),
 		}
 	}
 	return nil
 }
 
 // identity returns the SSH settings of a node. They come from several sources, each of which overrides the one before:
-// the defaults, the flake, "ssh" in the file, SSH_USER, the node, SSH_NODES (spec 004, FR-013).
+// the defaults, the flake, "ssh" in the file, SSH_USER, the node, its machine, SSH_NODES (spec 004, FR-013).
 func (l *loader) identity(doc document, name string, from *flakeNode, byEnv sshEntry) identity {
 	id := identity{username: field{value: "root"}}
 	flake := from.ssh
@@ -169,7 +172,14 @@ func (l *loader) identity(doc document, name string, from *flakeNode, byEnv sshE
 	if id.username.value == tfhosts.OwnLogin { // SSH_USER is how you name your own login
 		id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))
 	}
+	machine := l.setup.Machines[name]
+	id.override(sshEntry{Host: machine.Host, HostKey: machine.HostKey}, member(filepath.Base(l.setup.MachinesFile), name))
 	id.override(byEnv, member(l.env.source("SSH_NODES"), name))
+	if own := machineOptions(machine); byEnv.SSHOpts.options != nil {
+		id.options.options = slices.Concat(id.options.options, own)
+	} else {
+		id.options.options, id.prepended = slices.Concat(own, id.options.options), len(own)
+	}
 	// Keep the options of the flake, such as its port. The first value of an option counts.
 	id.options.options = slices.Concat(id.options.options, from.ssh.SSHOpts.options)
 	if text, _ := hostKeyProblem(id.hostKey.value); text != "" && l.options.WithoutInvalidHostKeys {

@@ -11,9 +11,9 @@ import (
 
 // checkIdentity checks the SSH settings of a node.
 func (l *loader) checkIdentity(at string, id identity) {
-	if id.host.value == "" {
+	if id.host.value == "" && l.setup.MachinesFile == "" {
 		l.found.add(at+".host", "missing", "")
-	} else if text := cmp.Or(wordProblem(id.host.value), hostProblem(id.host.value)); text != "" {
+	} else if text := cmp.Or(wordProblem(id.host.value), hostProblem(id.host.value)); text != "" && !l.found.has(id.host.where) {
 		l.found.add(id.host.where, text, "")
 	}
 	if text := wordProblem(id.username.value); text != "" {
@@ -29,8 +29,8 @@ func (l *loader) checkIdentity(at string, id identity) {
 	}
 	if check := l.options.CheckOptions; check != nil {
 		for i, o := range id.options.options {
-			if err := check([]string{o}); err != nil {
-				l.found.add(element(id.optionsFrom, i), err.Error(), "")
+			if err := check([]string{o}); err != nil && i >= id.prepended {
+				l.found.add(element(id.optionsFrom, i-id.prepended), err.Error(), "")
 			}
 		}
 	}

@@ -208,5 +208,6 @@ type Limits struct {
 	Units    int `json:"units,omitempty"`    // services that failed at first come up, default 30
 	Steady   int `json:"steady,omitempty"`   // a service that systemd would restart has to stay up, default 15
 
-	BootGuard int `json:"boot_guard,omitempty"` // a system that boots on trial waits for the login, default 300
+	BootGuard    int `json:"boot_guard,omitempty"`    // a system that boots on trial waits for the login, default 300
+	FirstContact int `json:"first_contact,omitempty"` // a login to a new machine works, default 600
 }

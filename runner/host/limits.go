@@ -8,7 +8,7 @@ import (
 )
 
 // Limits are the time limits of the steps.
-type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady time.Duration }
+type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady, FirstContact time.Duration }
 
 // limitsOf returns the limits of the setup, with defaults for those that it does not set.
 func limitsOf(l tfhosts.Limits) Limits {
@@ -19,16 +19,17 @@ func limitsOf(l tfhosts.Limits) Limits {
 		return time.Duration(set) * time.Second
 	}
 	return Limits{
-		Connect:   limit(l.Connect, 30),
-		Copy:      limit(l.Copy, 3600),
-		Activate:  limit(l.Activate, 900),
-		Command:   limit(l.Command, 60),
-		Build:     limit(l.Build, 7200),
-		Guard:     limit(l.Guard, 90),
-		BootGuard: limit(l.BootGuard, 300),
-		Reboot:    limit(l.Reboot, 600),
-		Units:     limit(l.Units, 30),
-		Steady:    limit(l.Steady, 15),
+		Connect:      limit(l.Connect, 30),
+		Copy:         limit(l.Copy, 3600),
+		Activate:     limit(l.Activate, 900),
+		Command:      limit(l.Command, 60),
+		Build:        limit(l.Build, 7200),
+		Guard:        limit(l.Guard, 90),
+		BootGuard:    limit(l.BootGuard, 300),
+		Reboot:       limit(l.Reboot, 600),
+		Units:        limit(l.Units, 30),
+		Steady:       limit(l.Steady, 15),
+		FirstContact: limit(l.FirstContact, 600),
 	}
 }
 
