@@ -3,7 +3,10 @@ package bootstrap
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+
+	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -28,6 +31,9 @@ func (s *session) runTwoCycles(ctx context.Context) error {
 
 // deployBackend deploys the backend, unless an earlier run has done that, and moves the state there.
 func (s *session) deployBackend(ctx context.Context, flags []string) (first applied, err error) {
+	if s.state.Place == state.OnBackend { // see connectForMachines
+		return first, s.connectTofu(ctx)
+	}
 	isNew := s.state.Place == state.NoBackend
 	if isNew {
 		if first, err = s.firstCycle(ctx, flags); err != nil {
@@ -50,14 +56,10 @@ func (s *session) deployBackend(ctx context.Context, flags []string) (first appl
 
 // firstCycle applies on the local state and waits until the backend answers.
 func (s *session) firstCycle(ctx context.Context, flags []string) (done applied, err error) {
-	s.Events.Phase("cycle 1/2", "applying with a local state")
 	s.fleet.inFirstCycle = true
 	defer func() { s.fleet.inFirstCycle = false }()
-	resumed, err := s.state.BeginFirstCycle()
+	resumed, err := s.beginFirstCycle(ctx)
 	if err != nil {
-		return done, err
-	}
-	if err := s.connectTofu(ctx); err != nil {
 		return done, err
 	}
 	if done, err = s.applyOnce(ctx, flags); err != nil {
@@ -79,6 +81,60 @@ func (s *session) firstCycle(ctx context.Context, flags []string) (done applied,
 		return done, err
 	}
 	return done, s.state.AwaitBackend(ctx)
+}
+
+// beginFirstCycle makes the local state available to OpenTofu. It reports whether an earlier run has left that state.
+func (s *session) beginFirstCycle(ctx context.Context) (resumed bool, err error) {
+	if !s.state.IsServed() {
+		s.Events.Phase("cycle 1/2", "applying with a local state")
+	}
+	if resumed, err = s.state.BeginFirstCycle(); err != nil {
+		return false, err
+	}
+	return resumed, s.connectTofu(ctx)
+}
+
+// connectForMachines makes the state available to OpenTofu for the round that creates machines. In a bootstrap, that
+// round is the first part of cycle 1.
+func (s *session) connectForMachines(ctx context.Context) (err error) {
+	if s.state.Place == state.NoBackend {
+		_, err = s.beginFirstCycle(ctx)
+	} else {
+		_, err = s.deployBackend(ctx, nil) // it only finishes a move
+	}
+	return err
+}
+
+// checkServerMachine refuses a plan that replaces or removes the machine of the state server. names are the nodes whose
+// machines the plan replaces or removes. Until the state has moved there, the machine is like any other, so that a
+// bootstrap can replace one that does not boot.
+func (s *session) checkServerMachine(names []string) error {
+	switch self := s.Setup.Self; {
+	case s.state.Place == state.NoBackend:
+	case self != nil && slices.Contains(names, self.Node):
+		return tfhosts.WithExit(tfhosts.ExitUsage,
+			tfhosts.Advise("undo the change; to replace the machine, first destroy it, which moves the state to this machine", tfhosts.Cmd("destroy", "-target=ADDRESS")).
+				Advise("then", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
+			fmt.Errorf("the plan replaces or removes the machine of %q, which runs the state server", self.Node))
+	case self == nil && s.SelfBackend && len(names) > 0:
+		return tfhosts.WithExit(tfhosts.ExitUsage, "set self_backend to the node that runs the state server",
+			fmt.Errorf("the plan replaces or removes the machine of %s, which may run the state server", listResources(names)))
+	}
+	return nil
+}
+
+// checkSecondFleet refuses an empty state if the file has machines: their state is with a colleague whose bootstrap has
+// not finished, or on a server that does not answer. An apply would create them again, and a destroy would forget them.
+func (s *session) checkSecondFleet(ctx context.Context) error {
+	if len(s.Setup.Machines) == 0 || !s.servesItself() || s.AllowLost || s.state.Place == state.InFile || s.Verb.Name != "apply" && s.Verb.Name != "destroy" {
+		return nil
+	}
+	body, err := s.readableState(ctx)
+	if err != nil || gjson.GetBytes(body, "resources.#").Int() > 0 || gjson.GetBytes(body, "outputs.machines").Exists() {
+		return err
+	}
+	return tfhosts.WithExit(tfhosts.ExitLostState, "finish the bootstrap on the machine that began it; if these machines no longer exist, delete the file",
+		fmt.Errorf("refusing to run %s: found no state for the machines in %s", s.Verb.Name, s.Setup.MachinesFile))
 }
 
 // applyOnce makes a plan with the given flags and applies it.

@@ -43,6 +43,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the fleet and its state server again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
 			errors.New("the last destroy moved the state from its server to this machine"))
 	}
+	if err := s.checkSecondFleet(ctx); err != nil {
+		return err
+	}
 	if some, err := s.selectNodes(ctx); err != nil || !some { // --on-failed may select none
 		return err
 	}

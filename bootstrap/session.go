@@ -84,8 +84,12 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 	return s, nil
 }
 
-// connectTofu makes the state available to OpenTofu, and prepares the directory in which it runs.
+// connectTofu makes the state available to OpenTofu, and prepares the directory in which it runs. It does nothing if
+// OpenTofu is connected.
 func (s *session) connectTofu(ctx context.Context) (err error) {
+	if s.state.IsServed() {
+		return nil
+	}
 	g := workspace.Graph{Upgrade: s.args.upgrade, RefreshesAll: s.refreshesAll(), NodesInPlan: s.nodesInPlan}
 	if g.Nodes, err = s.fleet.nodes.Entries(); err != nil {
 		return err

@@ -83,6 +83,9 @@ func (c Config) unreachableError(err error, known bool) error {
 		return tfhosts.WithExit(tfhosts.ExitUnreachable, hint, down)
 	}
 	hint := tfhosts.Say(unreachableHint(c.Setup.Backend))
+	if errors.Is(err, tfhosts.ErrNoMachine) {
+		hint = tfhosts.Say("if the fleet exists, restore " + c.Setup.MachinesFile + " from version control")
+	}
 	if _, ok := errors.AsType[*forwardError](err); ok && c.Setup.Self != nil {
 		hint = tfhosts.Advise("make sure that you can log in to the node that runs the state server", tfhosts.Cmd("ssh", c.Setup.Self.Node))
 	}

@@ -107,6 +107,9 @@ func (f *finder) find(ctx context.Context, before *Served) (*server, error) {
 	}
 	f.tried = nil
 	var unreachable []error
+	if f.awaitsMachine() {
+		unreachable = []error{fmt.Errorf("%w: node %q: %w", api.ErrUnreachable, f.setup.Self.Node, tfhosts.ErrNoMachine)}
+	}
 	for _, p := range places {
 		b, err := f.try(ctx, p)
 		f.tried = append(f.tried, Tried{Served: p.Served, Err: err})
@@ -189,6 +192,9 @@ func (f *finder) places(before *Served) ([]place, error) {
 			}
 		}
 	}
+	if f.awaitsMachine() { // the node has no address yet
+		all = slices.DeleteFunc(all, func(p place) bool { return p.Through != "" || p.Address != b.Address })
+	}
 	if before != nil {
 		again := slices.DeleteFunc(slices.Clone(all), func(p place) bool { return p.Address != before.Address })
 		if len(again) > 0 {
@@ -196,6 +202,11 @@ func (f *finder) places(before *Served) ([]place, error) {
 		}
 	}
 	return all, nil
+}
+
+// awaitsMachine reports whether the machine of the state server does not exist yet.
+func (f *finder) awaitsMachine() bool {
+	return f.setup.Self != nil && f.setup.Nodes[f.setup.Self.Node].AwaitsMachine
 }
 
 // derivedAddress returns the address of a backend that the graph itself deploys.

@@ -102,7 +102,7 @@ type decision struct {
 	notice string
 	// lost is why a writing verb is refused with exit code 3. A reading verb shows it as a warning.
 	lost string
-	// hint says what to do about lost. If it is empty, refuse chooses one.
+	// hint says what to do about lost or unreachable. If it is empty, refuse chooses one.
 	hint tfhosts.Hint
 	// elsewhere is set if the state is not lost but at another address. Then reading verbs are refused, too.
 	elsewhere bool
@@ -169,6 +169,8 @@ func (s *State) carryOut(sit situation, d decision) (Place, error) {
 	case d.unreachable && !s.Verb.Writes && sit.local != nil:
 		s.Events.Notice("the backend does not answer; reading the local state")
 		return InFile, nil
+	case d.unreachable && d.hint != nil:
+		return 0, tfhosts.WithExit(tfhosts.ExitUnreachable, d.hint, sit.backendErr)
 	case d.unreachable:
 		return 0, s.unreachableError(sit.backendErr, s.records.known())
 	case d.place != alreadyMoved:

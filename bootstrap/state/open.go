@@ -73,7 +73,7 @@ func (s *State) prepare(ctx context.Context) error {
 	}
 	sit, d, err := s.decidePlace(ctx, sit)
 	if err == nil {
-		d, err = s.checkAddress(sit, d)
+		d, err = s.checkAddress(sit, s.beforeServer(sit, d))
 	}
 	if err == nil {
 		d, err = s.checkNewState(sit, d)
@@ -154,6 +154,26 @@ func (l *location) decidePlace(ctx context.Context, sit situation) (situation, d
 		return sit, l.keptElsewhere(sit, hasOther), nil
 	}
 	return sit, decide(sit), err
+}
+
+// beforeServer changes a decision for a setup with machines whose state has not reached its server yet. Machines cost
+// money, so you can plan them before a bootstrap, and destroy those of a bootstrap that has failed.
+func (l *location) beforeServer(sit situation, d decision) decision {
+	if l.Setup.MachinesFile == "" || !l.SelfServed || sit.bootstrap || d.elsewhere || sit.marker || sit.gone || sit.backend != nil {
+		return d
+	}
+	unfinished := l.records.Mode == ModeBootstrapping && sit.local != nil && (sit.reachable || l.records.Sent == nil)
+	nothingYet := d.unreachable && !l.records.known() && len(l.Setup.Machines) == 0 && l.finder.awaitsMachine()
+	switch {
+	case l.Verb.Name == forceUnlock && sit.reachable:
+	case unfinished && l.Verb.Name == "apply":
+		d.hint = tfhosts.Advise("continue the bootstrap", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).Advise("or remove its machines", tfhosts.Cmd("destroy"))
+	case unfinished:
+		return decision{place: InFile, notice: "the bootstrap has not finished; using the local state"}
+	case nothingYet && (!l.Verb.Writes || l.Verb.Name == "destroy"):
+		return decision{place: InFile, notice: "the machine of the state server does not exist yet; using an empty state"}
+	}
+	return d
 }
 
 // takeOver moves a kept state to the local file.

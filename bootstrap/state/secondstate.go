@@ -20,7 +20,7 @@ import (
 // If the setup does not name the node (BOOTSTRAP_SELF_BACKEND=1 alone, FR-008), it is the one in the
 // address. If no node has that address, mayExist asks all of them.
 func (f *finder) mayExist(ctx context.Context) error {
-	if f.forward == nil {
+	if f.forward == nil || f.awaitsMachine() {
 		return nil
 	}
 	if self := f.setup.Self; self != nil {
@@ -34,7 +34,7 @@ func (f *finder) mayExist(ctx context.Context) error {
 	if err != nil {
 		return errors.New("the address of the backend is not a valid URL")
 	}
-	names := slices.DeleteFunc(tfhosts.SortedNames(f.setup.Nodes), func(name string) bool { return !f.setup.InGraph(name) })
+	names := slices.DeleteFunc(tfhosts.SortedNames(f.setup.Nodes), func(name string) bool { return !f.setup.InGraph(name) || f.setup.Nodes[name].AwaitsMachine })
 	for _, name := range names {
 		if f.setup.Nodes[name].Host == u.Hostname() {
 			return f.servesState(ctx, place{Served: Served{f.setup.Backend.Address, name}})
