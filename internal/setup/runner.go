@@ -20,6 +20,42 @@ func (l *loader) nodeSettings(where string, entry runnerEntry) tfhosts.NodeSetti
 	return settings
 }
 
+// install checks the setting "install" of a node with these settings. in may be nil.
+func (l *loader) install(where string, in *tfhosts.Install, settings tfhosts.NodeSettings) *tfhosts.Install {
+	switch {
+	case in == nil:
+	case (in.With == "") == (len(in.Command) == 0):
+		l.found.add(where, "set exactly one of with and command", "")
+	case len(in.Command) > 0 && in.Command[0] == "":
+		l.found.add(where+".command[0]", "must not be empty", "")
+	case settings.BuildOn == "target":
+		l.found.add(where, `does not work with "build_on": "target"`, `set "build_on" to "deployer" for this node; Nix can use a remote builder`)
+	case in.With != "":
+		for i, arg := range in.Args {
+			if why, ok := refusedInstallArgs()[arg]; ok {
+				l.found.add(element(where+".args", i), "cannot pass "+arg+" to "+in.With, why)
+			}
+		}
+	}
+	return in
+}
+
+// refusedInstallArgs returns the flags of nixos-anywhere that would change which host gets which system, with a hint for each.
+func refusedInstallArgs() map[string]string {
+	refused := map[string]string{}
+	for why, flags := range map[string][]string{
+		"set the address and the login in the settings of the node": {"--target-host", "-p", "--ssh-port", "--post-kexec-ssh-port", "--ssh-option", "-i", "--env-password"},
+		"tf-hosts installs the system that it has planned":          {"-f", "--flake", "-s", "--store-paths", "--build-on", "--build-on-remote", "--vm-test"},
+		"tf-hosts runs all phases; for others, use command":         {"--phases", "--stop-after-disko", "--no-reboot", "--disko-mode", "--no-disko-deps"},
+		"generate and commit the hardware configuration first":      {"--generate-hardware-config"},
+	} {
+		for _, flag := range flags {
+			refused[flag] = why
+		}
+	}
+	return refused
+}
+
 // health checks the rules for health checks that the schema cannot express.
 func (l *loader) health(where string, checks []tfhosts.HealthCheck) {
 	seen := make(map[string]bool)
@@ -105,6 +141,7 @@ func mergeSettings(fleet, node tfhosts.NodeSettings) tfhosts.NodeSettings {
 			Reboot:       cmp.Or(node.Limits.Reboot, fleet.Limits.Reboot),
 			Units:        cmp.Or(node.Limits.Units, fleet.Limits.Units),
 			FirstContact: cmp.Or(node.Limits.FirstContact, fleet.Limits.FirstContact),
+			Install:      cmp.Or(node.Limits.Install, fleet.Limits.Install),
 			Steady:       cmp.Or(node.Limits.Steady, fleet.Limits.Steady),
 		},
 	}

@@ -187,6 +187,7 @@ type nodeEntry struct {
 	Tags           []string               `json:"tags"`
 	Keys           map[string]tfhosts.Key `json:"keys"`
 	Runner         runnerEntry            `json:"runner"`
+	Install        *tfhosts.Install       `json:"install"`
 }
 
 func (e nodeEntry) disabled() bool { return e.Enable != nil && !*e.Enable }

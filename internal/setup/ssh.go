@@ -138,6 +138,8 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 		l.checkEntry(at, name, entry, from.conf)
 		keys := maps.Collect(maps.All(from.keys))
 		maps.Copy(keys, entry.Keys)
+		settings := mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner))
+		settings.Install = l.install(at+".install", entry.Install, settings)
 		l.setup.Nodes[name] = tfhosts.SetupNode{
 			Node: tfhosts.Node{
 				NixosConf:      cmp.Or(entry.NixosConf, from.conf),
@@ -153,7 +155,8 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 			Group:         entry.Group,
 			Tags:          slices.Concat(from.tags, entry.Tags),
 			Keys:          l.keys(at+".keys", keys),
-			Runner:        mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner)),
+			Installs:      entry.Install != nil,
+			Runner:        settings,
 		}
 	}
 	return nil

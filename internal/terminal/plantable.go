@@ -78,10 +78,14 @@ func versionRows(nodes []tfhosts.PlannedNode) (rows [][]cell) {
 // resources.
 func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	unbuilt, unknown := false, ""
+	var erased []string
 	unlisted, reboots := map[string][]string{}, map[string][]string{} // nodes by the reason
 	for _, n := range plan.Nodes {
 		if n.Reboot != "" && !n.OnlyReboot {
 			reboots[n.Reboot] = append(reboots[n.Reboot], n.Name)
+		}
+		if n.Installs {
+			erased = append(erased, n.Name)
 		}
 		switch {
 		case n.Unbuilt:
@@ -102,6 +106,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 				notes = append(notes, "  | "+strings.TrimRight(line, "\n"))
 			}
 		}
+	}
+	if len(erased) > 0 {
+		notes = append(notes, tfhosts.Wrap(strings.Join(erased, ", ")+": will ERASE THE DISKS and install NixOS, unless NixOS is already installed", t.Width()))
 	}
 	for _, why := range tfhosts.SortedNames(reboots) {
 		notes = append(notes, tfhosts.Wrap(strings.Join(reboots[why], ", ")+": will reboot "+why, t.Width()))
@@ -137,6 +144,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	}
 	d := c.Diff
 	row := []cell{{c.Name, bold}, {versionChange(c), yellow}}
+	if c.Installs {
+		row[1] = cell{"erase and install " + versionOf(d.New), red}
+	}
 	switch {
 	case c.BuildErr != nil:
 		return append(row, cell{"does not build", red})

@@ -23,6 +23,21 @@ type Machine struct {
 // ErrNoMachine is returned in place of the address of a node whose machine does not exist yet.
 var ErrNoMachine = errors.New("its machine does not exist yet")
 
+// Install is how NixOS gets onto a host that does not have it. Either With or Command is set.
+type Install struct {
+	// With names the installer, which is NixosAnywhere.
+	With string `json:"with"`
+	// Command is an installer of the user's.
+	Command []string `json:"command"`
+	// Username is the login before the installation, or "" for the login of the node.
+	Username string `json:"username"`
+	// Args are further arguments of the installer.
+	Args []string `json:"args"`
+}
+
+// NixosAnywhere is the value of Install.With, and the name of that program.
+const NixosAnywhere = "nixos-anywhere"
+
 // InstallConsent is why a deploy may erase the disks of a host that is not an installed NixOS. The zero value forbids it.
 type InstallConsent struct {
 	// Requested: --install names the node.

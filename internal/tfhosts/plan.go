@@ -35,6 +35,8 @@ type PlannedNode struct {
 	// Reboot is why the host reboots, such as "for: kernel", or "". With OnlyReboot, nothing else happens to it.
 	Reboot     string
 	OnlyReboot bool
+	// Installs is set if the disks of the host are erased, unless it is an installed NixOS.
+	Installs bool
 	// Held is set if the host keeps the system that a rollback has restored.
 	Held bool
 }

@@ -185,6 +185,8 @@ type NodeSettings struct {
 	UnguardedReboot *bool `json:"unguarded_reboot,omitempty"`
 	// InstallBootloader installs the boot loader again, even if the system is unchanged. Only --install-bootloader sets it.
 	InstallBootloader bool `json:"-"`
+	// Install is the node's setting "install", or nil.
+	Install *Install `json:"-"`
 	// AllowRename allows a system with another host name than the host has.
 	AllowRename *bool `json:"allow_rename,omitempty"`
 	// ReplaceUnknown is false to refuse a host whose system tf-hosts did not deploy, unless it is in the local Nix store.
@@ -207,6 +209,7 @@ type Limits struct {
 	Reboot   int `json:"reboot,omitempty"`   // a rebooted host answers again, default 600
 	Units    int `json:"units,omitempty"`    // services that failed at first come up, default 30
 	Steady   int `json:"steady,omitempty"`   // a service that systemd would restart has to stay up, default 15
+	Install  int `json:"install,omitempty"`  // each call of the installer, default 3600
 
 	BootGuard    int `json:"boot_guard,omitempty"`    // a system that boots on trial waits for the login, default 300
 	FirstContact int `json:"first_contact,omitempty"` // a login to a new machine works, default 600

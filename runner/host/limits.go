@@ -8,7 +8,7 @@ import (
 )
 
 // Limits are the time limits of the steps.
-type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady, FirstContact time.Duration }
+type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady, FirstContact, Install time.Duration }
 
 // limitsOf returns the limits of the setup, with defaults for those that it does not set.
 func limitsOf(l tfhosts.Limits) Limits {
@@ -30,6 +30,7 @@ func limitsOf(l tfhosts.Limits) Limits {
 		Units:        limit(l.Units, 30),
 		Steady:       limit(l.Steady, 15),
 		FirstContact: limit(l.FirstContact, 600),
+		Install:      limit(l.Install, 3600),
 	}
 }
 
