@@ -108,11 +108,11 @@ func (cfg Config) complete() (Config, error) {
 		}
 		cfg.CacheDir = dir
 	}
-	if len(cfg.Hosts) == 0 {
+	if cfg.Hosts == nil {
 		cfg.Hosts = Hosts(1)
 	}
-	if len(cfg.Hosts) > 200 {
-		return cfg, fmt.Errorf("reading fleet config: %d hosts do not fit into one subnet (at most 200)", len(cfg.Hosts))
+	if len(cfg.Hosts) > maxHosts {
+		return cfg, fmt.Errorf("reading fleet config: %d hosts do not fit into one subnet (at most %d)", len(cfg.Hosts), maxHosts)
 	}
 	cfg.Hosts = slices.Clone(cfg.Hosts)
 	goodName := regexp.MustCompile(`^[a-z][a-z0-9-]{0,19}$`)

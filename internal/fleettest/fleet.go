@@ -138,7 +138,7 @@ func (f *Fleet) boot(ctx context.Context) error {
 		return err
 	}
 	for i, hc := range f.cfg.Hosts {
-		f.Hosts = append(f.Hosts, newHost(f, i, hc))
+		f.Hosts = append(f.Hosts, newHost(f, i, hc, f.images[i]))
 	}
 	errs := make([]error, len(f.Hosts))
 	tfhosts.Each(len(f.Hosts), len(f.Hosts), func(i int) {

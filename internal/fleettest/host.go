@@ -17,7 +17,12 @@ import (
 	"time"
 )
 
-const bootLimit = time.Minute
+const (
+	bootLimit = time.Minute
+	// firstAddress is the last number in the address of the first host.
+	firstAddress = 11
+	maxHosts     = 200
+)
 
 // Host is a running host.
 type Host struct {
@@ -40,9 +45,9 @@ type Host struct {
 	delay   *delayLine
 }
 
-func newHost(f *Fleet, i int, cfg HostConfig) *Host {
+func newHost(f *Fleet, i int, cfg HostConfig, img image) *Host {
 	h := &Host{
-		Name: cfg.Name, fleet: f, cfg: cfg, image: f.images[i], index: i, dir: filepath.Join(f.dir, cfg.Name),
+		Name: cfg.Name, fleet: f, cfg: cfg, image: img, index: i, dir: filepath.Join(f.dir, cfg.Name),
 		net: hostRecord{
 			Netns:  fmt.Sprintf("%s-%d", f.bridge, i+1),
 			Link:   fmt.Sprintf("v%s-%d", f.bridge, i+1),
@@ -56,7 +61,7 @@ func newHost(f *Fleet, i int, cfg HostConfig) *Host {
 }
 
 // Addr returns the IPv4 address of the host. Its sshd listens on port 22.
-func (h *Host) Addr() string { return fmt.Sprintf("10.77.%d.%d", h.fleet.subnet, h.index+11) }
+func (h *Host) Addr() string { return fmt.Sprintf("10.77.%d.%d", h.fleet.subnet, h.index+firstAddress) }
 
 // HostKey returns the host's public ed25519 key in the form of host_key: "ssh-ed25519 AAAA…".
 func (h *Host) HostKey() string { return h.HostKeys()["ed25519"] }

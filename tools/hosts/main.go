@@ -4,6 +4,7 @@
 //	sweep             removes hosts of processes that have died
 //	up N              boots N hosts until Ctrl-C, and prints how to log in
 //	fleet BINARY DIR  boots the two hosts of the tutorial until Ctrl-C, and writes their files to DIR
+//	cloud DIR         runs a cloud until Ctrl-C, and writes the OpenTofu module for its machines to DIR
 package main
 
 import (
@@ -48,8 +49,23 @@ func run(ctx context.Context, args []string) error {
 		return up(ctx, cfg)
 	case len(args) == 3 && args[0] == "fleet":
 		return fleet(ctx, cfg, args[1], args[2])
+	case len(args) == 2 && args[0] == "cloud":
+		return cloud(ctx, cfg, args[1])
 	}
-	return errors.New("usage: hosts image | sweep | up N | fleet BINARY DIR")
+	return errors.New("usage: hosts image | sweep | up N | fleet BINARY DIR | cloud DIR")
+}
+
+func cloud(ctx context.Context, cfg fleettest.Config, dir string) error {
+	cfg.Events = nil
+	c, err := fleettest.StartCloud(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	if err = c.WriteModule(dir); err == nil {
+		fmt.Printf("module:   %s\nkey_file: %s\nAPI:      %s/machines\n", dir, c.KeyFile(), c.URL())
+		<-ctx.Done()
+	}
+	return errors.Join(err, c.Close())
 }
 
 func up(ctx context.Context, cfg fleettest.Config) error {
