@@ -65,6 +65,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	if ctx.Err() != nil {
 		return tfhosts.StatusResult{}, context.Cause(ctx)
 	}
+	maps.DeleteFunc(failures, func(name string, _ error) bool { return set[name].AwaitsMachine() })
 	if err := evaluationError(set, failures); err != nil {
 		cfg.Events.Warn("identify", fmt.Sprintf("cannot check whether a deploy is pending: %v", err))
 	}

@@ -12,7 +12,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // libRow is an expression that uses the functions of the library. It can also use callers (the directory with
@@ -267,5 +270,34 @@ func TestSetupOfTheLibrary(t *testing.T) {
 	}
 	if !s.Bootstrap || s.Backend.Pinned || s.Backend.UpdateMethod != "POST" || s.Backend.LockAddress != s.Backend.Address || s.PublishedNamesExpr == "" {
 		t.Errorf("setup: %+v", s)
+	}
+}
+
+// TestMachinesOfTheLibrary: the setup and its sources are in the store, but the systems follow the file beside the flake.
+func TestMachinesOfTheLibrary(t *testing.T) {
+	requireNix(t)
+	const fleet = `caller = "machines.nix"; root = callers; getEnv = env { };`
+	file := gjson.Parse(evaluate(t, `builtins.toFile "tf-hosts.json" (builtins.toJSON (setupOf { `+fleet+` }))`)).Str
+	o := setup.Options{Path: file, Env: setup.Environment{Getenv: func(string) string { return "" }}, TrackMachines: true}
+	dir, cache := t.TempDir(), t.TempDir()
+	t.Chdir(dir)
+	if _, err := setup.Load(t.Context(), o); tfhosts.ExitCodeOf(err) != tfhosts.ExitUsage {
+		t.Errorf("outside of a flake: %v, want a usage error", err)
+	}
+	if err := os.WriteFile("flake.nix", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{"first", "second"} {
+		if err := os.WriteFile("machines.json", []byte(`{"web": {"id": "1", "host": "h", "values": {"name": "`+name+`"}}}`), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		s, err := setup.Load(t.Context(), o)
+		if err != nil {
+			t.Fatal(err)
+		}
+		id, err := nix.New(nix.Config{Env: fleettest.NixEnv(), CacheDir: cache}).WithSetup(s).Identity(t.Context(), s.Dir, s.Nodes["web"].NixosConf, "")
+		if err != nil || !strings.HasSuffix(id, "-"+name+".drv") || s.Nodes["web"].Host != "h" {
+			t.Errorf("system %q, %v, of %+v; want %s", id, err, s.Nodes["web"], name)
+		}
 	}
 }

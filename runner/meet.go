@@ -15,11 +15,16 @@ import (
 // pinned key, any key is accepted, and none is remembered: the caller pins it. The caller also reports the verdict.
 func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
 	h := r.host(req)
+	users := []string{req.Node.Login()}
+	if install := req.Settings.Install; install != nil && install.Username != "" { // the host may or may not be installed yet
+		users = append([]string{install.Username}, users...)
+	}
 	err := h.Step(ctx, "contact", h.Limits.FirstContact, func(ctx context.Context) (err error) {
-		hostKey, err = waitForLogin(ctx, h, []string{req.Node.Login()})
+		hostKey, err = waitForLogin(ctx, h, users)
 		return err
 	})
 	if err == nil {
+		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "contact.done"})
 		return hostKey, nil
 	}
 	if step, ok := errors.AsType[*host.StepError](err); ok && step.Limit > 0 {

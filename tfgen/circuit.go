@@ -236,11 +236,14 @@ func (c *compiler) probe(w *writer, k *circuit.Circuit, p *circuit.Probe) {
 	w.gen("data \"conn3x_command\" " + quoted(circuit.ResourceName(k.Name, p.Name)) + " {\n  for_each = local." + local(k, "keys") + "\n\n")
 	c.attribute(w, "command", p.Command.Range, p.Command.Value, onHost(k))
 	ssh(w, k, "each.key")
-	if p.After > 0 && !c.options.Unchained {
-		var before []string
-		for _, s := range k.Steps[:p.After] {
-			before = append(before, k.Address(s))
-		}
+	var before []string
+	for _, s := range k.Steps[:p.After] {
+		before = append(before, k.Address(s))
+	}
+	if c.awaitsMachine(k) && !c.options.Called { // the plan changes that node, so it does not read the probe
+		before = append(before, "terraform_data.nixos")
+	}
+	if len(before) > 0 && !c.options.Unchained {
 		w.gen("\n  depends_on = [" + strings.Join(before, ", ") + "]\n")
 	}
 	w.gen("}")

@@ -3,6 +3,7 @@ package tfgen
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,6 +18,18 @@ type CircuitNode struct {
 	Port      int
 	HostKey   string
 	JumpHosts []string
+	// AwaitsMachine means that Address is a placeholder.
+	AwaitsMachine bool
+}
+
+// awaitsMachine reports whether a circuit may have a host whose machine does not exist yet.
+func (c *compiler) awaitsMachine(k *circuit.Circuit) bool {
+	for name, n := range c.options.Nodes {
+		if n.AwaitsMachine && (!k.Known || slices.ContainsFunc(k.HostKeys, func(h circuit.HostKey) bool { return h.OnNode() && (h.Node == name || h.Node == "") })) {
+			return true
+		}
+	}
+	return false
 }
 
 // missingNodes reports hosts that refer to nodes that do not exist.

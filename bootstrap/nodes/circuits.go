@@ -27,7 +27,7 @@ func (s Set) ForCircuits() (map[string]tfgen.CircuitNode, error) {
 		if err != nil {
 			return nil, fmt.Errorf("reading the SSH settings of %q: %w", name, err)
 		}
-		node := tfgen.CircuitNode{Address: target.Host, HostKey: target.HostKey}
+		node := tfgen.CircuitNode{Address: target.Host, HostKey: target.HostKey, AwaitsMachine: n.awaitsMachine}
 		if settings.Port != sshPort {
 			node.Port = settings.Port
 		}
@@ -71,6 +71,9 @@ func (s Set) ForSteps(pool *remote.Pool) func(host string, port int64, jumps []s
 		for name, n := range all() {
 			if n.Address != host || cmp.Or(int64(n.Port), sshPort) != cmp.Or(port, sshPort) || !slices.Equal(n.JumpHosts, jumps) {
 				continue
+			}
+			if n.AwaitsMachine { // it has a login, but must not be dialled
+				return provider.Node{Target: remote.Target{Name: name, Absent: true}, Pool: pool}, true
 			}
 			target, err := s[name].Target()
 			return provider.Node{Target: target, Pool: pool}, err == nil

@@ -35,10 +35,10 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 	return &connections{
 		pool: pool,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
-			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithMachines(s.Hive.MachinesFile).WithRoots(workdir.Roots(workDir)),
+			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),
 	}
 }
@@ -68,9 +68,9 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person})
 	return &connections{
 		pool: pool, temporary: temporary,
-		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithMachines(s.Hive.MachinesFile), Events: events}),
+		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
-			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),
 	}, nil
 }

@@ -70,6 +70,10 @@ func runDiff(ctx context.Context, p *program, build bool, args []string) error {
 
 // compareSystems compares the system that the host runs with the system of the setup.
 func compareSystems(ctx context.Context, hosts bootstrap.Hosts, n nodes.Node, build bool) (*tfhosts.Diff, error) {
+	req, err := n.Request()
+	if err != nil {
+		return nil, err
+	}
 	system, err := systemOf(ctx, hosts, n, build)
 	if err != nil {
 		return nil, err
@@ -81,10 +85,6 @@ func compareSystems(ctx context.Context, hosts bootstrap.Hosts, n nodes.Node, bu
 	if wanted[system] == nil {
 		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("diff", "--build", n.Name)),
 			fmt.Errorf("comparing %q: the system in your setup, %s, is not built on this machine", n.Name, system))
-	}
-	req, err := n.Request()
-	if err != nil {
-		return nil, err
 	}
 	running, paths, err := hosts.Running(ctx, req)
 	if err != nil {

@@ -227,7 +227,7 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, given []string, username string) error {
 	var missing []string
 	for _, name := range tfhosts.SortedNames(draft.Nodes) {
-		if draft.Nodes[name].NeedsAddress() && !useOpenSSHConfig(name, draft.Nodes[name]) {
+		if draft.Nodes[name].NeedsAddress() && !draft.HasMachines && !useOpenSSHConfig(name, draft.Nodes[name]) {
 			missing = append(missing, name)
 		}
 	}
@@ -297,6 +297,9 @@ func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path strin
 		return false, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
 			fmt.Errorf("using the hosts of the flake: %w", err))
 	}
+	names = slices.DeleteFunc(names, func(name string) bool { // apply pins these keys in the file of machines
+		return s.Nodes[name].AwaitsMachine || s.Machines[name].ID != ""
+	})
 	unpinned, err := reviewOptions(ctx, p, s, names)
 	if err != nil {
 		return false, err

@@ -67,7 +67,9 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if err := checkBootstrap(p.env, verb.Name); err != nil {
 		return err
 	}
-	s, err := p.loadSetup(ctx, need)
+	o := p.setupOptions(need)
+	o.TrackMachines = verb.NeedsNodes
+	s, err := setup.Load(ctx, o)
 	created := false
 	if errors.Is(err, fs.ErrNotExist) && (verb.Name == "plan" || verb.Name == "apply") {
 		if created, err = offerInit(ctx, p, err); created {

@@ -78,6 +78,10 @@ func (r *run) checkNode(ctx context.Context, name string) {
 	s := r.links[name].node
 	entry, err := s.Entry()
 	n := node{subject{run: r, prefix: "node " + name + " "}, name, entry}
+	if s.AwaitsMachine() {
+		n.add("ssh", Warn, tfhosts.ErrNoMachine.Error(), r.text(tfhosts.Advise("create it", tfhosts.Cmd("apply"))))
+		return
+	}
 	if err != nil {
 		n.add("ssh", Fail, err.Error(), "set host in the setup file")
 		return

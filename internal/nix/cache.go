@@ -26,7 +26,7 @@ import (
 //
 //   - the version of Nix and its settings,
 //   - for a flake, what "nix flake metadata" prints about its source and its inputs, the attribute, and the code that reads it,
-//   - for a file in the store, its path.
+//   - for a file in the store, its path and Config.Values.
 //
 // Other files are always evaluated, because they can read anything. So is everything that turns out to be
 // impure, or whose source Nix cannot identify.
@@ -71,7 +71,7 @@ func (r *identification) findKeys(ctx context.Context) {
 		switch {
 		case settings == "":
 		case strings.HasPrefix(e.file, DefaultStore+"/"):
-			e.key = keyOf(settings, e.file)
+			e.key = keyOf(settings, e.file+r.cfg.Values)
 		case e.attr.flake != "":
 			if source := r.source(ctx, r.dir, e.attr.flake); source != "" {
 				e.key = keyOf(append([]string{settings, source, code[e.attr.raw], e.attr.attribute, strconv.FormatBool(e.describes)}, e.attr.name...)...)

@@ -12,6 +12,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -49,6 +50,8 @@ type Config struct {
 	CacheDir string
 	// MachinesFile lists the remote builders, unless Options do. It may be empty.
 	MachinesFile string
+	// Values is a JSON object. A .nix file with a function gets it if it has the argument "machines". It may be empty.
+	Values string
 	// LogDir is the directory for the whole output of commands that fail. It may be empty.
 	LogDir string
 	// Events gets warnings and the progress.
@@ -109,10 +112,14 @@ func (c *Client) WithRoots(dir string) *Client {
 	return &other
 }
 
-// WithMachines returns the same client with another MachinesFile.
-func (c *Client) WithMachines(file string) *Client {
+// WithSetup returns the same client with the MachinesFile and the Values of a setup.
+func (c *Client) WithSetup(s *tfhosts.Setup) *Client {
 	other := *c
-	other.cfg.MachinesFile = file
+	other.cfg.MachinesFile = s.Hive.MachinesFile
+	if s.MachinesFile != "" {
+		values, _ := json.Marshal(s.Machines) // they were read from JSON
+		other.cfg.Values = string(values)
+	}
 	return &other
 }
 

@@ -11,12 +11,13 @@ import (
 // toplevelExpr returns the derivation of the system in a .nix file. The file may contain the result of
 // a NixOS evaluation, a function that returns it and whose arguments have defaults, or the derivation
 // itself. Many people first try a NixOS module, so there is a special error for it.
-const toplevelExpr = `{ path }:
+const toplevelExpr = `{ path, machines ? null }:
 let
   v = import (/. + path);
   args = if builtins.isFunction v then builtins.functionArgs v else { };
   isModule = builtins.any (name: !(args.${name} or true)) [ "config" "lib" "options" "pkgs" ];
-  w = if isModule then { } else if builtins.isFunction v then v { } else v;
+  given = if machines != null && args ? machines then { machines = builtins.fromJSON machines; } else { };
+  w = if isModule then { } else if builtins.isFunction v then v given else v;
 in
 if w ? config.system.build.toplevel then w.config.system.build.toplevel
 else if builtins.isAttrs w && (w.type or null) == "derivation" then w
@@ -48,6 +49,9 @@ func (r *identification) evaluateFile(ctx context.Context, e *evaluation) {
 
 func (c *Client) instantiateArgv(path, root string, options []string) []string {
 	argv := append(c.argv("nix-instantiate", "-E", toplevelExpr, "--argstr", "path", path), options...)
+	if c.cfg.Values != "" {
+		argv = append(argv, "--argstr", "machines", c.cfg.Values)
+	}
 	if root != "" {
 		argv = append(argv, "--indirect", "--add-root", root)
 	}

@@ -254,12 +254,15 @@ type private struct {
 	receipt string
 	// unread is set if the last refresh could not compare the step, although its host answered: see planUnread.
 	unread bool
+	// machine is where the step has run: see Hosts.machineOf.
+	machine string
 }
 
 // storedPrivate is private in the state. Each value is JSON, encoded in base64.
 type storedPrivate struct {
 	Unread  []byte `json:"unread,omitempty"`
 	Receipt []byte `json:"receipt,omitempty"`
+	Machine []byte `json:"machine,omitempty"`
 }
 
 func readPrivate(text []byte) (p private) {
@@ -268,6 +271,7 @@ func readPrivate(text []byte) (p private) {
 		p.receipt = ""
 	}
 	p.receipt, p.unread = onlyHex(p.receipt), stored.Unread != nil
+	_ = json.Unmarshal(stored.Machine, &p.machine) // most steps have none
 	return p
 }
 
@@ -278,6 +282,9 @@ func (p private) bytes() []byte {
 	var stored storedPrivate
 	if p.receipt != "" {
 		stored.Receipt = []byte(`"` + p.receipt + `"`)
+	}
+	if p.machine != "" {
+		stored.Machine, _ = json.Marshal(p.machine) // never fails for a string
 	}
 	if p.unread {
 		stored.Unread = []byte("true")

@@ -40,6 +40,8 @@ type HostsConfig struct {
 	// Node returns the node of the setup with this address, if there is one. What the ssh block of a step does not set
 	// is taken from that node. Nil means that there are no nodes.
 	Node func(host string, port int64, jumps []string) (Node, bool)
+	// Machines are those of the setup.
+	Machines map[string]tfhosts.Machine
 	// Origin is that of steps.Config.
 	Origin tfhosts.Origin
 	// Fault is that of steps.Config, for tests.
@@ -237,6 +239,7 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	if !l.values.Has("user") {
 		target.User = node.Target.User
 	}
+	target.Absent = node.Target.Absent
 	target.KeyFile = cmp.Or(target.KeyFile, node.Target.KeyFile)
 	target.HostKey = cmp.Or(target.HostKey, node.Target.HostKey)
 	if len(target.Become.Argv) == 0 {
@@ -245,6 +248,27 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	target.Become.PasswordFile = cmp.Or(target.Become.PasswordFile, node.Target.Become.PasswordFile)
 	target.Options = append(target.Options, node.Target.Options...) // the first option of a name counts
 	return node.Pool, target
+}
+
+// machineOf returns the node on which a step is and the ID of its machine, or "" if it has no machine.
+func (h *Hosts) machineOf(step object) string {
+	if len(h.cfg.Machines) == 0 || step == nil {
+		return ""
+	}
+	if l, err := readLogin(step); err == nil {
+		node, _ := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
+		if m, ok := h.cfg.Machines[node.Target.Name]; ok {
+			return node.Target.Name + " " + m.ID
+		}
+	}
+	return ""
+}
+
+// isReplaced reports whether the node in a result of machineOf has another machine now.
+func (h *Hosts) isReplaced(machine string) bool {
+	node, id, _ := strings.Cut(machine, " ")
+	m, ok := h.cfg.Machines[node]
+	return ok && m.ID != id
 }
 
 // mayBeSame reports whether a host that now has another port can be the same one. If one of the ports has no recorded

@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -242,6 +243,11 @@ func (p *protocol) ReadResource(ctx context.Context, req *tfprotov6.ReadResource
 	defer done()
 	resp.Diagnostics = answer("reading a", p.resources, req.TypeName, func(r *resource, values []object) diagnostics {
 		stored, private := values[0], readPrivate(req.Private)
+		if p.hosts.isReplaced(private.machine) { // the step went with its machine, so it is applied again and not removed
+			resp.NewState = r.encode(nil)
+			return nil
+		}
+		private.machine = cmp.Or(private.machine, p.hosts.machineOf(stored))
 		if stored == nil || stored.is(attrSkipped, true) {
 			return nil // the step did nothing, so there is nothing to compare
 		}
@@ -303,7 +309,7 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 		if !diags.failed() {
 			r.noteApplied(config, planned, prior, state, private)
 		}
-		private.unread = private.unread && diags.failed()
+		private.unread, private.machine = private.unread && diags.failed(), p.hosts.machineOf(state)
 		resp.NewState, resp.Private = r.encode(state), private.bytes()
 		return diags
 	}, req.Config, req.PlannedState, req.PriorState)

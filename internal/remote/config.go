@@ -40,6 +40,8 @@ type Target struct {
 	// NewMachine accepts any host key, unless one is pinned or StrictHostKeyChecking is set, and remembers none. What
 	// known_hosts has for the host is about an earlier machine. See Conn.HostKey.
 	NewMachine bool
+	// Absent means that Host is a placeholder. Dial returns tfhosts.ErrNoMachine.
+	Absent bool
 	// Untrusted means that the user has not chosen this login, so it gets neither a typed password nor the agent.
 	Untrusted bool
 }

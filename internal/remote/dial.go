@@ -23,6 +23,9 @@ import (
 // cause of ctx. If a host has refused the login or shown a changed key, the pool returns the
 // same error again without another connection, unless t.RetryRefused is set.
 func (p *Pool) Dial(ctx context.Context, t Target) (*Conn, error) {
+	if t.Absent {
+		return nil, fmt.Errorf("connecting to %q: %w", t.label(), tfhosts.ErrNoMachine)
+	}
 	s, err := p.resolve(ctx, t)
 	if err != nil {
 		return nil, fmt.Errorf("connecting to %q: %w", t.label(), err)

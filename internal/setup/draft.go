@@ -34,6 +34,8 @@ type Draft struct {
 	Others map[string]*DraftNode
 	// Present are the systems that the setup file already has.
 	Present map[string]*DraftNode
+	// HasMachines means that the setup has the setting "machines", so a node needs no address.
+	HasMachines bool
 	// disabled are the nodes of NodesFrom that must not be deployed.
 	disabled []string
 	// renames means that a node of deploy-rs does not have the name of a system.
@@ -69,7 +71,14 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	}
 	client := o.Nix(doc.Runner.NixOptions)
 	d := &Draft{Nodes: map[string]*DraftNode{}, Others: map[string]*DraftNode{}, Present: map[string]*DraftNode{}}
+	d.HasMachines = doc.Machines != ""
 	l := loader{options: o, env: o.Env, setup: &tfhosts.Setup{Path: path, Dir: filepath.Dir(path)}}
+	if l.checker, err = newChecker(); err != nil {
+		return nil, err
+	}
+	if err := l.machines(ctx, doc.Machines); err != nil {
+		return nil, err
+	}
 	systems, sets, err := findNodes(ctx, client, l.setup.Dir)
 	if err != nil {
 		return nil, err
@@ -101,7 +110,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 		case from.unread == nil && !slices.Contains(systems, name) && client.IsOtherProfile(ctx, l.setup.Dir, from.conf):
 			o.Events.Warn("init", name+": left out, because it has no NixOS system")
 			d.disabled = append(d.disabled, name)
-		case from.unread == nil && n.NeedsAddress():
+		case from.unread == nil && n.NeedsAddress() && !d.HasMachines:
 			d.Others[name] = n
 		default:
 			d.Nodes[name] = n
@@ -262,7 +271,7 @@ func (d *Draft) Skipped() []string {
 func (d *Draft) Entries() map[string]*DraftNode {
 	entries := map[string]*DraftNode{}
 	for name, n := range d.Nodes {
-		if n.Host+n.HostKey != "" {
+		if n.Host+n.HostKey != "" || d.HasMachines && n.NixosConf != "" {
 			entries[name] = n
 		}
 	}

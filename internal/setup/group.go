@@ -11,6 +11,10 @@ import (
 // Groups returns the groups of the nodes, sorted. Every node must have one; otherwise it would be
 // in no graph.
 func Groups(s *tfhosts.Setup) ([]string, error) {
+	if s.MachinesFile != "" {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `run the command without "all", or give each group a setup file of its own`,
+			errors.New(`the setting "machines" does not work with groups, because each group would create all machines`))
+	}
 	groups := map[string]bool{}
 	var without []string
 	for _, name := range tfhosts.SortedNames(s.Nodes) {

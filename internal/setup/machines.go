@@ -1,7 +1,9 @@
 package setup
 
 import (
+	"bytes"
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
@@ -9,22 +11,39 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // machines reads the file that the setting "machines" names. A missing file has no entries.
-func (l *loader) machines(name string) error {
+func (l *loader) machines(ctx context.Context, name string) error {
 	if name == "" {
 		return nil
 	}
 	path := filepath.Clean(l.path("$.machines", name))
+	if inStore(l.setup.Path) && !filepath.IsAbs(name) && name[0] != '~' {
+		if dir := flakeAround(); dir != "" {
+			path = filepath.Join(dir, name)
+		}
+	}
 	l.setup.MachinesFile, l.setup.Machines = path, map[string]tfhosts.Machine{}
+	if inStore(path) {
+		l.found.add("$.machines", "apply cannot write to the Nix store", `write it as a string, such as "machines.json", and run the command in a checkout of your flake`)
+		return nil
+	}
+	if l.options.TrackMachines && len(l.found.list) == 0 {
+		if err := l.track(ctx, path); err != nil {
+			return err
+		}
+	}
 	data, err := os.ReadFile(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -42,6 +61,39 @@ func (l *loader) machines(name string) error {
 		if l.setup.Machines[name], err = l.checker.machine(member(root, name), entry, &l.found); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func inStore(path string) bool { return strings.HasPrefix(path, nix.DefaultStore+"/") }
+
+// flakeAround returns the directory of the flake that "nix run" finds from the current directory, or "".
+func flakeAround() string {
+	dir, err := os.Getwd()
+	for ; err == nil && dir != "/"; dir = filepath.Dir(dir) {
+		if HasFlake(dir) {
+			return dir
+		}
+	}
+	return ""
+}
+
+// track creates the file if it is missing, so that Nix can import it, and adds it to Git, because a flake contains only
+// tracked files.
+func (l *loader) track(ctx context.Context, path string) error {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		if err := WriteMachines(path, nil, nil); err != nil {
+			return err
+		}
+	}
+	git := func(args ...string) *exec.Cmd {
+		return exec.CommandContext(ctx, "git", slices.Concat([]string{"-C", filepath.Dir(path), "--literal-pathspecs"}, args, []string{"--", filepath.Base(path)})...)
+	}
+	if untracked, _ := git("ls-files", "--others", "--exclude-standard").Output(); len(untracked) == 0 { // also without Git or a repository
+		return nil
+	}
+	if out, err := git("add", "--intent-to-add").CombinedOutput(); err != nil {
+		l.options.Events.Warn("nodes", fmt.Sprintf("cannot add %s to Git, so a flake does not contain it: %s", path, bytes.TrimSpace(out)))
 	}
 	return nil
 }

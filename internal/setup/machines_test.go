@@ -2,6 +2,7 @@ package setup_test
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -82,4 +83,57 @@ func TestMachinesSurviveTheFile(t *testing.T) {
 	if diff := cmp.Diff(want, load(t, o).Machines["b"]); diff != "" {
 		t.Errorf("after WriteMachines and Load (-want +got):\n%s", diff)
 	}
+}
+
+func TestMachinesAreCreatedAndTracked(t *testing.T) {
+	o := withMachines(t, "")
+	git := func(args ...string) string {
+		out, err := exec.Command("git", append([]string{"-C", filepath.Dir(o.Path)}, args...)...).CombinedOutput()
+		if err != nil {
+			t.Fatalf("git %v: %v: %s", args, err, out)
+		}
+		return string(out)
+	}
+	git("init", "--quiet")
+	if _, err := os.Stat(load(t, o).MachinesFile); err == nil {
+		t.Error("a verb that only reads has created the file")
+	}
+	o.TrackMachines = true
+	if text, err := os.ReadFile(load(t, o).MachinesFile); err != nil || string(text) != "{}\n" {
+		t.Errorf("the new file has %q, %v", text, err)
+	}
+	if got := git("ls-files"); got != "machines.json\n" {
+		t.Errorf("git tracks %q", got)
+	}
+}
+
+func TestMachinesOfAHive(t *testing.T) {
+	f := newFlake(t, `colmenaHive = let machines = builtins.fromJSON (builtins.readFile ./machines.json); in makeHive {
+		byDefault = { };
+		none.deployment.targetHost = null;
+		reads.deployment = { targetHost = machines.reads.host; targetUser = "ops"; };
+		behind.deployment = { targetHost = "10.0.0.8"; sshOptions = [ "-J" machines.none.host ]; };
+		fixed.deployment.targetHost = "10.0.0.9";
+	};`)
+	const text = `{"version": 1, "nodes_from": ".#colmenaHive", "machines": "machines.json"}`
+	want := func(s *tfhosts.Setup, hosts map[string]string) {
+		t.Helper()
+		for name, host := range hosts {
+			if n, ok := s.Nodes[name]; !ok || n.Host != host || n.AwaitsMachine != (host == "") {
+				t.Errorf("%s = %+v, want the host %q", name, n, host)
+			}
+		}
+	}
+	f.write("machines.json", "{}")
+	want(f.mustPlan(text, "*"), map[string]string{"byDefault": "", "none": "", "reads": "", "behind": "", "fixed": "10.0.0.9"})
+
+	f.write("machines.json", `{"byDefault": {"id": 1, "host": "a"}, "none": {"id": 2, "host": "b"}, "reads": {"id": 3, "host": "c"}}`)
+	s := f.mustPlan(text, "*")
+	want(s, map[string]string{"byDefault": "a", "none": "b", "reads": "c", "behind": "10.0.0.8", "fixed": "10.0.0.9"})
+	if s.Nodes["reads"].Username != "ops" {
+		t.Errorf("reads = %+v, want the user of the hive", s.Nodes["reads"])
+	}
+
+	f.write("machines.json", "{}") // the last good settings must not lead to a released address
+	want(load(t, f.options(text, setup.Need{On: []string{"*"}})), map[string]string{"reads": "", "fixed": "10.0.0.9"})
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
+	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -77,6 +78,7 @@ type flakeReader struct {
 	dir      string
 	sets     []*nodeSet
 	lastGood *lastGood
+	machines map[string]tfhosts.Machine
 	// guessed are the errors of the sets and nodes whose last good settings are used.
 	guessed map[string]error
 }
@@ -91,7 +93,7 @@ func (l *loader) readFlake(ctx context.Context, doc document) (map[string]*flake
 	if len(doc.NodesFrom) == 0 || l.options.Nix == nil || len(l.found.list) > 0 { // a mistake in the file should not have to wait for Nix
 		return nil, nil
 	}
-	r := &flakeReader{Options: l.options, nix: l.options.Nix(doc.Runner.NixOptions), dir: l.setup.Dir, guessed: map[string]error{}}
+	r := &flakeReader{Options: l.options, nix: l.options.Nix(doc.Runner.NixOptions), dir: l.setup.Dir, machines: l.setup.Machines, guessed: map[string]error{}}
 	r.lastGood = readLastGood(r.StateDir, l.setup.Path, r.nix.Overrides())
 	named := plainNames(r.Need.On)
 	named = slices.DeleteFunc(named, func(name string) bool { return doc.Nodes[name].disabled() })
@@ -165,6 +167,12 @@ func (r *flakeReader) describe(ctx context.Context, set *nodeSet, names []string
 	}
 	maps.Copy(set.described, described)
 	maps.Copy(set.failed, failed)
+	for name, description := range described {
+		if _, ok := r.machines[name]; ok { // once its entry is gone, a stranger may have the address
+			description, _ = sjson.DeleteBytes(description, "colmena.targetHost") // it fails only for an invalid path
+			described[name], _ = sjson.DeleteBytes(description, "deploy.hostname")
+		}
+	}
 	r.lastGood.put(set.ref, described)
 	return nil
 }
@@ -225,7 +233,7 @@ func (r *flakeReader) nodes(doc document, policies map[string]Broken) (map[strin
 	if err := r.lastGood.save(); err != nil {
 		r.Events.Warn("nodes", "cannot store the addresses for use while the flake is broken: "+err.Error())
 	}
-	if len(failures) == 0 {
+	if len(failures) == 0 || r.Need.IfBroken == Fail && r.deferFailures(doc, nodes, failures) {
 		return nodes, nil
 	}
 	hint := ""
@@ -233,6 +241,24 @@ func (r *flakeReader) nodes(doc document, policies map[string]Broken) (map[strin
 		hint = fmt.Sprintf("fix the configuration, or leave the node out with --on '!%s'", tfhosts.SortedNames(failures)[0])
 	}
 	return nil, withFallbackHint(hint, nix.JoinFailures(failures, strconv.Quote))
+}
+
+// deferFailures lets the nodes that do not evaluate wait, if a node has no address yet. Their settings may read its entry
+// in the file of machines. It reports whether they wait.
+func (r *flakeReader) deferFailures(doc document, nodes map[string]*flakeNode, failures map[string]error) bool {
+	awaits := func(name string) bool {
+		n := cmp.Or(nodes[name], &flakeNode{})
+		return r.machines[name].Host+doc.Nodes[name].Host == "" && (n.ssh.Host == "" || n.ssh.Host == name) &&
+			!doc.Nodes[name].disabled() && !n.notNixOS && !errors.Is(n.unread, errNotSelected)
+	}
+	if doc.Machines == "" || !slices.ContainsFunc(slices.Concat(tfhosts.SortedNames(nodes), tfhosts.SortedNames(doc.Nodes)), awaits) {
+		return false
+	}
+	for name, err := range failures {
+		nodes[name].unread, nodes[name].deferred = nil, err
+	}
+	r.Events.Notice("not evaluated until the machines exist: " + strings.Join(tfhosts.SortedNames(failures), ", "))
+	return true
 }
 
 // withFallbackHint adds a hint to the error of an evaluation, unless it has a better one.

@@ -42,6 +42,8 @@ type Options struct {
 	// WithoutInvalidHostKeys ignores values of host_key that are not host keys. It is for the verb
 	// that prints the right ones.
 	WithoutInvalidHostKeys bool
+	// TrackMachines creates the file of the setting "machines", and adds it to Git.
+	TrackMachines bool
 
 	// Nix returns the client that evaluates nodes_from, given the nix_options of the file. If it is nil, the setup has
 	// only the nodes of the file.
@@ -241,7 +243,7 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 	if err := nix.CheckOptions(doc.Runner.NixOptions); err != nil {
 		l.found.addf("$.runner.nix_options", "%v", err)
 	}
-	if err := l.machines(doc.Machines); err != nil {
+	if err := l.machines(ctx, doc.Machines); err != nil {
 		return err
 	}
 	fromFlake, err := l.readFlake(ctx, doc)

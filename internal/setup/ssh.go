@@ -122,7 +122,9 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 				unread = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("to reach it without the flake, set its address and user",
 					tfhosts.Shell(fmt.Sprintf(`export SSH_NODES='{%q: {"host": "ADDRESS", "username": "USER"}}'`, name))), unread)
 			}
-		case from.conf != "" && entry.NixosConf == "" && (id.host.value == "" || from.notNixOS):
+		case from.deferred != nil:
+			id.host.value = ""
+		case from.conf != "" && entry.NixosConf == "" && (id.host.value+doc.Machines == "" || from.notNixOS):
 			if slices.Contains(tfhosts.Selectors(l.options.Need.On), name) {
 				l.options.Events.Warn("nodes", fmt.Sprintf("%s is not a node, because it has no address or no NixOS system", from.conf))
 			}
@@ -151,6 +153,7 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 				SSHOpts:        tfhosts.EncodeOptions(id.options.options),
 			},
 			Unread:        unread,
+			Deferred:      from.deferred,
 			AwaitsMachine: unread == nil && id.host.value == "",
 			Group:         entry.Group,
 			Tags:          slices.Concat(from.tags, entry.Tags),
@@ -168,6 +171,9 @@ func (l *loader) identity(doc document, name string, from *flakeNode, byEnv sshE
 	id := identity{username: field{value: "root"}}
 	flake := from.ssh
 	flake.SSHOpts = optionsList{}
+	if doc.Machines != "" && flake.Host == name { // colmena's default, which may resolve to any host before the machine exists
+		flake.Host = ""
+	}
 	id.override(flake, from.conf)
 	id.override(doc.SSH, "$.ssh")
 	id.username.set(l.env.Value("SSH_USER"), l.env.source("SSH_USER"))

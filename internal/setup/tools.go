@@ -65,6 +65,8 @@ type flakeNode struct {
 	// enough to use the node.
 	unread   error
 	mayGuess bool
+	// deferred takes the place of unread while machines are missing; see tfhosts.SetupNode.
+	deferred error
 }
 
 // translate returns the node for a description. checkOptions may be nil.

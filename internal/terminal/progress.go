@@ -66,6 +66,8 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 	switch {
 	case e.Node == "":
 		return false
+	case e.Op == "contact.done": // no verdict may follow
+		delete(p.nodes, e.Node)
 	case e.Kind == tfhosts.EventStep:
 		now := p.now()
 		if !known {
@@ -231,6 +233,7 @@ func doing(op string) string {
 		"root": "copying", "substitute": "copying", "space": "copying", "copy": "copying",
 		"activate": "activating", "health": "checking", "verify": "confirming", "units": "confirming",
 		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting", "history": "confirming",
+		"contact": "waiting for its machine",
 	}
 	return cmp.Or(words[first], op)
 }

@@ -89,6 +89,9 @@ type SetupNode struct {
 	Unread error
 	// AwaitsMachine: the node has no Host, because its address is going to come from Setup.Machines.
 	AwaitsMachine bool
+	// Deferred is the error of a node of nodes_from that does not evaluate while machines are missing. It awaits them,
+	// even if it needs none of its own.
+	Deferred error
 	// Installs: the node has the setting "install".
 	Installs bool
 	Group    string

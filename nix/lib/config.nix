@@ -24,9 +24,11 @@ let
       caller,
       args,
       effect,
+      machines ? false,
     }:
     let
       json = builtins.toJSON args;
+      more = if machines then " // builtins.intersectAttrs (builtins.functionArgs caller) { inherit machines; }" else "";
       place = placeOf root caller;
     in
     if needsBuild json then
@@ -35,9 +37,9 @@ let
       throw "tf-hosts.lib: ${what}: the caller must be an absolute path, not ${place}"
     else
       ''
-        let
+        ${if machines then "{ machines }: " else ""}let
           caller = import (/. + ${util.literal place});
-          answer = caller (builtins.fromJSON ${util.literal json});
+          answer = caller (builtins.fromJSON ${util.literal json}${more});
           effect = ${util.literal effect};
           plan = if answer ? ''${effect} then answer.''${effect} else answer;
         in
@@ -66,8 +68,11 @@ rec {
     - `effect`: the attribute with the fleet, if the caller returns several. If there is no such attribute,
       the result itself is the fleet.
     - `multiNode`: whether the fleet has `nodes`. Otherwise it has a single `system`.
+    - `machines`: whether the setup has the setting `machines`. tf-hosts then passes the current content of that file
+      to the caller, if the caller has the argument `machines ? { }`.
 
-    Type: writeConfig :: { caller, root ? null, args ? { }, node, effect ? "tf-hosts", multiNode ? true } -> path as string
+    Type: writeConfig :: { caller, root ? null, args ? { }, node, effect ? "tf-hosts", multiNode ? true,
+      machines ? false } -> path as string
 
     Example:
       writeConfig { root = ./hosts; caller = "default.nix"; node = "prod.app1"; }
@@ -81,11 +86,13 @@ rec {
       node,
       effect ? "tf-hosts",
       multiNode ? true,
+      machines ? false,
     }:
     builtins.toFile (fileName node + ".nix") ''
       # The system of the node ${node}. Written by writeConfig of tf-hosts.
       ${again "writeConfig" {
         inherit
+          machines
           root
           caller
           args

@@ -134,7 +134,7 @@ in
               # Keep the derivation from the garbage collector without building the system.
               builtins.unsafeDiscardOutputDependency checked.system.config.system.build.toplevel.drvPath
             else if checked ? system then
-              config.writeConfig (place // { inherit multiNode; node = name; })
+              config.writeConfig (place // { inherit multiNode; node = name; machines = top ? machines; })
             else
               throw "tf-hosts.lib: nodes.${name} has neither system nor nixos_conf";
         }
@@ -145,6 +145,8 @@ in
     in
     if unknown != [ ] then
       throw "tf-hosts.lib: SSH_NODES: there is no node ${builtins.head unknown}"
+    else if evaluate && top ? machines then
+      throw "tf-hosts.lib: evaluate does not work with machines, because the systems change when apply creates a machine"
     else
       {
         bootstrap = !(top ? state);

@@ -1,0 +1,76 @@
+package runner_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+func TestFirstContact(t *testing.T) {
+	t.Parallel()
+	const otherKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+	b := newBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "deploy"}}})
+	ownKey := strings.Join(strings.Fields(b.host.HostKey())[:2], " ")
+	known, stale := filepath.Join(t.TempDir(), "known_hosts"), "id1 "+otherKey+"\n"
+	if err := os.WriteFile(known, []byte(stale), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	pool := remote.NewPool(remote.Config{KnownHosts: known, ConfigFile: "none"})
+	defer pool.Close()
+	// meet calls failed after each connection that fails.
+	meet := func(pin string, limit int, failed func(error), options ...string) (string, *tfhosts.Verdict) {
+		req := runner.Request{Name: "web", Node: b.node(""), Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{FirstContact: limit}}}
+		req.Node.HostKey, req.Node.SSHOpts = pin, tfhosts.EncodeOptions(append(options, "HostKeyAlias=id1"))
+		return runner.New(runner.Config{Dial: func(ctx context.Context, target remote.Target) (*remote.Conn, error) {
+			conn, err := pool.Dial(ctx, target)
+			if err != nil && failed != nil {
+				failed(err)
+			}
+			return conn, err
+		}}).Meet(t.Context(), req)
+	}
+	shell := func(script string) {
+		if out, err := b.host.Shell(t.Context(), script); err != nil {
+			t.Fatal(out, err)
+		}
+	}
+
+	shell("mv /root/.ssh /root/later")
+	refusals := 0
+	key, failed := meet("", 0, func(err error) {
+		if refusals++; errors.Is(err, remote.ErrAuth) {
+			shell("mv /root/later /root/.ssh")
+		}
+	})
+	if key != ownKey || failed != nil || refusals == 0 {
+		t.Errorf("after %d refusals, with the key of an earlier machine in known_hosts: %q, %v", refusals, key, failed)
+	}
+	if text, err := os.ReadFile(known); err != nil || string(text) != stale {
+		t.Errorf("known_hosts has %q, %v; want it unchanged", text, err)
+	}
+
+	req := runner.Request{Name: "web", Node: b.node(""), Settings: tfhosts.NodeSettings{Install: &tfhosts.Install{Username: "deploy"}}}
+	req.Node.Username = "only-on-nixos"
+	if key, failed := runner.New(b.cfg).Meet(t.Context(), req); key != ownKey || failed != nil {
+		t.Errorf("with the user of the installation: %q, %v", key, failed)
+	}
+
+	tries := 0
+	if _, failed := meet(otherKey, 6, func(error) { tries++ }); failed == nil || failed.Status != tfhosts.HostKeyChanged || tries < 2 {
+		t.Errorf("with another key than the pinned one: %v after %d tries", failed, tries)
+	}
+	if _, failed := meet("", 0, nil, "StrictHostKeyChecking=yes"); failed == nil || failed.Status != tfhosts.HostKeyChanged {
+		t.Errorf("with StrictHostKeyChecking: %v", failed)
+	}
+	if _, failed := meet("", 1, nil, "Port=1"); failed == nil || failed.Status != tfhosts.Unreachable {
+		t.Errorf("without an answer: %v", failed)
+	}
+}
