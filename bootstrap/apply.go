@@ -78,21 +78,30 @@ func (s *session) applyChanges(ctx context.Context) (applied, error) {
 	return s.applyPlan(ctx, plan, s.args.flags)
 }
 
-// firstPlan returns the saved plan, or makes one. It returns "" if there is nothing to apply.
-func (s *session) firstPlan(ctx context.Context) (string, error) {
+// wholePlan returns the saved plan, or makes one with the flags of the run.
+func (s *session) wholePlan(ctx context.Context) (plan string, changed bool, err error) {
+	if m := s.made; m != nil {
+		s.args.flags = m.flags
+		return m.file, m.changed, nil
+	}
 	if saved := s.args.savedPlan; saved != "" {
 		if err := s.tofu.CheckReads(saved); err != nil {
-			return "", err
+			return "", false, err
 		}
-		return saved, s.tofu.RecallLogins()
+		return saved, true, s.tofu.RecallLogins()
 	}
 	if err := s.addRedeploys(ctx); err != nil {
-		return "", err
+		return "", false, err
 	}
 	if err := s.leaveOutUnreachable(ctx); err != nil {
-		return "", err
+		return "", false, err
 	}
-	plan, changed, err := s.makePlan(ctx, s.args.flags, s.Stderr)
+	return s.makePlan(ctx, s.args.flags, s.Stderr)
+}
+
+// firstPlan is wholePlan, but returns "" if there is nothing to apply.
+func (s *session) firstPlan(ctx context.Context) (string, error) {
+	plan, changed, err := s.wholePlan(ctx)
 	if err == nil && !changed {
 		changed, err = s.hasJobs(ctx, plan)
 	}
@@ -174,7 +183,12 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	if unbuilt > 0 {
 		question = fmt.Sprintf("%s not build; %s the rest as planned above?", english.Plural(unbuilt, "system does", "systems do"), s.Verb.Name)
 	}
-	if err := s.confirm(question, planned); err != nil {
+	if s.Earlier != nil && s.Earlier.reviewed != nil {
+		err = s.checkSecondRound(ctx, planned)
+	} else {
+		err = s.confirm(question, planned)
+	}
+	if err != nil {
 		return applied{}, err
 	}
 	if err := s.state.RecordPlan(planned, s.tofu.MayEncrypt(), false); err != nil {
@@ -201,10 +215,22 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 	if err != nil {
 		return nil, err
 	}
+	if lost := tfhosts.SortedNames(s.lostMachines(planned)); len(lost) > 0 && s.changesMachines() && s.args.savedPlan == "" {
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "run the same command again; if an attribute differs in every plan, add it to ignore_changes",
+			fmt.Errorf("the plan of the nodes would replace or remove the machine of %s", strings.Join(lost, ", ")))
+	}
+	return s.reviewPlanned(ctx, planned, flags)
+}
+
+// reviewPlanned is review for a plan that was read.
+func (s *session) reviewPlanned(ctx context.Context, planned *tofu.Planned, flags []string) (*tofu.Planned, error) {
 	if err := s.state.CheckPlan(planned); err != nil {
 		return nil, err
 	}
 	for _, c := range planned.Nodes {
+		if _, err := s.fleet.nodes[c.Name].Entry(); c.Deploys && !c.Unknown && errors.Is(err, tfhosts.ErrNoMachine) {
+			return nil, err
+		}
 		if c.Deploys && !c.Unknown && c.After.NixosConf != "" && c.After.ConfigIdentity == "" { // see evaluate
 			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "make a plan without --on", fmt.Errorf("the plan deploys %q, whose system was not evaluated", c.Name))
 		}

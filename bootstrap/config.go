@@ -69,6 +69,10 @@ type Config struct {
 	Redeploy []string
 	// AllowUndo changes hosts even if the checkout does not contain the commit of their last deploy.
 	AllowUndo bool
+	// AcceptMachines consents to all differences between the output "machines" and the file.
+	AcceptMachines bool
+	// Earlier is the error of the last Run, if that was a *NextRound.
+	Earlier *NextRound
 	// BuildPlan builds the systems of a plan, to compare their packages. WhatRestarts also copies
 	// them to the hosts, to list what their activation would restart.
 	BuildPlan, WhatRestarts bool

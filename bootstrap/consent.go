@@ -16,10 +16,17 @@ var ErrDeclined = errors.New("not confirmed; nothing was changed")
 // ErrDeclined if the answer is not yes, or if there is nobody to ask.
 func (s *session) confirm(question string, planned *tofu.Planned) error {
 	ask := s.Ask
+	if names := s.unapproved(s.fleet.machines); len(names) > 0 {
+		change := "the plan changes the machines of " + listResources(names)
+		if ask, question = s.asker(), change+"; "+question; ask == nil {
+			return tfhosts.WithExit(tfhosts.ExitFailed, "if a colleague has changed them, get the new "+s.Setup.MachinesFile+
+				"; if you want these changes, add --accept-machines, run it on a terminal, or apply a saved plan", fmt.Errorf("%s: %w", change, ErrDeclined))
+		}
+	}
 	if s.args.autoApprove {
 		return nil
 	}
-	if lost := ownLosses(planned); len(lost) > 0 && s.args.savedPlan == "" {
+	if lost := s.withoutMachines(planned, ownLosses(planned)); len(lost) > 0 && s.args.savedPlan == "" {
 		loss := "the plan destroys or replaces " + listResources(lost)
 		if ask, question = s.asker(), loss+"; "+question; ask == nil {
 			return tfhosts.WithExit(tfhosts.ExitFailed, "if you want that, run the same command on a terminal or with -auto-approve, or apply a saved plan",
@@ -56,7 +63,7 @@ func (s *session) asker() func(question string) (bool, error) {
 // do not count: that is how they are deployed, which needs no consent (spec 004).
 func ownLosses(planned *tofu.Planned) (addresses []string) {
 	for _, c := range planned.Others {
-		if !isStep(c) && (c.Action == "delete" || c.Action == "replace") {
+		if destroysOwn(c) {
 			addresses = append(addresses, c.Address)
 		}
 	}

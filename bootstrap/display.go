@@ -76,6 +76,7 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 		hasKeys := len(f.keys[c.Name].describe()) > 0
 		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, OnlyKeys: hasKeys, OnlyReboot: !hasKeys})
 	}
+	f.showMachines(&plan)
 	for i, n := range plan.Nodes {
 		if plan.Nodes[i].Reboot = reboots[n.Name]; reboots[n.Name] != "" {
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "reboots " + reboots[n.Name]})

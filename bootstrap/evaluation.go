@@ -25,6 +25,9 @@ func (s *session) evaluate(ctx context.Context) error {
 	if s.nodesInPlan = s.args.savedPlan != "" && !twoCycles; s.nodesInPlan { // see checkSavedNodes and evaluateAfterAll
 		return nil
 	}
+	if s.changesMachines() || len(s.awaiting()) > 0 {
+		s.fleet.unevaluated = map[string]error{}
+	}
 	names := tfhosts.SortedNames(s.fleet.nodes)
 	// A step that depends on the nodes goes with any of them, and needs the login of its own.
 	removesSteps := len(s.Setup.Circuits) > 0 && (s.Verb.Name == "destroy" || IsFlagOn(s.args.flags, "destroy", false))
@@ -94,7 +97,7 @@ func (s *session) checkSavedNodes(ctx context.Context, changes []tofu.NodeChange
 
 // evaluateAfterAll prepares a new plan in place of a stale saved plan.
 func (s *session) evaluateAfterAll(ctx context.Context) error {
-	s.fleet.nodes, s.nodesInPlan = s.graphNodes(), false
+	s.fleet.nodes, s.nodesInPlan, s.made = s.graphNodes(), false, nil
 	if err := s.fleet.identify(ctx, tfhosts.SortedNames(s.fleet.nodes), nil); err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 	if failure == nil {
 		failure = s.state.CheckStored(ctx)
 	}
+	failure = s.finishRounds(&done, failure)
 	verdicts := s.fleet.allVerdicts()
 	deploys := 0
 	for _, c := range done.Nodes {

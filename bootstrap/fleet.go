@@ -49,6 +49,12 @@ type fleet struct {
 	// check is called before the deploy of a host that has not answered. It may be nil.
 	check func(context.Context, runner.Request, tfhosts.Observed) error
 
+	// machines has the changes of the first round, and newMachines the notes of the working directory. If unevaluated is not nil,
+	// identify puts its failures there: a system may need a value that the file of the machines does not have yet.
+	machines    map[string]machineChange
+	newMachines map[string]workdir.NewMachine
+	unevaluated map[string]error
+
 	mu       sync.Mutex // several nodes are deployed at once
 	nodes    nodes.Set
 	built    map[string]nix.BuildResult // by config identity
@@ -93,6 +99,15 @@ func (f *fleet) identify(ctx context.Context, names []string, found func(node, i
 		n.ConfigIdentity = identity
 		f.nodes[name] = n
 	}
+	if f.unevaluated != nil {
+		maps.Copy(f.unevaluated, failures)
+		return nil
+	}
+	return f.evaluationFailure(failures)
+}
+
+// evaluationFailure returns the error of a run that ends because of these evaluations, or nil.
+func (f *fleet) evaluationFailure(failures map[string]error) error {
 	err := evaluationError(f.nodes, failures)
 	hint := tfhosts.Say("nothing was changed; fix the configuration, then run the same command again")
 	switch {
@@ -218,6 +233,7 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts
 		return f.hosts.Reboot(ctx, req)
 	}
 	req.Built, req.BuildErr = built.Out, built.Err
+	req.Install.Created, req.Install.KeyFromGraph = f.newMachines[node.Name].Created, f.newMachines[node.Name].KeyFromGraph
 	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }
 	}

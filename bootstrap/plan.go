@@ -25,6 +25,16 @@ func (s *session) plan(ctx context.Context) error {
 		return s.explain(ctx, err)
 	}
 	planned := &tofu.Planned{Covers: tfhosts.SortedNames(s.fleet.nodes)}
+	if s.changesMachines() && workspace.IsFile(o.Out) {
+		read, changes, err := s.plannedMachines(ctx, o.Out, summary.Changes)
+		if err != nil {
+			return err
+		}
+		if len(changes)+len(s.awaiting()) == 0 && len(s.fleet.unevaluated) > 0 {
+			return s.fleet.evaluationFailure(s.fleet.unevaluated)
+		}
+		s.made, summary.Changes = &madePlan{file: o.Out, planned: read}, summary.Changes || len(changes) > 0
+	}
 	if (hasFiles && summary.Changes || s.mayHaveJobs()) && workspace.IsFile(o.Out) { // reading the plan of 3000 steps takes seconds
 		if planned, err = s.readPlan(ctx, o.Out); err != nil {
 			return err
@@ -48,7 +58,12 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	if !o.Shown && workspace.IsFile(o.Out) {
-		if err := s.saveReboots(o.Out, planned); err != nil {
+		if len(s.fleet.machines) > 0 {
+			err = s.saveFirstRound(ctx, o, planned)
+		} else {
+			err = s.saveReboots(o.Out, planned)
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -82,6 +97,9 @@ func (s *session) makePlan(ctx context.Context, flags []string, stdout io.Writer
 }
 
 func (s *session) readPlan(ctx context.Context, file string) (*tofu.Planned, error) {
+	if m := s.made; m != nil && m.file == file && m.planned != nil {
+		return m.planned, nil
+	}
 	planned, err := s.tofu.ReadPlan(ctx, file)
 	return planned, s.explain(ctx, err)
 }
@@ -104,6 +122,7 @@ func (s *session) showNodeChanges(ctx context.Context, changes []tofu.NodeChange
 	if err := s.fleet.nodes.Complete(changes, body); err != nil {
 		return err
 	}
+	changes = s.fleet.forDisplay(changes)
 	planned.Nodes = changes
 	if err := s.checkHosts(ctx, planned); err != nil {
 		return err

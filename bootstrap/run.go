@@ -19,7 +19,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Run runs one verb. tfhosts.ExitCodeOf returns the exit code for its error. When ctx ends, Run
+// Run runs one verb. An apply may return a *NextRound. tfhosts.ExitCodeOf returns the exit code for its error. When ctx ends, Run
 // still completes what must not be interrupted: activations on hosts, and storing the state.
 func Run(ctx context.Context, cfg Config) (err error) {
 	s, err := prepare(ctx, &cfg)
@@ -49,11 +49,30 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if some, err := s.selectNodes(ctx); err != nil || !some { // --on-failed may select none
 		return err
 	}
+	if err := s.openMachines(ctx); err != nil {
+		return err
+	}
+	hasRounds := s.changesMachines() && s.Verb.Name == "apply"
+	if hasRounds {
+		if err := s.meetMachines(ctx); err != nil {
+			return err
+		}
+		if s.Earlier != nil && s.args.savedPlan != "" {
+			return s.finishSavedRound(ctx)
+		}
+	}
 	if s.Verb.NeedsNodes {
 		if err := s.startAsking(ctx); err != nil {
 			return err
 		}
 		if err := s.evaluate(ctx); err != nil {
+			return err
+		}
+	}
+	if hasRounds {
+		if err := s.firstRound(ctx); errors.Is(err, errNoneReady) {
+			return s.finish(ctx, applied{}, nil)
+		} else if err != nil {
 			return err
 		}
 	}

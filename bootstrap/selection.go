@@ -100,7 +100,7 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 		s.Events.Notice("no node failed in its last deploy: nothing to do")
 		return false, nil
 	}
-	if len(s.selected) < all {
+	if len(s.selected) < all || s.Setup.MachinesFile != "" { // a selection never changes a machine
 		s.args.flags = append(s.args.flags, targets(s.selected)...)
 	}
 	return true, nil

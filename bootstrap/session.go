@@ -39,6 +39,13 @@ type session struct {
 	// askedAt is the state at the time when the hosts were asked. isFirst is set if the run would start a shared state.
 	askedAt []byte
 	isFirst bool
+
+	// The rest is for setups with machines; see rounds.go. deferred has the verdicts of nodes that wait for their machines.
+	notes        *workdir.Machines
+	deferred     map[string]tfhosts.Verdict
+	made         *madePlan
+	readOnce     map[string][]byte
+	stateAtStart []byte
 }
 
 // prepare checks the arguments, opens the working directory and finds OpenTofu. It does not open
@@ -66,16 +73,21 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 		}
 	}
 	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir)}
+	s.notes, s.deferred, s.readOnce = &workdir.Machines{}, map[string]tfhosts.Verdict{}, map[string][]byte{}
+	mode := os.O_TRUNC
+	if cfg.Earlier != nil {
+		s.readOnce, mode = cfg.Earlier.readOnce, os.O_APPEND
+	}
 	s.tofu, err = workspace.Open(ctx, workspace.Config{
 		Setup: cfg.Setup, Verb: cfg.Verb, Dir: dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
-		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
+		Engine: cfg.Engine, Variables: args.variables, ReadOnce: s.readOnce, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
 		Output: workspace.Output{Stderr: cfg.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: s.fleet.failed},
 	})
 	if err != nil {
 		return nil, errors.Join(err, dir.Close())
 	}
 	if args.jsonInto != "" {
-		file, err := os.OpenFile(args.jsonInto, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+		file, err := os.OpenFile(args.jsonInto, os.O_CREATE|mode|os.O_WRONLY, 0o600)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("opening the file of -json-into: %w", err), s.close())
 		}

@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
 // TestVMScenario runs the scenario of the boot guard on a host that can reboot.
 func TestVMScenario(t *testing.T) {
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{VM: fleettest.SystemdBoot}}})
-	variables := map[string]string{"TF_HOSTS": filepath.Join(t.TempDir(), "tf-hosts"), "KEY": fleet.KeyFile()}
+	variables := map[string]string{"TF_HOSTS": filepath.Join(t.TempDir(), "tf-hosts"), "KEY": fleet.KeyFile(), "TF_HOSTS_TOFU": tofutest.Engine(t).Path}
 	if res := run("..", nil, "go", "build", "-o", variables["TF_HOSTS"], "./cmd/tf-hosts"); res.code != 0 {
 		t.Fatal(res.stderr)
 	}

@@ -1,6 +1,7 @@
 package workspace
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"errors"
@@ -38,10 +39,16 @@ func (w *Workspace) spoolVariables() error {
 		if !ok || IsFile(file) && file != "/dev/stdin" && !strings.HasPrefix(file, "/dev/fd/") {
 			continue
 		}
-		f, err := os.Open(file)
+		text, known := w.cfg.ReadOnce[file]
+		var err error
+		if !known {
+			text, err = os.ReadFile(file)
+		}
+		if w.cfg.ReadOnce != nil {
+			w.cfg.ReadOnce[file] = text
+		}
 		if err == nil {
-			file, err = w.Spool(f, filepath.Ext(file))
-			err = errors.Join(err, f.Close())
+			file, err = w.Spool(bytes.NewReader(text), filepath.Ext(file))
 		}
 		if err != nil {
 			return fmt.Errorf("reading a -var-file: %w", err)

@@ -41,7 +41,9 @@ type Config struct {
 	Engine     tofu.FindConfig
 	// Variables are the flags -var and -var-file, with absolute paths. Every command gets them: a plan does not contain
 	// ephemeral values, and encryption and the sources of modules can depend on variables.
-	Variables   []string
+	Variables []string
+	// ReadOnce has the content of variable files that are pipes, by their paths, for a later workspace. It may be nil.
+	ReadOnce    map[string][]byte
 	LockTimeout time.Duration
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
 	Steps *provider.Hosts

@@ -14,10 +14,10 @@ import (
 func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
 	var redeploy []string
-	ask, allowUndo, goal := false, false, ""
+	ask, allowUndo, acceptMachines, goal := false, false, false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
-		cfg.Redeploy, cfg.AllowUndo = redeploy, allowUndo
+		cfg.Redeploy, cfg.AllowUndo, cfg.AcceptMachines = redeploy, allowUndo, acceptMachines
 		if err := setGoal(&cfg, goal); err != nil {
 			return err
 		}
@@ -61,6 +61,7 @@ PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
 	c.Flags().StringSliceVar(&redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
 	c.Flags().BoolVar(&allowUndo, "allow-undo", false, "change hosts even if your checkout does not contain the commit of their last deploy")
+	c.Flags().BoolVar(&acceptMachines, "accept-machines", false, "replace, remove or change the machines in machines.json without asking")
 	planning.addFlags(c, "then ask before anything is deployed")
 	addVerbose(c, &p.verbose)
 	return c

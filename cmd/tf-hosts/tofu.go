@@ -39,11 +39,21 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			if f := c.Flag("on-failed"); f != nil && f.Changed { // only the run knows which nodes it selects
 				need.IfBroken, need.Systems = setup.LeaveUnread, false
 			}
-			err := runGraph(c.Context(), p, verb, need, args, run)
-			if errors.Is(err, bootstrap.ErrNeedsAllNodes) {
-				return runGraph(c.Context(), p, verb, setup.Need{On: []string{"*"}, IfBroken: setup.Fail}, args, run)
+			var earlier *bootstrap.NextRound
+			for readsAll := false; ; {
+				err := runGraph(c.Context(), p, verb, need, args, func(ctx context.Context, cfg bootstrap.Config) error {
+					cfg.Earlier = earlier
+					return run(ctx, cfg)
+				})
+				switch next, again := errors.AsType[*bootstrap.NextRound](err); {
+				case again && err.Error() == next.Error(): // nothing else has failed
+					earlier, p.nix = next, nil // the client remembers the sources of flakes
+				case errors.Is(err, bootstrap.ErrNeedsAllNodes) && !readsAll:
+					need, readsAll = setup.Need{On: []string{"*"}, IfBroken: setup.Fail}, true
+				default:
+					return err
+				}
 			}
-			return err
 		},
 	}
 }

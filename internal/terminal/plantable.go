@@ -96,6 +96,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 		default:
 			unlisted[n.Diff.Unavailable] = append(unlisted[n.Diff.Unavailable], n.Name)
 		}
+		if n.Machine != "" {
+			notes = append(notes, tfhosts.Wrap(tfhosts.Printable("The machine of "+n.Name+" "+n.Machine), t.Width()))
+		}
 		for _, line := range n.Keys {
 			notes = append(notes, tfhosts.Wrap(n.Name+": "+line, t.Width()))
 		}
@@ -116,6 +119,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	for _, why := range tfhosts.SortedNames(unlisted) {
 		notes = append(notes, tfhosts.Wrap("Cannot list the packages of "+strings.Join(unlisted[why], ", ")+": "+why, t.Width()))
 	}
+	if slices.ContainsFunc(plan.Nodes, func(n tfhosts.PlannedNode) bool { return n.Machine != "" }) {
+		notes = append(notes, tfhosts.Wrap("After the machines, every system that changes with their new values is deployed.", t.Width()))
+	}
 	if unbuilt {
 		notes = append(notes, t.hint(tfhosts.Advise("To see which packages change", tfhosts.Cmd("plan", "--build"))))
 	}
@@ -133,6 +139,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	if c.Leaves {
 		return []cell{{c.Name, bold}, {"will be removed from the state; the host keeps running", yellow}}
 	}
+	if c.AfterMachines {
+		return []cell{{c.Name, bold}, {"known after the machines", yellow}}
+	}
 	if c.Held {
 		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}
 	}
@@ -144,6 +153,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	}
 	d := c.Diff
 	row := []cell{{c.Name, bold}, {versionChange(c), yellow}}
+	if c.Machine != "" {
+		row[1].text += ", after its machine"
+	}
 	if c.Installs {
 		row[1] = cell{"erase and install " + versionOf(d.New), red}
 	}

@@ -37,6 +37,9 @@ type PlannedNode struct {
 	OnlyReboot bool
 	// Installs is set if the disks of the host are erased, unless it is an installed NixOS.
 	Installs bool
+	// Machine is what happens to its machine, such as "will be created", or "". With AfterMachines, nothing else is known yet.
+	Machine       string
+	AfterMachines bool
 	// Held is set if the host keeps the system that a rollback has restored.
 	Held bool
 }

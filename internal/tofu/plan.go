@@ -2,6 +2,7 @@ package tofu
 
 import (
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -66,9 +67,28 @@ type Planned struct {
 	// Texts has NAME=VALUE for each variable of the user that is not sensitive. Callers add the files of the configuration.
 	Texts []string
 
+	// Machines is the output "machines" after the plan.
+	Machines Output
+
 	all map[string]*tfjson.ResourceChange // see byAddress
 	// changesOutputs is set if an output of the user changes.
 	changesOutputs bool
+}
+
+// Output is the value of an output after a plan.
+type Output struct {
+	// Planned is false if the configuration has no such output, or if the plan leaves it out.
+	Planned bool
+	// Unknown has the shape of Value, with true for each part that is known only after the apply.
+	Value, Unknown any
+	Sensitive      bool
+}
+
+// UnknownKeys returns the keys of a map or an object whose values are not completely known.
+func (o Output) UnknownKeys() map[string]any {
+	keys := maps.Clone(object(o.Unknown))
+	maps.DeleteFunc(keys, func(_ string, v any) bool { return !marked(v) })
+	return keys
 }
 
 // Resources returns Others and the nodes, also those that do not change.
@@ -147,6 +167,9 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 		if name != "nodes" && v != nil {
 			p.Inputs["var."+name] = v.Value
 		}
+	}
+	if c := plan.OutputChanges["machines"]; c != nil && !c.Actions.Delete() {
+		p.Machines = Output{Planned: true, Value: c.After, Unknown: c.AfterUnknown, Sensitive: marked(c.AfterSensitive)}
 	}
 	for name, c := range plan.OutputChanges {
 		p.changesOutputs = p.changesOutputs || name != "nodes" && !c.Actions.NoOp()

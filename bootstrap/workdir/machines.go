@@ -1,0 +1,63 @@
+package workdir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/durable"
+)
+
+// Machines is new-machines.json: the machines that this working directory has created and not deployed yet. It is not in the
+// state, because it allows to erase disks, and because a forged state must not count as consent.
+type Machines struct {
+	// Approved are the nodes whose machines an unfinished round may change, and Creates the addresses of the resources that it
+	// creates. Begun is when it began.
+	Approved []string  `json:"approved,omitempty"`
+	Creates  []string  `json:"creates,omitempty"`
+	Begun    time.Time `json:"begun,omitzero"`
+	// New is keyed by node.
+	New map[string]NewMachine `json:"new,omitempty"`
+}
+
+// NewMachine is a machine that has not answered as an installed NixOS yet.
+type NewMachine struct {
+	ID string `json:"id"`
+	// Created is when the round began that created it. It is zero if no resource of that round has its ID.
+	Created time.Time `json:"created,omitzero"`
+	// SameID: it replaces a machine with the same ID, so no trigger of its node may have changed.
+	SameID       bool `json:"same_id,omitempty"`
+	KeyFromGraph bool `json:"key_from_graph,omitempty"`
+	// Met: a login has worked.
+	Met bool `json:"met,omitempty"`
+}
+
+func machinesPath(path string) string { return filepath.Join(path, "new-machines.json") }
+
+// ReadMachines reads new-machines.json. If the file does not exist, the result is empty.
+func ReadMachines(path string) (*Machines, error) {
+	m := &Machines{New: map[string]NewMachine{}}
+	if _, err := ReadJSON(machinesPath(path), m); err != nil {
+		return nil, fmt.Errorf("reading which machines are new: %w", err)
+	}
+	return m, nil
+}
+
+// Write replaces new-machines.json, or removes it if there is nothing to note.
+func (m *Machines) Write(path string, fault durable.Fault) error {
+	if len(m.Approved)+len(m.Creates)+len(m.New) == 0 {
+		if err := os.Remove(machinesPath(path)); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return nil
+	}
+	b, err := json.MarshalIndent(m, "", "  ")
+	if err != nil {
+		return fmt.Errorf("encoding the new machines: %w", err)
+	}
+	return durable.Replace(machinesPath(path), append(b, '\n'), 0o600, "machines.note", fault)
+}
