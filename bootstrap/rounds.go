@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -331,12 +332,7 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 	if err := s.Fault.At("machines.read"); err != nil {
 		return nil, err
 	}
-	flags, err := s.withoutNodes(reviewed)
-	if err != nil {
-		return nil, err
-	}
-	flags = slices.DeleteFunc(flags, func(flag string) bool { _, replaces := replacedBy(flag); return replaces })
-	_, planned, err := s.planQuietly(ctx, append(flags, "-refresh=false"))
+	planned, err := s.planAfterRound(ctx, reviewed)
 	if err != nil {
 		return nil, err
 	}
@@ -356,7 +352,6 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 		}
 		// A cloud gives the address of a removed machine to somebody else.
 		_, stays := entries[name]
-		stays = stays || change.action == machineCreated || reviewed.Machines.Planned && !planned.Machines.Planned
 		if change.loses != nil && !allOf(was, func(c tofu.Change) bool { return c.Reason != "tainted" }) || !stays && change.loses == nil {
 			delete(machines, name)
 		}
@@ -383,6 +378,32 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 		return len(deferred) == 0 || !slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Address == address && creates(c) })
 	})
 	return deferred, s.notes.Write(s.dir.Path, s.Fault)
+}
+
+// planAfterRound makes a plan that is only read. After a saved plan, it has the variables of that plan.
+func (s *session) planAfterRound(ctx context.Context, reviewed *tofu.Planned) (*tofu.Planned, error) {
+	flags := []string{"-refresh=false"}
+	if s.args.savedPlan != "" {
+		entries, err := s.graphNodes().Entries()
+		if err != nil {
+			return nil, err
+		}
+		values := map[string]any{"nodes": entries}
+		for input, value := range reviewed.Inputs {
+			if name, ok := strings.CutPrefix(input, "var."); ok && value != nil && !strings.Contains(name, ".") {
+				values[name] = value
+			}
+		}
+		var text bytes.Buffer
+		err = tfhosts.WriteJSON(&text, values, "")
+		file, unsaved := s.tofu.Spool(&text, ".tfvars.json")
+		if err := errors.Join(err, unsaved); err != nil {
+			return nil, fmt.Errorf("writing the variables of the saved plan: %w", err)
+		}
+		flags = append(flags, "-var-file="+file)
+	}
+	_, planned, err := s.planQuietly(ctx, flags)
+	return planned, err
 }
 
 // follow returns the new entry of the file, and notes a machine that is new. Only if a resource of ours has its ID, it counts
