@@ -233,7 +233,7 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts
 		return f.hosts.Reboot(ctx, req)
 	}
 	req.Built, req.BuildErr = built.Out, built.Err
-	req.Install.Created, req.Install.KeyFromGraph = f.newMachines[node.Name].Created, f.newMachines[node.Name].KeyFromGraph
+	req.Install.Created, req.Install.KeyFromGraph = f.newMachines[node.Name].JustCreated(), f.newMachines[node.Name].KeyFromGraph
 	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }
 	}

@@ -35,6 +35,8 @@ type machineChange struct {
 	action, detail string
 	// loses are the addresses of the resources that are the old machine, if the plan destroys them.
 	loses []string
+	// isOurs is set for a machine that an earlier apply of this working directory has created.
+	isOurs bool
 }
 
 func (c machineChange) String() string { return strings.TrimSuffix(c.action+": "+c.detail, ": ") }
@@ -211,7 +213,7 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 		case !inFile && (isNew || entry.unknown && slices.ContainsFunc(planned.Others, creates)):
 			changes[name] = machineChange{action: machineCreated}
 		case !inFile:
-			changes[name] = machineChange{action: machineAdopted, detail: entry.Host}
+			changes[name] = machineChange{action: machineAdopted, detail: entry.Host, isOurs: s.createdBefore(is)}
 		case entry.unknown:
 			changes[name] = machineChange{action: machineChanged, detail: "parts of its entry are known only after the apply"}
 		case differences(file, entry.Machine) != nil:
@@ -235,7 +237,7 @@ func (s *session) unapproved(changes map[string]machineChange) []string {
 		c := changes[name]
 		requested := c.loses != nil && !slices.ContainsFunc(c.loses, func(address string) bool { return !slices.Contains(s.args.flags, "-replace="+address) })
 		resumed := c.loses == nil && slices.Contains(s.notes.Approved, name)
-		return c.action == machineCreated || requested || resumed || s.AcceptMachines || s.args.savedPlan != ""
+		return c.action == machineCreated || c.isOurs || requested || resumed || s.AcceptMachines || s.args.savedPlan != ""
 	})
 }
 

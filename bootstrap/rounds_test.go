@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
@@ -165,6 +166,32 @@ func TestSavedFirstRound(t *testing.T) {
 	r.expect(0, "", "apply", "first")
 	r.expect(0, "", "plan", "-out=second", "-var=image=2", "-var=note=saved")
 	r.expect(0, "a! b!", "apply", "second")
+	r.wantCreated(2)
+}
+
+func TestMachinesOfAnApplyWithTargets(t *testing.T) {
+	r := newRoundsRig(t, cloudText)
+	r.expect(0, "", "apply", "-target=terraform_data.machine")
+	r.fault = func(op string) error {
+		if op == "plan" && r.read("machines.json") != "" {
+			return os.ErrClosed
+		}
+		return nil
+	}
+	r.expect(tfhosts.ExitFailed, "", "apply") // between the rounds
+	r.fault = nil
+
+	notes, err := workdir.ReadMachines(r.workDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := notes.New["b"]
+	b.Created = b.Created.AddDate(0, 0, -2)
+	notes.New["b"] = b
+	if err := notes.Write(r.workDir(), nil); err != nil {
+		t.Fatal(err)
+	}
+	r.expect(0, "a! b", "apply")
 	r.wantCreated(2)
 }
 

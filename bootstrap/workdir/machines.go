@@ -36,6 +36,14 @@ type NewMachine struct {
 	Met bool `json:"met,omitempty"`
 }
 
+// JustCreated returns Created, or zero after a day: by then, somebody may have put the machine to use without NixOS.
+func (m NewMachine) JustCreated() time.Time {
+	if time.Since(m.Created) > 24*time.Hour {
+		return time.Time{}
+	}
+	return m.Created
+}
+
 func machinesPath(path string) string { return filepath.Join(path, "new-machines.json") }
 
 // ReadMachines reads new-machines.json. If the file does not exist, the result is empty.
