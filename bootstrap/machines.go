@@ -189,7 +189,7 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 		return nil, err
 	}
 	for _, name := range s.awaiting() {
-		if _, ok := entries[name]; !ok {
+		if _, ok := entries[name]; !ok && s.Setup.Nodes[name].Deferred == nil {
 			return nil, tfhosts.WithExit(tfhosts.ExitUsage, cmp.Or(tfhosts.Suggest(name, tfhosts.SortedNames(entries)), `add an entry for it to the output, or give it a "host"`),
 				fmt.Errorf(`node %q has no host, and the output "machines" has no entry for it`, name))
 		}
@@ -220,6 +220,11 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 			changes[name] = machineChange{action: machineChanged, detail: strings.Join(differences(file, entry.Machine), ", ")}
 		case slices.Contains(s.notes.Approved, name) && s.createdBefore(is): // an interrupted round has replaced it, with the same ID
 			changes[name] = machineChange{action: machineChanged, detail: "it was replaced"}
+		}
+	}
+	for _, name := range s.awaiting() {
+		if err := s.Setup.Nodes[name].Deferred; err != nil && len(changes) == 0 { // no machine is going to help
+			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("reading the settings of %q: %w", name, err))
 		}
 	}
 	return changes, nil

@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -494,9 +495,10 @@ func (s *session) deferNodes() error {
 	names := f.unchanged(nil, s.args.flags)
 	for _, name := range names {
 		_, isDeferred := s.deferred[name]
-		switch err := f.unevaluated[name]; {
+		node := s.Setup.Nodes[name]
+		switch err := cmp.Or(node.Deferred, f.unevaluated[name]); {
 		case isDeferred:
-		case s.Setup.Nodes[name].AwaitsMachine:
+		case node.AwaitsMachine && node.Deferred == nil:
 			s.deferred[name] = noMachine(name, "it has no machine", `to create it, apply without --on and -target; the output "machines" must have an entry for it`)
 		case err != nil:
 			v := noMachine(name, "its system does not evaluate while a machine is missing: "+err.Error(), "run the same command again when all machines exist")

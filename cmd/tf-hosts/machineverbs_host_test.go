@@ -2,6 +2,9 @@ package main
 
 import (
 	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -71,5 +74,62 @@ output "machines" {
 		if text := res.stdout + res.stderr; !strings.Contains(text, tfhosts.ErrNoMachine.Error()) || strings.Contains(text, ".invalid") {
 			t.Errorf("%s does not report the node that awaits its machine:\n%s", verb, text)
 		}
+	}
+}
+
+// The second round sees the new file in a flake in Git, and in a setup whose sources are in the Nix store.
+func TestSlowMachinesReachNix(t *testing.T) {
+	t.Parallel()
+	lib, err := filepath.Abs("../../nix/lib")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []string{"hive", "setupOf"} {
+		t.Run(kind, func(t *testing.T) {
+			r := newCircuitRig(t, "app", "fixed")
+			app, fixed := r.system("app", fleettest.ClosureSpec{Version: "1"}), r.system("fixed", fleettest.ClosureSpec{Version: "2"})
+			r.circuit("main.tf", `resource "terraform_data" "machine" { input = "app" }
+output "machines" {
+  value = { app = { id = terraform_data.machine.id, host = "{app}", values = { system = terraform_data.machine.output, port = 2222 } } }
+}
+`)
+			run := func(argv ...string) string {
+				cmd := exec.Command(argv[0], argv[1:]...)
+				cmd.Dir, cmd.Env, cmd.Stderr = r.dir, append(os.Environ(), fleettest.NixEnv()...), t.Output()
+				out, err := cmd.Output()
+				if err != nil {
+					t.Fatalf("%v: %v", argv, err)
+				}
+				return strings.Trim(string(out), "\"\n")
+			}
+			words := strings.NewReplacer("{fixed}", r.hosts["fixed"].Addr(), "{key}", r.fleet.KeyFile(), "{file}", filepath.Base(app.File), "{dir}", r.dir, "{state}", r.address)
+			r.writeFile("flake.nix", words.Replace(`{ outputs = _: let
+  machines = builtins.fromJSON (builtins.readFile ./machines.json);
+  node = name: deployment: { config = (import (./systems + "/${name}/{file}")).config // { inherit deployment; }; };
+in {
+  colmenaHive.nodes.app = node machines.app.values.system { targetHost = "app"; };
+  colmenaHive.nodes.fixed = node "fixed" { targetHost = "{fixed}"; targetPort = machines.app.values.port; };
+}; }`))
+			r.writeFile("systems/fleet.nix", words.Replace(`{ machines ? { } }: {
+  machines = "machines.json";
+  circuits = [ "${{dir}/circuits}" ];
+  bootstrap = false;
+  http_backend = { address = "{state}"; username = "`+testUser+`"; password_file = "{dir}/password"; };
+  ssh.key_file = "{key}";
+  nodes.app.system = import (./. + "/${machines.app.values.system}/{file}");
+  nodes.fixed = { host = "{fixed}"; system = import ./fixed/{file}; };
+}`))
+			r.more["machines"], r.more["nodes_from"], r.more["nodes"], r.more["ssh"] = "machines.json", ".#colmenaHive", nil, map[string]string{"key_file": r.fleet.KeyFile()}
+			run("git", "init", "--quiet")
+			run("git", "add", "flake.nix", "systems")
+			if kind == "setupOf" {
+				r.environ = append(r.environ, "TF_HOSTS_SETUP="+run("nix-instantiate", "--eval", "--read-write-mode", "-E",
+					`builtins.toFile "tf-hosts.json" (builtins.toJSON ((import `+lib+` { packageFor = null; }).setupOf { root = ./systems; caller = "fleet.nix"; }))`))
+			}
+			r.want(0, "apply")
+			r.wantRuns(r.hosts["app"], app, "1")
+			r.wantRuns(r.hosts["fixed"], fixed, "2")
+			r.want(0, "plan", "-detailed-exitcode")
+		})
 	}
 }
