@@ -17,7 +17,7 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	o, hasFiles := s.planOptions(s.args.flags), len(s.Setup.Circuits) > 0
-	if o.Out, o.Shown = s.args.out, s.args.out == ""; o.Shown && (hasFiles || s.mayHaveJobs()) { // only a plan file contains the changes of files, and all its nodes
+	if o.Out, o.Shown = s.args.out, s.args.out == ""; o.Shown && (hasFiles || s.mayHaveJobs() || s.changesMachines()) { // only a plan file contains the changes of files, and all its nodes
 		o.Out = s.tofu.NewPlan()
 	}
 	summary, err := s.tofu.Plan(ctx, o, s.Stdout)
