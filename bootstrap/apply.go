@@ -194,7 +194,9 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	if err := s.state.RecordPlan(planned, s.tofu.MayEncrypt(), false); err != nil {
 		return applied{}, err
 	}
-	if stages := stagesOf(s.waves, slices.Concat(planned.Nodes, jobs)); len(stages) > 1 {
+	if first := s.beforeMachines(planned); len(first) > 0 {
+		err = s.destroyInOrder(ctx, plan, planned, first)
+	} else if stages := stagesOf(s.waves, slices.Concat(planned.Nodes, jobs)); len(stages) > 1 {
 		done, err = s.applyStages(ctx, stages, planned, flags)
 	} else {
 		err = s.runApply(ctx, plan)

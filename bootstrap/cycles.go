@@ -17,6 +17,9 @@ import (
 // there, and the second cycle deploys the rest. After an interrupt, the same command continues
 // where it stopped.
 func (s *session) runTwoCycles(ctx context.Context) error {
+	if err := s.checkServerReady(); err != nil {
+		return errors.Join(err, s.finish(ctx, applied{}, nil))
+	}
 	flags := s.args.flags
 	if s.Setup.Self != nil { // deploy only the node of the state server first, so that the state is on that server within minutes
 		flags = flagsFor([]string{s.Setup.Self.Node}, flags)
@@ -27,6 +30,19 @@ func (s *session) runTwoCycles(ctx context.Context) error {
 	}
 	s.Events.Phase("cycle 2/2", "applying with the state on "+s.state.Address())
 	return s.apply(ctx, first)
+}
+
+// checkServerReady returns an error if cycle 1 cannot deploy the state server, because its machine is missing or silent.
+func (s *session) checkServerReady() error {
+	self := s.Setup.Self
+	if self == nil || s.state.Place != state.NoBackend {
+		return nil
+	}
+	if _, deferred := s.deferred[self.Node]; !deferred && !s.Setup.Nodes[self.Node].AwaitsMachine {
+		return nil
+	}
+	hint := tfhosts.Advise("the state is safe on this machine; to continue", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).Advise("to remove the machines", tfhosts.Cmd("destroy"))
+	return tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("no node was deployed, because the machine of %q, which runs the state server, is not ready", self.Node))
 }
 
 // deployBackend deploys the backend, unless an earlier run has done that, and moves the state there.
@@ -47,7 +63,9 @@ func (s *session) deployBackend(ctx context.Context, flags []string) (first appl
 		return first, err
 	}
 	if isNew {
-		if err := s.checkMoved(ctx, flags); err != nil {
+		isDone := func(flag string) bool { _, replaces := replacedBy(flag); return replaces && slices.Contains(flags, flag) }
+		s.args.flags = slices.DeleteFunc(slices.Clone(s.args.flags), isDone) // replace each node only once
+		if err := s.checkMoved(ctx, slices.DeleteFunc(slices.Clone(flags), isDone)); err != nil {
 			return first, err
 		}
 	}

@@ -22,7 +22,7 @@ var ErrNeedsAllNodes = errors.New("your circuits or OpenTofu files may use any n
 // variable "nodes". OpenTofu does not read it, because the plans are limited with -target.
 func (s *session) evaluate(ctx context.Context) error {
 	twoCycles := s.state.Place == state.NoBackend || s.state.Place == state.Unmoved
-	if s.nodesInPlan = s.args.savedPlan != "" && !twoCycles; s.nodesInPlan { // see checkSavedNodes and evaluateAfterAll
+	if s.nodesInPlan = s.args.savedPlan != "" && !twoCycles && s.Verb.Name != "destroy"; s.nodesInPlan { // see checkSavedNodes and evaluateAfterAll
 		return nil
 	}
 	if s.changesMachines() || len(s.awaiting()) > 0 {

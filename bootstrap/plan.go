@@ -50,7 +50,7 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	if !o.Shown && workspace.IsFile(o.Out) {
-		if err := errors.Join(s.noteState(o.Out), s.saveKeys(o.Out)); err != nil {
+		if err := errors.Join(s.noteState(o.Out), s.noteDestroy(o.Out), s.saveKeys(o.Out)); err != nil {
 			return err
 		}
 	}
@@ -76,7 +76,8 @@ func (s *session) plan(ctx context.Context) error {
 // planOptions returns the options for a plan of the verb with these flags.
 func (s *session) planOptions(flags []string) workspace.PlanOptions {
 	return workspace.PlanOptions{Flags: flags, PlanOptions: tofu.PlanOptions{
-		Destroy: s.Verb.Name == "destroy", RefreshOnly: IsFlagOn(flags, "refresh-only", s.Verb.Name == "drift"),
+		Destroy:     s.Verb.Name == "destroy" && IsFlagOn(flags, "refresh-only", false) == IsFlagOn(s.args.flags, "refresh-only", false), // not in storeMoves
+		RefreshOnly: IsFlagOn(flags, "refresh-only", s.Verb.Name == "drift"),
 		Parallelism: s.args.planParallelism, JSONInto: s.jsonInto,
 		// A plan must not block an apply, so it takes no lock. It reads the state in a single
 		// request, and OpenTofu checks whether a saved plan is stale before it applies it.

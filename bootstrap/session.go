@@ -60,6 +60,9 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := cfg.followSavedDestroy(args); err != nil {
+		return nil, err
+	}
 	dir, err := workdir.Open(ctx, workdir.Path(cfg.StateDir, cfg.Setup.Backend.Address), workdir.Options{
 		Verb: cfg.Verb.Name, Writes: cfg.Verb.Writes, Wait: args.wait, Notice: cfg.Events.Notice,
 	})

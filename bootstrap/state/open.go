@@ -170,7 +170,7 @@ func (l *location) beforeServer(sit situation, d decision) decision {
 		d.hint = tfhosts.Advise("continue the bootstrap", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).Advise("or remove its machines", tfhosts.Cmd("destroy"))
 	case unfinished:
 		return decision{place: InFile, notice: "the bootstrap has not finished; using the local state"}
-	case nothingYet && (!l.Verb.Writes || l.Verb.Name == "destroy"):
+	case nothingYet && (l.Verb.Name == "plan" || l.Verb.Name == "show" || l.Verb.Name == "destroy" && l.records.Mode == ModeBootstrapping):
 		return decision{place: InFile, notice: "the machine of the state server does not exist yet; using an empty state"}
 	}
 	return d
