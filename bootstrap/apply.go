@@ -88,9 +88,9 @@ func (s *session) wholePlan(ctx context.Context) (plan string, changed bool, err
 		if err := s.tofu.CheckReads(saved); err != nil {
 			return "", false, err
 		}
-		return saved, true, s.tofu.RecallLogins()
+		return saved, true, errors.Join(s.followSavedInstalls(), s.tofu.RecallLogins())
 	}
-	if err := s.addRedeploys(ctx); err != nil {
+	if err := errors.Join(s.addInstalls(), s.addRedeploys(ctx)); err != nil {
 		return "", false, err
 	}
 	if err := s.leaveOutUnreachable(ctx); err != nil {

@@ -61,6 +61,9 @@ func (c *Config) check(args *arguments) error {
 	if err := c.checkSkip(args); err != nil {
 		return err
 	}
+	if err := c.checkInstall(args); err != nil {
+		return err
+	}
 	return c.checkRedeploy()
 }
 

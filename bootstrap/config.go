@@ -67,6 +67,8 @@ type Config struct {
 	// Redeploy names nodes to deploy again although they did not change; "drifted" is all nodes
 	// that have drifted.
 	Redeploy []string
+	// Install names nodes whose disks may be erased to install NixOS, unless they have it. They are deployed in any case.
+	Install []string
 	// AllowUndo changes hosts even if the checkout does not contain the commit of their last deploy.
 	AllowUndo bool
 	// AcceptMachines consents to all differences between the output "machines" and the file.

@@ -81,6 +81,10 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 		if plan.Nodes[i].Reboot = reboots[n.Name]; reboots[n.Name] != "" {
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "reboots " + reboots[n.Name]})
 		}
+		if c := f.installConsent(n.Name); n.Installs || !n.Leaves && f.nodes[n.Name].Settings.Install != nil && (c.Requested || !c.Created.IsZero()) {
+			plan.Nodes[i].Installs = true
+			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "erases the disks and installs NixOS, unless it is installed"})
+		}
 		plan.Nodes[i].Keys = f.keys[n.Name].describe()
 		for _, line := range plan.Nodes[i].Keys {
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: line})

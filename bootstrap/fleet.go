@@ -36,6 +36,8 @@ type fleet struct {
 	showPlan     func(tfhosts.Plan) error
 	whatRestarts bool
 	early        *earlyBuilds // may be nil
+	// installs are the nodes of --install, or of that flag in a saved plan.
+	installs []string
 	// inFirstCycle is set while a bootstrap has no state server, whose lock onlyReboots would need.
 	inFirstCycle bool
 
@@ -65,7 +67,7 @@ type fleet struct {
 func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 	return &fleet{
 		verb: cfg.Verb, origin: cfg.Origin, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
-		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts,
+		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts, installs: cfg.Install,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
 		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, strayed: map[string]bool{}, stopAsking: func() {},
 	}
@@ -233,7 +235,7 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts
 		return f.hosts.Reboot(ctx, req)
 	}
 	req.Built, req.BuildErr = built.Out, built.Err
-	req.Install.Created, req.Install.KeyFromGraph = f.newMachines[node.Name].JustCreated(), f.newMachines[node.Name].KeyFromGraph
+	req.Install, req.Erased = f.installConsent(node.Name), func() error { return f.noteErased(node.Name) }
 	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }
 	}

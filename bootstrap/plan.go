@@ -13,6 +13,9 @@ import (
 
 // plan shows what an apply would change. The output of OpenTofu goes to Config.Stdout.
 func (s *session) plan(ctx context.Context) error {
+	if err := s.addInstalls(); err != nil {
+		return err
+	}
 	if err := s.leaveOutUnreachable(ctx); err != nil {
 		return err
 	}
@@ -50,7 +53,7 @@ func (s *session) plan(ctx context.Context) error {
 		return err
 	}
 	if !o.Shown && workspace.IsFile(o.Out) {
-		if err := errors.Join(s.noteState(o.Out), s.noteDestroy(o.Out), s.saveKeys(o.Out)); err != nil {
+		if err := errors.Join(s.noteState(o.Out), s.noteDestroy(o.Out), s.saveKeys(o.Out), s.saveInstalls(o.Out)); err != nil {
 			return err
 		}
 	}

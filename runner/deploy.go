@@ -44,6 +44,11 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		return err
 	}
 	h.Entry.System = want.Path
+	if h.Settings.Install != nil {
+		if done, err := r.installIfNeeded(ctx, h, req, want, v); done {
+			return err
+		}
+	}
 	endTurn, err := r.waitForTurn(ctx)
 	if err != nil {
 		return err
@@ -193,8 +198,10 @@ func (r *Runner) build(ctx context.Context, h *host.Host, req Request) (system.W
 
 // observe connects to the host and returns what it runs, after earlier activations have ended.
 func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.Verdict) (system.State, error) {
-	if err := h.Connect(ctx); err != nil {
-		return system.State{}, err
+	if h.Conn() == nil {
+		if err := h.Connect(ctx); err != nil {
+			return system.State{}, err
+		}
 	}
 	if err := checkHistory(ctx, h); err != nil {
 		return system.State{}, err

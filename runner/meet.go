@@ -1,9 +1,11 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -16,8 +18,8 @@ import (
 func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
 	h := r.host(req)
 	users := []string{req.Node.Login()}
-	if install := req.Settings.Install; install != nil && install.Username != "" { // the host may or may not be installed yet
-		users = append([]string{install.Username}, users...)
+	if in := req.Settings.Install; in != nil { // the node's user may only exist after the installation
+		users = slices.Compact([]string{cmp.Or(in.Username, users[0]), users[0], "root"})
 	}
 	err := h.Step(ctx, "contact", h.Limits.FirstContact, func(ctx context.Context) (err error) {
 		hostKey, err = waitForLogin(ctx, h, users)

@@ -153,13 +153,22 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 		h.Warn("reboot.start", "rebooting although the host cannot roll back if the boot fails: "+boot.Obstacle)
 	}
 	bootID, err := reboot(ctx, h)
-	if err == nil && len(h.Keys) > 0 {
-		if err = waitForBoot(ctx, h, bootID, boot.Booted, (*remote.Conn).WaitForLogin); err == nil {
-			err = keysAfterReboot(ctx, h, want.Path, failedBefore, v.Rollback)
+	if err == nil {
+		v.Sentence = "runs the new system, rebooted for: " + reason
+		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, failedBefore, v)
+	}
+	return err
+}
+
+// judgeBoot waits for the boot after bootID, brings back the keys, and checks that the host runs the system at path and is healthy.
+func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string, failedBefore []string, v *tfhosts.Verdict) (err error) {
+	if len(h.Keys) > 0 {
+		if err = waitForBoot(ctx, h, bootID, oldSystem, (*remote.Conn).WaitForLogin); err == nil {
+			err = keysAfterReboot(ctx, h, path, failedBefore, v.Rollback)
 		}
 	}
 	if err == nil {
-		err = waitForBoot(ctx, h, bootID, boot.Booted, (*remote.Conn).WaitForRestart)
+		err = waitForBoot(ctx, h, bootID, oldSystem, (*remote.Conn).WaitForRestart)
 	}
 	if err != nil {
 		return err
@@ -167,7 +176,7 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 	var after system.State
 	err = system.WatchUnits(ctx, h, failedBefore)
 	if err == nil {
-		after, err = system.Observe(ctx, h, "verify", want.Path)
+		after, err = system.Observe(ctx, h, "verify", path)
 	}
 	if err != nil {
 		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: "apply again"}
@@ -177,15 +186,15 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 	}
 	v.NewPath, v.Generation, v.Specialisation = after.Running, after.Generation, after.Specialisation
 	failed := after.FailedSince(failedBefore)
-	if wrong := after.Differences(system.Wanted{Path: want.Path, Goal: system.Switch}); len(wrong) > 0 {
+	if wrong := after.Differences(system.Wanted{Path: path, Goal: system.Switch}); len(wrong) > 0 {
 		return &failure{
 			status: tfhosts.Degraded, err: errors.New("the host has rebooted, but not into the new system: " + joined(wrong)),
 			hint: "see what it booted: " + h.SSH(printSystems), units: failed,
 		}
 	}
 	if len(failed) > 0 {
-		if after.Unproven != want.Path {
-			guard.RememberFailures(ctx, h, want.Path, failedBefore)
+		if after.Unproven != path {
+			guard.RememberFailures(ctx, h, path, failedBefore)
 		}
 		return degraded(h, failed, "the host has rebooted into the new system")
 	}
@@ -196,7 +205,6 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 		return unhealthyHost(err, "the host has rebooted into the new system")
 	}
 	v.Status, v.Hint = tfhosts.Deployed, ""
-	v.Sentence = "runs the new system, rebooted for: " + reason
 	if len(after.Failed) > 0 {
 		v.Sentence += "; units that had failed before: " + strings.Join(after.Failed, " ")
 	}

@@ -108,7 +108,7 @@ func sshArgv(t remote.Target, strict bool, trusted, command []string) []string {
 	option := func(name, value string) { argv = append(argv, "-o", name+"="+value) }
 	files := make([]string, len(trusted))
 	for i, file := range trusted {
-		files[i] = sshPath(file)
+		files[i] = remote.QuotePath(file)
 	}
 	option("UserKnownHostsFile", strings.Join(files, " "))
 	switch {
@@ -124,7 +124,7 @@ func sshArgv(t remote.Target, strict bool, trusted, command []string) []string {
 		option("StrictHostKeyChecking", "accept-new")
 	}
 	if t.KeyFile != "" {
-		option("IdentityFile", sshPath(t.KeyFile))
+		option("IdentityFile", remote.QuotePath(t.KeyFile))
 		option("IdentitiesOnly", "yes")
 	}
 	for _, opt := range t.Options {
@@ -135,9 +135,4 @@ func sshArgv(t remote.Target, strict bool, trusted, command []string) []string {
 	}
 	host := strings.TrimSuffix(strings.TrimPrefix(t.Host, "["), "]")
 	return append(append(argv, "--", host), command...)
-}
-
-// sshPath quotes a path for an option of ssh, which otherwise expands "%".
-func sshPath(path string) string {
-	return `"` + strings.NewReplacer(`%`, `%%`, `\`, `\\`, `"`, `\"`).Replace(path) + `"`
 }

@@ -83,7 +83,7 @@ func Run(ctx context.Context, cfg Config) []Result {
 		}
 	}
 	var wg sync.WaitGroup
-	for _, check := range []func(context.Context){r.checkEnviron, r.checkTofu, r.checkNix, r.checkSSH, r.checkSetup, r.checkWorkDir, r.checkBackend} {
+	for _, check := range []func(context.Context){r.checkEnviron, r.checkTofu, r.checkNix, r.checkSSH, r.checkInstallers, r.checkSetup, r.checkWorkDir, r.checkBackend} {
 		wg.Go(func() {
 			ctx, cancel := r.limited(ctx)
 			defer cancel()

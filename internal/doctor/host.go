@@ -14,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
@@ -135,6 +136,9 @@ func (n node) judge(f facts) {
 	name := cmp.Or(f.os, "an unknown system")
 	if f.nixos {
 		n.add("system", OK, "NixOS ("+name+")", "")
+	} else if n.Setup.Nodes[n.name].Installs {
+		n.add("system", Warn, "not NixOS yet, but "+name, n.text(tfhosts.Advise("to erase its disks and install NixOS", tfhosts.Cmd("apply", "--install", n.name))))
+		return
 	} else {
 		n.add("system", Fail, "not NixOS, but "+name, "install NixOS on the host first; or remove the node, and configure the host with a circuit")
 	}

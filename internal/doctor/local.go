@@ -22,6 +22,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 func (r *run) checkEnviron(context.Context) {
@@ -101,6 +102,19 @@ func (r *run) checkSSH(ctx context.Context) {
 		return
 	}
 	r.add("openssh", OK, "the OpenSSH configuration is used", "")
+}
+
+// checkInstallers only warns, because a host that has NixOS does not need its installer.
+func (r *run) checkInstallers(context.Context) {
+	for name, l := range r.links {
+		if in := l.node.Settings.Install; in == nil {
+			continue
+		} else if err := runner.FindInstaller(r.Setup.Dir, in); err != nil {
+			r.add("node "+name+" install", Warn, err.Error(), "install it, or correct the setting \"install\"; for nixos-anywhere: nix shell nixpkgs#nixos-anywhere")
+		} else {
+			r.add("node "+name+" install", OK, "the installer is available", "")
+		}
+	}
 }
 
 func (r *run) checkSetup(context.Context) {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -34,6 +35,9 @@ type Target struct {
 	// Options are OpenSSH options of the form Key=Value (ssh_opts).
 	Options []string
 	Become  Become
+	// OtherPort replaces the port of the settings, unless it is 0. Another machine may listen there, as behind NAT. So the key
+	// must be pinned, or known for the port of the settings.
+	OtherPort int
 	// RetryRefused dials a host again that has refused this login before. A host that is starting
 	// may do so. The caller must wait between the tries.
 	RetryRefused bool
@@ -107,6 +111,7 @@ type Settings struct {
 
 	configuredKeys bool // IdentityFiles are not the default keys
 	noPublicKey    bool
+	usualAddress   string // is set if Target.OtherPort has changed the port
 	// alwaysForward is set if ForwardAgent is in ssh_opts. The OpenSSH configuration often has it for all hosts, so
 	// that setting counts only for a sudo that wants authentication.
 	alwaysForward bool
@@ -155,12 +160,19 @@ func (p *Pool) resolve(ctx context.Context, t Target) (Settings, error) {
 		return Settings{}, err
 	}
 	s.User, s.alwaysForward = cmp.Or(t.User, s.User), alwaysForward
+	usualPort := s.Port
+	if t.OtherPort != 0 {
+		s.Port = t.OtherPort
+	}
 	if t.Untrusted {
 		s.ForwardAgent = ""
 	}
 	me := p.account()
 	if err := s.expand(host, me); err != nil {
 		return Settings{}, err
+	}
+	if s.Port != usualPort {
+		s.usualAddress = net.JoinHostPort(s.HostName, strconv.Itoa(usualPort))
 	}
 	if t.KeyFile != "" {
 		file, err := expandTilde(t.KeyFile, me.home)

@@ -25,12 +25,13 @@ import (
 
 // knownKeys checks the key of one host during one handshake.
 type knownKeys struct {
-	pool    *Pool
-	node    string
-	address string // "host:port" in known_hosts, or the alias
-	strict  bool
-	anyKey  bool          // see Target.NewMachine
-	shown   ssh.PublicKey // by the host
+	pool      *Pool
+	node      string
+	address   string // "host:port" in known_hosts, or the alias
+	strict    bool
+	otherPort bool          // see Target.OtherPort
+	anyKey    bool          // see Target.NewMachine
+	shown     ssh.PublicKey // by the host
 
 	revoked      *knownhosts.HostKeyDB // lines marked @revoked; nil if there are none
 	revokedFiles []string              // of RevokedHostKeys
@@ -50,6 +51,9 @@ func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 	k := &knownKeys{
 		pool: p, node: r.target.Name, strict: s.StrictHostKeyChecking || p.cfg.OnlyKnownHosts, address: s.address(), algorithms: s.HostKeyAlgorithms,
 		revokedFiles: s.RevokedHostKeys,
+	}
+	if k.otherPort = s.usualAddress != ""; k.otherPort {
+		k.address, k.strict = s.usualAddress, true
 	}
 	if s.HostKeyAlias != "" {
 		k.address = net.JoinHostPort(s.HostKeyAlias, "22")
@@ -201,7 +205,7 @@ func (k *knownKeys) verify(key ssh.PublicKey) error {
 		return k.changed(key)
 	case k.db != nil:
 		return k.checkKnown(key)
-	case k.strict && k.isKnownWithoutPort(key):
+	case k.strict && !k.otherPort && k.isKnownWithoutPort(key):
 		return nil
 	case k.strict:
 		return &HostKeyError{Host: k.address, Got: fingerprint(key), GotKey: pinText(key), Flag: k.pool.cfg.HostKeyFlag}

@@ -76,19 +76,23 @@ func (c *Conn) Restart(ctx context.Context) error {
 // It keeps trying until ctx ends, even if the host refuses the login, as hosts do while
 // they start. Only a changed host key ends it early. The error is that of the last try.
 func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error) {
-	return c.waitForBoot(ctx, bootID, startedScript)
+	return c.waitForBoot(ctx, c, c.target, bootID, startedScript)
 }
 
 // WaitForLogin is like WaitForRestart, but does not wait until the host has started completely.
 func (c *Conn) WaitForLogin(ctx context.Context, bootID string) (*Conn, error) {
-	return c.waitForBoot(ctx, bootID, startingScript)
+	return c.waitForBoot(ctx, c, c.target, bootID, startingScript)
 }
 
-// waitForBoot waits until a script prints another boot than bootID.
-func (c *Conn) waitForBoot(ctx context.Context, bootID, script string) (*Conn, error) {
-	target := c.target
+// WaitForLoginAs is WaitForLogin for a host whose next system has another user or port.
+func (c *Conn) WaitForLoginAs(ctx context.Context, target Target, bootID string) (*Conn, error) {
+	_ = c.Close() // it belongs to the old boot
+	return c.waitForBoot(ctx, nil, target, bootID, startingScript)
+}
+
+// waitForBoot waits until a script prints another boot than bootID. It asks conn first, which may be nil.
+func (c *Conn) waitForBoot(ctx context.Context, conn *Conn, target Target, bootID, script string) (*Conn, error) {
 	target.RetryRefused = true
-	conn := c
 	var last error
 	for {
 		var err error

@@ -113,7 +113,7 @@ func (p *progress) noted(e tfhosts.Event) bool {
 		n = p.run
 	}
 	// What an activation prints may arrive during the next operation, and builds begin during the evaluation.
-	if n == nil || n.op != e.Op && e.Op != "activate.wait" && e.Op != "build" {
+	if n == nil || n.op != e.Op && e.Op != "activate.wait" && e.Op != "build" && e.Op != "install.log" {
 		return false
 	}
 	n.note = e.Message
@@ -233,7 +233,7 @@ func doing(op string) string {
 		"root": "copying", "substitute": "copying", "space": "copying", "copy": "copying",
 		"activate": "activating", "health": "checking", "verify": "confirming", "units": "confirming",
 		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting", "history": "confirming",
-		"contact": "waiting for its machine",
+		"contact": "waiting for its machine", "install": "installing",
 	}
 	return cmp.Or(words[first], op)
 }

@@ -8,12 +8,14 @@ import (
 // Status is the result of deploying a node.
 type Status string
 
-// The results of deploying a node. The first four are successes.
+// The results of deploying a node. The first five are successes.
 const (
 	// Unchanged: the host already runs the system, so nothing was done.
 	Unchanged Status = "unchanged"
 	// Deployed: the host runs the new system.
 	Deployed Status = "deployed"
+	// Installed: tf-hosts has erased the disks and installed NixOS, and the host runs the new system.
+	Installed Status = "installed"
 	// RebootPending: the new system starts with the next boot.
 	RebootPending Status = "reboot_pending"
 	// DryRun: tf-hosts only listed what an activation would do. Nothing was changed.
@@ -32,7 +34,7 @@ const (
 	// is full.
 	CopyFailed Status = "copy_failed"
 	// CheckRefused: a health check failed before the activation, a key could not be read, the new system has
-	// another host name, the old one is unknown, or the new one cannot be activated without a reboot. Nothing was changed.
+	// another host name, the old one is unknown, the new one cannot be activated without a reboot, or the disks may not be erased. Nothing was changed.
 	CheckRefused Status = "check_refused"
 	// Timeout: a step exceeded its time limit.
 	Timeout Status = "timeout"
@@ -44,27 +46,29 @@ const (
 	RollbackFailed Status = "rollback_failed"
 	// Dropped: the run was interrupted before the activation. Nothing was changed.
 	Dropped Status = "dropped"
+	// InstallFailed: the installation of NixOS has begun, but the host has not booted the new system. Its disks may be erased.
+	InstallFailed Status = "install_failed"
 )
 
 // statusCodes returns the exit codes of "tf-hosts run".
 func statusCodes() map[Status]int {
 	return map[Status]int{
-		Unchanged: 0, Deployed: 0, RebootPending: 0, DryRun: 0,
+		Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0,
 		Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
 		BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
-		Degraded: 18, RolledBack: 19, RollbackFailed: 20, Dropped: 21,
+		Degraded: 18, RolledBack: 19, RollbackFailed: 20, Dropped: 21, InstallFailed: 22,
 	}
 }
 
 // Statuses returns all results in the order of their exit codes.
 func Statuses() []Status {
 	return []Status{
-		Unchanged, Deployed, RebootPending, DryRun, Unreachable, AuthFailed, HostKeyChanged, Locked,
-		BuildFailed, CopyFailed, CheckRefused, Timeout, Degraded, RolledBack, RollbackFailed, Dropped,
+		Unchanged, Deployed, Installed, RebootPending, DryRun, Unreachable, AuthFailed, HostKeyChanged, Locked,
+		BuildFailed, CopyFailed, CheckRefused, Timeout, Degraded, RolledBack, RollbackFailed, Dropped, InstallFailed,
 	}
 }
 
-// ExitCode returns the exit code of "tf-hosts run": 0, or 10 to 21.
+// ExitCode returns the exit code of "tf-hosts run": 0, or 10 to 22.
 func (s Status) ExitCode() int {
 	code, ok := statusCodes()[s]
 	if !ok {
@@ -108,7 +112,7 @@ type Verdict struct {
 	// Unit is the systemd unit that activated the system.
 	Unit string `json:"unit,omitempty"`
 	// Seconds has the duration of each step: build, connect, observe, copy, check, activate,
-	// confirm, health, verify, reboot.
+	// confirm, health, verify, reboot, install.
 	Seconds     map[string]float64 `json:"seconds,omitempty"`
 	BytesCopied int64              `json:"bytes_copied,omitempty"`
 	Started     time.Time          `json:"started,omitzero"`

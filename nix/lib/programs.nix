@@ -7,13 +7,14 @@ let
   systemOf = pkgs: pkgs.stdenv.hostPlatform.system;
 
   # A script that runs tf-hosts with a setup file and OpenTofu from the store. TF_HOSTS_SETUP and
-  # TF_HOSTS_TOFU take precedence.
+  # TF_HOSTS_TOFU take precedence, and so does a nixos-anywhere on PATH.
   program =
     {
       pkgs,
       package,
       opentofu,
       setupFile,
+      installs,
     }:
     pkgs.writeShellScriptBin "tf-hosts" ''
       ${
@@ -23,6 +24,7 @@ let
           ''export TF_HOSTS_SETUP="''${TF_HOSTS_SETUP:-${setupFile}}"''
       }
       export TF_HOSTS_TOFU="''${TF_HOSTS_TOFU:-${opentofu}/bin/tofu}"
+      ${if installs then ''export PATH="$PATH:${pkgs.nixos-anywhere}/bin:${pkgs.openssh}/bin"'' else ""}
       # Without arguments and TF_VERB, apply.
       if [ $# = 0 ] && [ -z "''${TF_VERB:-}" ]; then
         set -- apply
@@ -139,6 +141,7 @@ rec {
         opentofu
         setupFile
         ;
+      installs = builtins.any (node: node ? install."with") (builtins.attrValues complete.nodes or { });
     }
     // {
       inherit setupFile;
@@ -196,6 +199,7 @@ rec {
       package = packageFor (systemOf pkgs);
       opentofu = defaultOpentofu pkgs;
       setupFile = null;
+      installs = true; # any setup may need it
     };
   setupFrom = setup.setupOf;
 }

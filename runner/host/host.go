@@ -75,12 +75,18 @@ func newID(node, run string) string {
 // Connect logs in to the host, and becomes root. Only here can the user be asked for a password, because all other
 // steps have deadlines.
 func (h *Host) Connect(ctx context.Context) error {
-	err := h.step(ctx, "connect", h.Limits.Connect, remote.WithLimit, func(ctx context.Context) error {
-		target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
-		if err == nil {
-			h.conn, err = h.open(ctx, target)
-		}
-		if err == nil {
+	target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
+	if err != nil {
+		return &StepError{Op: "connect", Err: err}
+	}
+	return h.ConnectTo(ctx, target)
+}
+
+// ConnectTo is Connect with another login than that of the node. It closes the current connection.
+func (h *Host) ConnectTo(ctx context.Context, target remote.Target) error {
+	h.Close()
+	err := h.step(ctx, "connect", h.Limits.Connect, remote.WithLimit, func(ctx context.Context) (err error) {
+		if h.conn, err = h.open(ctx, target); err == nil {
 			h.Node.Username = h.conn.Settings().User // for hints, if ssh has chosen it
 		}
 		return err

@@ -88,6 +88,7 @@ let
     gofumpt = linkTo "gofumpt" "/bin/false" "gofumpt";
     shellcheck = linkTo "shellcheck" "/usr/bin/shellcheck" "shellcheck";
     openssh = linkTo "openssh" "/usr/bin/ssh" "ssh";
+    nixos-anywhere = linkTo "nixos-anywhere" "/bin/false" "nixos-anywhere";
     iproute2 = linkTo "iproute2" "/usr/bin/ip" "ip";
     openssl = linkTo "openssl" "/usr/bin/openssl" "openssl";
     nix = linkTo "nix" "/usr/bin/nix" "nix";

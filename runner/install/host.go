@@ -1,0 +1,127 @@
+// Package install has the parts of an installation of NixOS: what a host is, the call of the installer, and the files that the
+// first boot needs. runner/install.go decides whether a disk may be erased.
+package install
+
+import (
+	"context"
+	_ "embed" // the script
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/runner/host"
+)
+
+// The kinds of hosts. A host of another kind could not be identified.
+const (
+	NixOS     = "nixos"     // an installed NixOS
+	Installer = "installer" // the NixOS installer, from kexec or an ISO
+	Other     = "other"     // another system
+)
+
+// Port is the SSH port of the NixOS installer, and of most images.
+const Port = 22
+
+// progressFile is in memory, so it ends with the boot in which it was true.
+const progressFile = "/run/tf-hosts-install"
+
+// Facts are what Survey has found.
+type Facts struct {
+	Kind, BootID string
+	// Mounted: /mnt is a mount point. Below: it contains a NixOS.
+	Mounted, Below bool
+	// Age is the time since the boot, or negative if it is unknown.
+	Age time.Duration
+	// Layout identifies how tf-hosts has formatted the disks during this boot, and Finished is the system that it has
+	// installed on them.
+	Layout, Finished string
+	// Stranger is why the login of the node does not work, if another one was used.
+	Stranger error
+}
+
+// Installed reports whether the host is a NixOS on which no installation is under way.
+func (f Facts) Installed() bool { return f.Kind == NixOS && f.Layout == "" }
+
+//go:embed survey.sh
+var surveyScript string
+
+// Survey returns the facts of a host that is connected.
+func Survey(ctx context.Context, h *host.Host) (Facts, error) {
+	f := Facts{Age: -1}
+	err := h.Step(ctx, "install.survey", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, "echo boot \"$(\n"+remote.BootIDScript+")\"\n"+surveyScript, nil, progressFile)
+		if err != nil {
+			return err
+		}
+		found := map[string]string{}
+		for line := range strings.Lines(string(res.Stdout)) {
+			key, value, _ := strings.Cut(strings.TrimSpace(line), " ")
+			found[key] = value
+		}
+		if found["end"] == "" || found["boot"] == "" {
+			return fmt.Errorf("the output of the host is incomplete: %s", host.Tail(res.Stderr, 3))
+		}
+		f.Kind, f.BootID, f.Layout, f.Finished = found["kind"], found["boot"], found["layout"], found["finished"]
+		f.Mounted, f.Below = found["mounted"] != "", found["below"] != ""
+		if seconds, err := strconv.Atoi(found["age"]); err == nil {
+			f.Age = time.Duration(seconds) * time.Second
+		}
+		return nil
+	})
+	return f, err
+}
+
+// Find logs in to a host and surveys it. Before the installation, the host may have other users than the node, and listen
+// on Port. It may also be restarting, so Find waits for a host that does not answer.
+func Find(ctx context.Context, h *host.Host, own remote.Target, wait time.Duration) (Facts, error) {
+	own.RetryRefused = true // the host may have another system than at the last try
+	logins := []remote.Target{own}
+	for _, user := range []string{h.Settings.Install.Username, own.User, "root"} {
+		t := own
+		t.User, t.Become = user, remote.Become{}
+		if (user != "" || own.User == "") && !slices.ContainsFunc(logins, func(l remote.Target) bool { return reflect.DeepEqual(l, t) }) {
+			logins = append(logins, t)
+		}
+	}
+	for end := time.Now().Add(wait); ; {
+		f, first := tryLogins(ctx, h, logins, 0)
+		if host.Temporary(first) {
+			if f, err := tryLogins(ctx, h, logins, Port); err == nil && !f.Installed() {
+				return f, nil
+			}
+		}
+		if !host.Temporary(first) || time.Now().After(end) || !host.Pause(ctx, 2*time.Second) {
+			return f, first
+		}
+	}
+}
+
+// tryLogins surveys the host with the first login that it accepts. The error is that of the first login.
+func tryLogins(ctx context.Context, h *host.Host, logins []remote.Target, otherPort int) (f Facts, first error) {
+	for _, t := range logins {
+		t.OtherPort = otherPort
+		err := h.ConnectTo(ctx, t)
+		if err == nil {
+			f, err = Survey(ctx, h)
+		}
+		if f.Stranger = first; err == nil {
+			return f, nil
+		}
+		if first == nil {
+			first = err
+		}
+		if !isRefusal(err) {
+			break
+		}
+	}
+	return f, first
+}
+
+func isRefusal(err error) bool {
+	return errors.Is(err, remote.ErrAuth) || errors.Is(err, remote.ErrShell) || errors.Is(err, remote.ErrBecome)
+}
