@@ -33,10 +33,10 @@ func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed 
 		err = fmt.Errorf("no login to the new machine within %s: %w", step.Limit, step.Err)
 	}
 	f := failureOf(h, err)
-	switch {
-	case f.status == tfhosts.HostKeyChanged:
+	switch f.status {
+	case tfhosts.HostKeyChanged:
 		f.hint = `check on the machine's console that it has the host_key of the output "machines", then apply again`
-	case f.status == tfhosts.Unreachable, f.status == tfhosts.Timeout:
+	case tfhosts.Unreachable, tfhosts.Timeout:
 		f.status, f.hint = tfhosts.Unreachable, "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
 	}
 	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Sentence: f.Error(), Hint: f.hint, Seconds: h.Seconds, Ended: time.Now()}
