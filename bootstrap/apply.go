@@ -196,7 +196,7 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	}
 	if first := s.beforeMachines(planned); len(first) > 0 {
 		err = s.destroyInOrder(ctx, plan, planned, first)
-	} else if stages := stagesOf(s.waves, slices.Concat(planned.Nodes, jobs)); len(stages) > 1 {
+	} else if stages := s.stages(planned, jobs); len(stages) > 1 {
 		done, err = s.applyStages(ctx, stages, planned, flags)
 	} else {
 		err = s.runApply(ctx, plan)

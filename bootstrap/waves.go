@@ -49,7 +49,30 @@ type stage struct {
 	nodes []string // those that change
 }
 
-func (p stage) String() string { return p.title + " (" + strings.Join(p.nodes, ", ") + ")" }
+func (p stage) String() string {
+	return strings.TrimSuffix(p.title+" ("+strings.Join(p.nodes, ", ")+")", " ()")
+}
+
+// stages returns the stages of a plan and its jobs. Steps do not wait for nodes, so they get a stage of their own after
+// a new machine: an installation would erase what they have done, and they may need the users and programs of its system.
+func (s *session) stages(planned *tofu.Planned, jobs []tofu.NodeChange) []stage {
+	all := stagesOf(s.waves, slices.Concat(planned.Nodes, jobs))
+	if len(all) == 0 || s.args.savedPlan != "" || !s.stepsFollow(planned, all[len(all)-1].nodes) {
+		return all
+	}
+	if len(s.waves) == 0 {
+		all[0].title = "nodes"
+	}
+	return append(all, stage{title: "steps"})
+}
+
+// stepsFollow reports whether a plan has steps, and deploys one of the given nodes to a new machine.
+func (s *session) stepsFollow(planned *tofu.Planned, names []string) bool {
+	return slices.ContainsFunc(planned.Others, isStep) && slices.ContainsFunc(planned.Nodes, func(c tofu.NodeChange) bool {
+		_, isNew := s.notes.New[c.Name]
+		return c.Deploys && isNew && slices.Contains(names, c.Name)
+	})
+}
 
 // stagesOf splits the changes of a plan. A node that is in two waves belongs to the first. Nodes that
 // leave the graph, and all other resources, belong to the last stage.
@@ -173,7 +196,7 @@ func (s *session) applyStage(ctx context.Context, part stage, reviewed *tofu.Pla
 	if err := s.Fault.At("wave.begin"); err != nil {
 		return nil, err
 	}
-	s.Events.Phase(part.title, strings.Join(part.nodes, ", "))
+	s.Events.Phase(part.title, cmp.Or(strings.Join(part.nodes, ", "), "the rest of the plan"))
 	for range 2 {
 		var text bytes.Buffer
 		plan, changed, err := s.makePlan(ctx, flags, &text)
