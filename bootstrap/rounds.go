@@ -202,6 +202,8 @@ func (f *fleet) showMachines(plan *tfhosts.Plan) {
 		if i < 0 {
 			i, plan.Nodes = len(plan.Nodes), append(plan.Nodes, tfhosts.PlannedNode{Name: name})
 			plan.Nodes[i].AfterMachines = true
+		} else if plan.Nodes[i].OnlyKeys && (f.unevaluated[name] != nil || f.machines[name].action == machineCreated) {
+			plan.Nodes[i].AfterMachines, plan.Nodes[i].OnlyKeys = true, false
 		}
 		if m, ok := f.machines[name]; ok {
 			plan.Nodes[i].Machine = m.String()

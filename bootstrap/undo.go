@@ -120,7 +120,7 @@ func (s *session) stepHistories(ctx context.Context, planned *tofu.Planned) map[
 		_, ssh := loginOf(c)
 		if c.Unknown["ssh"] == true {
 			s.warnAbout("", fmt.Sprintf("cannot check who changed %s last: its login is not known yet", unread[i]), nil)
-		} else if err := s.Steps.ReadHistory(ctx, ssh, c.After == nil); err != nil && ctx.Err() == nil {
+		} else if err := s.Steps.ReadHistory(ctx, ssh, c.After == nil); err != nil && ctx.Err() == nil && !errors.Is(err, tfhosts.ErrNoMachine) {
 			s.warnAbout("", fmt.Sprintf("cannot check who changed %s last: %v", unread[i], err), nil)
 		}
 	})

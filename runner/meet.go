@@ -16,7 +16,7 @@ import (
 // Meet waits until a login to a new machine works, and returns the host key of that connection. If the node has no
 // pinned key, any key is accepted, and none is remembered: the caller pins it. The caller also reports the verdict.
 func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
-	h := r.host(req)
+	h, started := r.host(req), time.Now()
 	users := []string{req.Node.Login()}
 	if in := req.Settings.Install; in != nil { // the node's user may only exist after the installation
 		users = slices.Compact([]string{cmp.Or(in.Username, users[0]), users[0], "root"})
@@ -39,7 +39,7 @@ func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed 
 	case tfhosts.Unreachable, tfhosts.Timeout:
 		f.status, f.hint = tfhosts.Unreachable, "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
 	}
-	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Sentence: f.Error(), Hint: f.hint, Seconds: h.Seconds, Ended: time.Now()}
+	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Sentence: f.Error(), Hint: f.hint, Seconds: h.Seconds, Started: started, Ended: time.Now()}
 	v.Code = v.ExitCode()
 	return "", &v
 }
