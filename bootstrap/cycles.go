@@ -63,7 +63,10 @@ func (s *session) deployBackend(ctx context.Context, flags []string) (first appl
 		return first, err
 	}
 	if isNew {
-		isDone := func(flag string) bool { _, replaces := replacedBy(flag); return replaces && slices.Contains(flags, flag) }
+		isDone := func(flag string) bool {
+			_, replaces := replacedBy(flag)
+			return replaces && slices.Contains(flags, flag)
+		}
 		s.args.flags = slices.DeleteFunc(slices.Clone(s.args.flags), isDone) // replace each node only once
 		if err := s.checkMoved(ctx, slices.DeleteFunc(slices.Clone(flags), isDone)); err != nil {
 			return first, err
@@ -128,7 +131,7 @@ func (s *session) connectForMachines(ctx context.Context) (err error) {
 // bootstrap can replace one that does not boot.
 func (s *session) checkServerMachine(names []string) error {
 	switch self := s.Setup.Self; {
-	case s.state.Place == state.NoBackend:
+	case s.state.Place == state.NoBackend, s.state.Place == state.InFile:
 	case self != nil && slices.Contains(names, self.Node):
 		return tfhosts.WithExit(tfhosts.ExitUsage,
 			tfhosts.Advise("undo the change; to replace the machine, first destroy it, which moves the state to this machine", tfhosts.Cmd("destroy", "-target=ADDRESS")).

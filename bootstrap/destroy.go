@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/tidwall/gjson"
+
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -117,12 +119,12 @@ func (s *session) beforeMachines(planned *tofu.Planned) []string {
 // and then the rest.
 func (s *session) destroyInOrder(ctx context.Context, plan string, reviewed *tofu.Planned, first []string) error {
 	flags := s.args.flags
+	current, err := s.state.Read(ctx)
+	if err != nil {
+		return err
+	}
 	if s.args.savedPlan != "" {
 		variables, err := s.savedVariables(reviewed)
-		if err != nil {
-			return err
-		}
-		current, err := s.state.Read(ctx)
 		if err != nil {
 			return err
 		}
@@ -131,7 +133,10 @@ func (s *session) destroyInOrder(ctx context.Context, plan string, reviewed *tof
 		}
 		flags = append(slices.Clip(flags), variables)
 	}
-	if len(reviewed.Moved()) > 0 {
+	if current, err = s.tofu.Readable(ctx, current); err != nil {
+		return err
+	}
+	if hasMoves(reviewed, current) {
 		if err := s.storeMoves(ctx); err != nil {
 			return err
 		}
@@ -163,6 +168,19 @@ func (s *session) destroyInOrder(ctx context.Context, plan string, reviewed *tof
 		}
 	}
 	return nil
+}
+
+// hasMoves reports whether a destroy plan has a resource at an address that the state does not have. Unlike other plans,
+// it does not name the old address.
+func hasMoves(planned *tofu.Planned, state []byte) bool {
+	stored := map[string]bool{}
+	for _, r := range gjson.GetBytes(state, "resources").Array() {
+		name := strings.TrimPrefix(r.Get("module").Str+"."+r.Get("type").Str+"."+r.Get("name").Str, ".")
+		for _, i := range r.Get("instances").Array() {
+			stored[strings.TrimSuffix(name+"["+i.Get("index_key").Raw+"]", "[]")] = true
+		}
+	}
+	return slices.ContainsFunc(planned.Resources(), func(c tofu.Change) bool { return !stored[c.Address] })
 }
 
 // savedVariables returns a flag that gives new plans the variables of a saved plan.

@@ -51,7 +51,7 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 			plan.Actions[c.Address] = c.Action
 		}
 	}
-	diffs := f.diffs(ctx, f.withoutHeld(planned.Nodes))
+	diffs, lost := f.diffs(ctx, f.withoutHeld(planned.Nodes)), f.lostMachines(planned)
 	for _, c := range planned.Nodes {
 		d := diffs[c.Name]
 		switch {
@@ -64,11 +64,13 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 				message += " (" + c.Reason + ")"
 			}
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventDiff, Node: c.Name, Op: "plan", Message: message, Diff: &d})
+		case c.Leaves && lost[c.Name] != nil:
+			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed, and its machine will be destroyed"})
 		case c.Leaves:
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed from the state; the host keeps running"})
 		}
 		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{
-			Name: c.Name, Leaves: c.Leaves, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
+			Name: c.Name, Leaves: c.Leaves, LosesMachine: lost[c.Name] != nil, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
 			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: f.built[c.After.ConfigIdentity].Err,
 		})
 	}

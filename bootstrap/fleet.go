@@ -35,6 +35,7 @@ type fleet struct {
 	// showPlan prints the table of a plan. With whatRestarts, the units that would restart follow it.
 	showPlan     func(tfhosts.Plan) error
 	whatRestarts bool
+	lostMachines func(*tofu.Planned) map[string][]string
 	early        *earlyBuilds // may be nil
 	// installs are the nodes of --install, or of that flag in a saved plan.
 	installs []string
@@ -67,7 +68,7 @@ type fleet struct {
 func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 	return &fleet{
 		verb: cfg.Verb, origin: cfg.Origin, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
-		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts, installs: cfg.Install,
+		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts, installs: cfg.Install, lostMachines: cfg.lostMachines,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
 		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, strayed: map[string]bool{}, stopAsking: func() {},
 	}

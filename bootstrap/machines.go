@@ -29,6 +29,9 @@ const (
 	machineRemoved  = "will be removed"
 )
 
+// leavesFile is the detail of an entry that the output no longer has, although its machine may stay.
+const leavesFile = "it leaves the file"
+
 // machineChange is a difference between the output and the file.
 type machineChange struct {
 	// action is one of the constants above, and detail may say more.
@@ -170,12 +173,12 @@ func destroysOwn(c tofu.Change) bool {
 }
 
 // lostMachines returns the resources that a plan destroys and that are machines of the file, by node.
-func (s *session) lostMachines(planned *tofu.Planned) map[string][]string {
+func (c *Config) lostMachines(planned *tofu.Planned) map[string][]string {
 	lost := map[string][]string{}
-	for name, m := range s.Setup.Machines {
+	for name, m := range c.Setup.Machines {
 		if was, _ := owners(planned, m.ID, false); allOf(was, destroysOwn) {
-			for _, c := range was {
-				lost[name] = append(lost[name], c.Address)
+			for _, change := range was {
+				lost[name] = append(lost[name], change.Address)
 			}
 		}
 	}
@@ -199,7 +202,7 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 		if _, stays := entries[name]; !stays && lost[name] != nil {
 			changes[name] = machineChange{action: machineRemoved, loses: lost[name]}
 		} else if !stays {
-			changes[name] = machineChange{action: machineChanged, detail: "it leaves the file"}
+			changes[name] = machineChange{action: machineChanged, detail: leavesFile}
 		}
 	}
 	for name, entry := range entries {

@@ -149,7 +149,7 @@ func (s *session) plannedMachines(ctx context.Context, plan string, changed bool
 	var shown map[string]string
 	if s.args.savedPlan != "" {
 		if err := workspace.ReadNote(plan, firstRoundNote, &shown); shown == nil || err != nil {
-			return planned, nil, err
+			return planned, nil, errors.Join(err, s.checkServerMachine(tfhosts.SortedNames(s.lostMachines(planned))))
 		}
 	}
 	if lost := tfhosts.SortedNames(s.lostMachines(planned)); s.isNarrowed() && len(lost) > 0 {
@@ -166,7 +166,7 @@ func (s *session) plannedMachines(ctx context.Context, plan string, changed bool
 	}
 	var lost []string
 	for _, name := range tfhosts.SortedNames(s.fleet.machines) {
-		if action := s.fleet.machines[name].action; action == machineReplaced || action == machineRemoved {
+		if c := s.fleet.machines[name]; c.action == machineReplaced || c.action == machineRemoved || c.detail == leavesFile {
 			lost = append(lost, name)
 		}
 	}

@@ -112,7 +112,7 @@ func (r cloudRig) logs(want []string, code int, verb string, args ...string) out
 	r.t.Helper()
 	out, log := r.do(code, verb, args...)
 	if !slices.Equal(slices.Sorted(slices.Values(log)), want) {
-		r.t.Fatalf("%s %q: the log is %q, want %q", verb, args, log, want)
+		r.t.Fatalf("%s %q: the log is %q, want %q (%v)\n%s", verb, args, log, want, out.err, tail(out.stderr))
 	}
 	return out
 }
@@ -127,7 +127,16 @@ func (r cloudRig) wantMachines(want ...string) {
 // destroysInOrder requires that a verb removes the fleet in the reverse order, with the state on this machine.
 func (r cloudRig) destroysInOrder(verb string, args ...string) {
 	r.t.Helper()
+	removed := 0
+	r.onEvent = func(e tfhosts.Event) {
+		if e.Op == "plan" && e.Node != "" && strings.Contains(e.Message, "machine") {
+			removed++
+		}
+	}
 	_, log := r.do(0, verb, args...)
+	if r.onEvent = nil; removed != 2 {
+		r.t.Errorf("the plan names %d machines, want 2", removed)
+	}
 	if len(log) > 0 {
 		slices.Sort(log[1:])
 	}
@@ -180,7 +189,10 @@ func TestSlowBootstrapWhoseServerHasNoMachine(t *testing.T) {
 	r.logs(nil, tfhosts.ExitLostState, "bootstrap", "-auto-approve")
 	r.work = ""
 	r.wantMachines("prod.app0")
+	identity := r.setup.Nodes["prod.app0"].ConfigIdentity
+	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "error: needs the address of prod.state" })
 	r.logs([]string{"destroy prod.app0 local"}, 0, "destroy", "-auto-approve")
+	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.ConfigIdentity = identity })
 	r.wantMachines()
 
 	fail()
@@ -215,6 +227,7 @@ func TestSlowNoSecondFleetBesideAnUnfinishedBootstrap(t *testing.T) {
 
 	r.host.Start()
 	r.configure, r.work = nil, ""
+	r.logs(nil, 0, "plan", "-replace="+serverVM) // it does not have the state yet
 	r.logs(nil, tfhosts.ExitLostState, "apply")
 	r.logs([]string{"destroy prod.app0 local", "destroy prod.state local"}, 0, "destroy", "-auto-approve")
 	r.wantMachines()
@@ -248,4 +261,57 @@ func TestSlowEveryDestroyOfTheServerMovesTheState(t *testing.T) {
 	if got := r.onBackend().Get("lineage").Str; got != lineage {
 		t.Errorf("lineage = %q, want %q", got, lineage)
 	}
+}
+
+func TestSlowNoApplyTakesTheServerAway(t *testing.T) {
+	t.Parallel()
+	r := newCloudRig(t)
+	if out := r.logs(bothCreated(), 0, "bootstrap", "-replace=prod.state"); len(out.deployed) != 2 {
+		t.Errorf("deployed %q, want each node once", out.deployed)
+	}
+	r.configure = func(c *Config) { c.AcceptMachines = true }
+
+	// A plan from a checkout without the setting "machines" has no notes.
+	r.runBy(tfhosts.Verb{}, nil, func(ctx context.Context, cfg Config) error {
+		other := *r.setup
+		other.MachinesFile, other.Machines = "", nil
+		cfg.Setup, cfg.Args = &other, []string{"-destroy", "-target=" + serverVM, "-out=saved"}
+		cfg.Verb, _ = tfhosts.LookupVerb("plan")
+		if err := Run(ctx, cfg); err != nil {
+			t.Fatal(err)
+		}
+		return nil
+	})
+	r.logs(nil, tfhosts.ExitUsage, "apply", "saved")
+
+	r.inProject("a_override.tf", `output "machines" { value = { "prod.app0" = { id = terraform_data.vm["prod.app0"].id, host = "prod.app0.north.test" } } }`)
+	r.logs(nil, tfhosts.ExitUsage, "apply", "-auto-approve")
+	r.wantMachines("prod.app0", "prod.state")
+}
+
+// OpenTofu refuses -target while a moved block waits.
+func TestSlowDestroyContinuesBetweenItsRounds(t *testing.T) {
+	t.Parallel()
+	r := newCloudRig(t)
+	r.inProject("more.tf", `resource "terraform_data" "old" {}`)
+	r.logs(bothCreated(), 0, "bootstrap")
+	r.inProject("more.tf", `
+		resource "terraform_data" "new" {}
+		moved {
+			from = terraform_data.old
+			to   = terraform_data.new
+		}`)
+	rounds := 0
+	r.fault = func(op string) error {
+		if op == "destroy.round" {
+			if rounds++; rounds == 2 {
+				return errors.New("the test fails this operation")
+			}
+		}
+		return nil
+	}
+	r.logs([]string{"destroy user"}, tfhosts.ExitFailed, "destroy", "-auto-approve")
+	r.wantMachines("prod.app0", "prod.state")
+	r.logs([]string{"destroy prod.app0 local", "destroy prod.state local"}, 0, "destroy", "-auto-approve")
+	r.wantMachines()
 }

@@ -136,6 +136,9 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 
 // planRow describes the change of a node: its versions, and how many and which packages change.
 func planRow(c tfhosts.PlannedNode) []cell {
+	if c.Leaves && c.LosesMachine {
+		return []cell{{c.Name, bold}, {"will be removed, and its machine will be destroyed", yellow}}
+	}
 	if c.Leaves {
 		return []cell{{c.Name, bold}, {"will be removed from the state; the host keeps running", yellow}}
 	}

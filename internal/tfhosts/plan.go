@@ -38,7 +38,9 @@ type PlannedNode struct {
 	// Installs is set if the disks of the host are erased, unless it is an installed NixOS.
 	Installs bool
 	// Machine is what happens to its machine, such as "will be created", or "". With AfterMachines, nothing else is known yet.
-	Machine       string
+	Machine string
+	// LosesMachine: the plan destroys its machine.
+	LosesMachine  bool
 	AfterMachines bool
 	// Held is set if the host keeps the system that a rollback has restored.
 	Held bool
