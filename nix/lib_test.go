@@ -141,6 +141,12 @@ var libRows = []libRow{
 	{name: "tfRun takes no groups", expr: `tfRun { inherit pkgs; ` + fleetNix + ` groups = { }; }`, fails: "tfRun"},
 	{name: "tfRun: the shell is one of the store", expr: `builtins.match "/nix/store/.*/bin/bash" (tfRun { inherit pkgs; ` + fleetNix + ` }).setup.bash != null`, want: `true`},
 	{name: "mkSetup: the groups of the setup", expr: `(mkSetup { inherit pkgs; ` + fleetNix + ` groups.web = [ "prod.app1" ]; }).setup.nodes."prod.app1".group`, want: `"web"`},
+	{
+		name: "nixos-anywhere comes only with a setup that may need it",
+		expr: `map (p: builtins.match ".*nixos-anywhere.*" p.text != null) [ (programFor pkgs) (tfRun { inherit pkgs; ` + fleetNix + ` })
+			(tfRun { inherit pkgs; setup.nodes.a.install."with" = "nixos-anywhere"; }) ]`,
+		want: `[true,false,true]`,
+	},
 	{name: "mkSetup: an app for each verb", expr: `builtins.length (builtins.attrNames (mkSetup { inherit pkgs; ` + fleetNix + ` }).apps) == 3 + 2 * builtins.length verbs`, want: `true`},
 }
 

@@ -139,6 +139,9 @@ func TestInstallWithOwnCommand(t *testing.T) {
 	req.Install, req.Settings.Install.Username = tfhosts.InstallConsent{Created: began}, "debian"
 	req.Keys = []tfhosts.KeyFile{key("age", "/var/lib/keys/age"), key("token", "/run/keys/token")}
 	req.Settings.Health = []tfhosts.HealthCheck{{Name: "token", Command: []string{"test", "-s", "/run/keys/token"}}}
+	if _, failed := runner.New(b.cfg).Meet(t.Context(), req); failed != nil {
+		t.Fatalf("the first contact: %s", failed)
+	}
 	b.cfg.Fault = func(op string) error {
 		if op == "install.reboot" {
 			b.shell("mv /home/deploy/ssh /home/deploy/.ssh; rm -r /home/debian/.ssh; echo Port 2222 >/etc/ssh/sshd_config.d/00-port.conf")

@@ -11,6 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
+	"fediversity.eu/tf-hosts/runner/install"
 )
 
 // Meet waits until a login to a new machine works, and returns the host key of that connection. If the node has no
@@ -55,7 +56,14 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (hostKey st
 	target.RetryRefused, target.NewMachine = true, true
 	for refusals := 0; ; {
 		target.User = users[refusals%len(users)]
-		if hostKey, err = tryLogin(ctx, h, target); err == nil {
+		hostKey, err = tryLogin(ctx, h, target)
+		if image := target; host.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find
+			image.OtherPort = install.Port
+			if key, other := tryLogin(ctx, h, image); other == nil || errors.Is(other, remote.ErrAuth) || errors.Is(other, remote.ErrShell) {
+				hostKey, err = key, other
+			}
+		}
+		if err == nil {
 			return hostKey, nil
 		}
 		if last == nil || ctx.Err() == nil { // the end of ctx is not the reason

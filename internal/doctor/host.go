@@ -136,7 +136,7 @@ func (n node) judge(f facts) {
 	name := cmp.Or(f.os, "an unknown system")
 	if f.nixos {
 		n.add("system", OK, "NixOS ("+name+")", "")
-	} else if n.Setup.Nodes[n.name].Installs {
+	} else if n.installs {
 		n.add("system", Warn, "not NixOS yet, but "+name, n.text(tfhosts.Advise("to erase its disks and install NixOS", tfhosts.Cmd("apply", "--install", n.name))))
 		return
 	} else {

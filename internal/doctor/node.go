@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,8 +65,9 @@ func (r *run) hangUp() {
 // node is a node of the setup.
 type node struct {
 	subject
-	name   string
-	config tfhosts.Node
+	name     string
+	config   tfhosts.Node
+	installs bool
 }
 
 // ssh returns a command line that the user can paste.
@@ -77,7 +79,7 @@ func (n node) sshRoot(command string) string { return host.SSHRoot(n.config, com
 func (r *run) checkNode(ctx context.Context, name string) {
 	s := r.links[name].node
 	entry, err := s.Entry()
-	n := node{subject{run: r, prefix: "node " + name + " "}, name, entry}
+	n := node{subject{run: r, prefix: "node " + name + " "}, name, entry, s.Settings.Install != nil}
 	if s.AwaitsMachine() {
 		n.add("ssh", Warn, tfhosts.ErrNoMachine.Error(), r.text(tfhosts.Advise("create it", tfhosts.Cmd("apply"))))
 		return
@@ -105,6 +107,14 @@ func (r *run) checkNode(ctx context.Context, name string) {
 	dialing, cancel := r.limited(ctx)
 	defer cancel()
 	conn, err := r.connect(dialing, name)
+	if errors.Is(err, remote.ErrAuth) && n.installs { // the node's user may only exist after the installation
+		target.User = cmp.Or(s.Settings.Install.Username, "root")
+		if first, failed := r.Pool.Dial(dialing, target); failed == nil {
+			defer first.Close()
+			n.add("ssh", Warn, fmt.Sprintf("%v; %s can log in, which is enough for an installation only", err, target.User), "if NixOS is installed, "+n.connectHint(err))
+			return
+		}
+	}
 	if err != nil {
 		n.add("ssh", Fail, err.Error(), n.connectHint(err))
 		return
