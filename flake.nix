@@ -65,5 +65,9 @@
         path = ./nix/template;
         description = "A fleet of a state server and an app";
       };
+      templates.hetzner = {
+        path = ./nix/template-hetzner;
+        description = "A state server and an app at Hetzner Cloud, created and installed by one apply";
+      };
     };
 }

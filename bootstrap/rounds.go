@@ -409,7 +409,7 @@ func (s *session) planAfterRound(ctx context.Context, reviewed *tofu.Planned) (*
 	return planned, err
 }
 
-// follow returns the new entry of the file, and notes a machine that is new. Only if a resource of ours has its ID, it counts
+// follow returns the new entry of the file, and notes a machine that is new. Only if one of our resources has its ID, it counts
 // as created by us.
 func (s *session) follow(name string, old, m tfhosts.Machine, isNew, isOurs bool) tfhosts.Machine {
 	if _, isNode := s.fleet.nodes[name]; isNew && isNode {

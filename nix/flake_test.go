@@ -61,7 +61,7 @@ func TestFlakeShowAndCheck(t *testing.T) {
 			t.Errorf("no check runs the scenario %s on VMs", name)
 		}
 	}
-	if len(outputs.Modules) != 2 || outputs.Templates["default"] == nil {
+	if len(outputs.Modules) != 2 || outputs.Templates["default"] == nil || outputs.Templates["hetzner"] == nil {
 		t.Errorf("modules %v, templates %v", outputs.Modules, outputs.Templates)
 	}
 }

@@ -272,3 +272,20 @@ func TestDocsNixParses(t *testing.T) {
 		t.Error("no page has Nix")
 	}
 }
+
+// The setup file of the template for Hetzner is valid, and its nodes wait for their machines.
+func TestSetupOfTheHetznerTemplate(t *testing.T) {
+	getenv := func(name string) string { return map[string]string{"HOME": "/home/me"}[name] }
+	s, err := setup.Load(t.Context(), setup.Options{
+		Path: filepath.Join(repository, "nix", "template-hetzner", "tf-hosts.json"), WithoutSecrets: true,
+		Env: setup.Environment{Getenv: getenv}, CheckOptions: remote.CheckOptions,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{s.Self.Node, "app1"} {
+		if n := s.Nodes[name]; !n.AwaitsMachine || !n.Installs || len(n.Keys) == 0 {
+			t.Errorf("node %q: %+v, want one that waits for its machine, is installed and has a key", name, n)
+		}
+	}
+}
