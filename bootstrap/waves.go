@@ -66,11 +66,11 @@ func (s *session) stages(planned *tofu.Planned, jobs []tofu.NodeChange) []stage 
 	return append(all, stage{title: "steps"})
 }
 
-// stepsFollow reports whether a plan has steps, and deploys one of the given nodes to a new machine.
+// stepsFollow reports whether a plan has steps, and deploys one of the given nodes to a new machine or with --install.
 func (s *session) stepsFollow(planned *tofu.Planned, names []string) bool {
 	return slices.ContainsFunc(planned.Others, isStep) && slices.ContainsFunc(planned.Nodes, func(c tofu.NodeChange) bool {
 		_, isNew := s.notes.New[c.Name]
-		return c.Deploys && isNew && slices.Contains(names, c.Name)
+		return c.Deploys && (isNew || slices.Contains(s.fleet.installs, c.Name)) && slices.Contains(names, c.Name)
 	})
 }
 
