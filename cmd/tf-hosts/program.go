@@ -36,8 +36,8 @@ type program struct {
 	// nixFlags are the flags of Nix on the command line. nix is the last result of nixClient, and has nixOptions.
 	nixFlags, nixOptions []string
 	nix                  *nix.Client
-	// fault, when set, is called before each operation on a node; for tests.
-	fault func(op string) error
+	// fault, when set, is called before each operation on a node, and runFault before the others; for tests.
+	fault, runFault func(op string) error
 }
 
 func newProgram() *program {

@@ -38,6 +38,9 @@ const asMain = "TF_HOSTS_TEST_MAIN"
 // waits for the answer.
 const asksAt = "TF_HOSTS_TEST_ASKS"
 
+// asksAll makes the program also ask before the operations of the run itself, such as a plan.
+const asksAll = "TF_HOSTS_TEST_ASKS_ALL"
+
 func TestMain(m *testing.M) {
 	if tofu.IsLauncher() || provider.IsPlugin(os.Args[0]) {
 		main()
@@ -51,6 +54,9 @@ func TestMain(m *testing.M) {
 					return err
 				}
 				return resp.Body.Close()
+			}
+			if os.Getenv(asksAll) == "1" {
+				p.runFault = p.fault
 			}
 		}
 		os.Exit(p.main(os.Args[1:]))

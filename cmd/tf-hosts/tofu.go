@@ -122,7 +122,7 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 	cfg = bootstrap.Config{
 		Setup: s, Verb: verb, CallerDir: p.dir, Environ: p.environ,
 		Stdout: p.stdout, Stderr: p.log, Stdin: p.stdin, Events: p.log.Event,
-		Deployment: p.env.Value("DEPLOYMENT"),
+		Deployment: p.env.Value("DEPLOYMENT"), Fault: p.runFault,
 	}
 	// A verb that --on cannot limit refuses the flag and ignores the variable.
 	if on, from := p.env.Lookup("TF_HOSTS_ON"); on != "" && (verb.Selects || from == setup.FromFlag) {

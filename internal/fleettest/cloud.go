@@ -159,7 +159,7 @@ func (c *Cloud) Create(ctx context.Context, id, name string, address int, image 
 	}
 	c.machines[id] = cloudMachine{name, h}
 	if image == "debian" {
-		if _, err := h.Shell(ctx, "rm -f /etc/NIXOS /run/current-system /run/booted-system /boot/default "+systemProfile+"*"); err != nil {
+		if err := h.RemoveNixOS(ctx); err != nil {
 			return err
 		}
 	}
