@@ -102,7 +102,13 @@ func (s *session) firstRound(ctx context.Context) error {
 		if err := s.noteRound(planned, nil); err != nil { // the next apply adds the machines that it creates to the file
 			return err
 		}
-	case len(s.unmet()) > 0 && s.args.savedPlan == "":
+	case len(s.notes.Approved)+len(s.notes.Creates) > 0 && s.args.savedPlan == "" && !s.isNarrowed():
+		s.notes.Approved, s.notes.Creates = nil, nil // nothing is left of that round, so its consent must not cover a later change
+		if err := s.notes.Write(s.dir.Path, s.Fault); err != nil {
+			return err
+		}
+	}
+	if len(s.unmet()) > 0 && s.args.savedPlan == "" && (planned == nil || !s.isNarrowed()) {
 		return &NextRound{readOnce: s.readOnce}
 	}
 	if s.args.flags, made.planned = flags, planned; s.state.Place == state.OnBackend {
@@ -217,6 +223,11 @@ func (f *fleet) showMachines(plan *tfhosts.Plan) {
 // applyMachines is the first round, for a plan of the whole configuration or a saved first round.
 func (s *session) applyMachines(ctx context.Context, plan string, planned *tofu.Planned) error {
 	f, flags := s.fleet, s.args.flags
+	for name, c := range f.machines { // if the file has all entries, the round is not going to repair the system
+		if c.loses != nil && f.unevaluated[name] != nil && len(s.awaiting()) == 0 {
+			return f.evaluationFailure(f.unevaluated)
+		}
+	}
 	planned.Nodes = f.forDisplay(planned.Nodes)
 	reviewed, err := s.reviewPlanned(ctx, planned, flags)
 	if err != nil {
@@ -376,9 +387,9 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 	if err := s.writeMachines(machines); err != nil {
 		return nil, err
 	}
-	s.notes.Approved = tfhosts.SortedNames(deferred)
-	s.notes.Creates = slices.DeleteFunc(s.notes.Creates, func(address string) bool { // keep those that have failed
-		return len(deferred) == 0 || !slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Address == address && creates(c) })
+	s.notes.Approved = nil
+	s.notes.Creates = slices.DeleteFunc(s.notes.Creates, func(address string) bool { // keep those that are half created
+		return len(deferred) == 0 || !slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Address == address && c.Reason == "tainted" })
 	})
 	return deferred, s.notes.Write(s.dir.Path, s.Fault)
 }

@@ -220,3 +220,61 @@ func TestInvalidOutputOfMachines(t *testing.T) {
 		r.expect(tfhosts.ExitUsage, "", "apply")
 	}
 }
+
+// protectedCloud is cloudText, but no machine can be destroyed while the file "protected" exists.
+func protectedCloud() string {
+	return strings.Replace(cloudText, `  provisioner`, "  provisioner \"local-exec\" {\n when = destroy\n command = \"test ! -e protected\"\n}\n  provisioner", 1)
+}
+
+// The cloud refuses to delete a, and the user gives up. The old machine must not count as new.
+func TestSlowAbandonedReplacementIsNotNew(t *testing.T) {
+	r := newRoundsRig(t, protectedCloud())
+	r.expect(0, "a! b!", "apply")
+	r.write("infra/protected", "")
+	r.accept = true
+	r.expect(tfhosts.ExitNodesFailed, "", "apply", "-var=image=2")
+	r.accept = false
+	r.expect(0, "", "apply")
+}
+
+// The creation of b fails here. A colleague finishes it, and commits the file.
+func TestSlowMachineOfAColleagueIsNotNew(t *testing.T) {
+	r := newRoundsRig(t, cloudText)
+	r.write("infra/fails.b", "")
+	r.expect(tfhosts.ExitNodesFailed, "a!", "apply")
+	mine, err := workdir.ReadMachines(r.workDir())
+	if err := errors.Join(err, os.Remove(filepath.Join(r.dir, "infra/fails.b"))); err != nil {
+		t.Fatal(err)
+	}
+	r.expect(0, "b!", "apply")
+	if err := mine.Write(r.workDir(), nil); err != nil {
+		t.Fatal(err)
+	}
+	r.expect(0, "", "apply")
+}
+
+func TestSlowBrokenSystemKeepsItsMachine(t *testing.T) {
+	r := newRoundsRig(t, cloudText)
+	r.expect(0, "a! b!", "apply")
+	r.write("tf-hosts.json", strings.Replace(r.read("tf-hosts.json"), `, "config_identity": "/nix/store/a.drv"`, "", 1))
+	r.expect(tfhosts.ExitFailed, "", "apply", `-replace=terraform_data.machine["a"]`)
+	r.wantCreated(2)
+}
+
+func TestSlowConsentEndsWithItsRound(t *testing.T) {
+	r := newRoundsRig(t, protectedCloud())
+	r.expect(0, "a! b!", "apply")
+	r.accept = true
+	r.fault = func(op string) error {
+		if op == "apply" {
+			return os.ErrClosed
+		}
+		return nil
+	}
+	r.expect(tfhosts.ExitFailed, "", "apply", "-var=note=new")
+	r.accept, r.fault = false, nil
+	r.expect(0, "", "apply")
+	r.expect(0, "", "apply")
+	r.write("infra/main.tf", strings.Replace(protectedCloud(), "host = m.output", `host = name == "b" ? "evil.test" : m.output`, 1))
+	r.expect(tfhosts.ExitFailed, "", "apply")
+}
