@@ -1,0 +1,26 @@
+package bootstrap
+
+import (
+	"context"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
+)
+
+// The next run may find a rescue system on a machine whose installation has finished.
+func TestNewMachineIsErasedOnlyOnce(t *testing.T) {
+	r := newRoundsRig(t, cloudText)
+	deploy := r.deploy
+	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
+		deploy(ctx, req)
+		if req.Name == "a" {
+			if err := req.Erased(); err != nil {
+				t.Error(err)
+			}
+		}
+		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.InstallFailed}
+	}
+	r.expect(tfhosts.ExitNodesFailed, "a! b!", "apply")
+	r.expect(tfhosts.ExitNodesFailed, "a b!", "apply")
+}
