@@ -45,6 +45,11 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 	if err != nil {
 		return true, err
 	}
+	defer func() {
+		if err := r.cfg.Nix.Release(job.Config.Disko); err != nil {
+			h.Warn("build", err.Error())
+		}
+	}()
 	erase := facts.Finished == "" && (facts.Layout != job.Layout() || !facts.Mounted)
 	if erase && facts.Layout != "" {
 		if err := mayErase(ctx, h, req.Install, facts); err != nil {
@@ -107,22 +112,22 @@ func (r *Runner) prepareInstall(ctx context.Context, h *host.Host, want system.W
 		return nil, refuseInstall(err.Error(), "install it, or correct the setting \"install\" of the node")
 	}
 	err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) (err error) {
-		if job.Config, err = r.cfg.Nix.Installation(ctx, r.cfg.Dir, h.Node.NixosConf); err != nil || job.Config.Disko == "" {
-			return err
-		}
-		built, err := r.cfg.Nix.Build(ctx, []string{job.Config.Disko})
-		job.Disko = built[job.Config.Disko].Out
-		return errors.Join(err, built[job.Config.Disko].Err)
+		job.Config, err = r.cfg.Nix.Installation(ctx, r.cfg.Dir, h.Node.NixosConf)
+		return err
 	})
 	keepsKey := func(key struct{ Path, Type string }) bool {
 		return strings.Contains(strings.Fields(h.Conn().HostKey())[0], key.Type)
 	}
 	switch c := job.Config; {
 	case err != nil:
-		return nil, err
+		f := failureOf(h, err)
+		if f.status == tfhosts.BuildFailed {
+			f.hint = "fix the disko configuration of the node, then run the same command again"
+		}
+		return nil, f
 	case c.Output != "" && c.Output != want.Path && c.Derivation != h.Node.ConfigIdentity:
 		return nil, refuseInstall("nixos_conf no longer evaluates to the planned system, so its disks may differ too", "make a new plan, without config_identity")
-	case settings.With != "" && job.Disko == "":
+	case settings.With != "" && c.Disko == "":
 		return nil, refuseInstall("nixos_conf has no config.system.build.diskoScript",
 			"describe the disks with disko, and let nixos_conf name the configuration, such as .#nixosConfigurations.NAME")
 	case len(c.HostKeys) > 0 && !slices.ContainsFunc(c.HostKeys, keepsKey):

@@ -97,6 +97,9 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 		{name: "another host key", change: func(r *runner.Request) { r.Node.HostKey = strangersKey }, want: tfhosts.HostKeyChanged},
 		{name: "a dry run", change: func(r *runner.Request) { r.Settings.Goal = "dry-activate" }},
 		{name: "a missing installer", change: func(r *runner.Request) { r.Settings.Install = &tfhosts.Install{Command: []string{"./absent"}} }},
+		{name: "another system than the planned one", change: func(r *runner.Request) {
+			r.Node.NixosConf = b.closure(fleettest.ClosureSpec{Name: "edited"}).FlakeRef
+		}},
 		{name: "an unknown host on port 22", want: tfhosts.Unreachable, change: func(r *runner.Request) {
 			r.Node.HostKey, r.Node.SSHOpts, r.Settings.Limits.Connect = "", `["Port=2222"]`, 3
 		}},
@@ -128,6 +131,7 @@ func TestInstallWithOwnCommand(t *testing.T) {
 	}})
 	conf := filepath.Join(t.TempDir(), "conf.nix")
 	if err := os.WriteFile(conf, []byte(`{ config = { system.build.toplevel = import `+c.PlainFile+`;
+		system.build.diskoScript = derivation { name = "disko"; system = builtins.currentSystem; builder = "/bin/sh"; args = [ "-c" "echo >$out" ]; };
 		services.openssh.hostKeys = [ { type = "ed25519"; path = "/persist/ssh/key"; } ]; }; }`), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -137,6 +141,7 @@ func TestInstallWithOwnCommand(t *testing.T) {
 	req := b.req
 	req.Built, req.Node.NixosConf, req.Node.Username, req.Node.SSHOpts = c.Out, conf, "deploy", `["Port=2222"]`
 	req.Install, req.Settings.Install.Username = tfhosts.InstallConsent{Created: began}, "debian"
+	req.Settings.Install.Command = append([]string{"sh", "-ec", `test -s "$TF_HOSTS_DISKO"; exec "$@"`, "sh"}, req.Settings.Install.Command...)
 	req.Keys = []tfhosts.KeyFile{key("age", "/var/lib/keys/age"), key("token", "/run/keys/token")}
 	req.Settings.Health = []tfhosts.HealthCheck{{Name: "token", Command: []string{"test", "-s", "/run/keys/token"}}}
 	if _, failed := runner.New(b.cfg).Meet(t.Context(), req); failed != nil {

@@ -26,6 +26,11 @@ type BuildResult struct {
 // cannot be built does not stop the others, and has its own error. The outputs are protected from
 // the garbage collector until Release.
 func (c *Client) Build(ctx context.Context, identities []string) (map[string]BuildResult, error) {
+	return c.build(ctx, identities, checkSystem)
+}
+
+// build is Build for any derivations. check gets each output.
+func (c *Client) build(ctx context.Context, identities []string, check func(out string) error) (map[string]BuildResult, error) {
 	identities = slices.Compact(slices.Sorted(slices.Values(identities)))
 	results := make(map[string]BuildResult, len(identities))
 	var wanted []string
@@ -78,7 +83,7 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 			results[id] = BuildResult{Err: c.buildFailure(ctx, id, progress.errors, buildErr)}
 			continue
 		}
-		if err := checkSystem(out); err != nil {
+		if err := check(out); err != nil {
 			results[id] = BuildResult{Err: fmt.Errorf("building %q: %w", id, err)}
 			continue
 		}

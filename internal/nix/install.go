@@ -1,6 +1,7 @@
 package nix
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -12,7 +13,7 @@ import (
 type Installation struct {
 	// Derivation and Output are those of the system. They are empty if nixos_conf has no configuration.
 	Derivation, Output string
-	// Disko is the derivation of the script that erases, formats and mounts the disks, or "".
+	// Disko is the script that erases, formats and mounts the disks, or "". It is built, and protected until Release.
 	Disko string
 	// HostKeys is services.openssh.hostKeys.
 	HostKeys []struct{ Path, Type string }
@@ -54,6 +55,11 @@ func (c *Client) Installation(ctx context.Context, dir, conf string) (in Install
 	}
 	if err != nil {
 		return in, fmt.Errorf("evaluating the disks and host keys of %q: %w", conf, err)
+	}
+	if drv := in.Disko; drv != "" {
+		built, err := c.build(ctx, []string{drv}, func(string) error { return nil })
+		in.Disko = built[drv].Out
+		return in, cmp.Or(err, built[drv].Err)
 	}
 	return in, nil
 }

@@ -25,17 +25,17 @@ type Job struct {
 	Host *host.Host
 	// Dir is where the installer runs.
 	Dir string
-	// System and Disko are built. Disko is empty if the system has no such script.
-	System, Disko string
-	Config        nix.Installation
+	// System is built.
+	System string
+	Config nix.Installation
 	// Log has the last lines of the installer.
 	Log []string
 }
 
 // Layout returns a word that changes if the disks would be formatted in another way.
 func (j *Job) Layout() string {
-	if j.Disko != "" {
-		return j.Disko
+	if j.Config.Disko != "" {
+		return j.Config.Disko
 	}
 	return fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, *j.Host.Settings.Install, j.System)))
 }
@@ -134,7 +134,7 @@ func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
 	in, user := h.Settings.Install, conn.Settings().User
 	argv := slices.Concat(in.Command, in.Args)
 	if in.With != "" { // only the wrapper can reach this name
-		argv = append([]string{in.With, "--phases", phase, "--store-paths", j.Disko, j.System, "--build-on", "local", "--target-host", user + "@node.invalid"}, in.Args...)
+		argv = append([]string{in.With, "--phases", phase, "--store-paths", j.Config.Disko, j.System, "--build-on", "local", "--target-host", user + "@node.invalid"}, in.Args...)
 	}
 	j.Log = nil
 	output := lines.New(func(line []byte) error {
@@ -155,7 +155,7 @@ func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
 		cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = j.Dir, output, output, []*os.File{theirs}
 		cmd.SysProcAttr, cmd.Cancel, cmd.WaitDelay = &syscall.SysProcAttr{Setsid: true}, ours.Close, 2*time.Second
 		cmd.Env = append(cmd.Environ(), "PATH="+dir+":"+os.Getenv("PATH"),
-			"TF_HOSTS_INSTALL_PHASE="+phase, "TF_HOSTS_NODE="+h.Name, "TF_HOSTS_SYSTEM="+j.System, "TF_HOSTS_DISKO="+j.Disko,
+			"TF_HOSTS_INSTALL_PHASE="+phase, "TF_HOSTS_NODE="+h.Name, "TF_HOSTS_SYSTEM="+j.System, "TF_HOSTS_DISKO="+j.Config.Disko,
 			"nixos_conf="+h.Node.NixosConf, "username="+user, "host="+h.Node.Host, "key_file="+h.Node.KeyFile, "host_key="+conn.HostKey(), "ssh_opts="+h.Node.SSHOpts)
 		if err = cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 			return errors.Join(fmt.Errorf("running %q: %w", argv[0], err), output.Flush())
