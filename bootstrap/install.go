@@ -62,7 +62,7 @@ func (f *fleet) installConsent(name string) tfhosts.InstallConsent {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	m := f.newMachines[name]
-	return tfhosts.InstallConsent{Requested: slices.Contains(f.installs, name), Created: m.JustCreated(), KeyFromGraph: m.KeyFromGraph}
+	return tfhosts.InstallConsent{Requested: slices.Contains(f.installs, name), Created: m.JustCreated()}
 }
 
 // noteErased ends the permission to erase a new machine. It stays new, so the next run waits for it, in case it is rebooting.

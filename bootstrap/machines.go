@@ -44,7 +44,7 @@ type machineChange struct {
 
 func (c machineChange) String() string { return strings.TrimSuffix(c.action+": "+c.detail, ": ") }
 
-// outputEntry is an entry of the output. If parts of it are not known yet, it has only an ID, or nothing.
+// outputEntry is an entry of the output. If parts of it are not known yet, it has at most an ID and a host.
 type outputEntry struct {
 	tfhosts.Machine
 	unknown bool
@@ -72,7 +72,8 @@ func (s *session) readOutput(out tofu.Output) (map[string]outputEntry, error) {
 	}
 	for name := range out.UnknownKeys() {
 		entry := outputEntry{unknown: true}
-		if known, _ := values[name].(map[string]any); known["id"] != nil {
+		known, _ := values[name].(map[string]any)
+		if entry.Host, _ = known["host"].(string); known["id"] != nil {
 			entry.ID = fmt.Sprint(known["id"])
 		}
 		entries[name] = entry
@@ -218,7 +219,9 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 		case !inFile:
 			changes[name] = machineChange{action: machineAdopted, detail: entry.Host, isOurs: s.createdBefore(is)}
 		case entry.unknown:
-			changes[name] = machineChange{action: machineChanged, detail: "parts of its entry are known only after the apply"}
+			later := "(known after apply)"
+			file.Port, file.Values, entry.ID, entry.Host = 0, nil, cmp.Or(entry.ID, later), cmp.Or(entry.Host, later)
+			changes[name] = machineChange{action: machineChanged, detail: strings.Join(append(differences(file, entry.Machine), "parts are known only after the apply"), ", ")}
 		case differences(file, entry.Machine) != nil:
 			changes[name] = machineChange{action: machineChanged, detail: strings.Join(differences(file, entry.Machine), ", ")}
 		case slices.Contains(s.notes.Approved, name) && s.createdBefore(is): // an interrupted round has replaced it, with the same ID

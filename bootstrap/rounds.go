@@ -18,6 +18,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // An apply that changes machines has two rounds. The first applies the user's resources, and copies the output "machines" to the
@@ -227,6 +228,11 @@ func (s *session) applyMachines(ctx context.Context, plan string, planned *tofu.
 		if c.loses != nil && f.unevaluated[name] != nil && len(s.awaiting()) == 0 {
 			return f.evaluationFailure(f.unevaluated)
 		}
+		if install := f.nodes[name].Settings.Install; install != nil && (c.action == machineCreated || c.action == machineReplaced) {
+			if err := runner.FindInstaller(s.Setup.Dir, install); err != nil {
+				return tfhosts.WithExit(tfhosts.ExitFailed, "nothing was changed; install it, then run the same command again", fmt.Errorf("node %q: %w", name, err))
+			}
+		}
 	}
 	planned.Nodes = f.forDisplay(planned.Nodes)
 	reviewed, err := s.reviewPlanned(ctx, planned, flags)
@@ -424,7 +430,7 @@ func (s *session) planAfterRound(ctx context.Context, reviewed *tofu.Planned) (*
 // as created by us.
 func (s *session) follow(name string, old, m tfhosts.Machine, isNew, isOurs bool) tfhosts.Machine {
 	if _, isNode := s.fleet.nodes[name]; isNew && isNode {
-		note := workdir.NewMachine{ID: m.ID, SameID: m.ID == old.ID, KeyFromGraph: m.HostKey != ""}
+		note := workdir.NewMachine{ID: m.ID, SameID: m.ID == old.ID}
 		if isOurs {
 			note.Created = s.notes.Begun
 		}
@@ -503,6 +509,10 @@ func (s *session) meetMachines(ctx context.Context) error {
 func (s *session) deferNodes() error {
 	f := s.fleet
 	if len(s.awaiting())+len(s.deferred) == 0 && len(f.unevaluated) > 0 {
+		if s.Earlier != nil && s.Earlier.applied != nil {
+			return errors.Join(s.Earlier.failure, tfhosts.WithExit(tfhosts.ExitFailed,
+				"the machines have changed, but no node was deployed; fix the configuration, then apply again", evaluationError(f.nodes, f.unevaluated)))
+		}
 		return f.evaluationFailure(f.unevaluated)
 	}
 	names := f.unchanged(nil, s.args.flags)

@@ -37,7 +37,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 		return true, refuseInstall("NixOS is not installed on the host yet", "apply first")
 	}
 	if facts.Layout == "" { // before the evaluation, which takes a while
-		if err := mayErase(ctx, h, req.Install, facts); err != nil {
+		if err := mayErase(ctx, h, req, facts); err != nil {
 			return true, err
 		}
 	}
@@ -52,7 +52,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 	}()
 	erase := facts.Finished == "" && (facts.Layout != job.Layout() || !facts.Mounted)
 	if erase && facts.Layout != "" {
-		if err := mayErase(ctx, h, req.Install, facts); err != nil {
+		if err := mayErase(ctx, h, req, facts); err != nil {
 			return true, err
 		}
 	}
@@ -85,7 +85,8 @@ func installFailed(err error, log []string, hint string) error {
 }
 
 // mayErase returns an error unless the disks of a host may be erased.
-func mayErase(ctx context.Context, h *host.Host, consent tfhosts.InstallConsent, f install.Facts) error {
+func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) error {
+	consent := req.Install
 	request := tfhosts.Advise("check the address of the node; to ERASE the disks of this host and install NixOS", tfhosts.Cmd("apply", "--install", h.Name)).In(h.Scope).String()
 	switch {
 	case f.Kind != install.Installer && f.Kind != install.Other:
@@ -95,7 +96,12 @@ func mayErase(ctx context.Context, h *host.Host, consent tfhosts.InstallConsent,
 	case consent.Requested:
 	case consent.Created.IsZero():
 		return refuseInstall("the host is not an installed NixOS, and tf-hosts has not just created it", request)
-	case !consent.KeyFromGraph && (f.Age < 0 || f.Age > time.Since(consent.Created)):
+	case f.Age < 0 || f.Age > time.Since(consent.Created):
+		if req.Erased != nil { // otherwise, its next reboot would make it look new
+			if err := req.Erased(); err != nil {
+				return err
+			}
+		}
 		return refuseInstall("the host may be another machine: it was running before tf-hosts created the machine of this node", request)
 	}
 	own, err := system.RunsDeployer(ctx, h)

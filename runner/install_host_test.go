@@ -76,21 +76,23 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 	})
 	b.removeNixOS()
 	b.shell("sed -i /VARIANT_ID/d /usr/lib/os-release")
-	long := time.Now().Add(-time.Hour)
+	long, withdrawn := time.Now().Add(-time.Hour), false
 	for _, c := range []struct {
 		name, before, after string
 		change              func(*runner.Request)
 		want                tfhosts.Status
 	}{
 		{name: "a Debian server", change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{} }},
-		{name: "a server that is older than the machine", change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{Created: time.Now()} }},
+		{name: "a server that is older than the machine", change: func(r *runner.Request) {
+			r.Install, r.Erased = tfhosts.InstallConsent{Created: time.Now()}, func() error { withdrawn = true; return nil }
+		}},
 		{
 			name: "an installer as a rescue system", before: "echo VARIANT_ID=installer >>/etc/os-release", after: "sed -i /VARIANT_ID/d /usr/lib/os-release",
 			change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{} },
 		},
 		{
 			name: "a rescue system with NixOS below /mnt", before: "mkdir /mnt/etc; touch /mnt/etc/NIXOS", after: "rm -r /mnt/etc",
-			change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{Created: long, KeyFromGraph: true} },
+			change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{Created: long} },
 		},
 		{name: "an initrd", before: "touch /etc/initrd-release", after: "rm /etc/initrd-release"},
 		{name: "an unknown system", before: "mv /usr/lib/os-release /root", after: "mv /root/os-release /usr/lib"},
@@ -116,6 +118,9 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 			defer b.shell(c.after)
 			b.wantDeploy(req, c.want, "")
 		})
+	}
+	if !withdrawn {
+		t.Error("the older server may be erased after its next reboot")
 	}
 }
 
@@ -199,7 +204,7 @@ func TestInstallContinuesAfterEachStep(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
 	b.removeNixOS()
-	b.req.Install = tfhosts.InstallConsent{Created: time.Now(), KeyFromGraph: true}
+	b.req.Install = tfhosts.InstallConsent{Created: time.Now().Add(-time.Hour)}
 	b.req.Erased = func() error { b.req.Install = tfhosts.InstallConsent{}; return nil }
 	for _, step := range [][2]string{
 		{"install.kexec", ""}, {"install.disko", "kexec"}, {"install.keys", "kexec disko"}, {"install.system", ""}, {"install.reboot", "install"},

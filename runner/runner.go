@@ -84,7 +84,7 @@ type Request struct {
 	OnlyReboot bool
 	// Install may allow Deploy to install NixOS first.
 	Install tfhosts.InstallConsent
-	// Erased is called when the disks are formatted, before the system is copied. It withdraws Install.Created from later
+	// Erased is called when the disks are formatted, or when the host is older than its machine. It withdraws Install.Created from later
 	// runs, which could otherwise take a rescue system for the new machine. It may be nil.
 	Erased func() error `json:"-"`
 	// Origin is for the history of the host.

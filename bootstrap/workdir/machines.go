@@ -30,8 +30,7 @@ type NewMachine struct {
 	// Created is when the round began that created it. It is zero if no resource of that round has its ID.
 	Created time.Time `json:"created,omitzero"`
 	// SameID: it replaces a machine with the same ID, so no trigger of its node may have changed.
-	SameID       bool `json:"same_id,omitempty"`
-	KeyFromGraph bool `json:"key_from_graph,omitempty"`
+	SameID bool `json:"same_id,omitempty"`
 	// Met: a login has worked.
 	Met bool `json:"met,omitempty"`
 }

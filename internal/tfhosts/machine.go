@@ -44,6 +44,4 @@ type InstallConsent struct {
 	Requested bool
 	// Created is when this working directory began to create the machine, or zero if it has not created it.
 	Created time.Time
-	// KeyFromGraph: the host key was not pinned at the first contact, so it proves that the host is that machine.
-	KeyFromGraph bool
 }
