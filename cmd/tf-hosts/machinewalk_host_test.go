@@ -85,9 +85,20 @@ type machineWalk struct {
 	*cloudRig
 
 	mu      sync.Mutex
-	name    string      // of the node that is being added
+	name    string          // of the node that gets a machine
+	old     *fleettest.Host // the machine that it had before, or nil
+	oldID   string
 	running *os.Process // nil after it was killed
 	killed  []string
+}
+
+// walk returns a walk that begins with the setup of the rig.
+func (c *cloudRig) walk() *machineWalk {
+	w := &machineWalk{cloudRig: c}
+	c.rig = c.asking(w.at).with(asksAll+"=1", "TF_RECLAIM_OWN_LOCK=1")
+	c.cloud.OnCreate = func(string) { w.at("cloud.create") }
+	c.t.Cleanup(func() { c.t.Logf("%d kills:\n%s", len(w.killed), strings.Join(w.killed, "\n")) })
+	return w
 }
 
 // walked reports whether the walk stops at an operation. TestSlowFaultWalk and the walks of the runner stop at the others. Of the
@@ -96,7 +107,7 @@ func walked(op string) bool {
 	if strings.HasSuffix(op, ".write") || strings.HasSuffix(op, ".sync") {
 		return false
 	}
-	return slices.Contains([]string{"plan", "apply", "apply.done"}, op) ||
+	return slices.Contains([]string{"plan", "apply", "apply.done", "migrate.sent"}, op) ||
 		slices.ContainsFunc([]string{"cloud", "machine", "contact", "install"}, func(word string) bool { return strings.Contains(op, word) })
 }
 
@@ -106,14 +117,16 @@ func (w *machineWalk) at(op string) {
 	if w.running == nil || !walked(op) {
 		return
 	}
-	progress := "no machine"
-	switch entry := w.file().Get(w.name); {
-	case entry.Get("host_key").Exists():
-		progress = "pinned"
-	case entry.Exists():
-		progress = "in the file"
-	case w.cloud.Machine(w.name) != nil:
+	var progress string
+	switch entry, h := w.file().Get(w.name), w.cloud.Machine(w.name); {
+	case h == nil || h == w.old:
+		progress = "no machine"
+	case entry.Get("id").Str == w.oldID || !entry.Exists():
 		progress = "created"
+	case !entry.Get("host_key").Exists():
+		progress = "in the file"
+	default:
+		progress = "with its key"
 	}
 	if point := progress + ": " + op; !slices.Contains(w.killed, point) {
 		w.killed = append(w.killed, point)
@@ -124,12 +137,12 @@ func (w *machineWalk) at(op string) {
 	}
 }
 
-// apply runs one apply, and reports whether it was killed. Otherwise it must succeed.
-func (w *machineWalk) apply(name string) (killed bool) {
+// run runs the program once, and reports whether it was killed. Otherwise it must succeed.
+func (w *machineWalk) run(args []string) (killed bool) {
 	w.t.Helper()
 	w.mu.Lock()
-	cmd, stderr := w.start("apply")
-	w.name, w.running = name, cmd.Process
+	cmd, stderr := w.start(args...)
+	w.running = cmd.Process
 	w.mu.Unlock()
 	_ = cmd.Wait() // the exit code is the result
 	w.mu.Lock()
@@ -141,32 +154,61 @@ func (w *machineWalk) apply(name string) (killed bool) {
 	return killed
 }
 
-// TestSlowMachineWalk kills an apply that creates, meets and installs a machine, and runs it again until it succeeds. A run that
-// continues may skip some points, so the walk adds machines until one is finished without a kill.
+// finishMachine repeats a command until it succeeds, and reports whether it was ever killed. The node must then run its system
+// on one more machine, which was erased once.
+func (w *machineWalk) finishMachine(name string, system *fleettest.Closure, args ...string) (interrupted bool) {
+	w.t.Helper()
+	w.allowInstall(name)
+	want := w.cloud.Created()
+	want[name]++
+	w.mu.Lock()
+	w.name, w.old, w.oldID = name, w.cloud.Machine(name), w.file().Get(name+".id").Str
+	w.mu.Unlock()
+	for w.run(args) {
+		interrupted = true
+	}
+	w.wantCreated(want)
+	w.wantErased(want)
+	w.wantInFile(name)
+	w.wantRuns(w.host(name), system, "1")
+	w.with("BOOTSTRAP=").want(0, "plan", "-detailed-exitcode")
+	for _, point := range []string{"no machine: apply", "created: cloud.create", "created: machines.rename", "with its key: install.disko", "with its key: apply.done"} {
+		if !slices.Contains(w.killed, point) {
+			w.t.Errorf("no kill at %q", point)
+		}
+	}
+	return interrupted
+}
+
+// TestSlowMachineWalk kills an apply that creates, meets and installs a machine, and runs it again until it succeeds.
 func TestSlowMachineWalk(t *testing.T) {
 	t.Parallel()
-	w := &machineWalk{cloudRig: newCloudRig(t)}
-	w.rig = w.asking(w.at).with(asksAll+"=1", "TF_RECLAIM_OWN_LOCK=1")
-	w.cloud.OnCreate = func(string) { w.at("cloud.create") }
-	once := map[string]int{}
-	defer func() { t.Logf("%d machines, %d kills:\n%s", len(once), len(w.killed), strings.Join(w.killed, "\n")) }()
-	for interrupted := true; interrupted; {
-		name := fmt.Sprint("n", len(once))
-		system := w.add(name, cloudMachine{address: 11 + len(once), image: "debian"})
-		w.allowInstall(name)
-		for interrupted = false; w.apply(name); {
-			interrupted = true
+	t.Run("new machines", func(t *testing.T) {
+		t.Parallel()
+		w := newCloudRig(t).walk()
+		// A run that continues may skip some points, so add machines until one is finished without a kill.
+		for i, interrupted := 0, true; interrupted; i++ {
+			name := fmt.Sprint("n", i)
+			interrupted = w.finishMachine(name, w.add(name, cloudMachine{address: 11 + i, image: "debian"}), "apply")
 		}
-		once[name] = 1
-		w.wantCreated(once)
-		w.wantInFile(name)
-		w.wantRuns(w.host(name), system, "1")
-		w.wantErased(once)
-	}
-	w.want(0, "plan", "-detailed-exitcode")
-	for _, part := range []string{"no machine: apply", "created: cloud", "created: machines", "in the file: contact", "pinned: install"} {
-		if !slices.ContainsFunc(w.killed, func(point string) bool { return strings.HasPrefix(point, part) }) {
-			t.Errorf("no kill at %q", part)
-		}
-	}
+	})
+	t.Run("replacement", func(t *testing.T) {
+		t.Parallel()
+		c := newCloudRig(t)
+		system := c.add("a", cloudMachine{address: 11, image: "debian"})
+		c.allowInstall("a")
+		c.want(0, "apply")
+		c.machines["a"].revision++
+		c.writeGraph()
+		c.walk().finishMachine("a", system, "apply", "--accept-machines")
+	})
+	t.Run("bootstrap", func(t *testing.T) {
+		t.Parallel()
+		st := buildStage(t)
+		c := newCloudRig(t)
+		system := c.withStateServer(st, cloudMachine{address: 11, image: "debian", keyInOutput: true})
+		c.environ = append(c.environ, "BOOTSTRAP=1")
+		c.walk().finishMachine("state", system, "apply")
+		c.wantNodes(c.servedState(), "state")
+	})
 }
