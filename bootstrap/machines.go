@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -74,7 +76,7 @@ func (s *session) readOutput(out tofu.Output) (map[string]outputEntry, error) {
 		entry := outputEntry{unknown: true}
 		known, _ := values[name].(map[string]any)
 		if entry.Host, _ = known["host"].(string); known["id"] != nil {
-			entry.ID = fmt.Sprint(known["id"])
+			entry.ID = idText(known["id"])
 		}
 		entries[name] = entry
 	}
@@ -148,16 +150,24 @@ func owners(planned *tofu.Planned, id string, after bool) (found []tofu.Change, 
 		}
 		switch {
 		case isStep(c) || id == "":
-		case fmt.Sprint(attributes["id"]) == id:
+		case idText(attributes["id"]) == id:
 			if !exact {
 				found = nil
 			}
 			found, exact = append(found, c), true
-		case !exact && slices.ContainsFunc(slices.Collect(maps.Values(attributes)), func(v any) bool { return fmt.Sprint(v) == id }):
+		case !exact && slices.ContainsFunc(slices.Collect(maps.Values(attributes)), func(v any) bool { return idText(v) == id }):
 			found = append(found, c)
 		}
 	}
 	return found, exact
+}
+
+// idText returns a value as the file has it in "id". Some providers have numbers as IDs.
+func idText(v any) string {
+	if number, ok := v.(float64); ok {
+		return strconv.FormatFloat(number, 'f', -1, 64)
+	}
+	return fmt.Sprint(v)
 }
 
 // allOf reports whether there are changes, and is returns true for all of them.
@@ -211,6 +221,11 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 		is, _ := owners(planned, entry.ID, true)
 		isNew := allOf(is, creates) || entry.unknown && entry.ID == "" && slices.ContainsFunc(planned.Others, creates)
 		was, _ := owners(planned, file.ID, false)
+		for _, c := range was {
+			if entry.ID == "" && destroysOwn(c) && !allOf(was, destroysOwn) { // the others only refer to the machine
+				lost[name] = append(lost[name], c.Address)
+			}
+		}
 		switch {
 		case lost[name] != nil, inFile && isNew && was == nil:
 			changes[name] = machineChange{action: machineReplaced, loses: lost[name]}
@@ -224,8 +239,8 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 			changes[name] = machineChange{action: machineChanged, detail: strings.Join(append(differences(file, entry.Machine), "parts are known only after the apply"), ", ")}
 		case differences(file, entry.Machine) != nil:
 			changes[name] = machineChange{action: machineChanged, detail: strings.Join(differences(file, entry.Machine), ", ")}
-		case slices.Contains(s.notes.Approved, name) && s.createdBefore(is): // an interrupted round has replaced it, with the same ID
-			changes[name] = machineChange{action: machineChanged, detail: "it was replaced"}
+		case slices.Contains(s.notes.Approved, name) && (s.createdBefore(is) || s.mayBeOld(is)): // by an interrupted round, with the same ID
+			changes[name] = machineChange{action: machineChanged, detail: "it may have been replaced"}
 		}
 	}
 	for _, name := range s.awaiting() {
@@ -238,7 +253,22 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 
 // createdBefore reports whether a round of this working directory has created these resources.
 func (s *session) createdBefore(resources []tofu.Change) bool {
-	return allOf(resources, func(c tofu.Change) bool { return !c.Imported && slices.Contains(s.notes.Creates, c.Address) })
+	return !s.mayBeOld(resources) && allOf(resources, func(c tofu.Change) bool { return !c.Imported && !s.notes.Creates[c.Address].Begun.IsZero() })
+}
+
+// mayBeOld reports whether a round that failed or was interrupted had to replace one of these resources, which looks as before.
+func (s *session) mayBeOld(resources []tofu.Change) bool {
+	return slices.ContainsFunc(resources, func(c tofu.Change) bool {
+		return c.Before != nil && s.notes.Creates[c.Address].Replaces == hashBefore(c)
+	})
+}
+
+// hashBefore returns a hash of the attributes that a resource has before a change, or "" if it does not exist.
+func hashBefore(c tofu.Change) string {
+	if c.Before == nil {
+		return ""
+	}
+	return fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, c.Before)))
 }
 
 // unapproved returns the nodes whose changes need consent. The state is not trusted: without this check, whoever can write it
@@ -257,7 +287,7 @@ func (s *session) unapproved(changes map[string]machineChange) []string {
 func (s *session) withoutMachines(planned *tofu.Planned, lost []string) []string {
 	for _, m := range s.fleet.machines {
 		lost = slices.DeleteFunc(lost, func(address string) bool {
-			return slices.Contains(m.loses, address) || slices.Contains(s.notes.Creates, address) &&
+			return slices.Contains(m.loses, address) || !s.notes.Creates[address].Begun.IsZero() &&
 				slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Address == address && c.Reason == "tainted" })
 		})
 	}

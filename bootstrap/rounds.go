@@ -67,7 +67,7 @@ func (s *session) openMachines(ctx context.Context) (err error) {
 	stored, err := state.Nodes(body)
 	maps.DeleteFunc(s.notes.New, func(name string, m workdir.NewMachine) bool {
 		n, deployed := stored[name] // by a colleague, or by a run that was killed
-		return m.ID != s.Setup.Machines[name].ID || deployed && !n.Tainted && !m.SameID && n.Triggers.SSHOpts == s.Setup.Nodes[name].SSHOpts
+		return m.ID != s.Setup.Machines[name].ID || deployed && !n.Tainted && n.Triggers.SSHOpts == s.Setup.Nodes[name].SSHOpts
 	})
 	s.fleet.newMachines = s.notes.New
 	return err
@@ -214,7 +214,7 @@ func (f *fleet) showMachines(plan *tfhosts.Plan) {
 		}
 		if m, ok := f.machines[name]; ok {
 			plan.Nodes[i].Machine = m.String()
-			isNew := m.action == machineCreated || m.action == machineReplaced
+			isNew := m.action == machineCreated || m.action == machineReplaced || m.isOurs
 			plan.Nodes[i].Installs = plan.Nodes[i].Installs || isNew && f.nodes[name].Settings.Install != nil
 		}
 	}
@@ -254,15 +254,25 @@ func (s *session) applyMachines(ctx context.Context, plan string, planned *tofu.
 			return err
 		}
 	}
+	earlier := *s.notes
+	earlier.Creates = maps.Clone(earlier.Creates)
 	if err := errors.Join(s.state.RecordPlan(round, s.tofu.MayEncrypt(), false), s.noteRound(round, tfhosts.SortedNames(f.machines))); err != nil {
 		return err
 	}
 	s.Events.Phase("machines", strings.Join(tfhosts.SortedNames(f.machines), ", "))
 	next := &NextRound{reviewed: reviewed, applied: round, readOnce: s.readOnce, failure: s.runApply(ctx, plan)}
 	if _, ofTofu := errors.AsType[*tofu.ExitError](next.failure); next.failure != nil && (!ofTofu || tfhosts.ExitCodeOf(next.failure) != tfhosts.ExitFailed) {
+		if errors.Is(next.failure, errStale) { // somebody else may have created these machines
+			return errors.Join(next.failure, earlier.Write(s.dir.Path, s.Fault))
+		}
 		return next.failure
 	}
 	if next.failure == nil {
+		for _, c := range round.Others {
+			if creates(c) {
+				s.notes.Creates[c.Address] = workdir.Creation{Begun: s.notes.Creates[c.Address].Begun}
+			}
+		}
 		err = s.state.RecordPlan(round, s.tofu.MayEncrypt(), true)
 	}
 	if err == nil {
@@ -334,12 +344,11 @@ func (s *session) saveFirstRound(ctx context.Context, o workspace.PlanOptions, w
 // noteRound records what a round may do before it begins, so that the next apply can complete it.
 func (s *session) noteRound(round *tofu.Planned, approved []string) error {
 	n := s.notes
-	if !slices.ContainsFunc(round.Others, func(c tofu.Change) bool { return !creates(c) && slices.Contains(n.Creates, c.Address) }) {
-		n.Begun = time.Now() // otherwise, an interrupted round has already created a machine
-	}
 	for _, c := range round.Others {
-		if n.Creates = slices.DeleteFunc(n.Creates, func(address string) bool { return address == c.Address && (creates(c) || c.Imported || c.Was != "") }); creates(c) {
-			n.Creates = append(n.Creates, c.Address)
+		if creates(c) {
+			n.Creates[c.Address] = workdir.Creation{Begun: time.Now(), Replaces: hashBefore(c)}
+		} else if c.Imported || c.Was != "" {
+			delete(n.Creates, c.Address)
 		}
 	}
 	n.Approved = slices.Compact(slices.Sorted(slices.Values(slices.Concat(n.Approved, approved))))
@@ -361,13 +370,21 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 		return nil, err
 	}
 	machines, deferred := maps.Collect(maps.All(s.Setup.Machines)), map[string]tfhosts.Verdict{}
+	var sameID []string
 	for name, change := range s.fleet.machines {
 		old, entry := machines[name], entries[name]
 		is, exact := owners(planned, entry.ID, true)
 		was, _ := owners(planned, old.ID, false)
 		if entry.ID != "" && !entry.unknown && !allOf(is, creates) {
 			isNew := s.createdBefore(is) || change.action == machineCreated || change.action == machineReplaced
-			machines[name] = s.follow(name, old, entry.Machine, isNew, exact && s.createdBefore(is))
+			var created time.Time // only if one of our resources has its ID
+			if exact && s.createdBefore(is) {
+				created = s.notes.Creates[is[0].Address].Begun
+			}
+			if (isNew || s.mayBeOld(is)) && (old.ID == "" || old.ID == entry.ID) {
+				sameID = append(sameID, name)
+			}
+			machines[name] = s.follow(name, entry.Machine, isNew && !s.mayBeOld(is), created)
 			continue
 		}
 		// A cloud gives the address of a removed machine to somebody else.
@@ -386,7 +403,10 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 			deferred[name] = v
 		}
 	}
-	// The order matters if the run is killed: the file must not have a machine that lacks its note.
+	// The order matters if the run is killed: the file must not have a machine that lacks its taint or its note.
+	if err := s.taintNodes(ctx, sameID); err != nil {
+		return nil, err
+	}
 	if err := s.notes.Write(s.dir.Path, s.Fault); err != nil {
 		return nil, err
 	}
@@ -394,10 +414,29 @@ func (s *session) copyOutput(ctx context.Context, reviewed *tofu.Planned, failed
 		return nil, err
 	}
 	s.notes.Approved = nil
-	s.notes.Creates = slices.DeleteFunc(s.notes.Creates, func(address string) bool { // keep those that are half created
+	maps.DeleteFunc(s.notes.Creates, func(address string, _ workdir.Creation) bool { // keep those that are half created
 		return len(deferred) == 0 || !slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Address == address && c.Reason == "tainted" })
 	})
 	return deferred, s.notes.Write(s.dir.Path, s.Fault)
+}
+
+// taintNodes makes the next apply deploy nodes, wherever it runs. A new machine may have the ID, the address and the host key of
+// the last one, and then no trigger changes.
+func (s *session) taintNodes(ctx context.Context, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	body, err := s.readableState(ctx)
+	if err != nil {
+		return err
+	}
+	stored, err := state.Nodes(body)
+	for _, name := range names {
+		if n, ok := stored[name]; ok && !n.Tainted {
+			err = errors.Join(err, s.explain(ctx, s.tofu.Taint(ctx, tfhosts.NodeAddress(name))))
+		}
+	}
+	return err
 }
 
 // planAfterRound makes a plan that is only read. After a saved plan, it has the variables of that plan.
@@ -426,15 +465,10 @@ func (s *session) planAfterRound(ctx context.Context, reviewed *tofu.Planned) (*
 	return planned, err
 }
 
-// follow returns the new entry of the file, and notes a machine that is new. Only if one of our resources has its ID, it counts
-// as created by us.
-func (s *session) follow(name string, old, m tfhosts.Machine, isNew, isOurs bool) tfhosts.Machine {
+// follow returns the new entry of the file, and notes a machine that is new.
+func (s *session) follow(name string, m tfhosts.Machine, isNew bool, created time.Time) tfhosts.Machine {
 	if _, isNode := s.fleet.nodes[name]; isNew && isNode {
-		note := workdir.NewMachine{ID: m.ID, SameID: m.ID == old.ID}
-		if isOurs {
-			note.Created = s.notes.Begun
-		}
-		s.notes.New[name] = note
+		s.notes.New[name] = workdir.NewMachine{ID: m.ID, Created: created}
 	} else if m.HostKey == "" && !isNew {
 		for _, known := range s.Setup.Machines { // the node may have been renamed
 			if known.ID == m.ID {
@@ -535,7 +569,7 @@ func (s *session) deferNodes() error {
 		s.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence})
 	}
 	ready := slices.DeleteFunc(names, func(name string) bool { _, isDeferred := s.deferred[name]; return isDeferred })
-	s.args.flags = s.secondRoundFlags(ready)
+	s.args.flags = s.secondRoundFlags()
 	if len(s.deferred) == 0 && (s.Earlier == nil || s.Earlier.failure == nil) {
 		return nil
 	}
@@ -551,13 +585,8 @@ func (s *session) deferNodes() error {
 var errNoneReady = errors.New("no node is ready")
 
 // secondRoundFlags returns the flags without what the first round has done, and with what it has made necessary.
-func (s *session) secondRoundFlags(ready []string) []string {
+func (s *session) secondRoundFlags() []string {
 	flags := slices.Clone(s.args.flags)
-	for _, name := range ready {
-		if s.notes.New[name].SameID && s.args.savedPlan == "" {
-			flags, s.made = append(flags, "-replace="+tfhosts.NodeAddress(name)), nil
-		}
-	}
 	if s.Earlier == nil || s.Earlier.applied == nil {
 		return flags
 	}

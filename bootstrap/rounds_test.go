@@ -13,6 +13,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
 )
 
@@ -277,4 +278,54 @@ func TestSlowConsentEndsWithItsRound(t *testing.T) {
 	r.expect(0, "", "apply")
 	r.write("infra/main.tf", strings.Replace(protectedCloud(), "host = m.output", `host = name == "b" ? "evil.test" : m.output`, 1))
 	r.expect(tfhosts.ExitFailed, "", "apply")
+}
+
+func TestSlowSavedRoundThatIsAppliedTwiceGivesNoRights(t *testing.T) {
+	r := newRoundsRig(t, cloudText)
+	r.expect(0, "a! b!", "apply")
+	r.expect(0, "", "plan", "-out=first", `-replace=terraform_data.machine["a"]`)
+	r.expect(0, "", "apply", "first")
+	r.expect(0, "a!", "apply")
+	r.expect(tfhosts.ExitFailed, "", "apply", "first")
+	r.expect(0, "", "apply")
+}
+
+func TestSlowMachineThatSurvivesItsReplacementIsNotErased(t *testing.T) {
+	r := newRoundsRig(t, strings.Replace(cloudText, "  provisioner", `  provisioner "local-exec" {
+    when    = destroy
+    command = "false"
+  }
+  provisioner`, 1))
+	r.expect(0, "a! b!", "apply")
+	r.expect(tfhosts.ExitFailed, "a", "apply", `-replace=terraform_data.machine["a"]`)
+	r.wantCreated(2)
+}
+
+func TestSlowMachineWithAReusedNumberIsDeployedAgain(t *testing.T) {
+	r := newRoundsRig(t, strings.NewReplacer(`"${each.key}.test"`, `each.key == "a" ? 12345678 : 12345679`, "id = m.id, host = m.output", `id = m.output, host = "${name}.test"`).Replace(cloudText))
+	r.expect(0, "a b", "apply")
+	r.expect(0, "", "plan", "-out=first", "-var=image=2")
+	r.expect(0, "", "apply", "first")
+	r.expect(0, "", "plan", "-out=second", "-var=image=2")
+	r.expect(0, "a", "apply", "second")
+
+	// In between, the file has no entry.
+	r.write("infra/fails.a", "")
+	r.accept = true
+	r.expect(tfhosts.ExitNodesFailed, "", "apply", "-var=image=3")
+	if err := os.Remove(filepath.Join(r.dir, "infra/fails.a")); err != nil {
+		t.Fatal(err)
+	}
+	r.expect(0, "a", "apply", "-var=image=3", "-auto-approve")
+}
+
+func TestMachineIsReplacedAlthoughAnotherResourceWithItsIDStays(t *testing.T) {
+	id := map[string]any{"id": float64(12345678)}
+	s := &session{Config: &Config{Setup: &tfhosts.Setup{Machines: map[string]tfhosts.Machine{"a": {ID: "12345678"}}}}, fleet: &fleet{}, notes: &workdir.Machines{}}
+	changes, err := s.compareMachines(&tofu.Planned{Machines: tofu.Output{Unknown: true}, Others: []tofu.Change{
+		{Address: "cloud_server.a", Action: "replace", Before: id}, {Address: "cloud_power.a", Action: "update", Before: id},
+	}})
+	if c := changes["a"]; err != nil || c.action != machineReplaced || !slices.Equal(c.loses, []string{"cloud_server.a"}) {
+		t.Errorf("got %#v, %v", c, err)
+	}
 }

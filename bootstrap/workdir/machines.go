@@ -15,13 +15,18 @@ import (
 // Machines is new-machines.json: the machines that this working directory has created and not deployed yet. It is not in the
 // state, because it allows to erase disks, and because a forged state must not count as consent.
 type Machines struct {
-	// Approved are the nodes whose machines an unfinished round may change, and Creates the addresses of the resources that it
-	// creates. Begun is when it began.
-	Approved []string  `json:"approved,omitempty"`
-	Creates  []string  `json:"creates,omitempty"`
-	Begun    time.Time `json:"begun,omitzero"`
+	// Approved are the nodes whose machines an unfinished round may change, and Creates the resources that it creates, by address.
+	Approved []string            `json:"approved,omitempty"`
+	Creates  map[string]Creation `json:"creates,omitempty"`
 	// New is keyed by node.
 	New map[string]NewMachine `json:"new,omitempty"`
+}
+
+// Creation is a resource that a round was going to create.
+type Creation struct {
+	Begun time.Time `json:"begun"`
+	// Replaces is a hash of the attributes of the old resource. It is empty if there was none, or if it is certainly gone.
+	Replaces string `json:"replaces,omitempty"`
 }
 
 // NewMachine is a machine that has not answered as an installed NixOS yet.
@@ -29,8 +34,6 @@ type NewMachine struct {
 	ID string `json:"id"`
 	// Created is when the round began that created it. It is zero if no resource of that round has its ID.
 	Created time.Time `json:"created,omitzero"`
-	// SameID: it replaces a machine with the same ID, so no trigger of its node may have changed.
-	SameID bool `json:"same_id,omitempty"`
 	// Met: a login has worked.
 	Met bool `json:"met,omitempty"`
 }
@@ -47,7 +50,7 @@ func machinesPath(path string) string { return filepath.Join(path, "new-machines
 
 // ReadMachines reads new-machines.json. If the file does not exist, the result is empty.
 func ReadMachines(path string) (*Machines, error) {
-	m := &Machines{New: map[string]NewMachine{}}
+	m := &Machines{Creates: map[string]Creation{}, New: map[string]NewMachine{}}
 	if _, err := ReadJSON(machinesPath(path), m); err != nil {
 		return nil, fmt.Errorf("reading which machines are new: %w", err)
 	}
