@@ -604,7 +604,10 @@ func (s *session) secondRoundFlags() []string {
 func (s *session) checkSecondRound(ctx context.Context, planned *tofu.Planned) error {
 	more := slices.DeleteFunc(planned.Beyond(s.Earlier.reviewed), func(address string) bool {
 		follows := func(c tofu.Change) bool {
-			return c.Address == address && !destroysOwn(c) && !s.Earlier.hasApplied(address)
+			wasShown := func(shown tofu.Change) bool {
+				return shown.Address == address && shown.Action == c.Action && shown.Managed() == c.Managed()
+			}
+			return c.Address == address && !s.Earlier.hasApplied(address) && (!destroysOwn(c) || slices.ContainsFunc(s.Earlier.reviewed.Others, wasShown))
 		}
 		return tfhosts.NodeOf(address) != address || slices.ContainsFunc(planned.Others, follows) &&
 			slices.ContainsFunc(s.Earlier.reviewed.Others, func(c tofu.Change) bool { return c.Address == address && (isStep(c) || c.Action != "") })

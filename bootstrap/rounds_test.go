@@ -329,3 +329,11 @@ func TestMachineIsReplacedAlthoughAnotherResourceWithItsIDStays(t *testing.T) {
 		t.Errorf("got %#v, %v", c, err)
 	}
 }
+
+func TestSlowSecondRoundReplacesWhatThePlanHasShown(t *testing.T) {
+	r := newRoundsRig(t, strings.Replace(cloudText, "  provisioner", "  lifecycle { create_before_destroy = true }\n  provisioner", 1)+`
+resource "terraform_data" "after" { triggers_replace = [terraform_data.machine["a"].id, terraform_data.nixos["a"].id] }`)
+	r.expect(0, "a! b!", "apply")
+	r.accept = true
+	r.expect(0, "a!", "apply", "-var=image=2", "-auto-approve")
+}
