@@ -19,7 +19,7 @@ func (s *session) confirm(question string, planned *tofu.Planned) error {
 	if names := s.unapproved(s.fleet.machines); len(names) > 0 {
 		change := "the plan changes the machines of " + listResources(names)
 		if ask, question = s.asker(), change+"; "+question; ask == nil {
-			return tfhosts.WithExit(tfhosts.ExitFailed, "if a colleague has changed them, get the new "+s.Setup.MachinesFile+
+			return tfhosts.WithExit(tfhosts.ExitFailed, "if a colleague has changed them, update your checkout and "+s.Setup.MachinesFile+
 				"; if you want these changes, add --accept-machines, run it on a terminal, or apply a saved plan", fmt.Errorf("%s: %w", change, ErrDeclined))
 		}
 	}

@@ -183,14 +183,24 @@ func destroysOwn(c tofu.Change) bool {
 	return !isStep(c) && (c.Action == "replace" || c.Action == "delete")
 }
 
-// lostMachines returns the resources that a plan destroys and that are machines of the file, by node.
+// lostMachines returns the resources that a plan destroys and that are machines, by node. A checkout that is out of date
+// lacks the machines of colleagues, so those in the state count, too.
 func (c *Config) lostMachines(planned *tofu.Planned) map[string][]string {
 	lost := map[string][]string{}
-	for name, m := range c.Setup.Machines {
-		if was, _ := owners(planned, m.ID, false); allOf(was, destroysOwn) {
+	add := func(name, id string) {
+		if was, _ := owners(planned, id, false); lost[name] == nil && allOf(was, destroysOwn) {
 			for _, change := range was {
 				lost[name] = append(lost[name], change.Address)
 			}
+		}
+	}
+	for name, m := range c.Setup.Machines {
+		add(name, m.ID)
+	}
+	stored, _ := planned.Machines.Before.(map[string]any)
+	for name, entry := range stored {
+		if entry, _ := entry.(map[string]any); entry["id"] != nil {
+			add(name, idText(entry["id"]))
 		}
 	}
 	return lost
@@ -209,7 +219,7 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 		}
 	}
 	changes, lost := map[string]machineChange{}, s.lostMachines(planned)
-	for name := range s.Setup.Machines {
+	for _, name := range slices.Concat(tfhosts.SortedNames(s.Setup.Machines), tfhosts.SortedNames(lost)) {
 		if _, stays := entries[name]; !stays && lost[name] != nil {
 			changes[name] = machineChange{action: machineRemoved, loses: lost[name]}
 		} else if !stays {
@@ -227,9 +237,11 @@ func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChan
 			}
 		}
 		switch {
-		case lost[name] != nil, inFile && isNew && was == nil:
+		case lost[name] != nil:
 			changes[name] = machineChange{action: machineReplaced, loses: lost[name]}
-		case !inFile && (isNew || entry.unknown && slices.ContainsFunc(planned.Others, creates)):
+		case inFile && isNew && was == nil:
+			changes[name] = machineChange{action: machineReplaced, detail: "the state lacks the old one; if that still exists, find the right state first"}
+		case !inFile && (isNew || entry.unknown && is == nil && slices.ContainsFunc(planned.Others, creates)):
 			changes[name] = machineChange{action: machineCreated}
 		case !inFile:
 			changes[name] = machineChange{action: machineAdopted, detail: entry.Host, isOurs: s.createdBefore(is)}
@@ -339,6 +351,8 @@ func (s *session) writeMachines(machines map[string]tfhosts.Machine) error {
 		return err
 	}
 	s.Setup.Machines = machines
-	s.Events.Notice("updated " + s.Setup.MachinesFile + "; commit it like a lock file")
+	if s.Earlier == nil || s.Earlier.applied == nil { // otherwise, the first round has said it
+		s.Events.Notice("updated " + s.Setup.MachinesFile + "; commit it like a lock file")
+	}
 	return nil
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/tidwall/sjson"
+
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -194,6 +196,26 @@ func TestMachinesOfAnApplyWithTargets(t *testing.T) {
 	}
 	r.expect(0, "a! b", "apply")
 	r.wantCreated(2)
+}
+
+func TestOldCheckoutKeepsTheMachineOfAColleague(t *testing.T) {
+	r := newRoundsRig(t, cloudText)
+	r.expect(0, "a! b!", "apply")
+	r.write("infra/main.tf", strings.Replace(cloudText, `["a", "b"]`, `["a"]`, 1))
+	r.write("tf-hosts.json", strings.Replace(r.read("tf-hosts.json"), `"b": {`, `"b": {"enable": false, `, 1))
+	file, err := sjson.Delete(r.read("machines.json"), "b")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.write("machines.json", file)
+	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-auto-approve"); !errors.Is(o.err, ErrDeclined) {
+		t.Fatal(o.err)
+	}
+	r.on = []string{"a"}
+	r.expect(tfhosts.ExitUsage, "", "apply", `-replace=terraform_data.machine["a"]`)
+	r.on, r.accept = nil, true
+	r.expect(0, "", "apply")
+	r.expect(0, "", "plan", "-detailed-exitcode")
 }
 
 func TestMachinesThatWeDidNotCreateAreNotErased(t *testing.T) {

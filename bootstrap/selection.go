@@ -100,6 +100,11 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 		s.Events.Notice("no node failed in its last deploy: nothing to do")
 		return false, nil
 	}
+	for _, flag := range s.args.flags {
+		if node, replaces := replacedBy(flag); replaces && flag == "-replace="+node && s.Setup.MachinesFile != "" {
+			return false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on", fmt.Errorf("a selection of nodes never changes a machine, so it cannot replace %s", node))
+		}
+	}
 	if len(s.selected) < all || s.Setup.MachinesFile != "" { // a selection never changes a machine
 		s.args.flags = append(s.args.flags, targets(s.selected)...)
 	}

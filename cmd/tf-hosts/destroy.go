@@ -21,7 +21,7 @@ func newDestroyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 With circuits, it also changes hosts: it deletes the targets of steps with
 on_remove = "delete", and undoes steps with on_remove = "restore". The results
 of all other steps stay on the hosts. Other resources in your files, such as
-those of a cloud provider, are destroyed.
+those of a cloud provider, are destroyed. This includes the machines of nodes.
 
 On a terminal, it asks first, unless you set -auto-approve. In scripts and in
 CI, it does not ask, but it needs -auto-approve to destroy your own resources.`

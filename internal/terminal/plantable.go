@@ -90,7 +90,7 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 		switch {
 		case n.Unbuilt:
 			unbuilt = true
-		case n.Diff.Unavailable == "" || n.BuildErr != nil:
+		case n.Diff.Unavailable == "" || n.BuildErr != nil || n.Machine != "" || n.Installs:
 		case n.Diff.Old == "" && !n.HostBuilds:
 			unknown = cmp.Or(unknown, n.Name)
 		default:
@@ -143,7 +143,7 @@ func planRow(c tfhosts.PlannedNode) []cell {
 		return []cell{{c.Name, bold}, {"will be removed from the state; the host keeps running", yellow}}
 	}
 	if c.AfterMachines {
-		return []cell{{c.Name, bold}, {"known after the machines", yellow}}
+		return []cell{{c.Name, bold}, {"is planned after the machines have changed", yellow}}
 	}
 	if c.Held {
 		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}

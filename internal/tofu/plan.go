@@ -81,7 +81,9 @@ type Output struct {
 	Planned bool
 	// Unknown has the shape of Value, with true for each part that is known only after the apply.
 	Value, Unknown any
-	Sensitive      bool
+	// Before is the value in the state.
+	Before    any
+	Sensitive bool
 }
 
 // UnknownKeys returns the keys of a map or an object whose values are not completely known.
@@ -168,8 +170,8 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 			p.Inputs["var."+name] = v.Value
 		}
 	}
-	if c := plan.OutputChanges["machines"]; c != nil && !c.Actions.Delete() {
-		p.Machines = Output{Planned: true, Value: c.After, Unknown: c.AfterUnknown, Sensitive: marked(c.AfterSensitive)}
+	if c := plan.OutputChanges["machines"]; c != nil {
+		p.Machines = Output{Planned: !c.Actions.Delete(), Before: c.Before, Value: c.After, Unknown: c.AfterUnknown, Sensitive: marked(c.AfterSensitive)}
 	}
 	for name, c := range plan.OutputChanges {
 		p.changesOutputs = p.changesOutputs || name != "nodes" && !c.Actions.NoOp()
