@@ -34,10 +34,11 @@ func (c *cloudRig) wantErased(want map[string]int) {
 }
 
 // Only a machine that we have created for a node is installed without --install.
+// The host keys come from the output, because the age of a host alone would prevent its installation otherwise.
 func TestImportedAndRenamedMachinesAreNotInstalled(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
-	c.add("old", cloudMachine{address: 11, image: "debian"})
+	c.add("old", cloudMachine{address: 11, image: "debian", keyInOutput: true})
 	c.allowInstall("old")
 	c.nodes["old"]["runner"] = map[string]any{"limits": map[string]any{"first_contact": 1}}
 	c.setMishap("old", fleettest.Silent)
@@ -48,8 +49,8 @@ func TestImportedAndRenamedMachinesAreNotInstalled(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.remove("old")
-	c.add("renamed", cloudMachine{address: 11, image: "debian"})
-	imported := c.add("imported", cloudMachine{address: 12, image: "debian"})
+	c.add("renamed", cloudMachine{address: 11, image: "debian", keyInOutput: true})
+	imported := c.add("imported", cloudMachine{address: 12, image: "debian", keyInOutput: true})
 	created := c.add("created", cloudMachine{address: 13, image: "debian", keyInOutput: true})
 	for name := range c.nodes {
 		c.allowInstall(name)
