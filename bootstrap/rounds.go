@@ -615,7 +615,7 @@ func (s *session) checkSecondRound(ctx context.Context, planned *tofu.Planned) e
 	if len(more) == 0 {
 		return nil
 	}
-	return s.confirmStage(ctx, stage{title: "the second round"}, more)
+	return s.confirmStage(ctx, stage{title: "the second round"}, more, "the machines have changed, but no node was deployed; to plan the rest, apply again without -replace")
 }
 
 // finishSavedRound ends the apply of a saved first round.

@@ -218,7 +218,7 @@ func (s *session) applyStage(ctx context.Context, part stage, reviewed *tofu.Pla
 			if _, err := s.review(ctx, plan, flags); err != nil {
 				return nil, err
 			}
-			if err := s.confirmStage(ctx, part, more); err != nil {
+			if err := s.confirmStage(ctx, part, more, differsHint); err != nil {
 				return nil, err
 			}
 		}
@@ -230,8 +230,11 @@ func (s *session) applyStage(ctx context.Context, part stage, reviewed *tofu.Pla
 	return nil, tfhosts.WithExit(tfhosts.ExitFailed, staleHint, fmt.Errorf("the state changed again during %s", part.title))
 }
 
+const differsHint = "the earlier waves are deployed; to plan the rest, run the same command again; " +
+	"if a value differs in every plan, as plantimestamp() does, use ignore_changes or --no-waves"
+
 // confirmStage asks whether to apply changes that the first plan did not show. It refuses them if there is nobody to ask.
-func (s *session) confirmStage(ctx context.Context, part stage, more []string) error {
+func (s *session) confirmStage(ctx context.Context, part stage, more []string, hint string) error {
 	difference := fmt.Sprintf("%s now differs from the first plan in %s", part.title, listResources(more))
 	if ask := s.asker(); ask != nil {
 		ok, err := ask(difference + "; continue?")
@@ -239,8 +242,7 @@ func (s *session) confirmStage(ctx context.Context, part stage, more []string) e
 			return err
 		}
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier waves are deployed; to plan the rest, run the same command again; "+
-		"if a value differs in every plan, as plantimestamp() does, use ignore_changes or --no-waves", errors.New(difference))
+	return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(difference))
 }
 
 // without returns the changes of nodes that are not in others.
