@@ -171,7 +171,9 @@ func (r record) teardown(ctx context.Context) error {
 // deleteLink deletes a network interface, unless it is gone or disappears in the meantime.
 func deleteLink(ctx context.Context, link string) error {
 	if path := filepath.Join("/sys/class/net", link); link != "" && exists(path) {
-		if _, err := command(ctx, "ip", "link", "delete", link); exists(path) {
+		// While the kernel removes a namespace, ip no longer finds its links, but /sys still lists them.
+		_, err := command(ctx, "ip", "link", "delete", link)
+		if err != nil && poll(ctx, 10*time.Second, "the removal of "+link, func() (bool, error) { return !exists(path), nil }) != nil {
 			return err
 		}
 	}
