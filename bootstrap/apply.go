@@ -221,6 +221,14 @@ func (s *session) review(ctx context.Context, plan string, flags []string) (*tof
 		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "run the same command again; if an attribute differs in every plan, add it to ignore_changes",
 			fmt.Errorf("the plan of the nodes would replace or remove the machine of %s", strings.Join(lost, ", ")))
 	}
+	for _, c := range planned.Others {
+		if c.Action == "" || s.Setup.MachinesFile == "" {
+			continue
+		}
+		if err := s.checkPlaceholders(c); err != nil {
+			return nil, err
+		}
+	}
 	return s.reviewPlanned(ctx, planned, flags)
 }
 

@@ -61,14 +61,8 @@ func (s *session) applyDestroy(ctx context.Context) error {
 	if serr := s.syncMachines(ctx); serr != nil {
 		return errors.Join(err, serr)
 	}
-	body, rerr := s.readableState(ctx)
-	stored, nerr := state.Nodes(body)
-	for _, name := range tfhosts.SortedNames(stored) {
-		if before[name].ID != s.Setup.Machines[name].ID {
-			err = errors.Join(err, s.explain(ctx, s.tofu.Taint(ctx, tfhosts.NodeAddress(name))))
-		}
-	}
-	return errors.Join(err, rerr, nerr)
+	gone := slices.DeleteFunc(tfhosts.SortedNames(before), func(name string) bool { return before[name].ID == s.Setup.Machines[name].ID })
+	return errors.Join(err, s.taintNodes(ctx, gone))
 }
 
 // destroyNote is the entry of a saved destroy plan with the flags that selected its resources.
@@ -124,7 +118,7 @@ func (s *session) destroyInOrder(ctx context.Context, plan string, reviewed *tof
 		return err
 	}
 	if s.args.savedPlan != "" {
-		variables, err := s.savedVariables(reviewed)
+		variables, err := s.savedVariables(reviewed, map[string]any{})
 		if err != nil {
 			return err
 		}
@@ -183,11 +177,10 @@ func hasMoves(planned *tofu.Planned, state []byte) bool {
 	return slices.ContainsFunc(planned.Resources(), func(c tofu.Change) bool { return !stored[c.Address] })
 }
 
-// savedVariables returns a flag that gives new plans the variables of a saved plan.
-func (s *session) savedVariables(saved *tofu.Planned) (flag string, err error) {
-	values := map[string]any{}
+// savedVariables returns a flag that gives new plans the variables of a saved plan, in addition to values.
+func (s *session) savedVariables(saved *tofu.Planned, values map[string]any) (flag string, err error) {
 	for input, value := range saved.Inputs {
-		if name, ok := strings.CutPrefix(input, "var."); ok {
+		if name, ok := strings.CutPrefix(input, "var."); ok && value != nil && !strings.Contains(name, ".") { // not a file such as var.tf
 			values[name] = value
 		}
 	}

@@ -1,7 +1,6 @@
 package bootstrap
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -13,12 +12,14 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
+	"fediversity.eu/tf-hosts/tfgen"
 )
 
 // An apply that changes machines has two rounds. The first applies the user's resources, and copies the output "machines" to the
@@ -293,10 +294,9 @@ func (s *session) withoutNodes(whole *tofu.Planned) ([]string, error) {
 	}
 	for _, c := range whole.Others {
 		ssh, _ := c.After["ssh"].(map[string]any)
-		for name, node := range hosts {
-			if isStep(c) && ssh["host"] == node.Address || s.Setup.Nodes[name].AwaitsMachine && strings.Contains(fmt.Sprint(c.After), node.Address) {
-				excluded = append(excluded, c.Address)
-			}
+		isOnNode := isStep(c) && slices.ContainsFunc(slices.Collect(maps.Values(hosts)), func(n tfgen.CircuitNode) bool { return ssh["host"] == n.Address })
+		if isOnNode || s.checkPlaceholders(c) != nil {
+			excluded = append(excluded, c.Address)
 		}
 	}
 	list := s.tofu.File("excluded")
@@ -307,6 +307,16 @@ func (s *session) withoutNodes(whole *tofu.Planned) ([]string, error) {
 		node, replaces := replacedBy(flag)
 		return narrows(flag) || replaces && "-replace="+node != flag
 	}), "-exclude-file="+list), nil
+}
+
+// checkPlaceholders returns an error if a resource would get the placeholder of a node that awaits its machine.
+func (s *session) checkPlaceholders(c tofu.Change) error {
+	for _, name := range s.awaiting() {
+		if _, err := s.fleet.nodes[name].Entry(); strings.Contains(fmt.Sprint(c.After), nodes.Placeholder(name)) {
+			return fmt.Errorf("%s needs an address: %w", c.Address, err)
+		}
+	}
+	return nil
 }
 
 // planMachines makes the plan of the first round.
@@ -447,19 +457,11 @@ func (s *session) planAfterRound(ctx context.Context, reviewed *tofu.Planned) (*
 		if err != nil {
 			return nil, err
 		}
-		values := map[string]any{"nodes": entries}
-		for input, value := range reviewed.Inputs {
-			if name, ok := strings.CutPrefix(input, "var."); ok && value != nil && !strings.Contains(name, ".") {
-				values[name] = value
-			}
+		variables, err := s.savedVariables(reviewed, map[string]any{"nodes": entries})
+		if err != nil {
+			return nil, err
 		}
-		var text bytes.Buffer
-		err = tfhosts.WriteJSON(&text, values, "")
-		file, unsaved := s.tofu.Spool(&text, ".tfvars.json")
-		if err := errors.Join(err, unsaved); err != nil {
-			return nil, fmt.Errorf("writing the variables of the saved plan: %w", err)
-		}
-		flags = append(flags, "-var-file="+file)
+		flags = append(flags, variables)
 	}
 	_, planned, err := s.planQuietly(ctx, flags)
 	return planned, err

@@ -218,6 +218,17 @@ func TestOldCheckoutKeepsTheMachineOfAColleague(t *testing.T) {
 	r.expect(0, "", "plan", "-detailed-exitcode")
 }
 
+func TestPlaceholderIsNeverApplied(t *testing.T) {
+	r := newRoundsRig(t, cloudText+`resource "terraform_data" "record" { input = var.nodes["a"].host }`)
+	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-target=terraform_data.record"); !errors.Is(o.err, tfhosts.ErrNoMachine) {
+		t.Fatal(o.err)
+	}
+	r.expect(0, "a! b!", "apply")
+	if got := r.onBackend().Get(`resources.#(name=="record").instances.0.attributes.output.value`).Str; got != "a.test" {
+		t.Errorf("the record has %q", got)
+	}
+}
+
 func TestMachinesThatWeDidNotCreateAreNotErased(t *testing.T) {
 	r := newRoundsRig(t, `
 resource "terraform_data" "firewall" {}

@@ -97,6 +97,9 @@ func (n Node) Entry() (tfhosts.Node, error) {
 	}, nil
 }
 
+// Placeholder returns the host that a node without an address has in a plan.
+func Placeholder(name string) string { return name + ".invalid" }
+
 // orPlaceholder gives a node whose settings were not read, or that awaits its machine, an address that cannot exist
 // (RFC 2606). OpenTofu needs one, but a run never deploys such a node.
 func (n Node) orPlaceholder() Node {
@@ -104,7 +107,7 @@ func (n Node) orPlaceholder() Node {
 		n.ConfigIdentity = cmp.Or(n.ConfigIdentity, "after its machine")
 	}
 	if n.unread != nil || n.awaitsMachine {
-		n.unread, n.awaitsMachine, n.address = nil, false, &address{host: n.Name + ".invalid", sshOpts: tfhosts.EncodeOptions(nil)}
+		n.unread, n.awaitsMachine, n.address = nil, false, &address{host: Placeholder(n.Name), sshOpts: tfhosts.EncodeOptions(nil)}
 	}
 	return n
 }
