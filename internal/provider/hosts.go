@@ -67,6 +67,7 @@ type Hosts struct {
 	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
 	units      serialUnits
 	keys       hmacKeys
+	leftOut    leftOut
 	warned     sync.Map     // what was printed in this walk
 	imports    sync.Map     // the revisions of instances that this process has imported, until they are read
 	skip       atomic.Bool  // hosts that do not answer are left out
