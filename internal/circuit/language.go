@@ -224,6 +224,11 @@ type Step struct {
 	Notify    []Name
 	// OnlyIf is nil if the step always runs.
 	OnlyIf *Expr
+	// When decides for each host and item whether the step has an instance. It is nil if all have one.
+	When *Expr
+	// RunOnce means that the step has instances on one host: On, or the first one if On is nil.
+	RunOnce bool
+	On      *Expr
 }
 
 // expressions returns the expressions of a step, except for those in depends_on and notify.
