@@ -173,6 +173,9 @@ type Reading struct {
 	Exists bool
 	// Obstacle is what is in the place of a target that does not exist: "a directory".
 	Obstacle string
+	// Foreign is a file that somebody else has made under the name of the step. It is for types that derive their paths from
+	// a name, so that the user may not know about the file. A new step does not replace it, and a removal leaves it.
+	Foreign string
 	// Values are the attributes as the host has them. Nil means that the host has no value. An
 	// attribute that could not be read is missing.
 	Values Values
@@ -297,10 +300,11 @@ var (
 	ErrImpossible = errors.New("cannot be done")
 	ErrFixed      = errors.New("cannot be changed on this host")
 	ErrObstacle   = errors.New("something else is in its place")
+	ErrForeign    = errors.New("the name is taken")
 )
 
-// Plan chooses the action for a step after a reading. If the error is ErrImpossible, ErrFixed or
-// ErrObstacle, the plan is complete, but must not be applied.
+// Plan chooses the action for a step after a reading. If the error is one of these reasons, the
+// plan is complete, but must not be applied.
 func (s *Step) Plan(want Wanted, r Reading) (Plan, error) {
 	fail := func(p Plan, reason error, what string) (Plan, error) {
 		return p, fmt.Errorf("planning %s %q: %w: %s", s.Type.Name, s.Name, reason, what)
@@ -322,6 +326,13 @@ func (s *Step) Plan(want Wanted, r Reading) (Plan, error) {
 	}
 	if r.Obstacle != "" {
 		return fail(p, ErrObstacle, r.Obstacle)
+	}
+	switch {
+	case r.Foreign == "" || p.Action == None:
+	case !r.Exists:
+		return fail(p, ErrForeign, "the step would override "+r.Foreign+"; choose another name")
+	case s.Prior == nil && r.Revision == "": // an imported step has a Prior, and one whose state was lost has a receipt
+		return fail(p, ErrForeign, "tf-hosts did not create "+r.Foreign+"; choose another name, remove the file, or import the step to overwrite it")
 	}
 	if instead, impossible := want.Impossible[p.Action]; impossible {
 		return fail(p, ErrImpossible, instead)

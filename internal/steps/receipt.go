@@ -200,6 +200,9 @@ func (h *Host) removeTarget(ctx context.Context, s *Step, how string) error {
 	if err = cmp.Or(err, before.Err); err != nil {
 		return err
 	}
+	if before.Foreign != "" {
+		return fmt.Errorf("%w: tf-hosts did not create %s", ErrNotOurs, before.Foreign)
+	}
 	return h.guarded(ctx, s, before, true, func() error {
 		if s.Type.removeRead != nil {
 			return h.runRemoval(ctx, s, how, s.Type.removeRead(s, before))

@@ -14,7 +14,7 @@ func repositoryType() *Type {
 	return &Type{
 		Name: "repository",
 		Doc: "A package repository and its signing key, for apt or dnf. With apt, the step also downloads the package lists of the repository. " +
-			"If that fails, the step undoes its changes.",
+			"If that fails, the step undoes its changes. If the host has a file of that name from somebody else, a new step fails, and a removal leaves the file.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkRepository, Doc: "The name of the file that describes the repository, without .sources or .repo. In dnf, it is also the ID."},
 			{Name: "url", Type: String, Required: true, check: checkRepositoryURL, Doc: "An http or https URL, without a user name or password. With dnf, it can contain variables such as $releasever."},
@@ -95,13 +95,13 @@ func isFlat(suite string) bool { return strings.HasSuffix(suite, "/") }
 func sourceText(args Values, manager string) string {
 	name, suites := args.Text("name"), args.List("suites")
 	if manager == "apt" {
-		text := "# Managed by tf-hosts.\nTypes: deb\nURIs: " + args.Text("url") + "\nSuites: " + strings.Join(suites, " ") + "\n"
+		text := managedMark + "Types: deb\nURIs: " + args.Text("url") + "\nSuites: " + strings.Join(suites, " ") + "\n"
 		if !slices.ContainsFunc(suites, isFlat) {
 			text += "Components: " + strings.Join(args.List("components"), " ") + "\n"
 		}
 		return text + "Signed-By: " + aptKey(name) + "\n"
 	}
-	text := "# Managed by tf-hosts.\n[" + name + "]\nname=" + name + "\nbaseurl=" + args.Text("url") + "\nenabled=1\ngpgcheck=1\ngpgkey=file://" + dnfKey(name) + "\n"
+	text := managedMark + "[" + name + "]\nname=" + name + "\nbaseurl=" + args.Text("url") + "\nenabled=1\ngpgcheck=1\ngpgkey=file://" + dnfKey(name) + "\n"
 	if args.Has("priority") {
 		text += "priority=" + valueText(args["priority"]) + "\n"
 	}
@@ -124,6 +124,13 @@ func parseRepository(s *Step, out string) Reading {
 		return Reading{Err: errors.Join(err, err2)}
 	}
 	r := Reading{Exists: true, Values: Values{}}
+	paths := s.Type.paths(s.Args)
+	if manager == "dnf" {
+		paths = paths[2:]
+	}
+	if text := string(source); !strings.HasPrefix(text, managedMark) && !strings.Contains(text, paths[1]) { // only a step uses this key file
+		r.Foreign = paths[0]
+	}
 	// What the other manager uses is as wanted.
 	r.Values["url"], r.Values["key"] = nil, nil
 	if r.Values["priority"] = s.Args["priority"]; manager == "dnf" {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -13,7 +14,7 @@ func timerType() *Type {
 	return &Type{
 		Name: "timer",
 		Doc: "A systemd timer that runs a command regularly. The step writes NAME.service and NAME.timer to /etc/systemd/system, and enables and starts the timer. " +
-			"For other settings, write a drop-in with a file step.",
+			"For other settings, write a drop-in with a file step. If the host has a unit of that name from somebody else, a new step fails, and a removal leaves the unit.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkTimer, Doc: "The name of both units, without a suffix."},
 			{Name: "on_calendar", Type: String, Required: true, check: checkSetting, Doc: `When to run the command, as in systemd.time(7): "daily" or "Mon *-*-* 04:00". A new schedule starts now, so times that have passed do not run the command.`},
@@ -77,10 +78,13 @@ func checkSetting(v any) string {
 	return checkOneLine(v)
 }
 
+// managedMark is the first line of the files that a step makes up.
+const managedMark = "# Managed by tf-hosts.\n"
+
 // timerTexts returns the content of both units, without the last line break.
 func timerTexts(args Values) (service, timer string) {
 	escape := func(name string) string { return strings.ReplaceAll(args.Text(name), "%", "%%") }
-	const head = "# Managed by tf-hosts.\n[Unit]\n"
+	const head = managedMark + "[Unit]\n"
 	description := ""
 	if args.Text("description") != "" {
 		description = "Description=" + escape("description") + "\n"
@@ -99,8 +103,12 @@ func parseTimer(s *Step, out string) Reading {
 	lines := append(strings.Split(out, "\n"), "")
 	is, err := parseContent(lines[0])
 	isTimer, err2 := parseContent(lines[1])
-	if err = errors.Join(err, err2); err != nil || is == nil && isTimer == nil {
+	if err = errors.Join(err, err2); err != nil {
 		return Reading{Err: err}
+	}
+	foreign := foreignUnit(s, [][]byte{is, isTimer}, lines[2:])
+	if is == nil && isTimer == nil {
+		return Reading{Foreign: foreign}
 	}
 	settings := map[string]string{}
 	var overrides [][]string
@@ -111,7 +119,7 @@ func parseTimer(s *Step, out string) Reading {
 			settings[key] = strings.ReplaceAll(value, "%%", "%")
 		}
 	}
-	r := Reading{Exists: true, Values: Values{
+	r := Reading{Exists: true, Foreign: foreign, Values: Values{
 		"name": s.Target(), "on_calendar": settings["OnCalendar"], "command": settings["ExecStart"], "user": settings["User"],
 		"description": settings["Description"], "persistent": settings["Persistent"] == "true",
 		"running": settings["ActiveState"] == "active", "is_enabled": isEnabled(settings["UnitFileState"]), "overridden_by": nil,
@@ -124,6 +132,29 @@ func parseTimer(s *Step, out string) Reading {
 		}
 	}
 	return r
+}
+
+// foreignUnit returns the file of a unit that has the name of a timer step, but does not come from one, or "". texts are
+// those of the step's paths, and properties the output of systemctl.
+func foreignUnit(s *Step, texts [][]byte, properties []string) string {
+	service, timer := timerTexts(s.Args)
+	paths := s.Type.paths(s.Args)
+	for i, wanted := range []string{service, timer} {
+		text := string(texts[i])
+		// A file step can write a service with the same comment.
+		isMarked := (strings.HasPrefix(text, managedMark) || strings.Contains(text, " (managed by Conn3x)\n")) && (i == 1 || strings.Contains(text, "\nType=oneshot\n"))
+		if texts[i] != nil && !isMarked && !slices.Equal(contentLines(text), contentLines(wanted)) {
+			return paths[i]
+		}
+	}
+	for _, line := range properties { // for example the unit of a package
+		file, ok := strings.CutPrefix(line, "FragmentPath=")
+		isHidden := texts[0] != nil && texts[1] != nil // systemd has not reloaded yet
+		if ok && file != "" && !isHidden && !slices.Contains(paths, file) {
+			return file
+		}
+	}
+	return ""
 }
 
 // Writing

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"errors"
 	"strings"
 	"testing"
 )
@@ -48,6 +49,55 @@ func TestTimerOnEachHost(t *testing.T) {
 			t.Errorf("after the removal: %s", got)
 		}
 		removed(t, b.Host, bare)
+	})
+}
+
+func TestStepLeavesWhatOthersMadeOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		b.useApt()
+		const theirs = "[Service]\nExecStart=/bin/sleep infinity"
+		timer := func(name string) *Step {
+			s := newStep(t, "timer", Values{"name": name, "on_calendar": "2099-01-01", "command": "true", "on_remove": DeleteTarget})
+			s.Revision = "00000000000000d2"
+			return s
+		}
+		for file, s := range map[string]*Step{
+			"/etc/systemd/system/shop.service":       timer("shop"),
+			"/etc/systemd/system/till.timer":         timer("till"),
+			"/usr/lib/systemd/system/vendor.service": timer("vendor"),
+			"/etc/apt/sources.list.d/theirs.sources": newStep(t, "repository", Values{"name": "theirs", "url": "http://127.0.0.1:9", "key": "-----BEGIN PGP PUBLIC KEY BLOCK-----", "suites": []string{"a"}}),
+		} {
+			text := theirs
+			if s.Type.Name == "repository" {
+				text = "Types: deb\nURIs: http://127.0.0.1:9\nSuites: b\nComponents: main\nEnabled: no"
+			}
+			b.write(file, text+"\n", 0o644)
+			if res := b.Converge(t.Context(), s); !errors.Is(res.Err, ErrForeign) || res.Began {
+				t.Errorf("a step over %s: %v, want ErrForeign", file, res.Err)
+			}
+			s.Args["on_remove"] = DeleteTarget
+			if err := b.Remove(t.Context(), recorded(t, b.Host, s)); !errors.Is(err, ErrNotOurs) {
+				t.Errorf("a removal over %s: %v, want ErrNotOurs", file, err)
+			}
+			if got := b.shell("cat " + file + "; rm -f " + file); got != text {
+				t.Errorf("%s is now %q", file, got)
+			}
+		}
+
+		// These are taken over: the same units, those of Conn3x, an imported one, and one with a receipt.
+		same, imported := timer("same"), timer("imported")
+		service, _ := timerTexts(same.Args)
+		imported.Prior = imported.Args
+		for s, text := range map[*Step]string{
+			same:            strings.TrimPrefix(service, managedMark),
+			timer("conn3x"): "[Unit]\nDescription=conn3x (managed by Conn3x)\n\n[Service]\nType=oneshot\nUser=root\nExecStart=false",
+			imported:        theirs,
+			timer("shop"):   theirs,
+		} {
+			b.write("/etc/systemd/system/"+s.Target()+".service", text+"\n", 0o644)
+			run(t, b.Host, s, Changed)
+		}
 	})
 }
 

@@ -5,7 +5,9 @@ look() {
 	content "/etc/systemd/system/$1.service"
 	content "/etc/systemd/system/$1.timer"
 	systemctl show -p ActiveState,UnitFileState -- "$1.timer" || unreadable "systemctl did not print the state of $1.timer"
-	for file in $(systemctl show -p DropInPaths -- "$1.service" "$1.timer" | sed -n 's/^DropInPaths=//p'); do
+	files=$(systemctl show -p FragmentPath,DropInPaths -- "$1.service" "$1.timer") || unreadable "systemctl did not print the files of $1.service"
+	printf '%s\n' "$files"
+	for file in $(printf '%s\n' "$files" | sed -n 's/^DropInPaths=//p'); do
 		sed -n "s|^[[:space:]]*\([A-Za-z]*\)[[:space:]]*=.*|set \1 $file|p" "$file" || unreadable "$file cannot be read by this login"
 	done
 }
