@@ -202,6 +202,7 @@ func (c *compiler) circuit(w *writer, k *circuit.Circuit) {
 	w.gen("locals {\n")
 	c.hostLocals(w, k)
 	c.stepLocals(w, k)
+	c.filterLocals(w, k)
 	w.gen("}")
 	late := c.lateSources(k)
 	for _, l := range late {
@@ -363,12 +364,12 @@ func ssh(w *writer, k *circuit.Circuit, key string) {
 }
 
 func (c *compiler) step(w *writer, k *circuit.Circuit, s, before *circuit.Step, late []lateSource) {
-	instances, key, m := "keys", "each.key", onHost(k)
+	key, m := "each.key", onHost(k)
 	if s.ForEach != nil {
-		instances, key, m = "items_"+s.Name, "each.value.host", ofItem(k)
+		key, m = "each.value.host", ofItem(k)
 	}
 	w.gen("resource " + quoted(s.Module.Resource) + " " + quoted(circuit.ResourceName(k.Name, s.Name)) + " {\n")
-	w.gen("  for_each = local." + local(k, instances) + "\n\n")
+	stepFilter(k, s).forEach(w)
 	if s.Module.Name == templateModule {
 		c.template(w, s, m)
 	} else {
@@ -383,8 +384,8 @@ func (c *compiler) step(w *writer, k *circuit.Circuit, s, before *circuit.Step, 
 	}
 	ssh(w, k, key)
 	c.dependsOn(w, k, s, before, late)
-	if before == nil && !k.Known {
-		// Only OpenTofu knows the names of these hosts.
+	if !k.Known && !slices.ContainsFunc(k.Steps[:slices.Index(k.Steps, s)], func(s *circuit.Step) bool { return !s.Filtered() }) {
+		// Only OpenTofu knows the names of these hosts, and no earlier step checks all of them.
 		w.gen("\n  lifecycle {\n    precondition {\n      condition = !strcontains(" + key + ", \"/\")\n" +
 			"      error_message = \"circuit " + k.Name + ": the name of a host must not contain \\\"/\\\"\"\n    }\n")
 		if c.onNodes(k) {
@@ -489,7 +490,7 @@ func (c *compiler) template(w *writer, s *circuit.Step, m *meaning) {
 
 func (c *compiler) handler(w *writer, k *circuit.Circuit, h *circuit.Handler) {
 	w.gen("resource " + quoted(h.Module.Resource) + " " + quoted(circuit.ResourceName(k.Name, h.Name)) + " {\n")
-	w.gen("  for_each = local." + local(k, "keys") + "\n\n")
+	handlerFilter(k, h).forEach(w)
 	m := onHost(k)
 	for _, a := range h.Args {
 		c.attribute(w, a.Name, a.Range, a.Value, m)
@@ -507,11 +508,15 @@ func (c *compiler) handler(w *writer, k *circuit.Circuit, h *circuit.Handler) {
 }
 
 // trigger returns the trigger of a handler for a step that notifies it (spec 000). It contains only the
-// revisions on the handler's own host.
+// revisions on the handler's own host. A step with when or run_once has the same trigger on the hosts that have it, so
+// that a new condition runs no handler there.
 func trigger(k *circuit.Circuit, s *circuit.Step) string {
 	address := k.Address(s)
-	if s.ForEach == nil {
-		return address + "[each.key].revision"
+	switch {
+	case s.ForEach != nil:
+		return "{ for k, v in " + address + ` : k => v.revision if startswith(k, "${each.key}/") }`
+	case s.Filtered():
+		return "can(" + stepFilter(k, s).kept() + "[each.key]) ? " + address + `[each.key].revision : ""`
 	}
-	return "{ for k, v in " + address + ` : k => v.revision if startswith(k, "${each.key}/") }`
+	return address + "[each.key].revision"
 }

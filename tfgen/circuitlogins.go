@@ -140,7 +140,7 @@ func (c *compiler) callLogins(w *writer, item circuit.Item) bool {
 }
 
 // check writes a list with the checks of a step on a host.
-func (c *compiler) check(w *writer, s *circuit.Step) {
+func (c *compiler) check(w *writer, k *circuit.Circuit, s *circuit.Step) {
 	m := inLocal()
 	w.gen(", [")
 	if s.ForEach != nil {
@@ -148,6 +148,8 @@ func (c *compiler) check(w *writer, s *circuit.Step) {
 		w.gen("for conn3x_item, conn3x_value in ")
 		c.forEach(w, *s.ForEach)
 		w.gen(" : ")
+	} else if s.Filtered() {
+		w.gen("for conn3x_item in [0] : ")
 	}
 	w.gen("{")
 	for _, a := range inCheck(s) {
@@ -161,7 +163,18 @@ func (c *compiler) check(w *writer, s *circuit.Step) {
 		c.operand(w, a.Value, m)
 		w.gen(after + ", null),")
 	}
-	w.gen(" }]")
+	w.gen(" }")
+	switch { // a host without the step does not get its check; the step itself reports wrong values
+	case s.When != nil:
+		w.gen(" if try(")
+		c.operand(w, *s.When, m)
+		w.gen(" ? true : false, false)")
+	case s.RunOnce:
+		w.gen(" if try(conn3x_key == tostring(")
+		c.chosenHost(w, k, s)
+		w.gen("), false)")
+	}
+	w.gen("]")
 }
 
 // lateSource is a data source conn3x_logins. It has the logins of a circuit and the checks of some of its steps.
@@ -207,7 +220,7 @@ func (c *compiler) loginsOf(w *writer, k *circuit.Circuit, checked []*circuit.St
 	w.gen("[\n    for conn3x_key, host in local." + local(k, "host") + " : merge(local." + local(k, "ssh") + "[conn3x_key], { checks = concat([]")
 	for _, s := range checked {
 		w.from = s.Range
-		c.check(w, s)
+		c.check(w, k, s)
 	}
 	w.from = k.Range
 	w.gen(") })\n  ]")

@@ -15,7 +15,15 @@ type Span struct {
 	From       circuit.Range
 	// Exact means that the part is a copy of From, so each position in it has a position in From.
 	Exact bool
+	// Errors replaces errors of OpenTofu in this part, which would describe the generated text and not the circuit.
+	Errors Errors
 }
+
+// Errors maps the summaries of OpenTofu's errors to their replacements.
+type Errors map[string]Error
+
+// Error is the text of an error.
+type Error struct{ Summary, Detail string }
 
 // SourceMap has the spans of a generated text in order.
 type SourceMap []Span
@@ -40,18 +48,23 @@ func (m SourceMap) Place(text []byte, at int) (circuit.Range, bool) {
 
 // Line returns the source of a line in the generated text. Lines start at 1.
 func (m SourceMap) Line(text []byte, line int) (circuit.Range, bool) {
+	return m.Place(text, lineStart(text, line))
+}
+
+// lineStart returns the position of the first word of a line, or the end of the text.
+func lineStart(text []byte, line int) int {
 	at := 0
 	for ; line > 1; line-- {
 		n := bytes.IndexByte(text[at:], '\n')
 		if n < 0 {
-			return circuit.Range{}, false
+			return len(text)
 		}
 		at += n + 1
 	}
 	for at < len(text) && (text[at] == ' ' || text[at] == '\t') {
 		at++
 	}
-	return m.Place(text, at)
+	return at
 }
 
 // writer writes a generated text and its source map.
@@ -64,13 +77,23 @@ type writer struct {
 // gen writes generated text. Its source is w.from.
 func (w *writer) gen(s string) { w.span(s, w.from, false) }
 
+// line writes a line of generated text that has its own errors.
+func (w *writer) line(s string, errs Errors) {
+	if errs == nil {
+		w.gen(s + "\n")
+		return
+	}
+	w.m = append(w.m, Span{Start: w.b.Len(), End: w.b.Len() + len(s) + 1, From: w.from, Errors: errs})
+	w.b.WriteString(s + "\n")
+}
+
 func (w *writer) span(s string, from circuit.Range, exact bool) {
 	if s == "" {
 		return
 	}
 	start := w.b.Len()
 	w.b.WriteString(s)
-	if n := len(w.m); !exact && n > 0 && !w.m[n-1].Exact && w.m[n-1].From == from && w.m[n-1].End == start {
+	if n := len(w.m); !exact && n > 0 && !w.m[n-1].Exact && w.m[n-1].Errors == nil && w.m[n-1].From == from && w.m[n-1].End == start {
 		w.m[n-1].End = w.b.Len()
 		return
 	}
@@ -105,6 +128,22 @@ func LineOrigin(all []Generated, file string, line int) (circuit.Range, bool) {
 		}
 	}
 	return circuit.Range{}, false
+}
+
+// Reworded returns the replacement for an error of OpenTofu at a line of a generated file, if there is one.
+func Reworded(all []Generated, file string, line int, summary string) (Error, bool) {
+	for _, g := range all {
+		if g.Name != file {
+			continue
+		}
+		at := lineStart(g.Text, line)
+		for _, s := range g.Map {
+			if e, ok := s.Errors[summary]; ok && s.Start <= at && at < s.End {
+				return e, true
+			}
+		}
+	}
+	return Error{}, false
 }
 
 // Origin returns the source of a position in a generated file.

@@ -26,7 +26,8 @@ func (t timing) hasLogin(k *circuit.Circuit) bool {
 // hasCheck reports whether the checks of a step are known before any step.
 func (t timing) hasCheck(s *circuit.Step) bool {
 	args := inCheck(s)
-	return len(args) > 0 && (s.ForEach == nil || t.isEarly(*s.ForEach)) &&
+	return len(args) > 0 &&
+		!slices.ContainsFunc([]*circuit.Expr{s.ForEach, s.When, s.On}, func(e *circuit.Expr) bool { return e != nil && !t.isEarly(*e) }) &&
 		!slices.ContainsFunc(args, func(a circuit.Argument) bool { return !t.isEarly(a.Value) })
 }
 

@@ -198,6 +198,9 @@ func tofuProblems(tree *module.Tree, all []tofu.Diagnostic) (found circuit.Diagn
 		}
 		var at circuit.Range
 		if d.Range != nil {
+			if e, ok := tfgen.Reworded(tree.Generated, d.Range.Filename, d.Range.Start.Line, d.Summary); ok {
+				d.Summary, d.Detail = e.Summary, e.Detail
+			}
 			if from, ok := tfgen.Origin(tree.Generated, d.Range.Filename, d.Range.Start.Byte); ok {
 				at = from
 				// The end is only known where the circuit was copied.

@@ -75,6 +75,142 @@ circuit "site" {
 	r.converged()
 }
 
+// when and run_once decide which hosts and items have a step, here in a module and by the facts of the hosts.
+func TestWhenAndRunOnce(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "web1", "web2")
+	r.write("site/main.circuit.hcl", `variable "hosts" {
+  type = any
+}
+variable "leader" {
+  type = string
+}
+data "conn3x_host" "this" {
+  for_each = var.hosts
+  ssh {
+    host             = each.value.address
+    user             = "deploy"
+    private_key_file = "{key}"
+  }
+}
+circuit "site" {
+  hosts = var.hosts
+  ssh {
+    user             = "deploy"
+    become           = true
+    private_key_file = "{key}"
+  }
+  step "slow" {
+    run_once = true
+    command {
+      command = "sleep 1; mkdir -p /srv/site; touch /srv/site/slow"
+    }
+  }
+  step "nowhere" {
+    when = data.conn3x_host.this[each.key].os_family == "redhat"
+    command {
+      command = "exit 1"
+    }
+  }
+  step "items" {
+    for_each = ["a", "b"]
+    when     = item.key == "a" || each.key == "web2" && data.conn3x_host.this[each.key].os_family == "debian"
+    command {
+      command = "${each.key == "web1" ? "test -e /srv/site/slow" : "mkdir -p /srv/site"} && touch /srv/site/${item.key}"
+      unless  = "test -e /srv/site/${item.key}"
+    }
+  }
+  step "config" {
+    when   = each.value.config
+    notify = [handler.reload, handler.restart]
+    file {
+      path      = "/srv/site/config"
+      content   = try(each.value.text, "one")
+      on_remove = "delete"
+    }
+  }
+  step "once" {
+    run_once = true
+    on       = var.leader
+    command {
+      command = "touch /srv/site/once"
+      unless  = "test -e /srv/site/once"
+    }
+  }
+  handler "reload" {
+    service {
+      name   = "nginx"
+      action = "reload"
+    }
+  }
+  handler "restart" {
+    when = each.value.config
+    service {
+      name = "nginx"
+    }
+  }
+}
+circuit "nobody" {
+  hosts = {}
+  step "once" {
+    run_once = true
+    command {
+      command = "exit 1"
+    }
+  }
+}
+`)
+	call := func(web1, leader string) {
+		r.write("main.tf", `resource "terraform_data" "later" {}
+module "site" {
+  source = "./site"
+  hosts  = { web1 = { address = "{web1}", `+web1+` }, web2 = { address = "{web2}", config = false } }
+  leader = "`+leader+`"
+}
+`)
+	}
+	want := func(what string, files map[string]string) {
+		t.Helper()
+		for host, want := range files {
+			if got := strings.Join(strings.Fields(r.on(host, "ls /srv/site")), " "); got != want {
+				t.Errorf("%s: %s has the files %q, want %q", what, host, got, want)
+			}
+		}
+	}
+	for _, c := range []struct{ web1, leader, names string }{
+		{`config = terraform_data.later.id != ""`, "web2", `when of step "config"`},
+		{`config = "perhaps"`, "web2", `"web1"`},
+		{`config = true`, "web9", `on of step "once"`},
+	} {
+		call(c.web1, c.leader)
+		res := r.want(1, "plan")
+		if !strings.Contains(res.stderr, c.names) || strings.Contains(res.stderr, "conn3x_site__") {
+			t.Errorf("%s, leader %s: the error must name %s, and no generated name:\n%s", c.web1, c.leader, c.names, res.stderr)
+		}
+	}
+
+	call("config = true", "web2")
+	r.want(0, "apply")
+	want("first apply", map[string]string{"web1": "a config slow", "web2": "a b once"})
+	r.wantRan("a new handler runs on each of its hosts", map[string]string{"web1": "1/2", "web2": "1/1"})
+	if res := r.want(0, "plan", "--", "-detailed-exitcode"); strings.Contains(res.stdout+res.stderr, "Warning") {
+		t.Errorf("the second plan:\n%s%s", res.stdout, res.stderr)
+	}
+
+	r.on("web2", "rm /srv/site/b /srv/site/once")
+	call(`config = true, text = "two"`, "web2")
+	r.want(0, "apply")
+	want("the checks run", map[string]string{"web2": "a b once"})
+	r.wantRan("a host without the step is not notified", map[string]string{"web1": "2/3", "web2": "1/1"})
+
+	call("config = false", "web1")
+	r.want(0, "apply")
+	want("when turns false, and on changes", map[string]string{"web1": "a once slow", "web2": "a b once"})
+	r.wantRan("the removal notifies", map[string]string{"web1": "3/3", "web2": "1/1"})
+	r.converged()
+	r.want(0, "destroy", "--", "-auto-approve")
+}
+
 // A probe decides whether a step runs. A step that is skipped changes nothing and runs no handler, also if only the
 // apply reads the probe.
 func TestProbeAndOnlyIf(t *testing.T) {

@@ -32,6 +32,7 @@ func (p *checker) check() {
 	for _, c := range p.program.Circuits {
 		p.checkWords(c)
 		p.checkNotify(c)
+		p.checkRunOnce(c)
 		p.checkTargets(c)
 		p.checkOrder(c)
 		p.dropUnusedHandlers(c)
@@ -83,7 +84,7 @@ func (p *checker) checkWords(c *Circuit) {
 		expressions = append(expressions, probe.Command.Value)
 	}
 	for _, h := range c.Handlers {
-		expressions = append(expressions, valuesOf(h.Args)...)
+		expressions = append(expressions, h.expressions()...)
 	}
 	for _, e := range expressions {
 		if jinja.MatchString(e.Src) {
@@ -185,6 +186,30 @@ func (p *checker) checkNotify(c *Circuit) {
 	}
 }
 
+// checkRunOnce reports steps whose when, run_once and on do not fit together, or do not fit the hosts.
+func (p *checker) checkRunOnce(c *Circuit) {
+	var hosts []string
+	for _, h := range c.HostKeys {
+		hosts = append(hosts, h.Key)
+	}
+	for _, s := range c.Steps {
+		if s.RunOnce && s.When != nil {
+			p.at(s.When.Range, "use on to choose the host, or only_if to skip the step", "step %q has both run_once and when", s.Name)
+		}
+		if s.On == nil {
+			continue
+		}
+		switch host, isText := s.On.Value.(string); {
+		case !s.RunOnce:
+			p.at(s.On.Range, "add run_once = true", "on works only with run_once")
+		case s.On.Known() && !isText:
+			p.at(s.On.Range, `on = "web1"`, "on must be the name of a host")
+		case isText && c.Known && !slices.Contains(hosts, host):
+			p.at(s.On.Range, near(host, hosts), "there is no host %q in circuit %q", host, c.Name)
+		}
+	}
+}
+
 // dropUnusedHandlers removes handlers that no step notifies. As in Conn3x, they get no resource.
 func (p *checker) dropUnusedHandlers(c *Circuit) {
 	c.Handlers = slices.DeleteFunc(c.Handlers, func(h *Handler) bool {
@@ -198,15 +223,15 @@ func (p *checker) dropUnusedHandlers(c *Circuit) {
 
 // checkTargets reports steps of a circuit that always manage the same thing, such as the same file. It also
 // reports this for the items of a step. Two steps can exclude each other: they have the same expression as
-// their path, or an empty for_each.
+// their path, an empty for_each, a condition, or different hosts in on.
 func (p *checker) checkTargets(c *Circuit) {
 	taken := map[Claim]*Step{}
 	for _, s := range c.Steps {
 		keys, known := s.claims()
-		if len(s.ItemKeys) > 1 && len(keys) > 0 && !keys[0].Shared {
+		if len(s.ItemKeys) > 1 && len(keys) > 0 && !keys[0].Shared && s.When == nil {
 			p.at(s.ModuleRange, "use item.key or item.value to make them different", "all items of step %q manage the same thing: %s", s.Name, keys[0].Key)
 		}
-		if !known || s.OnlyIf != nil || s.ForEach != nil && len(s.ItemKeys) == 0 {
+		if !known || s.OnlyIf != nil || s.When != nil || s.On != nil || s.ForEach != nil && len(s.ItemKeys) == 0 {
 			continue
 		}
 		for _, claim := range keys {

@@ -185,7 +185,6 @@ const manyListed = 30
 
 // ansible has the name that circuits have for a term of Ansible.
 var ansible = map[string]string{
-	"when":        "only_if",
 	"loop":        "for_each",
 	"with_items":  "for_each",
 	"copy":        "file",

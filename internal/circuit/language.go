@@ -231,10 +231,13 @@ type Step struct {
 	On      *Expr
 }
 
+// Filtered reports whether when or run_once can leave a host without an instance of the step.
+func (s *Step) Filtered() bool { return s.When != nil || s.RunOnce }
+
 // expressions returns the expressions of a step, except for those in depends_on and notify.
 func (s *Step) expressions() []Expr {
 	all := valuesOf(s.Args)
-	for _, e := range []*Expr{s.ForEach, s.OnlyIf} {
+	for _, e := range []*Expr{s.ForEach, s.OnlyIf, s.When, s.On} {
 		if e != nil {
 			all = append(all, *e)
 		}
@@ -310,6 +313,15 @@ type Handler struct {
 	Range  Range
 	Module Module
 	Args   []Argument
+	// When decides which hosts have the handler. It is nil if all have it.
+	When *Expr
+}
+
+func (h *Handler) expressions() []Expr {
+	if h.When == nil {
+		return valuesOf(h.Args)
+	}
+	return append(valuesOf(h.Args), *h.When)
 }
 
 // Notifiers returns the steps that notify a handler. They are sorted by name, so that a handler does not run

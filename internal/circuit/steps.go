@@ -22,13 +22,20 @@ func (p *parser) step(f *File, b *hclsyntax.Block) *Step {
 		case "notify":
 			s.Notify = p.notify(a.Expr)
 		case "only_if":
-			x := f.expr(a.Expr)
-			if _, isBool := x.Value.(bool); x.Known() && !isBool {
-				p.problem(a.Expr.Range(), "", "only_if must be true or false")
+			s.OnlyIf = p.condition(f, a)
+		case "when":
+			s.When = p.condition(f, a)
+		case "run_once":
+			var isBool bool
+			if s.RunOnce, isBool = f.expr(a.Expr).Value.(bool); !isBool {
+				p.problem(a.Expr.Range(), "to choose hosts with an expression, use when", "run_once must be true or false")
 			}
-			s.OnlyIf = &x
+		case "on":
+			x := f.expr(a.Expr)
+			s.On = &x
+			p.refuseNames(x, "on", "host", "item", "each")
 		default:
-			hint := near(a.Name, []string{"depends_on", "for_each", "notify", "only_if"})
+			hint := near(a.Name, []string{"depends_on", "for_each", "notify", "on", "only_if", "run_once", "when"})
 			if slices.Contains(SSHSettings(), a.Name) {
 				hint = "write it in the ssh block of the circuit"
 			}
@@ -51,6 +58,15 @@ func (p *parser) step(f *File, b *hclsyntax.Block) *Step {
 		return nil
 	}
 	return s
+}
+
+// condition reads an argument that is true or false.
+func (p *parser) condition(f *File, a *hclsyntax.Attribute) *Expr {
+	x := f.expr(a.Expr)
+	if _, isBool := x.Value.(bool); x.Known() && !isBool {
+		p.problem(a.Expr.Range(), "", "%s must be true or false", a.Name)
+	}
+	return &x
 }
 
 func (p *parser) probe(f *File, b *hclsyntax.Block) *Probe {
@@ -81,10 +97,14 @@ func (p *parser) handler(f *File, b *hclsyntax.Block) *Handler {
 	name, ok := p.label(b)
 	h := &Handler{Name: name, Range: header(b)}
 	for _, a := range inOrder(b.Body.Attributes) {
+		if a.Name == "when" {
+			h.When = p.condition(f, a)
+			continue
+		}
 		p.problem(a.NameRange, "", "unknown argument %q in a handler", a.Name)
 	}
 	h.Module, _, h.Args = p.module(f, b, p.modules.Handlers, "block")
-	p.noItem(valuesOf(h.Args)...)
+	p.noItem(h.expressions()...)
 	if !ok {
 		return nil
 	}

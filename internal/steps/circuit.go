@@ -128,6 +128,7 @@ func NewPass(program *circuit.Program, host string) (*Pass, error) {
 	l := &loader{
 		program: program, host: host, pass: &Pass{},
 		names: map[*circuit.Circuit]map[string]any{}, ofCircuit: map[*circuit.Circuit][]int{}, ofStep: map[*circuit.Step][]int{},
+		hosts: map[*circuit.Circuit][]string{}, before: map[*circuit.Step][]int{},
 	}
 	for _, f := range program.Files {
 		for _, item := range f.Items {
@@ -148,6 +149,9 @@ func NewPass(program *circuit.Program, host string) (*Pass, error) {
 		}
 		steps := slices.Clip(l.ofCircuit[c])
 		for _, h := range c.Handlers {
+			if !l.holds("when", h.When, l.names[c]) {
+				continue
+			}
 			var notifiers []int
 			for _, s := range c.Notifiers(h.Name) {
 				notifiers = append(notifiers, l.ofStep[s]...)
@@ -170,6 +174,8 @@ type loader struct {
 	names     map[*circuit.Circuit]map[string]any
 	ofCircuit map[*circuit.Circuit][]int // indexes in the pass
 	ofStep    map[*circuit.Step][]int    // a step with for_each has several
+	before    map[*circuit.Step][]int    // what a step waits for
+	hosts     map[*circuit.Circuit][]string
 	problems  circuit.Diagnostics
 }
 
@@ -197,6 +203,7 @@ func (l *loader) evaluate(e circuit.Expr, names map[string]any) any {
 // hostNames returns "host" and "each" for the expressions of a circuit.
 func (l *loader) hostNames(c *circuit.Circuit) map[string]any {
 	hosts, _ := l.evaluate(c.Hosts, nil).(map[string]any)
+	l.hosts[c] = tfhosts.SortedNames(hosts)
 	for key, value := range hosts {
 		host := map[string]any{"key": key, "address": value}
 		if settings, ok := value.(map[string]any); ok {
@@ -222,6 +229,9 @@ func (l *loader) addStep(c *circuit.Circuit, i int) {
 		l.addStep(c, i-1)
 	}
 	before := slices.Clip(l.ofCircuit[c])
+	if i > 0 {
+		before = append(before, l.through(c.Steps[i-1])...)
+	}
 	for _, d := range s.DependsOn {
 		if d.Step == "" {
 			l.problem(d.Value.Range, "%s needs OpenTofu", d.Value.Src)
@@ -229,8 +239,14 @@ func (l *loader) addStep(c *circuit.Circuit, i int) {
 			other := l.program.Circuit(d.Circuit)
 			on := other.Step(d.Step)
 			l.addStep(other, slices.Index(other.Steps, on))
-			before = append(before, l.ofStep[on]...)
+			before = append(before, l.through(on)...)
 		}
+	}
+	slices.Sort(before)
+	before = slices.Compact(before)
+	l.before[s] = before
+	if s.RunOnce && !l.isChosen(c, s) {
+		return
 	}
 	names, address := l.names[c], c.Name+"."+s.Name
 	if s.ForEach == nil {
@@ -264,9 +280,51 @@ func (l *loader) addStep(c *circuit.Circuit, i int) {
 	l.ofCircuit[c] = append(l.ofCircuit[c], l.ofStep[s]...)
 }
 
-// runs reports whether the only_if of a step allows it to run.
+// through returns what a step has to wait for if it depends on s. A step that is left out keeps the order.
+func (l *loader) through(s *circuit.Step) []int {
+	if len(l.ofStep[s]) == 0 {
+		return l.before[s]
+	}
+	return l.ofStep[s]
+}
+
+// runs reports whether the when and only_if of a step allow it to run.
 func (l *loader) runs(s *circuit.Step, names map[string]any) bool {
-	return s.OnlyIf == nil || l.evaluate(*s.OnlyIf, names) != false
+	return l.holds("when", s.When, names) && l.holds("only_if", s.OnlyIf, names)
+}
+
+// holds reports whether a condition is true, or is not set. As in OpenTofu, a string can stand for a bool.
+func (l *loader) holds(name string, condition *circuit.Expr, names map[string]any) bool {
+	if condition == nil {
+		return true
+	}
+	before := len(l.problems)
+	switch value := l.evaluate(*condition, names); {
+	case len(l.problems) > before, value == false, value == "false":
+	case value == true, value == "true", value == nil && name == "only_if":
+		return true
+	default:
+		l.problem(condition.Range, "%s must be true or false", name)
+	}
+	return false
+}
+
+// isChosen reports whether a step with run_once runs on the host of the pass.
+func (l *loader) isChosen(c *circuit.Circuit, s *circuit.Step) bool {
+	each, ok := l.names[c]["each"].(map[string]any)
+	if !ok {
+		l.problem(s.Range, "step %q has run_once, but none of the hosts of the circuit is %q", s.Name, l.host)
+		return false
+	}
+	if s.On == nil {
+		return each["key"] == l.hosts[c][0]
+	}
+	before := len(l.problems)
+	host, _ := l.evaluate(*s.On, nil).(string)
+	if len(l.problems) == before && !slices.Contains(l.hosts[c], host) {
+		l.problem(s.On.Range, "on of step %q is not a host of circuit %q", s.Name, c.Name)
+	}
+	return each["key"] == host
 }
 
 // add adds one step to the pass, and returns its index. It returns none after a problem.

@@ -311,6 +311,54 @@ step "source" {
 	}
 }
 
+func TestPassFollowsWhenAndRunOnce(t *testing.T) {
+	const text = `circuit "web" {
+  hosts = { b = "192.0.2.2", a = "192.0.2.1" }
+  step "first" {
+    run_once = true
+    command { command = "true" }
+  }
+  step "named" {
+    run_once = true
+    on       = ON
+    notify   = [handler.restart]
+    command { command = "true" }
+  }
+  step "items" {
+    for_each = ["a", "b"]
+    when     = WHEN
+    command { command = "true" }
+  }
+  handler "restart" {
+    when = each.key == "b"
+    service { name = "app" }
+  }
+}`
+	for _, c := range []struct{ host, on, when, want string }{
+		{"a", `"b"`, "item.key == each.key", `web.first web.items["a"]`},
+		{"192.0.2.2", `"b"`, "item.key == each.key", `web.named web.items["b"] web.restart`},
+		{"a", `"b"`, "item.key", "error"},
+		{"a", `lower("C")`, "true", "error"},
+		{"stranger", `"b"`, "true", "error"},
+	} {
+		source := circuit.Source{Name: "web.circuit.hcl", Text: []byte(strings.NewReplacer("ON", c.on, "WHEN", c.when).Replace(text))}
+		program, err := circuit.Parse([]circuit.Source{source}, CircuitModules())
+		if err != nil {
+			t.Fatal(err)
+		}
+		names := []string{"error"}
+		if pass, err := NewPass(program, c.host); err == nil {
+			names = nil
+			for _, s := range pass.steps {
+				names = append(names, s.Name)
+			}
+		}
+		if got := strings.Join(names, " "); got != c.want {
+			t.Errorf("host %s, on = %s, when = %s: the pass has %s, want %s", c.host, c.on, c.when, got, c.want)
+		}
+	}
+}
+
 // Everything that needs OpenTofu is named at once.
 func TestPassNamesWhatNeedsOpenTofu(t *testing.T) {
 	b := newBench(t)

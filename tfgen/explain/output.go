@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/lines"
@@ -17,9 +19,10 @@ import (
 // in a text. It may be nil.
 func Output(w io.Writer, program *circuit.Program, generated []tfgen.Generated, paths func(string) string) *lines.Writer {
 	t := &translator{program: program, generated: generated, paths: paths}
+	r := &rewording{translator: t}
 	return lines.New(func(line []byte) error {
 		text, newline := bytes.CutSuffix(line, []byte("\n"))
-		translated, ok := t.line(string(text))
+		translated, ok := r.line(string(text))
 		if !ok {
 			return nil
 		}
@@ -93,6 +96,68 @@ func (t *translator) line(text string) (_ string, ok bool) {
 		return place
 	})
 	return hostLocal.ReplaceAllLiteralString(text, "host"), true
+}
+
+// rewording replaces the errors of OpenTofu that tfgen has better texts for. It leaves all other lines to the translator.
+type rewording struct {
+	*translator
+	// held has the first lines of an error until its place is known, and summary is its summary.
+	held, summary string
+	// detail replaces the text below the quoted lines. skipping is set while OpenTofu's text is left out.
+	detail   string
+	skipping bool
+}
+
+// instanceLine shows the host or item for which a filter has failed.
+var instanceLine = regexp.MustCompile(`^conn3x_key is (".*")$`)
+
+func (r *rewording) line(text string) (_ string, ok bool) {
+	words := strings.Trim(style.ReplaceAllLiteralString(text, ""), "│ ")
+	summary, isError := strings.CutPrefix(words, "Error: ")
+	if isError || words == "╵" || strings.HasPrefix(words, "Warning: ") {
+		r.detail, r.skipping = "", false
+	}
+	switch {
+	case r.skipping:
+		return "", false
+	case isError && r.held == "" && r.mayReword(summary):
+		r.held, r.summary = text+"\n", summary
+		return "", false
+	case r.held != "" && words == "":
+		r.held += text + "\n"
+		return "", false
+	case r.held != "":
+		return r.release(text), true
+	case r.detail != "" && words == "": // text has the left border
+		r.skipping = true
+		return text + "\n" + text + strings.ReplaceAll(r.detail, "\n", "\n"+text), true
+	case r.detail != "" && !quoteLine.MatchString(text): // the values of generated names
+		if m := instanceLine.FindStringSubmatch(words); m != nil {
+			r.detail = "It is neither for " + m[1] + ". " + r.detail
+		}
+		return "", false
+	}
+	return r.translator.line(text)
+}
+
+func (r *rewording) mayReword(summary string) bool {
+	return slices.ContainsFunc(r.generated, func(g tfgen.Generated) bool {
+		return slices.ContainsFunc(g.Map, func(s tfgen.Span) bool { return s.Errors[summary] != tfgen.Error{} })
+	})
+}
+
+// release returns the held lines and the line after them.
+func (r *rewording) release(text string) string {
+	held := r.held
+	r.held = ""
+	if m := placeLine.FindStringSubmatch(text); m != nil {
+		line, _ := strconv.Atoi(m[3]) // it has only digits
+		if e, ok := tfgen.Reworded(r.generated, m[2], line, r.summary); ok {
+			held, r.detail = strings.Replace(held, r.summary, e.Summary, 1), e.Detail
+		}
+	}
+	text, _ = r.translator.line(text)
+	return held + text
 }
 
 // origin returns the place in a circuit that a line of a generated file comes from.

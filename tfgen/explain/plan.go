@@ -384,6 +384,8 @@ func (p plan) reason(c *circuit.Circuit, h *circuit.Handler, change tofu.Change)
 		for _, of := range p.changes[c.Address(s)] {
 			if host, _, _ := strings.Cut(of.Key, "/"); host == change.Key && of.Unknown["revision"] == true {
 				causes = append(causes, nameOf(s, of))
+			} else if host == change.Key && of.Action == "delete" {
+				causes = append(causes, "the removal of "+nameOf(s, of))
 			}
 		}
 	}

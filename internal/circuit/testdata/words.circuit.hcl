@@ -24,7 +24,7 @@ circuit "ansible" {
   step "compared" {
     only_if = host == "web1" || contains(["web1"], host)
     become  = true
-    when    = true
+    whenn   = true
     file {
       path    = "/${host}/${port}"
       content = greeting
