@@ -250,7 +250,7 @@ func (s *session) reviewPlanned(ctx context.Context, planned *tofu.Planned, flag
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put the node back into the setup file; to remove the whole fleet, which first moves the state to this machine", tfhosts.Cmd("destroy")),
 			fmt.Errorf("the plan removes %q, which runs the state server", s.Setup.Self.Node))
 	}
-	if err := s.tofu.ShowCircuits(s.planOutput(), planned); err != nil {
+	if err := s.showCircuits(ctx, planned, flags); err != nil {
 		return nil, err
 	}
 	if s.nodesInPlan {

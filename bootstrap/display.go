@@ -44,11 +44,11 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 	jobs, reboots := f.jobs(planned), f.plannedReboots(planned)
 	plan := tfhosts.Plan{
 		Unchanged: f.unchanged(slices.Concat(planned.Nodes, jobs), flags), IfEmpty: f.describeEmpty(planned, flags),
-		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false), Actions: map[string]string{},
+		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false), Actions: map[string]string{}, OnHost: map[string]string{},
 	}
 	for _, c := range planned.Others {
 		if c.Action != "" {
-			plan.Actions[c.Address] = c.Action
+			plan.Actions[c.Address], plan.OnHost[c.Address] = c.Action, c.OnHost.Summary()
 		}
 	}
 	diffs, lost := f.diffs(ctx, f.withoutHeld(planned.Nodes)), f.lostMachines(planned)

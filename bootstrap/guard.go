@@ -18,9 +18,7 @@ func (s *session) announce(planned *tofu.Planned) {
 	var created []provider.NewStep
 	for _, c := range planned.Others {
 		if isStep(c) && (c.Action == "create" || c.Action == "replace") {
-			kind, _, _ := strings.Cut(c.Resource, ".")
-			id, _ := c.Before["id"].(string)
-			created = append(created, provider.NewStep{Type: kind, Attributes: c.After, Unknown: c.Unknown, Replaces: id})
+			created = append(created, newStep(c))
 		}
 	}
 	s.Steps.SetPlan(planned.TakenOver(), created)

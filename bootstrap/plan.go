@@ -45,7 +45,7 @@ func (s *session) plan(ctx context.Context) error {
 		if err := s.state.CheckPlan(planned); err != nil {
 			return err
 		}
-		if err := s.tofu.ShowCircuits(s.planOutput(), planned); err != nil {
+		if err := s.showCircuits(ctx, planned, s.args.flags); err != nil {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -98,6 +99,8 @@ type host struct {
 	failed error
 	// changing is set before a step changes the host, which may have been created just now.
 	changing atomic.Bool
+	// previewing is set while a plan reads new steps, whose host or login may not exist yet.
+	previewing atomic.Bool
 }
 
 // NewHosts returns Hosts. It does not connect yet.
@@ -137,6 +140,11 @@ const (
 // dial connects to a host. Before a change it tries again while the host does not answer, because the host may
 // still be starting. Other errors would not go away. retrying is called before the second attempt.
 func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Target, retrying func(limit time.Duration, err error)) (*remote.Conn, error) {
+	if one.previewing.Load() { // a long timeout is meant for the apply; the first option of a name counts
+		seconds := math.Ceil(min(one.login.timeout(dialTimeout), dialTimeout).Seconds())
+		target.Tentative, target.Options = true, append([]string{fmt.Sprint("ConnectTimeout=", seconds)}, target.Options...)
+		return pool.Dial(ctx, target)
+	}
 	limit := one.login.timeout(changeTimeout)
 	end := time.Now().Add(limit)
 	for attempt := 0; ; attempt++ {

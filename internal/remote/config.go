@@ -41,6 +41,8 @@ type Target struct {
 	// RetryRefused dials a host again that has refused this login before. A host that is starting
 	// may do so. The caller must wait between the tries.
 	RetryRefused bool
+	// Tentative is for a login that may not exist yet. If the host refuses it, the next Dial tries again.
+	Tentative bool
 	// NewMachine accepts any host key, unless one is pinned or StrictHostKeyChecking is set, and remembers none. What
 	// known_hosts has for the host is about an earlier machine. See Conn.HostKey.
 	NewMachine bool

@@ -71,7 +71,7 @@ func (p *Pool) connect(ctx context.Context, r route) (*Conn, error) {
 
 	p.mu.Lock()
 	closed := p.closed
-	if errors.Is(err, ErrAuth) || errors.As(err, new(*HostKeyError)) {
+	if !r.target.Tentative && (errors.Is(err, ErrAuth) || errors.As(err, new(*HostKeyError))) {
 		p.refused[r.key()] = err
 	}
 	if err == nil && !closed {
@@ -141,6 +141,7 @@ func (p *Pool) jumpHost(ctx context.Context, r route) (*Conn, error) {
 	}
 	last := hops[len(hops)-1]
 	t := Target{Name: r.target.label() + " via " + last.Host, Host: last.Host, User: last.User, RetryRefused: r.target.NewMachine} // it may be new, too
+	t.Tentative = r.target.Tentative
 	if last.Port != 0 {
 		t.Options = append(t.Options, "Port="+strconv.Itoa(last.Port))
 	}

@@ -135,6 +135,7 @@ func TestScriptsPassShellcheck(t *testing.T) {
 	t.Parallel()
 	scripts := map[string][]string{
 		"passed as arguments": {limitTime, closeFiles, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
+		"preview":             {preamble + readTrials + publicFunction},
 		"guard":               {guardProgram, preamble + readTrials + runReload},
 	}
 	for _, kind := range slices.Concat(Types(), DataTypes()) {

@@ -29,13 +29,17 @@ func Markdown(w io.Writer, plan tfhosts.Plan) error {
 			resources = append(resources, cells("", fmt.Sprintf("and %d more", len(plan.Actions)-resourcesShown)))
 			break
 		}
-		resources = append(resources, cells("", address, plan.Actions[address]))
+		row := cells("", address, plan.Actions[address])
+		if found := plan.OnHost[address]; found != "" {
+			row = append(row, cells("", found)...)
+		}
+		resources = append(resources, row)
 	}
 	markdownTable(&b, nodes, "node", "system", "packages", "size", "names")
 	if versions := versionRows(plan.Nodes); len(versions) > 0 {
 		markdownTable(&b, versions[1:], "package", "version", "only on")
 	}
-	markdownTable(&b, resources, "step or resource", "action")
+	markdownTable(&b, resources, "step or resource", "action", "on the host")
 	if len(nodes)+len(resources) == 0 {
 		b.WriteString(escape(cmp.Or(plan.IfEmpty.String(), "No changes.")) + "\n\n")
 	} else if n := len(plan.Unchanged); n > 0 {

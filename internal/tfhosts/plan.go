@@ -12,6 +12,8 @@ type Plan struct {
 	Others        string
 	// Actions has the action of each step and other resource that changes, by its address.
 	Actions map[string]string
+	// OnHost has the summary of each Preview, by address.
+	OnHost map[string]string
 	// IfEmpty replaces the table if no resource changes.
 	IfEmpty Hint
 }

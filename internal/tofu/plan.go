@@ -43,6 +43,8 @@ type Change struct {
 	// Before and After are the attributes. Unknown has those whose new value, or a part of it, is
 	// known only after the apply, and Secret those that must not be shown.
 	Before, After, Unknown, Secret map[string]any
+	// OnHost is what a new step would overwrite. It is not in OpenTofu's plan; callers add it before they show the plan.
+	OnHost tfhosts.Preview
 }
 
 // keys are the keys of the instances in the address of a module.

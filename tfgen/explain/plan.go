@@ -64,13 +64,17 @@ func Plan(modules []tfgen.Module, planned *tofu.Planned, prefix string) []string
 		}
 	}
 	// The resource names of steps contain "__". Others are ordinary resources.
-	var old text
+	var old, plain text
 	for _, c := range planned.Others {
 		if prefix != "" && strings.HasPrefix(c.Resource, prefix) && strings.Contains(c.Resource, "__") && !inCircuits[tofu.WithoutKeys(c.Module)+" "+c.Resource] && c.Action != "" {
 			old.add(1, "%s %s%s", mark(c), c.Address, effectOfRemoval(c, takenOver))
+		} else if !strings.Contains(c.Resource, "__") && c.OnHost.Finding != "" {
+			plain.add(1, "%s %s (%s)", mark(c), c.Address, finding(c.OnHost))
+			plain = append(plain, overwritten(c)...)
 		}
 	}
 	out.addBelow("no longer in a circuit", old)
+	out.addBelow("new steps outside of circuits", plain)
 	return out
 }
 
@@ -97,18 +101,21 @@ type plan struct {
 
 // hosts describes what changes on each host of a circuit.
 func (p plan) hosts(c *circuit.Circuit) text {
-	onHost := map[string]text{}
+	onHost, unread := map[string]text{}, map[string][]string{}
 	for _, s := range c.Steps {
 		for _, change := range p.changes[c.Address(s)] {
 			if change.Action != "" || change.Was != "" || change.Imported {
 				host, _, _ := strings.Cut(change.Key, "/")
 				onHost[host] = append(onHost[host], p.step(s, change)...)
+				if why := "    " + finding(change.OnHost); change.OnHost.Finding == tfhosts.HostNotRead && !slices.Contains(unread[host], why) {
+					unread[host] = append(unread[host], why)
+				}
 			}
 		}
 	}
 	var out text
 	for _, host := range slices.Sorted(maps.Keys(onHost)) {
-		out.addBelow("  "+host, onHost[host])
+		out.addBelow("  "+host, append(onHost[host], unread[host]...))
 	}
 	return out
 }
@@ -176,6 +183,9 @@ func (p plan) step(s *circuit.Step, c tofu.Change) text {
 	} else if c.Action == "create" && c.After["exclusive"] == true {
 		notes = append(notes, "removes all other keys")
 	}
+	if f := c.OnHost.Finding; f != "" && f != tfhosts.HostNotRead {
+		notes = append(notes, finding(c.OnHost))
+	}
 	line := fmt.Sprintf("%s %s: %s%s", mark(c), nameOf(s, c), subject(s.Module, c), effectOfRemoval(c, p.takenOver))
 	if len(notes) > 0 {
 		line += " (" + strings.Join(notes, "; ") + ")"
@@ -184,6 +194,38 @@ func (p plan) step(s *circuit.Step, c tofu.Change) text {
 	out.add(2, "%s", line)
 	if c.Action == "update" || c.Action == "replace" {
 		out = append(out, attributes(c, s.Module)...)
+	}
+	return append(out, overwritten(c)...)
+}
+
+// finding describes what a plan has found on the host of a new step.
+func finding(p tfhosts.Preview) string {
+	switch {
+	case p.Detail == "":
+		return string(p.Finding)
+	case p.Finding == tfhosts.Exists:
+		return string(p.Finding) + " " + p.Detail
+	}
+	return string(p.Finding) + ": " + strings.ReplaceAll(p.Detail, "\n", "; ")
+}
+
+// overwritten lists the differences between a new step and its host.
+func overwritten(c tofu.Change) text {
+	var out text
+	for _, one := range c.OnHost.Changes {
+		name := one.Name
+		if c.Before != nil { // the lines above compare it with the state
+			name += " on the host"
+		}
+		switch {
+		case one.Instead != "":
+			out.add(4, "%s: %s", name, one.Instead)
+		case one.Before != nil && one.After != nil && (isMultiline(one.Before) || isMultiline(one.After)):
+			out.add(4, "%s:", name)
+			out = append(out, textDiff(fmt.Sprint(one.Before), fmt.Sprint(one.After))...)
+		default:
+			out.add(4, "%s: %s", name, change(one.Before, one.After))
+		}
 	}
 	return out
 }
