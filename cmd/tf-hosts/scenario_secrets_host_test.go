@@ -236,6 +236,19 @@ circuit "secrets" {
       command     = "true"
     }
   }
+  step "cron" {
+    cron {
+      name     = "yearly"
+      schedule = "@yearly"
+      command  = "true"
+    }
+  }
+  step "git" {
+    git {
+      repo = "/srv/repo"
+      dest = "/srv/new/checkout"
+    }
+  }
   step "group" {
     group {
       name = "staff2"
@@ -304,9 +317,12 @@ func TestSlowKeysAndPasswordsLeak(t *testing.T) {
 	st := buildStage(t)
 	deploy := []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoPassword, Password: sudoMark}}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{
-		{Name: "state"}, {Name: "app1", Users: deploy}, {Name: "web1", NetAdmin: true, Packages: []string{"ufw", "firewalld", "curl"}, Users: deploy},
+		{Name: "state"}, {Name: "app1", Users: deploy}, {Name: "web1", NetAdmin: true, Packages: []string{"ufw", "firewalld", "curl", "git", "cron"}, Users: deploy},
 	}})
 	web := fleet.Hosts[2]
+	if _, err := web.Shell(t.Context(), "git init -q /srv/repo && git -C /srv/repo -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a"); err != nil {
+		t.Fatal(err)
+	}
 	s := newSelfRig(t, st, fleet, fleet.Hosts[:2])
 	s.version("1")
 	s.system("prod.app1", fleettest.ClosureSpec{Version: "1", Behaviour: map[string]fleettest.Behaviour{"activate": {SleepSeconds: 3}}})

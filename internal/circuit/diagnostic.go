@@ -191,7 +191,6 @@ var ansible = map[string]string{
 	"apt":         "package",
 	"dnf":         "package",
 	"yum":         "package",
-	"cron":        "timer",
 	"get_url":     "download",
 	"lineinfile":  "line",
 	"shell":       "command",

@@ -216,6 +216,7 @@ func (r *resource) configuredInstance(config, planned, state object, receipt str
 	}
 	at, err := r.instance(planned, args)
 	at.step.Key, at.step.Shared = receipt, r.hosts.configured.sharing(at.login, at.step)
+	at.step.Commit = onlyHex(planned.text("commit"))
 	if err == nil && state != nil && !state.neverRan() {
 		at.step.Prior, err = state.values(r.kind)
 		at.step.Revision = onlyHex(state.text(attrRevision))

@@ -232,10 +232,12 @@ func importExample(t *steps.Type) string {
 	args := map[string]steps.Values{
 		"archive":        {"creates": "/opt/app-1.2/bin/app"},
 		"authorized_key": {"user": "ada", "key": "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPTO4bMvCmHxIWUeAqpRtBKzCbbSpbCmmZhqK4BO7nP1"},
+		"cron":           {"name": "backup"},
 		"directory":      {"path": "/var/lib/app/data"},
 		"download":       {"dest": "/opt/downloads/app-1.2.tar.gz"},
 		"file":           {"path": "/etc/motd"},
 		"firewalld":      {"service": "https", "zone": "public"},
+		"git":            {"dest": "/srv/app"},
 		"group":          {"name": "developers"},
 		"line":           {"path": "/etc/ssh/sshd_config", "regexp": "^#?PermitRootLogin ", "line": "PermitRootLogin no"},
 		"link":           {"path": "/srv/app/current"},

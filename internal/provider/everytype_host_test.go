@@ -254,6 +254,23 @@ resource "conn3x_timer" "every__bare" {
   command     = "true"
   {ssh:web1}
 }
+resource "conn3x_cron" "every__job" {
+  name      = "every-job"
+  schedule  = "30  2 29 feb mon-fri"
+  command   = "date +%F >/dev/null"
+  user      = "deploy"
+  on_remove = "delete"
+  {ssh:web1}
+}
+resource "conn3x_git" "every__checkout" {
+  repo       = "root@127.0.0.1:/srv/every.git"
+  dest       = "/srv/every-checkout"
+  ref        = "main"
+  depth      = 1
+  key_file   = "/root/every-key"
+  submodules = true
+  {ssh:web1}
+}
 resource "conn3x_user" "every__ada" {
   name                     = "ada"
   uid                      = 4711
@@ -364,7 +381,7 @@ func serve(t *testing.T, fleet *fleettest.Fleet, handler http.HandlerFunc) strin
 // applyEveryType applies everyType to a new host.
 func applyEveryType(t *testing.T) (*deployer, *fleettest.Host) {
 	t.Helper()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", NetAdmin: true, Packages: []string{"e2fsprogs", "curl", "unzip"}, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}}})
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", NetAdmin: true, Packages: toolPackages(), Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}}})
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return map[string]string{hmacVariable: strings.Repeat("k", 32)}[name] }})
 	d.env = append(d.env, "TF_VAR_secret=s3cret")
@@ -397,7 +414,10 @@ ExecStart=sleep infinity
 [Install]
 WantedBy=multi-user.target
 E
-systemctl daemon-reload`)
+systemctl daemon-reload
+ssh-keygen -q -t ed25519 -N '' -f /root/every-key; cat /root/every-key.pub >>/root/.ssh/authorized_keys
+ssh-keyscan 127.0.0.1 >/etc/ssh/ssh_known_hosts 2>/dev/null
+`+newRepository("/srv/every.git"))
 	version := strings.TrimSpace(on(t, h, "dpkg-query -W -f '${Version}' sudo"))
 	d.write(strings.NewReplacer("{version}", version, "{dir}", d.dir, "{server}", server, "{sha256}", fmt.Sprintf("%x", sha256.Sum256(archive))).Replace(everyType))
 	d.apply()
@@ -448,6 +468,8 @@ func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
 		"conn3x_archive.every__archive":        "archive:/srv/every-unpacked/in/it",
 		"conn3x_download.every__download":      "download:/srv/every-downloads/every.tgz",
 		"conn3x_directory.every__folder":       "directory:/srv/every-folder/in",
+		"conn3x_cron.every__job":               "cron:every-job",
+		"conn3x_git.every__checkout":           "git:/srv/every-checkout",
 		"conn3x_link.every__link":              "link:/srv/every-links/current",
 		"conn3x_package.every__sudo":           "package:sudo",
 		"conn3x_service.every__unit":           "service:every.service",

@@ -128,6 +128,9 @@ func (r *resource) planComputed(planned, state object, args steps.Values) error 
 // noteWritten records the file that a planned step will write, for sourceChanges.
 func (r *resource) noteWritten(planned object) {
 	if path := cmp.Or(planned.text(attrPath), planned.text("dest")); path != "" && !r.kind.Acts && planned.isUnknown(attrRevision) {
+		if r.kind.Name == "git" {
+			path += "/" // any file below it
+		}
 		if l, err := readLogin(planned); err == nil {
 			r.hosts.written.Store(l.address()+path, planned.text(attrSHA256))
 		}
@@ -141,7 +144,13 @@ func (r *resource) sourceChanges(planned, state object) bool {
 		return false
 	}
 	l, err := readLogin(planned)
-	sum, written := r.hosts.written.Load(l.address() + cmp.Or(planned.text(attrSourcePath), planned.text("src")))
+	source := cmp.Or(planned.text(attrSourcePath), planned.text("src"))
+	sum, written := r.hosts.written.Load(l.address() + source)
+	for i := 0; i < len(source) && !written; i++ {
+		if source[i] == '/' {
+			sum, written = r.hosts.written.Load(l.address() + source[:i+1])
+		}
+	}
 	return err == nil && written && !strings.EqualFold(sum.(string), state.text(attrSourceSum))
 }
 

@@ -100,6 +100,7 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 // which need no receipt. It returns why the apply has to run the step, or nil. A step that cannot be read is run,
 // too: an earlier step may repair it, and otherwise the apply fails.
 func (r *resource) recheck(ctx context.Context, at instance) error {
+	at.step.Commit = "" // the stored one can be out of date
 	want, err := at.step.Wanted()
 	if err != nil {
 		return err

@@ -17,13 +17,13 @@ import (
 
 // TestStepsOnAHost has the tests that need only one host.
 func TestStepsOnAHost(t *testing.T) {
-	fleet := newFleet(t, "web1")
+	fleet := newFleetWith(t, toolPackages(), "web1")
 	h := fleet.Hosts[0]
 	for name, run := range map[string]func(*testing.T, *fleettest.Fleet, *fleettest.Host){
 		"secrets": secretsAreNowhere, "reads": readsOfAPlan, "guards": guardsOfAPlan, "rename": renamedWithoutMoved, "replaced": replacedByItsDependent,
 		"interrupt": interruptedAmidSteps, "import": importOfEachType, "occupied": occupiedPlaces,
 		"login": storedLogin, "ssh_config": aliasOfSSHConfig, "handler": editedHandler,
-		"template": undefinedVariable,
+		"template": undefinedVariable, "git": movedBranch,
 	} {
 		t.Run(name, func(t *testing.T) { run(t, fleet, h) })
 	}
@@ -413,7 +413,9 @@ Signed-By: /etc/apt/keyrings/conn3x-imported.asc
 E
 printf '# Managed by tf-hosts.\n[Unit]\n\n[Service]\nType=oneshot\nUser=root\nExecStart=true\n' >/etc/systemd/system/imported.service
 printf '# Managed by tf-hosts.\n[Unit]\n\n[Timer]\nOnCalendar=daily\nPersistent=false\n\n[Install]\nWantedBy=timers.target\n' >/etc/systemd/system/imported.timer
-systemctl daemon-reload; systemctl enable --quiet --now imported.timer`)
+systemctl daemon-reload; systemctl enable --quiet --now imported.timer
+printf '# Managed by tf-hosts.\nSHELL=/bin/sh\nPATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n@yearly root true\n' | install -m 644 /dev/stdin /etc/cron.d/imported
+`+newRepository("/srv/import/repo")+"git clone -q /srv/import/repo /srv/import/checkout")
 	config := `
 resource "conn3x_authorized_key" "adopted" {
   user = "imported"
@@ -504,6 +506,17 @@ resource "conn3x_timer" "adopted" {
   command     = "true"
   {ssh:web1}
 }
+resource "conn3x_cron" "adopted" {
+  name     = "imported"
+  schedule = "@yearly"
+  command  = "true"
+  {ssh:web1}
+}
+resource "conn3x_git" "adopted" {
+  repo = "/srv/import/repo"
+  dest = "/srv/import/checkout"
+  {ssh:web1}
+}
 resource "conn3x_file" "bytes" {
   path           = "/srv/import/bytes"
   content_base64 = "/wA="
@@ -521,8 +534,8 @@ resource "conn3x_user" "adopted" {
 		"file": "/srv/import/file", "line": "line:/srv/import/lines:" + lineHash(t, "^b="), "package": "package:sudo",
 		"service": "service:ssh.service", "sysctl": "sysctl:kernel.pid_max", "timer": "timer:imported", "selinux_port": "selinux-port:8081/tcp", "user": "user:imported",
 		"authorized_key": "authorized_key:imported:" + importedKey, "group": "group:imported-group", "hostname": "hostname", "timezone": "timezone",
-		"repository": "repository:imported",
-		"directory":  "directory:/srv/import/folder", "link": "link:/srv/import/link", "download": "download:/srv/import/bytes", "archive": "archive:/srv/import/lines",
+		"repository": "repository:imported", "cron": "cron:imported", "git": "git:/srv/import/checkout",
+		"directory": "directory:/srv/import/folder", "link": "link:/srv/import/link", "download": "download:/srv/import/bytes", "archive": "archive:/srv/import/lines",
 	}
 	blocks := "import {\nto = conn3x_file.bytes\nid = \"{addr:web1}:/srv/import/bytes\"\n}\n"
 	for _, kind := range steps.Types() {
@@ -534,7 +547,7 @@ resource "conn3x_user" "adopted" {
 		}
 	}
 	d.write(config + blocks)
-	if out := d.apply(); !strings.Contains(out, "18 imported, 0 added, 0 changed") {
+	if out := d.apply(); !strings.Contains(out, "20 imported, 0 added, 0 changed") {
 		t.Errorf("import blocks:\n%s", out)
 	}
 	d.write(config)

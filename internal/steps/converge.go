@@ -112,7 +112,9 @@ func (h *Host) act(ctx context.Context, s *Step, want Wanted, before Reading) (r
 var ErrUnplanned = errors.New("changed on the host since the plan was made")
 
 // ChangesOtherTargets reports whether a step can change what other steps manage, which no plan shows.
-func (t *Type) ChangesOtherTargets() bool { return t.runsPrograms || t.Name == "archive" }
+func (t *Type) ChangesOtherTargets() bool {
+	return t.runsPrograms || t.Name == "archive" || t.Name == "git"
+}
 
 // checkReviewed refuses an update of attributes that were as wanted when the user approved the plan (spec 003).
 func (s *Step) checkReviewed(plan Plan) error {

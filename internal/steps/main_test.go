@@ -61,7 +61,7 @@ func realHost(t *testing.T, name string) *bed {
 		shared.hosts = make(map[string]*Host)
 		shared.pool = remote.NewPool(remote.Config{KnownHosts: filepath.Join(dir, "known_hosts"), ConfigFile: "none"})
 		shared.fleet, shared.err = fleettest.Start(ctx, fleettest.Config{Hosts: []fleettest.HostConfig{
-			{Name: "h1", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"e2fsprogs", "curl", "unzip"}},
+			{Name: "h1", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"e2fsprogs", "curl", "unzip", "git", "cron"}},
 			{Name: "sudo", SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{
 				{Name: "deploy", Sudo: fleettest.SudoNoPassword},
 				{Name: "asked", Sudo: fleettest.SudoPassword, Password: "secret of asked"},
@@ -80,8 +80,8 @@ func realHost(t *testing.T, name string) *bed {
 			{Name: "managers", Suite: "bookworm", Packages: []string{"dnf", "zypper", "rpm", "createrepo-c", "pacman-package-manager", "makepkg", "libarchive-tools"}},
 			{Name: "ufw", NetAdmin: true, Packages: []string{"ufw"}, Users: []fleettest.User{{Name: "plain"}}},
 			{Name: "firewalld", NetAdmin: true, Packages: []string{"firewalld"}},
-			{Name: "bookworm", Suite: "bookworm", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"wget", "unzip"}},
-			{Name: "busybox", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"busybox", "e2fsprogs"}},
+			{Name: "bookworm", Suite: "bookworm", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"wget", "unzip", "git", "cron"}},
+			{Name: "busybox", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"busybox", "e2fsprogs", "git", "cron"}},
 		}})
 	})
 	if shared.err != nil {

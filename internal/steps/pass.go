@@ -84,6 +84,9 @@ func (p *Pass) Run(ctx context.Context, h *Host, opts PassOptions) ([]PassResult
 // plan reads and plans all steps. A problem that an earlier step may solve is not an error yet: a service
 // does not exist before its package is installed.
 func (p *Pass) plan(ctx context.Context, h *Host) ([]PassResult, error) {
+	for _, s := range p.steps {
+		s.Commit = "" // of an earlier run
+	}
 	if err := p.prefetch(ctx, h); err != nil {
 		return nil, err
 	}
@@ -101,6 +104,7 @@ func (p *Pass) plan(ctx context.Context, h *Host) ([]PassResult, error) {
 		var want Wanted
 		if want, r.Err = s.Wanted(); r.Err == nil {
 			r.After, r.Err = h.Read(ctx, s.Step)
+			s.Commit = r.After.Values.Text("remote_commit")
 		}
 		if r.Err == nil {
 			r.Plan, r.Err = s.Plan(want, r.After)

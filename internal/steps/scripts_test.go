@@ -134,14 +134,14 @@ const ignoredChecks = "SC1007," + // "a= b=" clears two variables
 func TestScriptsPassShellcheck(t *testing.T) {
 	t.Parallel()
 	scripts := map[string][]string{
-		"passed as arguments": {limitTime, closeFiles, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
 		"preview":             {preamble + readTrials + publicFunction},
+		"passed as arguments": {limitTime, closeFiles, gitProgram, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
 		"guard":               {guardProgram, preamble + readTrials + runReload},
 	}
 	for _, kind := range slices.Concat(Types(), DataTypes()) {
 		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)
 	}
-	var comments []string
+	comments := []string{quote(gitProgram), "program", quote(limitTime), "limit"} // these are checked on their own
 	everything := fmt.Sprint(scripts)
 	for name, source := range scriptSources(t) {
 		if !strings.Contains(everything, loadScript(name)) {

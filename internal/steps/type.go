@@ -110,9 +110,9 @@ func (t *Type) NormalizeStored(stored map[string]any) {
 // Types returns all types, sorted by name.
 func Types() []*Type {
 	types := []*Type{
-		archiveType(), authorizedKeyType(), commandType(), directoryType(), downloadType(), fileType(), firewalldType(), groupType(),
-		hostnameType(), lineType(), linkType(), packageType(), rebootType(), repositoryType(), selinuxPortType(), serviceType(),
-		serviceActionType(), sysctlType(), timerType(), timezoneType(), ufwRuleType(), userType(), waitForType(),
+		archiveType(), authorizedKeyType(), commandType(), cronType(), directoryType(), downloadType(), fileType(), firewalldType(),
+		gitType(), groupType(), hostnameType(), lineType(), linkType(), packageType(), rebootType(), repositoryType(),
+		selinuxPortType(), serviceType(), serviceActionType(), sysctlType(), timerType(), timezoneType(), ufwRuleType(), userType(), waitForType(),
 	}
 	for _, t := range types {
 		slices.SortFunc(t.Attributes, func(a, b Attribute) int { return strings.Compare(a.Name, b.Name) })
@@ -338,6 +338,8 @@ type Step struct {
 	ConfirmLater bool
 	// Triggers is a text that contains the revisions of the steps that trigger this one.
 	Triggers string
+	// Commit is what the plan of a git step has shown. If it is set, the step does not ask the remote where ref points.
+	Commit string
 	// Successors are the arguments of new steps that may take the place of this step, which is removed.
 	Successors []Values
 	// trial is the ID of the trial that a change is part of. early is set if the step was already applied as a successor.

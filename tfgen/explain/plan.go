@@ -175,6 +175,8 @@ func (p plan) step(s *circuit.Step, c tofu.Change) text {
 	case c.Action != "update":
 	case !changesHost:
 		notes = append(notes, "recorded only, nothing on the host changes")
+	case c.Before["commit"] != c.Before["remote_commit"]: // a branch can move while the host stays as it is
+		notes = append(notes, "ref points to another commit")
 	case p.drifted[c.Address]:
 		notes = append(notes, "changed on the host since the last apply")
 	}

@@ -1,0 +1,43 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// A circuit follows a branch, with and without a state, and restarts its service once for each move.
+func TestSlowCircuitFollowsABranch(t *testing.T) {
+	r := newGuardRig(t, "e2fsprogs", "curl", "unzip", "git", "cron")
+	push := func() string {
+		return strings.TrimSpace(r.on("web1", "cd /srv/repo; git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a; git rev-parse HEAD"))
+	}
+	has := func(commit, restarts string) {
+		t.Helper()
+		if got := r.on("web1", "cat /srv/app/.git/HEAD; wc -l </srv/restarts"); strings.Join(strings.Fields(got), " ") != commit+" "+restarts {
+			t.Fatalf("the commit and the number of restarts are %q, want %s and %s", got, commit, restarts)
+		}
+	}
+	r.on("web1", `git init -q /srv/repo
+printf '[Service]\nExecStart=sh -c "echo >>/srv/restarts; exec sleep infinity"\n' >/etc/systemd/system/app.service; systemctl daemon-reload`)
+	r.steps(`job cron name = "job"; schedule = "@yearly"; command = "true"`, `app git repo = "/srv/repo"; dest = "/srv/app" => restart app`)
+	first := push()
+	r.want(0, "apply", "-auto-approve")
+	has(first, "1")
+	r.want(0, "plan", "-detailed-exitcode")
+
+	second := push()
+	r.want(tfhosts.ExitChanges, "drift")
+	if res := r.want(0, "apply", "-auto-approve"); !strings.Contains(res.stdout+res.stderr, second[:7]) {
+		t.Errorf("the plan does not show %s:\n%s%s", second, res.stdout, res.stderr)
+	}
+	has(second, "2")
+	r.want(0, "drift")
+
+	third := push()
+	for range 2 {
+		r.want(0, "pass", "circuits", "--host", "ssh://deploy@"+r.hosts["web1"].Addr(), "--key-file", r.fleet.KeyFile(), "--host-key", r.hosts["web1"].HostKey())
+		has(third, "3")
+	}
+}

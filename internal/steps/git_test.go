@@ -1,0 +1,174 @@
+package steps
+
+import (
+	"maps"
+	"strings"
+	"testing"
+)
+
+func TestGitArguments(t *testing.T) {
+	checkArguments(t, "git", Values{"repo": "https://example.org/a.git", "dest": "/a"}, map[string][]string{
+		"repo": {"git@example.org:a/b.git", "alias:/srv/a", "git@[::1]:a", "ssh://git@example.org:2222/a", "git://example.org/a", "/srv/a b", "file:///srv/a"},
+		"ref":  {"main", "v1.0", "refs/pull/1/head", "HEAD", "20260101"},
+	}, map[string][]string{
+		"repo": {
+			"--upload-pack=id", "ext::sh -c id", "fd::3", "ssh://-oProxyCommand=id/a", "ssh://-o@a/a", "-oProxyCommand=id:a", "a:-b", "../a", "", "/a\n", "http://example.org/a",
+			"https://s3cret@example.org/a", "https://a:s3cret@example.org/a", "ssh://a:s3cret@example.org/a", "https://example.org/a?token=s3cret", "https://a:s3cret/x@example.org/a",
+		},
+		"ref":      {"--upload-pack=id", "+main", "a:b", "a*", "main~1", "a b", ""},
+		"key_file": {"/root/key"},
+	})
+}
+
+// gitBed has a repository in dir/repo with one commit on main.
+type gitBed struct {
+	*bed
+	dir string
+}
+
+func newGitBed(b *bed, dir string) gitBed {
+	g := gitBed{b, dir}
+	b.shell("git init -q -b main " + dir + "/repo")
+	g.commit("one")
+	return g
+}
+
+// in runs a script in a directory below dir.
+func (g gitBed) in(dir, script string) string {
+	g.t.Helper()
+	return g.shell("set -e; git() { command git -c user.name=a -c user.email=a@example.org -c protocol.file.allow=always \"$@\"; }; cd " + g.dir + "/" + dir + "\n" + script)
+}
+
+func (g gitBed) commit(version string) string {
+	g.t.Helper()
+	return g.in("repo", "echo "+version+" >version; git add .; git commit -qm a; git rev-parse HEAD")
+}
+
+func (g gitBed) step(dest string, more Values) *Step {
+	args := Values{"repo": g.dir + "/repo", "dest": g.dir + "/" + dest}
+	maps.Copy(args, more)
+	return newStep(g.t, "git", args)
+}
+
+// expect requires the output of a script, with spaces between its words.
+func (g gitBed) expect(dir, script, want string) {
+	g.t.Helper()
+	if got := singleSpaced(g.in(dir, script)); got != want {
+		g.t.Errorf("in %s, %q printed %q, want %q", dir, script, got, want)
+	}
+}
+
+func TestGitRefsOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		g := newGitBed(b, "/srv/git-refs")
+		one := g.in("repo", "git tag -a -m a v1; git branch old/main; git tag both; git rev-parse HEAD")
+		g.commit("two")
+		g.in("repo", "git branch both")
+		for _, depth := range []any{nil, int64(1)} {
+			for _, row := range [][2]string{{"v1", "one"}, {"main", "two"}, {strings.ToUpper(one), "one"}, {"refs/heads/both", "two"}} {
+				dest := "new/" + valueText(depth)
+				twice(t, b.Host, g.step(dest, Values{"ref": row[0], "depth": depth}))
+				g.expect(dest, "cat version; stat -c %a . version", row[1]+" 755 644")
+			}
+		}
+		g.expect("new/1", "git rev-list --count HEAD; git tag", "1")
+		s := g.step("new/1", nil)
+		twice(t, b.Host, s)
+		g.expect("new/1", "git rev-list --count HEAD; echo edit >version; echo mine >untracked", "2")
+		twice(t, b.Host, s)
+		g.expect("new/1", "cat version untracked", "two mine")
+		fails(t, b.Host, g.step("new/1", Values{"ref": "both"}), "refs/tags/both")
+		fails(t, b.Host, g.step("new/1", Values{"ref": one[:7]}), one[:7])
+
+		// The plan has shown a commit that a forced push then removed from the branch.
+		s.Commit = g.commit("three")
+		g.in("repo", "git reset -q --hard v1")
+		twice(t, b.Host, s)
+		g.expect("new/1", "cat version", "three")
+
+		other := newGitBed(b, g.dir+"/other")
+		other.commit("other")
+		twice(t, b.Host, g.step("new/1", Values{"repo": other.dir + "/repo"}))
+		g.expect("new/1", "cat version; git config remote.origin.url", "other "+other.dir+"/repo")
+	})
+}
+
+func TestGitKeepsWhatIsNotItsOwnOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		g := newGitBed(b, "/srv/git-keeps")
+		g.in("", "mkdir files repo/below; git init -q unborn; git clone -q $PWD/repo edited; git clone -q repo foreign; git -C foreign remote set-url origin /elsewhere")
+		fails(t, b.Host, g.step("foreign", nil), ErrForeign.Error())
+		for dest, reason := range map[string]error{"files": ErrObstacle, "repo/below": ErrObstacle, "unborn": ErrObstacle, "edited": ErrForeign} {
+			g.in(dest, "echo precious >version")
+			fails(t, b.Host, g.step(dest, nil), reason.Error())
+			g.expect(dest, "cat version", "precious")
+		}
+		g.in("", "mkdir -p mounted/lost+found")
+		twice(t, b.Host, g.step("mounted", nil))
+
+		// git is killed while it writes the files, and leaves its lock.
+		g.in("repo", "rm -r below; echo 'version filter=kill' >.gitattributes")
+		g.commit("two")
+		g.in("", `git init -q killed; git -C killed config filter.kill.smudge 'kill -KILL $PPID'`)
+		fails(t, b.Host, g.step("killed", nil))
+		g.in("killed", "test -e .git/index.lock; git config --unset filter.kill.smudge")
+		twice(t, b.Host, g.step("killed", nil))
+		g.expect("killed", "cat version", "two")
+	})
+}
+
+func TestGitRunsNothingOfOtherUsersAsRootOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		g := newGitBed(b, "/srv/git-users")
+		twice(t, b.Host, g.step("roots", nil))
+		g.in("", "useradd -m git-ada; install -d -o git-ada home; chown -R git-ada repo")
+		s := g.step("home/app", nil)
+		twice(t, b.Host, s)
+		const trap = `printf '#!/bin/sh\nid -un >>/home/git-ada/ran; cat\n' >.git/hooks/post-checkout; chmod 755 .git/hooks/post-checkout
+echo '* filter=a' >.git/info/attributes; echo one >version; touch -t 200001010000 version
+for key in core.fsmonitor filter.a.clean filter.a.smudge; do git config -f .git/config $key "$PWD/.git/hooks/post-checkout"; done
+`
+		g.in("home/app", trap+"chown -R git-ada .")
+		run(t, b.Host, s, Converged)
+		g.in("home/app", "echo edit >version")
+		twice(t, b.Host, s)
+		g.in("roots", trap+"chown git-ada .git/config")
+		fails(t, b.Host, g.step("roots", nil), ".git/config")
+		g.expect("home", "sort -u /home/git-ada/ran; find . ! -user git-ada", "git-ada")
+
+		b.shell("install -d -o git-ada /tmp/git-first")
+		fails(t, b.Host, g.step("", Values{"dest": "/tmp/git-first"}), "/tmp/git-first")
+	})
+}
+
+func TestGitWithSSHAndSubmodulesOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		g := newGitBed(b, "/srv/git-ssh")
+		g.in("", `git clone -q repo sub; cd repo; git submodule -q add ../sub sub; git commit -qm a; cd ../sub; echo newer >version; git commit -qam a; cd ..
+ssh-keygen -q -t ed25519 -N '' -f 'the key'; useradd -m -p '*' git-server; install -D -m 644 'the key.pub' /home/git-server/.ssh/authorized_keys; chown -R git-server repo sub`)
+		s := g.step("app", Values{"repo": "git-server@127.0.0.9:" + g.dir + "/repo", "key_file": g.dir + "/the key", "depth": int64(1)})
+		fails(t, b.Host, s, "ssh_known_hosts")
+		b.shell("echo '127.0.0.9 " + b.real.HostKey() + "' >>/etc/ssh/ssh_known_hosts")
+		twice(t, b.Host, s)
+		g.expect("app", "ls -A sub", "")
+		s.Args["submodules"] = true
+		twice(t, b.Host, s)
+		g.expect("app", "cat sub/version; echo edit >sub/version", "one")
+		run(t, b.Host, s, Changed)
+		g.expect("app", "cat sub/version", "one")
+
+		// The configuration of the host adds a token, which git repeats when the server asks for a password.
+		g.in("app", `git config url.http://s3cret@127.0.0.9:9418/.insteadOf git-server@127.0.0.9:
+printf '%s\n' 'while read -r line && [ ${#line} -gt 1 ]; do :; done' "printf 'HTTP/1.0 401 No\r\nWWW-Authenticate: Basic\r\n\r\n'" >../refuse
+systemd-run --quiet --unit=git-refuses systemd-socket-activate --accept --inetd -l 127.0.0.9:9418 /bin/sh $PWD/../refuse`)
+		defer b.shell("systemctl stop git-refuses")
+		b.until("ss -ltn | grep -q :9418")
+		if err := b.Converge(t.Context(), s).Err; err == nil || strings.Contains(err.Error(), "s3cret") || !strings.Contains(err.Error(), "Password") {
+			t.Errorf("without a password: %v", err)
+		}
+	})
+}

@@ -1,0 +1,94 @@
+# Does all that needs git, in the working directory. $1 names one of the functions at the end. $commit is empty if the
+# remote decides it.
+#
+# The step uses init and fetch instead of clone, so that the next run can continue after any interruption. The file
+# .git/tf-hosts marks the checkouts that a step has changed, and .git/tf-hosts.running a change that has not ended.
+
+set -e
+umask 022
+verb=$1 repo=$2 ref=${3:-HEAD} depth=$4 submodules=$5 key=$6 commit=$7 dir=.git
+stop() { printf '%s\n' "$1"; exit 1; }
+command -v git >/dev/null || stop "git is not installed on the host; install it in an earlier step"
+[ -z "$key" ] || [ -r "$key" ] || stop "key_file: $key does not exist, or cannot be read"
+# A pass can be started by a hook of git, which sets these.
+unset GIT_WORK_TREE GIT_INDEX_FILE GIT_OBJECT_DIRECTORY GIT_ALTERNATE_OBJECT_DIRECTORIES GIT_QUARANTINE_PATH
+export GIT_TERMINAL_PROMPT=0 GIT_ASKPASS= GCM_INTERACTIVE=never GIT_OPTIONAL_LOCKS=0 TF_HOSTS_KEY="$key"
+export GIT_SSH_COMMAND="ssh -o BatchMode=yes -o ConnectTimeout=20 -o ServerAliveInterval=15${key:+ -o IdentitiesOnly=yes -i \"\$TF_HOSTS_KEY\"}"
+# Without --git-dir, git would use the repository of a directory further up.
+git() { command git --git-dir="$dir" -c core.hooksPath=/dev/null -c core.fsmonitor= -c gc.autoDetach=false "$@"; }
+has() { git cat-file -e "$commit^{commit}" 2>/dev/null; }
+is_whole() { [ -n "$depth" ] || [ ! -e .git/shallow ]; }
+# ask sets $commit. ls-remote also lists names that only end with a pattern, and the commit of an annotated tag after
+# the tag.
+ask() {
+	[ -z "$commit" ] || return 0
+	refs=$(git ls-remote -- "$repo" "$ref" "$ref^{}" 2>&1) || {
+		case $refs in *'Host key verification failed'*) refs="$refs; check the key of the server, and add it to /etc/ssh/ssh_known_hosts in an earlier step" ;; esac
+		stop "reading $repo failed: $refs"
+	}
+	commit=$(printf '%s\n' "$refs" | awk -v ref="$ref" '
+		{ sub(/\^[{][}]$/, "", $2) }
+		$2 == ref "" || $2 == "refs/tags/" ref || $2 == "refs/heads/" ref { at[$2] = $1 }
+		END { for (name in at) print at[name] }' | sort -u)
+	case $commit in
+	'') stop "$repo has no branch or tag $ref; a commit must be written in full" ;;
+	*[!0-9a-f]*) stop "$ref is both a branch and a tag of $repo; write refs/heads/$ref or refs/tags/$ref" ;;
+	esac
+}
+# resolve prints "missing" and the wanted commit.
+resolve() {
+	dir=/dev/null
+	ask
+	echo "missing $commit"
+}
+# look prints "occupied" if the directory has other files, or else "found", the wanted commit, the one that is checked out,
+# and a word for each thing that is special.
+look() {
+	names=$(ls -A)
+	if [ -L .git ] || [ ! -d .git ] || ! is=$(git rev-parse -q --verify HEAD 2>/dev/null); then
+		[ -d .git ] && [ ! -L .git ] && own=.git || own=lost+found
+		if [ ! -e .git/tf-hosts ] && printf %s "$names" | grep -qvxF -e "$own" -e lost+found; then echo occupied; else resolve; fi
+		return
+	fi
+	words=
+	[ -n "$repo" ] || commit=$is # an import without a configuration
+	[ -e .git/tf-hosts ] || words=unmarked
+	[ "$(git config remote.origin.url)" = "$repo" ] || words="$words other"
+	is_whole && [ ! -e .git/tf-hosts.running ] || words="$words incomplete"
+	ignore=all
+	if [ -n "$submodules" ]; then
+		ignore=untracked
+		states=$(git submodule status --recursive) && ! printf %s "$states" | grep -q '^[-+U]' || words="$words incomplete"
+	fi
+	changes=$(git status --porcelain --untracked-files=no --ignore-submodules=$ignore) || [ -e .git/tf-hosts.running ]
+	[ -z "$changes" ] || words="$words modified"
+	ask
+	echo "found $commit $is $words"
+}
+fetch() {
+	mkdir -p .git
+	[ ! -e .git/tf-hosts.running ] || find .git -type f -name '*.lock' -exec rm -f {} +
+	touch .git/tf-hosts .git/tf-hosts.running
+	[ ${#commit} != 64 ] || export GIT_DEFAULT_HASH=sha256
+	git rev-parse -q --verify HEAD >/dev/null 2>&1 || git init -q
+	git config remote.origin.url "$repo"
+	git config remote.origin.fetch >/dev/null || git config remote.origin.fetch '+refs/heads/*:refs/remotes/origin/*'
+	set -- fetch -q --no-recurse-submodules
+	if ! is_whole; then git "$@" --tags --force --prune --unshallow origin
+	elif has; then return
+	elif [ -z "$depth" ]; then git "$@" --tags --force --prune origin
+	else git "$@" --no-tags --depth="$depth" origin "$ref" || : # the next fetch fails, too, unless only the name is gone
+	fi
+	# The branch can have moved since the plan.
+	has || git "$@" --no-tags ${depth:+"--depth=$depth"} origin "$commit" || stop "$repo did not send the commit $commit"
+}
+checkout() {
+	git checkout -q --force --detach "$commit" --
+	if [ -n "$submodules" ]; then
+		git submodule -q sync --recursive
+		git submodule -q update --init --recursive --force --checkout ${depth:+"--depth=$depth"}
+	fi
+	sync -f . 2>/dev/null || sync
+	rm .git/tf-hosts.running
+}
+"$verb"
