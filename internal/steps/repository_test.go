@@ -21,7 +21,7 @@ func TestLoginOfARepositoryIsNeverShown(t *testing.T) {
 	}
 	// Somebody has added a login on the host.
 	for manager, text := range map[string]string{"apt": "URIs: http://ada:hunter2@h/", "dnf": "baseurl=http://hunter2@h/\nproxy=http://a:b@hunter2@p\nproxy_password = hunter2"} {
-		r := parseRepository(&Step{Args: args}, manager+"\nf "+base64.StdEncoding.EncodeToString([]byte(text))+"\n-")
+		r := parseRepository(repositoryType().New(args), manager+"\nf "+base64.StdEncoding.EncodeToString([]byte(text))+"\n-")
 		if !r.Exists || strings.Contains(fmt.Sprint(r), "hunter2") {
 			t.Errorf("%s: %+v", manager, r)
 		}
