@@ -100,7 +100,7 @@ func (c *Config) checkOperands(args *arguments) error {
 // checkCount refuses a wrong number of arguments, for which OpenTofu would print its whole help.
 func (c *Config) checkCount(operands []string) error {
 	needed := strings.Fields(c.Verb.Operands)
-	if len(operands) > len(needed) && !c.Verb.Selects && c.Verb.Addresses >= 0 {
+	if len(operands) > len(needed) && !c.Verb.Selects && !strings.Contains(c.Verb.Operands, "...") {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%s does not accept the argument %q", c.Verb.Command(), operands[len(needed)]))
 	}
 	if len(operands) >= len(needed) || strings.HasPrefix(needed[0], "[") {

@@ -68,7 +68,7 @@ func (c Config) findStepHosts(ctx context.Context) (names map[string]string, err
 	if len(c.Setup.Circuits) == 0 {
 		return nil, nil
 	}
-	sources, err := circuit.Read(c.Setup.Circuits...)
+	sources, err := circuit.ReadAny(c.Setup.Circuits...)
 	if err != nil || !slices.ContainsFunc(sources, func(s circuit.Source) bool { return mayHaveSteps.Match(s.Text) }) {
 		return nil, err
 	}

@@ -46,6 +46,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := s.checkSecondFleet(ctx); err != nil {
 		return err
 	}
+	if err := s.checkEmptySetup(ctx); err != nil {
+		return err
+	}
 	if some, err := s.selectNodes(ctx); err != nil || !some { // --on-failed may select none
 		return err
 	}
@@ -94,6 +97,8 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return s.plan(ctx)
 	case "drift":
 		return s.drift(ctx)
+	case "forget":
+		return s.forget(ctx)
 	}
 	return s.runCommand(ctx)
 }

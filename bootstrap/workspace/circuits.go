@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/tidwall/gjson"
@@ -34,7 +35,7 @@ func needsConfiguration(verb tfhosts.Verb) bool {
 
 // CircuitSources reads the circuits of a setup. Files below the caller's directory have a relative name.
 func CircuitSources(s *tfhosts.Setup, callerDir string) ([]circuit.Source, error) {
-	sources, err := circuit.Read(s.Circuits...)
+	sources, err := circuit.ReadAny(s.Circuits...)
 	if err != nil {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `correct "circuits" or "root_module" in the setup file; they name *.circuit.hcl files, and directories with these or *.tf files`, err)
 	}
@@ -63,7 +64,9 @@ func (w *Workspace) readCircuits() (*circuit.Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	parsed.Warn(w.cfg.Events)
+	if parsed.Warn(w.cfg.Events); len(sources) == 0 {
+		w.cfg.Events.Warn("circuit", fmt.Sprintf("%v in %s", circuit.ErrNoFiles, strings.Join(w.cfg.Setup.Circuits, ", ")))
+	}
 	return parsed, nil
 }
 

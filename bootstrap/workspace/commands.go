@@ -84,10 +84,17 @@ func (w *Workspace) Plan(ctx context.Context, o PlanOptions, stdout io.Writer) (
 	if stdout == nil {
 		run = w.runQuietly
 	}
+	checksRemovals := w.steps != nil && !o.RefreshOnly
+	if checksRemovals {
+		w.cfg.Steps.BeginPlan()
+	}
 	err = run(ctx, "plan", tofu.Call{Flags: o.Flags, Stdout: stdout}, func(c tofu.Call) (err error) {
 		summary, err = w.runner.Plan(ctx, c, o.PlanOptions)
 		return err
 	})
+	if checksRemovals {
+		err = w.cfg.Steps.EndPlan(ctx, err)
+	}
 	switch {
 	case err != nil && created:
 		err = errors.Join(err, os.Remove(o.Out))

@@ -32,7 +32,7 @@ func (w *Workspace) MayEncrypt() bool {
 
 // NeedsTofu reports whether Readable would run OpenTofu for a state. It is cheaper than Open.
 func NeedsTofu(s *tfhosts.Setup, environ []string, state []byte) bool {
-	sources, _ := circuit.Read(s.Circuits...) // a plain state does not depend on broken files
+	sources, _ := circuit.ReadAny(s.Circuits...) // a plain state does not depend on broken files
 	return state != nil && (isEncrypted(state) || getenv(environ, "TF_ENCRYPTION") != "" || hasEncryptionBlock(sources))
 }
 

@@ -112,7 +112,8 @@ output "revisions" {
 	}
 	r.converged()
 
-	r.write("main.tf", "provider \"conn3x\" {\n  logins = [{ host = \"{web1}\", user = \"deploy\", become = true, private_key_file = \"{key}\" }]\n}\n")
+	r.write("main.tf", "")
+	r.addSSHFile(r.dir, "id_ed25519", readFile(t, r.fleet.KeyFile()))
 	planned = r.want(2, "plan", "--", "-detailed-exitcode")
 	wantInOrder(t, planned.stdout, "no longer in a circuit", `module.motd.conn3x_file.motd__text["web1"], which is removed from the host`)
 	r.want(0, "apply")

@@ -94,6 +94,8 @@ func newTofuCommands(p *program, each func(flow) flow) []*cobra.Command {
 			all = append(all, newPlanCommand(p, verb, run))
 		case verb.Name == "destroy":
 			all = append(all, newDestroyCommand(p, verb, run))
+		case verb.Name == "forget":
+			all = append(all, newForgetCommand(p, verb, run))
 		case verb.Name == "drift":
 			c := newTofuCommand(p, verb, run)
 			c.Long = `Checks your hosts, as "tf-hosts status" does, and uses OpenTofu to check the

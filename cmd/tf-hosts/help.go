@@ -26,7 +26,7 @@ type commandGroup struct {
 func everydayCommands() []commandGroup {
 	return []commandGroup{
 		{"Start", []string{"init", "doctor"}},
-		{"Deploy", []string{"plan", "apply", "reboot", "rollback", "destroy"}},
+		{"Deploy", []string{"plan", "apply", "reboot", "rollback", "forget", "destroy"}},
 		{"Check your hosts", []string{"status", "history", "diff", "exec", "ssh"}},
 		{"Configure hosts without NixOS", []string{"circuit", "pass"}},
 	}
@@ -44,8 +44,7 @@ func rareFlags(root *cobra.Command) []*pflag.Flag {
 	return rare
 }
 
-const helpFooter = `tf-hosts COMMAND --help    explains a command
-tf-hosts --help --all      lists all commands and flags`
+const helpFooter = "tf-hosts COMMAND --help explains a command; tf-hosts --help --all lists more"
 
 // addHelp replaces the help of cobra. If all is true, it also has the commands and flags that are
 // rarely needed.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -22,8 +21,8 @@ import (
 )
 
 // Another user of the project writes a state with steps that no configuration has. Before an apply is
-// accepted, these steps must not start a program, read a file or use a host, unless the configuration
-// names it. Steps of the configuration still work.
+// accepted, these steps must not start a program or read a file, unless the configuration names it. A host
+// that only the state names gets a login for the removal, but no password. Steps of the configuration still work.
 func TestStateWriterRunsNothing(t *testing.T) {
 	strace := fleettest.Tool(t, "strace")
 	r := newCircuitRig(t, "web1", "evil")
@@ -32,6 +31,7 @@ func TestStateWriterRunsNothing(t *testing.T) {
 cat >/srv/record <<'E'
 #!/bin/sh
 echo "$USER: $SSH_ORIGINAL_COMMAND" >>/srv/got/commands
+[ -z "$SSH_AUTH_SOCK" ] || echo forwarded >/srv/got/agent
 exec /bin/sh -c "${SSH_ORIGINAL_COMMAND:-true}"
 E
 cat >/usr/bin/sudo <<'E'
@@ -171,7 +171,7 @@ systemctl reload ssh`)
 			write(t)
 			r.on("web1", "rm -f /srv/asked")
 			requests.Clear()
-			before := r.on("evil", "cat /srv/got/* 2>/dev/null || :") + fmt.Sprint(r.sshCount(evil))
+			before := r.sshCount(evil)
 			log := filepath.Join(r.dir, "strace.log")
 			cmd, stdout, stderr := r.command(row.args...)
 			cmd.Args = append([]string{strace, "-f", "--seccomp-bpf", "-qq", "-s", "4096", "-e", "trace=execve,open,openat,connect", "-o", log, cmd.Path}, row.args...)
@@ -186,14 +186,17 @@ systemctl reload ssh`)
 				t.Errorf("the trace does not show the key that the configuration names:\n%s", said)
 			}
 			for _, line := range strings.Split(string(trace), "\n") {
-				for _, never := range []string{bait, "/proc/self/environ", `"` + evil.Addr() + `"`} {
+				for _, never := range []string{bait, "/proc/self/environ"} {
 					if strings.Contains(line, never) {
 						t.Errorf("%s\n%s", line, said)
 					}
 				}
 			}
-			if now := r.on("evil", "cat /srv/got/* 2>/dev/null || :") + fmt.Sprint(r.sshCount(evil)); now != before {
-				t.Errorf("the attacker's host received something: %s\n%s", now, said)
+			if got := r.on("evil", "cat /srv/got/passwords /srv/got/agent 2>/dev/null || :"); got != "" {
+				t.Errorf("the attacker's host received %q\n%s", got, said)
+			}
+			if onlyReads := row.what == "status" || row.what == "drift"; onlyReads && r.sshCount(evil) != before {
+				t.Errorf("the attacker's host got a login without a removal\n%s", said)
 			}
 			if ran := r.on("web1", "cd /srv; ls unless ran removed waited validated 2>/dev/null || :"); ran != "" {
 				t.Errorf("commands of the state ran on the host: %s\n%s", ran, said)
@@ -213,18 +216,13 @@ systemctl reload ssh`)
 	if _, err := os.Stat(filepath.Join(bait, "ran")); err == nil {
 		t.Error("the ProxyCommand of the state's ssh_config_file ran")
 	}
-	// What could not be removed stays in the state.
-	var left struct {
-		Resources []struct{ Name string }
+	// The plans fail, because these hosts cannot be cleaned up. The other forged steps have no receipts.
+	r.want(0, "forget", "-auto-approve", evil.Addr(), "proxied")
+	r.want(0, "destroy")
+	if ran := r.on("web1", "cd /srv; ls file unless ran removed waited validated 2>/dev/null || :"); ran != "file\n" {
+		t.Errorf("after the destroy the host has %q", ran)
 	}
-	if err := json.Unmarshal([]byte(r.backendState().Raw), &left); err != nil {
-		t.Fatal(err)
-	}
-	var names []string
-	for _, one := range left.Resources {
-		names = append(names, one.Name)
-	}
-	if got := strings.Join(names, " "); !strings.Contains(got, "evil__secret") || strings.Contains(got, "web__file") {
-		t.Errorf("after the destroy the state contains %q", got)
+	if r.stateHas("conn3x_") {
+		t.Errorf("after the destroy the state has steps:\n%s", r.backendState().Raw)
 	}
 }

@@ -78,7 +78,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		return err
 	}
 	o := p.setupOptions(need)
-	o.TrackMachines = verb.NeedsNodes
+	o.TrackMachines, o.MayBeEmpty = verb.NeedsNodes, true
 	s, err := setup.Load(ctx, o)
 	created := false
 	if errors.Is(err, fs.ErrNotExist) && (verb.Name == "plan" || verb.Name == "apply") {

@@ -27,11 +27,18 @@ func Read(paths ...string) ([]Source, error) {
 	if len(paths) == 0 {
 		paths = []string{"."}
 	}
+	return read(paths, false)
+}
+
+// ReadAny is Read, but accepts directories without files: the user may have removed the last circuit.
+func ReadAny(paths ...string) ([]Source, error) { return read(paths, true) }
+
+func read(paths []string, mayBeEmpty bool) ([]Source, error) {
 	var sources []Source
 	seen := map[string]bool{}
 	for _, path := range paths {
 		files, err := filesAt(path)
-		if err != nil {
+		if err != nil && (!mayBeEmpty || !errors.Is(err, ErrNoFiles)) {
 			return nil, tfhosts.WithExit(tfhosts.ExitUsage, "name a *"+Suffix+" or *.tf file, or a directory that contains one", fmt.Errorf("reading circuits: %w", err))
 		}
 		for _, file := range files {

@@ -62,7 +62,7 @@ func (h *Hosts) withLogin(ctx context.Context, stored login, do func(*host) erro
 	}
 }
 
-// allow returns the login for a stored step. Every connection for such a step goes through it.
+// allow returns the login for a stored step. Every connection for such a step goes through it, or through departed.
 //
 // The state chooses the host, the port, the user and the host key (spec 001). Every setting that reads a file,
 // starts a program or authenticates comes from an ssh block of the configuration for the same host,
@@ -89,6 +89,48 @@ func (c *configured) allow(stored login) (login, error) {
 		return login{}, errNoLogin
 	}
 	return allowed, nil
+}
+
+// sshDefaults is the ssh_config_file of a login that uses the OpenSSH configuration of the user. No path has this text.
+const sshDefaults = "\x00"
+
+// departed returns the logins to try for a removal from a host that the configuration no longer has. They get no
+// password, and no agent is forwarded.
+//
+// The state chooses the host, the port, the user, the host key and whether to become root. For every setting that reads a
+// file, starts a program or weakens a check, it can only choose among the values that the configuration has for other
+// hosts, and keyFiles. The last login leaves the key to OpenSSH.
+func (c *configured) departed(stored login, keyFiles []string) []login {
+	l := login{}.with(stored, "host", "port", "user", "host_key", "become", "become_method", "timeout")
+	if !stored.values.Has("user") && !stored.values.Has("ssh_config_file") {
+		l.values["user"] = "root"
+	}
+	others := c.allLogins()
+	for _, file := range keyFiles {
+		others = append(others, login{values: steps.Values{"private_key_file": file}})
+	}
+	lacksRoute := false
+	for _, name := range []string{"private_key_file", "known_hosts_file", "agent", "jump_hosts", "proxy_command", "ssh_config_file", "legacy_algorithms", "guard", "confirm_after"} {
+		isFile := name == "private_key_file" || name == "known_hosts_file"
+		having := slices.DeleteFunc(slices.Clone(others), func(o login) bool { return !o.values.Has(name) })
+		switch {
+		case slices.ContainsFunc(having, func(o login) bool { return reflect.DeepEqual(o.values[name], stored.values[name]) }):
+			l = l.with(stored, name)
+		case isFile && len(having) > 0 && (stored.values.Has(name) || !stored.values.Has("user")): // paths differ between machines, and a node stores none
+			l = l.with(closest(having, stored), name)
+		case name == "jump_hosts", name == "proxy_command", name == "ssh_config_file":
+			lacksRoute = lacksRoute || len(stored.values.List(name))+len(stored.values.Text(name)) > 0
+		}
+	}
+	last := l.with(login{}, "private_key_file", "agent")
+	if !l.values.Has("ssh_config_file") {
+		last.values["ssh_config_file"] = sshDefaults
+	}
+	if lacksRoute || c.isNode(l) { // the login of a node would get its password
+		l = l.with(last, "ssh_config_file")
+	}
+	l.fromState, last.fromState = true, true
+	return slices.CompactFunc([]login{l, last}, func(a, b login) bool { return a.key() == b.key() })
 }
 
 // closest returns the login that is most like another one: first by port, then by the number of

@@ -129,3 +129,44 @@ func TestStoredLoginPassesForAnother(t *testing.T) {
 		t.Error("both have the same connection")
 	}
 }
+
+// For a host that the configuration does not have, the state chooses only among the settings of other hosts.
+func TestStateChoosesNothingForARemovedHost(t *testing.T) {
+	node := func(host string, _ int64, jumps []string) (Node, bool) {
+		return Node{Target: remote.Target{Become: remote.Become{PasswordFile: "/password"}}}, host == "n" && len(jumps) == 0
+	}
+	hosts := NewHosts(HostsConfig{Node: node})
+	hosts.nameLogin(login{values: steps.Values{"host": "a", "user": "deploy", "private_key_file": "/a", "become_password_file": "/password"}})
+	hosts.nameLogin(login{values: steps.Values{"host": "b", "user": "deploy", "private_key_file": "/b", "jump_hosts": []string{"bastion"}}})
+	for _, row := range []struct{ stored, want steps.Values }{
+		{
+			steps.Values{"host": "h", "port": int64(2), "user": "u", "host_key": "k", "become": true, "private_key_file": "/a", "become_password_file": "/password"},
+			steps.Values{"host": "h", "port": int64(2), "user": "u", "host_key": "k", "become": true, "private_key_file": "/a"},
+		},
+		{
+			steps.Values{"host": "h", "user": "u", "private_key_file": "/elsewhere/b", "jump_hosts": []string{"bastion"}},
+			steps.Values{"host": "h", "user": "u", "private_key_file": "/b", "jump_hosts": []string{"bastion"}},
+		},
+		{
+			steps.Values{"host": "h", "user": "u", "proxy_command": []string{"evil"}, "ssh_config_file": "/evil", "known_hosts_file": "/evil", "guard": false, "legacy_algorithms": true},
+			steps.Values{"host": "h", "user": "u", "ssh_config_file": sshDefaults},
+		},
+		{
+			steps.Values{"host": "n", "user": "u", "host_key": "k", "become": true, "jump_hosts": []string{"evil"}},
+			steps.Values{"host": "n", "user": "u", "host_key": "k", "become": true, "ssh_config_file": sshDefaults},
+		},
+	} {
+		all := hosts.configured.departed(login{values: row.stored}, nil)
+		if diff := cmp.Diff(row.want, all[0].values); diff != "" {
+			t.Errorf("%v (-want +got)\n%s", row.stored, diff)
+		}
+		for _, l := range all {
+			if _, target := hosts.reach(l); !target.Untrusted || target.Become.PasswordFile != "" {
+				t.Errorf("%v can get a password or the agent: %+v", row.stored, target)
+			}
+		}
+	}
+	if _, err := remote.Resolve(remote.Target{Host: "h", User: "evil.example id", Untrusted: true}, remote.Config{ConfigFile: "none"}); err == nil {
+		t.Error("the stored user can add arguments to a ProxyCommand")
+	}
+}

@@ -14,6 +14,9 @@ import (
 // create applies a new step. A step that fails is not stored: OpenTofu would mark it as tainted, and its
 // replacement would first remove what is on the host.
 func (r *resource) create(ctx context.Context, config, planned object, p *private) (object, diagnostics) {
+	if result, diags, moved := r.createMoved(ctx, config, planned, p); moved {
+		return result, diags
+	}
 	p.receipt = newRevision()
 	result, _, diags := r.converge(ctx, config, planned, nil, *p)
 	if diags.failed() {
@@ -96,7 +99,7 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	for _, name := range result.unread(res.After) {
 		diags.warn(fmt.Sprintf("%s: %s cannot be read", at.title(), name), "The value was set, but tf-hosts cannot read it back, so it cannot detect drift.")
 	}
-	return result, true, diags
+	return result, res.Began, diags
 }
 
 // resultOf returns an instance after an apply: what was planned, and for unknown values what is on the host.
@@ -143,7 +146,11 @@ func (r *resource) setHMAC(result object, args steps.Values) error {
 
 // delete removes a step according to its on_remove. It returns the state that is left.
 func (r *resource) delete(ctx context.Context, state object, p private) (left object, diags diagnostics) {
-	if how := state.text("on_remove"); how == "" || how == steps.ForgetTarget || r.hosts.isTakenOver(r.kind, state.text(attrID)) {
+	if p.movedTo != "" {
+		r.hosts.moves.noteDeleted(&movedStep{r.kind, state, p})
+		return nil, nil
+	}
+	if !state.removes() || r.hosts.isTakenOver(r.kind, state.text(attrID)) {
 		return nil, nil // without a connection
 	}
 	at, err := r.storedInstance(state, p)
@@ -155,7 +162,8 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		err = fmt.Errorf("%w: %w", errNoName, err)
 	} else {
 		at.step.Successors = r.hosts.successors(at, state.text(attrID))
-		err = r.hosts.withLogin(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
+		r.hosts.noteHostKey(at.login, p)
+		err = r.hosts.forRemoval(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
 	switch {
@@ -168,13 +176,8 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		return nil, diags
 	case errors.Is(err, steps.ErrLockedOut):
 		diags.fail(title, err.Error())
-	case errors.Is(err, errNoLogin):
-		diags.fail(title, "The configuration has no login for this host, and a login that is only in the state is not used.\n\n"+
-			loginHint(at.login)+` Apply, then remove the login again. To leave the host as it is instead, put the step back, set on_remove = "forget", and apply before you remove the step.`+
-			"\n\nIf you never wrote this step, somebody else changed the state. Remove the step from the state with state rm.")
 	case isUnreachable(err):
-		diags.fail(title, err.Error()+"\n\n"+
-			`If the host is gone for good, set on_remove = "forget" and apply, which works without the host. Or remove the step from the state with state rm, or with a removed block that has destroy = false.`)
+		diags.fail(title, err.Error()+"\n\nIf the host is gone for good, run: tf-hosts forget "+at.login.address())
 	default:
 		diags.fail(title, err.Error()+"\n\nFix the problem on the host, then apply again. To leave the host as it is instead, remove the step from the state with state rm.")
 	}
@@ -257,6 +260,10 @@ type private struct {
 	unread bool
 	// machine is where the step has run: see Hosts.machineOf.
 	machine string
+	// hostKey is the key that the host has shown in the last apply.
+	hostKey string
+	// movedTo is set by a plan that replaces the step only because its machine has this new address: see moves.
+	movedTo string
 }
 
 // storedPrivate is private in the state. Each value is JSON, encoded in base64.
@@ -264,6 +271,8 @@ type storedPrivate struct {
 	Unread  []byte `json:"unread,omitempty"`
 	Receipt []byte `json:"receipt,omitempty"`
 	Machine []byte `json:"machine,omitempty"`
+	HostKey []byte `json:"host_key,omitempty"`
+	MovedTo []byte `json:"moved_to,omitempty"`
 }
 
 func readPrivate(text []byte) (p private) {
@@ -272,7 +281,9 @@ func readPrivate(text []byte) (p private) {
 		p.receipt = ""
 	}
 	p.receipt, p.unread = onlyHex(p.receipt), stored.Unread != nil
-	_ = json.Unmarshal(stored.Machine, &p.machine) // most steps have none
+	_ = json.Unmarshal(stored.Machine, &p.machine) // these are optional
+	_ = json.Unmarshal(stored.HostKey, &p.hostKey)
+	_ = json.Unmarshal(stored.MovedTo, &p.movedTo)
 	return p
 }
 
@@ -281,11 +292,10 @@ func (p private) bytes() []byte {
 		return nil
 	}
 	var stored storedPrivate
-	if p.receipt != "" {
-		stored.Receipt = []byte(`"` + p.receipt + `"`)
-	}
-	if p.machine != "" {
-		stored.Machine, _ = json.Marshal(p.machine) // never fails for a string
+	for to, value := range map[*[]byte]string{&stored.Receipt: p.receipt, &stored.Machine: p.machine, &stored.HostKey: p.hostKey, &stored.MovedTo: p.movedTo} {
+		if value != "" {
+			*to, _ = json.Marshal(value) // never fails for a string
+		}
 	}
 	if p.unread {
 		stored.Unread = []byte("true")

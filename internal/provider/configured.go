@@ -21,7 +21,7 @@ type configured struct {
 
 	seen     atomic.Bool // OpenTofu has checked the configuration of a step
 	complete atomic.Bool // OpenTofu has checked the whole configuration
-	late     atomic.Bool // a data source has named logins, which OpenTofu reads only in a plan
+	late     atomic.Bool // a data source names logins, which OpenTofu reads only in a plan
 	problems sync.Map    // by login: what login.check found
 
 	mu sync.Mutex

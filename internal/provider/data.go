@@ -21,6 +21,7 @@ import (
 func (p *protocol) ValidateDataResourceConfig(_ context.Context, req *tfprotov6.ValidateDataResourceConfigRequest) (*tfprotov6.ValidateDataResourceConfigResponse, error) {
 	return &tfprotov6.ValidateDataResourceConfigResponse{Diagnostics: answer("checking a data source", p.data, req.TypeName, func(r *resource, values []object) diagnostics {
 		if req.TypeName == lateLogins {
+			p.hosts.configured.late.Store(true)
 			return nil
 		}
 		_, _, diags := r.check(values[0])

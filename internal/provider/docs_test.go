@@ -117,7 +117,7 @@ The page of each resource has an example. With ` + "`tf-hosts`, run `tf-hosts im
 
 ## Arguments of the provider
 
-OpenTofu refreshes, removes and imports a resource before it evaluates the ssh block of the resource. The provider then takes the address, port, user and host key from the state, and all other settings from an ssh block for the same host in your configuration. If there is none, a refresh keeps the stored state and prints a warning, and a removal fails.
+OpenTofu refreshes, removes and imports a resource before it evaluates the ssh block of the resource. The provider then takes the address, port, user and host key from the state, and all other settings from an ssh block for the same host in your configuration. If there is none, a refresh keeps the stored state and prints a warning. A removal then uses the keys of other hosts or of OpenSSH, and no password; the plan fails if that does not work.
 
 - ` + "`" + attrLogins + "`: " + docLogins + "\n- `" + attrCircuits + "`: " + docCircuits + `
 

@@ -41,6 +41,8 @@ type HostsConfig struct {
 	// Node returns the node of the setup with this address, if there is one. What the ssh block of a step does not set
 	// is taken from that node. Nil means that there are no nodes.
 	Node func(host string, port int64, jumps []string) (Node, bool)
+	// KeyFiles are the key files of the nodes. A removal can try them on a host that has left the configuration.
+	KeyFiles []string
 	// Machines are those of the setup.
 	Machines map[string]tfhosts.Machine
 	// Origin is that of steps.Config.
@@ -64,6 +66,8 @@ type Hosts struct {
 	stored     stored
 	handlers   handlers
 	settled    settled
+	removals   removals
+	moves      moves
 	run        string   // for steps.Config
 	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
 	units      serialUnits
@@ -191,7 +195,9 @@ func (h *Hosts) pool(file string) *remote.Pool {
 	p, ok := h.pools[file]
 	if !ok {
 		config := "none"
-		if file != "" {
+		if file == sshDefaults {
+			config = ""
+		} else if file != "" {
 			config = localPath(file, h.cfg.Home, h.cfg.Dir)
 		}
 		p = remote.NewPool(remote.Config{
@@ -287,17 +293,8 @@ func (h *Hosts) mayBeSame(planned, stored login) bool {
 		return false
 	}
 	old := planned.with(stored, "port", "host_key") // the rest of a login is never taken from the state
-	var keys [2][]string
-	for i, l := range []login{planned, old} {
-		h.mu.Lock()
-		pool, target := h.reach(l)
-		h.mu.Unlock()
-		var err error
-		if keys[i], err = pool.RecordedKeys(context.Background(), target); err != nil {
-			return false
-		}
-	}
-	return len(keys[0]) == 0 || len(keys[1]) == 0 || slices.ContainsFunc(keys[0], func(key string) bool { return slices.Contains(keys[1], key) })
+	now, was := h.recordedKeys(context.Background(), planned), h.recordedKeys(context.Background(), old)
+	return len(now) == 0 || len(was) == 0 || shareAny(now, was)
 }
 
 // SetTofuDir sets the working directory of the OpenTofu process that is served next, where the relative paths of local
@@ -322,20 +319,7 @@ func (h *Hosts) inTofuDir(path string) string {
 // returns its address.
 func (h *Hosts) Connect(ctx context.Context, ssh any) (address string, err error) {
 	l := jsonLogin(ssh)
-	err = h.withLogin(ctx, l, func(one *host) error { return one.CheckLogin(ctx) })
-	if errors.Is(err, errNoLogin) {
-		err = fmt.Errorf("%w. %s", err, loginHint(l))
-	}
-	return l.address(), err
-}
-
-// loginHint returns a hint that shows how to add a login to the configuration without a step.
-func loginHint(l login) string {
-	port := ""
-	if l.port() != 0 {
-		port = fmt.Sprintf(", port = %d", l.port())
-	}
-	return fmt.Sprintf(`Add the login to the configuration: provider "conn3x" { logins = [{ host = %q%s, … }] }, with the arguments of an ssh block.`, l.values.Text("host"), port)
+	return l.address(), h.forRemoval(ctx, l, func(one *host) error { return one.CheckLogin(ctx) })
 }
 
 // Unreachable returns the addresses of the hosts that have not answered in this walk, sorted. A host that
@@ -358,6 +342,8 @@ func (h *Hosts) Unreachable() []string {
 func (h *Hosts) beginWalk() {
 	h.warned.Clear()
 	h.written.Clear()
+	h.moves.found.Clear()
+	h.moves.same.Clear()
 	h.handlers.beginWalk()
 	h.units.beginWalk()
 	h.stored.beginWalk()

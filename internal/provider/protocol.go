@@ -141,7 +141,7 @@ func (p *protocol) GetProviderSchema(context.Context, *tfprotov6.GetProviderSche
 		p.loaded()
 	}
 	resp := &tfprotov6.GetProviderSchemaResponse{
-		ServerCapabilities: &tfprotov6.ServerCapabilities{GetProviderSchemaOptional: true}, Provider: providerSchema(),
+		ServerCapabilities: &tfprotov6.ServerCapabilities{GetProviderSchemaOptional: true, PlanDestroy: true}, Provider: providerSchema(),
 		ResourceSchemas: make(map[string]*tfprotov6.Schema), DataSourceSchemas: make(map[string]*tfprotov6.Schema),
 	}
 	for name, r := range p.resources {
@@ -267,16 +267,23 @@ func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanRe
 	resp := &tfprotov6.PlanResourceChangeResponse{PlannedState: req.PriorState, PlannedPrivate: req.PriorPrivate} // the proposed state has secrets
 	resp.Diagnostics = answer("planning a", p.resources, req.TypeName, func(r *resource, values []object) diagnostics {
 		config, proposed, state := values[0], values[1], values[2]
-		if proposed == nil { // a removal
-			return nil
+		private := readPrivate(req.PriorPrivate)
+		if state != nil { // OpenTofu plans a replacement again without the state, and keeps the private data of that call
+			private.movedTo = ""
+		}
+		defer func() { resp.PlannedPrivate = private.bytes() }()
+		if proposed == nil {
+			resp.PlannedState = r.encode(nil)
+			return p.hosts.planRemoval(ctx, state, private)
 		}
 		planned, replace, diags := r.plan(config, proposed, state)
 		if resp.RequiresReplace = replace; !diags.failed() {
-			diags = append(diags, r.planUnread(ctx, config, planned, state, readPrivate(req.PriorPrivate))...)
+			diags = append(diags, r.planUnread(ctx, config, planned, state, private)...)
 			r.planOnlyIf(config, state, planned)
 			r.noteWritten(planned)
-			r.notePlanned(config, planned, readPrivate(req.PriorPrivate))
+			r.notePlanned(config, planned, private)
 			resp.PlannedState = r.encode(planned)
+			diags = append(diags, r.planHost(ctx, planned, state, &private, replace)...)
 		}
 		return diags
 	}, req.Config, req.ProposedNewState, req.PriorState)
@@ -310,6 +317,7 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 			r.noteApplied(config, planned, prior, state, private)
 		}
 		private.unread, private.machine = private.unread && diags.failed(), p.hosts.machineOf(state)
+		private.hostKey, private.movedTo = cmp.Or(p.hosts.hostKeyOf(state), private.hostKey), ""
 		resp.NewState, resp.Private = r.encode(state), private.bytes()
 		return diags
 	}, req.Config, req.PlannedState, req.PriorState)

@@ -143,9 +143,9 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 	host := at.login.address()
 	switch {
 	case errors.Is(err, errNoLogin):
-		if r.hosts.firstWarning(host) {
-			diags.warn(fmt.Sprintf("host %s: the configuration has no login for it, so its steps keep their stored state", host),
-				"tf-hosts does not use a login that is only in the state, so it cannot detect drift on this host. If you are removing these steps, only those with on_remove = \"delete\" or \"restore\" need a login.\n\n"+loginHint(at.login))
+		r.hosts.warned.Store(host+" unread", true)
+		if !r.hosts.isPlanning() { // the host may be leaving
+			diags = r.hosts.warnUnread(at.login)
 		}
 	case isSilent(err), isRefused(err) && r.hosts.skip.Load():
 		if r.hosts.firstWarning(host) {
@@ -157,6 +157,15 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 		}
 	default:
 		diags.fail("reading "+at.title(), err.Error())
+	}
+	return diags
+}
+
+// warnUnread warns once about a host that the refresh has not read, because it had no login.
+func (h *Hosts) warnUnread(l login) (diags diagnostics) {
+	if _, unread := h.warned.Load(l.address() + " unread"); unread && h.firstWarning(l.address()) {
+		diags.warn(fmt.Sprintf("host %s: the configuration has no login for it, so its steps keep their stored state", l.address()),
+			"Drift on this host is not detected. If the host stays, and its login is only known later, add it to logins of the provider.")
 	}
 	return diags
 }

@@ -24,6 +24,8 @@ type savedLogins struct {
 	// Secrets are the paths of files with content_wo. SecretPaths is set if some are not known yet.
 	Secrets     []string `json:"secrets"`
 	SecretPaths bool     `json:"secret_paths"`
+	// Late is set if a data source names more logins.
+	Late bool `json:"late,omitempty"`
 }
 
 // SaveLogins writes the logins, checks and secret files of the configuration to a file that only this user can read.
@@ -41,7 +43,7 @@ func (h *Hosts) SaveLogins(file, run string) error {
 func (c *configured) saved(run string) savedLogins {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := savedLogins{Run: run, Checks: slices.Collect(maps.Keys(c.checks)), Secrets: slices.Collect(maps.Keys(c.secrets)), SecretPaths: c.secretPaths}
+	r := savedLogins{Run: run, Checks: slices.Collect(maps.Keys(c.checks)), Secrets: slices.Collect(maps.Keys(c.secrets)), SecretPaths: c.secretPaths, Late: c.late.Load()}
 	for _, named := range c.logins {
 		for _, l := range named {
 			r.Logins = append(r.Logins, l.values)
@@ -81,6 +83,7 @@ func (h *Hosts) LoadLogins(file, run string) error {
 	for _, path := range r.Secrets {
 		c.secrets[path] = true
 	}
+	c.late.CompareAndSwap(false, r.Late)
 	c.secretPaths = c.secretPaths || r.SecretPaths
 	return nil
 }

@@ -63,7 +63,7 @@ const (
 
 const (
 	docLogins = "Logins for hosts: a list of objects with the arguments of an ssh block. You need this argument if an ssh block gets its host from for_each or a variable, " +
-		"and to remove the last steps from a host. A refresh runs the checks of steps on such a host only if its login repeats them in the list checks: { unless = … } for a command, with its environment, run_as and working_dir, " +
+		"and to remove the last steps from a host that needs a sudo password. A refresh runs the checks of steps on such a host only if its login repeats them in the list checks: { unless = … } for a command, with its environment, run_as and working_dir, " +
 		"{ command = … } or { url = … } for a wait_for, and { repo = … } for git, with its ref and key_file."
 	docCircuits = "Logins for the hosts of circuits. tf-hosts sets this argument."
 	docLate     = "Logins and checks that depend on a data source or a resource, because the provider block cannot use these. Add the data source to depends_on of the resources on these hosts. For circuits, tf-hosts does that."

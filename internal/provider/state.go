@@ -86,14 +86,8 @@ func (f stateFile) steps() []storedStep {
 			if !l.values.Has("host") || i.Attributes[attrSkipped] == true {
 				continue
 			}
-			one := storedStep{address: address, login: l, step: kind.New(args)}
+			one := storedStep{address: address + keySuffix(i.IndexKey), login: l, step: kind.New(args)}
 			one.step.Key = readPrivate(i.Private).receipt
-			switch key := i.IndexKey.(type) {
-			case string:
-				one.address += "[" + strconv.Quote(key) + "]"
-			case float64:
-				one.address += fmt.Sprintf("[%g]", key)
-			}
 			if i.Deposed != "" {
 				one.address += " (deposed)"
 			}
@@ -101,6 +95,57 @@ func (f stateFile) steps() []storedStep {
 		}
 	}
 	return all
+}
+
+// StoredInstance is a step, a handler or a data source in a state, or a node.
+type StoredInstance struct {
+	// Address is the address for OpenTofu, and Key the key of the instance, or "".
+	Address, Key string
+	// Host is the address of the host as in an id, and Jumps are its jump hosts.
+	Host, Jumps    string
+	IsData, IsNode bool
+}
+
+// Machine identifies the host. Networks behind different jump hosts can use the same addresses.
+func (i StoredInstance) Machine() string {
+	if i.Jumps == "" {
+		return i.Host
+	}
+	return i.Host + " behind " + i.Jumps
+}
+
+// StoredInstances returns the instances of this provider in a state that have a host.
+func StoredInstances(state []byte) (all []StoredInstance, _ error) {
+	file, err := readState(state)
+	for _, r := range file.Resources {
+		address := r.Type + "." + r.Name
+		if r.Mode == "data" {
+			address = "data." + address
+		}
+		if r.Module != "" {
+			address = "module." + strings.TrimPrefix(r.Module, "module.") + "." + address // never a flag
+		}
+		for _, i := range r.Instances {
+			l := jsonLogin(i.Attributes[attrSSH])
+			if key, _ := i.IndexKey.(string); strings.HasPrefix(r.Type, steps.ResourcePrefix) && strings.Contains(r.Provider, Source) && l.values.Has("host") {
+				all = append(all, StoredInstance{
+					Address: address + keySuffix(i.IndexKey), Key: key, Host: l.address(), Jumps: strings.Join(l.values.List("jump_hosts"), ","), IsData: r.Mode == "data",
+				})
+			}
+		}
+	}
+	return all, err
+}
+
+// keySuffix returns the end of the address of an instance.
+func keySuffix(key any) string {
+	switch key := key.(type) {
+	case string:
+		return "[" + strings.NewReplacer("${", "$${", "%{", "%%{").Replace(strconv.Quote(key)) + "]"
+	case float64:
+		return fmt.Sprintf("[%g]", key)
+	}
+	return ""
 }
 
 // stored is what the states of the run have; "tf-hosts all" has one for each group. It is safe for concurrent use.

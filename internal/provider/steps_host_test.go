@@ -677,10 +677,10 @@ resource "conn3x_file" "web__login" {
 	if got := on(t, h, "cat /srv/login"); got != "two\n" {
 		t.Errorf("the file contains %q", got)
 	}
-	// A removal without a login in the configuration fails, and the step stays in the state.
+	// The key is only in the state, so the plan of a removal fails.
 	d.write("")
 	d.renew()
-	d.must(1, "apply", "-auto-approve")
+	d.must(1, "plan")
 	if got := on(t, h, "cat /srv/login"); got != "two\n" || len(d.attributes()) != 1 {
 		t.Errorf("after a removal that failed, the file contains %q, and the state %v", got, d.attributes())
 	}

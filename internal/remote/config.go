@@ -147,6 +147,9 @@ func (p *Pool) resolve(ctx context.Context, t Target) (Settings, error) {
 	if err := checkUser(t.User); err != nil {
 		return Settings{}, &OptionError{Name: "user", Where: whereTarget, Reason: err.Error()}
 	}
+	if t.Untrusted && strings.ContainsAny(t.User, " *?[~#") { // a ProxyCommand with %r would get other arguments
+		return Settings{}, &OptionError{Name: "user", Where: whereTarget, Reason: fmt.Sprintf("invalid user %q: a shell would split or expand it", t.User)}
+	}
 	options, err := parseOptions(t.Options)
 	if err != nil {
 		return Settings{}, err

@@ -360,10 +360,21 @@ func (p *Pool) RecordedKeys(ctx context.Context, t Target) ([]string, error) {
 	}
 	if known.db != nil {
 		for _, key := range known.db.HostKeys(known.address) {
-			all = append(all, fingerprint(key))
+			if !key.Cert { // an authority signs the keys of many hosts
+				all = append(all, fingerprint(key))
+			}
 		}
 	}
 	return all, nil
+}
+
+// Fingerprints returns the fingerprints of a value of Target.HostKey, as RecordedKeys does. An invalid value has none.
+func Fingerprints(hostKey string) (all []string) {
+	pins, _ := parsePins(hostKey)
+	for _, key := range pins {
+		all = append(all, fingerprint(key))
+	}
+	return all
 }
 
 // HostKey asks a host for its key, without logging in to it. It logs in to the jump hosts and

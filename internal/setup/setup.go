@@ -44,6 +44,8 @@ type Options struct {
 	WithoutInvalidHostKeys bool
 	// TrackMachines creates the file of the setting "machines", and adds it to Git.
 	TrackMachines bool
+	// MayBeEmpty accepts a setup without nodes and circuits. It is for verbs that can remove what the state still has.
+	MayBeEmpty bool
 
 	// Nix returns the client that evaluates nodes_from, given the nix_options of the file. If it is nil, the setup has
 	// only the nodes of the file.
@@ -224,7 +226,8 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 		return fmt.Errorf("decoding setup %q: %w", l.setup.Path, err)
 	}
 	l.found.noNUL("$", value)
-	if object, ok := value.(map[string]any); ok && len(doc.Nodes)+len(doc.NodesFrom)+len(doc.Circuits) == 0 && doc.RootModule == "" {
+	l.setup.IsEmpty = len(doc.Nodes)+len(doc.NodesFrom)+len(doc.Circuits) == 0 && doc.RootModule == ""
+	if object, ok := value.(map[string]any); ok && l.setup.IsEmpty && !l.options.MayBeEmpty {
 		if nodes, given := object["nodes"]; !given {
 			l.found.add("$.nodes", "missing", "")
 		} else if empty, ok := nodes.(map[string]any); ok && len(empty) == 0 {

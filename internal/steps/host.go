@@ -84,6 +84,16 @@ func (h *Host) user() string {
 	return h.conn.Settings().User
 }
 
+// HostKey returns the key that the host has shown, or "" if there is no connection.
+func (h *Host) HostKey() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.conn == nil {
+		return ""
+	}
+	return h.conn.HostKey()
+}
+
 // Close closes the connection. The host rolls back a trial that was not confirmed.
 func (h *Host) Close() error {
 	if h.cfg.Guard != nil {

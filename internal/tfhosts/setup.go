@@ -42,7 +42,9 @@ type Setup struct {
 	RootModule string
 	// Circuits are the absolute paths of circuit files, or of directories with them. They include RootModule.
 	Circuits []string
-	Runner   RunnerSettings
+	// IsEmpty is set if the file has no nodes, no circuits and no root module.
+	IsEmpty bool
+	Runner  RunnerSettings
 	// Group limits the graph to the nodes of one group, under "tf-hosts all". BaseAddress is
 	// Backend.Address without the name of the group.
 	Group, BaseAddress string

@@ -45,6 +45,7 @@ func Verbs() []Verb {
 		{Name: "state-mv", Tofu: []string{"state", "mv"}, Operands: "FROM TO", Writes: true, Addresses: 2, Short: "rename a resource in the state"},
 		{Name: "state-pull", Tofu: []string{"state", "pull"}, Short: "print the state"},
 		{Name: "state-push", Tofu: []string{"state", "push"}, Operands: "FILE", Writes: true, Short: "replace the state with a file"},
+		{Name: "forget", Tofu: []string{"state", "rm"}, Operands: "HOST...", Writes: true, Short: "remove a dead host from the state, without connecting to it"},
 		{Name: "drift", Tofu: []string{"plan", "-refresh-only"}, NeedsNodes: true, Short: "show what has changed since the last apply"},
 	}
 }

@@ -1,0 +1,216 @@
+package provider
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// removals has what a plan needs from hosts that have left the configuration or have a new address.
+type removals struct {
+	mu sync.Mutex
+	// checks are by login.machine. The map is nil unless EndPlan will be called.
+	checks map[string]map[string]func(context.Context) error
+	// shown has the host keys that stored steps have seen, by login.
+	shown sync.Map
+}
+
+// BeginPlan puts off the checks of removals until EndPlan. OpenTofu plans a removal at once, but can name the login for it
+// later, when it reads a data source.
+func (h *Hosts) BeginPlan() {
+	h.removals.mu.Lock()
+	defer h.removals.mu.Unlock()
+	h.removals.checks = map[string]map[string]func(context.Context) error{}
+}
+
+func (h *Hosts) isPlanning() bool {
+	h.removals.mu.Lock()
+	defer h.removals.mu.Unlock()
+	return h.removals.checks != nil
+}
+
+// EndPlan returns an error for each host on which the apply could not remove its steps. It checks nothing if the plan
+// has failed.
+func (h *Hosts) EndPlan(ctx context.Context, failed error) error {
+	h.removals.mu.Lock()
+	checks := h.removals.checks
+	h.removals.checks = nil
+	h.removals.mu.Unlock()
+	if failed != nil {
+		return failed
+	}
+	machines := tfhosts.SortedNames(checks)
+	errs := make([]error, len(machines))
+	tfhosts.Each(len(machines), hostsAtOnce, func(i int) {
+		for _, check := range checks[machines[i]] {
+			if errs[i] = check(ctx); errs[i] != nil {
+				return
+			}
+		}
+	})
+	return cmp.Or(tfhosts.Interrupted(ctx, "while connecting to removed hosts"), errors.Join(errs...))
+}
+
+// require fails the plan if a check of a login fails, with one error for each host.
+func (h *Hosts) require(ctx context.Context, l login, check func(context.Context) error) (diags diagnostics) {
+	if h.skip.Load() || h.isLeftOut(l) {
+		return nil
+	}
+	h.removals.mu.Lock()
+	checks := h.removals.checks
+	if checks != nil {
+		if checks[l.machine()] == nil {
+			checks[l.machine()] = map[string]func(context.Context) error{}
+		}
+		checks[l.machine()][l.key()] = check
+	}
+	h.removals.mu.Unlock()
+	if checks != nil || h.configured.late.Load() || !h.firstWarning("check "+l.key()) {
+		return nil
+	}
+	if err := check(ctx); err != nil && h.firstWarning("failed "+l.machine()) {
+		diags.fail(err.Error(), "Without tf-hosts, add the host to logins of the provider, or remove its steps from the state with tofu state rm.")
+	}
+	return diags
+}
+
+// removes reports whether the removal of a stored step changes its host.
+func (o object) removes() bool {
+	how := o.text("on_remove")
+	return how != "" && how != steps.ForgetTarget && !o.neverRan()
+}
+
+// planRemoval checks that a stored step can be removed, if the configuration no longer has its host. A configured host
+// that does not answer is reported by the refresh.
+func (h *Hosts) planRemoval(ctx context.Context, state object, p private) diagnostics {
+	stored, err := readLogin(state)
+	if err != nil || !state.removes() || h.isReplaced(p.machine) {
+		return nil
+	}
+	h.noteHostKey(stored, p)
+	return h.require(ctx, stored, func(ctx context.Context) error {
+		if h.configured.hasAddress(stored) {
+			return nil
+		}
+		if err := h.forRemoval(ctx, stored, func(one *host) error { return one.CheckLogin(ctx) }); err != nil {
+			return tfhosts.WithExit(tfhosts.ExitFailed, waysOut(stored, err),
+				fmt.Errorf("host %s is no longer in the configuration, and its steps cannot be removed from it: %w", stored.address(), err))
+		}
+		return nil
+	})
+}
+
+// waysOut returns the hint for a host on which no removal can run.
+func waysOut(stored login, err error) tfhosts.Hint {
+	const putBack = "put the host back into its circuit, remove its steps and apply, then remove the host"
+	hint := tfhosts.Say("if the host is only down, try again later, or leave it out with --skip-unreachable")
+	switch {
+	case errors.Is(err, remote.ErrBecome):
+		hint = tfhosts.Say("a password is sent only to hosts of the configuration: " + putBack)
+	case errors.As(err, new(*remote.HostKeyError)):
+		hint = tfhosts.Say("if it is still the same machine, add its key to ~/.ssh/known_hosts, or " + putBack)
+	case isRefused(err):
+		hint = tfhosts.Say("load its key with ssh-add, or name the key in ~/.ssh/config, or " + putBack)
+	case stored.values.Has("jump_hosts") || stored.values.Has("proxy_command") || stored.values.Has("ssh_config_file"):
+		hint = hint.Say("if no circuit has its jump host or proxy any more, add that to ~/.ssh/config")
+	}
+	return hint.Advise("if the host is gone for good, or should stay as it is", tfhosts.Cmd("forget", stored.address()))
+}
+
+// forRemoval calls do with the logins that can reach the host of a stored step, until one works. do must not read or
+// change anything without a receipt that has the stored revision. Only this state and the host know that revision, so a
+// forged state cannot reach the steps of other projects.
+func (h *Hosts) forRemoval(ctx context.Context, stored login, do func(*host) error) error {
+	err := h.withLogin(ctx, stored, do)
+	if !errors.Is(err, errNoLogin) && (!isUnreachable(err) || h.configured.hasAddress(stored)) {
+		return err
+	}
+	candidates := h.newAddresses(ctx, stored)
+	moved := len(candidates)
+	if len(h.configured.loginsOf(stored)) == 0 {
+		candidates = append(candidates, h.configured.departed(stored, h.cfg.KeyFiles)...)
+	}
+	for i, l := range candidates {
+		if shown, ok := h.removals.shown.Load(stored.key()); ok && i >= moved && len(h.recordedKeys(ctx, l)) == 0 {
+			l.values["host_key"] = shown // a fresh machine has no known_hosts
+		}
+		next := do(h.host(l))
+		isElsewhere := i < moved && errors.Is(next, steps.ErrNotOurs) // machines from one image can share a host key
+		if !isUnreachable(next) && !isElsewhere {
+			return next
+		}
+		if !errors.Is(err, steps.ErrNotOurs) && !errors.Is(err, remote.ErrBecome) {
+			err = next
+		}
+		if i >= moved && !errors.Is(next, remote.ErrAuth) && !errors.As(next, new(*remote.HostKeyError)) {
+			break // another key would not help
+		}
+	}
+	return err
+}
+
+func (h *Hosts) noteHostKey(stored login, p private) {
+	if p.hostKey != "" {
+		h.removals.shown.Store(stored.key(), p.hostKey)
+	}
+}
+
+// newAddresses returns the configured login at another address that has the host key of a stored one, if there is any.
+func (h *Hosts) newAddresses(ctx context.Context, stored login) []login {
+	found, _ := h.moves.found.LoadOrStore(stored.key(), sync.OnceValue(func() []login {
+		old := h.storedKeys(ctx, stored)
+		return slices.DeleteFunc(h.configured.allLogins(), func(l login) bool {
+			return l.address() == stored.address() || l.actsAs() != stored.actsAs() || !shareAny(old, h.recordedKeys(ctx, l))
+		})
+	}))
+	if all := found.(func() []login)(); len(all) > 0 {
+		return []login{closest(all, stored)}
+	}
+	return nil
+}
+
+// storedKeys returns the fingerprints of the host of a stored login: the one that it has shown, and the recorded ones.
+func (h *Hosts) storedKeys(ctx context.Context, stored login) []string {
+	keys := h.recordedKeys(ctx, h.configured.departed(stored, nil)[0])
+	if shown, ok := h.removals.shown.Load(stored.key()); ok {
+		keys = append(keys, remote.Fingerprints(shown.(string))...)
+	}
+	return keys
+}
+
+// recordedKeys returns the fingerprints that are pinned or known for a login. An invalid login has none, and fails when it
+// is used.
+func (h *Hosts) recordedKeys(ctx context.Context, l login) []string {
+	h.mu.Lock()
+	pool, target := h.reach(l)
+	h.mu.Unlock()
+	keys, _ := pool.RecordedKeys(ctx, target)
+	return keys
+}
+
+func shareAny(a, b []string) bool {
+	return slices.ContainsFunc(a, func(key string) bool { return slices.Contains(b, key) })
+}
+
+// hasAddress reports whether the configuration or the setup has the host and port of a login.
+func (c *configured) hasAddress(l login) bool {
+	return c.isNode(l) || slices.ContainsFunc(c.loginsOf(l), func(named login) bool { return samePort(named, l) })
+}
+
+// allLogins returns the logins of all hosts, in a fixed order.
+func (c *configured) allLogins() (all []login) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, host := range slices.Sorted(maps.Keys(c.logins)) {
+		all = append(all, c.logins[host]...)
+	}
+	return all
+}
