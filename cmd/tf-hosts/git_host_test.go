@@ -7,7 +7,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// A circuit follows a branch, with and without a state, and restarts its service once for each move.
+// A circuit takes over nothing that others have made. It follows a branch, with and without a state, and restarts its
+// service once for each move.
 func TestSlowCircuitFollowsABranch(t *testing.T) {
 	r := newGuardRig(t, "e2fsprogs", "curl", "unzip", "git", "cron")
 	push := func() string {
@@ -23,6 +24,13 @@ func TestSlowCircuitFollowsABranch(t *testing.T) {
 printf '[Service]\nExecStart=sh -c "echo >>/srv/restarts; exec sleep infinity"\n' >/etc/systemd/system/app.service; systemctl daemon-reload`)
 	r.steps(`job cron name = "job"; schedule = "@yearly"; command = "true"`, `app git repo = "/srv/repo"; dest = "/srv/app" => restart app`)
 	first := push()
+	for _, theirs := range []string{"touch /etc/cron.d/job", "git clone -q /srv/repo /srv/app; git -C /srv/app remote set-url origin /elsewhere"} {
+		r.on("web1", theirs)
+		r.want(tfhosts.ExitFailed, "plan")
+		r.on("web1", "rm -rf /etc/cron.d/job /srv/app")
+	}
+	r.on("web1", "git clone -q /srv/repo /srv/app; git -C /srv/app checkout -q --detach")
+	r.want(0, "plan")
 	r.want(0, "apply", "-auto-approve")
 	has(first, "1")
 	r.want(0, "plan", "-detailed-exitcode")

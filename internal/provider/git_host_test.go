@@ -28,7 +28,7 @@ func movedBranch(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
 			t.Fatalf("the checkout, its copy and the number of triggered runs are %q, want %q", got, want)
 		}
 	}
-	d.write(`
+	const config = `
 resource "conn3x_git" "app" {
   repo  = "` + repo + `"
   dest  = "/srv/branch/app"
@@ -45,7 +45,8 @@ resource "conn3x_command" "build" {
   triggers = conn3x_git.app.revision
   {ssh:web1}
 }
-`)
+`
+	d.write(config)
 	d.plan(true, "-out=saved.plan") // an earlier step could still create the repository
 	on(t, h, newRepository(repo))
 	d.must(0, "apply", "saved.plan")
@@ -79,6 +80,16 @@ resource "conn3x_command" "build" {
 		t.Errorf("the plan without the repository:\n%s", out)
 	}
 	on(t, h, "mv "+repo+".gone "+repo)
+
+	// OpenTofu evaluates this repository only after the refresh.
+	d.write(strings.Replace(config, `"`+repo+`"`, "terraform_data.repo.input", 1) + `resource "terraform_data" "repo" { input = "` + repo + `" }`)
+	d.renew()
+	d.apply()
+	has("three three 3")
+	commit("four")
+	d.renew()
+	d.apply()
+	has("four four 4")
 
 	// Only the state names this repository.
 	on(t, h, `printf '#!/bin/sh\necho "$*" >>/srv/branch/calls\nexec /usr/bin/git "$@"\n' | install /dev/stdin /usr/local/bin/git; : >/srv/branch/calls`)

@@ -93,7 +93,9 @@ func (h *Hosts) toPreview(kind *steps.Type, c NewStep) (_ *steps.Step, whyNot st
 			args[a.Name] = h.inTofuDir(args.Text(a.Name))
 		}
 	}
-	if check := kind.CheckArgument(args); check != "" {
+	if kind.Name == "git" {
+		args["commit"] = steps.Unknown{} // so the host does not ask the repository
+	} else if check := kind.CheckArgument(args); check != "" {
 		return nil, "that would use " + check + " on the host"
 	}
 	return kind.New(args), ""

@@ -110,12 +110,15 @@ var (
 	changeGit    = gitFunctions + loadScript("git/change.sh")
 )
 
+// anyCommit is the wanted commit of a preview, which contacts no repository.
+const anyCommit = "0000000000000000000000000000000000000000"
+
 // gitArguments returns dest, and the arguments for gitProgram.
 func gitArguments(s *Step) []string {
 	ref := s.Args.Text("ref")
 	return []string{
 		s.Target(), s.Args.Text("repo"), ref, flag(s.Args.Has("depth"), valueText(s.Args["depth"])), flag(s.Args.Flag("submodules"), "y"),
-		s.Args.Text("key_file"), strings.ToLower(cmp.Or(flag(isCommit(ref), ref), s.Commit)),
+		s.Args.Text("key_file"), strings.ToLower(cmp.Or(flag(isCommit(ref), ref), s.Commit, flag(s.Args.IsUnknown("commit"), anyCommit))),
 	}
 }
 
@@ -130,6 +133,8 @@ func parseGit(s *Step, out string) Reading {
 		return Reading{Values: Values{"remote_commit": wanted}}
 	case kind != "found" || !isCommit(wanted) || !isCommit(commit):
 		return Reading{Err: fmt.Errorf("unexpected output of git: %q", out)}
+	case wanted == anyCommit && s.Args.IsUnknown("commit"):
+		wanted = commit
 	}
 	foreign := flag(has("unmarked") && (has("other") || has("modified")), "the checkout in "+s.Target()+", which has edits or another origin")
 	return Reading{Exists: true, Foreign: foreign, Values: Values{

@@ -21,7 +21,7 @@ var publicFunction = loadScript("file/public.sh")
 const previewLimit = time.Minute
 
 // Preview returns what new steps would change on the host. It needs one round trip, and changes nothing. The steps must
-// not have a CheckArgument. Arguments that CanPreview accepts can be Unknown.
+// not have a CheckArgument, except for git steps with an Unknown commit. Arguments that CanPreview accepts can be Unknown.
 func (h *Host) Preview(ctx context.Context, steps []*Step) ([]tfhosts.Preview, error) {
 	if h.cfg.Fault != nil {
 		if err := h.cfg.Fault("observe"); err != nil {
