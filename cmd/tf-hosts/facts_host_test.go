@@ -134,7 +134,7 @@ circuit "site" {
     on       = var.leader
     command {
       command = "touch /srv/site/once"
-      unless  = "test -e /srv/site/once"
+      unless  = "touch /srv/checked; test -e /srv/site/once"
     }
   }
   handler "reload" {
@@ -203,8 +203,12 @@ module "site" {
 	want("the checks run", map[string]string{"web2": "a b once"})
 	r.wantRan("a host without the step is not notified", map[string]string{"web1": "2/3", "web2": "1/1"})
 
+	r.on("web2", "rm /srv/checked")
 	call("config = false", "web1")
 	r.want(0, "apply")
+	if got := r.on("web2", "find /srv -name checked"); got != "" {
+		t.Error("the check of a step has run on a host that no longer has the step")
+	}
 	want("when turns false, and on changes", map[string]string{"web1": "a once slow", "web2": "a b once"})
 	r.wantRan("the removal notifies", map[string]string{"web1": "3/3", "web2": "1/1"})
 	r.converged()
