@@ -2,9 +2,12 @@ package bootstrap
 
 import (
 	"archive/zip"
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
 	"strings"
@@ -35,7 +38,6 @@ func (s *session) apply(ctx context.Context, first applied) error {
 		if err := s.Steps.Adopt(ctx); err != nil {
 			s.Events.Warn("steps", "drift cannot check some steps, because their receipts could not be written: "+err.Error())
 		}
-		err = s.Steps.Verify(ctx)
 	}
 	done.Nodes, done.Others = slices.Concat(first.Nodes, done.Nodes), slices.Concat(first.Others, done.Others)
 	if s.Steps != nil {
@@ -93,7 +95,7 @@ func (s *session) wholePlan(ctx context.Context) (plan string, changed bool, err
 	if err := errors.Join(s.addInstalls(), s.addRedeploys(ctx)); err != nil {
 		return "", false, err
 	}
-	if err := s.leaveOutUnreachable(ctx); err != nil {
+	if err := s.selectHosts(ctx); err != nil {
 		return "", false, err
 	}
 	return s.makePlan(ctx, s.args.flags, s.Stderr)
@@ -105,7 +107,7 @@ func (s *session) firstPlan(ctx context.Context) (string, error) {
 	if err == nil && !changed {
 		changed, err = s.hasJobs(ctx, plan)
 	}
-	if err != nil || changed {
+	if err != nil || changed || s.HealthCheck != "" {
 		return plan, err
 	}
 	if err := s.checkUnchanged(ctx, plan); err != nil {
@@ -163,22 +165,25 @@ func (s *session) outOfDate(addresses []string) error {
 		fmt.Errorf("the saved plan is out of date, and a new one differs in %s", listResources(addresses)))
 }
 
-// applyPlan shows, builds and applies a plan that was made with the given flags. If it changes
-// nodes of several waves, it applies one wave after the other.
+// applyPlan shows, builds and applies a plan that was made with the given flags. See rollout for waves and batches.
 func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (done applied, err error) {
 	planned, err := s.review(ctx, plan, flags)
 	if err != nil {
 		return applied{}, err
 	}
 	done.Planned = *planned
-	keysOnly, jobs := s.fleet.keysOnly(planned), s.fleet.jobs(planned)
 	unbuilt := s.fleet.countUnbuilt(planned.Nodes)
-	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() && len(jobs) == 0 {
+	if unbuilt > 0 && unbuilt == len(planned.Nodes) && !planned.ChangesOthers() && len(s.fleet.jobs(planned)) == 0 {
 		for _, c := range planned.Nodes { // they get their verdicts; applying the plan would only taint them
 			s.fleet.addVerdict(s.fleet.activate(ctx, s.fleet.nodes[c.Name], wholeSystem))
 		}
 		return done, tfhosts.WithExit(tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again", errNothingBuilds)
 	}
+	r, err := s.newRollout(ctx, planned, flags)
+	if err != nil {
+		return applied{}, err
+	}
+	r.show()
 	question := s.Verb.Name + " as planned above?"
 	if unbuilt > 0 {
 		question = fmt.Sprintf("%s not build; %s the rest as planned above?", english.Plural(unbuilt, "system does", "systems do"), s.Verb.Name)
@@ -196,14 +201,10 @@ func (s *session) applyPlan(ctx context.Context, plan string, flags []string) (d
 	}
 	if first := s.beforeMachines(planned); len(first) > 0 {
 		err = s.destroyInOrder(ctx, plan, planned, first)
-	} else if stages := s.stages(planned, jobs); len(stages) > 1 {
-		done, err = s.applyStages(ctx, stages, planned, flags)
 	} else {
-		err = s.runApply(ctx, plan)
-		done.Nodes = slices.Concat(done.Nodes, s.deployKeys(ctx, keysOnly, err))
-		err = s.reboot(ctx, &done, err, namesOf(s.fleet.onlyReboots(planned)))
+		done, err = r.run(ctx, plan)
 	}
-	if err != nil {
+	if err != nil || s.hostsError != nil {
 		return done, err
 	}
 	return done, s.state.RecordPlan(planned, s.tofu.MayEncrypt(), true)
@@ -215,6 +216,9 @@ var errNothingBuilds = errors.New("nothing was deployed: all builds failed")
 func (s *session) review(ctx context.Context, plan string, flags []string) (*tofu.Planned, error) {
 	planned, err := s.readPlan(ctx, plan)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.checkWithin(planned); err != nil {
 		return nil, err
 	}
 	if lost := tfhosts.SortedNames(s.lostMachines(planned)); len(lost) > 0 && s.changesMachines() && s.args.savedPlan == "" {
@@ -277,34 +281,45 @@ func (s *session) reviewPlanned(ctx context.Context, planned *tofu.Planned, flag
 	return planned, s.fleet.show(ctx, planned, flags)
 }
 
-// runApply applies a plan whose systems are built. The nodes are deployed in this process, see deploySocket.
+// runApply applies a plan, and confirms the logins that its steps may have changed.
 func (s *session) runApply(ctx context.Context, plan string) error {
+	_, err := s.applyFile(ctx, plan)
+	return errors.Join(err, s.confirmSteps(ctx, err == nil))
+}
+
+// applyFile applies a plan whose systems are built. The nodes are deployed in this process, see deploySocket.
+func (s *session) applyFile(ctx context.Context, plan string) (progress tofu.Progress, err error) {
 	if err := s.tofu.CheckReads(plan); err != nil {
-		return err
+		return progress, err
 	}
 	deploys, err := listenForDeploys(ctx, s.fleet.deploy)
 	if err != nil {
-		return err
+		return progress, err
 	}
 	if err := s.Fault.At("apply"); err != nil {
-		return errors.Join(err, deploys.Close())
+		return progress, errors.Join(err, deploys.Close())
 	}
 	s.Events.Step("apply", "applying")
 	writes, verdicts := s.state.StoredCount(), len(s.fleet.allVerdicts())
+	var stream bytes.Buffer
 	failure := s.tofu.Apply(ctx, workspace.ApplyOptions{
 		Plan: plan, Lineage: gjson.GetBytes(s.state.Served(), "lineage").Str, Socket: deploys.path,
-		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: s.args.parallelism, JSONInto: s.jsonInto,
+		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: s.args.parallelism,
+		JSONInto: io.MultiWriter(&stream, cmp.Or[io.Writer](s.jsonInto, io.Discard)),
 	})
 	err = errors.Join(deploys.Close(), s.Fault.At("apply.done")) // waits for deploys that OpenTofu left running
 	serr := s.state.SaveRejected()
-	if err = errors.Join(err, s.confirmSteps(ctx, failure == nil)); serr != nil || failure == nil {
-		return errors.Join(err, serr)
+	if failure != nil || err != nil || serr != nil {
+		progress = tofu.ReadProgress(stream.Bytes())
+	}
+	if serr != nil || failure == nil {
+		return progress, errors.Join(err, serr)
 	}
 	nothingDone := err == nil && ctx.Err() == nil && s.state.StoredCount() == writes && len(s.fleet.allVerdicts()) == verdicts
 	if nothingDone && isStale(plan, s.state.Served()) {
-		return tfhosts.WithExit(tfhosts.ExitFailed, staleHint, errStale)
+		return progress, tfhosts.WithExit(tfhosts.ExitFailed, staleHint, errStale)
 	}
-	return errors.Join(err, s.explain(ctx, failure))
+	return progress, errors.Join(err, s.explain(ctx, failure))
 }
 
 // stateNote is the entry of an encrypted plan with the lineage and serial of its state. It only decides whether a plan that

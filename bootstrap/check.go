@@ -23,7 +23,7 @@ func (c *Config) Check() error {
 }
 
 // readArguments returns the arguments of the verb and the waves of the setup, after all checks.
-func (c *Config) readArguments() (*arguments, []wave, error) {
+func (c *Config) readArguments() (*arguments, [][]string, error) {
 	if err := workspace.CheckEnviron(c.Environ); err != nil {
 		return nil, nil, err
 	}
@@ -58,7 +58,7 @@ func (c *Config) check(args *arguments) error {
 	if err := c.checkSelection(args); err != nil {
 		return err
 	}
-	if err := c.checkSkip(args); err != nil {
+	if err := errors.Join(c.checkSkip(args), c.checkRollout()); err != nil {
 		return err
 	}
 	if err := c.checkInstall(args); err != nil {
@@ -156,7 +156,7 @@ func (c *Config) checkSelection(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove "+option, fmt.Errorf("%s cannot be used with %s", option, c.Verb.Command()))
 	case narrower >= 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", fmt.Errorf("%s cannot be combined with %s", option, args.flags[narrower]))
-	case len(c.On) == 0:
+	case len(c.On) == 0, c.selectsHosts(): // only OpenTofu knows the hosts of circuits
 		return nil
 	}
 	_, err := SelectNodes(c.Setup, c.On)
@@ -173,7 +173,7 @@ func (c *Config) checkSkip(args *arguments) error {
 	switch {
 	case len(c.Setup.Circuits) == 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove the option: a node that does not answer does not stop the others", errors.New(option+" needs circuits, and the setup has none"))
-	case len(c.On) > 0 || c.OnFailed || slices.ContainsFunc(args.flags, narrows):
+	case slices.ContainsFunc(args.flags, narrows):
 		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", errors.New(option+" cannot be combined with flags that limit the plan"))
 	}
 	return nil
@@ -184,10 +184,7 @@ func (c *Config) checkRedeploy() error {
 	names := tfhosts.SortedNames(c.Setup.Nodes)
 	selected := names
 	if len(c.Redeploy) > 0 && len(c.On) > 0 {
-		var err error
-		if selected, err = SelectNodes(c.Setup, c.On); err != nil {
-			return err
-		}
+		selected = tfhosts.Matching(c.Setup.Nodes, c.On)
 	}
 	for _, name := range c.Redeploy {
 		switch {

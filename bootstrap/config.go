@@ -56,12 +56,18 @@ type Config struct {
 	Deployment string
 	// AllowEmpty lets a submission turn off every node.
 	AllowEmpty bool
-	// On limits the verb to the nodes that these patterns select, and OnFailed to those whose last
+	// On limits the verb to the nodes and hosts of circuits that these patterns select, and OnFailed to those whose last
 	// deploy failed.
 	On       []string
 	OnFailed bool
 	// NoWaves applies to all nodes at once.
 	NoWaves bool
+	// Rollout overrides the settings of all circuits. Its batches are for nodes, too.
+	Rollout tfhosts.Rollout
+	// HealthCheck is a command or a URL that must succeed on each host of a circuit after its handlers, within HealthTimeout. Zero is
+	// 5 minutes.
+	HealthCheck   string
+	HealthTimeout time.Duration
 	// SkipUnreachable leaves out the steps of circuits on hosts that do not answer.
 	SkipUnreachable bool
 	// Redeploy names nodes to deploy again although they did not change; "drifted" is all nodes

@@ -131,7 +131,7 @@ func (s *session) destroyInOrder(ctx context.Context, plan string, reviewed *tof
 		return err
 	}
 	if hasMoves(reviewed, current) {
-		if err := s.storeMoves(ctx); err != nil {
+		if err := s.storeRefresh(ctx); err != nil {
 			return err
 		}
 	}

@@ -126,7 +126,7 @@ func (f *fleet) unchanged(changes []tofu.NodeChange, flags []string) []string {
 		switch {
 		case ok:
 			targets = append(targets, tfhosts.NodeOf(address))
-		case narrows(flag):
+		case narrows(flag) && !slices.Contains(flags, noNode): // the file of a limit has no nodes
 			return nil
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,6 +39,7 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 	}
 	failed := countFailed(s.fleet.allVerdicts())
 	err := deployError(failure, failed, deploys, len(done.notBegun), done.ChangesOthers())
+	err = errors.Join(err, s.hostsError)
 	if s.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
 		err = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("%s failed", english.Plural(failed, "reboot", ""))))
 	}
@@ -52,7 +54,7 @@ func (s *session) finish(ctx context.Context, done applied, failure error) error
 		err = errors.Join(err, s.printOutputs(ctx))
 	}
 	strayed := s.strayedError()
-	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(errors.Join(err, strayed)), done.Nodes, done.notBegun))
+	err = errors.Join(err, s.record(tfhosts.ExitCodeOf(errors.Join(err, strayed)), done))
 	if text := done.summary(); err == nil && text != "" {
 		_, err = fmt.Fprintln(s.Stderr, text)
 	}
@@ -67,7 +69,7 @@ func (s *session) reportVerdicts() error {
 			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
 		}
 	}
-	for _, v := range s.lockouts {
+	for _, v := range s.hostVerdicts {
 		if _, isNode := all[v.Node]; isNode {
 			v.Node += " (steps)"
 		}
@@ -196,9 +198,26 @@ func outputs(all gjson.Result, showSensitive bool) ([]byte, error) {
 	return b.Bytes(), err
 }
 
+// recordHosts adds the verdicts of the hosts of circuits to a record. A host that was not started keeps its last verdict.
+func (s *session) recordHosts(r *workdir.Record) {
+	if r.Hosts == nil || s.Verb.Name == "destroy" && !slices.ContainsFunc(s.args.flags, narrows) {
+		r.Hosts = map[string]tfhosts.Verdict{}
+	}
+	for _, name := range s.settledHosts {
+		if r.Hosts[name].Failed() {
+			delete(r.Hosts, name)
+		}
+	}
+	for name, v := range s.hostVerdicts {
+		if v.Status != tfhosts.NotStarted {
+			r.Hosts[name] = v
+		}
+	}
+}
+
 // record adds the verdicts of this run to verdict.json, and removes what no verdict needs any more.
-// notBegun are the nodes of the waves that did not begin.
-func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) error {
+func (s *session) record(code int, done applied) error {
+	f := s.fleet
 	r, err := workdir.ReadRecord(f.dir.Path)
 	if err != nil { // it is only a report
 		f.events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
@@ -210,8 +229,9 @@ func (f *fleet) record(code int, changes []tofu.NodeChange, notBegun []string) e
 	}
 	f.warn("roots", f.releaseRoots(r))
 	r.Version, r.Run, r.Verb, r.ExitCode, r.Started, r.Ended = 1, f.dir.Run.RunID, f.verb.Name, code, f.dir.Started, time.Now()
-	r.NotBegun = notBegun
-	for _, c := range changes {
+	r.NotBegun = done.notBegun
+	s.recordHosts(r)
+	for _, c := range done.Nodes {
 		if c.Leaves {
 			delete(r.Nodes, c.Name)
 		}

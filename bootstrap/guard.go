@@ -31,9 +31,9 @@ func (s *session) confirmSteps(ctx context.Context, complete bool) error {
 		return nil
 	}
 	failed := map[string]bool{}
-	for _, v := range s.Steps.Confirm(ctx, complete) {
-		s.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: v.Node, Verdict: &v, Message: v.Sentence})
-		s.lockouts, failed[fmt.Sprintf("%s (%s)", v.Node, v.Status)] = append(s.lockouts, v), true
+	for _, v := range s.Steps.Confirm(ctx, func(string) bool { return complete }) {
+		s.addHostVerdict(v.Node, v)
+		failed[fmt.Sprintf("%s (%s)", v.Node, v.Status)] = true
 	}
 	if len(failed) == 0 {
 		return nil

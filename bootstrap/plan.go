@@ -16,7 +16,7 @@ func (s *session) plan(ctx context.Context) error {
 	if err := s.addInstalls(); err != nil {
 		return err
 	}
-	if err := s.leaveOutUnreachable(ctx); err != nil {
+	if err := s.selectHosts(ctx); err != nil {
 		return err
 	}
 	o, hasFiles := s.planOptions(s.args.flags), len(s.Setup.Circuits) > 0
@@ -79,7 +79,7 @@ func (s *session) plan(ctx context.Context) error {
 // planOptions returns the options for a plan of the verb with these flags.
 func (s *session) planOptions(flags []string) workspace.PlanOptions {
 	return workspace.PlanOptions{Flags: flags, PlanOptions: tofu.PlanOptions{
-		Destroy:     s.Verb.Name == "destroy" && IsFlagOn(flags, "refresh-only", false) == IsFlagOn(s.args.flags, "refresh-only", false), // not in storeMoves
+		Destroy:     s.Verb.Name == "destroy" && IsFlagOn(flags, "refresh-only", false) == IsFlagOn(s.args.flags, "refresh-only", false), // not in storeRefresh
 		RefreshOnly: IsFlagOn(flags, "refresh-only", s.Verb.Name == "drift"),
 		Parallelism: s.args.planParallelism, JSONInto: s.jsonInto,
 		// A plan must not block an apply, so it takes no lock. It reads the state in a single

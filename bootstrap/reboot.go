@@ -49,13 +49,17 @@ func (s *session) rebootFleet(ctx context.Context) error {
 	if err := s.connectTofu(ctx); err != nil {
 		return err
 	}
-	var waves [][]string
-	for _, part := range stagesOf(s.waves, reboots) {
-		waves = append(waves, part.nodes)
+	numbers, err := s.wavesOf(&hostSet{})
+	if err != nil {
+		return err
+	}
+	waves := make([][]string, len(s.waves)+1)
+	for _, c := range reboots {
+		waves[s.waveOf(numbers, c.Name)] = append(waves[s.waveOf(numbers, c.Name)], c.Name)
 	}
 	var done applied
 	s.Events.Step("reboot", "rebooting the hosts")
-	err := s.reboot(ctx, &done, nil, waves...)
+	err = s.reboot(ctx, &done, nil, waves...)
 	return s.finish(ctx, done, err)
 }
 

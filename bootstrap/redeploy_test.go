@@ -95,7 +95,7 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 		f := newFleet(cfg, dir)
 		run.ends.Node = "a"
 		f.addVerdict(run.ends)
-		if err := f.record(tfhosts.ExitNodesFailed, nil, nil); err != nil {
+		if err := (&session{Config: cfg, fleet: f, args: &arguments{}}).record(tfhosts.ExitNodesFailed, applied{}); err != nil {
 			t.Fatal(err)
 		}
 		if got := f.allVerdicts()["a"].Sentence; strings.Contains(got, since) != run.says {

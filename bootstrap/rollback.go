@@ -144,7 +144,7 @@ func (s *session) rollback(ctx context.Context, req runner.Request, to string) e
 		}
 		err = errors.Join(err, tfhosts.WithExit(code, "", fmt.Errorf("the rollback of %q failed", node)))
 	}
-	err = errors.Join(err, s.fleet.record(tfhosts.ExitCodeOf(err), nil, nil), s.Display.Verdicts(s.Stderr, s.fleet.allVerdicts(), nil))
+	err = errors.Join(err, s.record(tfhosts.ExitCodeOf(err), applied{}), s.Display.Verdicts(s.Stderr, s.fleet.allVerdicts(), nil))
 	if tainted {
 		message := "the next apply will deploy the system of your setup again"
 		if !verdict.Failed() {

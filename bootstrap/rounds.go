@@ -323,7 +323,7 @@ func (s *session) checkPlaceholders(c tofu.Change) error {
 func (s *session) planMachines(ctx context.Context, reviewed *tofu.Planned) (string, *tofu.Planned, error) {
 	flags, err := s.withoutNodes(reviewed)
 	if err == nil && len(reviewed.Moved()) > 0 {
-		err = s.storeMoves(ctx)
+		err = s.storeRefresh(ctx)
 	}
 	if err != nil {
 		return "", nil, err
@@ -617,7 +617,7 @@ func (s *session) checkSecondRound(ctx context.Context, planned *tofu.Planned) e
 	if len(more) == 0 {
 		return nil
 	}
-	return s.confirmStage(ctx, stage{title: "the second round"}, more, "the machines have changed, but no node was deployed; to plan the rest, apply again without -replace")
+	return s.confirmStage(ctx, "the second round", more, "the machines have changed, but no node was deployed; to plan the rest, apply again without -replace")
 }
 
 // finishSavedRound ends the apply of a saved first round.

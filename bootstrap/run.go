@@ -117,6 +117,9 @@ func (s *session) runCommand(ctx context.Context) (err error) {
 	if err := s.Fault.At("verb." + s.Verb.Name); err != nil {
 		return err
 	}
+	if err := s.selectHosts(ctx); err != nil {
+		return err
+	}
 	err = s.tofu.RunVerb(ctx, s.args.flags, operands, s.args.parallelism, s.Stdout)
 	if err := s.state.SaveRejected(); err != nil {
 		return err

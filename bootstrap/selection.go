@@ -1,7 +1,9 @@
 package bootstrap
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -72,12 +75,10 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 	s.selected = slices.DeleteFunc(tfhosts.SortedNames(s.Setup.Nodes), func(name string) bool { return !s.Setup.InGraph(name) })
 	all := len(s.selected)
 	if len(s.On) > 0 {
-		on, err := SelectNodes(s.Setup, s.On)
-		if err != nil {
-			return false, err
-		}
+		on := tfhosts.Matching(s.Setup.Nodes, s.On) // checkSelection or selectHosts refuses unknown names
 		s.selected = slices.DeleteFunc(s.selected, func(name string) bool { return !slices.Contains(on, name) })
 	}
+	mayHaveHosts := s.selectsHosts()
 	if s.OnFailed {
 		record, err := workdir.ReadRecord(s.dir.Path)
 		if err != nil {
@@ -91,13 +92,18 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 		if err != nil {
 			return false, err
 		}
+		if record.Run == "" && bytes.Contains(body, []byte(provider.Source)) {
+			return false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on-failed: an apply does only what is left",
+				errors.New("--on-failed cannot find the failed hosts of circuits, because no apply has run on this machine"))
+		}
+		mayHaveHosts = mayHaveHosts && countFailed(record.Hosts) > 0
 		s.selected = slices.DeleteFunc(s.selected, func(name string) bool {
 			last, tried := record.Nodes[name] // the state does not show failures of keys, or that all builds failed
 			return !stored[name].Tainted && (!tried || !last.Failed())
 		})
 	}
-	if len(s.selected) == 0 {
-		s.Events.Notice("no node failed in its last deploy: nothing to do")
+	if len(s.selected) == 0 && !mayHaveHosts {
+		s.Events.Notice("no host failed in its last deploy: nothing to do")
 		return false, nil
 	}
 	for _, flag := range s.args.flags {
@@ -107,8 +113,84 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 	}
 	if len(s.selected) < all || s.Setup.MachinesFile != "" { // a selection never changes a machine
 		s.args.flags = append(s.args.flags, targets(s.selected)...)
+		if len(s.selected) == 0 {
+			s.args.flags = append(s.args.flags, noNode)
+		}
 	}
 	return true, nil
+}
+
+// selectsHosts reports whether a selection may cover hosts of circuits. OpenTofu cannot destroy the steps of only one host.
+func (c *Config) selectsHosts() bool {
+	return len(c.Setup.Circuits) > 0 && slices.Contains([]string{"apply", "plan", "refresh"}, c.Verb.Name) && !IsFlagOn(c.Args, "destroy", false)
+}
+
+// selectHosts limits the plans of the run to the hosts of circuits that --on and --on-failed select, and that --skip-unreachable does
+// not leave out.
+func (s *session) selectHosts(ctx context.Context) (err error) {
+	isSelection := len(s.On) > 0 || s.OnFailed
+	if !isSelection && !s.SkipUnreachable || !s.selectsHosts() {
+		return nil
+	}
+	set := &hostSet{}
+	if s.SkipUnreachable {
+		s.Steps.SkipUnreachable()
+	}
+	if s.tofu.HasCircuits() || s.SkipUnreachable {
+		if set, err = s.listHosts(ctx); err != nil {
+			return err
+		}
+	}
+	parts, err := s.selectedParts(set)
+	if err == nil && s.SkipUnreachable {
+		parts, err = s.withoutUnreachable(ctx, parts)
+	}
+	isNarrow := slices.ContainsFunc(s.args.flags, narrows)
+	if err != nil || len(set.parts) == 0 || len(parts) == len(set.parts) && !isNarrow {
+		return err
+	}
+	nodes := s.selected
+	if nodes == nil { // only dead hosts are left out
+		nodes = slices.Concat(tfhosts.SortedNames(s.fleet.nodes), namesOf(set.planned.Nodes))
+		others := slices.DeleteFunc(slices.Clone(set.planned.Others), isStep)
+		if parts = append(parts, &part{instances: others}); len(parts) == 1 && len(others)+len(nodes) == 0 {
+			return tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host of the circuits answers"))
+		}
+	}
+	s.listed, s.selection = set, limit{}
+	if s.selection, err = s.limitTo(ctx, set, parts, "selection"); err != nil {
+		return err
+	}
+	if !isNarrow {
+		s.args.flags = slices.Concat(s.args.flags, targets(nodes))
+	}
+	s.args.flags = slices.Concat(s.args.flags, s.selection.flags)
+	return s.use(s.selection)
+}
+
+// selectedParts returns the parts of the hosts that --on and --on-failed select.
+func (s *session) selectedParts(set *hostSet) (parts []*part, err error) {
+	names := tfhosts.SortedNames(set.hosts)
+	if len(s.On) > 0 {
+		if names, err = set.selectFrom(s.Setup, s.On); err != nil {
+			return nil, err
+		}
+	}
+	if s.OnFailed {
+		record, err := workdir.ReadRecord(s.dir.Path)
+		if err != nil {
+			return nil, err
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { last, tried := record.Hosts[name]; return !tried || !last.Failed() })
+	}
+	for _, name := range names {
+		h := set.hosts[name]
+		if h.node != "" && s.fleet.nodes[h.node].Unread() != nil {
+			return nil, ErrNeedsAllNodes
+		}
+		parts = append(parts, h.parts...)
+	}
+	return parts, nil
 }
 
 // redeployDrifted is the value of --redeploy for all nodes that have drifted.

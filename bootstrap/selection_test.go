@@ -144,7 +144,7 @@ func TestOnFailedRetriesTheFailedNodes(t *testing.T) {
 	r.want(0, "apply")
 	out := r.want(0, "apply")
 	if len(out.deployed) != 0 || out.stdout != "" || !slices.ContainsFunc(out.eventsOfTheRun, func(e tfhosts.Event) bool {
-		return strings.Contains(e.Message, "no node failed")
+		return strings.Contains(e.Message, "no host failed")
 	}) {
 		t.Errorf("none failed: deployed %q, stdout %q, %+v", out.deployed, out.stdout, out.eventsOfTheRun)
 	}

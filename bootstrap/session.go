@@ -19,7 +19,7 @@ import (
 type session struct {
 	*Config
 	args  *arguments
-	waves []wave
+	waves [][]string // the selectors of each wave
 
 	dir   *workdir.Dir
 	state *state.State
@@ -32,10 +32,19 @@ type session struct {
 	selected []string
 	// nodesInPlan is set while OpenTofu takes the nodes from a saved plan.
 	nodesInPlan bool
-	// skipped are the hosts that --skip-unreachable left out, by address.
-	skipped map[string]error
-	// lockouts are the verdicts of hosts whose steps were not confirmed.
-	lockouts []tfhosts.Verdict
+	// listed has all hosts of circuits if the run is limited to some of them, and selection is that limit. within is that of the limit
+	// in use.
+	listed    *hostSet
+	selection limit
+	within    map[string]bool
+	// skipped are the hosts that --skip-unreachable left out.
+	skipped map[string]bool
+	// applied has the addresses of the changes that the rollout has made.
+	applied map[string]bool
+	// hostVerdicts are those of the hosts of circuits, and hostsError sums up their failures. settledHosts have nothing left to do.
+	hostVerdicts map[string]tfhosts.Verdict
+	hostsError   error
+	settledHosts []string
 	// askedAt is the state at the time when the hosts were asked. isFirst is set if the run would start a shared state.
 	askedAt []byte
 	isFirst bool
@@ -75,7 +84,7 @@ func prepare(ctx context.Context, cfg *Config) (*session, error) {
 			return nil, errors.Join(err, dir.Close())
 		}
 	}
-	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir)}
+	s := &session{Config: cfg, args: args, waves: waves, dir: dir, fleet: newFleet(cfg, dir), hostVerdicts: map[string]tfhosts.Verdict{}}
 	s.notes, s.deferred, s.readOnce = &workdir.Machines{}, map[string]tfhosts.Verdict{}, map[string][]byte{}
 	mode := os.O_TRUNC
 	if cfg.Earlier != nil {
@@ -140,7 +149,7 @@ func (s *session) disconnectTofu() error {
 // refreshesAll reports whether OpenTofu is going to read every resource of the state, and not only
 // some of them.
 func (s *session) refreshesAll() bool {
-	if s.Verb.Name == "import" || s.args.savedPlan != "" || len(s.waves) > 0 {
+	if s.Verb.Name == "import" || s.args.savedPlan != "" || len(s.waves) > 0 || s.selected != nil {
 		return false
 	}
 	return IsFlagOn(s.args.flags, "refresh", true) && !slices.ContainsFunc(s.args.flags, narrows)

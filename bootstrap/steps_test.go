@@ -11,14 +11,14 @@ func TestRefreshesAll(t *testing.T) {
 	for name, tt := range map[string]struct {
 		verb  string
 		args  []string
-		waves []wave
+		waves [][]string
 		want  bool
 	}{
 		"plan":               {verb: "plan", want: true},
 		"apply":              {verb: "apply", args: []string{"-refresh=true"}, want: true},
 		"without a refresh":  {verb: "plan", args: []string{"-refresh=false"}},
 		"with two dashes":    {verb: "plan", args: []string{"--refresh=0"}},
-		"in waves":           {verb: "apply", waves: make([]wave, 2)},
+		"in waves":           {verb: "apply", waves: make([][]string, 2)},
 		"of a target":        {verb: "apply", args: []string{"-target", "conn3x_file.motd"}},
 		"of a selection":     {verb: "plan", args: []string{`-target=terraform_data.nixos["prod.app1"]`}},
 		"of a saved plan":    {verb: "apply", args: []string{"plan.bin"}},

@@ -3,68 +3,50 @@ package bootstrap
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
-	"strings"
-	"sync"
+	"slices"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
-	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// leaveOutUnreachable connects to the hosts of circuits, and leaves out the steps of those that do not answer.
+// withoutUnreachable connects to the hosts of some parts, and returns the parts whose logins work.
 // NixOS nodes always stay in the run, because a node that fails does not stop the others.
-func (s *session) leaveOutUnreachable(ctx context.Context) error {
-	if !s.SkipUnreachable {
-		return nil
-	}
-	s.Steps.SkipUnreachable()
-	_, planned, err := s.planQuietly(ctx, s.args.flags)
-	if err != nil {
-		return err
-	}
-	logins := map[string]any{}
-	for _, c := range planned.Others {
-		if key, block := loginOf(c); key != "" {
-			logins[key] = block
+func (s *session) withoutUnreachable(ctx context.Context, parts []*part) ([]*part, error) {
+	logins, hosts := map[string]any{}, map[string]bool{}
+	for _, p := range parts {
+		for _, c := range p.instances {
+			if key, block := loginOf(c); key != "" {
+				logins[key], hosts[p.host] = block, true
+			}
 		}
 	}
-	s.Events.Step("connect", "connecting to "+english.Plural(len(logins), "host of a circuit", "hosts of circuits"))
-	var dead map[string]bool
-	dead, s.skipped = connectAll(ctx, s.Steps, logins)
-	for _, address := range tfhosts.SortedNames(s.skipped) {
-		s.Events.Warn("skip", fmt.Sprintf("skipping host %s: %v", address, s.skipped[address]))
+	s.Events.Step("connect", "connecting to "+english.Plural(len(hosts), "host of a circuit", "hosts of circuits"))
+	started, keys := time.Now(), tfhosts.SortedNames(logins)
+	addresses, errs := make([]string, len(keys)), make([]error, len(keys))
+	tfhosts.Each(len(keys), connectsAtOnce, func(i int) { addresses[i], errs[i] = s.Steps.Connect(ctx, logins[keys[i]]) })
+	if err := tfhosts.Interrupted(ctx, "while connecting to the hosts; nothing was changed"); err != nil {
+		return nil, err
 	}
-	if err := tfhosts.Interrupted(ctx, "while connecting to the hosts; nothing was changed"); err != nil || len(dead) == 0 {
-		return err
-	}
-	var targets []string
-	for _, c := range planned.Others {
-		if key, _ := loginOf(c); !dead[key] {
-			targets = append(targets, c.Address)
-		}
-	}
-	for _, name := range tfhosts.SortedNames(s.fleet.nodes) {
-		targets = append(targets, tfhosts.NodeAddress(name))
-	}
-	for _, c := range planned.Nodes {
-		if c.Leaves {
-			targets = append(targets, tfhosts.NodeAddress(c.Name))
-		}
-	}
-	if len(targets) == 0 {
-		return tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host of the circuits answers"))
-	}
-	list := s.tofu.File("targets")
-	if err := os.WriteFile(list, []byte(strings.Join(targets, "\n")+"\n"), 0o600); err != nil {
-		return fmt.Errorf("writing the list of targets: %w", err)
-	}
-	s.args.flags = append(s.args.flags, "-target-file="+list)
-	return nil
+	s.skipped = map[string]bool{}
+	return slices.DeleteFunc(slices.Clone(parts), func(p *part) bool {
+		return slices.ContainsFunc(p.instances, func(c tofu.Change) bool {
+			key, _ := loginOf(c)
+			i, connects := slices.BinarySearch(keys, key)
+			if !connects || errs[i] == nil {
+				return false
+			}
+			if !s.skipped[p.host] {
+				s.Events.Warn("skip", fmt.Sprintf("skipping host %s (%s): %v", p.host, addresses[i], errs[i]))
+			}
+			s.skipped[p.host] = true
+			s.hostVerdicts[p.host] = tfhosts.Verdict{Node: p.host, Status: tfhosts.Unreachable, Steps: &tfhosts.StepCount{}, Started: started, Ended: time.Now()}
+			return true
+		})
+	}), nil
 }
 
 // loginOf returns the ssh block of a host step, and a key for its connection. The key is "" for other
@@ -94,20 +76,3 @@ func loginOf(c tofu.Change) (key string, block any) {
 
 // connectsAtOnce is the number of hosts to connect to at the same time.
 const connectsAtOnce = 32
-
-// connectAll connects to hosts. It returns the keys of those that do not answer, and the errors by address.
-func connectAll(ctx context.Context, hosts *provider.Hosts, logins map[string]any) (dead map[string]bool, failures map[string]error) {
-	dead, failures = map[string]bool{}, map[string]error{}
-	var mu sync.Mutex
-	keys := tfhosts.SortedNames(logins)
-	tfhosts.Each(len(keys), connectsAtOnce, func(i int) {
-		address, err := hosts.Connect(ctx, logins[keys[i]])
-		if err == nil || ctx.Err() != nil {
-			return
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		dead[keys[i]], failures[address] = true, err
-	})
-	return dead, failures
-}

@@ -317,3 +317,35 @@ func TestSecondCycleUsesWaves(t *testing.T) {
 		t.Errorf("deployed %q", out.deployed)
 	}
 }
+
+// Batches of nodes have one question and a natural order. A node that has failed goes first, and so stops the next apply, too.
+func TestBatchesOfNodes(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 5)
+	apply := func(code int, settings tfhosts.Rollout, want ...string) {
+		t.Helper()
+		asked := 0
+		r.configure = func(c *Config) {
+			c.Rollout, c.Ask = settings, func(string) (bool, error) { asked++; return true, nil }
+		}
+		o := r.run("apply")
+		var got []string
+		for _, e := range o.eventsOfTheRun {
+			if e.Kind == tfhosts.EventPhase && strings.Contains(e.Op, "batch") {
+				got = append(got, strings.ReplaceAll(e.Message, "prod.app", ""))
+			}
+		}
+		if !slices.Equal(got, want) || tfhosts.ExitCodeOf(o.err) != code || asked != 1 {
+			t.Fatalf("batches %q after %d questions, want %q after one; error %v, want the exit code %d", got, asked, want, o.err, code)
+		}
+	}
+	fix := r.failing("prod.app2")
+	apply(tfhosts.ExitNodesFailed, tfhosts.Rollout{BatchSize: "30%"}, "0, 1", "2, 3")
+	r.changeAll("v2")
+	apply(tfhosts.ExitNodesFailed, tfhosts.Rollout{BatchSize: "1", MaxFailures: "19%"}, "2")
+	apply(tfhosts.ExitNodesFailed, tfhosts.Rollout{BatchSize: "2", MaxFailures: "20%"}, "2, 0", "1, 3", "4")
+	fix()
+	if out := r.want(0, "apply"); !slices.Equal(out.deployed, []string{"prod.app2"}) {
+		t.Errorf("the next apply deploys %q, want only the node that has failed", out.deployed)
+	}
+}

@@ -22,11 +22,13 @@ type Record struct {
 	ExitCode int       `json:"exit_code"`
 	Started  time.Time `json:"started"`
 	Ended    time.Time `json:"ended"`
-	// NotBegun are the nodes that the last run did not deploy because an earlier wave failed.
+	// NotBegun are the nodes that the last run did not deploy because an earlier wave or batch failed.
 	NotBegun []string `json:"not_begun,omitempty"`
 	// Nodes are keyed by name. A node that the last run did not deploy keeps its verdict, with the
 	// Run that it came from.
 	Nodes map[string]NodeRecord `json:"nodes"`
+	// Hosts has the last verdicts of the hosts of circuits, by name.
+	Hosts map[string]tfhosts.Verdict `json:"hosts,omitempty"`
 }
 
 // NodeRecord is the last verdict of a node, with the run that deployed it.

@@ -180,3 +180,32 @@ func instancesIn(state []byte) func(module, resource string) []string {
 		return keys
 	}
 }
+
+// HasCircuits reports whether the root module or a module that it calls has a circuit. Call it after Connect.
+func (w *Workspace) HasCircuits() bool {
+	return w.steps != nil && slices.ContainsFunc(w.tree.Modules, func(m tfgen.Module) bool { return len(m.Program.Circuits) > 0 })
+}
+
+// Circuit returns a circuit of the module with this address, which has no keys. It returns nil if there is none.
+func (w *Workspace) Circuit(module, name string) *circuit.Circuit {
+	for _, m := range w.tree.Modules {
+		if m.Address == module {
+			return m.Program.Circuit(name)
+		}
+	}
+	return nil
+}
+
+// HoldOutputs makes the next plans with -target leave these outputs as they are in the state. OpenTofu evaluates an output only if
+// all resources that it reads are targets, so they now read one that never is.
+func (w *Workspace) HoldOutputs(names []string) error {
+	const source, override = "tf-hosts.held.tf", "tf-hosts.held_override.tf"
+	if len(names) == 0 {
+		return errors.Join(os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), source)), os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), override)))
+	}
+	var text []byte
+	for _, name := range names {
+		text = fmt.Appendf(text, "output %q {\n  value = data.conn3x_logins.tf_hosts__held\n}\n", name)
+	}
+	return errors.Join(w.generate(source, []byte("data \"conn3x_logins\" \"tf_hosts__held\" {\n  count = 0\n}\n")), w.generate(override, text))
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -145,6 +146,39 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 		}
 	}
 	return planned, err
+}
+
+// Graph returns the dependencies in the configuration.
+func (w *Workspace) Graph(ctx context.Context) (tofu.Graph, error) {
+	if w.graph == nil {
+		var dot bytes.Buffer
+		err := w.run(ctx, "graph", tofu.Call{}, func(c tofu.Call) error {
+			c.Stdout = &dot
+			return w.runner.Graph(ctx, c)
+		})
+		if err != nil {
+			return nil, err
+		}
+		w.graph = tofu.ParseGraph(dot.String())
+	}
+	return w.graph, nil
+}
+
+// UseVariablesOf gives all further commands the variables of a saved plan. It has no ephemeral ones.
+func (w *Workspace) UseVariablesOf(planned *tofu.Planned) error {
+	values := map[string]any{}
+	for input, value := range planned.Inputs {
+		if name, ok := strings.CutPrefix(input, "var."); ok && value != nil {
+			values[name] = value
+		}
+	}
+	text, err := json.Marshal(values)
+	if err != nil {
+		return fmt.Errorf("reading the variables of the saved plan: %w", err)
+	}
+	file, err := w.Spool(bytes.NewReader(text), ".json")
+	w.cfg.Variables = append(w.cfg.Variables, varFileFlag+file)
+	return err
 }
 
 // ApplyOptions are the options of Apply.

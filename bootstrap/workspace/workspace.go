@@ -67,6 +67,7 @@ type Workspace struct {
 	// pulled is the last result of Readable, for the state pulledFrom.
 	pulledFrom, pulled []byte
 
+	graph       tofu.Graph // nil until Graph is called
 	initialized bool
 	// steps serves the provider of the host steps, and serving is its part for the current
 	// commands. Both are nil if nothing needs it.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,10 +15,14 @@ import (
 func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
 	var redeploy []string
+	var rollout tfhosts.Rollout
+	var healthCheck string
+	var healthTimeout time.Duration
 	ask, allowUndo, acceptMachines, goal := false, false, false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
 		cfg.Redeploy, cfg.AllowUndo, cfg.AcceptMachines = redeploy, allowUndo, acceptMachines
+		cfg.Rollout, cfg.HealthCheck, cfg.HealthTimeout = rollout, healthCheck, healthTimeout
 		if err := setGoal(&cfg, goal); err != nil {
 			return err
 		}
@@ -46,6 +51,10 @@ If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. A node that fails does not stop the others. The next apply
 deploys it again.
 
+With --batch-size, hosts change in batches, and those that failed last time go
+first. A batch of circuits ends with a health check: the wait_for steps of its
+hosts, and --health-check. After a failure, the next batch does not begin.
+
 It also asks the hosts of unchanged nodes, unless you use -refresh=false. If one
 runs another system, the exit code is 2. It stops before it changes a host whose
 last deploy came from a commit that your checkout does not contain.
@@ -62,6 +71,11 @@ PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().StringSliceVar(&redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
 	c.Flags().BoolVar(&allowUndo, "allow-undo", false, "change hosts even if your checkout does not contain the commit of their last deploy")
 	c.Flags().BoolVar(&acceptMachines, "accept-machines", false, "replace, remove or change the machines in machines.json without asking")
+	c.Flags().StringVar((*string)(&rollout.BatchSize), "batch-size", "", "change only `N` hosts at a time, or a percentage such as 20%")
+	c.Flags().StringVar((*string)(&rollout.MaxFailures), "max-failures", "", "continue with the next batch or wave until more than `N` hosts have failed (default 0)")
+	c.Flags().StringVar(&rollout.Strategy, "strategy", "", "with the `NAME` per_host, the other hosts of a circuit finish when one fails; with lockstep, they stop")
+	c.Flags().StringVar(&healthCheck, "health-check", "", "after the handlers, wait on each host of a circuit until `CHECK` succeeds: a command, or a URL")
+	c.Flags().DurationVar(&healthTimeout, "health-timeout", 0, "wait this `DURATION` for --health-check (default 5m)")
 	planning.addFlags(c, "then ask before anything is deployed")
 	addVerbose(c, &p.verbose)
 	return c

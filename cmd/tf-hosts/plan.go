@@ -62,7 +62,7 @@ func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
 	c.Flags().BoolVar(&o.whatRestarts, "what-restarts", false, "copy the new systems to their hosts, and list the units that would restart; "+afterList)
 	c.Flags().BoolVar(&o.skipUnreachable, "skip-unreachable", false, "run circuits without the hosts that do not answer; apply then exits with 6")
 	c.Flags().StringSliceVar(&o.install, "install", nil, "erase the disks of `NODE` and install NixOS, unless it is installed already")
-	c.Flags().BoolVar(&o.onFailed, "on-failed", false, "select the nodes whose last deploy failed")
+	c.Flags().BoolVar(&o.onFailed, "on-failed", false, "select the hosts whose last deploy failed")
 	c.Flags().BoolVar(&o.reboot, "reboot", false, "reboot all selected nodes, even unchanged ones; the default goal is then boot")
 }
 

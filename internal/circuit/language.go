@@ -12,6 +12,8 @@ import (
 	"strings"
 
 	"github.com/hashicorp/hcl/v2/hclsyntax"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Module is a module that steps or handlers can use, such as "file". Callers define the modules; this
@@ -143,6 +145,8 @@ type Circuit struct {
 	Steps    []*Step
 	Probes   []*Probe
 	Handlers []*Handler
+	// Rollout has strategy, batch_size and max_failures.
+	Rollout tfhosts.Rollout
 }
 
 // HostKey is an entry of hosts.

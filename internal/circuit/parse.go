@@ -131,15 +131,15 @@ func (p *parser) circuit(f *File, b *hclsyntax.Block) *Circuit {
 	name, ok := p.label(b)
 	c := &Circuit{Name: name, Range: header(b)}
 	for _, a := range inOrder(b.Body.Attributes) {
-		if a.Name != "hosts" {
-			hint := near(a.Name, []string{"hosts", "ssh", "step", "probe", "handler"})
+		if a.Name == "hosts" {
+			p.hosts(f, c, a.Expr)
+		} else if !slices.Contains(rolloutSettings(), a.Name) {
+			hint := near(a.Name, append(rolloutSettings(), "hosts", "ssh", "step", "probe", "handler"))
 			if a.Name == "ssh" {
 				hint = asBlock(a.Name)
 			}
 			p.problem(a.NameRange, hint, "unknown argument %q in a circuit", a.Name)
-			continue
 		}
-		p.hosts(f, c, a.Expr)
 	}
 	if b.Body.Attributes["hosts"] == nil {
 		p.problem(b.TypeRange, `hosts = { web1 = "203.0.113.10" }`, "the circuit has no hosts")
@@ -183,7 +183,7 @@ func (p *parser) circuit(f *File, b *hclsyntax.Block) *Circuit {
 			p.problem(inner.TypeRange, hint, "unknown block %q in a circuit", inner.Type)
 		}
 	}
-	if ok {
+	if p.rollout(f, c, b.Body.Attributes); ok {
 		if other := p.program.Circuit(name); other != nil {
 			p.at(c.Range, fmt.Sprintf("the other one is at %s", other.Range), "duplicate circuit %q", name)
 			return nil

@@ -79,7 +79,7 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	_, disturbed := r.hosts.settled.disturbed.Load(at.login.address())
 	at.step.Reviewed = state != nil && !p.unread && !disturbed && sameHost(planned, state) && sameSSH(planned, state, "ssh_config_file")
 	r.hosts.host(at.login).changing.Store(true)
-	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.host(at.login).Converge(ctx, at.step) })
+	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.converge(ctx, at) })
 	if res.Began && r.kind.ChangesOtherTargets() {
 		r.hosts.settled.disturbed.Store(at.login.address(), true)
 	}

@@ -62,14 +62,15 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 	at := instance{login: l, step: r.kind.New(args)}
 	values, err := r.hosts.readData(ctx, at)
 	if err != nil {
-		if !r.hosts.mayKeepLast(l, err) {
+		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || isRefused(err))
+		if !isLeftOut && !r.hosts.mayKeepLast(l, err) {
 			diags.fail("reading "+at.title(), err.Error())
 			return nil, diags
 		}
 		values = r.hosts.lastValues(at)
 		switch {
 		case r.hosts.skip.Load(): // without a warning
-		case values == nil:
+		case values == nil && !isLeftOut:
 			diags.fail(fmt.Sprintf("host %s does not answer, and no earlier run has stored its data source conn3x_%s", l.address(), r.kind.Name), err.Error())
 			return nil, diags
 		default:
@@ -99,8 +100,17 @@ func (h *Hosts) mayKeepLast(l login, err error) bool {
 	return errors.Is(err, remote.ErrUnreachable)
 }
 
-// readData reads a data source on its host.
-func (h *Hosts) readData(ctx context.Context, at instance) (steps.Values, error) {
+// readData reads a data source on its host. For a host that is left out, it does so only once.
+func (h *Hosts) readData(ctx context.Context, at instance) (values steps.Values, err error) {
+	key := dataKey(at.login, at.step.Type, at.step.Args)
+	if known, ok := h.stage.data.Load(key); ok && h.isLeftOut(at.login) {
+		return known.(steps.Values), nil
+	}
+	defer func() {
+		if err == nil {
+			h.stage.data.Store(key, values)
+		}
+	}()
 	if at.step.Type.Name != "host" {
 		reading, err := h.host(at.login).Read(ctx, at.step)
 		return reading.Values, errors.Join(err, reading.Err)
@@ -122,7 +132,7 @@ func (h *Hosts) lastValues(at instance) steps.Values {
 	}
 	dir := h.factsDir()
 	facts := dir.last(dir.file(at.login.address()))
-	if facts == nil && h.skip.Load() {
+	if facts == nil && (h.skip.Load() || h.isLeftOut(at.login)) {
 		facts = dir.other()
 	}
 	return facts
@@ -145,7 +155,9 @@ func dataKey(l login, t *steps.Type, values steps.Values) string {
 func (h *Hosts) readFacts(ctx context.Context, own login, s *steps.Step) (steps.Reading, error) {
 	shared, stored := h.loginOfSteps(own)
 	one := h.host(shared)
-	h.fetch(ctx, stored, one)
+	if !h.isLeftOut(own) {
+		h.fetch(ctx, stored, one)
+	}
 	reading, err := one.Read(ctx, s)
 	if errors.Is(err, remote.ErrBecome) && shared.key() != own.key() {
 		return h.host(own).Read(ctx, s)

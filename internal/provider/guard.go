@@ -36,9 +36,9 @@ func (h *Hosts) SetPlan(takenOver map[string]bool, created []NewStep) {
 	h.confirms.Store(true)
 }
 
-// Confirm logs in again on each host that an apply has changed; see steps.Guard. complete is set if the apply has
-// succeeded. It returns a verdict for each host that has rolled back or refuses the login.
-func (h *Hosts) Confirm(ctx context.Context, complete bool) []tfhosts.Verdict {
+// Confirm logs in again on each host that an apply has changed; see steps.Guard. isComplete reports whether all steps and
+// handlers have run on a result of Machine. It returns a verdict for each host that has rolled back or refuses the login.
+func (h *Hosts) Confirm(ctx context.Context, isComplete func(machine string) bool) []tfhosts.Verdict {
 	h.mu.Lock()
 	guards, hosts := maps.Clone(h.guards), slices.Collect(maps.Values(h.hosts))
 	h.mu.Unlock()
@@ -53,14 +53,14 @@ func (h *Hosts) Confirm(ctx context.Context, complete bool) []tfhosts.Verdict {
 	for _, asRoot := range []bool{true, false} {
 		keys := slices.DeleteFunc(slices.Collect(maps.Keys(guards)), func(k guardKey) bool { return (k.user == "") != asRoot })
 		tfhosts.Each(len(keys), len(keys), func(i int) { // all at once, because they wait for their deadlines
-			if lockout := guards[keys[i]].Confirm(ctx, complete, logins[keys[i]]...); lockout != nil {
+			if lockout := guards[keys[i]].Confirm(ctx, isComplete(keys[i].machine), logins[keys[i]]...); lockout != nil {
 				h.mu.Lock()
 				defer h.mu.Unlock()
 				verdicts = append(verdicts, lockout.Verdict)
 			}
 		})
 	}
-	endEntries(ctx, hosts, complete, verdicts)
+	endEntries(ctx, hosts, isComplete, verdicts)
 	return verdicts
 }
 

@@ -74,12 +74,12 @@ func (h *Hosts) ReadHistory(ctx context.Context, ssh any, stored bool) error {
 }
 
 // endEntries writes the verdict of an apply to the hosts that it has changed. lockouts are the verdicts of Confirm.
-func endEntries(ctx context.Context, hosts []*host, complete bool, lockouts []tfhosts.Verdict) {
+func endEntries(ctx context.Context, hosts []*host, isComplete func(machine string) bool, lockouts []tfhosts.Verdict) {
 	tfhosts.Each(len(hosts), hostsAtOnce, func(i int) {
 		switch j := slices.IndexFunc(lockouts, func(v tfhosts.Verdict) bool { return v.Node == hosts[i].Name() }); {
 		case j >= 0:
 			hosts[i].EndEntry(ctx, lockouts[j].Status)
-		case complete:
+		case isComplete(hosts[i].login.machine()):
 			hosts[i].EndEntry(ctx, tfhosts.Deployed)
 		default:
 			hosts[i].EndEntry(ctx, tfhosts.Incomplete)

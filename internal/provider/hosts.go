@@ -72,7 +72,7 @@ type Hosts struct {
 	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
 	units      serialUnits
 	keys       hmacKeys
-	leftOut    leftOut
+	stage      stage
 	warned     sync.Map     // what was printed in this walk
 	imports    sync.Map     // the revisions of instances that this process has imported, until they are read
 	skip       atomic.Bool  // hosts that do not answer are left out
@@ -143,7 +143,7 @@ const (
 
 // dial connects to a host. Before a change it tries again while the host does not answer, because the host may
 // still be starting. Other errors would not go away. retrying is called before the second attempt.
-func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Target, retrying func(limit time.Duration, err error)) (*remote.Conn, error) {
+func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Target, isPatient bool, retrying func(limit time.Duration, err error)) (*remote.Conn, error) {
 	if one.previewing.Load() { // a long timeout is meant for the apply; the first option of a name counts
 		seconds := math.Ceil(min(one.login.timeout(dialTimeout), dialTimeout).Seconds())
 		target.Tentative, target.Options = true, append([]string{fmt.Sprint("ConnectTimeout=", seconds)}, target.Options...)
@@ -154,7 +154,7 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 	for attempt := 0; ; attempt++ {
 		conn, err := pool.Dial(ctx, target)
 		var name *net.DNSError
-		if !one.changing.Load() || !errors.Is(err, remote.ErrUnreachable) || errors.As(err, &name) && name.IsNotFound || time.Until(end) < time.Second {
+		if !isPatient || !one.changing.Load() || !errors.Is(err, remote.ErrUnreachable) || errors.As(err, &name) && name.IsNotFound || time.Until(end) < time.Second {
 			return conn, err
 		}
 		if retrying != nil {
@@ -225,7 +225,7 @@ func (h *Hosts) host(l login) *host {
 			if err := os.MkdirAll(filepath.Dir(h.cfg.KnownHosts), 0o700); err != nil {
 				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)
 			}
-			conn, err := made.dial(ctx, pool, target, func(limit time.Duration, err error) { h.noteRetries(l.address(), limit, err) })
+			conn, err := made.dial(ctx, pool, target, !h.stage.givesUp(l), func(limit time.Duration, err error) { h.noteRetries(l.address(), limit, err) })
 			if err == nil || ctx.Err() == nil {
 				h.mu.Lock()
 				made.failed = err // also after a restart, when it answers again
@@ -351,7 +351,7 @@ func (h *Hosts) beginWalk() {
 	defer h.mu.Unlock()
 	for key, one := range h.hosts {
 		if one.failed != nil {
-			if !h.skip.Load() {
+			if !h.skip.Load() && !h.isLeftOut(one.login) {
 				delete(h.hosts, key) // it holds no connection
 			}
 			continue

@@ -281,7 +281,7 @@ func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanRe
 			diags = append(diags, r.planUnread(ctx, config, planned, state, private)...)
 			r.planOnlyIf(config, state, planned)
 			r.noteWritten(planned)
-			r.notePlanned(config, planned, private)
+			r.notePlanned(config, planned, state, private)
 			resp.PlannedState = r.encode(planned)
 			diags = append(diags, r.planHost(ctx, planned, state, &private, replace)...)
 		}

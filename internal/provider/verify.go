@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -15,7 +16,8 @@ import (
 type settled struct {
 	refreshed sync.Map // by settledKey: the refresh has read the step
 	steps     sync.Map // by settledKey: an instance
-	changed   sync.Map // by the address of a host
+	waits     sync.Map // by machine and condition: the instance of a wait_for step
+	changed   sync.Map // by machine: a login that has changed it
 	disturbed sync.Map // by the address of a host: a step may have changed the targets of later ones
 }
 
@@ -40,8 +42,26 @@ func (r *resource) settle(config, o object, p private) {
 	r.hosts.settled.steps.Store(r.settledKey(o, p), at)
 }
 
+// noteWait records a wait_for step whose condition has been met before, and so must be met after a change of its host. before is
+// the stored instance.
+func (r *resource) noteWait(config, o, before object) {
+	if r.kind.Name != "wait_for" || before == nil || !o.is(attrSkipped, false) {
+		return
+	}
+	at, err := r.configuredInstance(config, o, before, "")
+	if err == nil && !at.login.unknown && at.step.Prior != nil && at.step.Condition() == r.kind.New(at.step.Prior).Condition() {
+		r.hosts.settled.waits.Store(at.condition(), at)
+	}
+}
+
+// condition identifies what a wait_for step waits for.
+func (i instance) condition() string { return i.login.machine() + " " + i.step.Condition() }
+
 // notePlanned records a step that a plan leaves as it is. Without a refresh, it may have drifted long before.
-func (r *resource) notePlanned(config, planned object, p private) {
+func (r *resource) notePlanned(config, planned, state object, p private) {
+	if state != nil && sameHost(planned, state) {
+		r.noteWait(config, planned, state)
+	}
 	if _, ok := r.hosts.settled.refreshed.LoadAndDelete(r.settledKey(planned, p)); ok {
 		r.settle(config, planned, p)
 	}
@@ -55,43 +75,123 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 	r.hosts.settled.steps.Delete(r.settledKey(prior, p))
 	if planned != nil {
 		r.settle(config, result, p)
+		r.noteWait(config, result, result)
 	} else if result = prior; prior.isNull("on_remove") || prior.text("on_remove") == steps.ForgetTarget {
 		return
 	}
 	if l, err := readLogin(result); err == nil {
-		r.hosts.settled.changed.Store(l.address(), true)
+		r.hosts.settled.changed.Store(l.machine(), l)
 	}
 }
 
+// Checks describe what Verify does besides reading the changed hosts. The keys are results of Machine.
+type Checks struct {
+	// Except are hosts that are not checked, because they are not complete. Also are checked even if they have not changed.
+	Except, Also map[string]bool
+	// Waits repeats the wait_for steps of each host first. Extra has the arguments of one more, or is nil.
+	Waits bool
+	Extra steps.Values
+}
+
 // Verify reads the steps of all changed hosts once more, in one round trip for each login, because a later step can undo
-// an earlier one. Call it after an apply has succeeded.
-func (h *Hosts) Verify(ctx context.Context) error {
-	byLogin, logins := map[string][]*steps.Step{}, map[string]login{}
-	for _, v := range h.settled.steps.Range {
-		at := v.(instance)
-		if _, changed := h.settled.changed.Load(at.login.address()); changed {
-			key := at.login.key()
-			byLogin[key], logins[key] = append(byLogin[key], at.step), at.login
+// an earlier one. It returns a verdict for each machine that fails. Call it after an apply.
+func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict {
+	logins := h.loginsOn(c.Also)
+	for machine, l := range h.settled.changed.Range {
+		logins[machine.(string)] = l.(login)
+	}
+	h.settled.changed.Clear()
+	maps.DeleteFunc(logins, func(machine string, _ login) bool { return c.Except[machine] })
+	waits, others := byMachine(&h.settled.waits), byMachine(&h.settled.steps)
+	if !c.Waits {
+		clear(waits)
+	}
+	return eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
+		all := waits[machine]
+		if c.Extra != nil {
+			all = append(slices.Clip(all), instance{l, waitFor().New(c.Extra)})
+		}
+		for _, at := range all {
+			if err := h.host(at.login).WaitFor(ctx, at.step); err != nil {
+				return tfhosts.Verdict{Sentence: "the health check failed: " + err.Error()}
+			}
+		}
+		if err := h.verify(ctx, others[machine]); err != nil {
+			v.Sentence, v.Hint = err.Error(), "if a later step undoes an earlier one, change their order or let only one of them manage it; then apply again"
+		}
+		return v
+	})
+}
+
+// CheckOnce returns a verdict for each of the machines on which the condition of a wait_for step is not met now.
+func (h *Hosts) CheckOnce(ctx context.Context, machines map[string]bool, args steps.Values) map[string]tfhosts.Verdict {
+	return eachMachine(h.loginsOn(machines), func(_ string, l login) (v tfhosts.Verdict) {
+		if _, err := h.host(l).Verify(ctx, waitFor().New(args)); err != nil {
+			v.Sentence = err.Error()
+		}
+		return v
+	})
+}
+
+func waitFor() *steps.Type {
+	t, _ := steps.Lookup("wait_for") // it exists
+	return t
+}
+
+// loginsOn returns a login of the configuration for each of the machines that has one.
+func (h *Hosts) loginsOn(machines map[string]bool) map[string]login {
+	h.configured.mu.Lock()
+	defer h.configured.mu.Unlock()
+	logins := map[string]login{}
+	for _, named := range h.configured.logins {
+		for _, l := range named {
+			if old, has := logins[l.machine()]; machines[l.machine()] && (!has || old.actsAs() != "") { // root can run any check
+				logins[l.machine()] = l
+			}
 		}
 	}
-	for _, l := range logins {
-		h.settled.changed.Delete(l.address())
+	return logins
+}
+
+func byMachine(instances *sync.Map) map[string][]instance {
+	all := map[string][]instance{}
+	for _, v := range instances.Range {
+		at := v.(instance)
+		all[at.login.machine()] = append(all[at.login.machine()], at)
 	}
-	keys := tfhosts.SortedNames(logins)
-	errs := make([]error, len(keys))
-	tfhosts.Each(len(keys), hostsAtOnce, func(i int) {
-		one, all := h.host(logins[keys[i]]), byLogin[keys[i]]
-		if errs[i] = one.Prefetch(ctx, all); errs[i] != nil {
-			return
+	return all
+}
+
+// eachMachine checks all machines at once, because they may have to wait. It returns the verdicts that have a sentence.
+func eachMachine(logins map[string]login, check func(machine string, l login) tfhosts.Verdict) map[string]tfhosts.Verdict {
+	machines := tfhosts.SortedNames(logins)
+	verdicts := make([]tfhosts.Verdict, len(machines))
+	tfhosts.Each(len(machines), len(machines), func(i int) { verdicts[i] = check(machines[i], logins[machines[i]]) })
+	failed := map[string]tfhosts.Verdict{}
+	for i, v := range verdicts {
+		if v.Node, v.Status = logins[machines[i]].address(), tfhosts.Degraded; v.Sentence != "" {
+			failed[machines[i]] = v
+		}
+	}
+	return failed
+}
+
+// verify reads steps of one machine, and returns an error for each that is not as wanted.
+func (h *Hosts) verify(ctx context.Context, instances []instance) (failure error) {
+	byLogin := map[*host][]*steps.Step{}
+	for _, at := range instances {
+		one := h.host(at.login)
+		byLogin[one] = append(byLogin[one], at.step)
+	}
+	for one, all := range byLogin {
+		if err := one.Prefetch(ctx, all); err != nil {
+			return err
 		}
 		for _, s := range all {
 			if _, err := one.Verify(ctx, s); err != nil {
-				errs[i] = errors.Join(errs[i], fmt.Errorf("checking %s at the end of the apply: %w", instance{one.login, s}.title(), err))
+				failure = errors.Join(failure, fmt.Errorf("checking %s at the end of the apply: %w", instance{one.login, s}.title(), err))
 			}
 		}
-	})
-	if err := errors.Join(errs...); err != nil {
-		return tfhosts.WithExit(tfhosts.ExitFailed, "if a later step undoes an earlier one, change their order or let only one of them manage it; then apply again", err)
 	}
-	return nil
+	return failure
 }

@@ -100,8 +100,28 @@ func parseSatisfied(_ *Step, out string) Reading {
 	return Reading{Exists: true, Values: Values{"satisfied": satisfied == "1"}, Unsatisfied: reason}
 }
 
-// applyWaitFor reads the condition again and again. If the connection is lost, the next reading makes a new one.
+// Condition returns a text that is equal for wait_for steps that wait for the same.
+func (s *Step) Condition() string {
+	words, _ := s.condition()
+	return fmt.Sprintf("%q", words)
+}
+
 func applyWaitFor(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
+	r, err := h.await(ctx, s)
+	if err != nil {
+		return r, err
+	}
+	return r, h.editReceipt(context.WithoutCancel(ctx), s, "receipt.write", "receipt")
+}
+
+// WaitFor waits for the condition of a wait_for step, up to its timeout. It writes nothing on the host.
+func (h *Host) WaitFor(ctx context.Context, s *Step) error {
+	_, err := h.await(ctx, s)
+	return err
+}
+
+// await reads the condition again and again. If the connection is lost, the next reading makes a new one.
+func (h *Host) await(ctx context.Context, s *Step) (*Reading, error) {
 	limit := time.Duration(s.seconds("timeout")) * time.Second
 	interval, err := time.ParseDuration(s.Args.Text("interval"))
 	if err != nil {
@@ -117,7 +137,7 @@ func applyWaitFor(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 			return &r, r.Err
 		}
 		if err == nil && r.Values["satisfied"] == true {
-			return &r, h.editReceipt(context.WithoutCancel(ctx), s, "receipt.write", "receipt")
+			return &r, nil
 		}
 		if err == nil && r.Unsatisfied != "" {
 			err = errors.New(r.Unsatisfied)

@@ -42,9 +42,6 @@ type HistoryEntry struct {
 	Tolerated bool `json:"tolerated,omitempty"`
 }
 
-// Incomplete is the verdict in the history of a host whose steps were part of an apply that failed or was interrupted.
-const Incomplete Status = "incomplete"
-
 // Undone reports whether a node was the same after the entry as before it. If a host of a circuit rolls back, it undoes only
 // the steps that can break the login.
 func (e HistoryEntry) Undone() bool {

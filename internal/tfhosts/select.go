@@ -7,25 +7,52 @@ import (
 	"strings"
 )
 
-const selectorHint = `select a node by its name, a pattern such as "prod.*", or @TAG`
+const selectorHint = `select a host by its name, a pattern such as "prod.*", or @TAG`
 
-// Select returns the names of the selected nodes in order. A selector is a name, a glob
-// (path.Match), or @ and a glob for tags. With ! in front, it excludes nodes. A string can
-// contain several selectors, separated by commas. If there are only exclusions, all other
-// nodes are selected.
-//
-// A selector that matches no node is an error with ExitUsage, and so is an empty selection.
+// Choices are the hosts that selectors choose from, by name. The values have the other names of a host, and its tags with "@"
+// in front.
+type Choices map[string][]string
+
+// NodeChoices returns nodes with their tags.
+func NodeChoices(nodes map[string]SetupNode) Choices {
+	all := make(Choices, len(nodes))
+	for name, n := range nodes {
+		all[name] = nil
+		for _, tag := range n.Tags {
+			all[name] = append(all[name], "@"+tag)
+		}
+	}
+	return all
+}
+
+// Select is Choices.Select for nodes.
 func Select(nodes map[string]SetupNode, patterns []string) ([]string, error) {
+	return NodeChoices(nodes).Select("node", patterns)
+}
+
+// Matching is Choices.Matching for nodes.
+func Matching(nodes map[string]SetupNode, patterns []string) []string {
+	return NodeChoices(nodes).Matching(patterns)
+}
+
+// Select returns the names of the selected hosts in order. A selector is a name, a glob
+// (path.Match), or @ and a glob for tags. With ! in front, it excludes hosts. A string can
+// contain several selectors, separated by commas. If there are only exclusions, all other
+// hosts are selected.
+//
+// A selector that matches no host is an error with ExitUsage, and so is an empty selection. noun is
+// the word for a host in these errors.
+func (c Choices) Select(noun string, patterns []string) ([]string, error) {
 	words := Selectors(patterns)
 	for _, word := range words {
-		if err := checkSelector(nodes, strings.TrimPrefix(word, "!")); err != nil {
+		if err := c.check(noun, strings.TrimPrefix(word, "!")); err != nil {
 			return nil, fmt.Errorf("selecting %q: %w", word, err)
 		}
 	}
-	selected := Matching(nodes, words)
+	selected := c.Matching(words)
 	if len(selected) == 0 {
 		return nil, WithExit(ExitUsage, selectorHint,
-			fmt.Errorf("selecting %q: no node is left", strings.Join(words, ",")))
+			fmt.Errorf("selecting %q: no %s is left", strings.Join(words, ","), noun))
 	}
 	return selected, nil
 }
@@ -40,14 +67,14 @@ func Selectors(patterns []string) (words []string) {
 	return words
 }
 
-// Matching is Select without its errors. It ignores selectors that match no node.
-func Matching(nodes map[string]SetupNode, patterns []string) []string {
+// Matching is Select without its errors. It ignores selectors that match no host.
+func (c Choices) Matching(patterns []string) []string {
 	words := Selectors(patterns)
 	onlyExcludes := len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !strings.HasPrefix(word, "!") })
-	return slices.DeleteFunc(SortedNames(nodes), func(name string) bool {
+	return slices.DeleteFunc(SortedNames(c), func(name string) bool {
 		in := onlyExcludes
 		for _, word := range words {
-			if pattern, exclude := strings.CutPrefix(word, "!"); matches(pattern, name, nodes[name].Tags) {
+			if pattern, exclude := strings.CutPrefix(word, "!"); c.matches(pattern, name) {
 				if exclude {
 					return true
 				}
@@ -58,36 +85,34 @@ func Matching(nodes map[string]SetupNode, patterns []string) []string {
 	})
 }
 
-// matches reports whether a selector without its "!" matches a node.
-func matches(pattern, name string, tags []string) bool {
-	glob, byTag := strings.CutPrefix(pattern, "@")
-	if !byTag {
-		tags = []string{name}
-	}
-	return slices.ContainsFunc(tags, func(word string) bool {
-		ok, err := path.Match(glob, word)
-		return ok && err == nil
+// matches reports whether a selector without its "!" matches a host. An IPv6 address in brackets matches itself.
+func (c Choices) matches(pattern, name string) bool {
+	return slices.ContainsFunc(append([]string{name}, c[name]...), func(word string) bool {
+		ok, err := path.Match(pattern, word)
+		return pattern == word || ok && err == nil && strings.HasPrefix(pattern, "@") == strings.HasPrefix(word, "@")
 	})
 }
 
-// checkSelector returns an error if a selector without its "!" is invalid or matches no node.
-func checkSelector(nodes map[string]SetupNode, pattern string) error {
+// check returns an error if a selector without its "!" is invalid or matches no host.
+func (c Choices) check(noun, pattern string) error {
 	glob, byTag := strings.CutPrefix(pattern, "@")
 	if _, err := path.Match(glob, ""); err != nil || glob == "" {
 		return WithExit(ExitUsage, selectorHint, fmt.Errorf("invalid selector %q", pattern))
 	}
 	tags := map[string]bool{}
-	for name, n := range nodes {
-		if matches(pattern, name, n.Tags) {
+	for name, words := range c {
+		if c.matches(pattern, name) {
 			return nil
 		}
-		for _, tag := range n.Tags {
-			tags["@"+tag] = true
+		for _, word := range words {
+			if strings.HasPrefix(word, "@") {
+				tags[word] = true
+			}
 		}
 	}
-	known, what := SortedNames(nodes), "node"
+	known := SortedNames(c)
 	if byTag {
-		known, what = SortedNames(tags), "tag"
+		known, noun = SortedNames(tags), "tag"
 	}
-	return WithExit(ExitUsage, SuggestOrList(pattern, what, known), fmt.Errorf("no %s matches", what))
+	return WithExit(ExitUsage, SuggestOrList(pattern, noun, known), fmt.Errorf("no %s matches", noun))
 }

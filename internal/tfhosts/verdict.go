@@ -50,6 +50,35 @@ const (
 	InstallFailed Status = "install_failed"
 )
 
+// The results that only hosts of circuits have. They can also be Deployed, Degraded, Unreachable or RolledBack.
+const (
+	// StepFailed: a step or a handler failed on the host.
+	StepFailed Status = "failed"
+	// Incomplete: some steps have run, but the apply failed elsewhere or was interrupted. Handlers may still be due.
+	Incomplete Status = "incomplete"
+	// NotStarted: nothing was changed, because the apply had stopped.
+	NotStarted Status = "not_started"
+)
+
+// StepCount has the changes that a plan had for a host of a circuit, and how many of them are done.
+type StepCount struct {
+	Steps        int `json:"steps"`
+	StepsDone    int `json:"steps_done"`
+	Handlers     int `json:"handlers"`
+	HandlersDone int `json:"handlers_done"`
+}
+
+// Add counts a step or a handler.
+func (c *StepCount) Add(isHandler, isDone bool) {
+	planned, done := &c.Steps, &c.StepsDone
+	if isHandler {
+		planned, done = &c.Handlers, &c.HandlersDone
+	}
+	if *planned++; isDone {
+		*done++
+	}
+}
+
 // statusCodes returns the exit codes of "tf-hosts run".
 func statusCodes() map[Status]int {
 	return map[Status]int{
@@ -107,6 +136,8 @@ type Verdict struct {
 	OnlyReboot bool `json:"only_reboot,omitempty"`
 	// Tolerated means that the node counts as a success because of on_degraded = "warn".
 	Tolerated bool `json:"tolerated,omitempty"`
+	// Steps is set only for a host of a circuit.
+	Steps *StepCount `json:"circuit,omitempty"`
 	// Log has the last lines of the activation, or the complete output of a dry run.
 	Log []string `json:"log,omitempty"`
 	// Unit is the systemd unit that activated the system.

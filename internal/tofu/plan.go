@@ -71,10 +71,10 @@ type Planned struct {
 
 	// Machines is the output "machines" after the plan.
 	Machines Output
+	// ChangesOutputs is set if an output of the user changes.
+	ChangesOutputs bool
 
 	all map[string]*tfjson.ResourceChange // see byAddress
-	// changesOutputs is set if an output of the user changes.
-	changesOutputs bool
 }
 
 // Output is the value of an output after a plan.
@@ -176,7 +176,7 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 		p.Machines = Output{Planned: !c.Actions.Delete(), Before: c.Before, Value: c.After, Unknown: c.AfterUnknown, Sensitive: marked(c.AfterSensitive)}
 	}
 	for name, c := range plan.OutputChanges {
-		p.changesOutputs = p.changesOutputs || name != "nodes" && !c.Actions.NoOp()
+		p.ChangesOutputs = p.ChangesOutputs || name != "nodes" && !c.Actions.NoOp()
 	}
 	return p, nil
 }

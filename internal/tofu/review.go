@@ -48,11 +48,12 @@ func (p *Planned) Beyond(reviewed *Planned) []string {
 		then := shown.Change
 		// Once a value is known, it can turn out that less is needed.
 		less := now.Actions.NoOp() || now.Actions.Update() && then.Actions.Replace()
-		return !less && !slices.Equal(now.Actions, then.Actions) || !reflect.DeepEqual(now.Before, then.Before) ||
+		secondHalf := now.Actions.Create() && then.Actions.Replace() // an apply has failed after the removal
+		return !secondHalf && (!less && !slices.Equal(now.Actions, then.Actions) || !reflect.DeepEqual(now.Before, then.Before)) ||
 			!fits(now.After, then.After, now.AfterUnknown, then.AfterUnknown)
 	})
 	for _, name := range slices.Sorted(maps.Keys(p.Inputs)) {
-		if !reflect.DeepEqual(p.Inputs[name], reviewed.Inputs[name]) && (p.ChangesOthers() || p.changesOutputs || reviewed.changesOutputs) {
+		if !reflect.DeepEqual(p.Inputs[name], reviewed.Inputs[name]) && (p.ChangesOthers() || p.ChangesOutputs || reviewed.ChangesOutputs) {
 			more = append(more, name)
 		}
 	}

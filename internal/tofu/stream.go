@@ -54,3 +54,28 @@ func plannedNode(change gjson.Result) NodeChange {
 	}
 	return c
 }
+
+// Progress is what an apply has done, by the addresses of instances.
+type Progress struct {
+	// Done has the last action that was completed: "create", "update" or "delete". A replacement has two.
+	Done   map[string]string
+	Failed map[string]bool
+}
+
+// ReadProgress reads the messages of "apply -json".
+func ReadProgress(stream []byte) Progress {
+	p := Progress{Done: map[string]string{}, Failed: map[string]bool{}}
+	for line := range bytes.Lines(stream) {
+		switch message := gjson.ParseBytes(line); message.Get("type").Str {
+		case "apply_complete":
+			p.Done[message.Get("hook.resource.addr").Str] = message.Get("hook.action").Str
+		case "apply_errored":
+			p.Failed[message.Get("hook.resource.addr").Str] = true
+		case "diagnostic":
+			if d := message.Get("diagnostic"); d.Get("severity").Str == "error" && d.Get("address").Exists() {
+				p.Failed[d.Get("address").Str] = true
+			}
+		}
+	}
+	return p
+}

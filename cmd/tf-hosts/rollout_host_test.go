@@ -1,0 +1,344 @@
+package main
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// rolloutRig has hosts with an app that logs its starts. The app listens some seconds after its start, unless its version is "bad".
+type rolloutRig struct {
+	*circuitRig
+	names []string
+}
+
+const appUnit = `[Unit]
+StartLimitIntervalSec=0
+[Service]
+ExecStartPre=/bin/sh -c 'cat /srv/version >>/srv/starts'
+ExecStart=/usr/bin/perl /srv/app
+`
+
+const appProgram = `use IO::Socket::INET;
+sleep %d;
+sleep 1 while ` + "`cat /srv/version`" + ` =~ /bad/;
+my $server = IO::Socket::INET->new(LocalPort => 8080, Listen => 99, ReuseAddr => 1) or die;
+close $_ while $_ = $server->accept;
+`
+
+func newRolloutRig(t *testing.T, startSeconds int, names ...string) *rolloutRig {
+	t.Helper()
+	t.Parallel()
+	r := &rolloutRig{newCircuitRig(t, names...), names}
+	for _, name := range names {
+		r.on(name, fmt.Sprintf("cat >/etc/systemd/system/app.service <<'E'\n%sE\ncat >/srv/app <<'E'\n%sE\necho 0 >/srv/version; systemctl daemon-reload; systemctl start app",
+			appUnit, fmt.Sprintf(appProgram, startSeconds)))
+	}
+	return r
+}
+
+// appCircuit returns a circuit that writes a version and restarts the app. more are its further settings and steps.
+func appCircuit(hosts, version, more string) string {
+	return `circuit "app" {
+  hosts = ` + hosts + `
+` + appLogin + `
+  step "version" {
+    file {
+      path    = "/srv/version"
+      content = "` + version + `\n"
+    }
+    notify = [handler.restart]
+  }
+  step "check" {
+    command {
+      command  = "test ! -e /srv/broken"
+      triggers = [conn3x_file.app__version[each.key].revision]
+    }
+  }
+` + more + `
+  handler "restart" {
+    service {
+      name   = "app"
+      settle = "0s"
+    }
+  }
+}
+`
+}
+
+const appLogin = "ssh {\nuser = \"deploy\"\nbecome = true\nprivate_key_file = \"{key}\"\n}\n"
+
+func appReady(timeout string) string {
+	return "step \"ready\" {\nwait_for {\nport = 8080\ntimeout = \"" + timeout + "\"\n}\n}\n"
+}
+
+// hostList returns the value of hosts for some hosts.
+func hostList(names ...string) string {
+	var entries []string
+	for _, name := range names {
+		entries = append(entries, fmt.Sprintf("%s = \"{%[1]s}\"", name))
+	}
+	return "{ " + strings.Join(entries, ", ") + " }"
+}
+
+func (r *rolloutRig) app(version, more string) {
+	r.t.Helper()
+	r.circuit("app.circuit.hcl", appCircuit(hostList(r.names...), version, more))
+}
+
+// wantStarts requires the versions that have started on each host since the last call, in the order of the hosts.
+func (r *rolloutRig) wantStarts(want ...string) {
+	r.t.Helper()
+	var got []string
+	for _, name := range r.names {
+		got = append(got, strings.Join(strings.Fields(r.on(name, "grep -v '^0$' /srv/starts; : >/srv/starts")), " "))
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		r.t.Fatalf("started versions on %s (-want +got):\n%s", r.names, diff)
+	}
+}
+
+// wantResults requires a row in the table for each host, in the order of the hosts. "" is no row.
+func (r *rolloutRig) wantResults(res result, want ...tfhosts.Status) {
+	r.t.Helper()
+	_, table, _ := strings.Cut(res.stderr, "[verdict]")
+	got := make([]tfhosts.Status, len(r.names))
+	for i, name := range r.names {
+		if row := regexp.MustCompile(`(?m)^\s*` + name + ` +(\w+)`).FindStringSubmatch(table); row != nil {
+			got[i] = tfhosts.Status(row[1])
+		}
+	}
+	if !slices.Equal(got, want) {
+		r.t.Fatalf("the results of %s are %q, want %q\n%s", r.names, got, want, res.stderr)
+	}
+}
+
+// batches returns the hosts of each batch or wave of a run.
+func batches(res result) (all []string) {
+	for _, m := range regexp.MustCompile(`\[[^\]]*(?:batch|wave|circuit)[^\]]*\] (.*)`).FindAllStringSubmatch(res.stderr, -1) {
+		all = append(all, m[1])
+	}
+	return all
+}
+
+func (r *rolloutRig) wantBatches(res result, want ...string) {
+	r.t.Helper()
+	if got := batches(res); !slices.Equal(got, want) {
+		r.t.Fatalf("the batches are %q, want %q\n%s", got, want, res.stderr)
+	}
+}
+
+func (r *rolloutRig) answers(host string) bool {
+	conn, err := net.DialTimeout("tcp", r.hosts[host].Addr()+":8080", time.Minute)
+	return err == nil && conn.Close() == nil
+}
+
+// poll is a client of all hosts. It fails the test if two are down at once. The result stops it.
+func (r *rolloutRig) poll() (stop func()) {
+	var stopped atomic.Bool
+	var polling sync.WaitGroup
+	polling.Go(func() {
+		for ; !stopped.Load(); <-time.After(100 * time.Millisecond) {
+			down := slices.DeleteFunc(slices.Clone(r.names), r.answers)
+			if len(down) > 1 && !r.answers(down[0]) { // it was down before and after the second one
+				r.t.Errorf("down at the same time: %s", down)
+				return
+			}
+		}
+	})
+	return func() {
+		stopped.Store(true)
+		polling.Wait()
+	}
+}
+
+// onFreshRunner removes what this machine has recorded about earlier applies.
+func (r *rolloutRig) onFreshRunner() {
+	r.t.Helper()
+	if err := os.Remove(filepath.Join(r.workDir(), "verdict.json")); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+const (
+	perHost     = "strategy = \"per_host\"\n"
+	batchesOf1  = perHost + "batch_size = 1\n"
+	someFailed  = tfhosts.ExitNodesFailed
+	isDone      = tfhosts.Deployed
+	notStarted  = tfhosts.NotStarted
+	stepsFailed = tfhosts.StepFailed
+)
+
+// An app needs 12 seconds to start. In batches of one, three of four hosts always answer, even if a version never gets ready.
+func TestSlowRollingRestart(t *testing.T) {
+	for _, inModule := range []bool{false, true} {
+		t.Run(fmt.Sprint("in a module: ", inModule), func(t *testing.T) {
+			r := newRolloutRig(t, 12, "web1", "web2", "web3", "web10")
+			apply := []string{"apply"}
+			write := func(version, timeout string) { r.app(version, batchesOf1+appReady(timeout)) }
+			if inModule { // without an edit, and with an output that reads each host
+				apply = append(apply, "--batch-size", "1")
+				if err := os.MkdirAll(filepath.Join(r.dir, "circuits", "app"), 0o700); err != nil {
+					t.Fatal(err)
+				}
+				write = func(version, timeout string) {
+					r.circuit("app/main.tf", appCircuit("var.hosts", "${var.app}", appReady(timeout))+`variable "hosts" {}
+variable "app" {}
+output "sums" { value = { for name, _ in var.hosts : name => conn3x_file.app__version[name].sha256 } }`)
+					r.circuit("main.tf", fmt.Sprintf("module \"app\" {\nsource = \"./app\"\nhosts = %s\napp = %q\n}\noutput \"sums\" { value = module.app.sums }", hostList(r.names...), version))
+				}
+			}
+			eventually(t, 2*time.Minute, "the app", func() bool { return !slices.ContainsFunc(r.names, func(name string) bool { return !r.answers(name) }) })
+			defer r.poll()()
+
+			write("1", "2m")
+			res := r.want(0, apply...)
+			r.wantBatches(res, "web1", "web2", "web3", "web10")
+			r.wantResults(res, isDone, isDone, isDone, isDone)
+			r.wantStarts("1", "1", "1", "1")
+			r.converged()
+
+			write("bad", "3s")
+			r.wantResults(r.want(someFailed, apply...), tfhosts.Degraded, notStarted, notStarted, notStarted)
+			for range 2 {
+				r.onFreshRunner()
+				r.wantResults(r.want(someFailed, apply...), stepsFailed, notStarted, notStarted, notStarted)
+			}
+			r.wantStarts("bad", "", "", "")
+
+			write("1", "2m") // the bad version must not keep the good one from starting
+			r.want(0, apply...)
+			r.wantStarts("1", "", "", "")
+			r.converged()
+		})
+	}
+}
+
+// Of four independent hosts, one fails and one is down. The others finish, and the next apply does only the rest.
+func TestIndependentHosts(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2", "web3", "web4")
+	r.app("1", perHost)
+	r.on("web2", "touch /srv/broken")
+	r.wantResults(r.want(tfhosts.ExitFailed, "apply", "--strategy", "lockstep"), tfhosts.Incomplete, stepsFailed, tfhosts.Incomplete, tfhosts.Incomplete)
+	r.wantStarts("", "", "", "")
+	r.on("web2", "rm /srv/broken")
+	r.wantResults(r.want(0, "apply"), isDone, isDone, isDone, isDone)
+	r.wantStarts("1", "1", "1", "1")
+
+	r.app("2", perHost)
+	r.on("web2", "touch /srv/broken")
+	r.on("web4", "systemctl stop ssh.service")
+	r.wantResults(r.want(someFailed, "apply"), isDone, stepsFailed, isDone, tfhosts.Unreachable)
+	r.wantStarts("2", "", "2", "")
+
+	r.on("web2", "rm /srv/broken")
+	r.on("web4", "systemctl start ssh.service")
+	r.wantResults(r.want(0, "apply", "--on-failed", "--on", "!web4"), "", isDone, "", "")
+	r.wantResults(r.want(0, "apply"), "", "", "", isDone)
+	r.wantStarts("", "2", "", "2")
+	r.converged()
+}
+
+// The hosts of circuits are selected, skipped and put into waves and batches like nodes. The circuit app depends on db.
+func TestOneSetOfHosts(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2", "zdb")
+	write := func(version string) {
+		r.circuit("app.circuit.hcl", strings.Replace(appCircuit(hostList("web1", "web2"), version, ""), "notify =", "depends_on = [conn3x_file.db__schema]\nnotify =", 1)+`
+circuit "db" {
+  hosts = `+hostList("web2", "zdb")+"\n"+appLogin+`
+  step "schema" {
+    for_each = ["x"]
+    when     = each.key == "zdb"
+    file {
+      path    = "/srv/schema"
+      content = "`+version+`"
+    }
+  }
+}
+output "sums" { value = [for name in ["web1", "web2"] : conn3x_file.app__version[name].sha256] }`)
+	}
+	write("1")
+	r.want(tfhosts.ExitUsage, "apply", "--on", "web3")
+	logins := r.sshCount(r.hosts["web2"])
+	r.wantResults(r.want(0, "apply", "--on", "web1"), isDone, "", "")
+	if r.sshCount(r.hosts["web2"]) != logins {
+		t.Error("--on web1 has connected to web2")
+	}
+
+	// The step that all others need exists only on the dead host.
+	r.on("zdb", "systemctl stop ssh.service")
+	r.wantResults(r.want(someFailed, "apply", "--skip-unreachable"), "", isDone, tfhosts.Unreachable)
+	r.wantResults(r.want(someFailed, "apply", "--strategy", "per_host"), "", "", tfhosts.Unreachable)
+	r.on("zdb", "systemctl start ssh.service")
+	r.wantStarts("1", "1", "")
+
+	write("2")
+	r.more["runner"] = map[string]any{"waves": [][]string{{"web2"}}}
+	r.wantBatches(r.want(0, "apply"), "zdb", "web2", "web1")
+	r.wantStarts("2", "2", "")
+	r.converged()
+
+	// A saved plan keeps its batches. The host that is down goes first, and its failure stops the rest.
+	delete(r.more, "runner")
+	write("bad")
+	check := []string{"--batch-size", "50%", "--health-check", "grep -v bad /srv/version", "--health-timeout", "1s"}
+	r.on("web2", "echo bad >/srv/version")
+	r.want(0, "plan", "--on", "@app", "-out=saved")
+	r.wantResults(r.want(someFailed, append([]string{"apply", "saved"}, check...)...), notStarted, tfhosts.Degraded, "")
+	r.onFreshRunner()
+	r.want(tfhosts.ExitUsage, "apply", "--on-failed")
+	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...), notStarted, tfhosts.Degraded, "")
+	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app", "--max-failures", "1"}, check...)...), tfhosts.Degraded, tfhosts.Degraded, "")
+	r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...) // nothing is left to change, and still nothing works
+}
+
+// A rollout is killed at each of its operations. The next apply continues it, and each handler has run once.
+func TestSlowRolloutIsKilled(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2", "web3")
+	for i, at := range []struct {
+		op    string
+		count int32
+	}{{"wave.begin", 2}, {"apply", 1}, {"apply.done", 1}, {"hosts.continue", 1}, {"hosts.health", 1}, {"receipt.write", 1}} {
+		version := fmt.Sprint(i + 1)
+		r.app(version, perHost+"batch_size = 2\nmax_failures = 1\n"+strings.Replace(appReady("1m"), "port", "triggers = { v = "+version+" }\nport", 1))
+		r.on("web1", "touch /srv/broken")
+		reached, killed := make(chan struct{}), make(chan struct{})
+		var seen atomic.Int32
+		cmd, _, stderr := r.asking(func(op string) {
+			if op == at.op && seen.Add(1) == at.count {
+				close(reached)
+				<-killed
+			}
+		}).command("apply")
+		if err := cmd.Start(); err != nil {
+			t.Fatal(err)
+		}
+		ended := make(chan error, 1)
+		go func() { ended <- cmd.Wait() }()
+		select {
+		case <-reached:
+			if err := cmd.Process.Kill(); err != nil || <-ended == nil {
+				t.Fatalf("the apply has survived SIGKILL: %v", err)
+			}
+			close(killed)
+		case err := <-ended:
+			t.Fatalf("the apply ended before %s: %v\n%s", at.op, err, stderr)
+		}
+		r.on("web1", "rm /srv/broken")
+		r.want(0, "apply")
+		r.wantStarts(version, version, version)
+	}
+	r.converged()
+}
