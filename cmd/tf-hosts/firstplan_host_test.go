@@ -3,13 +3,12 @@ package main
 import (
 	"crypto/sha256"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
-
-	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
 // stepsOnWeb1 returns a circuit. Each step is its name, its type and the arguments, which are separated by semicolons.
@@ -129,9 +128,11 @@ chmod 600 private privatelines; chmod 700 closed`)
 		r := circuit(t, stepsOnWeb1("web", "deploy", `shop timer name = "shop"; on_calendar = "2099-01-01"; command = "true"`))
 		const unit = "/etc/systemd/system/shop.service"
 		r.on("web1", `printf '[Service]\nExecStart=sleep infinity\n' >`+unit)
-		for _, args := range [][]string{{"plan"}, {"apply"}, {"apply", "-refresh=false"}} {
-			if res := r.tfHosts(args...); res.code != 1 || !strings.Contains(res.stderr, unit) {
-				t.Errorf("%q: exit %d, want 1 and the name of the unit:\n%s", args, res.code, res.stderr)
+		web := r.hosts["web1"]
+		pass := []string{"pass", "--host", "ssh://deploy@" + web.Addr(), "--key-file", r.fleet.KeyFile(), "--host-key", web.HostKey(), "circuits"}
+		for _, args := range [][]string{{"plan"}, {"apply"}, {"apply", "-refresh=false"}, pass} {
+			if res := r.tfHosts(args...); res.code == 0 || !strings.Contains(res.stdout+res.stderr, unit) {
+				t.Errorf("%q: exit %d, want a failure that names the unit:\n%s", args, res.code, res.stderr)
 			}
 		}
 		r.on("web1", "grep infinity "+unit)
@@ -144,9 +145,15 @@ chmod 600 private privatelines; chmod 700 closed`)
 		key := strings.TrimSpace(readFile(t, r.fleet.KeyFile()+".pub"))
 		own := strings.Replace(stepsOnWeb1("own", "grace", `file file path = "/home/grace/x"; content = "x"`), "    file {", "    depends_on = [conn3x_authorized_key.web__key]\n    file {", 1)
 		text := stepsOnWeb1("web", "deploy", `user user name = "grace"`, fmt.Sprintf(`key authorized_key user = "grace"; key = %q`, key)) + own
+		mute, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer mute.Close()
+		down := strings.NewReplacer(`"{web1}"`, fmt.Sprintf(`{ address = "127.0.0.1", port = %d }`, mute.Addr().(*net.TCPAddr).Port), "ssh {", "ssh {\ntimeout = \"90m\"")
 		r := circuit(t, text+"resource \"terraform_data\" \"address\" {\n  input = \"127.0.0.1\"\n}\n"+
 			strings.Replace(stepsOnWeb1("later", "deploy", `file file path = "/x"; content = "x"`), `"{web1}"`, "terraform_data.address.output", 1)+
-			strings.Replace(stepsOnWeb1("down", "deploy", `file file path = "/x"; content = "x"`), `"{web1}"`, fmt.Sprintf(`{ address = "127.0.0.1", port = %d }`, fleettest.FreePort(t)), 1))
+			down.Replace(stepsOnWeb1("down", "deploy", `file file path = "/x"; content = "x"`)))
 		if got := r.want(0, "plan").stdout; strings.Count(got, "not read") != 3 {
 			t.Errorf("want three logins that were not read:\n%s", got)
 		}

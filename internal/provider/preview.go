@@ -96,7 +96,7 @@ func (h *Hosts) toPreview(kind *steps.Type, c NewStep) (_ *steps.Step, whyNot st
 	if kind.Name == "git" {
 		args["commit"] = steps.Unknown{} // so the host does not ask the repository
 	} else if check := kind.CheckArgument(args); check != "" {
-		return nil, "that would use " + check + " on the host"
+		return nil, check + " is first checked in the apply"
 	}
 	return kind.New(args), ""
 }
