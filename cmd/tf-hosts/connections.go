@@ -32,11 +32,9 @@ func (c *connections) close() error {
 func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhosts.Origin) *connections {
 	known := workdir.KnownHosts(workDir)
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person})
-	var keyFiles []string
+	var all []tfhosts.Node
 	for _, name := range tfhosts.SortedNames(s.Nodes) {
-		if file := s.Nodes[name].KeyFile; file != "" {
-			keyFiles = append(keyFiles, file)
-		}
+		all = append(all, s.Nodes[name].Node)
 	}
 	return &connections{
 		pool: pool,
@@ -45,7 +43,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
-			KeyFiles: keyFiles,
+			Nodes: all,
 		}),
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 var (
@@ -99,15 +100,20 @@ const sshDefaults = "\x00"
 //
 // The state chooses the host, the port, the user, the host key and whether to become root. For every setting that reads a
 // file, starts a program or weakens a check, it can only choose among the values that the configuration has for other
-// hosts, and keyFiles. The last login leaves the key to OpenSSH.
-func (c *configured) departed(stored login, keyFiles []string) []login {
+// hosts or for nodes. The last login leaves the key to OpenSSH, and the user too if the state has none.
+func (c *configured) departed(stored login, nodes []tfhosts.Node) []login {
 	l := login{}.with(stored, "host", "port", "user", "host_key", "become", "become_method", "timeout")
 	if !stored.values.Has("user") && !stored.values.Has("ssh_config_file") {
-		l.values["user"] = "root"
+		l.values["user"] = "root" // the host was a node, whose user is not stored
+		if len(nodes) > 0 {
+			l.values["user"] = nodes[0].Login()
+		}
 	}
 	others := c.allLogins()
-	for _, file := range keyFiles {
-		others = append(others, login{values: steps.Values{"private_key_file": file}})
+	for _, n := range nodes {
+		if n.KeyFile != "" {
+			others = append(others, login{values: steps.Values{"private_key_file": n.KeyFile}})
+		}
 	}
 	lacksRoute := false
 	for _, name := range []string{"private_key_file", "known_hosts_file", "agent", "jump_hosts", "proxy_command", "ssh_config_file", "legacy_algorithms", "guard", "confirm_after"} {
@@ -122,7 +128,7 @@ func (c *configured) departed(stored login, keyFiles []string) []login {
 			lacksRoute = lacksRoute || len(stored.values.List(name))+len(stored.values.Text(name)) > 0
 		}
 	}
-	last := l.with(login{}, "private_key_file", "agent")
+	last := l.with(login{}, "private_key_file", "agent").with(stored, "user")
 	if !l.values.Has("ssh_config_file") {
 		last.values["ssh_config_file"] = sshDefaults
 	}

@@ -10,6 +10,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // What a stored ssh block can do depends on the logins that the configuration has for its host.
@@ -139,6 +140,7 @@ func TestStateChoosesNothingForARemovedHost(t *testing.T) {
 	hosts.nameLogin(login{values: steps.Values{"host": "a", "user": "deploy", "private_key_file": "/a", "become_password_file": "/password"}})
 	hosts.nameLogin(login{values: steps.Values{"host": "b", "user": "deploy", "private_key_file": "/b", "jump_hosts": []string{"bastion"}}})
 	for _, row := range []struct{ stored, want steps.Values }{
+		{steps.Values{"host": "was-a-node"}, steps.Values{"host": "was-a-node", "user": "admin", "private_key_file": "/nodes"}},
 		{
 			steps.Values{"host": "h", "port": int64(2), "user": "u", "host_key": "k", "become": true, "private_key_file": "/a", "become_password_file": "/password"},
 			steps.Values{"host": "h", "port": int64(2), "user": "u", "host_key": "k", "become": true, "private_key_file": "/a"},
@@ -156,7 +158,7 @@ func TestStateChoosesNothingForARemovedHost(t *testing.T) {
 			steps.Values{"host": "n", "user": "u", "host_key": "k", "become": true, "ssh_config_file": sshDefaults},
 		},
 	} {
-		all := hosts.configured.departed(login{values: row.stored}, nil)
+		all := hosts.configured.departed(login{values: row.stored}, []tfhosts.Node{{Username: "admin", KeyFile: "/nodes"}})
 		if diff := cmp.Diff(row.want, all[0].values); diff != "" {
 			t.Errorf("%v (-want +got)\n%s", row.stored, diff)
 		}

@@ -41,8 +41,8 @@ type HostsConfig struct {
 	// Node returns the node of the setup with this address, if there is one. What the ssh block of a step does not set
 	// is taken from that node. Nil means that there are no nodes.
 	Node func(host string, port int64, jumps []string) (Node, bool)
-	// KeyFiles are the key files of the nodes. A removal can try them on a host that has left the configuration.
-	KeyFiles []string
+	// Nodes are those of the setup. A removal can try their users and keys on a host that has left the configuration.
+	Nodes []tfhosts.Node
 	// Machines are those of the setup.
 	Machines map[string]tfhosts.Machine
 	// Origin is that of steps.Config.

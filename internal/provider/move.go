@@ -72,11 +72,11 @@ func (r *resource) planHost(ctx context.Context, planned, state object, p *priva
 // recorded, as for a host with a certificate.
 func (h *Hosts) isSameMachine(ctx context.Context, planned, stored login) bool {
 	compare := func() bool {
-		keys := h.recordedKeys(ctx, planned)
-		if one := h.host(planned); len(keys) == 0 && !h.isLeftOut(planned) && one.Connect(ctx) == nil {
+		old, keys := h.storedKeys(ctx, stored), h.recordedKeys(ctx, planned)
+		if one := h.host(planned); len(old) > 0 && len(keys) == 0 && !h.isLeftOut(planned) && one.Connect(ctx) == nil {
 			keys = remote.Fingerprints(one.HostKey())
 		}
-		return shareAny(keys, h.storedKeys(ctx, stored))
+		return shareAny(old, keys)
 	}
 	once, _ := h.moves.same.LoadOrStore(stored.key()+planned.key(), sync.OnceValue(compare))
 	return once.(func() bool)()

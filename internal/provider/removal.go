@@ -136,7 +136,7 @@ func (h *Hosts) forRemoval(ctx context.Context, stored login, do func(*host) err
 	candidates := h.newAddresses(ctx, stored)
 	moved := len(candidates)
 	if len(h.configured.loginsOf(stored)) == 0 {
-		candidates = append(candidates, h.configured.departed(stored, h.cfg.KeyFiles)...)
+		candidates = append(candidates, h.configured.departed(stored, h.cfg.Nodes)...)
 	}
 	for i, l := range candidates {
 		if shown, ok := h.removals.shown.Load(stored.key()); ok && i >= moved && len(h.recordedKeys(ctx, l)) == 0 {
