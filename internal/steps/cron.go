@@ -145,16 +145,17 @@ func cronText(schedule, user, command string) string {
 
 func parseCron(s *Step, out string) Reading {
 	line, facts, _ := strings.Cut(out, "\n")
-	text, err := parseContent(line)
-	if err != nil || text == nil {
+	content, err := parseContent(line)
+	if err != nil || content == nil {
 		return Reading{Err: err}
 	}
+	text := strings.Replace(string(content), "# Managed by Conn3x.\n", managedMark, 1)
 	var schedule, user, command string
-	if job := regexp.MustCompile(`(?m)^[ \t]*(@\w+|[\d*]\S*(?:[ \t]+\S+){4})[ \t]+(\S+)[ \t](.*)$`).FindStringSubmatch(string(text)); job != nil {
+	if job := regexp.MustCompile(`(?m)^[ \t]*(@\w+|[\d*]\S*(?:[ \t]+\S+){4})[ \t]+(\S+)[ \t](.*)$`).FindStringSubmatch(text); job != nil {
 		schedule, user, command = job[1], job[2], unescapeJob(job[3])
 	}
-	return Reading{Exists: true, Foreign: flag(!strings.HasPrefix(string(text), managedMark+"SHELL="), cronFile(s.Args)), Values: Values{
+	return Reading{Exists: true, Foreign: flag(!strings.HasPrefix(text, managedMark+"SHELL="), cronFile(s.Args)), Values: Values{
 		"name": s.Target(), "schedule": schedule, "user": user, "command": command,
-		"in_sync": string(text) == cronText(schedule, user, command)+"\n" && facts == "644/0",
+		"in_sync": text == cronText(schedule, user, command)+"\n" && facts == "644/0",
 	}}
 }

@@ -37,6 +37,8 @@ func TestCronOnEachHost(t *testing.T) {
 				t.Errorf("after %q: came out %s with %v, %v; want a difference in %s", edit, res.Outcome(), res.Plan.Drift(), res.Err, name)
 			}
 		}
+		b.shell("sed -i 1s/tf-hosts/Conn3x/ /etc/cron.d/c-job")
+		run(t, b.Host, s, Converged)
 		removed(t, b.Host, s)
 		fails(t, b.Host, newStep(t, "cron", Values{"name": "c-nobody", "schedule": "@daily", "command": "true", "user": "no-such-user"}), "no-such-user")
 		b.write("/etc/cron.d/c-theirs", "@yearly root : precious\n", 0o644)
