@@ -61,8 +61,8 @@ resource "conn3x_command" "build" {
 	}
 	three := commit("three")
 	d.must(0, "apply", "saved.plan")
-	if err := d.hosts.Verify(t.Context()); err != nil {
-		t.Error(err)
+	if failed := d.hosts.Verify(t.Context(), Checks{}); len(failed) > 0 {
+		t.Error(failed)
 	}
 	has("two two 2")
 
