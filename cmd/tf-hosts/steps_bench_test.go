@@ -33,8 +33,14 @@ func newStepPeers(b *testing.B, hosts int) *stepPeers {
 // reset removes what the steps have created.
 func (p *stepPeers) reset() {
 	p.t.Helper()
+	p.onAll("rm -rf /srv/ours /srv/theirs; mkdir /srv/ours /srv/theirs")
+}
+
+// onAll runs a script on each host, where it must succeed.
+func (p *stepPeers) onAll(script string) {
+	p.t.Helper()
 	for _, h := range p.fleet.Hosts {
-		if _, err := h.Shell(p.t.Context(), "rm -rf /srv/ours /srv/theirs; mkdir /srv/ours /srv/theirs"); err != nil {
+		if _, err := h.Shell(p.t.Context(), script); err != nil {
 			p.t.Fatal(err)
 		}
 	}
@@ -82,8 +88,26 @@ func thirtySteps() []benchStep {
 	return all
 }
 
+// benchSize returns 20 hosts and thirtySteps. With -short, it returns 4 hosts and one step of each type.
+func benchSize() (hosts int, steps []benchStep) {
+	if steps = thirtySteps(); testing.Short() {
+		return 4, []benchStep{steps[0], steps[20], steps[24], steps[27]}
+	}
+	return 20, steps
+}
+
 // writeCircuit writes the steps as a compiled circuit and as a playbook.
 func (p *stepPeers) writeCircuit(steps []benchStep) {
+	p.t.Helper()
+	p.writeSources(steps, benchStep{})
+	if err := os.MkdirAll(filepath.Join(p.dir, "graph"), 0o700); err != nil {
+		p.t.Fatal(err)
+	}
+	p.writeFile("graph/main.tf", p.want(0, "circuit", "show", "bench.circuit.hcl").stdout)
+}
+
+// writeSources writes the steps as a circuit and as a playbook. more is added to the end of the circuit and of the play.
+func (p *stepPeers) writeSources(steps []benchStep, more benchStep) {
 	p.t.Helper()
 	var circuit, tasks strings.Builder
 	circuit.WriteString("circuit \"bench\" {\n hosts = {\n")
@@ -97,15 +121,11 @@ func (p *stepPeers) writeCircuit(steps []benchStep) {
 		fmt.Fprintf(&circuit, "step \"s%d\" {\n%s\n}\n", i, s.circuit)
 		fmt.Fprintf(&tasks, "    - %s\n", s.task)
 	}
-	circuit.WriteString("}\n")
+	circuit.WriteString(more.circuit + "}\n")
 	inventory += "[all:vars]\nansible_user=root\nansible_ssh_common_args=-F " + p.sshConfig() + "\n"
 	p.writeFile("inventory", inventory)
-	p.writeFile("playbook.yml", "- hosts: all\n  gather_facts: false\n  tasks:\n"+tasks.String())
+	p.writeFile("playbook.yml", "- hosts: all\n  gather_facts: false\n  tasks:\n"+tasks.String()+more.task)
 	p.writeFile("bench.circuit.hcl", circuit.String())
-	if err := os.MkdirAll(filepath.Join(p.dir, "graph"), 0o700); err != nil {
-		p.t.Fatal(err)
-	}
-	p.writeFile("graph/main.tf", p.want(0, "circuit", "show", "bench.circuit.hcl").stdout)
 }
 
 // counted has the time, the round trips and the logins of a command of tf-hosts.
@@ -282,11 +302,11 @@ func BenchmarkStepsOneHost(b *testing.B) {
 
 // BenchmarkStepsTwentyHosts applies a circuit of 30 steps to 20 hosts: the first time, and when
 // everything is as wanted. The metrics are ratios of Ansible's time to that of an apply of
-// OpenTofu.
+// OpenTofu, and the round trips of a first plan and of an apply without changes.
 func BenchmarkStepsTwentyHosts(b *testing.B) {
-	const hosts = 20
+	hosts, steps := benchSize()
 	p := newStepPeers(b, hosts)
-	p.writeCircuit(thirtySteps())
+	p.writeCircuit(steps)
 	playbook := p.playbook()
 	for b.Loop() {
 		p.reset()
@@ -295,20 +315,64 @@ func BenchmarkStepsTwentyHosts(b *testing.B) {
 				b.Fatal(err)
 			}
 		}
+		b.ReportMetric(float64(p.ours(0, "plan").trips)/float64(hosts), "first-plan-trips/host")
 		first := p.ours(0, "apply", "-auto-approve")
 		again := p.ours(0, "apply", "-auto-approve")
 		if again.trips > 2*hosts || again.authent != hosts || first.authent != hosts {
 			b.Errorf("%d round trips for reads, %d and %d authentications of %d hosts", again.trips, first.authent, again.authent, hosts)
 		}
-		b.Logf("%d hosts, 30 steps: the first apply %.1f s in %d round trips, another %.1f s in %d", hosts, first.seconds, first.trips, again.seconds, again.trips)
-		b.ReportMetric(float64(again.trips)/hosts, "trips/host")
-		b.ReportMetric(float64(again.authent)/hosts, "auth/host")
+		b.Logf("%d hosts, %d steps: the first apply %.1f s in %d round trips, another %.1f s in %d", hosts, len(steps), first.seconds, first.trips, again.seconds, again.trips)
+		b.ReportMetric(float64(again.trips)/float64(hosts), "trips/host")
+		b.ReportMetric(float64(again.authent)/float64(hosts), "auth/host")
 		if playbook != "" {
 			theirFirst := p.theirs(playbook, true)
 			theirAgain := p.theirs(playbook, false)
 			b.Logf("Ansible: the first %.1f s, another %.1f s", theirFirst, theirAgain)
 			b.ReportMetric(theirFirst/first.seconds, "ansible/first")
 			b.ReportMetric(theirAgain/again.seconds, "ansible/again")
+		}
+	}
+}
+
+// BenchmarkStepsRolling rolls a change out to 20 hosts, in four batches. The first of 30 steps changes a file on each host,
+// and its handler restarts a unit. The metric is the ratio of Ansible's time with "serial" to that of the whole command
+// "tf-hosts apply --batch-size". It should be at least 5.
+func BenchmarkStepsRolling(b *testing.B) {
+	hosts, steps := benchSize()
+	p, batch := newStepPeers(b, hosts), fmt.Sprint(hosts/4)
+	p.more = map[string]any{"circuits": []string{"bench.circuit.hcl"}}
+	p.reset()
+	p.onAll(`for who in ours theirs; do
+printf '[Service]\nExecStartPre=/bin/cp /srv/%s/version /srv/%s/running\nExecStart=/bin/sleep infinity\n' $who $who >/etc/systemd/system/$who.service
+done; systemctl daemon-reload`)
+	binary, playbook, version := p.program(), p.playbook(), 0
+	// roll applies the next version.
+	roll := func(args ...string) float64 {
+		version++
+		steps[0] = benchStep{
+			fmt.Sprintf("file {\n path = \"/srv/ours/version\"\n content = \"v%d\"\n mode = \"0644\"\n}\nnotify = [\"restart\"]", version),
+			fmt.Sprintf("{copy: {dest: /srv/theirs/version, content: v%d, mode: '0644'}, notify: restart}", version),
+		}
+		p.writeSources(steps, benchStep{
+			"handler \"restart\" {\n service {\n name = \"ours\"\n}\n}\n",
+			"  serial: " + batch + "\n  handlers:\n    - {name: restart, systemd: {name: theirs, state: restarted}}\n",
+		})
+		cmd, _, _ := p.command(append([]string{"apply"}, args...)...)
+		cmd.Path, cmd.Stdout, cmd.Stderr = binary, nil, nil
+		spent := p.timed(cmd)
+		p.onAll(fmt.Sprintf("grep -qx v%d /srv/ours/running", version))
+		return spent
+	}
+	roll()
+	p.onAll("cp -p /srv/ours/* /srv/theirs; systemctl start theirs") // a first run of Ansible would take minutes
+	for b.Loop() {
+		ours := roll("--batch-size", batch)
+		b.Logf("%d hosts, %d steps, batches of %s: %.1f s", hosts, len(steps), batch, ours)
+		if playbook != "" {
+			theirs := p.theirs(playbook, true)
+			p.onAll(fmt.Sprintf("grep -qx v%d /srv/theirs/running", version))
+			b.Logf("Ansible: %.1f s", theirs)
+			b.ReportMetric(theirs/ours, "ansible/rolling")
 		}
 	}
 }
