@@ -304,7 +304,7 @@ func (s *session) applyFile(ctx context.Context, plan string) (progress tofu.Pro
 	var stream bytes.Buffer
 	failure := s.tofu.Apply(ctx, workspace.ApplyOptions{
 		Plan: plan, Lineage: gjson.GetBytes(s.state.Served(), "lineage").Str, Socket: deploys.path,
-		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: s.args.parallelism,
+		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: max(s.args.parallelism, s.serialSteps),
 		JSONInto: io.MultiWriter(&stream, cmp.Or[io.Writer](s.jsonInto, io.Discard)),
 	})
 	err = errors.Join(deploys.Close(), s.Fault.At("apply.done")) // waits for deploys that OpenTofu left running

@@ -96,6 +96,7 @@ func (r *rollout) waitsFor(p, q *part) bool {
 
 // apply applies a plan for some parts. If OpenTofu fails only because of parts, it records them and returns nil.
 func (r *rollout) apply(ctx context.Context, plan string, parts []*part, planned *tofu.Planned) error {
+	r.s.orderSerialSteps(planned)
 	s := r.s
 	progress, err := s.applyFile(ctx, plan)
 	if err == nil {

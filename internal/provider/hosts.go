@@ -71,6 +71,7 @@ type Hosts struct {
 	run        string   // for steps.Config
 	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
 	units      serialUnits
+	order      serialOrder
 	keys       hmacKeys
 	stage      stage
 	warned     sync.Map     // what was printed in this walk

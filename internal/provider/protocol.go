@@ -296,6 +296,12 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 	defer done()
 	resp.Diagnostics = answer("changing a", p.resources, req.TypeName, func(r *resource, values []object) (diags diagnostics) {
 		config, planned, prior, private := values[0], values[1], values[2], readPrivate(req.PlannedPrivate)
+		leave, err := p.hosts.order.enter(ctx, planned, r.kind)
+		if err != nil {
+			diags.fail("changing a "+req.TypeName, err.Error())
+			return diags
+		}
+		defer leave()
 		var state object
 		switch {
 		case planned.is(attrSkipped, true):

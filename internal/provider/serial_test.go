@@ -62,3 +62,35 @@ func testSerialActions(t *testing.T) {
 		}
 	}
 }
+
+// Hosts take their turns in the given order, although they start in the opposite one. They wait for an absent host only for a
+// while, and other steps do not wait for them.
+func TestSerialOrder(t *testing.T) { synctest.Test(t, testSerialOrder) }
+
+func testSerialOrder(t *testing.T) {
+	h := NewHosts(HostsConfig{Home: t.TempDir()})
+	var queue []map[string]any
+	for _, host := range []string{"a", "b", "absent", "c", "d"} {
+		queue = append(queue, map[string]any{"name": "nginx", "serial": true, "ssh": map[string]any{"host": host}})
+	}
+	h.SetOrder([][]map[string]any{queue}, 1)
+	var ran []string // the limit of 1 protects it
+	var all sync.WaitGroup
+	for _, host := range []string{"d", "c", "b", "other", "a"} {
+		all.Go(func() {
+			leave, err := h.order.await(t.Context(), turn{"nginx.service", login{values: steps.Values{"host": host}}.machine()})
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer leave()
+			time.Sleep(3 * absentAfter) // a slow host is not absent
+			ran = append(ran, host)
+		})
+		time.Sleep(time.Second)
+	}
+	all.Wait()
+	if got, want := strings.Join(ran, " "), "other a b c d"; got != want {
+		t.Errorf("the order was %s, want %s", got, want)
+	}
+}

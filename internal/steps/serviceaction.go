@@ -19,7 +19,7 @@ func serviceActionType() *Type {
 				"daemon-reload makes systemd read all unit files again."},
 			{Name: "triggers", Type: Any, Identity: true, Doc: "Any value. The action runs again when it changes."},
 			{Name: "reset_failed", Type: Bool, Inert: true, Doc: "Clear the failed state of the unit first, even if the action then does nothing."},
-			{Name: "serial", Type: Bool, Inert: true, Doc: "Run the action on one host at a time. Serial steps and handlers of other circuits wait too, if they are for the same unit."},
+			{Name: "serial", Type: Bool, Inert: true, Doc: "Run the action on one host at a time, in the natural order of the keys (under plain OpenTofu, in any order). It does not wait until a service is ready; batches do. Serial steps and handlers of other circuits wait too, if they are for the same unit."},
 			settleAttribute(),
 		},
 		subject: func(args Values) string {
