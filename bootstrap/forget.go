@@ -145,19 +145,18 @@ func (s *session) warnConfigured(ctx context.Context, dropped []provider.StoredI
 			hosts[i.Host] = true
 		}
 	}
-	if len(hosts) == 0 {
+	if len(hosts) == 0 || !mayHaveSteps(s.Setup) {
 		return
 	}
 	cfg := *s.Config
 	cfg.Args, cfg.Stderr, cfg.Events = s.args.variables, nil, nil
-	s.Steps.OnlyList(true)
-	defer s.Steps.OnlyList(false)
-	names, err := cfg.findStepHosts(ctx)
+	set, err := cfg.planHosts(ctx, false)
 	if err != nil {
 		s.Events.Warn("forget", "if the configuration still has the host, the next apply treats it as new; that could not be checked: "+err.Error())
+		return
 	}
-	for _, address := range tfhosts.SortedNames(hosts) {
-		if name, ok := names[address]; ok {
+	for _, name := range tfhosts.SortedNames(set.hosts) {
+		if address := set.hosts[name].address; hosts[address] {
 			s.Events.Warn("forget", fmt.Sprintf("a circuit still has the host %s (%s)%s", name, address, effect))
 		}
 	}

@@ -142,12 +142,18 @@ func (set *hostSet) choices() tfhosts.Choices {
 	return all
 }
 
-// selectFrom returns the names of the selected hosts. Each selector must match one of them, or a node of the setup.
-func (set *hostSet) selectFrom(setup *tfhosts.Setup, patterns []string) ([]string, error) {
-	all, noun := tfhosts.NodeChoices(setup.Nodes), "node"
+// withNodes returns the hosts and the nodes of the setup for selectors, and the word for them in errors.
+func (set *hostSet) withNodes(setup *tfhosts.Setup) (all tfhosts.Choices, noun string) {
+	all, noun = tfhosts.NodeChoices(setup.Nodes), "node"
 	for name, h := range set.hosts {
 		all[name], noun = slices.Concat(all[name], h.words), "host"
 	}
+	return all, noun
+}
+
+// selectFrom returns the names of the selected hosts. Each selector must match one of them, or a node of the setup.
+func (set *hostSet) selectFrom(setup *tfhosts.Setup, patterns []string) ([]string, error) {
+	all, noun := set.withNodes(setup)
 	if _, err := all.Select(noun, patterns); err != nil {
 		return nil, err
 	}

@@ -25,32 +25,45 @@ func SelectNodes(s *tfhosts.Setup, patterns []string) ([]string, error) {
 		return names, nil
 	}
 	for _, word := range tfhosts.Selectors(patterns) {
-		if err := CheckNotInCircuit(s, strings.TrimPrefix(word, "!")); err != nil {
+		if err := checkNotInCircuit(s, strings.TrimPrefix(word, "!")); err != nil {
 			return nil, err
 		}
 	}
 	return nil, err
 }
 
-// CheckNotInCircuit returns an error if name is a host of a circuit and not a node.
-func CheckNotInCircuit(s *tfhosts.Setup, name string) error {
-	if _, ok := s.Nodes[name]; ok || len(s.Circuits) == 0 {
+// checkNotInCircuit returns an error if name is a host of a circuit and not a node.
+func checkNotInCircuit(s *tfhosts.Setup, name string) error {
+	if _, isNode := s.Nodes[name]; isNode {
+		return nil
+	}
+	if in, ok := WrittenHosts(s)[name]; ok {
+		return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%q is a host of the circuit %q; this command works only with nodes", name, in))
+	}
+	return nil
+}
+
+// WrittenHosts returns the hosts whose keys are written out in the circuits of the root module, each with one of its circuits. It needs
+// no OpenTofu, and is only for errors and completions, so it returns none if the circuits cannot be read.
+func WrittenHosts(s *tfhosts.Setup) map[string]string {
+	if len(s.Circuits) == 0 {
 		return nil
 	}
 	sources, err := circuit.Read(s.Circuits...)
 	if err != nil {
-		return nil // the caller reports that there is no such node
+		return nil
 	}
 	program, err := circuit.Parse(sources, steps.CircuitModules())
 	if err != nil {
 		return nil
 	}
+	hosts := map[string]string{}
 	for _, c := range program.Circuits {
-		if slices.ContainsFunc(c.HostKeys, func(k circuit.HostKey) bool { return k.Key == name }) {
-			return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%q is a host of the circuit %q; this command works only with nodes", name, c.Name))
+		for _, k := range c.HostKeys {
+			hosts[k.Key] = c.Name
 		}
 	}
-	return nil
+	return hosts
 }
 
 // NodeNamed returns a node of the setup. The hint of its error has the most similar name, or all names.
@@ -59,7 +72,7 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 	if ok {
 		return node, nil
 	}
-	if err := CheckNotInCircuit(s, name); err != nil {
+	if err := checkNotInCircuit(s, name); err != nil {
 		return node, err
 	}
 	return node, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.SuggestOrList(name, "node", tfhosts.SortedNames(s.Nodes)),

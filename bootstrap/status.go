@@ -77,6 +77,11 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 		seen.Steps = cfg.Steps.Unchecked("the state is missing; try tf-hosts drift")
 		return seen, nil
 	}
+	if cfg.Steps != nil && len(cfg.Setup.Circuits) > 0 && !cfg.Steps.KnowsLogins(body) {
+		if _, err := cfg.planHosts(ctx, true); err != nil {
+			cfg.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
+		}
+	}
 	var err error
 	seen.Steps, err = cfg.observeSteps(ctx, body)
 	seen.LastApplies = cfg.lastApplies()

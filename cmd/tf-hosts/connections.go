@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -78,4 +80,75 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),
 	}, nil
+}
+
+// lookConfig returns the configuration for a verb that deploys nothing, but may run OpenTofu to find the hosts of circuits.
+func (p *program) lookConfig(s *tfhosts.Setup, conns *connections, variables []string) (cfg bootstrap.Config, err error) {
+	cfg = bootstrap.Config{
+		Setup: s, Args: variables, CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event, Hosts: conns.hosts, Steps: conns.steps,
+	}
+	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
+		return cfg, err
+	}
+	if cfg.SelfBackend, err = isSet(p.env, "BOOTSTRAP_SELF_BACKEND"); err != nil {
+		return cfg, err
+	}
+	cfg.SelfBackend = cfg.SelfBackend || s.Bootstrap
+	cfg.Engine, err = engineConfig(p.env, p.log.Event)
+	return cfg, err
+}
+
+// setupForState returns a function that reads the setup again, with what a connection to the state server needs.
+func (p *program) setupForState(ctx context.Context) func() (*tfhosts.Setup, error) {
+	return func() (*tfhosts.Setup, error) { return p.loadSetup(ctx, setup.Need{On: []string{"*"}}) }
+}
+
+// login is how to log in to a node or to a host of a circuit.
+type login struct {
+	name   string
+	pool   *remote.Pool
+	target remote.Target
+	err    error // why there is no target
+}
+
+// withLogins calls do with the logins of the selected nodes and hosts of circuits, which are those of an apply.
+func (p *program) withLogins(ctx context.Context, on, variables []string, do func(s *tfhosts.Setup, logins []login) error) (err error) {
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: on})
+	if err == nil && s.HasUnread() && !bootstrap.SelectsOnlyNodes(s, on) { // a circuit can have another name for a node
+		s, err = p.loadWithoutSecrets(ctx, setup.Need{On: []string{"*"}})
+	}
+	if err != nil {
+		return err
+	}
+	workDir, err := workDirOf(p.env, s)
+	if err != nil {
+		return err
+	}
+	conns := p.newConnections(s, workDir, tfhosts.Origin{})
+	defer func() { err = errors.Join(err, conns.close()) }()
+	cfg := bootstrap.Config{Setup: s}
+	if !bootstrap.SelectsOnlyNodes(s, on) {
+		if cfg, err = p.lookConfig(s, conns, variables); err != nil {
+			return err
+		}
+	}
+	hosts, err := bootstrap.SelectHosts(ctx, cfg, on, p.setupForState(ctx))
+	if err != nil {
+		return err
+	}
+	set, logins := nodes.Of(s), make([]login, len(hosts))
+	for i, h := range hosts {
+		l := login{name: h.Name, pool: conns.pool}
+		switch {
+		case h.IsNode:
+			l.target, l.err = set[h.Name].Target()
+		case len(h.Logins) == 0:
+			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))
+		default:
+			l.pool, l.target = conns.steps.Reach(h.Logins)
+			l.target.Name = h.Name
+		}
+		logins[i] = l
+	}
+	return do(s, logins)
 }

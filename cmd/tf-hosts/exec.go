@@ -12,52 +12,51 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/bootstrap/nodes"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 type execOptions struct {
-	on      []string
-	sudo    bool
-	timeout time.Duration
+	on, variables []string
+	sudo          bool
+	timeout       time.Duration
 }
 
 func newExecCommand(p *program) *cobra.Command {
 	opts := &execOptions{}
 	c := &cobra.Command{
-		Use:   "exec --on NODES -- COMMAND [ARG...]",
+		Use:   "exec --on HOSTS -- COMMAND [ARG...]",
 		Short: "run a command on many hosts",
-		Long: `Runs a command on the selected nodes, up to runner.parallelism at once.
+		Long: `Runs a command on the selected nodes and hosts of circuits, up to
+runner.parallelism at once. It logs in as an apply does, but becomes root only
+with --sudo.
 
 The command runs without a shell. If you need one, start it yourself:
 -- sh -c 'cd /etc && ls'. The stdin of the command is empty.
 
-Each line of the output begins with the name of its node. Control characters
+Each line of the output begins with the name of its host. Control characters
 are replaced. With --json, they are kept, and stdout has one object for each
-node: {"node", "code", "stdout", "stderr", "seconds"}, or "error" instead of
+host: {"node", "code", "stdout", "stderr", "seconds"}, or "error" instead of
 "code" if there is no exit code. Invalid UTF-8 is then replaced, and more than
 64 MiB of output is an error.
 
 The exit code is the highest exit code of the commands. It is 6 if no command
-failed, but tf-hosts could not log in to a node, lost the connection or reached
+failed, but tf-hosts could not log in to a host, lost the connection or reached
 the --timeout. Such a command may still be running on its host.`,
 		Example: "  tf-hosts exec --on 'prod.*' -- uptime\n  tf-hosts exec --on '@web,!prod.app3' --sudo -- systemctl restart nginx",
 		Args:    cobra.ArbitraryArgs,
 		RunE:    func(c *cobra.Command, args []string) error { return runExec(c.Context(), p, opts, args) },
 	}
-	c.Flags().StringArrayVar(&opts.on, "on", nil, "run it on `NODES`: names, patterns or @tags, separated by commas; ! excludes, '*' is all")
+	c.Flags().StringArrayVar(&opts.on, "on", nil, "run it on `HOSTS`: names, patterns or @tags, separated by commas; ! excludes, '*' is all")
 	c.Flags().BoolVar(&opts.sudo, "sudo", false, "run the command as root")
 	c.Flags().DurationVar(&opts.timeout, "timeout", 10*time.Minute, "stop waiting after `TIME`; 0 waits forever")
+	addTofuVariables(c, &opts.variables, "the hosts of circuits")
 	c.Flags().SetInterspersed(false) // what follows the command is its own
 	return c
 }
 
-// execResult is the result of the command on one node.
+// execResult is the result of the command on one host.
 type execResult struct {
 	Node    string  `json:"node"`
 	Code    *int    `json:"code,omitempty"` // nil if there is none
@@ -73,42 +72,33 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 	}
 	switch {
 	case len(opts.on) == 0:
-		return usage(errors.New("choose the nodes with --on"))
+		return usage(errors.New("choose the hosts with --on"))
 	case len(argv) == 0:
 		return usage(errors.New("the command is missing"))
 	case opts.timeout < 0:
 		return usage(errors.New("--timeout must not be negative"))
 	}
-	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: opts.on})
-	if err != nil {
-		return err
-	}
-	names, err := bootstrap.SelectNodes(s, opts.on)
-	if err != nil {
-		return err
-	}
-	workDir, err := workDirOf(p.env, s)
-	if err != nil {
-		return err
-	}
-	pool := remote.NewPool(remote.Config{KnownHosts: workdir.KnownHosts(workDir), Events: p.log.Event, Person: p.person})
-	set := nodes.Of(s)
-	results, errs := make([]execResult, len(names)), make([]error, len(names))
-	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
-		results[i], errs[i] = execOn(ctx, p, pool, opts, argv, set[names[i]])
+	var results []execResult
+	err := p.withLogins(ctx, opts.on, opts.variables, func(s *tfhosts.Setup, logins []login) error {
+		results = make([]execResult, len(logins))
+		errs := make([]error, len(logins))
+		tfhosts.Each(len(logins), s.Runner.AtOnce(), func(i int) { results[i], errs[i] = execOn(ctx, p, opts, argv, logins[i]) })
+		return cmp.Or(errs...)
 	})
-	err = errors.Join(cmp.Or(errs...), pool.Close())
+	if results == nil {
+		return err
+	}
 	if ctx.Err() != nil {
 		return errors.Join(fmt.Errorf("%w; commands may still be running on their hosts", context.Cause(ctx)), err)
 	}
 	if n := failedOn(results); n > 0 {
 		code := execCode(results)
-		err = errors.Join(tfhosts.WithExit(code, shellHint(code, opts.on, argv), fmt.Errorf("the command failed on %d of %s", n, english.Plural(len(results), "node", ""))), err)
+		err = errors.Join(tfhosts.WithExit(code, shellHint(code, opts.on, argv), fmt.Errorf("the command failed on %d of %s", n, english.Plural(len(results), "host", ""))), err)
 	}
 	return err
 }
 
-// execCode returns the highest exit code of the commands. If no command failed, but a node has
+// execCode returns the highest exit code of the commands. If no command failed, but a host has
 // no result, it returns 6.
 func execCode(results []execResult) int {
 	worst, missing := 0, false
@@ -153,17 +143,17 @@ exec "$@"`
 // noLimit is a limit that no command reaches.
 const noLimit = 10 * 365 * 24 * time.Hour
 
-// execOn runs the command on one node and prints its output. The error is one of printing.
-func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOptions, argv []string, node nodes.Node) (execResult, error) {
+// execOn runs the command on one host and prints its output. The error is one of printing.
+func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, host login) (execResult, error) {
 	cmd := remote.Command{Script: execScript, Args: argv, Become: opts.sudo, Timeout: cmp.Or(opts.timeout, noLimit)}
 	var stdout, stderr *lines.Writer
 	if !p.json {
-		stdout, stderr = lines.Prefix(p.stdout, node.Name+": "), lines.Prefix(p.log, node.Name+": ")
+		stdout, stderr = lines.Prefix(p.stdout, host.name+": "), lines.Prefix(p.log, host.name+": ")
 		cmd.Stdout, cmd.Stderr = stdout, stderr
 	}
-	res := execResult{Node: node.Name}
+	res := execResult{Node: host.name}
 	start := time.Now()
-	out, err := runOn(ctx, pool, node, cmd)
+	out, err := runOn(ctx, host, cmd)
 	res.Seconds = time.Since(start).Seconds()
 	res.Stdout, res.Stderr = string(out.Stdout), string(out.Stderr)
 	if err == nil {
@@ -171,7 +161,7 @@ func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOption
 	} else {
 		res.Error = err.Error()
 		if ctx.Err() == nil {
-			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: node.Name, Message: tfhosts.Printable(res.Error)})
+			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: host.name, Message: tfhosts.Printable(res.Error)})
 		}
 	}
 	if !p.json {
@@ -185,15 +175,14 @@ func execOn(ctx context.Context, p *program, pool *remote.Pool, opts *execOption
 	return res, err
 }
 
-func runOn(ctx context.Context, pool *remote.Pool, node nodes.Node, cmd remote.Command) (remote.Result, error) {
+func runOn(ctx context.Context, host login, cmd remote.Command) (remote.Result, error) {
 	if ctx.Err() != nil {
 		return remote.Result{}, context.Cause(ctx)
 	}
-	target, err := node.Target()
-	if err != nil {
-		return remote.Result{}, err
+	if host.err != nil {
+		return remote.Result{}, host.err
 	}
-	conn, err := pool.Dial(ctx, target)
+	conn, err := host.pool.Dial(ctx, host.target)
 	if err != nil {
 		return remote.Result{}, err
 	}

@@ -18,9 +18,9 @@ func newHistoryCommand(p *program) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "history [HOST]",
 		Short: "show who deployed what, and when",
-		Long: `Shows the history that each host keeps, oldest entry first. It needs no state,
-and changes nothing. HOST selects nodes, or is the name or the address of a host
-of a circuit. The default is all hosts.
+		Long: `Shows the history that each host keeps, oldest entry first. It changes
+nothing, and needs the state only if the login of a host depends on a resource.
+HOST selects nodes and hosts of circuits, as --on does. The default is all.
 
 A node has an entry for each deploy, rollback and change of its keys. A host of
 a circuit has one for each apply or destroy that changed it. TIME is by the
@@ -35,7 +35,7 @@ The exit code is 6 if a host could not be asked.`,
 		Args: func(c *cobra.Command, args []string) error {
 			return noArguments(c, args[min(len(args), 1):])
 		},
-		ValidArgsFunction: p.completeNodes,
+		ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, args []string) error {
 			return runHistory(c.Context(), p, strings.Join(args, ""), variables)
 		},
@@ -49,26 +49,19 @@ func runHistory(ctx context.Context, p *program, host string, variables []string
 	if err != nil {
 		return err
 	}
-	cfg := bootstrap.Config{
-		Setup: s, Args: variables, CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event,
-		Executable: []string{"false"}, // nothing is deployed
-	}
-	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
-		return err
-	}
-	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
-		return err
-	}
 	conns, err := p.newReadOnlyConnections(s, nil)
 	if err != nil {
 		return err
 	}
-	cfg.Hosts, cfg.Steps = conns.hosts, conns.steps
+	cfg, err := p.lookConfig(s, conns, variables)
+	if err != nil {
+		return errors.Join(err, conns.close())
+	}
 	out := p.stdout
 	if !p.json {
 		out = p.brief()
 	}
-	all, err := bootstrap.History(ctx, cfg, host)
+	all, err := bootstrap.History(ctx, cfg, host, p.setupForState(ctx))
 	if err = errors.Join(err, conns.close()); err != nil && len(all) == 0 {
 		return err
 	}

@@ -33,7 +33,8 @@ func newPassCommand(p *program) *cobra.Command {
 		Short: "run circuits on one host, without OpenTofu or a state",
 		Long: `Runs the steps of circuits on this machine, or on the host in --host. It
 ignores the hosts and the ssh block in the circuits. CIRCUIT is a file, or a
-directory with *.circuit.hcl and *.tf files.
+directory with *.circuit.hcl and *.tf files. A pass changes only one host, so it
+stays within any batch_size and max_failures.
 
 First, pass reads the host and prints what it will change. Then it runs the
 steps in order, and checks the result of each. It does not touch attributes

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -149,4 +150,13 @@ func (p *program) completeNodes(c *cobra.Command, _ []string, _ string) ([]strin
 		return nil, cobra.ShellCompDirectiveDefault
 	}
 	return tfhosts.SortedNames(s.Nodes), cobra.ShellCompDirectiveNoFileComp
+}
+
+// completeHosts is completeNodes with the hosts of circuits, as far as they are known without OpenTofu.
+func (p *program) completeHosts(c *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	s, err := p.loadWithoutSecrets(c.Context(), setup.Need{})
+	if err != nil {
+		return nil, cobra.ShellCompDirectiveDefault
+	}
+	return append(tfhosts.SortedNames(s.Nodes), tfhosts.SortedNames(bootstrap.WrittenHosts(s))...), cobra.ShellCompDirectiveNoFileComp
 }

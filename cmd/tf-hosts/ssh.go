@@ -1,104 +1,163 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func newSSHCommand(p *program) *cobra.Command {
+	var variables []string
 	c := &cobra.Command{
-		Use:   "ssh NODE [-- COMMAND...]",
+		Use:   "ssh HOST [-- COMMAND...]",
 		Short: "log in to a host",
 		Long: `Runs ssh with the settings of a node: username, key_file, host_key and
 ssh_opts. If host_key is set, ssh accepts only that key. Otherwise, it accepts
 the keys in your known_hosts and those that tf-hosts has stored, and stores the
 key of a new host. It never accepts a changed key.
 
+For a host of a circuit, ssh gets the settings of the ssh block. As in an apply,
+the key of the host must be known, and your OpenSSH configuration is only read
+if ssh_config_file names it.
+
 As always with ssh, the login shell of the host parses COMMAND, so you may need
 extra quotes. "tf-hosts exec" does not use a shell.
 
-ssh uses key_file only for the node, not for jump hosts. Set their keys in your
+ssh does not use the key_file of a node for jump hosts. Set their keys in your
 OpenSSH configuration. (A deploy also tries key_file if that configuration has
 no key.)
 
 The exit code is that of ssh.`,
 		Example: "  tf-hosts ssh prod.app1\n  tf-hosts ssh prod.app1 -- 'journalctl --follow --unit nginx | grep error'",
-		Args:    cobra.ArbitraryArgs, ValidArgsFunction: p.completeNodes,
-		RunE: func(c *cobra.Command, args []string) error { return runSSH(c.Context(), p, args) },
+		Args:    cobra.ArbitraryArgs, ValidArgsFunction: p.completeHosts,
+		RunE: func(c *cobra.Command, args []string) error { return runSSH(c.Context(), p, args, variables) },
 	}
-	c.Flags().SetInterspersed(false) // what follows the node is the command's
+	addTofuVariables(c, &variables, "the hosts of circuits")
+	c.Flags().SetInterspersed(false) // what follows the host is the command's
 	return c
 }
 
-func runSSH(ctx context.Context, p *program, args []string) error {
+func runSSH(ctx context.Context, p *program, args, variables []string) error {
 	if len(args) == 0 {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("ssh", "NODE")), errors.New("the name of the node is missing"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("ssh", "HOST")), errors.New("the name of the host is missing"))
 	}
 	name, command := args[0], args[1:]
 	if len(command) > 0 && command[0] == "--" { // pflag keeps it after an operand
 		command = command[1:]
 	}
-	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{name}})
+	var argv []string
+	err := p.withLogins(ctx, []string{name}, variables, func(s *tfhosts.Setup, logins []login) error {
+		if len(logins) > 1 {
+			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("name one, or run a command on all of them", tfhosts.Cmd("exec", "--on", name, "--", "COMMAND")),
+				fmt.Errorf("%q selects %d hosts", name, len(logins)))
+		}
+		workDir, err := workDirOf(p.env, s)
+		if err = cmp.Or(logins[0].err, err); err == nil {
+			argv, err = prepareSSH(ctx, logins[0], workDir, command)
+		}
+		return err
+	})
 	if err != nil {
 		return err
-	}
-	node, err := bootstrap.NodeNamed(s, name)
-	if err != nil {
-		return err
-	}
-	target, err := node.Target()
-	if err != nil {
-		return err
-	}
-	settings, err := remote.Resolve(target, remote.Config{})
-	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "correct ssh_opts in the setup file, or the OpenSSH configuration", err)
 	}
 	ssh, err := exec.LookPath("ssh")
 	if err != nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("install the OpenSSH client, or run a command without it", tfhosts.Cmd("exec", "--on", name, "--", "COMMAND")),
 			fmt.Errorf("logging in to %q: ssh is not in PATH", name))
 	}
-	workDir, err := workDirOf(p.env, s)
-	if err != nil {
-		return err
-	}
-	trusted := append([]string{workdir.KnownHosts(workDir)}, settings.UserKnownHostsFiles...)
-	pins := filepath.Join(workDir, "pins")
-	if err := workdir.MakePrivate(pins); err != nil {
-		return err
-	}
-	if target.HostKey != "" {
-		trusted = []string{filepath.Join(pins, name)}
-		lines, err := remote.KnownHostsLines(name, target.HostKey)
-		if err != nil {
-			return err
-		}
-		// The file stays, because ssh replaces this process.
-		if err := durable.Replace(trusted[0], []byte(lines), 0o600, "pins", nil); err != nil {
-			return err
-		}
-	}
-	argv := sshArgv(target, settings.StrictHostKeyChecking, trusted, command)
 	if err := syscall.Exec(ssh, argv, os.Environ()); err != nil {
 		return fmt.Errorf("starting %q: %w", ssh, err)
 	}
 	return nil
+}
+
+// prepareSSH returns the command line of ssh for a login, and writes the files that it names. They stay, because ssh replaces
+// this process.
+func prepareSSH(ctx context.Context, l login, workDir string, command []string) ([]string, error) {
+	target, cfg := l.target, l.pool.Config()
+	settings, err := l.pool.Resolve(ctx, target)
+	if err != nil {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "correct the SSH settings of the host, or the OpenSSH configuration", err)
+	}
+	target.Name = url.QueryEscape(target.Name) // the key of a host in a circuit can be any text
+	pin := filepath.Join(workDir, "pins", target.Name)
+	if err := workdir.MakePrivate(filepath.Dir(pin)); err != nil {
+		return nil, err
+	}
+	trusted := append([]string{cfg.KnownHosts}, settings.UserKnownHostsFiles...)
+	if target.HostKey != "" {
+		trusted = []string{pin}
+		lines, err := remote.KnownHostsLines(target.Name, target.HostKey)
+		if err != nil {
+			return nil, err
+		}
+		if err := durable.Replace(pin, []byte(lines), 0o600, "pins", nil); err != nil {
+			return nil, err
+		}
+	}
+	argv := sshArgv(target, settings.StrictHostKeyChecking || cfg.OnlyKnownHosts, trusted, command)
+	if cfg.ConfigFile == "" { // a node
+		return argv, nil
+	}
+	config := cfg.ConfigFile
+	if len(settings.Jumps) > 0 {
+		text, err := jumpConfig(ctx, l, settings.Jumps)
+		if err != nil {
+			return nil, err
+		}
+		config = pin + ",config"
+		if err := durable.Replace(config, []byte(text), 0o600, "pins", nil); err != nil {
+			return nil, err
+		}
+	}
+	return slices.Insert(argv, 1, "-F", config), nil
+}
+
+// jumpConfig returns an OpenSSH configuration with the keys and host keys that an apply uses for the jump hosts of a host of
+// a circuit. ssh passes its configuration file on to jump hosts, but not its options.
+func jumpConfig(ctx context.Context, l login, hops []remote.Hop) (string, error) {
+	cfg := l.pool.Config()
+	text := "StrictHostKeyChecking yes\n"
+	for _, hop := range hops {
+		settings, err := l.pool.Resolve(ctx, remote.Target{Host: hop.Host, User: hop.User})
+		if err != nil {
+			return "", err
+		}
+		text += "Host " + hop.Host + "\nUserKnownHostsFile " + quotePaths(append([]string{cfg.KnownHosts}, settings.UserKnownHostsFiles...)) + "\n"
+		for _, key := range append(settings.IdentityFiles, l.target.KeyFile) {
+			if _, err := os.Stat(key); err == nil { // most of the default keys do not exist
+				text += "IdentityFile " + remote.QuotePath(key) + "\n"
+			}
+		}
+	}
+	if cfg.ConfigFile != "none" {
+		text += "Host *\nInclude " + strconv.Quote(cfg.ConfigFile) + "\n"
+	}
+	return text, nil
+}
+
+func quotePaths(files []string) string {
+	quoted := make([]string, len(files))
+	for i, file := range files {
+		quoted[i] = remote.QuotePath(file)
+	}
+	return strings.Join(quoted, " ")
 }
 
 // sshArgv returns the command line of ssh, which trusts the host keys in the files of trusted.
@@ -106,11 +165,7 @@ func runSSH(ctx context.Context, p *program, args []string) error {
 func sshArgv(t remote.Target, strict bool, trusted, command []string) []string {
 	argv := []string{"ssh"}
 	option := func(name, value string) { argv = append(argv, "-o", name+"="+value) }
-	files := make([]string, len(trusted))
-	for i, file := range trusted {
-		files[i] = remote.QuotePath(file)
-	}
-	option("UserKnownHostsFile", strings.Join(files, " "))
+	option("UserKnownHostsFile", quotePaths(trusted))
 	switch {
 	case t.HostKey != "":
 		option("GlobalKnownHostsFile", "none")

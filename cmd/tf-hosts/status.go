@@ -47,9 +47,8 @@ GEN is the generation of the running system. SINCE is when the host switched to
 it, by the host's own clock. BY is who changed the host last, and from which
 commit; "tf-hosts history" shows more. NOTES shows why a host needs a reboot.
 
-The steps of circuits are checked too, unless --on selects nodes. A table shows
-how many steps have changed on each host, and a line for each of them shows
-what has changed.
+The steps on the selected hosts are checked too. A table shows how many steps
+have changed on each host, and a line for each of them shows what has changed.
 
 If tf-hosts cannot read the state, it still shows what the nodes run, calls them
 unknown, and fails with the reason.
@@ -62,7 +61,7 @@ Otherwise it is 2.`,
 		RunE:    func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
 	}
 	addVerbose(c, &p.verbose)
-	addTofuVariables(c, &variables, "the encryption of the state")
+	addTofuVariables(c, &variables, "circuits and the encryption of the state")
 	return c
 }
 
@@ -86,25 +85,9 @@ func addTofuVariables(c *cobra.Command, args *[]string, purpose string) {
 
 func runStatus(ctx context.Context, p *program, variables []string) error {
 	s, err := p.loadSetup(ctx, setup.Need{On: p.onOrAll(), Systems: true})
-	if err != nil {
-		return err
+	if err == nil && s.HasUnread() && !bootstrap.SelectsOnlyNodes(s, p.onOrAll()) { // a circuit can have another name for a node
+		s, err = p.loadSetup(ctx, setup.Need{On: []string{"*"}})
 	}
-	names := tfhosts.SortedNames(s.Nodes)
-	on := p.env.Value("TF_HOSTS_ON")
-	if on != "" {
-		if names, err = bootstrap.SelectNodes(s, []string{on}); err != nil {
-			return err
-		}
-	}
-	stateDir, err := stateDirOf(p.env)
-	if err != nil {
-		return err
-	}
-	self, err := isSet(p.env, "BOOTSTRAP_SELF_BACKEND")
-	if err != nil {
-		return err
-	}
-	engine, err := engineConfig(p.env, p.log.Event)
 	if err != nil {
 		return err
 	}
@@ -112,15 +95,18 @@ func runStatus(ctx context.Context, p *program, variables []string) error {
 	if err != nil {
 		return err
 	}
-	cfg := bootstrap.Config{
-		Setup: s, StateDir: stateDir, SelfBackend: self || s.Bootstrap, Events: p.log.Event, Hosts: conns.hosts,
-		Args: variables, CallerDir: p.dir, Engine: engine, Environ: p.environ, Stderr: p.log,
+	cfg, err := p.lookConfig(s, conns, variables)
+	if err == nil { // those of the last plan on this machine, which saves another plan
+		err = conns.steps.LoadLogins(workdir.StepLogins(workdir.Path(cfg.StateDir, s.Backend.Address)), "")
 	}
-	if on == "" { // for the hosts of steps, use the logins in the setup, or those of the last plan on this machine
-		cfg.Steps = conns.steps
-		if err := conns.steps.LoadLogins(workdir.StepLogins(workdir.Path(stateDir, s.Backend.Address)), ""); err != nil {
-			return errors.Join(err, conns.close())
-		}
+	names := tfhosts.SortedNames(s.Nodes)
+	if on := p.env.Value("TF_HOSTS_ON"); on != "" && err == nil {
+		var hosts []bootstrap.Host
+		hosts, err = bootstrap.SelectHosts(ctx, cfg, []string{on}, p.setupForState(ctx))
+		names = cfg.LimitStatus(hosts)
+	}
+	if err != nil {
+		return errors.Join(err, conns.close())
 	}
 	out := p.stdout
 	if !p.verbose && !p.json {

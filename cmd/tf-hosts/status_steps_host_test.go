@@ -71,7 +71,7 @@ func TestStatusAndDriftCheckSteps(t *testing.T) {
 	r.environ = append(r.environ, "CONN3X_HMAC_KEY="+hmacKey)
 	r.writeFile("steps.tfstate", `{"version": 4, "terraform_version": "1.12.0", "serial": 1, "lineage": "6ad1d1c1-8f2b-4ab8-a2a0-6a1f5b9d6d11", "outputs": {}, "resources": [`+strings.Join(resources, ",")+`]}`)
 	r.want(0, "state-push", "steps.tfstate")
-	r.want(0, "plan") // status knows the logins of the configuration that was planned last
+	r.want(0, "plan") // status then needs no plan of its own
 
 	seen := func(code int) map[string]tfhosts.ObservedStep {
 		t.Helper()
@@ -122,7 +122,7 @@ func TestStatusAndDriftCheckSteps(t *testing.T) {
 	if r.files(h) != before || r.ownFiles() != own {
 		t.Error("a look left something behind")
 	}
-	if res := r.want(0, "status", "--on", "app"); strings.Contains(res.stdout, "STEPS") {
+	if res := r.want(tfhosts.ExitChanges, "status", "--on", "app"); strings.Contains(res.stdout, other.Addr()+" ") {
 		t.Errorf("with --on:\n%s", res.stdout)
 	}
 

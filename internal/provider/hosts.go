@@ -81,6 +81,8 @@ type Hosts struct {
 	confirms   atomic.Bool  // see SetPlan
 	left       atomic.Int64 // see LeftOnHosts
 
+	checks func(address, machine, node string) bool // see OnlyCheck
+
 	mu         sync.Mutex
 	pools      map[string]*remote.Pool // by OpenSSH configuration
 	hosts      map[string]*host        // by login
@@ -239,6 +241,15 @@ func (h *Hosts) host(l login) *host {
 	made.Host = steps.NewHost(cfg)
 	h.hosts[key] = made
 	return made
+}
+
+// Reach returns how an apply connects to a host, given the ssh blocks of its steps in the JSON of a plan. It prefers a login
+// that is or becomes root.
+func (h *Hosts) Reach(blocks []any) (*remote.Pool, remote.Target) {
+	asRoot := slices.IndexFunc(blocks, func(ssh any) bool { return jsonLogin(ssh).actsAs() == "" })
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.reach(jsonLogin(blocks[max(asRoot, 0)]))
 }
 
 // reach returns how to connect with a login. The caller holds h.mu.

@@ -26,8 +26,9 @@ func Machine(ssh any) string {
 }
 
 // NodeOf returns the node of the setup that an ssh block in JSON leads to, or "".
-func (h *Hosts) NodeOf(ssh any) string {
-	l := jsonLogin(ssh)
+func (h *Hosts) NodeOf(ssh any) string { return h.nodeOf(jsonLogin(ssh)) }
+
+func (h *Hosts) nodeOf(l login) string {
 	if h.cfg.Node == nil || l.values.Has("ssh_config_file") {
 		return ""
 	}

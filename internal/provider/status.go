@@ -23,7 +23,7 @@ func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observed
 	if err != nil {
 		return nil, err
 	}
-	stored := file.steps()
+	stored := h.toCheck(file)
 	seen := make([]tfhosts.ObservedStep, len(stored))
 	indexes := make(map[string][]int) // by login
 	for i, s := range stored {
@@ -42,6 +42,29 @@ func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observed
 	return seen, context.Cause(ctx)
 }
 
+// OnlyCheck limits FindDrift to some steps. selected gets the address of a step, and the results of Machine and NodeOf for its host.
+func (h *Hosts) OnlyCheck(selected func(address, machine, node string) bool) { h.checks = selected }
+
+func (h *Hosts) isChecked(address string, l login) bool {
+	return h.checks == nil || h.checks(address, l.machine(), h.nodeOf(l))
+}
+
+func (h *Hosts) toCheck(file stateFile) []storedStep {
+	return slices.DeleteFunc(file.steps(), func(s storedStep) bool { return !h.isChecked(s.address, s.login) })
+}
+
+// KnowsLogins reports whether FindDrift has the logins and checks for the steps of a state. A plan passes them on.
+func (h *Hosts) KnowsLogins(state []byte) bool {
+	file, err := readState(state)
+	return err != nil || !slices.ContainsFunc(h.toCheck(file), func(s storedStep) bool { // FindDrift reports the error
+		l, err := h.configured.allow(s.login)
+		if err == nil {
+			_, err = h.configured.permit(l, s.step)
+		}
+		return errors.Is(err, errNoLogin) || errors.Is(err, errNoCheck)
+	})
+}
+
 // OnlyCompare prepares for a refresh that no plan follows. It leaves the private data of steps as it is, because OpenTofu
 // would count a change as drift.
 func (h *Hosts) OnlyCompare() { h.compares.Store(true) }
@@ -51,7 +74,9 @@ func (h *Hosts) Unchecked(why string) (all []tfhosts.ObservedStep) {
 	h.configured.mu.Lock()
 	defer h.configured.mu.Unlock()
 	for _, host := range tfhosts.SortedNames(h.configured.logins) {
-		all = append(all, tfhosts.ObservedStep{Address: "all steps", Host: host, Error: why})
+		if slices.ContainsFunc(h.configured.logins[host], func(l login) bool { return h.isChecked("", l) }) {
+			all = append(all, tfhosts.ObservedStep{Address: "all steps", Host: host, Error: why})
+		}
 	}
 	return all
 }
@@ -68,7 +93,7 @@ func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep 
 		o.Error = err.Error()
 		switch {
 		case errors.Is(err, errNoLogin), errors.Is(err, errNoCheck):
-			o.Error += "; run tf-hosts plan once to record the logins and checks of the circuits"
+			o.Error += "; if you have changed or removed the step, apply that"
 		case errors.Is(err, steps.ErrNoReceipt):
 			o.Error += "; tf-hosts apply writes one if your configuration has the step"
 		}

@@ -102,6 +102,9 @@ func NewPool(cfg Config) *Pool {
 	}
 }
 
+// Config returns the configuration of the pool.
+func (p *Pool) Config() Config { return p.cfg }
+
 // Close closes all connections, those to jump hosts last, and waits for the work on them.
 func (p *Pool) Close() error {
 	p.mu.Lock()
