@@ -110,3 +110,31 @@ func TestDirectoryIsNotEnteredThroughALink(t *testing.T) {
 		t.Errorf("a directory and two links: %+v, %v", answers, err)
 	}
 }
+
+// Alice replaces each new directory with a link at once. The function copies the mkdir of BusyBox (libbb/make_directory.c), which
+// applies -m with a chmod of the name.
+func TestNewDirectoryIsReplacedWithALink(t *testing.T) {
+	top := t.TempDir()
+	victim := filepath.Join(top, "shadow")
+	if err := os.WriteFile(victim, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	mkdir := `mkdir() {
+	local mode=
+	while [ $# -gt 1 ]; do [ "$1" != -m ] || mode=$2; shift; done
+	command mkdir "$1" && rmdir "$1" && ln -s ` + quote(victim) + ` "$1" && { [ -z "$mode" ] || chmod "$mode" "$1"; }
+}
+`
+	b := newBatch()
+	b.add(section{script: mkdir + "makedir " + quote(top+"/above") + " 755"})
+	b.add(section{script: mkdir + "set -- " + quote(top+"/target") + "\n" + loadScript("directory/change.sh")})
+	answers, _, err := b.run(t.Context(), NewHost(Config{}), script{limit: readLimit})
+	if err != nil || answers[0].code == 0 || answers[1].code == 0 {
+		t.Errorf("both must fail: %+v, %v", answers, err)
+	}
+	for _, name := range []string{"above", "target"} {
+		if info, err := os.Stat(filepath.Join(top, name)); err != nil || info.Mode() != 0o600 {
+			t.Errorf("the file behind %s: %v, %v; want the mode 0600", name, info.Mode(), err)
+		}
+	}
+}

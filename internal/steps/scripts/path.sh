@@ -221,14 +221,21 @@ encoded() {
 # makedir creates the directory $1, and those above it that are missing, with the mode $2. A new
 # directory below one of another user belongs to that user.
 makedir() {
+	local is_new
 	enter "$1" && return || [ $? = 1 ] || fail "$why"
 	makedir "${1%/*}" "$2"
-	# shellcheck disable=SC2174 # -p only accepts a directory that another step has just created
-	mkdir -p -m "$2" "./${1##*/}" || blocked "creating the directory $1 failed"
+	is_new=y
+	if ! new_directory "./${1##*/}" "$2" 2>/dev/null; then # another step may have just created it
+		[ -d "./${1##*/}" ] && is_new= || new_directory "./${1##*/}" "$2" || blocked "creating the directory $1 failed"
+	fi
 	entered=
 	enter "$1" || fail "$why"
+	[ -z "$is_new" ] || [ ! -O . ] || [ -n "$(ls -A)" ] || chmod "$2" . # a umask has no special bits, and a default ACL ignores it
 	handover
 }
+# new_directory creates the directory $1 with the permissions $2. With -m, the mkdir of BusyBox would change the mode of whatever has
+# that name a moment later, such as a link to /etc/shadow.
+new_directory() { (umask "$(printf %o $((0777 & ~0$2)))" && mkdir "$1"); }
 # handover gives the new directory that was entered to the one other user who can change its name. If
 # that user has put another directory of root there, it stays root's unless it is empty.
 handover() {
@@ -273,7 +280,7 @@ open_file() {
 	{ command exec 8<"./$base"; } 2>/dev/null || { kill "$watch"; return 2; }
 	kill "$watch"
 	# shellcheck disable=SC2046 # one argument for each field
-	set -- $(stat -c '%d:%i' "./$base" 2>/dev/null || echo gone) $(stat -L -c '%d:%i %f %h %U' /proc/self/fd/8)
+	set -- $(stat -L -c '%d:%i' /proc/self/fd/8) $(stat -c '%d:%i %f %h %U' "./$base" 2>/dev/null) # count the links while this name is one
 	why="$at/$base is a symbolic link, and $other can change it"
 	[ "$1" = "$2" ] || return 2
 	why="$at/$base is not a regular file any more, and $other can change it"

@@ -5,7 +5,7 @@ set -e
 locate_or_create "$1" "$5"
 mode=$2 owner=$3 group=$4 made=
 if ! exists "./$base"; then
-	mkdir -m 700 "./$base" || blocked "creating the directory $1 failed"
+	new_directory "./$base" 700 || blocked "creating the directory $1 failed"
 	made=y
 	[ -n "$mode" ] || mode=755
 fi
