@@ -373,9 +373,7 @@ func (r *rollout) judge() error {
 func (s *session) addHostVerdict(name string, v tfhosts.Verdict) {
 	v.Node, v.Code, v.Steps = name, v.ExitCode(), cmp.Or(v.Steps, &tfhosts.StepCount{})
 	s.hostVerdicts[name] = v
-	if v.Sentence != "" {
-		s.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence})
-	}
+	s.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence})
 }
 
 // hostsError returns an error with the hosts that are not done, or nil. In lockstep, a step that fails ends the whole apply.

@@ -41,9 +41,11 @@ func (s *session) withoutUnreachable(ctx context.Context, parts []*part) ([]*par
 			}
 			if !s.skipped[p.host] {
 				s.Events.Warn("skip", fmt.Sprintf("skipping host %s (%s): %v", p.host, addresses[i], errs[i]))
+				if s.Verb.Name == "apply" {
+					s.addHostVerdict(p.host, tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()})
+				}
 			}
 			s.skipped[p.host] = true
-			s.hostVerdicts[p.host] = tfhosts.Verdict{Node: p.host, Status: tfhosts.Unreachable, Steps: &tfhosts.StepCount{}, Started: started, Ended: time.Now()}
 			return true
 		})
 	}), nil

@@ -103,7 +103,7 @@ func (r *rolloutRig) wantStarts(want ...string) {
 	r.t.Helper()
 	var got []string
 	for _, name := range r.names {
-		got = append(got, strings.Join(strings.Fields(r.on(name, "grep -v '^0$' /srv/starts; : >/srv/starts")), " "))
+		got = append(got, strings.Join(strings.Fields(r.on(name, "sed /^0/d /srv/starts; : >/srv/starts")), " "))
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		r.t.Fatalf("started versions on %s (-want +got):\n%s", r.names, diff)

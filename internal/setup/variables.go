@@ -60,7 +60,7 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_NEW_STATE", Flag: "new-state", Bool: true, Doc: "start a new state if the bucket or the database has none"},
 		{Name: "TF_RECLAIM_OWN_LOCK", Flag: "reclaim-own-lock", Bool: true, Doc: "release your own lock if its run was killed on this machine"},
 		{Name: "BOOTSTRAP_STATE_DIR", Flag: "state-dir", Value: "DIR", Default: "$XDG_STATE_HOME/tf-hosts", Doc: "directory with the working directories"},
-		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select nodes: names, patterns or @tags, separated by commas; ! excludes"},
+		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select hosts: names, patterns or @tags, separated by commas; ! excludes"},
 		{Name: "TF_HOSTS_NO_WAVES", Flag: "no-waves", Bool: true, Doc: "ignore the waves of the setup"},
 		{Name: "DEPLOYMENT", Flag: "deployment", Value: "JSON", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
 		{Name: "TF_HOSTS_ALLOW_EMPTY", Flag: "allow-empty", Bool: true, Doc: "allow DEPLOYMENT to turn off all nodes"},

@@ -29,7 +29,7 @@ const (
 	// ExitUnreachable: the backend cannot be reached, or answers with 429 or 5xx.
 	ExitUnreachable = 5
 	// ExitNodesFailed: some hosts failed, rolled back, could not be checked, or were skipped. The
-	// others are done.
+	// others are done, unless a wave or a batch has stopped the run.
 	ExitNodesFailed = 6
 	// ExitSalvage: the backend did not accept a state. It is saved in the working
 	// directory. Also: a saved state is damaged.

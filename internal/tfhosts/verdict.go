@@ -136,8 +136,8 @@ type Verdict struct {
 	OnlyReboot bool `json:"only_reboot,omitempty"`
 	// Tolerated means that the node counts as a success because of on_degraded = "warn".
 	Tolerated bool `json:"tolerated,omitempty"`
-	// Steps is set only for a host of a circuit.
-	Steps *StepCount `json:"circuit,omitempty"`
+	// Steps is set only for a host of a circuit. It counts the planned steps and handlers, and how many are done.
+	Steps *StepCount `json:"steps,omitempty"`
 	// Log has the last lines of the activation, or the complete output of a dry run.
 	Log []string `json:"log,omitempty"`
 	// Unit is the systemd unit that activated the system.
