@@ -208,11 +208,19 @@ func TestSlowRemovedHostIsSkipped(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.circuit("web.circuit.hcl", strings.NewReplacer("HOSTS", `web1 = "{web1}"`, "one", "two").Replace(removable))
+	r.want(0, "plan", "--on", "web1")
 	r.want(tfhosts.ExitNodesFailed, "apply", "--skip-unreachable")
 	r.wantRan("the other host", map[string]string{"web1": "2/1"})
 	if !slices.Contains(strings.Fields(r.want(0, "state-list").stdout), `conn3x_timer.web__job["web2"]`) {
 		t.Error("the timer has left the state, but is still on its host")
 	}
 	r.want(0, "forget", "-auto-approve", r.hosts["web2"].Addr())
+	r.converged()
+
+	// A rollout plans each batch again.
+	moved := fmt.Sprintf(`web1 = { address = "::ffff:{web1}", host_key = %q }`, r.hosts["web1"].HostKey())
+	r.circuit("web.circuit.hcl", strings.NewReplacer("HOSTS", moved, "one", "two").Replace(removable))
+	r.want(0, "apply", "--batch-size", "1")
+	r.wantRan("a new address in a batch", map[string]string{"web1": "2/1"})
 	r.converged()
 }
