@@ -494,6 +494,7 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"doctor", "--verbose"},
 		{"state", "list"},
 		{"state", "show", file},
+		{"forget", "-dry-run", "web1"},
 		{"state", "mv", line, `conn3x_line.moved["web1"]`},
 		{"output"},
 		{"graph"},
