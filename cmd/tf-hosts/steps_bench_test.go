@@ -302,7 +302,7 @@ func BenchmarkStepsOneHost(b *testing.B) {
 
 // BenchmarkStepsTwentyHosts applies a circuit of 30 steps to 20 hosts: the first time, and when
 // everything is as wanted. The metrics are ratios of Ansible's time to that of an apply of
-// OpenTofu, and the round trips of a first plan and of an apply without changes.
+// OpenTofu.
 func BenchmarkStepsTwentyHosts(b *testing.B) {
 	hosts, steps := benchSize()
 	p := newStepPeers(b, hosts)
@@ -315,7 +315,6 @@ func BenchmarkStepsTwentyHosts(b *testing.B) {
 				b.Fatal(err)
 			}
 		}
-		b.ReportMetric(float64(p.ours(0, "plan").trips)/float64(hosts), "first-plan-trips/host")
 		first := p.ours(0, "apply", "-auto-approve")
 		again := p.ours(0, "apply", "-auto-approve")
 		if again.trips > 2*hosts || again.authent != hosts || first.authent != hosts {
