@@ -137,7 +137,7 @@ func (h *Hosts) previewLogin(ctx context.Context, p *previewed, mayChange bool) 
 	one.previewing.Store(true)
 	previews, err := one.Preview(ctx, p.steps)
 	one.previewing.Store(false)
-	if !wasUsed && (err != nil || mayChange) {
+	if isDown := isSilent(err) && errors.Is(err, remote.ErrUnreachable); !wasUsed && !isDown && (err != nil || mayChange) { // the next walk tries that again
 		h.mu.Lock()
 		delete(h.hosts, p.login.key())
 		h.mu.Unlock()
