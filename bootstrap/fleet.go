@@ -273,11 +273,6 @@ func (f *fleet) countUnbuilt(changes []tofu.NodeChange) int {
 	return n
 }
 
-// anyFailed reports whether the deploy of one of the changed nodes failed.
-func (f *fleet) anyFailed(changes []tofu.NodeChange) bool {
-	return slices.ContainsFunc(changes, func(c tofu.NodeChange) bool { return f.failed(c.Name) })
-}
-
 // droppedVerdict is the verdict of a node whose deploy did not begin.
 func droppedVerdict(node string) tfhosts.Verdict {
 	now := time.Now()

@@ -126,8 +126,11 @@ func (s *session) hostsOf(planned *tofu.Planned) *hostSet {
 			i, host.parts = len(host.parts), append(host.parts, &part{unit: unit, host: h.name, circuit: s.tofu.Circuit(module, e.circuit)})
 			set.parts = append(set.parts, host.parts[i])
 		}
-		if host.parts[i].instances = append(host.parts[i].instances, c); e.key != "" && !(slices.Contains(host.words, e.key) && slices.Contains(host.words, "@"+e.circuit)) {
-			host.words = append(host.words, e.key, "@"+e.circuit)
+		host.parts[i].instances = append(host.parts[i].instances, c)
+		for _, word := range []string{e.key, "@" + e.circuit} {
+			if e.key != "" && !slices.Contains(host.words, word) {
+				host.words = append(host.words, word)
+			}
 		}
 	}
 	return set

@@ -109,24 +109,22 @@ func (r *rollout) apply(ctx context.Context, plan string, parts []*part, planned
 		}
 	}
 	exit, ofTofu := errors.AsType[*tofu.ExitError](err)
-	if !ofTofu || err.Error() != exit.Error() {
-		return err
-	}
 	known, dead := len(r.failed), s.unreachable()
 	for _, p := range r.parts {
 		if p.unit == nodesUnit && progress.Failed[tfhosts.NodeAddress(p.host)] {
 			r.failed[p] = true
 		}
-		for _, c := range p.instances {
-			if !progress.Failed[c.Address] || r.failed[p] {
-				continue
-			}
-			if r.failed[p] = true; p.hasSteps() {
-				r.noteFailure(p.host, stepFailure(p, c, dead[r.set.hosts[p.host].address]))
-			}
+		i := slices.IndexFunc(p.instances, func(c tofu.Change) bool { return progress.Failed[c.Address] })
+		if i < 0 {
+			continue
+		}
+		if r.failed[p] = true; p.hasSteps() && ctx.Err() != nil {
+			r.noteFailure(p.host, tfhosts.Verdict{Status: tfhosts.Incomplete})
+		} else if p.hasSteps() {
+			r.noteFailure(p.host, stepFailure(p, p.instances[i], dead[r.set.hosts[p.host].address]))
 		}
 	}
-	if len(r.failed) == known {
+	if !ofTofu || err.Error() != exit.Error() || len(r.failed) == known {
 		return err
 	}
 	r.failure = cmp.Or(r.failure, err)
@@ -239,7 +237,7 @@ func (r *rollout) checkHosts(ctx context.Context, st stage, started time.Time, f
 		}
 	}
 	for _, name := range st.hosts {
-		r.times[name] = [2]time.Time{cmp.Or(r.times[name][0], started), time.Now()}
+		r.times[name], r.verified[name] = [2]time.Time{cmp.Or(r.times[name][0], started), time.Now()}, false
 	}
 	if len(r.set.hosts) == 0 {
 		return errors.Join(failure, s.confirmSteps(ctx, failure == nil && r.failure == nil))
@@ -274,7 +272,7 @@ func (r *rollout) checkHosts(ctx context.Context, st stage, started time.Time, f
 		r.failHost(st, func(h *circuitHost) bool { return h.machine == machine }, v)
 	}
 	for _, name := range st.hosts {
-		r.times[name] = [2]time.Time{r.times[name][0], time.Now()}
+		r.times[name], r.verified[name] = [2]time.Time{r.times[name][0], time.Now()}, true
 	}
 	return nil
 }
@@ -341,7 +339,7 @@ func (r *rollout) judge() error {
 				s.settledHosts = append(s.settledHosts, name)
 			}
 			continue
-		case done == planned:
+		case done == planned && r.verified[name]:
 			v.Status = tfhosts.Deployed
 		case done > 0:
 			v.Status = tfhosts.Incomplete

@@ -42,6 +42,8 @@ type rollout struct {
 	reasons map[string]tfhosts.Verdict
 	failure error
 	times   map[string][2]time.Time // by host: when its first stage began, and its last one ended
+	// verified has the hosts whose last stage has come to its end.
+	verified map[string]bool
 	// isPartial is set once a plan of everything could repeat a step, and replacesSaved once the saved plan cannot be applied any more.
 	isPartial, replacesSaved bool
 }
@@ -52,7 +54,7 @@ func (s *session) newRollout(ctx context.Context, planned *tofu.Planned, flags [
 		s: s, reviewed: planned, flags: flags, set: &hostSet{planned: planned}, keysOnly: s.fleet.keysOnly(planned),
 		leaving: map[string]bool{}, hostsOf: map[string]map[string]bool{}, silent: s.unreachable(),
 		unhealthy: map[string]bool{}, failedBefore: map[string]bool{}, failed: map[*part]bool{},
-		reasons: map[string]tfhosts.Verdict{}, times: map[string][2]time.Time{},
+		reasons: map[string]tfhosts.Verdict{}, times: map[string][2]time.Time{}, verified: map[string]bool{},
 	}
 	if s.Verb.Name == "apply" && s.tofu.ServesSteps() {
 		r.set = s.hostsOf(planned)

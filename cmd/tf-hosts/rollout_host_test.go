@@ -110,7 +110,7 @@ func (r *rolloutRig) wantStarts(want ...string) {
 	}
 }
 
-// wantResults requires a row in the table for each host, in the order of the hosts. "" is no row.
+// wantResults requires a row in the table for each host, in the order of the hosts. "" stands for a missing row.
 func (r *rolloutRig) wantResults(res result, want ...tfhosts.Status) {
 	r.t.Helper()
 	_, table, _ := strings.Cut(res.stderr, "[verdict]")
@@ -321,7 +321,7 @@ func TestSlowRolloutIsKilled(t *testing.T) {
 				close(reached)
 				<-killed
 			}
-		}).command("apply")
+		}).with(asksAll + "=1").command("apply")
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -341,4 +341,46 @@ func TestSlowRolloutIsKilled(t *testing.T) {
 		r.wantStarts(version, version, version)
 	}
 	r.converged()
+}
+
+// An independent host still waits for what the user has made it depend on, and for a step with run_once.
+func TestSlowIndependentHostsWait(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	step := func(name, more string) string {
+		return fmt.Sprintf("step %q {\n%s\nfile {\npath = \"/srv/%[1]s\"\ncontent = \"VERSION\"\n}\n}\n", name, more)
+	}
+	second := "circuit \"second\" {\nhosts = " + hostList(r.names...) + "\n" + perHost + appLogin + step("later", "depends_on = [conn3x_command.app__check]") + "}\n" +
+		"resource \"terraform_data\" \"dns\" {\ninput = \"VERSION\"\ndepends_on = [conn3x_command.app__check]\n}\n"
+	for i, row := range []struct {
+		name, step, beside string
+		flags              []string
+		want               tfhosts.Status
+	}{
+		{name: "depends_on", step: step("later", "depends_on = [conn3x_command.app__check]"), want: tfhosts.Incomplete},
+		{name: "a result of another host", step: step("later", `only_if = conn3x_command.app__check["web2"].exit_code == 0`), want: tfhosts.Incomplete},
+		{name: "run_once", step: step("later", "run_once = true"), flags: []string{"--strategy", "per_host"}, want: tfhosts.Incomplete},
+		{name: "another circuit", beside: second, want: tfhosts.Incomplete},
+		{name: "another circuit, with the flag", beside: second, flags: []string{"--strategy", "per_host"}, want: isDone},
+		{name: "another circuit, in batches", beside: second, flags: []string{"--batch-size", "1", "--max-failures", "1"}, want: isDone},
+	} {
+		t.Log(row.name)
+		version := fmt.Sprint(i + 1)
+		r.circuit("app.circuit.hcl", strings.ReplaceAll(appCircuit(hostList(r.names...), version, perHost+row.step)+row.beside, "VERSION", version))
+		r.on("web2", "touch /srv/broken")
+		r.wantResults(r.want(someFailed, append([]string{"apply"}, row.flags...)...), row.want, stepsFailed)
+		if got := r.on("web1", "cat /srv/later || :"); (got == version) != (row.want == isDone) {
+			t.Errorf("%s: the later step on web1 has written %q", row.name, got)
+		}
+		if got := r.backendState().Get(`resources.#(name=="dns").instances.0.attributes.input.value`).Str; got == version {
+			t.Errorf("%s: a resource that depends on the failed step was applied", row.name)
+		}
+		r.on("web2", "rm /srv/broken")
+		r.want(0, "apply")
+		r.wantStarts(version, version)
+	}
+
+	r.circuit("app.circuit.hcl", appCircuit(hostList(r.names...), "7", step("once", "run_once = true\non = \"web2\"")))
+	r.more["runner"] = map[string]any{"waves": [][]string{{"web1"}}}
+	r.want(tfhosts.ExitUsage, "apply", "-auto-approve")
+	r.wantBatches(r.want(0, "apply", "-auto-approve", "--no-waves", "--batch-size", "1"), "web2", "web1")
 }
