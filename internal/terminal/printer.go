@@ -131,8 +131,10 @@ func (p *Printer) Error(err error) {
 		for _, single := range joined(err) {
 			p.failure(single.Error())
 		}
+		printed := map[string]bool{"": true}
 		for _, exit := range tfhosts.ExitErrors(err) {
-			if exit.Hint.String() != "" {
+			if text := exit.Hint.String(); !printed[text] {
+				printed[text] = true
 				p.event(tfhosts.Event{Time: time.Now(), Kind: tfhosts.EventHint, Hint: exit.Hint})
 			}
 		}

@@ -79,6 +79,17 @@ func TestHostsCannotControlTheTerminal(t *testing.T) {
 	}
 }
 
+func TestHintOfSeveralErrorsIsPrintedOnce(t *testing.T) {
+	var b bytes.Buffer
+	p := NewPrinter(&b)
+	failure := tfhosts.WithExit(tfhosts.ExitFailed, "again", errors.New("failed"))
+	p.Error(errors.Join(failure, failure))
+	p.Close()
+	if n := strings.Count(b.String(), "again"); n != 1 {
+		t.Errorf("the hint was printed %d times:\n%s", n, b.Bytes())
+	}
+}
+
 // A host rolls back if its deploy is not confirmed in time. A terminal that is stopped with
 // Ctrl-S must not cause that.
 func TestReaderThatStopsReadingDelaysNothing(t *testing.T) { synctest.Test(t, testStoppedReader) }
