@@ -113,7 +113,7 @@ func (h *Hosts) previewMachine(ctx context.Context, logins []*previewed) {
 			previews, err = h.previewLogin(ctx, p, len(logins) > 1 && p.login.actsAs() != "")
 		}
 		why := "an earlier login on this host has failed"
-		if failed == nil && err != nil {
+		if err != nil && (failed == nil || isSilent(failed)) {
 			why = whyUnread(err)
 		}
 		if isUnreachable(err) {
