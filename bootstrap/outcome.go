@@ -121,7 +121,11 @@ func (r *rollout) apply(ctx context.Context, plan string, parts []*part, planned
 		if r.failed[p] = true; p.hasSteps() && ctx.Err() != nil {
 			r.noteFailure(p.host, tfhosts.Verdict{Status: tfhosts.Incomplete})
 		} else if p.hasSteps() {
-			r.noteFailure(p.host, stepFailure(p, p.instances[i], dead[r.set.hosts[p.host].address]))
+			v := stepFailure(p, p.instances[i], dead[r.set.hosts[p.host].address])
+			if !r.checksHealth && v.Status == tfhosts.StepFailed && slices.ContainsFunc(r.trailingWaits(p), func(c tofu.Change) bool { return progress.Failed[c.Address] }) {
+				v.Hint = "the handlers run only after this step; to run them first, add --batch-size 1"
+			}
+			r.noteFailure(p.host, v)
 		}
 	}
 	if !ofTofu || err.Error() != exit.Error() || len(r.failed) == known {
@@ -396,7 +400,7 @@ func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
 		parts = append(parts, fmt.Sprintf("%d of %s failed: %s", len(failed), english.Plural(len(verdicts), "host", ""), listResources(failed)))
 	}
 	if len(incomplete) > 0 {
-		parts = append(parts, "stopped halfway, so steps or handlers are still due: "+listResources(incomplete))
+		parts = append(parts, "stopped before all steps, handlers and checks were done: "+listResources(incomplete))
 	}
 	if len(notStarted) > 0 {
 		parts = append(parts, "not started: "+listResources(notStarted))
@@ -404,7 +408,13 @@ func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
 	if len(parts) == 0 {
 		return nil
 	}
-	if inLockstep && len(failed) > 0 && len(parts) > 1 {
+	switch {
+	case len(failed) == 0:
+		hint = "run the same command again"
+	case len(parts) == 1:
+	case slices.ContainsFunc(failed, func(name string) bool { return verdicts[name].Status == tfhosts.Unreachable }):
+		hint += "; to continue without the hosts that do not answer, add --skip-unreachable"
+	case inLockstep:
 		hint += "; to let the other hosts finish now, add --strategy per_host"
 	}
 	return tfhosts.WithExit(code, hint, errors.New(strings.Join(parts, "; ")))

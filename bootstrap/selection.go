@@ -75,8 +75,11 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 	if err := checkNotInCircuit(s, name); err != nil {
 		return node, err
 	}
-	return node, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.SuggestOrList(name, "node", tfhosts.SortedNames(s.Nodes)),
-		fmt.Errorf("unknown node %q", name))
+	hint := tfhosts.SuggestOrList(name, "node", tfhosts.SortedNames(s.Nodes))
+	if len(s.Nodes) == 0 && len(s.Circuits) > 0 {
+		hint = "this command works only with NixOS nodes; for hosts of circuits, use plan and apply"
+	}
+	return node, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("unknown node %q", name))
 }
 
 // selectNodes limits the run to the nodes of --on and --on-failed. It returns false if there are none. A

@@ -251,6 +251,30 @@ func TestIndependentHosts(t *testing.T) {
 	r.converged()
 }
 
+// If the same command would fail in the same way, the hint has a flag that helps.
+func TestSlowStuckRolloutHasAWayOut(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	wantText := func(got, want string) {
+		t.Helper()
+		if !strings.Contains(got, want) {
+			t.Errorf("%s is missing in:\n%s", want, got)
+		}
+	}
+	r.app("1", appReady("1m"))
+	r.want(0, "apply")
+	r.on("web1", "systemctl stop app")
+	wantText(r.want(tfhosts.ExitChanges, "status").stdout, `conn3x_wait_for.app__ready["web1"]`)
+	r.app("2", appReady("1s"))
+	wantText(r.want(tfhosts.ExitFailed, "apply", "--on", "web1").stderr, "--batch-size 1")
+	r.app("2", appReady("1m"))
+	r.want(0, "apply", "--on-failed", "--batch-size", "1")
+	r.wantStarts("1 2", "1")
+
+	r.app("3", appReady("1m"))
+	r.on("web2", "systemctl stop ssh.service")
+	wantText(r.want(someFailed, "apply", "--batch-size", "1").stderr, "--skip-unreachable")
+}
+
 // The hosts of circuits are selected, skipped and put into waves and batches like nodes. The circuit app depends on db.
 func TestOneSetOfHosts(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2", "zdb")

@@ -49,6 +49,7 @@ commit; "tf-hosts history" shows more. NOTES shows why a host needs a reboot.
 
 The steps on the selected hosts are checked too. A table shows how many steps
 have changed on each host, and a line for each of them shows what has changed.
+Steps that were never applied are not shown; "tf-hosts plan" lists them.
 
 If tf-hosts cannot read the state, it still shows what the nodes run, calls them
 unknown, and fails with the reason.

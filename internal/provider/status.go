@@ -125,7 +125,7 @@ func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep 
 func summary(s storedStep, plan steps.Plan) string {
 	names := plan.Drift()
 	what := s.step.Name + ": "
-	if s.step.Name == s.step.Type.Name { // commands have no name
+	if s.step.Title() == s.step.Type.Name { // commands and waits have no name
 		what = s.address + ": "
 	}
 	switch {
@@ -135,6 +135,8 @@ func summary(s storedStep, plan steps.Plan) string {
 		return what + "does not exist"
 	case plan.Action == steps.Delete:
 		return what + "exists again"
+	case slices.Equal(names, []string{"satisfied"}):
+		return what + "its condition is not met"
 	}
 	for i, name := range names {
 		if slices.Contains([]string{attrSHA256, attrHMAC}, name) {
