@@ -72,13 +72,14 @@ func checkStatusCodes(v any) string {
 
 var readConditions = loadScript("waitfor/read.sh")
 
-// condition returns the function for the condition of a step with its arguments, and what the step waits for.
+// condition returns the function for the condition of a step with its arguments, and what the step waits for. That text is
+// for errors, so it leaves out the arguments that can contain a token.
 func (s *Step) condition() (words []string, waitsFor string) {
 	switch a, path := s.Args, s.Args.Text("path"); {
 	case a.Has("port"):
 		return []string{"port", fmt.Sprintf("%04X", a["port"])}, fmt.Sprintf("port %d", a["port"])
 	case a.Has("contains"):
-		return []string{"holds", path, a.Text("contains")}, fmt.Sprintf("%q in %s", a.Text("contains"), path)
+		return []string{"holds", path, a.Text("contains")}, "the text in " + path
 	case a.Has("path") && a.IsAbsent():
 		return []string{"gone", path}, path + " to disappear"
 	case a.Has("path"):
@@ -88,9 +89,10 @@ func (s *Step) condition() (words []string, waitsFor string) {
 		if a.Has("status_codes") {
 			codes = strings.Trim(fmt.Sprint(a["status_codes"]), "[]")
 		}
-		return []string{"answers", a.Text("url"), codes, a.Text("body_contains"), flag(a.Flag("skip_tls_verify"), "1")}, a.Text("url")
+		withoutQuery, _, _ := strings.Cut(a.Text("url"), "?")
+		return []string{"answers", a.Text("url"), codes, a.Text("body_contains"), flag(a.Flag("skip_tls_verify"), "1")}, withoutQuery
 	default:
-		return []string{"check", a.Text("command")}, fmt.Sprintf("the check %q", a.Text("command"))
+		return []string{"check", a.Text("command")}, "the command to succeed"
 	}
 }
 
