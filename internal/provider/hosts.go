@@ -353,7 +353,9 @@ func (h *Hosts) Unreachable() []string {
 // Connections stay open.
 func (h *Hosts) beginWalk() {
 	h.warned.Clear()
-	h.written.Clear()
+	if !h.stage.isContinued() { // only a refresh shows what the failed apply has written
+		h.written.Clear()
+	}
 	h.moves.found.Clear()
 	h.moves.same.Clear()
 	h.handlers.beginWalk()

@@ -11,10 +11,10 @@ import (
 type stage struct {
 	data sync.Map // by dataKey: what data sources have read in this run
 
-	mu              sync.Mutex
-	onlyLists       bool
-	leftOut, giveUp map[string]bool // by machine
-	postponed       map[string]bool // by instance.condition
+	mu                   sync.Mutex
+	onlyLists, continues bool
+	leftOut, giveUp      map[string]bool // by machine
+	postponed, later     map[string]bool // by instance.condition
 }
 
 // Machine identifies the host in the ssh block of a plan or a state in JSON. It returns "" if the address is not known yet.
@@ -62,18 +62,38 @@ type Stage struct {
 	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
 	GiveUp map[string]bool
 	// Postponed has the attributes of wait_for steps, as in the JSON of a plan. They succeed at once, and Verify waits instead.
-	Postponed []map[string]any
+	// For those in Later, Verify does not wait.
+	Postponed, Later []map[string]any
+	// Continues is set if the next plans continue a failed apply without a refresh.
+	Continues bool
 }
 
 // SetStage replaces the last Stage.
 func (h *Hosts) SetStage(s Stage) {
-	postponed := map[string]bool{}
-	for _, attributes := range s.Postponed {
-		postponed[instance{jsonLogin(attributes[attrSSH]), waitFor().New(jsonValues(attributes, waitFor()))}.condition()] = true
-	}
 	h.stage.mu.Lock()
 	defer h.stage.mu.Unlock()
-	h.stage.giveUp, h.stage.postponed = s.GiveUp, postponed
+	h.stage.giveUp, h.stage.continues = s.GiveUp, s.Continues
+	h.stage.postponed, h.stage.later = conditionsOf(s.Postponed), conditionsOf(s.Later)
+}
+
+func conditionsOf(waits []map[string]any) map[string]bool {
+	all := map[string]bool{}
+	for _, attributes := range waits {
+		all[instance{jsonLogin(attributes[attrSSH]), waitFor().New(jsonValues(attributes, waitFor()))}.condition()] = true
+	}
+	return all
+}
+
+func (s *stage) comesLater(wait instance) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.later[wait.condition()] && !s.postponed[wait.condition()]
+}
+
+func (s *stage) isContinued() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.continues
 }
 
 func (s *stage) givesUp(l login) bool {

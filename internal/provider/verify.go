@@ -17,7 +17,7 @@ type settled struct {
 	refreshed sync.Map // by settledKey: the refresh has read the step
 	steps     sync.Map // by settledKey: an instance
 	waits     sync.Map // by machine and condition: the instance of a wait_for step
-	changed   sync.Map // by machine: a login that has changed it
+	changed   sync.Map // by machine: a login of the configuration, if a step has changed it
 	disturbed sync.Map // by the address of a host: a step may have changed the targets of later ones
 }
 
@@ -79,7 +79,16 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 	} else if result = prior; prior.isNull("on_remove") || prior.text("on_remove") == steps.ForgetTarget {
 		return
 	}
-	if l, err := readLogin(result); err == nil {
+	l, err := readLogin(result)
+	if err != nil {
+		return
+	}
+	for _, named := range r.hosts.configured.loginsOf(l) { // the login of a removed step comes from the state
+		if named.machine() == l.machine() {
+			r.hosts.settled.changed.Store(l.machine(), named)
+		}
+	}
+	if planned != nil {
 		r.hosts.settled.changed.Store(l.machine(), l)
 	}
 }
@@ -98,7 +107,9 @@ type Checks struct {
 func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict {
 	logins := h.loginsOn(c.Also)
 	for machine, l := range h.settled.changed.Range {
-		logins[machine.(string)] = l.(login)
+		if _, has := logins[machine.(string)]; !has {
+			logins[machine.(string)] = l.(login)
+		}
 	}
 	h.settled.changed.Clear()
 	maps.DeleteFunc(logins, func(machine string, _ login) bool { return c.Except[machine] })
@@ -107,7 +118,7 @@ func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict
 		clear(waits)
 	}
 	return eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
-		all := waits[machine]
+		all := slices.DeleteFunc(waits[machine], h.stage.comesLater)
 		if c.Extra != nil {
 			all = append(slices.Clip(all), instance{l, waitFor().New(c.Extra)})
 		}
