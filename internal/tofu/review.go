@@ -4,6 +4,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	tfjson "github.com/hashicorp/terraform-json"
 )
@@ -37,6 +38,12 @@ func (p *Planned) addresses(is func(key string, rc *tfjson.ResourceChange) bool)
 // If the plans change more than nodes, the names of the Inputs that differ follow. They can change what a plan does not show, such
 // as the command of a provisioner or the account of a provider.
 func (p *Planned) Beyond(reviewed *Planned) []string {
+	revisions := map[string]any{} // the import of a step draws a new one in each plan
+	for key, rc := range p.all {
+		if revision, ok := object(rc.Change.Before)["revision"].(string); ok && rc.Change.Importing != nil && reviewed.all[key] != nil && strings.HasPrefix(rc.Type, "conn3x_") {
+			revisions[revision] = object(reviewed.all[key].Change.Before)["revision"]
+		}
+	}
 	more := p.addresses(func(key string, rc *tfjson.ResourceChange) bool {
 		now, shown := rc.Change, reviewed.all[key]
 		switch {
@@ -49,8 +56,8 @@ func (p *Planned) Beyond(reviewed *Planned) []string {
 		// Once a value is known, it can turn out that less is needed.
 		less := now.Actions.NoOp() || now.Actions.Update() && then.Actions.Replace()
 		secondHalf := now.Actions.Create() && then.Actions.Replace() // an apply has failed after the removal
-		return !secondHalf && (!less && !slices.Equal(now.Actions, then.Actions) || !reflect.DeepEqual(now.Before, then.Before)) ||
-			!fits(now.After, then.After, now.AfterUnknown, then.AfterUnknown)
+		return !secondHalf && (!less && !slices.Equal(now.Actions, then.Actions) || !reflect.DeepEqual(replaced(now.Before, revisions), then.Before)) ||
+			!fits(replaced(now.After, revisions), then.After, now.AfterUnknown, then.AfterUnknown)
 	})
 	for _, name := range slices.Sorted(maps.Keys(p.Inputs)) {
 		if !reflect.DeepEqual(p.Inputs[name], reviewed.Inputs[name]) && (p.ChangesOthers() || p.ChangesOutputs || reviewed.ChangesOutputs) {
@@ -58,6 +65,29 @@ func (p *Planned) Beyond(reviewed *Planned) []string {
 		}
 	}
 	return more
+}
+
+// replaced returns a value in which some strings are replaced.
+func replaced(value any, with map[string]any) any {
+	switch v := value.(type) {
+	case string:
+		if other, ok := with[v]; ok {
+			return other
+		}
+	case []any:
+		list := slices.Clone(v)
+		for i := range v {
+			list[i] = replaced(v[i], with)
+		}
+		return list
+	case map[string]any:
+		all := maps.Clone(v)
+		for name := range v {
+			all[name] = replaced(v[name], with)
+		}
+		return all
+	}
+	return value
 }
 
 // Omits returns the addresses of the resources that reviewed changes and p does not, although nobody has made these
