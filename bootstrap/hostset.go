@@ -182,7 +182,7 @@ var stepResource = regexp.MustCompile(`^(module\.[^.]+\.)*` + steps.ResourcePref
 // limitTo returns the limit for some parts. name is for the file with the targets.
 //
 // OpenTofu adds all instances of a resource that a target depends on, unless that resource is a target itself. So each step that the
-// parts depend on gets a target with a key that no host can have.
+// parts depend on gets a target with a key that no host can have. So does each other resource that was applied, unless steps can change it again.
 func (s *session) limitTo(ctx context.Context, set *hostSet, parts []*part, name string) (limit, error) {
 	l := limit{flags: []string{noNode}, within: map[string]bool{}, leftOut: map[string]bool{}, held: s.selection.held}
 	for _, h := range set.hosts {
@@ -192,7 +192,9 @@ func (s *session) limitTo(ctx context.Context, set *hostSet, parts []*part, name
 	resources := map[string]bool{}
 	for _, p := range parts {
 		for _, c := range p.instances {
-			l.within[c.Address], resources[tofu.WithoutKeys(resourceOf(c))] = true, true
+			if !s.applied[c.Address] { // a trigger such as timestamp() would run it again
+				l.within[c.Address], resources[tofu.WithoutKeys(resourceOf(c))] = true, true
+			}
 		}
 		if p.hasSteps() {
 			delete(l.leftOut, set.hosts[p.host].machine)
@@ -206,8 +208,15 @@ func (s *session) limitTo(ctx context.Context, set *hostSet, parts []*part, name
 		return l, s.explain(ctx, err)
 	}
 	lines := tfhosts.SortedNames(l.within)
+	isDone := map[string]bool{} // by resource that changes
+	for _, c := range set.planned.Others {
+		resource := tofu.WithoutKeys(resourceOf(c))
+		if soFar, seen := isDone[resource]; c.Action != "" || c.Imported {
+			isDone[resource] = s.applied[c.Address] && (soFar || !seen)
+		}
+	}
 	for _, needed := range tfhosts.SortedNames(graph.Needs(tfhosts.SortedNames(resources)...)) {
-		if stepResource.MatchString(needed) {
+		if stepResource.MatchString(needed) || isDone[needed] && !slices.ContainsFunc(tfhosts.SortedNames(graph.Needs(needed)), stepResource.MatchString) {
 			lines = append(lines, needed+`[""]`)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -159,10 +160,12 @@ func (r *rollout) noteDone(parts []*part, planned *tofu.Planned) {
 	}
 }
 
+var noAnswer = tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+
 // stepFailure returns the verdict of a host on which an instance has failed. OpenTofu has printed the error.
 func stepFailure(p *part, c tofu.Change, isDead bool) tfhosts.Verdict {
 	if isDead {
-		return tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+		return noAnswer
 	}
 	what := c.Address
 	if _, name, _ := strings.Cut(c.Resource, "__"); p.isHandler(c) {
@@ -212,12 +215,13 @@ func (r *rollout) uncheckedRestarts() (names []string) {
 //
 // The waits at the end of a circuit move behind its handlers. Otherwise, a version that never gets ready would also keep its
 // successor from being started. And independent hosts do not wait for one that has not answered, unless the plan may start it.
-func (r *rollout) prepareSteps(st stage) {
+// A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
+func (r *rollout) prepareSteps(st stage, continues bool) {
 	if len(r.set.hosts) == 0 {
 		return
 	}
 	changesOthers := slices.ContainsFunc(r.parts, func(p *part) bool { return !p.hasSteps() })
-	config := provider.Stage{GiveUp: map[string]bool{}}
+	config := provider.Stage{GiveUp: map[string]bool{}, Continues: continues}
 	for _, p := range st.parts {
 		if r.isIndependent(p) && r.silent[r.set.hosts[p.host].address] && !changesOthers {
 			config.GiveUp[r.set.hosts[p.host].machine] = true
@@ -225,6 +229,14 @@ func (r *rollout) prepareSteps(st stage) {
 		for _, c := range r.trailingWaits(p) {
 			if r.checksHealth {
 				config.Postponed = append(config.Postponed, c.After)
+			}
+		}
+	}
+	isOnly := !slices.ContainsFunc(r.stages, func(other stage) bool { return other.series == st.series && other.title != st.title })
+	for _, p := range r.parts {
+		for _, c := range r.pending(p) {
+			if isOnly && isOfType(c, "wait_for") && c.After != nil && !slices.Contains(st.parts, p) {
+				config.Later = append(config.Later, c.After)
 			}
 		}
 	}
@@ -241,6 +253,10 @@ func (r *rollout) checkHosts(ctx context.Context, st stage, started time.Time, f
 		}
 	}
 	for _, name := range st.hosts {
+		changes := slices.ContainsFunc(st.parts, func(p *part) bool { return p.host == name })
+		if h := r.set.hosts[name]; h != nil && r.silent[h.address] && !changes && r.times[name][0].IsZero() {
+			r.noteFailure(name, noAnswer)
+		}
 		r.times[name], r.verified[name] = [2]time.Time{cmp.Or(r.times[name][0], started), time.Now()}, false
 	}
 	if len(r.set.hosts) == 0 {
@@ -300,6 +316,35 @@ func (r *rollout) failHost(st stage, is func(*circuitHost) bool, v tfhosts.Verdi
 	if !found {
 		r.noteFailure(v.Node, v)
 	}
+}
+
+// findOutdated counts the steps as due whose arguments have changed since their stage, because they read a host of a later one.
+func (r *rollout) findOutdated(ctx context.Context) error {
+	s := r.s
+	s.Steps.OnlyList(true)
+	defer s.Steps.OnlyList(false)
+	_, planned, err := s.planQuietly(ctx, append(r.flagsWith(nil, nil), "-refresh=false"))
+	if err != nil {
+		return err
+	}
+	for _, p := range s.hostsOf(planned).parts {
+		for _, c := range p.instances {
+			if s.applied[c.Address] && hasOtherArguments(c) {
+				delete(s.applied, c.Address)
+				r.noteFailure(p.host, tfhosts.Verdict{Status: tfhosts.Incomplete, Sentence: c.Address + " uses a result that a later batch or wave has changed"})
+			}
+		}
+	}
+	return nil
+}
+
+// hasOtherArguments reports whether a stored step gets other arguments. Unknown ones do not count: they can change in every plan.
+func hasOtherArguments(c tofu.Change) bool {
+	name, _, _ := strings.Cut(strings.TrimPrefix(c.Resource, steps.ResourcePrefix), ".")
+	kind, err := steps.Lookup(name)
+	return err == nil && c.Before != nil && c.After != nil && slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool {
+		return !a.Computed && c.Unknown[a.Name] == nil && !reflect.DeepEqual(c.Before[a.Name], c.After[a.Name])
+	})
 }
 
 // countFailed returns how many hosts have failed so far.

@@ -102,7 +102,6 @@ func (r *rollout) show() {
 
 // run applies the stages one after the other, until too many hosts have failed. plan is the file of the reviewed plan.
 func (r *rollout) run(ctx context.Context, plan string) (done applied, err error) {
-	s := r.s
 	done.Planned, done.Nodes = *r.reviewed, nil
 	if len(r.stages) > 1 || r.replacesSaved {
 		if plan, err = "", r.prepareStages(ctx); err != nil {
@@ -129,12 +128,22 @@ func (r *rollout) run(ctx context.Context, plan string) (done applied, err error
 			return done, errors.Join(err, r.judge())
 		}
 	}
-	if r.isPartial && r.countFailed() == 0 && r.reviewed.ChangesOutputs { // no stage may have covered them
-		if err = s.use(s.selection); err == nil {
-			err = s.storeRefresh(ctx)
-		}
+	if r.isPartial && r.countFailed() == 0 {
+		err = r.endStages(ctx)
 	}
 	return done, errors.Join(err, r.judge())
+}
+
+// endStages does what no plan of only some hosts can do.
+func (r *rollout) endStages(ctx context.Context) error {
+	err := r.s.use(r.s.selection)
+	if err == nil && len(r.set.hosts) > 1 {
+		err = r.findOutdated(ctx)
+	}
+	if err != nil || !r.reviewed.ChangesOutputs {
+		return err
+	}
+	return r.s.storeRefresh(ctx)
 }
 
 // runJobs deploys the keys and does the reboots of the nodes for which isHere returns true. It returns failure, or else its own error.
@@ -226,7 +235,7 @@ func (r *rollout) applyStage(ctx context.Context, st stage, plan string, isLast 
 	if err != nil {
 		return nil, err
 	}
-	r.prepareSteps(st)
+	r.prepareSteps(st, false)
 	switch {
 	case plan != "":
 		nodes, err = r.reviewed.Nodes, r.apply(ctx, plan, todo, r.reviewed)
@@ -257,6 +266,7 @@ func (r *rollout) continueWithOthers(ctx context.Context, st stage) error {
 	if err := cmp.Or(r.s.Fault.At("hosts.continue"), r.preparePlans(ctx)); err != nil {
 		return err
 	}
+	r.prepareSteps(st, true)
 	r.s.Events.Notice("continuing with the hosts that have not failed")
 	_, err = r.applyParts(ctx, st, todo, "-refresh=false") // the apply has stored what its plan had read
 	return err

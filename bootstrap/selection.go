@@ -15,6 +15,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // SelectNodes returns the selected nodes of a setup, as tfhosts.Select does. If a selector is the name of a host of a
@@ -176,6 +177,10 @@ func (s *session) selectHosts(ctx context.Context) (err error) {
 	s.listed, s.selection = set, limit{}
 	if s.selection, err = s.limitTo(ctx, set, parts, "selection"); err != nil {
 		return err
+	}
+	if i := slices.IndexFunc(set.planned.Others, func(c tofu.Change) bool { return c.Was != "" && isStep(c) && !s.selection.within[c.Address] }); i >= 0 {
+		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("first store the new names, which changes no host", tfhosts.Cmd("apply", "-refresh-only")),
+			fmt.Errorf("OpenTofu cannot plan only some hosts while a moved block renames %s", set.planned.Others[i].Was))
 	}
 	if !isNarrow {
 		s.args.flags = slices.Concat(s.args.flags, targets(nodes))

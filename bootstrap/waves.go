@@ -216,10 +216,12 @@ func (r *rollout) splitSeries(parts []*part) (all []stage) {
 		switch {
 		case slices.ContainsFunc(byHost[host], r.runsOnce):
 			return 0
-		case r.unhealthy[host] || r.failedBefore[host]:
+		case r.unhealthy[host]:
 			return 1
+		case r.failedBefore[host]:
+			return 2
 		}
-		return 2
+		return 3
 	}
 	byWave := make([][]string, len(r.s.waves)+1)
 	for _, host := range slices.SortedFunc(maps.Keys(byHost), func(a, b string) int { return cmp.Or(rank(a)-rank(b), tfhosts.CompareNatural(a, b)) }) {
@@ -332,7 +334,7 @@ func (r *rollout) findFailed(ctx context.Context) error {
 			r.failedBefore[name] = last.Failed()
 		}
 		for name, last := range record.Hosts {
-			r.failedBefore[name] = r.failedBefore[name] || last.Failed()
+			r.failedBefore[name] = r.failedBefore[name] || last.Failed() && last.Status != tfhosts.Incomplete // another host has stopped it
 		}
 	}
 	for _, c := range r.reviewed.Nodes {
@@ -344,7 +346,10 @@ func (r *rollout) findFailed(ctx context.Context) error {
 	}
 	for _, p := range r.set.parts {
 		h := r.set.hosts[p.host]
-		r.failedBefore[h.name] = r.failedBefore[h.name] || r.silent[h.address]
+		r.unhealthy[h.name] = r.unhealthy[h.name] || r.silent[h.address]
+		if due := r.pending(p); len(due) > 0 && !slices.ContainsFunc(due, func(c tofu.Change) bool { return !p.isHandler(c) }) {
+			r.failedBefore[h.name] = true // its steps are done, but a handler is not
+		}
 		for _, c := range p.instances {
 			switch {
 			case c.Before == nil || c.After == nil:

@@ -229,7 +229,8 @@ output "sums" { value = { for name, _ in var.hosts : name => conn3x_file.app__ve
 // Of four independent hosts, one fails and one is down. The others finish, and the next apply does only the rest.
 func TestIndependentHosts(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2", "web3", "web4")
-	r.app("1", perHost)
+	const copied = "step \"copy\" {\nfile {\npath = \"/srv/copy\"\nsource_path = \"/srv/version\"\n}\n}\n"
+	r.app("1", perHost+copied)
 	r.on("web2", "touch /srv/broken")
 	r.wantResults(r.want(tfhosts.ExitFailed, "apply", "--strategy", "lockstep"), tfhosts.Incomplete, stepsFailed, tfhosts.Incomplete, tfhosts.Incomplete)
 	r.wantStarts("", "", "", "")
@@ -237,16 +238,22 @@ func TestIndependentHosts(t *testing.T) {
 	r.wantResults(r.want(0, "apply"), isDone, isDone, isDone, isDone)
 	r.wantStarts("1", "1", "1", "1")
 
-	r.app("2", perHost)
+	// A step that runs in every apply is not repeated for the others, and a copy gets what the failed apply has written.
+	always := "step \"always\" {\ncommand {\ncommand = \"echo x >>/srv/always\"\ntriggers = [timestamp()]\n}\n}\n"
+	r.circuit("app.circuit.hcl", strings.Replace(appCircuit(hostList(r.names...), "2", perHost+copied), `step "version"`, always+`step "version"`, 1))
 	r.on("web2", "touch /srv/broken")
 	r.on("web4", "systemctl stop ssh.service")
 	r.wantResults(r.want(someFailed, "apply"), isDone, stepsFailed, isDone, tfhosts.Unreachable)
 	r.wantStarts("2", "", "2", "")
+	if got := r.on("web1", "cat /srv/always /srv/copy"); got != "x\n2\n" {
+		t.Errorf("the log of the command and the copy are %q", got)
+	}
 
+	r.app("2", perHost+copied)
 	r.on("web2", "rm /srv/broken")
 	r.on("web4", "systemctl start ssh.service")
 	r.wantResults(r.want(0, "apply", "--on-failed", "--on", "!web4"), "", isDone, "", "")
-	r.wantResults(r.want(0, "apply"), "", "", "", isDone)
+	r.wantResults(r.want(0, "apply"), isDone, "", isDone, isDone) // the others only lose a step
 	r.wantStarts("", "2", "", "2")
 	r.converged()
 }
@@ -326,6 +333,79 @@ output "sums" { value = [for name in ["web1", "web2"] : conn3x_file.app__version
 	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...), notStarted, tfhosts.Degraded, "")
 	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app", "--max-failures", "1"}, check...)...), tfhosts.Degraded, tfhosts.Degraded, "")
 	r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...) // nothing is left to change, and still nothing works
+}
+
+// Each batch has its own plan. Together they must do what the first plan has shown, or say what is left.
+func TestSlowBatchesAddUpToThePlan(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	const peer = "step \"peer\" {\ncommand {\ncommand = \"true\"\ntriggers = [conn3x_file.app__version[\"web2\"].revision]\n}\n}\n"
+	r.circuit("app.circuit.hcl", appCircuit(hostList(r.names...), "1${substr(terraform_data.now.output, 0, 0)}", batchesOf1)+`resource "terraform_data" "now" { input = timestamp() }
+import {
+  to = conn3x_file.app__version["web2"]
+  id = "deploy@{web2}:/srv/version"
+}`)
+	r.wantResults(r.want(0, "apply"), isDone, isDone)
+
+	r.app("2", batchesOf1+peer)
+	r.wantResults(r.want(someFailed, "apply", "-auto-approve"), tfhosts.Incomplete, isDone)
+	r.wantResults(r.want(0, "apply"), isDone, "")
+	r.wantStarts("1 2", "1 2")
+
+	r.circuit("app.circuit.hcl", appCircuit(hostList(r.names...), "2", strings.Replace(peer, "peer", "other", 1))+"moved {\nfrom = conn3x_command.app__peer\nto = conn3x_command.app__other\n}\n")
+	if res := r.want(tfhosts.ExitFailed, "apply", "--on", "web1"); !strings.Contains(res.stderr, "apply -refresh-only") {
+		t.Errorf("there is no way out:\n%s", res.stderr)
+	}
+	r.want(0, "apply", "-refresh-only")
+	r.want(0, "apply", "--on", "web1")
+}
+
+// A version that has broken one host reaches no other one, also from a fresh runner, and its repair is not held up.
+func TestSlowBrokenHostComesFirst(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	const token = "a-token-in-a-check"
+	write := func(version string) {
+		r.circuit("app.circuit.hcl", appCircuit(hostList(r.names...), version, batchesOf1+
+			"step \"ready\" {\nwait_for {\ncommand = sensitive(\"! grep -e bad -e ${local.token} /srv/version\")\ntimeout = \"1s\"\n}\n}\n")+
+			"locals { token = \""+token+"\" }\n"+
+			"circuit \"base\" {\nhosts = "+hostList(r.names...)+"\n"+appLogin+"step \"motd\" {\nfile {\npath = \"/srv/motd\"\ncontent = \""+version+"\"\n}\n}\n}\n")
+	}
+	write("1")
+	r.want(0, "apply")
+	write("bad")
+	res := r.want(someFailed, "apply")
+	if record, err := os.ReadFile(filepath.Join(r.workDir(), "verdict.json")); err != nil || strings.Contains(res.stderr+string(record), token) {
+		t.Errorf("a sensitive check is in the log or the verdicts (%v):\n%s", err, res.stderr)
+	}
+	write("2") // base comes first, while the app on web1 is still down
+	r.wantResults(r.want(0, "apply"), isDone, isDone)
+	r.wantStarts("1 bad 2", "1 2")
+
+	r.app("3", batchesOf1)
+	r.on("web2", "mkdir /etc/systemd/system/app.service.d; printf '[Service]\\nExecStartPre=false' >/etc/systemd/system/app.service.d/x.conf; systemctl daemon-reload")
+	r.want(someFailed, "apply", "--on", "web2")
+	r.onFreshRunner()
+	for range 2 { // the first one leaves web1 incomplete, because it removes base
+		r.want(someFailed, "apply")
+	}
+	r.on("web1", "grep -x 2 /srv/version")
+	r.on("web2", "rm -r /etc/systemd/system/app.service.d; systemctl daemon-reload")
+
+	r.want(0, "apply", "--on", "web2")
+	r.on("web2", "systemctl stop ssh.service") // it has no changes left
+	r.wantResults(r.want(someFailed, "apply"), notStarted, tfhosts.Unreachable)
+}
+
+// A host that leaves its circuit gets no health check: its service may be gone, and only the state has its login.
+func TestSlowLeavingHostIsNotChecked(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	write := func(hosts ...string) {
+		r.circuit("app.circuit.hcl", strings.Replace(appCircuit(hostList(hosts...), "1", ""), "path ", "on_remove = \"delete\"\npath ", 1))
+	}
+	write("web1", "web2")
+	r.want(0, "apply")
+	write("web1")
+	r.want(0, "apply", "-auto-approve", "--health-check", "touch /srv/checked; test -e /srv/version", "--health-timeout", "1s")
+	r.on("web2", "test ! -e /srv/checked && test ! -e /srv/version")
 }
 
 // A rollout is killed at each of its operations. The next apply continues it, and each handler has run once.
