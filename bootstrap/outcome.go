@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -122,11 +123,7 @@ func (r *rollout) apply(ctx context.Context, plan string, parts []*part, planned
 		if r.failed[p] = true; p.hasSteps() && ctx.Err() != nil {
 			r.noteFailure(p.host, tfhosts.Verdict{Status: tfhosts.Incomplete})
 		} else if p.hasSteps() {
-			v := stepFailure(p, p.instances[i], dead[r.set.hosts[p.host].address])
-			if !r.checksHealth && v.Status == tfhosts.StepFailed && slices.ContainsFunc(r.trailingWaits(p), func(c tofu.Change) bool { return progress.Failed[c.Address] }) {
-				v.Hint = "the handlers run only after this step; to run them first, add --batch-size 1"
-			}
-			r.noteFailure(p.host, v)
+			r.noteFailure(p.host, stepFailure(p, p.instances[i], dead[r.set.hosts[p.host].address]))
 		}
 	}
 	if !ofTofu || err.Error() != exit.Error() || len(r.failed) == known {
@@ -160,12 +157,14 @@ func (r *rollout) noteDone(parts []*part, planned *tofu.Planned) {
 	}
 }
 
-var noAnswer = tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+func noAnswer() tfhosts.Verdict {
+	return tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+}
 
 // stepFailure returns the verdict of a host on which an instance has failed. OpenTofu has printed the error.
 func stepFailure(p *part, c tofu.Change, isDead bool) tfhosts.Verdict {
 	if isDead {
-		return noAnswer
+		return noAnswer()
 	}
 	what := c.Address
 	if _, name, _ := strings.Cut(c.Resource, "__"); p.isHandler(c) {
@@ -196,25 +195,23 @@ func (r *rollout) trailingWaits(p *part) (waits []tofu.Change) {
 	return waits
 }
 
-// uncheckedRestarts returns the hosts that run a handler and have no health check.
-func (r *rollout) uncheckedRestarts() (names []string) {
-	hasWait := func(p *part) bool {
-		return slices.ContainsFunc(p.instances, func(c tofu.Change) bool { return isOfType(c, "wait_for") && c.After != nil })
-	}
-	for _, name := range tfhosts.SortedNames(r.set.hosts) {
-		parts := r.set.hosts[name].parts
-		restarts := slices.ContainsFunc(parts, func(p *part) bool { return slices.ContainsFunc(r.pending(p), p.isHandler) })
-		if restarts && r.s.HealthCheck == "" && !slices.ContainsFunc(parts, hasWait) {
-			names = append(names, name)
-		}
-	}
-	return names
+// has reports whether the host has an instance for which is returns true.
+func (h *circuitHost) has(is func(*part, tofu.Change) bool) bool {
+	return slices.ContainsFunc(h.parts, func(p *part) bool {
+		return slices.ContainsFunc(p.instances, func(c tofu.Change) bool { return is(p, c) })
+	})
+}
+
+func (h *circuitHost) runsHandler() bool { return h.has((*part).isHandler) }
+
+func (h *circuitHost) hasWait() bool {
+	return h.has(func(_ *part, c tofu.Change) bool { return isOfType(c, "wait_for") && c.After != nil })
 }
 
 // prepareSteps passes to the provider what is different in a stage.
 //
-// The waits at the end of a circuit move behind its handlers. Otherwise, a version that never gets ready would also keep its
-// successor from being started. And independent hosts do not wait for one that has not answered, unless the plan may start it.
+// The waits at the end of a circuit move behind its handlers: in batches, and if they were met before but are not now. Otherwise, a
+// version that never gets ready would also keep its successor from being started. And independent hosts do not wait for one that has not answered, unless the plan may start it.
 // A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
 func (r *rollout) prepareSteps(st stage, continues bool) {
 	if len(r.set.hosts) == 0 {
@@ -227,7 +224,7 @@ func (r *rollout) prepareSteps(st stage, continues bool) {
 			config.GiveUp[r.set.hosts[p.host].machine] = true
 		}
 		for _, c := range r.trailingWaits(p) {
-			if r.checksHealth {
+			if r.checksHealth || c.Before["satisfied"] == false {
 				config.Postponed = append(config.Postponed, c.After)
 			}
 		}
@@ -255,7 +252,7 @@ func (r *rollout) checkHosts(ctx context.Context, st stage, started time.Time, f
 	for _, name := range st.hosts {
 		changes := slices.ContainsFunc(st.parts, func(p *part) bool { return p.host == name })
 		if h := r.set.hosts[name]; h != nil && r.silent[h.address] && !changes && r.times[name][0].IsZero() {
-			r.noteFailure(name, noAnswer)
+			r.noteFailure(name, noAnswer())
 		}
 		r.times[name], r.verified[name] = [2]time.Time{cmp.Or(r.times[name][0], started), time.Now()}, false
 	}
@@ -269,16 +266,16 @@ func (r *rollout) checkHosts(ctx context.Context, st stage, started time.Time, f
 	if failure != nil {
 		return failure
 	}
-	checks := provider.Checks{Except: unfinished, Also: map[string]bool{}, Waits: r.checksHealth, Extra: s.healthCheck()}
+	checks := provider.Checks{Except: unfinished, Waits: map[string]bool{}, Extra: s.healthCheck()}
 	for _, name := range st.hosts {
-		if h := r.set.hosts[name]; h != nil && r.checksHealth {
-			checks.Also[h.machine] = true
+		if h := r.set.hosts[name]; h != nil && (r.checksHealth || h.runsHandler() && h.hasWait()) {
+			checks.Waits[h.machine] = true
 		}
 		if _, failed := r.reasons[name]; failed {
 			unfinished[r.set.hosts[name].machine] = true
 		}
 	}
-	if len(checks.Also) > 0 {
+	if len(checks.Waits) > 0 {
 		if err := s.Fault.At("hosts.health"); err != nil {
 			return err
 		}
@@ -321,6 +318,12 @@ func (r *rollout) failHost(st stage, is func(*circuitHost) bool, v tfhosts.Verdi
 // findOutdated counts the steps as due whose arguments have changed since their stage, because they read a host of a later one.
 func (r *rollout) findOutdated(ctx context.Context) error {
 	s := r.s
+	readsResult := func(p *part, c tofu.Change) bool { // the triggers of a handler are on its own host
+		return !p.isHandler(c) && hasArgument(c, func(name string) bool { return c.Unknown[name] != nil })
+	}
+	if !slices.ContainsFunc(slices.Collect(maps.Values(r.set.hosts)), func(h *circuitHost) bool { return h.has(readsResult) }) {
+		return nil
+	}
 	s.Steps.OnlyList(true)
 	defer s.Steps.OnlyList(false)
 	_, planned, err := s.planQuietly(ctx, append(r.flagsWith(nil, nil), "-refresh=false"))
@@ -329,7 +332,10 @@ func (r *rollout) findOutdated(ctx context.Context) error {
 	}
 	for _, p := range s.hostsOf(planned).parts {
 		for _, c := range p.instances {
-			if s.applied[c.Address] && hasOtherArguments(c) {
+			differs := func(name string) bool { // an unknown value can change in every plan
+				return c.Unknown[name] == nil && !reflect.DeepEqual(c.Before[name], c.After[name])
+			}
+			if s.applied[c.Address] && c.Before != nil && hasArgument(c, differs) {
 				delete(s.applied, c.Address)
 				r.noteFailure(p.host, tfhosts.Verdict{Status: tfhosts.Incomplete, Sentence: c.Address + " uses a result that a later batch or wave has changed"})
 			}
@@ -338,13 +344,11 @@ func (r *rollout) findOutdated(ctx context.Context) error {
 	return nil
 }
 
-// hasOtherArguments reports whether a stored step gets other arguments. Unknown ones do not count: they can change in every plan.
-func hasOtherArguments(c tofu.Change) bool {
+// hasArgument reports whether a step that stays has an argument for which is returns true.
+func hasArgument(c tofu.Change, is func(name string) bool) bool {
 	name, _, _ := strings.Cut(strings.TrimPrefix(c.Resource, steps.ResourcePrefix), ".")
 	kind, err := steps.Lookup(name)
-	return err == nil && c.Before != nil && c.After != nil && slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool {
-		return !a.Computed && c.Unknown[a.Name] == nil && !reflect.DeepEqual(c.Before[a.Name], c.After[a.Name])
-	})
+	return err == nil && c.After != nil && slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !a.Computed && is(a.Name) })
 }
 
 // countFailed returns how many hosts have failed so far.

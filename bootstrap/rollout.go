@@ -92,7 +92,8 @@ func (r *rollout) show() {
 		titles[i] = st.String()
 	}
 	r.s.Events.Notice("order: " + strings.Join(titles, ", then "))
-	if hosts := r.uncheckedRestarts(); len(hosts) > 0 {
+	hosts := slices.DeleteFunc(tfhosts.SortedNames(r.set.hosts), func(name string) bool { return !r.set.hosts[name].runsHandler() || r.set.hosts[name].hasWait() })
+	if len(hosts) > 0 && r.s.HealthCheck == "" {
 		r.s.Events.Send(tfhosts.Event{
 			Kind: tfhosts.EventWarning, Op: "health", Message: "nothing checks that the services are ready after their handlers on " + listResources(hosts),
 			Hint: tfhosts.Say("add a wait_for step to the circuit, or use --health-check"),

@@ -72,7 +72,7 @@ func (s Set) ForSteps(pool *remote.Pool) func(host string, port int64, jumps []s
 			if n.Address != host || cmp.Or(int64(n.Port), sshPort) != cmp.Or(port, sshPort) || !slices.Equal(n.JumpHosts, jumps) {
 				continue
 			}
-			if n.AwaitsMachine { // it has a login, but must not be dialled
+			if n.AwaitsMachine || s[name].unread != nil { // it has a login, but must not be dialled
 				return provider.Node{Target: remote.Target{Name: name, Absent: true}, Pool: pool}, true
 			}
 			target, err := s[name].Target()

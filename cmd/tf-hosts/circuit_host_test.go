@@ -574,7 +574,11 @@ func TestCircuitOnANode(t *testing.T) {
 	}
 	r.more["nodes_from"], r.more["deploy_runner"] = "path:"+flake+"#colmenaHive", []string{"true"}
 	r.nodes["other"] = map[string]any{"nixos_conf": r.nodes["prod.app1"]["nixos_conf"], "host": "127.0.0.1", "ssh_opts": []string{"Port=1"}}
+	r.on("app1", "echo edited >/etc/motd")
 	r.want(0, "apply", "--on", "other")
+	r.on("app1", "grep edited /etc/motd")
+	r.want(0, "apply", "--on", "app1") // the key of the host in the circuit
+	r.on("app1", "! grep edited /etc/motd")
 	r.want(0, "destroy", "--on", "other", "-auto-approve")
 	r.on("app1", "test ! -e /etc/motd")
 

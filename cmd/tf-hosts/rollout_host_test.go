@@ -32,8 +32,9 @@ ExecStart=/usr/bin/perl /srv/app
 `
 
 const appProgram = `use IO::Socket::INET;
+open my $version, "/srv/version" or die;
+sleep if <$version> =~ /bad/;
 sleep %d;
-sleep 1 while ` + "`cat /srv/version`" + ` =~ /bad/;
 my $server = IO::Socket::INET->new(LocalPort => 8080, Listen => 99, ReuseAddr => 1) or die;
 close $_ while $_ = $server->accept;
 `
@@ -258,8 +259,8 @@ func TestIndependentHosts(t *testing.T) {
 	r.converged()
 }
 
-// If the same command would fail in the same way, the hint has a flag that helps.
-func TestSlowStuckRolloutHasAWayOut(t *testing.T) {
+// Without batches, a version that never gets ready fails the apply, too, and does not keep the next version from starting.
+func TestSlowBadVersionWithoutBatches(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2")
 	wantText := func(got, want string) {
 		t.Helper()
@@ -269,13 +270,13 @@ func TestSlowStuckRolloutHasAWayOut(t *testing.T) {
 	}
 	r.app("1", appReady("1m"))
 	r.want(0, "apply")
-	r.on("web1", "systemctl stop app")
+	r.app("bad", appReady("1s"))
+	r.wantResults(r.want(tfhosts.ExitFailed, "apply", "--on", "web1"), tfhosts.Degraded, "")
 	wantText(r.want(tfhosts.ExitChanges, "status").stdout, `conn3x_wait_for.app__ready["web1"]`)
-	r.app("2", appReady("1s"))
-	wantText(r.want(tfhosts.ExitFailed, "apply", "--on", "web1").stderr, "--batch-size 1")
+	wantText(r.want(0, "history", "web1").stdout, string(tfhosts.Degraded))
 	r.app("2", appReady("1m"))
-	r.want(0, "apply", "--on-failed", "--batch-size", "1")
-	r.wantStarts("1 2", "1")
+	r.want(0, "apply", "--on-failed")
+	r.wantStarts("1 bad 2", "1")
 
 	r.app("3", appReady("1m"))
 	r.on("web2", "systemctl stop ssh.service")

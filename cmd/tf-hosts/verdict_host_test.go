@@ -86,7 +86,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 		t.Errorf("verdict (-want +got):\n%s", diff)
 	}
 	for i := range reflect.TypeFor[tfhosts.Verdict]().NumField() {
-		if f := reflect.TypeFor[tfhosts.Verdict]().Field(i); reflect.ValueOf(first).Field(i).IsZero() && !slices.Contains([]string{"Tolerated", "Rollback", "OnlyKeys", "OnlyReboot", "Specialisation"}, f.Name) {
+		if f := reflect.TypeFor[tfhosts.Verdict]().Field(i); reflect.ValueOf(first).Field(i).IsZero() && !slices.Contains([]string{"Tolerated", "Rollback", "OnlyKeys", "OnlyReboot", "Specialisation", "Steps"}, f.Name) {
 			t.Errorf("%s is empty in %+v", f.Name, first)
 		}
 	}

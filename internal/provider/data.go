@@ -15,6 +15,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // ValidateDataResourceConfig checks the arguments of a data source.
@@ -62,14 +63,15 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 	at := instance{login: l, step: r.kind.New(args)}
 	values, err := r.hosts.readData(ctx, at)
 	if err != nil {
-		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || isRefused(err))
+		hasNoAddress := errors.Is(err, tfhosts.ErrNoMachine) // the settings of a node that is not selected were not read
+		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || isRefused(err) || hasNoAddress)
 		if !isLeftOut && !r.hosts.mayKeepLast(l, err) {
 			diags.fail("reading "+at.title(), err.Error())
 			return nil, diags
 		}
 		values = r.hosts.lastValues(at)
 		switch {
-		case r.hosts.skip.Load(): // without a warning
+		case r.hosts.skip.Load(), isLeftOut && hasNoAddress: // without a warning
 		case values == nil && !isLeftOut:
 			diags.fail(fmt.Sprintf("host %s does not answer, and no earlier run has stored its data source conn3x_%s", l.address(), r.kind.Name), err.Error())
 			return nil, diags

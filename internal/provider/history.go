@@ -73,12 +73,13 @@ func (h *Hosts) ReadHistory(ctx context.Context, ssh any, stored bool) error {
 	return read(h.host(jsonLogin(ssh)))
 }
 
-// endEntries writes the verdict of an apply to the hosts that it has changed. lockouts are the verdicts of Confirm.
-func endEntries(ctx context.Context, hosts []*host, isComplete func(machine string) bool, lockouts []tfhosts.Verdict) {
+// endEntries writes the verdict of an apply to the hosts that it has changed. failures are the verdicts of Confirm or
+// Verify.
+func endEntries(ctx context.Context, hosts []*host, isComplete func(machine string) bool, failures []tfhosts.Verdict) {
 	tfhosts.Each(len(hosts), hostsAtOnce, func(i int) {
-		switch j := slices.IndexFunc(lockouts, func(v tfhosts.Verdict) bool { return v.Node == hosts[i].Name() }); {
+		switch j := slices.IndexFunc(failures, func(v tfhosts.Verdict) bool { return v.Node == hosts[i].Name() }); {
 		case j >= 0:
-			hosts[i].EndEntry(ctx, lockouts[j].Status)
+			hosts[i].EndEntry(ctx, failures[j].Status)
 		case isComplete(hosts[i].login.machine()):
 			hosts[i].EndEntry(ctx, tfhosts.Deployed)
 		default:

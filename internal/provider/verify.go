@@ -95,17 +95,19 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 
 // Checks describe what Verify does besides reading the changed hosts. The keys are results of Machine.
 type Checks struct {
-	// Except are hosts that are not checked, because they are not complete. Also are checked even if they have not changed.
-	Except, Also map[string]bool
-	// Waits repeats the wait_for steps of each host first. Extra has the arguments of one more, or is nil.
-	Waits bool
+	// Except are hosts that are not checked, because they are not complete.
+	Except map[string]bool
+	// Waits are hosts whose wait_for steps are repeated first, even if they have not changed. "" stands for those whose
+	// addresses were not known in the plan.
+	Waits map[string]bool
+	// Extra has the arguments of one more wait_for step for all hosts, or is nil.
 	Extra steps.Values
 }
 
 // Verify reads the steps of all changed hosts once more, in one round trip for each login, because a later step can undo
 // an earlier one. It returns a verdict for each machine that fails. Call it after an apply.
 func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict {
-	logins := h.loginsOn(c.Also)
+	logins := h.loginsOn(c.Waits)
 	for machine, l := range h.settled.changed.Range {
 		if _, has := logins[machine.(string)]; !has {
 			logins[machine.(string)] = l.(login)
@@ -114,10 +116,8 @@ func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict
 	h.settled.changed.Clear()
 	maps.DeleteFunc(logins, func(machine string, _ login) bool { return c.Except[machine] })
 	waits, others := byMachine(&h.settled.waits), byMachine(&h.settled.steps)
-	if !c.Waits {
-		clear(waits)
-	}
-	return eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
+	maps.DeleteFunc(waits, func(machine string, _ []instance) bool { return !c.Waits[machine] && !c.Waits[""] })
+	failed := eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
 		all := slices.DeleteFunc(waits[machine], h.stage.comesLater)
 		if c.Extra != nil {
 			all = append(slices.Clip(all), instance{l, waitFor().New(c.Extra)})
@@ -132,6 +132,11 @@ func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict
 		}
 		return v
 	})
+	h.mu.Lock()
+	hosts := slices.DeleteFunc(slices.Collect(maps.Values(h.hosts)), func(one *host) bool { return failed[one.login.machine()].Status == "" })
+	h.mu.Unlock()
+	endEntries(ctx, hosts, nil, slices.Collect(maps.Values(failed)))
+	return failed
 }
 
 // CheckOnce returns a verdict for each of the machines on which the condition of a wait_for step is not met now.
