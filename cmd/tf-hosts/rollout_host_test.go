@@ -405,7 +405,7 @@ func TestSlowLeavingHostIsNotChecked(t *testing.T) {
 	write("web1", "web2")
 	r.want(0, "apply")
 	write("web1")
-	r.want(0, "apply", "-auto-approve", "--health-check", "touch /srv/checked; test -e /srv/version", "--health-timeout", "1s")
+	r.want(0, "apply", "-auto-approve", "--health-check", "touch /srv/checked; test -e /srv/version", "--health-timeout", "1m")
 	r.on("web2", "test ! -e /srv/checked && test ! -e /srv/version")
 }
 
