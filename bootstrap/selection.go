@@ -109,15 +109,18 @@ func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		if record.Run == "" && bytes.Contains(body, []byte(provider.Source)) {
-			return false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on-failed: an apply does only what is left",
-				errors.New("--on-failed cannot find the failed hosts of circuits, because no apply has run on this machine"))
-		}
 		mayHaveHosts = mayHaveHosts && countFailed(record.Hosts) > 0
 		s.selected = slices.DeleteFunc(s.selected, func(name string) bool {
 			last, tried := record.Nodes[name] // the state does not show failures of keys, or that all builds failed
 			return !stored[name].Tainted && (!tried || !last.Failed())
 		})
+		if record.Run == "" && bytes.Contains(body, []byte(provider.Source)) {
+			const unknown = "--on-failed cannot find the failed hosts of circuits, because no apply has run on this machine"
+			if len(s.selected) == 0 {
+				return false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on-failed: an apply does only what is left", errors.New(unknown))
+			}
+			s.Events.Warn("steps", unknown+"; selecting only the failed nodes")
+		}
 	}
 	if len(s.selected) == 0 && !mayHaveHosts {
 		s.Events.Notice("no host failed in its last deploy: nothing to do")
