@@ -179,7 +179,7 @@ func BenchmarkCircuit(b *testing.B) {
 	for b.Loop() {
 		compiling := took(compile)
 		planned := took(func() {
-			if out := run("plan"); !bytes.Contains(out, []byte("No changes.")) {
+			if out := run("plan"); !bytes.Contains(out, []byte("No resource has changed")) {
 				b.Fatalf("the plan is not empty:\n%s", out)
 			}
 		})
