@@ -275,7 +275,7 @@ func (r *rollout) continueWithOthers(ctx context.Context, st stage) error {
 
 // applyParts plans and applies only some parts.
 func (r *rollout) applyParts(ctx context.Context, st stage, parts []*part, extra ...string) ([]tofu.NodeChange, error) {
-	l, err := r.s.limitTo(ctx, r.set, parts, "stage")
+	l, err := r.s.limitTo(ctx, r.set, r.withoutUnchanged(parts), "stage")
 	if err == nil {
 		err = r.s.use(l)
 	}
@@ -284,6 +284,25 @@ func (r *rollout) applyParts(ctx context.Context, st stage, parts []*part, extra
 	}
 	r.isPartial = r.isPartial || r.replacesSaved || slices.ContainsFunc(parts, (*part).hasSteps)
 	return r.planAndApply(ctx, st, parts, append(r.flagsWith(append(targets(nodesOf(parts)), l.flags...), parts), extra...))
+}
+
+// withoutUnchanged returns parts without the instances that the reviewed plan found as they are stored. Planning them again would take
+// most of the time of a batch. After a saved plan it is needed, because this process has not seen them, and could not check them.
+func (r *rollout) withoutUnchanged(parts []*part) []*part {
+	if r.replacesSaved {
+		return parts
+	}
+	drifted := map[string]bool{} // the refresh may have found a new revision, which runs a handler
+	for _, c := range r.reviewed.Drift {
+		drifted[c.Address] = true
+	}
+	smaller := make([]*part, len(parts))
+	for i, p := range parts {
+		smaller[i] = &part{unit: p.unit, host: p.host, instances: slices.DeleteFunc(slices.Clone(p.instances), func(c tofu.Change) bool {
+			return c.Action == "" && !c.Imported && !drifted[c.Address]
+		})}
+	}
+	return smaller
 }
 
 // flagsWith returns the flags for a plan of some parts. limits replace those of the user, unless they are nil. Nothing is replaced twice.

@@ -445,6 +445,14 @@ func TestSlowRolloutIsKilled(t *testing.T) {
 		r.want(0, "apply")
 		r.wantStarts(version, version, version)
 	}
+
+	// OpenTofu dies, too, before it has stored the new files. Only their receipts show that the handlers are due.
+	r.writeFile("old.tfstate", r.want(0, "state-pull").stdout)
+	r.app("7", batchesOf1)
+	r.want(0, "apply", `-target=conn3x_file.app__version`)
+	r.want(0, "state-push", "-force", "old.tfstate")
+	r.want(0, "apply")
+	r.wantStarts("7", "7", "7")
 	r.converged()
 }
 
