@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -445,14 +446,6 @@ func TestSlowRolloutIsKilled(t *testing.T) {
 		r.want(0, "apply")
 		r.wantStarts(version, version, version)
 	}
-
-	// OpenTofu dies, too, before it has stored the new files. Only their receipts show that the handlers are due.
-	r.writeFile("old.tfstate", r.want(0, "state-pull").stdout)
-	r.app("7", batchesOf1)
-	r.want(0, "apply", `-target=conn3x_file.app__version`)
-	r.want(0, "state-push", "-force", "old.tfstate")
-	r.want(0, "apply")
-	r.wantStarts("7", "7", "7")
 	r.converged()
 }
 
@@ -496,4 +489,23 @@ func TestSlowIndependentHostsWait(t *testing.T) {
 	r.more["runner"] = map[string]any{"waves": [][]string{{"web1"}}}
 	r.want(tfhosts.ExitUsage, "apply", "-auto-approve")
 	r.wantBatches(r.want(0, "apply", "-auto-approve", "--no-waves", "--batch-size", "1"), "web2", "web1")
+}
+
+// OpenTofu was killed before it had stored the new files. Only their receipts show that the handlers are due.
+func TestSlowBatchesFindDueHandlers(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	r.app("1", "")
+	r.want(0, "apply")
+	before := r.want(0, "state-pull").stdout
+	r.app("2", batchesOf1)
+	r.want(0, "apply", "-target=conn3x_file.app__version")
+	before, err := sjson.Set(before, "serial", r.backendState().Get("serial").Int()+1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.writeFile("before.tfstate", before)
+	r.want(0, "state-push", "before.tfstate")
+	r.wantBatches(r.want(0, "apply"), "web1", "web2")
+	r.wantStarts("1 2", "1 2")
+	r.converged()
 }
