@@ -84,6 +84,8 @@ func (r *rig) onTerminalBy(t *testing.T, code int, columns, rows int, verb strin
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	got = regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f-]{27}`).ReplaceAllString(got, "ID")
+	got = regexp.MustCompile(`complete after \d+s`).ReplaceAllString(got, "complete after 0s")
+	got = regexp.MustCompile(`.*: Still \w+\.\.\. .*\n`).ReplaceAllString(got, "")
 	got = strings.ReplaceAll(got, "Acquiring state lock. This may take a few moments...\n", "") // a slow machine
 	file := filepath.Join("testdata", "terminal", name+".txt")
 	if *update {

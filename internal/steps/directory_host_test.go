@@ -38,12 +38,10 @@ func TestDirectoryBehindALinkOnEachHost(t *testing.T) {
 
 // Directory services have such names.
 func TestNamesWithSpacesOnEachHost(t *testing.T) {
-	t.Parallel()
+	// This test is not parallel, because it edits the files of the users without their lock.
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`set -e; groupadd s-team; groupadd s-more; useradd -m -g s-team -G s-more s-ada
-until (set -C; printf %s $$ >/etc/passwd.lock) 2>/dev/null; do sleep 0.1; done
-until (set -C; printf %s $$ >/etc/group.lock) 2>/dev/null; do sleep 0.1; done
-sed -i -E 's/(^|:)s-(ada|team|more)/\1s \2/g' /etc/passwd /etc/shadow /etc/group /etc/gshadow; rm /etc/passwd.lock /etc/group.lock`)
+sed -i -E 's/(^|:)s-(ada|team|more)/\1s \2/g' /etc/passwd /etc/shadow /etc/group /etc/gshadow`)
 		twice(t, b.Host, newStep(t, "file", Values{"path": "/home/s-ada/new/file", "content": "a"}))
 		if got := b.shell("stat -c %U /home/s-ada/new"); got != "s ada" {
 			t.Errorf("the new directory belongs to %q", got)
