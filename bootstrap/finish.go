@@ -70,9 +70,6 @@ func (s *session) reportVerdicts() error {
 		}
 	}
 	for _, v := range s.hostVerdicts {
-		if _, isNode := all[v.Node]; isNode {
-			v.Node += " (steps)"
-		}
 		all[v.Node] = v
 	}
 	switch {

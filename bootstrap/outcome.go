@@ -423,6 +423,9 @@ func (r *rollout) judge() error {
 // addHostVerdict records the verdict of a host of a circuit, and sends it as an event.
 func (s *session) addHostVerdict(name string, v tfhosts.Verdict) {
 	v.Node, v.Code, v.Steps = name, v.ExitCode(), cmp.Or(v.Steps, &tfhosts.StepCount{})
+	if _, isNode := s.Setup.Nodes[name]; isNode { // "deployed" must not look like a new system
+		v.Node += " (steps)"
+	}
 	s.hostVerdicts[name] = v
 	s.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence})
 }

@@ -49,7 +49,9 @@ app1=$(started "$APP1_HOST")
 app2=$(started "$APP2_HOST")
 circuit 'host.key == "app1" ? "two\n" : "one\n"'
 run 0 apply
-silent err ': deployed'
+says err 'prod.app1 (steps): deployed'
+silent err 'prod.app1: deployed'
+silent err 'prod.app2: deployed'
 [ "$(started "$APP1_HOST")" != "$app1" ] || fail "the handler did not run on app1"
 [ "$(started "$APP2_HOST")" = "$app2" ] || fail "the handler ran on app2"
 run 0 plan -- -detailed-exitcode
