@@ -305,8 +305,9 @@ func (h *Hosts) mayBeSame(planned, stored login) bool {
 		return false
 	}
 	old := planned.with(stored, "port", "host_key") // the rest of a login is never taken from the state
-	now, was := h.recordedKeys(context.Background(), planned), h.recordedKeys(context.Background(), old)
-	return len(now) == 0 || len(was) == 0 || shareAny(now, was)
+	now, errNow := h.lookUpKeys(context.Background(), planned)
+	was, errWas := h.lookUpKeys(context.Background(), old)
+	return errNow == nil && errWas == nil && (len(now) == 0 || len(was) == 0 || shareAny(now, was))
 }
 
 // SetTofuDir sets the working directory of the OpenTofu process that is served next, where the relative paths of local

@@ -241,10 +241,14 @@ func TestPlanOfAnotherPort(t *testing.T) {
 		{"the same key", "web1,[web1]:2222 " + one, false},
 		{"one common key", "web1 " + one + "\nweb1,[web1]:2222 " + two, false},
 		{"another key", "web1 " + one + "\n[web1]:2222 " + two, true},
+		{"keys that cannot be read", "", true},
 	} {
 		p, file := newPlanner(t, "file"), filepath.Join(t.TempDir(), "known_hosts")
 		if err := os.WriteFile(file, []byte(row.known+"\n"), 0o600); err != nil {
 			t.Fatal(err)
+		}
+		if row.what == "keys that cannot be read" {
+			file = filepath.Dir(file)
 		}
 		on := func(port any) object {
 			o := p.config("", steps.Values{"path": "/x"})

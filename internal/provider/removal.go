@@ -189,11 +189,16 @@ func (h *Hosts) storedKeys(ctx context.Context, stored login) []string {
 // recordedKeys returns the fingerprints that are pinned or known for a login. An invalid login has none, and fails when it
 // is used.
 func (h *Hosts) recordedKeys(ctx context.Context, l login) []string {
+	keys, _ := h.lookUpKeys(ctx, l)
+	return keys
+}
+
+// lookUpKeys is recordedKeys for callers that conclude something from a login without keys.
+func (h *Hosts) lookUpKeys(ctx context.Context, l login) ([]string, error) {
 	h.mu.Lock()
 	pool, target := h.reach(l)
 	h.mu.Unlock()
-	keys, _ := pool.RecordedKeys(ctx, target)
-	return keys
+	return pool.RecordedKeys(ctx, target)
 }
 
 func shareAny(a, b []string) bool {
