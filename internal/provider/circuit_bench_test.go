@@ -137,7 +137,7 @@ func BenchmarkCircuit(b *testing.B) {
 		}
 	}
 	compile()
-	write(ours, string(compiled)+"output \"nodes\" {\n  value = {}\n}\n") // the state has it
+	write(ours, string(compiled))
 	b.Logf("the first apply, of %d files: %.1f s", steps*perHost*len(hosts), took(func() { run("apply") }))
 
 	server, err := NewServer(NewHosts(HostsConfig{}))
