@@ -283,12 +283,12 @@ func (s *session) reviewPlanned(ctx context.Context, planned *tofu.Planned, flag
 
 // runApply applies a plan, and confirms the logins that its steps may have changed.
 func (s *session) runApply(ctx context.Context, plan string) error {
-	_, err := s.applyFile(ctx, plan)
+	_, err := s.applyFile(ctx, plan, s.args.parallelism)
 	return errors.Join(err, s.confirmSteps(ctx, err == nil))
 }
 
 // applyFile applies a plan whose systems are built. The nodes are deployed in this process, see deploySocket.
-func (s *session) applyFile(ctx context.Context, plan string) (progress tofu.Progress, err error) {
+func (s *session) applyFile(ctx context.Context, plan string, parallelism int) (progress tofu.Progress, err error) {
 	if err := s.tofu.CheckReads(plan); err != nil {
 		return progress, err
 	}
@@ -304,7 +304,7 @@ func (s *session) applyFile(ctx context.Context, plan string) (progress tofu.Pro
 	var stream bytes.Buffer
 	failure := s.tofu.Apply(ctx, workspace.ApplyOptions{
 		Plan: plan, Lineage: gjson.GetBytes(s.state.Served(), "lineage").Str, Socket: deploys.path,
-		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: max(s.args.parallelism, s.serialSteps),
+		Flags: slices.DeleteFunc(slices.Clone(s.args.flags), plansOnly), Parallelism: parallelism,
 		JSONInto: io.MultiWriter(&stream, cmp.Or[io.Writer](s.jsonInto, io.Discard)),
 	})
 	err = errors.Join(deploys.Close(), s.Fault.At("apply.done")) // waits for deploys that OpenTofu left running

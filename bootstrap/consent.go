@@ -36,6 +36,11 @@ func (s *session) confirm(question string, planned *tofu.Planned) error {
 	if ask == nil {
 		return nil
 	}
+	return agree(ask, question)
+}
+
+// agree returns ErrDeclined unless the answer to a question is yes.
+func agree(ask func(string) (bool, error), question string) error {
 	ok, err := ask(question)
 	switch {
 	case err != nil:

@@ -75,10 +75,7 @@ func (s *session) confirmForget(question string) error {
 	if ask == nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, "if you want that, run the same command on a terminal or with -auto-approve", ErrDeclined)
 	}
-	if ok, err := ask(question); err != nil || !ok {
-		return errors.Join(err, ErrDeclined)
-	}
-	return nil
+	return agree(ask, question)
 }
 
 // storedInstances returns the steps, handlers, data sources and nodes of the state.

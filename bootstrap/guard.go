@@ -28,10 +28,10 @@ func (s *session) announce(planned *tofu.Planned) {
 }
 
 // orderSerialSteps lets the hosts of steps with serial = true take their turns in the natural order of their keys. A host
-// that waits for its turn counts against the parallelism of OpenTofu, so that must be high enough for all of them.
-func (s *session) orderSerialSteps(planned *tofu.Planned) {
+// that waits for its turn counts against the parallelism of OpenTofu, so that must be high enough for all of them. It returns that parallelism.
+func (s *session) orderSerialSteps(planned *tofu.Planned) (parallelism int) {
 	if !s.tofu.ServesSteps() {
-		return
+		return s.args.parallelism
 	}
 	serial := slices.DeleteFunc(slices.Clone(planned.Others), func(c tofu.Change) bool {
 		return !isStep(c) || c.Action == "" || c.After["serial"] != true
@@ -51,8 +51,8 @@ func (s *session) orderSerialSteps(planned *tofu.Planned) {
 		step := tofu.WithoutKeys(c.Module) + " " + c.Resource
 		queues[step] = append(queues[step], c.After)
 	}
-	s.serialSteps = len(serial)
 	s.Steps.SetOrder(slices.Collect(maps.Values(queues)), s.args.parallelism)
+	return max(s.args.parallelism, len(serial))
 }
 
 // confirmSteps logs in again on the hosts that steps have changed, which confirms their trials. complete is set if the

@@ -47,11 +47,12 @@ type part struct {
 	instances []tofu.Change
 }
 
-// listHosts returns the hosts of all circuits. Only OpenTofu can evaluate them, so it makes a plan that reads no step.
-func (s *session) listHosts(ctx context.Context) (*hostSet, error) {
+// listHosts returns the hosts of all circuits. Only OpenTofu can evaluate them, so it makes a plan that reads no step. flags
+// are further flags of that plan.
+func (s *session) listHosts(ctx context.Context, flags []string) (*hostSet, error) {
 	s.Steps.OnlyList(true)
 	defer s.Steps.OnlyList(false)
-	o := s.planOptions([]string{"-refresh=false"})
+	o := s.planOptions(append(flags, "-refresh=false"))
 	o.Out, o.Shown, o.JSONInto, o.Destroy, o.RefreshOnly = s.tofu.NewPlan(), true, nil, false, false
 	if _, err := s.tofu.Plan(ctx, o, nil); err != nil {
 		return nil, s.explain(ctx, err)

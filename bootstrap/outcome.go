@@ -98,9 +98,8 @@ func (r *rollout) waitsFor(p, q *part) bool {
 
 // apply applies a plan for some parts. If OpenTofu fails only because of parts, it records them and returns nil.
 func (r *rollout) apply(ctx context.Context, plan string, parts []*part, planned *tofu.Planned) error {
-	r.s.orderSerialSteps(planned)
 	s := r.s
-	progress, err := s.applyFile(ctx, plan)
+	progress, err := s.applyFile(ctx, plan, s.orderSerialSteps(planned))
 	if err == nil {
 		r.noteDone(parts, planned)
 		return nil
@@ -208,11 +207,12 @@ func (h *circuitHost) hasWait() bool {
 	return h.has(func(_ *part, c tofu.Change) bool { return isOfType(c, "wait_for") && c.After != nil })
 }
 
-// prepareSteps passes to the provider what is different in a stage.
+// prepareSteps passes to the provider what is different in a stage:
 //
-// The waits at the end of a circuit move behind its handlers: in batches, and if they were met before but are not now. Otherwise, a
-// version that never gets ready would also keep its successor from being started. And independent hosts do not wait for one that has not answered, unless the plan may start it.
-// A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
+//   - The waits at the end of a circuit move behind its handlers: in batches, and if they were met before but are not now.
+//     Otherwise, a version that never gets ready would also keep its successor from being started.
+//   - Independent hosts do not wait for one that has not answered, unless the plan may start it.
+//   - A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
 func (r *rollout) prepareSteps(st stage, continues bool) {
 	if len(r.set.hosts) == 0 {
 		return
@@ -268,11 +268,15 @@ func (r *rollout) checkHosts(ctx context.Context, st stage, started time.Time, f
 	}
 	checks := provider.Checks{Except: unfinished, Waits: map[string]bool{}, Extra: s.healthCheck()}
 	for _, name := range st.hosts {
-		if h := r.set.hosts[name]; h != nil && (r.checksHealth || h.runsHandler() && h.hasWait()) {
+		h := r.set.hosts[name]
+		if h == nil { // a node without steps
+			continue
+		}
+		if r.checksHealth || h.runsHandler() && h.hasWait() {
 			checks.Waits[h.machine] = true
 		}
 		if _, failed := r.reasons[name]; failed {
-			unfinished[r.set.hosts[name].machine] = true
+			checks.Except[h.machine] = true
 		}
 	}
 	if len(checks.Waits) > 0 {
@@ -324,13 +328,11 @@ func (r *rollout) findOutdated(ctx context.Context) error {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(r.set.hosts)), func(h *circuitHost) bool { return h.has(readsResult) }) {
 		return nil
 	}
-	s.Steps.OnlyList(true)
-	defer s.Steps.OnlyList(false)
-	_, planned, err := s.planQuietly(ctx, append(r.flagsWith(nil, nil), "-refresh=false"))
+	now, err := s.listHosts(ctx, r.flagsWith(nil, nil))
 	if err != nil {
 		return err
 	}
-	for _, p := range s.hostsOf(planned).parts {
+	for _, p := range now.parts {
 		for _, c := range p.instances {
 			differs := func(name string) bool { // an unknown value can change in every plan
 				return c.Unknown[name] == nil && !reflect.DeepEqual(c.Before[name], c.After[name])
@@ -351,15 +353,24 @@ func hasArgument(c tofu.Change, is func(name string) bool) bool {
 	return err == nil && c.After != nil && slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !a.Computed && is(a.Name) })
 }
 
+// noteFailedNodes records the nodes whose keys or reboots have failed. OpenTofu reports only their deploys.
+func (r *rollout) noteFailedNodes() {
+	for _, p := range r.parts {
+		if p.unit == nodesUnit && r.s.fleet.failed(p.host) {
+			r.failed[p] = true
+		}
+	}
+}
+
 // countFailed returns how many hosts have failed so far.
 func (r *rollout) countFailed() int {
 	hosts := map[string]bool{}
 	for name := range r.reasons {
 		hosts[name] = true
 	}
-	for _, p := range r.parts {
-		if p.unit == nodesUnit && (r.failed[p] || r.s.fleet.failed(p.host)) {
-			r.failed[p], hosts[p.host] = true, true
+	for p := range r.failed {
+		if p.unit == nodesUnit {
+			hosts[p.host] = true
 		}
 	}
 	return len(hosts)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -123,7 +122,7 @@ func (c Config) planHosts(ctx context.Context, withState bool) (_ *hostSet, err 
 	if err := s.connectTofu(ctx); err != nil {
 		return nil, err
 	}
-	set, err := s.listHosts(ctx)
+	set, err := s.listHosts(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -155,7 +154,7 @@ func (set *hostSet) pick(setup *tfhosts.Setup, patterns []string) (hosts []Host,
 		h := Host{Name: name, IsNode: isNode, inCircuits: *cmp.Or(set.hosts[name], &circuitHost{})}
 		for _, p := range h.inCircuits.parts {
 			for _, c := range p.instances {
-				if c.After["ssh"] != nil && !hasUnknown(c.Unknown["ssh"]) {
+				if c.After["ssh"] != nil && c.Unknown["ssh"] != true {
 					h.Logins = append(h.Logins, c.After["ssh"])
 				}
 			}
@@ -163,17 +162,6 @@ func (set *hostSet) pick(setup *tfhosts.Setup, patterns []string) (hosts []Host,
 		hosts = append(hosts, h)
 	}
 	return hosts, nil
-}
-
-// hasUnknown reports whether a value of tofu.Change.Unknown marks anything.
-func hasUnknown(marks any) bool {
-	switch marks := marks.(type) {
-	case []any:
-		return slices.ContainsFunc(marks, hasUnknown)
-	case map[string]any:
-		return slices.ContainsFunc(slices.Collect(maps.Values(marks)), hasUnknown)
-	}
-	return marks == true
 }
 
 // LimitStatus limits the steps that Status checks to those on some hosts, and returns the names of their nodes.

@@ -122,8 +122,10 @@ func (r *rollout) run(ctx context.Context, plan string) (done applied, err error
 					done.Nodes = append(done.Nodes, c)
 				}
 			}
-			return done, cmp.Or(err, r.judge())
+			_ = r.judge() // the interrupt replaces an earlier error of OpenTofu
+			return done, err
 		}
+		r.noteFailedNodes()
 		if n := r.countFailed(); err != nil || r.othersFailed() || n > st.maxFailures || n > 0 && len(after) > 0 && after[0].series != st.series {
 			done.notBegun = append(done.notBegun, r.stop(st, after)...)
 			return done, errors.Join(err, r.judge())

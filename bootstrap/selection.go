@@ -157,7 +157,7 @@ func (s *session) selectHosts(ctx context.Context) (err error) {
 		s.Steps.SkipUnreachable()
 	}
 	if s.tofu.HasCircuits() || s.SkipUnreachable {
-		if set, err = s.listHosts(ctx); err != nil {
+		if set, err = s.listHosts(ctx, nil); err != nil {
 			return err
 		}
 	}

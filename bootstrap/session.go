@@ -45,8 +45,6 @@ type session struct {
 	hostVerdicts map[string]tfhosts.Verdict
 	hostsError   error
 	settledHosts []string
-	// serialSteps counts the instances of the next apply that may wait for their turn.
-	serialSteps int
 	// askedAt is the state at the time when the hosts were asked. isFirst is set if the run would start a shared state.
 	askedAt []byte
 	isFirst bool

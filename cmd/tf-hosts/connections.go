@@ -83,18 +83,9 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 }
 
 // lookConfig returns the configuration for a verb that deploys nothing, but may run OpenTofu to find the hosts of circuits.
-func (p *program) lookConfig(s *tfhosts.Setup, conns *connections, variables []string) (cfg bootstrap.Config, err error) {
-	cfg = bootstrap.Config{
-		Setup: s, Args: variables, CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event, Hosts: conns.hosts, Steps: conns.steps,
-	}
-	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
-		return cfg, err
-	}
-	if cfg.SelfBackend, err = isSet(p.env, "BOOTSTRAP_SELF_BACKEND"); err != nil {
-		return cfg, err
-	}
-	cfg.SelfBackend = cfg.SelfBackend || s.Bootstrap
-	cfg.Engine, err = engineConfig(p.env, p.log.Event)
+func (p *program) lookConfig(s *tfhosts.Setup, conns *connections, variables []string) (bootstrap.Config, error) {
+	cfg, err := p.baseConfig(s)
+	cfg.Args, cfg.Hosts, cfg.Steps = variables, conns.hosts, conns.steps
 	return cfg, err
 }
 

@@ -117,22 +117,29 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	return errors.Join(run(ctx, cfg), conns.close())
 }
 
-// graphConfig returns the settings of a run, from the setup and the variables.
-func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap.Config, err error) {
-	cfg = bootstrap.Config{
-		Setup: s, Verb: verb, CallerDir: p.dir, Environ: p.environ,
-		Stdout: p.stdout, Stderr: p.log, Stdin: p.stdin, Events: p.log.Event,
-		Deployment: p.env.Value("DEPLOYMENT"), Fault: p.runFault,
-	}
-	// A verb that --on cannot limit refuses the flag and ignores the variable.
-	if on, from := p.env.Lookup("TF_HOSTS_ON"); on != "" && (verb.Selects || from == setup.FromFlag) {
-		cfg.On = []string{on}
-	}
+// baseConfig returns the settings that every run of OpenTofu needs.
+func (p *program) baseConfig(s *tfhosts.Setup) (cfg bootstrap.Config, err error) {
+	cfg = bootstrap.Config{Setup: s, CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event}
 	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
 		return cfg, err
 	}
 	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
 		return cfg, err
+	}
+	cfg.SelfBackend, err = isSet(p.env, "BOOTSTRAP_SELF_BACKEND")
+	cfg.SelfBackend = cfg.SelfBackend || s.Bootstrap
+	return cfg, err
+}
+
+// graphConfig returns the settings of a run, from the setup and the variables.
+func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap.Config, err error) {
+	if cfg, err = p.baseConfig(s); err != nil {
+		return cfg, err
+	}
+	cfg.Verb, cfg.Stdout, cfg.Stdin, cfg.Deployment, cfg.Fault = verb, p.stdout, p.stdin, p.env.Value("DEPLOYMENT"), p.runFault
+	// A verb that --on cannot limit refuses the flag and ignores the variable.
+	if on, from := p.env.Lookup("TF_HOSTS_ON"); on != "" && (verb.Selects || from == setup.FromFlag) {
+		cfg.On = []string{on}
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -140,7 +147,7 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 	}
 	cfg.Executable = []string{self, "run"}
 	for variable, set := range map[string]*bool{
-		"BOOTSTRAP": &cfg.Bootstrap, "BOOTSTRAP_SELF_BACKEND": &cfg.SelfBackend,
+		"BOOTSTRAP":                  &cfg.Bootstrap,
 		"BOOTSTRAP_ALLOW_LOST_STATE": &cfg.AllowLost, "TF_RECLAIM_OWN_LOCK": &cfg.ReclaimOwnLock,
 		"TF_HOSTS_ALLOW_EMPTY": &cfg.AllowEmpty, "TF_HOSTS_NO_WAVES": &cfg.NoWaves,
 		"TF_HOSTS_NEW_STATE": &cfg.NewState,
@@ -149,7 +156,6 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 			return cfg, err
 		}
 	}
-	cfg.SelfBackend = cfg.SelfBackend || s.Bootstrap
 	if cfg.Bootstrap && !cfg.SelfBackend {
 		return cfg, tfhosts.WithExit(tfhosts.ExitUsage, `set self_backend in the setup file to the node that serves the state, or "bootstrap": true`,
 			errors.New("BOOTSTRAP=1 needs a setup that deploys its own state server"))
