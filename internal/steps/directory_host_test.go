@@ -26,10 +26,10 @@ func TestDirectoryAndLinkOnEachHost(t *testing.T) {
 func TestDirectoryBehindALinkOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
-		b.shell("mkdir -m 700 /srv/d-real; ln -s d-real/ /srv/d-link; useradd -m d-user; ln -s /srv/d-real /home/d-user/link")
+		b.shell("mkdir -m 700 /srv/d-real; ln -s d-real/ /srv/d-link; useradd -m d-linker; ln -s /srv/d-real /home/d-linker/link")
 		fails(t, b.Host, newStep(t, "directory", Values{"path": "/srv/d-link"}), "follow")
 		twice(t, b.Host, newStep(t, "directory", Values{"path": "/srv/d-link", "follow": true, "mode": "750"}))
-		fails(t, b.Host, newStep(t, "directory", Values{"path": "/home/d-user/link", "follow": true, "owner": "d-user"}), "/home/d-user/link")
+		fails(t, b.Host, newStep(t, "directory", Values{"path": "/home/d-linker/link", "follow": true, "owner": "d-linker"}), "/home/d-linker/link")
 		if got := b.shell("readlink /srv/d-link; stat -c '%a %U' /srv/d-real"); got != "d-real/\n750 root" {
 			t.Errorf("the link and its target are %q", got)
 		}

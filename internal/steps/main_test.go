@@ -14,7 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 )
 
-// shared is the fleet for all tests of the package. Each test uses its own paths and units.
+// shared is the fleet for all tests of the package. Each test uses its own paths, users and units.
 var shared struct {
 	once  sync.Once
 	mu    sync.Mutex
