@@ -73,10 +73,13 @@ func sameSecret(want, got string) bool {
 // guards returns the guards of a command (creates, removes and unless), for messages.
 func (s *Step) guards() []string {
 	var all []string
-	for _, name := range []string{"creates", "removes", "unless"} {
+	for _, name := range []string{"creates", "removes"} {
 		if s.Args.Has(name) {
 			all = append(all, fmt.Sprintf("%s = %q", name, s.Args.Text(name)))
 		}
+	}
+	if s.Args.Has("unless") {
+		all = append(all, "unless") // without its command line, which may be sensitive
 	}
 	return all
 }
@@ -203,20 +206,8 @@ func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 	if strings.TrimSpace(stderr) == "" && stdout != "" {
 		stderr = "the output is not shown, because it can contain secrets; to see it here, add >&2 to the command"
 	}
-	return after, &ScriptError{Host: h.cfg.Name, What: "the command " + s.commandLine(), Code: code, Output: strings.TrimSpace(endOf(stderr, 20))}
-}
-
-// commandLine returns the command for a message. Of a script, it returns only the first line.
-func (s *Step) commandLine() string {
-	line := s.Args.Text("command")
-	if argv := s.Args.List("argv"); argv != nil {
-		line = quoteAll(argv)
-	}
-	first, _, more := strings.Cut(strings.TrimSpace(line), "\n")
-	if more {
-		first += " …"
-	}
-	return strconv.Quote(first)
+	// No message quotes a command line. It may contain a sensitive value, and OpenTofu does not tell providers which ones are.
+	return after, &ScriptError{Host: h.cfg.Name, What: "the command", Code: code, Output: strings.TrimSpace(endOf(stderr, 20))}
 }
 
 // parseOutput parses what captured prints. The host can print any sizes.

@@ -70,7 +70,16 @@ func TestCommandOnEachHost(t *testing.T) {
 		if secret == nil || strings.Contains(secret.Error(), "42") || !strings.Contains(secret.Error(), ">&2") {
 			t.Errorf("a command that fails without error output: %v", secret)
 		}
-		fails(t, b.Host, newStep(t, "command", Values{"command": "echo no good >&2; exit 4"}), `"`+b.real.Name+`"`, "echo no good", "exit code 4")
+		fails(t, b.Host, newStep(t, "command", Values{"command": "echo no good >&2; exit 4"}), `"`+b.real.Name+`"`, "no good", "exit code 4")
+		// So can a command line.
+		for _, args := range []Values{{"command": "false hunter2"}, {"argv": []string{"false", "hunter2"}}, {"command": "true", "unless": "false hunter2"}} {
+			if err := b.Converge(t.Context(), newStep(t, "command", args)).Err; err == nil || strings.Contains(err.Error(), "hunter2") {
+				t.Errorf("the error of %v is: %v", args, err)
+			}
+		}
+		if title := commandData().New(Values{"command": "false hunter2"}).Title(); strings.Contains(title, "hunter2") {
+			t.Errorf("errors name the data source %s", title)
+		}
 		// A timeout also stops the children. A daemon that the command starts does not delay the step.
 		fails(t, b.Host, newStep(t, "command", Values{"command": "sleep 4321; true", "timeout": "1s"}), "1s")
 		if got := b.shell("pgrep -fx 'sleep 4321' || echo none"); got != "none" {

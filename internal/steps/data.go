@@ -84,7 +84,6 @@ func commandData() *Type {
 			{Name: "stdout", Type: String, Computed: true, Sensitive: true, Doc: "The first 64 KiB of the output. Invalid UTF-8 is replaced."},
 			{Name: "stderr", Type: String, Computed: true, Sensitive: true, Doc: "The first 64 KiB of the error output."},
 		},
-		subject: func(args Values) string { return args.Text("command") },
 		observe: each(readCommandData, func(s *Step) []string { return []string{s.Args.Text("command")} }, func(_ *Step, out string) Reading {
 			code, stdout, stderr, err := parseOutput(out)
 			return Reading{Exists: true, Values: Values{"exit_code": int64(code), "stdout": stdout, "stderr": stderr}, Err: err}
