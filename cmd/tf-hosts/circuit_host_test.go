@@ -28,10 +28,16 @@ type circuitRig struct {
 // starts and reloads.
 func newCircuitRig(t *testing.T, names ...string) *circuitRig {
 	t.Helper()
+	return newCircuitRigWith(t, nil, names...)
+}
+
+// newCircuitRigWith also installs Debian packages on the hosts.
+func newCircuitRigWith(t *testing.T, packages []string, names ...string) *circuitRig {
+	t.Helper()
 	var hosts []fleettest.HostConfig
 	for _, name := range names {
 		hosts = append(hosts, fleettest.HostConfig{
-			Name: name, SSHDConfig: "Port 22\nPort 2222", NoPenalties: true,
+			Name: name, SSHDConfig: "Port 22\nPort 2222", NoPenalties: true, Packages: packages,
 			Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 		})
 	}

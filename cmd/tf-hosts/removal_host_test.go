@@ -161,6 +161,41 @@ func TestSlowHostsLeave(t *testing.T) {
 	r.converged()
 }
 
+// The route to a removed host comes from the other hosts of its circuit, or from OpenSSH, but never from the state.
+func TestSlowRemovalThroughAJumpHost(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "jump", "web1", "web2")
+	jump := r.hosts["jump"]
+	for _, name := range []string{"web1", "web2"} {
+		r.on(name, "sed -i '1i AllowUsers deploy@"+jump.Addr()+"' /etc/ssh/sshd_config; systemctl restart ssh")
+	}
+	write := func(names ...string) {
+		r.circuit("web.circuit.hcl", strings.NewReplacer("HOSTS", strings.Trim(hostList(names...), "{}"), "become ", "jump_hosts = [\"deploy@{jump}\"]\nbecome ").Replace(removable))
+	}
+	write("web1", "web2")
+	r.want(0, "apply")
+
+	r.freshRunner("jump", "web1")
+	write("web1")
+	r.want(0, "apply")
+	r.wantSteps("web2", false)
+
+	home, logins := r.freshRunner("jump"), r.sshCount(jump)
+	r.addSSHFile(home, "id_ed25519", readFile(t, r.fleet.KeyFile()))
+	r.circuit("web.circuit.hcl", "")
+	if res := r.want(tfhosts.ExitFailed, "plan"); !strings.Contains(res.stderr, "jump host") || r.sshCount(jump) != logins {
+		t.Errorf("want a hint about the jump host, and no connection to it:\n%s", res.stderr)
+	}
+	r.addSSHFile(home, "config", fmt.Sprintf("Host %s\nProxyJump deploy@%s\n", r.hosts["web1"].Addr(), jump.Addr()))
+	// ssh takes the home from /etc/passwd, so it needs help to find this file.
+	if err := os.WriteFile(filepath.Join(home, "ssh"), []byte("#!/bin/sh\nPATH=${PATH#*:}\nexec ssh -F ~/.ssh/config \"$@\"\n"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	r.environ = append(r.environ, "PATH="+home+":"+os.Getenv("PATH"))
+	r.want(0, "apply")
+	r.wantSteps("web1", false)
+}
+
 func TestForgetADeadHost(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")

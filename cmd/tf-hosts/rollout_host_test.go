@@ -509,3 +509,57 @@ func TestSlowBatchesFindDueHandlers(t *testing.T) {
 	r.wantStarts("1 2", "1 2")
 	r.converged()
 }
+
+// A batch is back from its reboot before the next one starts, and a serial handler does not wait for the hosts of later batches.
+func TestSlowBatchesReboot(t *testing.T) {
+	r := newRolloutRig(t, 0, "web1", "web2")
+	const reboot = "step \"reboot\" {\nreboot {\ntriggers = { version = conn3x_file.app__version[each.key].revision }\n}\n}\n"
+	boots := []int{r.hosts["web1"].Boots(), r.hosts["web2"].Boots()}
+	roll := func(version string, code int, reboots ...int) {
+		t.Helper()
+		r.circuit("app.circuit.hcl", strings.Replace(appCircuit(hostList(r.names...), version, reboot), "settle", "serial = true\nsettle", 1))
+		r.want(code, "apply", "--batch-size", "1", "--health-check", "grep -v bad /srv/version", "--health-timeout", "1s")
+		for i, name := range r.names {
+			if got := r.hosts[name].Boots() - boots[i]; got != reboots[i] {
+				t.Errorf("after version %s, %s has rebooted %d times, want %d", version, name, got, reboots[i])
+			}
+		}
+	}
+	eventually(t, time.Minute, "the app", func() bool { return r.answers("web1") && r.answers("web2") })
+	stop := r.poll()
+	roll("1", 0, 1, 1)
+	stop()
+	r.converged()
+	roll("bad", someFailed, 2, 1)
+	r.wantStarts("1 bad", "1")
+}
+
+// A branch moves between two batches. No host gets a commit that the plan did not show.
+func TestSlowBranchMovesDuringARollout(t *testing.T) {
+	t.Parallel()
+	r := &rolloutRig{newCircuitRigWith(t, []string{"git"}, "web1", "web2"), []string{"web1", "web2"}}
+	push := func(version string) {
+		for _, name := range r.names {
+			r.on(name, "git init -q -b main /srv/repo; cd /srv/repo; echo "+version+" >version; git add .; git -c user.name=a -c user.email=a@example.org commit -qm next")
+		}
+	}
+	wantVersions := func(want string) {
+		t.Helper()
+		if got := r.on("web1", "cat /srv/app/version") + r.on("web2", "cat /srv/app/version"); got != want {
+			t.Errorf("the hosts have the versions %q, want %q", got, want)
+		}
+	}
+	r.circuit("app.circuit.hcl", "circuit \"app\" {\nhosts = "+hostList(r.names...)+"\n"+batchesOf1+appLogin+"step \"code\" {\ngit {\nrepo = \"/srv/repo\"\ndest = \"/srv/app\"\n}\n}\n}\n")
+	push("1")
+	r.want(0, "apply")
+	push("2")
+	var waves atomic.Int32
+	r.asking(func(op string) {
+		if op == "wave.begin" && waves.Add(1) == 2 {
+			push("3")
+		}
+	}).with(asksAll + "=1").want(tfhosts.ExitFailed, "apply")
+	wantVersions("2\n1\n")
+	r.want(0, "apply")
+	wantVersions("3\n3\n")
+}

@@ -119,7 +119,9 @@ func waysOut(stored login, err error) tfhosts.Hint {
 		hint = tfhosts.Say("if it is still the same machine, add its key to ~/.ssh/known_hosts, or " + putBack)
 	case isRefused(err):
 		hint = tfhosts.Say("load its key with ssh-add, or name the key in ~/.ssh/config, or " + putBack)
-	case stored.values.Has("jump_hosts") || stored.values.Has("proxy_command") || stored.values.Has("ssh_config_file"):
+	}
+	// Without its jump host, the address can be silent, refuse the login, or belong to another machine.
+	if !errors.Is(err, remote.ErrBecome) && slices.ContainsFunc([]string{"jump_hosts", "proxy_command", "ssh_config_file"}, stored.values.Has) {
 		hint = hint.Say("if no circuit has its jump host or proxy any more, add that to ~/.ssh/config")
 	}
 	return hint.Advise("if the host is gone for good, or should stay as it is", tfhosts.Cmd("forget", stored.address()))
