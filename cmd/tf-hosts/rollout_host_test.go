@@ -558,7 +558,7 @@ func TestSlowBranchMovesDuringARollout(t *testing.T) {
 		if op == "wave.begin" && waves.Add(1) == 2 {
 			push("3")
 		}
-	}).with(asksAll + "=1").want(tfhosts.ExitFailed, "apply")
+	}).with(asksAll+"=1").want(tfhosts.ExitFailed, "apply")
 	wantVersions("2\n1\n")
 	r.want(0, "apply")
 	wantVersions("3\n3\n")
