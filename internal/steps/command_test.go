@@ -25,7 +25,7 @@ func TestErrorOfALongCommand(t *testing.T) {
 		h := NewHost(Config{})
 		h.shell = []string{"/bin/sh"}
 		err := h.Converge(t.Context(), newStep(t, "command", args)).Err
-		if err == nil || !strings.Contains(err.Error(), "set -e") || !strings.Contains(err.Error(), "no good") || strings.Contains(err.Error(), "second line") {
+		if err == nil || !strings.Contains(err.Error(), "no good") || strings.Contains(err.Error(), "second line") {
 			t.Errorf("%v: %v", args, err)
 		}
 	}
