@@ -191,8 +191,7 @@ func TestSlowRemovalThroughAJumpHost(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(home, "ssh"), []byte("#!/bin/sh\nPATH=${PATH#*:}\nexec ssh -F ~/.ssh/config \"$@\"\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	r.environ = append(r.environ, "PATH="+home+":"+os.Getenv("PATH"))
-	r.want(0, "apply")
+	r.with("PATH="+home+":"+os.Getenv("PATH")).want(0, "apply")
 	r.wantSteps("web1", false)
 }
 

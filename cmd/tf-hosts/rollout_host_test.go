@@ -526,9 +526,8 @@ func TestSlowBatchesReboot(t *testing.T) {
 		}
 	}
 	eventually(t, time.Minute, "the app", func() bool { return r.answers("web1") && r.answers("web2") })
-	stop := r.poll()
+	defer r.poll()()
 	roll("1", 0, 1, 1)
-	stop()
 	r.converged()
 	roll("bad", someFailed, 2, 1)
 	r.wantStarts("1 bad", "1")

@@ -70,7 +70,7 @@ func TestCommandOnEachHost(t *testing.T) {
 		if secret == nil || strings.Contains(secret.Error(), "42") || !strings.Contains(secret.Error(), ">&2") {
 			t.Errorf("a command that fails without error output: %v", secret)
 		}
-		fails(t, b.Host, newStep(t, "command", Values{"command": "echo no good >&2; exit 4"}), `"`+b.real.Name+`"`, "no good", "exit code 4")
+		fails(t, b.Host, newStep(t, "command", Values{"command": "echo no good >&2; exit 4"}), `the command on "`+b.real.Name+`": no good (exit code 4)`)
 		// So can a command line.
 		for _, args := range []Values{{"command": "false hunter2"}, {"argv": []string{"false", "hunter2"}}, {"command": "true", "unless": "false hunter2"}} {
 			if err := b.Converge(t.Context(), newStep(t, "command", args)).Err; err == nil || strings.Contains(err.Error(), "hunter2") {

@@ -2,7 +2,6 @@ package steps
 
 import (
 	"errors"
-	"strings"
 	"testing"
 )
 
@@ -25,7 +24,7 @@ func TestErrorOfALongCommand(t *testing.T) {
 		h := NewHost(Config{})
 		h.shell = []string{"/bin/sh"}
 		err := h.Converge(t.Context(), newStep(t, "command", args)).Err
-		if err == nil || !strings.Contains(err.Error(), "no good") || strings.Contains(err.Error(), "second line") {
+		if err == nil || err.Error() != `the command on "this machine": no good (exit code 4)` {
 			t.Errorf("%v: %v", args, err)
 		}
 	}
