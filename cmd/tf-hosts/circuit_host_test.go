@@ -28,16 +28,16 @@ type circuitRig struct {
 // starts and reloads.
 func newCircuitRig(t *testing.T, names ...string) *circuitRig {
 	t.Helper()
-	return newCircuitRigWith(t, nil, names...)
+	return newCircuitRigWith(t, fleettest.Plain, names...)
 }
 
-// newCircuitRigWith also installs Debian packages on the hosts.
-func newCircuitRigWith(t *testing.T, packages []string, names ...string) *circuitRig {
+// newCircuitRigWith boots another image.
+func newCircuitRigWith(t *testing.T, image fleettest.Image, names ...string) *circuitRig {
 	t.Helper()
 	var hosts []fleettest.HostConfig
 	for _, name := range names {
 		hosts = append(hosts, fleettest.HostConfig{
-			Name: name, SSHDConfig: "Port 22\nPort 2222", NoPenalties: true, Packages: packages,
+			Name: name, SSHDConfig: "Port 22\nPort 2222", NoPenalties: true, Image: image,
 			Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 		})
 	}

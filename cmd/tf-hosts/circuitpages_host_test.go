@@ -110,14 +110,15 @@ echo 'deb [trusted=yes] file:/srv/repository ./' >/etc/apt/sources.list
 func TestSlowCircuitPages(t *testing.T) {
 	t.Parallel()
 	fleettest.Require(t)
-	host := func(name string, packages ...string) fleettest.HostConfig {
+	host := func(name string, image fleettest.Image) fleettest.HostConfig {
 		return fleettest.HostConfig{
-			Name: name, Packages: packages, NetAdmin: slices.Contains(packages, "ufw"), NoPenalties: true,
+			Name: name, Image: image, NetAdmin: image == fleettest.UFW, NoPenalties: true,
 			Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 		}
 	}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{
-		host("web1", "nginx"), host("web2", "nginx"), host("kernel"), host("app"), host("base", "ufw"), host("ns1"),
+		host("web1", fleettest.Nginx), host("web2", fleettest.Nginx), host("base", fleettest.UFW),
+		host("kernel", fleettest.Plain), host("app", fleettest.Plain), host("ns1", fleettest.Plain),
 	}})
 	shell := func(t *testing.T, name, script string, args ...string) string {
 		t.Helper()

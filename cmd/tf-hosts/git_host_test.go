@@ -4,13 +4,14 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // A circuit takes over nothing that others have made. It follows a branch, with and without a state, and restarts its
 // service once for each move.
 func TestSlowCircuitFollowsABranch(t *testing.T) {
-	r := newGuardRig(t, "e2fsprogs", "curl", "unzip", "git", "cron")
+	r := newGuardRigWith(t, fleettest.Tools)
 	push := func() string {
 		return strings.TrimSpace(r.on("web1", "cd /srv/repo; git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a; git rev-parse HEAD"))
 	}

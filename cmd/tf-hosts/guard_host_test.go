@@ -32,11 +32,16 @@ const (
 	otherKey   = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl"
 )
 
-func newGuardRig(t *testing.T, packages ...string) *guardRig {
+func newGuardRig(t *testing.T) *guardRig {
+	t.Helper()
+	return newGuardRigWith(t, fleettest.Plain)
+}
+
+func newGuardRigWith(t *testing.T, image fleettest.Image) *guardRig {
 	t.Helper()
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Name: "web1", NetAdmin: true, Packages: packages, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
+		Name: "web1", NetAdmin: true, Image: image, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 	}}})
 	r := &guardRig{&circuitRig{rig: newRig(t, fleet), hosts: map[string]*fleettest.Host{"web1": fleet.Hosts[0]}}, asDeploy}
 	r.knowHosts()
@@ -136,7 +141,8 @@ const (
 
 // lockout is a way to lock yourself out.
 type lockout struct {
-	packages, login string
+	image fleettest.Image
+	login string
 	// prepare is a script that runs first, and check one that must succeed after the rollback.
 	prepare, check string
 	// before is applied first, and steps then take its place.
@@ -198,20 +204,20 @@ func lockouts() map[string]lockout {
 			steps:   []string{`keys file path = "/srv/keys"; content = "` + otherKey + `\n"`},
 		},
 
-		"ufw for others":       {packages: "ufw", prepare: "iptables -P FORWARD DROP", check: "iptables -S FORWARD | grep DROP", steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
-		"ufw denies us":        {packages: "ufw", before: []string{allowSSH}, steps: []string{allowSSH, `us ufw action = "deny"; from = "10.0.0.0/8"; prepend = true`}},
-		"ufw narrowed too far": {packages: "ufw", before: []string{allowSSH}, steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
-		"firewalld":            {packages: "firewalld", prepare: "systemctl start firewalld", steps: []string{`us firewalld rich_rule = "rule family=\"ipv4\" source address=\"{gateway}\" reject"`}},
-		"nftables drops all": {packages: "nftables", steps: []string{
+		"ufw for others":       {image: fleettest.UFW, prepare: "iptables -P FORWARD DROP", check: "iptables -S FORWARD | grep DROP", steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
+		"ufw denies us":        {image: fleettest.UFW, before: []string{allowSSH}, steps: []string{allowSSH, `us ufw action = "deny"; from = "10.0.0.0/8"; prepend = true`}},
+		"ufw narrowed too far": {image: fleettest.UFW, before: []string{allowSSH}, steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
+		"firewalld":            {image: fleettest.Firewalld, prepare: "systemctl start firewalld", steps: []string{`us firewalld rich_rule = "rule family=\"ipv4\" source address=\"{gateway}\" reject"`}},
+		"nftables drops all": {image: fleettest.Nftables, steps: []string{
 			`nft file path = "/etc/nftables.conf"; content = "table inet a {\nchain b {\ntype filter hook input priority 0\npolicy drop\n}\n}\n" => restart nftables`,
 		}},
 		"new rules for nft": {
-			packages: "nftables", prepare: "nft add table ip other", check: "nft list table ip other",
+			image: fleettest.Nftables, prepare: "nft add table ip other", check: "nft list table ip other",
 			steps: []string{`nft file path = "/opt/rules"; reload = "nft -f /opt/rules"` + noSSH},
 		},
-		"nft a run later": {packages: "nftables", prepare: "systemctl start nftables", before: []string{nftFile}, steps: []string{nftFile + " => restart nftables"}},
+		"nft a run later": {image: fleettest.Nftables, prepare: "systemctl start nftables", before: []string{nftFile}, steps: []string{nftFile + " => restart nftables"}},
 		"new rules for iptables": {
-			packages: "ufw", prepare: "iptables -N other; iptables -P FORWARD DROP", check: "iptables -S other; iptables -S FORWARD | grep DROP",
+			image: fleettest.UFW, prepare: "iptables -N other; iptables -P FORWARD DROP", check: "iptables -S other; iptables -S FORWARD | grep DROP",
 			steps: []string{`rules file path = "/opt/rules"; reload = "iptables-restore /opt/rules"; content = "*filter\n-A INPUT -p tcp --syn -j REJECT\nCOMMIT\n"`},
 		},
 		"address": {
@@ -228,7 +234,7 @@ func lockouts() map[string]lockout {
 // arrange returns a rig whose next apply locks it out.
 func (l lockout) arrange(t *testing.T) *guardRig {
 	t.Helper()
-	r := newGuardRig(t, strings.Fields(l.packages)...)
+	r := newGuardRigWith(t, l.image)
 	r.on("web1", l.prepare)
 	if l.before != nil {
 		r.steps(l.before...)
@@ -325,7 +331,7 @@ func TestSlowReplacedKeyIsRevokedAfterARollback(t *testing.T) {
 }
 
 func TestSlowRootDoesNotLockOutAnotherCircuit(t *testing.T) {
-	r := newGuardRig(t, "nftables")
+	r := newGuardRigWith(t, fleettest.Nftables)
 	r.login = "user = \"root\"\n"
 	const firewall = `firewall service_action name = "nftables"; action = "start"`
 	r.circuit("app.circuit.hcl", "circuit \"app\" {\nhosts = { web1 = \"{web1}\" }\nssh {\nprivate_key_file = \"{key}\"\nuser = \"deploy\"\n"+
@@ -373,7 +379,7 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.on("web1", "grep deploy /etc/ssh/sshd_config.d/00-test.conf")
 	})
 	t.Run("narrowed rule for SSH", func(t *testing.T) {
-		r := newGuardRig(t, "ufw")
+		r := newGuardRigWith(t, fleettest.UFW)
 		r.steps(allowSSH)
 		r.want(0, "apply")
 		r.steps(`bad ufw action = "deny"; from = "10.1.2.3"`, allowSSH+`; from = "10.0.0.0/8"`)
@@ -385,7 +391,7 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		}
 	})
 	t.Run("many removals under ufw limit", func(t *testing.T) {
-		r := newGuardRig(t, "ufw")
+		r := newGuardRigWith(t, fleettest.UFW)
 		steps := []string{`ssh ufw action = "limit"; port = "22/tcp"; enable = true`}
 		for i := range 6 {
 			steps = append(steps, fmt.Sprintf(`port%d ufw action = "allow"; port = "800%[1]d"`, i))
@@ -425,7 +431,7 @@ func TestSlowFailedReloadRestoresEverything(t *testing.T) {
 for name in $(busybox --list | grep -Ev '^(busybox|dpkg.*|init|halt|poweroff|reboot|login|su|passwd)$'); do ln -s /usr/bin/busybox /usr/local/bin/$name; done
 ln -sfn busybox /usr/bin/sh`} {
 		t.Run(name, func(t *testing.T) {
-			r := newGuardRig(t, "busybox", "e2fsprogs")
+			r := newGuardRigWith(t, fleettest.BusyBox)
 			r.on("web1", "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net")
 			r.on("web1", tools+"\ngroupadd -U deploy ops; ln -s /etc/issue /etc/security/link; echo a >/etc/security/old; chmod 2750 /etc/sudoers.d")
 			const first = `first file path = "/etc/security/it's here"; on_remove = "restore"; content = `

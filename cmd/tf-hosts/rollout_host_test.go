@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/sjson"
 
+	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -536,7 +537,7 @@ func TestSlowBatchesReboot(t *testing.T) {
 // A branch moves between two batches. No host gets a commit that the plan did not show.
 func TestSlowBranchMovesDuringARollout(t *testing.T) {
 	t.Parallel()
-	r := &rolloutRig{newCircuitRigWith(t, []string{"git"}, "web1", "web2"), []string{"web1", "web2"}}
+	r := &rolloutRig{newCircuitRigWith(t, fleettest.Tools, "web1", "web2"), []string{"web1", "web2"}}
 	push := func(version string) {
 		for _, name := range r.names {
 			r.on(name, "git init -q -b main /srv/repo; cd /srv/repo; echo "+version+" >version; git add .; git -c user.name=a -c user.email=a@example.org commit -qm next")

@@ -317,7 +317,7 @@ func TestSlowKeysAndPasswordsLeak(t *testing.T) {
 	st := buildStage(t)
 	deploy := []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoPassword, Password: sudoMark}}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{
-		{Name: "state"}, {Name: "app1", Users: deploy}, {Name: "web1", NetAdmin: true, Packages: []string{"ufw", "firewalld", "curl", "git", "cron"}, Users: deploy},
+		{Name: "state"}, {Name: "app1", Users: deploy}, {Name: "web1", NetAdmin: true, Image: fleettest.Firewalls, Users: deploy},
 	}})
 	web := fleet.Hosts[2]
 	if _, err := web.Shell(t.Context(), "git init -q /srv/repo && git -C /srv/repo -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a"); err != nil {

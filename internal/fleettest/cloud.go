@@ -173,11 +173,11 @@ func (c *Cloud) Create(ctx context.Context, id, name string, address int, image 
 
 // add boots one more host.
 func (c *Cloud) add(ctx context.Context, index int) (*Host, error) {
-	img, err := ensureImage(ctx, c.cfg, suite, nil)
+	img, err := findImage(c.cfg.CacheDir, HostConfig{})
 	if err != nil {
 		return nil, err
 	}
-	h := newHost(c.Fleet, index, HostConfig{Name: fmt.Sprint("m", index+firstAddress), Suite: suite}, img)
+	h := newHost(c.Fleet, index, HostConfig{Name: fmt.Sprint("m", index+firstAddress)}, img)
 	c.Hosts = append(c.Hosts, h)
 	if err := h.create(ctx); err != nil {
 		return nil, err

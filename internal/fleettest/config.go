@@ -22,7 +22,7 @@ type Config struct {
 	// CacheDir contains the base image and the files of running hosts. The default is [CacheDir].
 	// It must not be on an overlay file system.
 	CacheDir string
-	// Events gets a message before slow steps, such as building the image.
+	// Events gets a message before slow steps, such as booting the hosts.
 	Events tfhosts.Events
 }
 
@@ -50,18 +50,15 @@ type HostConfig struct {
 	NoPenalties bool
 	// SSHDConfig is added to the host's sshd_config.
 	SSHDConfig string
-	// Suite is the Debian release, by default trixie. Its image is built when it is first used.
-	Suite string
-	// Packages are installed in addition to those of the image. The first use of a set of packages
-	// downloads them, and later uses take them from the cache.
-	Packages []string
+	// Image is the release of Debian and its packages.
+	Image Image
 	// System is the store path, on this machine, of a NixOS system with boot.isContainer. The host
 	// then contains only the closure of that system and nothing of Debian. It boots the init of the
-	// system, and later boots start the system of the profile. Users, StoreMiB, Suite, Packages,
+	// system, and later boots start the system of the profile. Users, StoreMiB, Image,
 	// SSHDConfig and NoPenalties do not apply, because the system contains such settings.
 	System string
 	// VM makes the host a virtual machine with a real kernel, which boots in this way. Its systems need
-	// ClosureSpec.Boot. StoreMiB, Delay, Suite, Packages and System do not apply.
+	// ClosureSpec.Boot. StoreMiB, Delay, Image and System do not apply.
 	VM Loader
 }
 
@@ -116,7 +113,6 @@ func (cfg Config) complete() (Config, error) {
 	}
 	cfg.Hosts = slices.Clone(cfg.Hosts)
 	goodName := regexp.MustCompile(`^[a-z][a-z0-9-]{0,19}$`)
-	goodPackage := regexp.MustCompile(`^[a-z0-9][a-z0-9+.-]*$`)
 	seen := make(map[string]bool)
 	var errs []error
 	for i := range cfg.Hosts {
@@ -129,16 +125,13 @@ func (cfg Config) complete() (Config, error) {
 			errs = append(errs, fmt.Errorf("reading fleet config: two hosts named %q", h.Name))
 		}
 		seen[h.Name] = true
-		h.Suite = cmp.Or(h.Suite, suite)
-		for _, name := range append([]string{h.Suite}, h.Packages...) {
-			if !goodPackage.MatchString(name) {
-				errs = append(errs, fmt.Errorf("reading fleet config: host %q: invalid name of a suite or package %q", h.Name, name))
-			}
+		if _, ok := recipes()[h.Image]; !ok {
+			errs = append(errs, fmt.Errorf("reading fleet config: host %q: unknown image %q", h.Name, h.Image))
 		}
-		if h.System != "" && (len(h.Users) > 0 || h.StoreMiB > 0 || len(h.Packages) > 0 || h.SSHDConfig != "" || h.NoPenalties) {
+		if h.System != "" && (len(h.Users) > 0 || h.StoreMiB > 0 || h.Image != Plain || h.SSHDConfig != "" || h.NoPenalties) {
 			errs = append(errs, fmt.Errorf("reading fleet config: host %q boots a NixOS system, which has to bring its own users, packages and sshd settings", h.Name))
 		}
-		if h.VM != "" && (h.StoreMiB > 0 || h.Delay > 0 || h.Suite != suite || len(h.Packages) > 0 || h.System != "") {
+		if h.VM != "" && (h.StoreMiB > 0 || h.Delay > 0 || h.Image != Plain || h.System != "") {
 			errs = append(errs, fmt.Errorf("reading fleet config: host %q is a virtual machine, and has a setting of containers", h.Name))
 		}
 		for _, u := range h.Users {

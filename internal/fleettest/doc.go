@@ -5,7 +5,7 @@
 // its own network namespace, made to look like a NixOS system to a deployer:
 // /etc/NIXOS, a system profile, /run/current-system, and a boot that obeys the
 // boot default. The root of each host is an overlay over a base image that is
-// built once (see [EnsureImage]). Hosts are reached over a bridge with a free
+// built once (see [BuildImages]). Hosts are reached over a bridge with a free
 // subnet 10.77.N.0/24.
 //
 //	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})

@@ -33,39 +33,14 @@ type Fleet struct {
 }
 
 // Start boots the hosts of cfg, and returns when each of them has finished booting and its sshd
-// listens. It first removes what dead owners left behind, and builds the image if it is missing.
+// listens. It first removes what dead owners left behind. If an image is missing, the error is [ErrNoImage].
 // After an error, nothing stays behind.
 func Start(ctx context.Context, cfg Config) (*Fleet, error) {
-	cfg, err := cfg.complete()
+	cfg, images, err := prepare(cfg)
 	if err != nil {
 		return nil, err
 	}
-	if os.Geteuid() != 0 {
-		return nil, errors.New("booting hosts: root is needed")
-	}
-	if missing := missingTools(); len(missing) > 0 {
-		return nil, fmt.Errorf("booting hosts: not installed: %q (apt-get install systemd-container iproute2 openssh-client)", missing)
-	}
-	f := &Fleet{cfg: cfg}
-	for _, hc := range cfg.Hosts {
-		if hc.System != "" {
-			f.images = append(f.images, image{}) // the image is created in the directory of the fleet
-			continue
-		}
-		if hc.VM != "" {
-			disk, err := ensureDisk(ctx, cfg, hc.VM)
-			if err != nil {
-				return nil, err
-			}
-			f.images = append(f.images, image{disk: disk})
-			continue
-		}
-		img, err := ensureImage(ctx, cfg, hc.Suite, hc.Packages)
-		if err != nil {
-			return nil, err
-		}
-		f.images = append(f.images, img)
-	}
+	f := &Fleet{cfg: cfg, images: images}
 	if err := f.claim(ctx); err != nil {
 		return nil, err
 	}
@@ -73,6 +48,27 @@ func Start(ctx context.Context, cfg Config) (*Fleet, error) {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil
+}
+
+// prepare completes cfg, and returns the image of each host. It fails if this machine cannot boot them.
+func prepare(cfg Config) (Config, []image, error) {
+	cfg, err := cfg.complete()
+	if err != nil {
+		return cfg, nil, err
+	}
+	if os.Geteuid() != 0 {
+		return cfg, nil, errors.New("booting hosts: root is needed")
+	}
+	if missing := missingTools(); len(missing) > 0 {
+		return cfg, nil, fmt.Errorf("booting hosts: not installed: %q; \"make deps\" installs them", missing)
+	}
+	images := make([]image, len(cfg.Hosts))
+	for i, hc := range cfg.Hosts {
+		if images[i], err = findImage(cfg.CacheDir, hc); err != nil {
+			return cfg, nil, err
+		}
+	}
+	return cfg, images, nil
 }
 
 // claim takes a free subnet and creates the directory of the fleet.

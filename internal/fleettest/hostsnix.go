@@ -15,7 +15,7 @@ func HostsNix(dir string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	img, err := imageIn(cache, suite)
+	img, err := imageIn(cache, Plain)
 	if err != nil {
 		return nil, err
 	}

@@ -8,20 +8,69 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
+	"time"
 
 	"github.com/gofrs/flock"
 )
 
 const (
-	suite         = "trixie"
 	imagePackages = "systemd,systemd-sysv,dbus,openssh-server,iproute2,ca-certificates,sudo,perl"
 	defaultMirror = "http://deb.debian.org/debian"
 )
+
+// Image is the software of a container. Tests never build an image, because a build needs minutes and a package mirror.
+// [BuildImages] does, and tools/deps runs it before the tests.
+type Image string
+
+// All images have systemd, sshd, sudo and Nix. Those of Debian 13 and 12 differ in their additional packages.
+const (
+	Plain           Image = ""
+	Tools           Image = "tools" // the programs that some types of steps need
+	Fish            Image = "fish"
+	UFW             Image = "ufw"
+	Firewalld       Image = "firewalld"
+	AgentAuth       Image = "agent-auth" // for sudo with an SSH agent
+	Nftables        Image = "nftables"
+	Nginx           Image = "nginx"
+	BusyBox         Image = "busybox"
+	Firewalls       Image = "firewalls" // ufw, firewalld and the tools
+	Debian12        Image = "debian-12"
+	PackageManagers Image = "package-managers"
+)
+
+// recipe is the release of Debian and the additional packages of an image.
+type recipe struct{ suite, packages string }
+
+func recipes() map[Image]recipe {
+	return map[Image]recipe{
+		Plain:           {"trixie", ""},
+		Tools:           {"trixie", "e2fsprogs curl unzip git cron"},
+		Fish:            {"trixie", "fish locales"},
+		UFW:             {"trixie", "ufw"},
+		Firewalld:       {"trixie", "firewalld"},
+		AgentAuth:       {"trixie", "libpam-ssh-agent-auth"},
+		Nftables:        {"trixie", "nftables"},
+		Nginx:           {"trixie", "nginx"},
+		BusyBox:         {"trixie", "busybox e2fsprogs git cron"},
+		Firewalls:       {"trixie", "ufw firewalld curl git cron"},
+		Debian12:        {"bookworm", "wget unzip git cron"},
+		PackageManagers: {"bookworm", "dnf zypper rpm createrepo-c pacman-package-manager makepkg libarchive-tools"},
+	}
+}
+
+// Images returns all images.
+func Images() []Image { return slices.Sorted(maps.Keys(recipes())) }
+
+// ErrNoImage means that a host needs an image or a disk that has not been built.
+var ErrNoImage = errors.New("an image of the hosts is missing")
 
 //go:embed image/layer.sh
 var layerScript string
@@ -45,15 +94,38 @@ func hashOf(parts ...string) string {
 	return hex.EncodeToString(sum[:6])
 }
 
-func imageIn(cache, suite string) (image, error) {
+// imageIn returns where the layers of an image are, whether or not they exist.
+func imageIn(cache string, name Image) (image, error) {
 	c, err := baseClosureText()
 	if err != nil {
 		return image{}, err
 	}
-	return image{
-		base:  filepath.Join(cache, "image", suite+"-"+hashOf(suite, imagePackages)),
-		layer: filepath.Join(cache, "image", "layer-"+hashOf(suite, imagePackages, layerScript, c)),
-	}, nil
+	r, dir := recipes()[name], filepath.Join(cache, "image")
+	img := image{
+		base:  filepath.Join(dir, r.suite+"-"+hashOf(r.suite, imagePackages)),
+		layer: filepath.Join(dir, "layer-"+hashOf(r.suite, imagePackages, layerScript, c)),
+	}
+	if r.packages != "" {
+		img.packages = filepath.Join(dir, string(name)+"-"+hashOf(r.suite, imagePackages, packagesScript, r.packages))
+	}
+	return img, nil
+}
+
+// findImage returns the image of a host, or [ErrNoImage].
+func findImage(cache string, hc HostConfig) (image, error) {
+	if hc.System != "" {
+		return image{}, nil // it is created in the directory of the fleet
+	}
+	img, err := imageIn(cache, hc.Image)
+	dirs, target := strings.Split(img.lower(), ":"), "tests"
+	if hc.VM != "" {
+		img = image{disk: diskIn(vmRootIn(cache, img), hc.VM)}
+		dirs, target = []string{img.disk}, "vm"
+	}
+	if missing := slices.DeleteFunc(dirs, exists); err == nil && len(missing) > 0 {
+		err = fmt.Errorf("%w: %s; \"tools/deps %s\" builds it", ErrNoImage, missing[0], target)
+	}
+	return img, err
 }
 
 func exists(path string) bool {
@@ -61,89 +133,107 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// haveBase reports whether the part of the image exists that needs a package mirror.
-func haveBase(cache string) bool {
-	img, err := imageIn(cache, suite)
-	return err == nil && exists(img.base)
+// part is a directory of the cache, and how to fill it.
+type part struct {
+	dir, what string
+	build     func(ctx context.Context, dir string) error
 }
 
-// EnsureImage builds the base image in the cache directory if it is missing. This takes about a
-// minute and 490 MB. It needs root, debootstrap and the package mirror in the machine's apt
-// sources. Two callers may run at once. A failed build leaves no image behind.
-func EnsureImage(ctx context.Context, cfg Config) error {
+// parts returns the layers of an image, in the order in which they are built.
+func (img image) parts(r recipe) []part {
+	all := []part{
+		{img.base, "installing Debian " + r.suite, func(ctx context.Context, dir string) error { return buildBase(ctx, r.suite, dir) }},
+		{img.layer, "adding the first system to Debian " + r.suite, func(ctx context.Context, dir string) error { return buildLayer(ctx, img.base, dir) }},
+	}
+	if img.packages == "" {
+		return all
+	}
+	return append(all, part{img.packages, "installing " + r.packages, func(ctx context.Context, dir string) error {
+		return inOverlay(ctx, img.base, dir, packagesScript, strings.Fields(r.packages)...)
+	}})
+}
+
+// BuildImages builds what the cache directory lacks of the images and disks of cfg.Hosts, and reports each part to cfg.Events.
+// It needs root, debootstrap and the package mirror in the machine's apt sources. It has no time limit. Two callers may run
+// at once. A build that fails or is killed leaves no image and no mount behind.
+func BuildImages(ctx context.Context, cfg Config) error {
 	cfg, err := cfg.complete()
 	if err != nil {
 		return err
 	}
-	_, err = ensureImage(ctx, cfg, suite, nil)
-	return err
-}
-
-// ensureImage builds the missing layers of an image with these packages.
-func ensureImage(ctx context.Context, cfg Config, suite string, packages []string) (image, error) {
-	img, err := imageIn(cfg.CacheDir, suite)
-	if err != nil {
-		return img, err
-	}
-	lower, names := img.lower(), slices.Sorted(slices.Values(packages))
-	if len(names) > 0 {
-		img.packages = filepath.Join(filepath.Dir(img.base), "packages-"+hashOf(append([]string{filepath.Base(img.layer), packagesScript}, names...)...))
-	}
-	if exists(img.base) && exists(img.layer) && (len(names) == 0 || exists(img.packages)) {
-		return img, nil // without the lock, which the build of another image holds for minutes
-	}
-	unlock, err := lockDir(filepath.Dir(img.base))
-	if err != nil {
-		return img, err
-	}
-	defer unlock()
-	if !exists(img.base) {
-		cfg.Events.Step("image.base", "building the base image of the hosts (Debian "+suite+"); about a minute, once")
-		if err := buildAtomically(img.base, func(dir string) error { return buildBase(ctx, suite, dir) }); err != nil {
-			return img, fmt.Errorf("building base image %q: %w", img.base, err)
+	var parts []part
+	for _, hc := range cfg.Hosts {
+		img, err := imageIn(cfg.CacheDir, hc.Image)
+		if err != nil {
+			return err
+		}
+		parts = append(parts, img.parts(recipes()[hc.Image])...)
+		if hc.VM != "" {
+			parts = append(parts, diskParts(cfg.CacheDir, img, hc.VM)...)
 		}
 	}
-	if !exists(img.layer) {
-		cfg.Events.Step("image.layer", "preparing the first system of the hosts")
-		if err := buildAtomically(img.layer, func(dir string) error { return buildLayer(ctx, img.base, dir) }); err != nil {
-			return img, fmt.Errorf("building image layer %q: %w", img.layer, err)
-		}
+	if len(missingParts(parts)) == 0 {
+		return nil // without the lock, which the build of another image holds for minutes
 	}
-	if len(names) > 0 && !exists(img.packages) {
-		cfg.Events.Step("image.packages", "installing "+strings.Join(names, ", ")+" for the hosts, once")
-		if err := buildAtomically(img.packages, func(dir string) error { return inOverlay(ctx, lower, dir, packagesScript, names...) }); err != nil {
-			return img, fmt.Errorf("building image layer %q: %w", img.packages, err)
-		}
-	}
-	return img, nil
-}
-
-// buildAtomically calls build with a temporary directory, and renames it to dir if build succeeds.
-// So dir is complete if it exists.
-func buildAtomically(dir string, build func(dir string) error) error {
-	tmp, err := os.MkdirTemp(filepath.Dir(dir), ".building-")
+	unlock, err := lockDir(filepath.Join(cfg.CacheDir, "image"))
 	if err != nil {
 		return err
 	}
-	err = os.Chmod(tmp, 0o755)
-	if err == nil {
-		err = build(tmp)
+	defer unlock()
+	parts = missingParts(parts)
+	started := time.Now()
+	for i, p := range parts {
+		cfg.Events.Step("image.build", fmt.Sprintf("[%d/%d] %s", i+1, len(parts), p.what))
+		if err := p.buildAtomically(ctx); err != nil {
+			return fmt.Errorf("%s in %q: %w", p.what, p.dir, err)
+		}
 	}
-	if err == nil {
-		err = os.Rename(tmp, dir)
-	}
-	if err != nil {
-		return errors.Join(err, os.RemoveAll(tmp))
-	}
+	cfg.Events.Step("image.ready", "the images are ready after "+time.Since(started).Round(time.Second).String())
 	return nil
 }
 
+// missingParts returns the parts that do not exist yet, each once.
+func missingParts(parts []part) (missing []part) {
+	for _, p := range parts {
+		if !exists(p.dir) && !slices.ContainsFunc(missing, func(m part) bool { return m.dir == p.dir }) {
+			missing = append(missing, p)
+		}
+	}
+	return missing
+}
+
+// buildAtomically builds the part in a temporary directory, so p.dir is complete if it exists. The caller holds the lock.
+func (p part) buildAtomically(ctx context.Context) error {
+	scratch := filepath.Join(filepath.Dir(p.dir), "building")
+	if err := os.RemoveAll(scratch); err != nil { // what a killed build has left
+		return err
+	}
+	dir := filepath.Join(scratch, "part")
+	err := os.MkdirAll(dir, 0o755)
+	if err == nil {
+		err = p.build(ctx, dir)
+	}
+	if err == nil {
+		err = os.Rename(dir, p.dir)
+	}
+	return errors.Join(err, os.RemoveAll(scratch))
+}
+
+// isolated runs a command with its own mounts and processes. They all end with it, and it ends with this process.
+func isolated(ctx context.Context, argv ...string) (string, error) {
+	runtime.LockOSThread() // the signal comes when the thread that has started the command ends
+	defer runtime.UnlockOSThread()
+	cmd := exec.CommandContext(ctx, "unshare", append([]string{"--mount", "--propagation", "private", "--pid", "--kill-child", "--mount-proc"}, argv...)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return runCommand(cmd)
+}
+
 func buildBase(ctx context.Context, suite, dir string) error {
-	if _, err := command(ctx, "debootstrap", "--variant=minbase", "--include="+imagePackages, suite, dir, mirror()); err != nil {
+	if _, err := isolated(ctx, "debootstrap", "--variant=minbase", "--include="+imagePackages, suite, dir, mirror()); err != nil {
 		return err
 	}
 	// In the list of debootstrap, nix-bin would fail on libdbd-sqlite3-perl.
-	_, err := command(ctx, "chroot", dir, "sh", "-ec",
+	_, err := isolated(ctx, "chroot", dir, "sh", "-ec",
 		`export DEBIAN_FRONTEND=noninteractive; apt-get install -y -qq --no-install-recommends nix-bin; apt-get clean`)
 	return err
 }
@@ -170,7 +260,7 @@ rm -rf /var/lib/apt/lists/*`
 // inOverlay runs a script in an image that consists of the layers lower, and saves the changes in
 // dir.
 func inOverlay(ctx context.Context, lower, dir, script string, args ...string) error {
-	tmp, err := os.MkdirTemp(filepath.Dir(dir), ".building-work-")
+	tmp, err := os.MkdirTemp(filepath.Dir(dir), "work-")
 	if err != nil {
 		return err
 	}
@@ -180,9 +270,8 @@ func inOverlay(ctx context.Context, lower, dir, script string, args ...string) e
 			return err
 		}
 	}
-	// Use a separate mount namespace, so that nothing stays mounted after an error.
-	_, err = command(ctx, append([]string{
-		"unshare", "--mount", "--propagation", "private", "sh", "-ec",
+	_, err = isolated(ctx, append([]string{
+		"sh", "-ec",
 		`mount -t overlay overlay -o "lowerdir=$1,upperdir=$2,workdir=$3/work" "$3/root"
 		mount -t proc proc "$3/root/proc"
 		mount --rbind /dev "$3/root/dev" # nix builds on a pseudo terminal

@@ -9,24 +9,19 @@ import (
 	"time"
 )
 
-// SkipText is the message of tests that are skipped because the machine cannot boot hosts.
-const SkipText = "real hosts need root, systemd-nspawn and the base image (make deps)"
-
-// Require skips the test if -short is set, or if this machine cannot boot hosts because root, a
-// tool or the base image is missing. With TF_HOSTS_REQUIRE_HOSTS=1 it fails the test instead.
-func Require(t testing.TB) {
+// Require skips the test if -short is set, or if this machine cannot boot these hosts because root, a tool or an image is
+// missing. The default is a plain host. With TF_HOSTS_REQUIRE_HOSTS=1 it fails the test instead.
+func Require(t testing.TB, hosts ...HostConfig) {
 	t.Helper()
-	if testing.Short() && os.Getenv("TF_HOSTS_REQUIRE_HOSTS") != "1" {
+	required := os.Getenv("TF_HOSTS_REQUIRE_HOSTS") == "1"
+	if testing.Short() && !required {
 		t.Skip("boots hosts, which -short leaves out")
 	}
-	cache, err := CacheDir()
-	if err == nil && os.Geteuid() == 0 && len(missingTools()) == 0 && haveBase(cache) {
-		return
+	if _, _, err := prepare(Config{Hosts: hosts}); err != nil && required {
+		t.Fatal(err)
+	} else if err != nil {
+		t.Skip(err)
 	}
-	if os.Getenv("TF_HOSTS_REQUIRE_HOSTS") == "1" {
-		t.Fatal(SkipText)
-	}
-	t.Skip(SkipText)
 }
 
 // Tool returns the path of a program that a test needs. If this machine does not have it, the test is
@@ -48,7 +43,7 @@ func Tool(t testing.TB, name string) string {
 // inotify instances if necessary, because many hosts would not boot otherwise.
 func New(t testing.TB, cfg Config) *Fleet {
 	t.Helper()
-	Require(t)
+	Require(t, cfg.Hosts...)
 	if err := raiseInotify(); err != nil {
 		t.Log(err) // if the limit is too low, the hosts report it
 	}

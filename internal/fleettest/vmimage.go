@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"time"
 )
 
 //go:embed vm
@@ -27,65 +26,43 @@ func vmFile(name string) string {
 
 // vmPackagesIn returns the layer with the kernel and the packages of virtual machines.
 func vmPackagesIn(cache string) string {
-	return filepath.Join(cache, "image", "vm-packages-"+hashOf(suite, imagePackages, vmPackages, vmFile("packages.sh"), vmFile("stage1.sh")))
+	return filepath.Join(cache, "image", "vm-packages-"+hashOf(recipes()[Plain].suite, imagePackages, vmPackages, vmFile("packages.sh"), vmFile("stage1.sh")))
 }
 
 // bootFilesIn returns the directory with the kernel and the initrds.
 func bootFilesIn(cache string) string { return filepath.Join(vmPackagesIn(cache), vmShare, "boot") }
 
-// ensureDisk builds what is missing of the disk with this loader, and returns its directory. That has the
-// files "disk" and, for UEFI, "variables".
-func ensureDisk(ctx context.Context, cfg Config, loader Loader) (string, error) {
-	img, err := ensureImage(ctx, cfg, suite, nil)
-	if err != nil {
-		return "", err
-	}
-	img.packages = vmPackagesIn(cfg.CacheDir)
-	installer, err := closureFiles.ReadFile("closure/install-loader")
-	if err != nil {
-		return "", err
-	}
-	root := filepath.Join(filepath.Dir(img.base), "vm-root-"+hashOf(img.lower(), kernelParams, string(installer),
+// vmRootIn returns the directory of the disk without a boot loader.
+func vmRootIn(cache string, img image) string {
+	installer, _ := closureFiles.ReadFile("closure/install-loader") // it is embedded
+	return filepath.Join(cache, "image", "vm-root-"+hashOf(img.lower(), vmPackagesIn(cache), kernelParams, string(installer),
 		vmFile("layer.sh"), vmFile("disk.sh"), vmFile("install.sh"), vmFile("agent.pl")))
-	disk := root + "-" + string(loader)
-	if exists(disk) {
-		return disk, nil
-	}
-	// A lock of its own, so that containers need not wait.
-	unlock, err := lockDir(filepath.Join(filepath.Dir(img.base), "vm-lock"))
-	if err != nil {
-		return "", err
-	}
-	defer unlock()
-	for _, step := range []struct {
-		dir, message string
-		build        func(dir string) error
-	}{
-		{img.packages, "installing a kernel and boot loaders", func(dir string) error {
+}
+
+// diskIn returns the directory with the files "disk" and, for UEFI, "variables".
+func diskIn(root string, loader Loader) string { return root + "-" + string(loader) }
+
+// diskParts returns what a disk with this loader needs in addition to the image of containers.
+func diskParts(cache string, img image, loader Loader) []part {
+	root := vmRootIn(cache, img)
+	img.packages = vmPackagesIn(cache)
+	return []part{
+		{img.packages, "installing a kernel and boot loaders", func(ctx context.Context, dir string) error {
 			script := "stage1=$1; shift\n" + packagesScript + "\nset -- \"$stage1\"\n" + vmFile("packages.sh")
 			return inOverlay(ctx, img.base, dir, script, append([]string{vmFile("stage1.sh")}, strings.Fields(vmPackages)...)...)
 		}},
-		{root, "writing the root file system", func(dir string) error { return buildRoot(ctx, cfg, img, dir) }},
-		{disk, "installing " + string(loader), func(dir string) error { return installLoader(ctx, cfg, root, loader, dir) }},
-	} {
-		if exists(step.dir) {
-			continue
-		}
-		cfg.Events.Step("image.vm", step.message+" for virtual machines, once")
-		if err := buildAtomically(step.dir, step.build); err != nil {
-			return "", fmt.Errorf("building %q: %w", step.dir, err)
-		}
+		{root, "writing the root file system of virtual machines", func(ctx context.Context, dir string) error { return buildRoot(ctx, cache, img, dir) }},
+		{diskIn(root, loader), "installing " + string(loader), func(ctx context.Context, dir string) error { return installLoader(ctx, cache, root, loader, dir) }},
 	}
-	return disk, nil
 }
 
 // buildRoot writes a disk without a boot loader to dir.
-func buildRoot(ctx context.Context, cfg Config, img image, dir string) error {
+func buildRoot(ctx context.Context, cache string, img image, dir string) error {
 	layer := filepath.Join(dir, "layer")
 	for _, loader := range []Loader{SystemdBoot, GRUB} {
 		spec := baseClosure()
 		spec.Boot = &BootSpec{Loader: loader}
-		if _, err := newClosure(filepath.Join(layer, vmShare, "systems", string(loader)), spec, cfg.CacheDir); err != nil {
+		if _, err := newClosure(filepath.Join(layer, vmShare, "systems", string(loader)), spec, cache); err != nil {
 			return err
 		}
 	}
@@ -97,21 +74,19 @@ func buildRoot(ctx context.Context, cfg Config, img image, dir string) error {
 	if err := inOverlay(ctx, img.lower(), layer, vmFile("layer.sh")); err != nil {
 		return err
 	}
-	if _, err := command(ctx, "unshare", "--mount", "--propagation", "private", "sh", "-ec", vmFile("disk.sh"), "sh", layer+":"+img.lower(), dir); err != nil {
+	if _, err := isolated(ctx, "sh", "-ec", vmFile("disk.sh"), "sh", layer+":"+img.lower(), dir); err != nil {
 		return err
 	}
 	return os.RemoveAll(layer)
 }
 
 // installLoader boots a copy of the disk in root once, without a boot loader, to install one.
-func installLoader(ctx context.Context, cfg Config, root string, loader Loader, dir string) error {
+func installLoader(ctx context.Context, cache, root string, loader Loader, dir string) error {
 	if err := copyDisk(ctx, filepath.Join(root, "disk"), "raw", firmwareVariables, dir); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
-	boot := bootFilesIn(cfg.CacheDir)
-	console, err := command(ctx, append(qemuCommand(loader, dir), "-kernel", filepath.Join(boot, "kernel"), "-initrd", filepath.Join(boot, "initrd"),
+	boot := bootFilesIn(cache)
+	console, err := isolated(ctx, append(qemuCommand(loader, dir), "-kernel", filepath.Join(boot, "kernel"), "-initrd", filepath.Join(boot, "initrd"),
 		"-append", fmt.Sprintf("%s panic=-1 boot.panic_on_fail init=/%s/install.sh loader=%s", kernelParams, vmShare, loader))...)
 	if err == nil && !strings.Contains(console, "the boot loader is installed") {
 		err = fmt.Errorf("the installation failed:\n%s", lastLines(console, 50))

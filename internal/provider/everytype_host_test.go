@@ -381,7 +381,7 @@ func serve(t *testing.T, fleet *fleettest.Fleet, handler http.HandlerFunc) strin
 // applyEveryType applies everyType to a new host.
 func applyEveryType(t *testing.T) (*deployer, *fleettest.Host) {
 	t.Helper()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", NetAdmin: true, Packages: toolPackages(), Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}}})
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", NetAdmin: true, Image: fleettest.Tools, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}}})
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return map[string]string{hmacVariable: strings.Repeat("k", 32)}[name] }})
 	d.env = append(d.env, "TF_VAR_secret=s3cret")

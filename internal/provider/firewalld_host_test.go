@@ -10,7 +10,7 @@ import (
 // TestFirewalld sets every argument of a firewalld entry, imports an entry, and removes both.
 func TestFirewalld(t *testing.T) {
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Name: "web1", NetAdmin: true, Packages: []string{"firewalld"}, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
+		Name: "web1", NetAdmin: true, Image: fleettest.Firewalld, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 	}}})
 	h := fleet.Hosts[0]
 	on(t, h, "systemctl start firewalld")

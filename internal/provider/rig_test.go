@@ -294,17 +294,14 @@ func on(t testing.TB, h *fleettest.Host, script string) string {
 // newFleet boots hosts with the login deploy.
 func newFleet(t testing.TB, names ...string) *fleettest.Fleet {
 	t.Helper()
-	return newFleetWith(t, nil, names...)
+	return newFleetWith(t, fleettest.Plain, names...)
 }
 
-// toolPackages returns the programs that some types of steps need. The tests of package steps use the same image.
-func toolPackages() []string { return []string{"e2fsprogs", "curl", "unzip", "git", "cron"} }
-
-func newFleetWith(t testing.TB, packages []string, names ...string) *fleettest.Fleet {
+func newFleetWith(t testing.TB, image fleettest.Image, names ...string) *fleettest.Fleet {
 	t.Helper()
 	var hosts []fleettest.HostConfig
 	for _, name := range names {
-		hosts = append(hosts, fleettest.HostConfig{Name: name, Packages: packages, SSHDConfig: "Port 22\nPort 2222", Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}})
+		hosts = append(hosts, fleettest.HostConfig{Name: name, Image: image, SSHDConfig: "Port 22\nPort 2222", Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}})
 	}
 	return fleettest.New(t, fleettest.Config{Hosts: hosts})
 }

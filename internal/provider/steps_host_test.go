@@ -17,7 +17,7 @@ import (
 
 // TestStepsOnAHost has the tests that need only one host.
 func TestStepsOnAHost(t *testing.T) {
-	fleet := newFleetWith(t, toolPackages(), "web1")
+	fleet := newFleetWith(t, fleettest.Tools, "web1")
 	h := fleet.Hosts[0]
 	for name, run := range map[string]func(*testing.T, *fleettest.Fleet, *fleettest.Host){
 		"secrets": secretsAreNowhere, "reads": readsOfAPlan, "guards": guardsOfAPlan, "rename": renamedWithoutMoved, "replaced": replacedByItsDependent,

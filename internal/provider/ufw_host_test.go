@@ -10,7 +10,7 @@ import (
 // TestUFWRules creates, converges, edits, imports and removes firewall rules with a real tofu.
 func TestUFWRules(t *testing.T) {
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Name: "web1", NetAdmin: true, Packages: []string{"ufw"}, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
+		Name: "web1", NetAdmin: true, Image: fleettest.UFW, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 	}}})
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{})

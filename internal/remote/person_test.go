@@ -129,7 +129,7 @@ func TestSudoPasswordIsAskedForOnce(t *testing.T) {
 func TestSudoThatAsksTheForwardedAgent(t *testing.T) {
 	t.Parallel()
 	f := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Users: []fleettest.User{{Name: "ann", Sudo: fleettest.SudoPassword, Password: "unknown"}}, Packages: []string{"libpam-ssh-agent-auth"},
+		Users: []fleettest.User{{Name: "ann", Sudo: fleettest.SudoPassword, Password: "unknown"}}, Image: fleettest.AgentAuth,
 	}}})
 	h := f.Hosts[0]
 	if _, err := h.Shell(t.Context(), `cp /home/ann/.ssh/authorized_keys /etc/sudo-keys

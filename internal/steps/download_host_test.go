@@ -10,10 +10,10 @@ import (
 	"testing"
 )
 
-// serve returns a web server for the hosts, which is not started yet.
-func serve(t *testing.T, handler http.HandlerFunc) *httptest.Server {
+// serve returns a web server for a host, which is not started yet.
+func serve(t *testing.T, b *bed, handler http.HandlerFunc) *httptest.Server {
 	t.Helper()
-	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", shared.fleet.Gateway()+":0")
+	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", b.shared.fleet.Gateway()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func TestDownloadAndArchiveOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		text := archiveOf(t, "app/bin", "app/conf")
-		server := serve(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(text)) })
+		server := serve(t, b, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(text)) })
 		server.Start()
 		b.shell(`id a-user >/dev/null 2>&1 || useradd -m a-user
 mkdir -p /srv/a-root /home/a-user/own; echo of root >/srv/a-root/conf
@@ -106,7 +106,7 @@ func TestDownloadIsRetriedOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		var requests, refused atomic.Int32
-		server := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		server := serve(t, b, func(w http.ResponseWriter, r *http.Request) {
 			switch {
 			case r.URL.Path == "/moved":
 				http.Redirect(w, r, "http://hunter2:hunter2@"+r.Host+"/gone?signature=hunter2", http.StatusFound)

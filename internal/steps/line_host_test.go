@@ -181,7 +181,7 @@ func TestWaitForURLOnEachHost(t *testing.T) {
 			}
 			_, _ = w.Write([]byte("first\nall -x $(id) is well"))
 		}
-		plain, encrypted := serve(t, handler), serve(t, handler)
+		plain, encrypted := serve(t, b, handler), serve(t, b, handler)
 		plain.Start()
 		encrypted.StartTLS()
 		wait := func(url string, more Values) *Step {

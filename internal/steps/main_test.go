@@ -2,38 +2,40 @@ package steps
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/remote"
 )
 
-// shared is the fleet for all tests of the package. Each test uses its own paths, users and units.
+// shared has the hosts for all tests of the package. Each test uses its own paths, users and units.
 var shared struct {
-	once  sync.Once
-	mu    sync.Mutex
-	fleet *fleettest.Fleet
-	pool  *remote.Pool
-	hosts map[string]*Host
-	err   error
-
+	hosts   sync.Map // a func() (sharedHost, error) for each name
 	busybox sync.Once
 	apt     sync.Map // a *sync.Mutex for each host; see useApt
 }
 
+// sharedHost is a fleet of one host, and its connection.
+type sharedHost struct {
+	fleet *fleettest.Fleet
+	pool  *remote.Pool
+	host  *Host
+}
+
 func TestMain(m *testing.M) {
 	code := m.Run()
-	if shared.fleet != nil {
-		_ = shared.pool.Close()
-		if err := shared.fleet.Close(); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			code = 1
+	for _, start := range shared.hosts.Range {
+		if s, err := start.(func() (sharedHost, error))(); err == nil {
+			if err := errors.Join(s.pool.Close(), s.fleet.Close()); err != nil {
+				fmt.Fprintln(os.Stderr, err)
+				code = 1
+			}
 		}
 	}
 	os.Exit(code)
@@ -42,63 +44,66 @@ func TestMain(m *testing.M) {
 // bed is a real host and the Host that reaches it.
 type bed struct {
 	*Host
-	t    *testing.T
-	real *fleettest.Host
+	t      *testing.T
+	real   *fleettest.Host
+	shared sharedHost
 }
 
-// realHost returns a shared host by its name, with a connection over SSH. The user is root, and deploy on "sudo".
+func sharedConfigs() map[string]fleettest.HostConfig {
+	const locales = "AcceptEnv LC_* LANG\n"
+	deploy, plain := fleettest.User{Name: "deploy", Sudo: fleettest.SudoNoPassword}, fleettest.User{Name: "plain"}
+	return map[string]fleettest.HostConfig{
+		"h1": {SSHDConfig: locales, NetAdmin: true, Image: fleettest.Tools},
+		"sudo": {SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{
+			deploy, {Name: "asked", Sudo: fleettest.SudoPassword, Password: "secret of asked"}, plain,
+		}},
+		"boots":   {},
+		"same-id": {},
+		"keys": {Users: []fleettest.User{plain}, NoPenalties: true, SSHDConfig: "" +
+			"Match User k-moved\nAuthorizedKeysFile /etc/ssh/keys/%u %h/.ssh/%%-%U .ssh/d/*\n" +
+			"Match User plain\nAuthorizedKeysFile .ssh/authorized_keys more\nMatch all\n"},
+		"counted": {SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{deploy}},
+		"logins": {SSHDConfig: locales, Image: fleettest.Fish, Users: []fleettest.User{
+			{Name: "fishy", Sudo: fleettest.SudoNoPassword, Shell: "/usr/bin/fish"},
+			{Name: "noisy", Sudo: fleettest.SudoNoPassword},
+		}},
+		"managers":  {Image: fleettest.PackageManagers},
+		"ufw":       {NetAdmin: true, Image: fleettest.UFW, Users: []fleettest.User{plain}},
+		"firewalld": {NetAdmin: true, Image: fleettest.Firewalld},
+		"bookworm":  {SSHDConfig: locales, NetAdmin: true, Image: fleettest.Debian12},
+		"busybox":   {SSHDConfig: locales, NetAdmin: true, Image: fleettest.BusyBox},
+	}
+}
+
+// realHost returns a shared host by its name, with a connection over SSH. The user is root, and deploy on "sudo". The first
+// test that needs the host boots it.
 func realHost(t *testing.T, name string) *bed {
 	t.Helper()
-	fleettest.Require(t)
-	shared.once.Do(func() {
-		dir, err := os.MkdirTemp("", "steps")
-		if err != nil {
-			shared.err = err
-			return
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-		defer cancel()
-		shared.hosts = make(map[string]*Host)
-		shared.pool = remote.NewPool(remote.Config{KnownHosts: filepath.Join(dir, "known_hosts"), ConfigFile: "none"})
-		shared.fleet, shared.err = fleettest.Start(ctx, fleettest.Config{Hosts: []fleettest.HostConfig{
-			{Name: "h1", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"e2fsprogs", "curl", "unzip", "git", "cron"}},
-			{Name: "sudo", SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{
-				{Name: "deploy", Sudo: fleettest.SudoNoPassword},
-				{Name: "asked", Sudo: fleettest.SudoPassword, Password: "secret of asked"},
-				{Name: "plain"},
-			}},
-			{Name: "boots"},
-			{Name: "same-id"},
-			{Name: "keys", Users: []fleettest.User{{Name: "plain"}}, NoPenalties: true, SSHDConfig: "" +
-				"Match User k-moved\nAuthorizedKeysFile /etc/ssh/keys/%u %h/.ssh/%%-%U .ssh/d/*\n" +
-				"Match User plain\nAuthorizedKeysFile .ssh/authorized_keys more\nMatch all\n"},
-			{Name: "counted", SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}},
-			{Name: "logins", SSHDConfig: "AcceptEnv LC_* LANG\n", Packages: []string{"fish", "locales"}, Users: []fleettest.User{
-				{Name: "fishy", Sudo: fleettest.SudoNoPassword, Shell: "/usr/bin/fish"},
-				{Name: "noisy", Sudo: fleettest.SudoNoPassword},
-			}},
-			{Name: "managers", Suite: "bookworm", Packages: []string{"dnf", "zypper", "rpm", "createrepo-c", "pacman-package-manager", "makepkg", "libarchive-tools"}},
-			{Name: "ufw", NetAdmin: true, Packages: []string{"ufw"}, Users: []fleettest.User{{Name: "plain"}}},
-			{Name: "firewalld", NetAdmin: true, Packages: []string{"firewalld"}},
-			{Name: "bookworm", Suite: "bookworm", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"wget", "unzip", "git", "cron"}},
-			{Name: "busybox", SSHDConfig: "AcceptEnv LC_* LANG\n", NetAdmin: true, Packages: []string{"busybox", "e2fsprogs", "git", "cron"}},
-		}})
-	})
-	if shared.err != nil {
-		t.Fatal(shared.err)
+	cfg, ok := sharedConfigs()[name]
+	if !ok {
+		t.Fatalf("there is no shared host %q", name)
 	}
-	b := &bed{t: t, real: shared.fleet.Host(name)}
+	cfg.Name = name
+	fleettest.Require(t, cfg)
+	start, _ := shared.hosts.LoadOrStore(name, sync.OnceValues(func() (sharedHost, error) { return startShared(cfg) }))
+	s, err := start.(func() (sharedHost, error))()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &bed{Host: s.host, t: t, real: s.fleet.Hosts[0], shared: s}
+}
+
+func startShared(cfg fleettest.HostConfig) (s sharedHost, err error) {
+	if s.fleet, err = fleettest.Start(context.Background(), fleettest.Config{Hosts: []fleettest.HostConfig{cfg}}); err != nil {
+		return s, err
+	}
+	s.pool = remote.NewPool(remote.Config{KnownHosts: filepath.Join(filepath.Dir(s.fleet.KeyFile()), "known_hosts"), ConfigFile: "none"})
 	user := "root"
-	if name == "sudo" {
+	if cfg.Name == "sudo" {
 		user = "deploy"
 	}
-	shared.mu.Lock()
-	defer shared.mu.Unlock()
-	if b.Host = shared.hosts[name]; b.Host == nil {
-		b.Host = b.connect(user, remote.Become{})
-		shared.hosts[name] = b.Host
-	}
-	return b
+	s.host = s.connect(user, remote.Become{})
+	return s, nil
 }
 
 // onEachHost runs a test on a host of each release of Debian, and on one with the shell and tools of BusyBox. If the
@@ -134,16 +139,17 @@ ln -sfn busybox /usr/bin/sh
 
 // as returns a Host with another login, for one test.
 func (b *bed) as(user string, become remote.Become) *Host {
-	h := b.connect(user, become)
+	h := b.shared.connect(user, become)
 	b.t.Cleanup(func() { h.Close() })
 	return h
 }
 
-func (b *bed) connect(user string, become remote.Become) *Host {
-	target := remote.Target{Name: b.real.Name, Host: b.real.Addr(), User: user, KeyFile: shared.fleet.KeyFile(), HostKey: b.real.HostKey(), Become: become}
+func (s sharedHost) connect(user string, become remote.Become) *Host {
+	h := s.fleet.Hosts[0]
+	target := remote.Target{Name: h.Name, Host: h.Addr(), User: user, KeyFile: s.fleet.KeyFile(), HostKey: h.HostKey(), Become: become}
 	return NewHost(Config{
-		Name: b.real.Name, Become: user != "plain",
-		Dial: func(ctx context.Context) (*remote.Conn, error) { return shared.pool.Dial(ctx, target) },
+		Name: h.Name, Become: user != "plain",
+		Dial: func(ctx context.Context) (*remote.Conn, error) { return s.pool.Dial(ctx, target) },
 	})
 }
 

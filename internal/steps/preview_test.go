@@ -33,7 +33,7 @@ func TestPreviewShowsOnlyPublicTextOnEachHost(t *testing.T) {
 			all = append(all, newStep(t, "file", Values{"path": dir + "/a/b/f", "content": "new\n", "follow": true}))
 		}
 		b.shell(prepare)
-		h := b.connect("root", remote.Become{})
+		h := b.shared.connect("root", remote.Become{})
 		defer h.Close()
 		previews, err := h.Preview(t.Context(), all)
 		if err != nil || h.Trips() != 1 {

@@ -54,7 +54,7 @@ printf 'Filename: p-served.deb\nSize: %s\nSHA256: %s\n' "$(stat -c %s p-served.d
 		"/Packages":                              packages,
 		"/p-served.deb":                          deb,
 	}
-	listener, err := net.Listen("tcp", shared.fleet.Gateway()+":0")
+	listener, err := net.Listen("tcp", b.shared.fleet.Gateway()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,7 +10,7 @@ import (
 // The log of a unit ends with the reason of its failure, and has nothing from an earlier start. The journal is late, as on a
 // busy host.
 func TestUnitLog(t *testing.T) {
-	f := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "trixie"}, {Name: "bookworm", Suite: "bookworm"}}})
+	f := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "trixie"}, {Name: "bookworm", Image: fleettest.Debian12}}})
 	for _, h := range f.Hosts {
 		t.Run(h.Name, func(t *testing.T) {
 			out, err := h.Shell(t.Context(), FailedUnits+`

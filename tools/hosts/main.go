@@ -1,6 +1,6 @@
 // Command hosts manages test hosts for the Makefile and for developers:
 //
-//	image             builds the base image, unless it is cached
+//	images TARGET     builds the missing images for the demo, the tests or the virtual machines: all, tests or vm
 //	sweep             removes hosts of processes that have died
 //	up N              boots N hosts until Ctrl-C, and prints how to log in
 //	fleet BINARY DIR  boots the two hosts of the tutorial until Ctrl-C, and writes their files to DIR
@@ -32,8 +32,9 @@ func main() {
 func run(ctx context.Context, args []string) error {
 	cfg := fleettest.Config{Events: func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "hosts:", e.Message) }}
 	switch {
-	case len(args) == 1 && args[0] == "image":
-		return fleettest.EnsureImage(ctx, cfg)
+	case len(args) == 2 && args[0] == "images":
+		cfg.Hosts = hostsOf(args[1])
+		return fleettest.BuildImages(ctx, cfg)
 	case len(args) == 1 && args[0] == "sweep":
 		swept, err := fleettest.Sweep(ctx, cfg)
 		for _, dir := range swept {
@@ -52,7 +53,21 @@ func run(ctx context.Context, args []string) error {
 	case len(args) == 2 && args[0] == "cloud":
 		return cloud(ctx, cfg, args[1])
 	}
-	return errors.New("usage: hosts image | sweep | up N | fleet BINARY DIR | cloud DIR")
+	return errors.New("usage: hosts images TARGET | sweep | up N | fleet BINARY DIR | cloud DIR")
+}
+
+// hostsOf returns a host with each image that a target of tools/deps needs.
+func hostsOf(target string) (hosts []fleettest.HostConfig) {
+	switch target {
+	case "tests":
+		for _, image := range fleettest.Images() {
+			hosts = append(hosts, fleettest.HostConfig{Image: image})
+		}
+		return hosts
+	case "vm":
+		return []fleettest.HostConfig{{VM: fleettest.SystemdBoot}, {VM: fleettest.GRUB}, {VM: fleettest.GRUBOnBtrfs}}
+	}
+	return fleettest.Hosts(1)
 }
 
 func cloud(ctx context.Context, cfg fleettest.Config, dir string) error {
