@@ -94,7 +94,7 @@ func (s *scene) make() error {
 	if err := copyTree("testing/nixpkgs", s.nixpkgs); err != nil {
 		return err
 	}
-	for _, part := range []string{"init", "switch-to-configuration"} {
+	for _, part := range []string{"init", "activate", "switch-to-configuration"} {
 		if err := copyFile(filepath.Join("../internal/fleettest/closure", part), filepath.Join(s.nixpkgs, "host", part)); err != nil {
 			return err
 		}

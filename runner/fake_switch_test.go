@@ -140,7 +140,8 @@ func fakeSwitches() []fakeSwitch {
 		{
 			name: "units had failed before, and on a disk that is full they are new", units: map[string]string{"bad.service": fleettest.FailingUnit()},
 			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
-			prepare:  `printf '[Service]\nType=oneshot\nExecStart=false\n' >/run/systemd/system/bad.service; systemctl daemon-reload; systemctl start bad || true; ` + fullOnce("phase"),
+			oldFiles: map[string]string{"etc/systemd/system/bad.service": fleettest.FailingUnit()},
+			prepare:  fullOnce("phase"),
 			want:     tfhosts.Deployed,
 		},
 		{
@@ -230,7 +231,7 @@ func TestSlowFakeSwitches(t *testing.T) {
 			if err := b.host.CopyClosure(t.Context(), first.Out); err != nil {
 				t.Fatal(err)
 			}
-			b.shell(first.Out + "/bin/switch-to-configuration test; " + row.prepare)
+			b.shell(first.Out + "/bin/switch-to-configuration test || [ $? = 4 ]; " + row.prepare)
 			before := b.system()
 			if before.Running != first.Out || before.Profile == first.Out || before.Default == first.Out {
 				t.Fatalf("the host is not prepared: %+v", before)

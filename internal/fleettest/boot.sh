@@ -12,5 +12,6 @@ if [ -d "$2/store" ]; then mount --bind "$2/store" "$2/root/nix/store"; fi
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
 mkdir -p "/sys/fs/cgroup/$3"
 echo $$ >"/sys/fs/cgroup/$3/cgroup.procs"
+export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1 # otherwise it guesses from the files of the host, and fails to with NixOS
 shift 3
 exec systemd-nspawn "$@"

@@ -41,7 +41,8 @@ type ClosureSpec struct {
 	// Files are additional files of the system: their content, by their path in the system. Scripts
 	// and programs become executable. switch-to-configuration reads "switch-inhibitors" (lines "NAME VALUE"),
 	// "init-interface-version", "boot-counting" (only whether it exists) and
-	// "user-activation/NAME", a script for the user NAME.
+	// "user-activation/NAME", a script for the user NAME. The activation script runs each "activation/NAME" as a
+	// snippet, in each switch and at each boot.
 	Files map[string]string
 	// Specialisations are other systems, by their name in the directory "specialisation".
 	Specialisations map[string]*Closure
@@ -218,6 +219,7 @@ func (spec ClosureSpec) files(cache string) (map[string]string, error) {
 	for name, from := range map[string]string{
 		"files/demo": "demo",
 		"files/system/bin/switch-to-configuration":    "switch-to-configuration",
+		"files/system/activate":                       "activate",
 		"files/system/init":                           "init",
 		"files/system/etc/systemd/system/" + DemoUnit: "demo.service",
 	} {

@@ -121,7 +121,6 @@ let
         ${lib.concatMapStringsSep "\n" sudoRule config.security.sudo.extraRules}
         END
       ''}
-      ${config.system.activationScripts.standIn}
     }
     after() { :; }
   '';
@@ -133,6 +132,7 @@ let
         units = builtins.toJSON (builtins.mapAttrs unit units);
         idle = builtins.toJSON (builtins.mapAttrs unit idle);
         inherit activation;
+        snippets = builtins.toJSON config.system.activationScripts;
         etc = builtins.toJSON (
           builtins.mapAttrs (_: f: if f.text != null then f.text else builtins.readFile f.source) config.environment.etc
         );
@@ -142,6 +142,7 @@ let
           "units"
           "idle"
           "activation"
+          "snippets"
           "etc"
         ];
         hostFiles = "${if builtins.pathExists hostFiles then hostFiles else ../nixos}";
@@ -162,6 +163,7 @@ let
         }
         unpack "$out/etc/systemd/system" .service "$unitsPath"
         unpack "$out/etc/systemd/idle" .service "$idlePath"
+        unpack "$out/activation" "" "$snippetsPath"
         unpack "$out/etc" "" "$etcPath"
         for p in $packages; do
           [ ! -d "$p/bin" ] || ln -sf "$p"/bin/* "$out/sw/bin/"
@@ -173,7 +175,7 @@ let
         done
         echo "$packages $dependencies" >"$out/references"
         if [ -e "$hostFiles/switch-to-configuration" ]; then
-          for part in init bin/switch-to-configuration; do
+          for part in init activate bin/switch-to-configuration; do
             sed "s|@toplevel@|$out|g" "$hostFiles/''${part##*/}" >"$out/$part"
             chmod 555 "$out/$part"
           done
@@ -190,7 +192,7 @@ in
       nixos.label = option types.str "26.05";
       extraDependencies = option (types.listOf types.anything) [ ];
       switch.enable = option types.bool true;
-      activationScripts.standIn = text;
+      activationScripts = option (types.attrsOf types.str) { };
     };
     specialisation = option (types.attrsOf (
       types.submodule {
