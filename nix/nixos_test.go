@@ -21,8 +21,8 @@ func TestRealNixOS(t *testing.T) {
 	}
 	fleettest.Require(t)
 	scripts, err := filepath.Glob("../nixos-tests/scenarios/*.sh")
-	if err != nil || len(scripts) != 11 {
-		t.Fatalf("scripts: %q, %v, want ten scenarios and their library", scripts, err)
+	if err != nil || len(scripts) != 14 {
+		t.Fatalf("scripts: %q, %v, want 13 scenarios and their library", scripts, err)
 	}
 	for i, script := range scripts {
 		if scripts[i], err = filepath.Abs(script); err != nil {

@@ -16,8 +16,8 @@ import (
 func TestSlowNixOSScenario(t *testing.T) {
 	s := newScene(t)
 	scripts, err := filepath.Glob(filepath.Join(s.clone, "nixos-tests/scenarios/*.sh"))
-	if err != nil || len(scripts) != 11 {
-		t.Fatalf("scripts: %q, %v, want ten scenarios and their library", scripts, err)
+	if err != nil || len(scripts) != 14 {
+		t.Fatalf("scripts: %q, %v, want 13 scenarios and their library", scripts, err)
 	}
 	fleettest.Require(t)
 	systems := buildSystems(t, s)

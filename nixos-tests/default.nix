@@ -13,9 +13,12 @@ lib.genAttrs [
   "circuit"
   "deployment-tf-hosts"
   "deployment-tf-hosts-bootstrap"
+  "failed-activation"
   "guard-rollback"
   "integrations-destroy-detaches-state"
   "integrations-plan-does-not-apply"
   "integrations-reclaim-own-lock"
   "integrations-steady-refuses-lost-state"
+  "keys-after-reboot"
+  "keys-rollback"
 ] (name: import (./. + "/${name}.nix") { inherit stage; })

@@ -26,6 +26,10 @@ in
   APP1_CUT = build "app1" systems.cut;
   APP1_AUDIT = build "app1" systems.audit;
   APP1_OFFLINE = build "app1" systems.offline;
+  APP1_SECRET_1 = build "app1" systems.secret1;
+  APP1_SECRET_2 = build "app1" systems.secret2;
+  APP1_FAILING = build "app1" systems.failing;
+  APP1_UNDECRYPTABLE = build "app1" systems.undecryptable;
   APP1_TLS = build "app1" systems.tls;
   APP2_1 = build "app2" systems.app1;
   APP2_TLS = build "app2" systems.tls;

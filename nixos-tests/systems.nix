@@ -13,6 +13,35 @@ let
       serviceConfig.RuntimeDirectory = "demo";
     };
   };
+  # Like agenix and sops-nix, the activation script makes a secret from an identity. A service needs the secret.
+  secrets = identity: {
+    system.activationScripts.secrets = ''
+      rm -f /run/secret
+      if grep -qx ${identity} /run/keys/identity; then
+        echo "decrypted with ${identity}" >/run/secret
+      else
+        echo "no identity matches" >&2
+        false
+      fi
+    '';
+    systemd.services.reader = {
+      description = "Needs the secret";
+      wantedBy = [ "multi-user.target" ];
+      script = "cp /run/secret /run/reader/secret";
+      restartTriggers = [ identity ];
+      serviceConfig = {
+        Type = "oneshot";
+        RemainAfterExit = true;
+        RuntimeDirectory = "reader";
+      };
+    };
+  };
+  backup.systemd.services.backup = {
+    description = "Always fails";
+    wantedBy = [ "multi-user.target" ];
+    script = "echo the backup server is down; exit 1";
+    serviceConfig.Type = "oneshot";
+  };
   backend = {
     imports = [ ../nix/modules/backend.nix ];
     services.tf-hosts-backend = {
@@ -45,6 +74,25 @@ in
   };
   app1 = demo "1";
   app2 = demo "2";
+  # Systems with a secret, for two identities.
+  secret1.imports = [
+    (demo "1")
+    (secrets "one")
+  ];
+  secret2.imports = [
+    (demo "2")
+    (secrets "two")
+  ];
+  # A system with a unit that fails, and the same with an activation script that fails too.
+  failing.imports = [
+    (demo "1")
+    backup
+  ];
+  undecryptable.imports = [
+    (demo "2")
+    backup
+    (secrets "nobody")
+  ];
   # A system that needs a reboot.
   audit = {
     imports = [ (demo "audit") ];

@@ -83,7 +83,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 			return err
 		}
 		succeed(h, want, before, "with new keys", v)
-		return rebootIfNeeded(ctx, h, want, before.Pending, before.Failed, v)
+		return rebootIfNeeded(ctx, h, want, before.Pending, before.Excusable, v)
 	}
 	if before.Has(want) && !activateAgain {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
@@ -154,8 +154,8 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 		Rooted:  a.Goal != system.Test,
 		Healthy: v.Status == tfhosts.Deployed && (outcome.Rebooted || rebootReason(h, a.Goal, after.Pending, false) == ""),
 	})
-	if err == nil && outcome.Rebooted && !outcome.Checked && len(h.Keys) > 0 { // the firmware has skipped the trial
-		err = keysAfterReboot(begun, h, a.Path, outcome.FailedBefore, v.Rollback)
+	if err == nil && outcome.Rebooted && !outcome.Checked { // the firmware has skipped the trial
+		err = activateAfterReboot(begun, h, a.Path, outcome.FailedBefore, v.Rollback)
 	}
 	if err != nil || outcome.Rebooted {
 		return err
@@ -250,7 +250,7 @@ func checkHistory(ctx context.Context, h *host.Host) error {
 func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) (again bool, err error) {
 	if s.Running != want.Path { // the next boot starts it
 		succeed(h, want, s, "", v)
-		return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Failed, v)
+		return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Excusable, v)
 	}
 	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil {
 		if failed, ok := errors.AsType[*health.Error](err); ok && failed.Fixable && want.Goal != system.Boot {
@@ -271,7 +271,7 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 	}
 	v.Status, v.Sentence = tfhosts.Unchanged, "already runs this system"
 	mentionRestart(h, want, s, v)
-	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Failed, v)
+	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Excusable, v)
 }
 
 // checkHealth runs the health checks that are due, and adds their results to the verdict.

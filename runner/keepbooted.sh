@@ -6,7 +6,7 @@
 menu_limit() {
 	case $loader in
 	systemd-boot) installer_setting CONFIGURATION_LIMIT ;;
-	grub) sed -n '/name="configurationLimit"/{n;s/[^0-9]//gp;}' "$(named_in "$installer" grub-config.xml)" ;;
+	grub) grub_setting configurationLimit ;;
 	limine) sed -n 's/.*"maxGenerations": *\([0-9]*\).*/\1/p' "$(named_in "$(named_in "$installer" limine-install.py)" limine-install.json)" ;;
 	*) sed -En 's/.* (-g|--configuration-limit) ([0-9]+).*/\2/p' "$installer" | head -n 1 ;;
 	esac 2>/dev/null

@@ -57,7 +57,8 @@ func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 	return changeKeys(ctx, h, before, changes, v)
 }
 
-// changeKeys puts the keys in place and restarts their units. It is guarded like a new system, because a key can cut a VPN.
+// changeKeys puts the keys in place, activates the running system again, and restarts their units. It is guarded like a new
+// system, because a key can cut a VPN.
 func changeKeys(ctx context.Context, h *host.Host, before system.State, changes []tfhosts.KeyChange, v *tfhosts.Verdict) error {
 	// Without its keys, a host cannot be expected to be healthy.
 	if !slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
@@ -68,6 +69,16 @@ func changeKeys(ctx context.Context, h *host.Host, before system.State, changes 
 	a := activationOf(h, system.Wanted{Path: before.Running, Goal: system.Test}, before, true)
 	a.Keys, a.OnlyKeys = h.Keys, true
 	return activate(ctx, h, a, v)
+}
+
+// lateKeys returns the names of the keys that arrive after the activation.
+func lateKeys(files []tfhosts.KeyFile) (names []string) {
+	for _, f := range files {
+		if f.When == tfhosts.KeyAfter {
+			names = append(names, f.Name)
+		}
+	}
+	return names
 }
 
 // verifyKeys fails unless the host has its keys. An owner may be missing as long as the system of the next boot does not run.
@@ -101,22 +112,32 @@ func lostKeys(ctx context.Context, h *host.Host, onlyMissing bool) ([]tfhosts.Ke
 	}), err
 }
 
-// keysAfterReboot brings back the keys that a reboot has removed, and gives keys to owners that the new system has created. It
-// does not wait for the end of the boot, because services may be waiting for their keys. A rollback sets onlyMissing.
-func keysAfterReboot(ctx context.Context, h *host.Host, path string, failedBefore []string, onlyMissing bool) error {
+// activateAfterReboot completes a boot that had to do without keys, or whose activation script has failed. It brings back the
+// keys that the reboot has removed, gives keys to owners that the new system has created, and activates the system again. It
+// does not wait for the end of the boot first, because services may be waiting for their keys. A rollback sets onlyMissing.
+func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedBefore []string, onlyMissing bool) error {
 	due, err := lostKeys(ctx, h, onlyMissing)
-	if len(due) > 0 {
-		guard.RememberFailures(ctx, h, path, failedBefore) // all other failed units are started again
+	again := len(due) > 0
+	if err == nil && !again {
+		again, err = system.FailedAtBoot(ctx, h)
+	}
+	if err == nil && again {
+		guard.RememberFailures(ctx, h, path, failedBefore) // all other failed units are failures of this boot
 		var o guard.Outcome
 		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true, Rollback: onlyMissing}
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {
 			guard.Release(ctx, h, o.Record, guard.Settled{})
+		} else if err == nil && len(o.Cause) > 0 {
+			return &failure{
+				status: tfhosts.Degraded, err: errors.New("the host has rebooted, but " + o.Reason), log: o.Cause,
+				hint: "fix the error above, then apply again; to see the whole log: " + h.SSHRoot("cat "+guard.SavedLog),
+			}
 		} else if err == nil {
 			err = notActivated(h, a, o, &tfhosts.Verdict{Log: o.Log})
 		}
 	}
 	if err != nil {
-		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys: %w", err), hint: "apply again"}
+		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys or could not be checked: %w", err), hint: "apply again"}
 	}
 	return verifyKeys(ctx, h, system.State{}, countsAfterReboot(onlyMissing))
 }

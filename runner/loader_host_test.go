@@ -25,17 +25,22 @@ var installers = map[string]struct{ name, script string }{
 		printf '/NixOS\ncmdline: init=%s/init\n' "$(readlink "$newest")" >/boot/limine/limine.conf; echo limine >/boot/firmware`},
 }
 
+// switchWith returns a switch-to-configuration that names its installer, as that of NixOS does.
+func switchWith(installer string) string {
+	return `#!/bin/sh
+export INSTALL_BOOTLOADER='@toplevel@/` + installer + `'
+case $1 in boot | switch) sh "$INSTALL_BOOTLOADER" @toplevel@ || { echo Failed to install bootloader; exit 1; }; ln -sfn @toplevel@ /boot/default ;; esac
+case $1 in test | switch) ln -sfn @toplevel@ /run/current-system ;; esac
+`
+}
+
 // withLoader builds a system that has a boot loader.
 func (b *bed) withLoader(name, loader string, moreFiles ...string) string {
 	b.t.Helper()
 	installer := installers[loader]
 	files := map[string]string{
-		installer.name: "mkdir -p /boot/grub /boot/limine /boot/loader/entries\n" + installer.script + "\n[ ! -e \"$1/fails\" ]\n",
-		"bin/switch-to-configuration": `#!/bin/sh
-export INSTALL_BOOTLOADER='@toplevel@/` + installer.name + `'
-case $1 in boot | switch) sh "$INSTALL_BOOTLOADER" @toplevel@ || { echo Failed to install bootloader; exit 1; }; ln -sfn @toplevel@ /boot/default ;; esac
-case $1 in test | switch) ln -sfn @toplevel@ /run/current-system ;; esac
-`,
+		installer.name:                "mkdir -p /boot/grub /boot/limine /boot/loader/entries\n" + installer.script + "\n[ ! -e \"$1/fails\" ]\n",
+		"bin/switch-to-configuration": switchWith(installer.name),
 	}
 	for _, file := range moreFiles {
 		files[file] = ""

@@ -49,7 +49,7 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 	if s.Running != s.Profile {
 		v.Status, v.Sentence = tfhosts.RebootPending, "the next boot starts the new system"
 	}
-	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.Failed, v)
+	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.Excusable, v)
 }
 
 // rebootReason returns why the host should restart, or "" if it should not. pending are the parts of the system that only
@@ -162,12 +162,14 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 
 // judgeBoot waits for the boot after bootID, brings back the keys, and checks that the host runs the system at path and is healthy.
 func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string, failedBefore []string, v *tfhosts.Verdict) (err error) {
+	wait := (*remote.Conn).WaitForRestart
 	if len(h.Keys) > 0 {
-		if err = waitForBoot(ctx, h, bootID, oldSystem, (*remote.Conn).WaitForLogin); err == nil {
-			err = keysAfterReboot(ctx, h, path, failedBefore, v.Rollback)
-		}
+		wait = (*remote.Conn).WaitForLogin // services may hold up the end of the boot until they have their keys
 	}
-	if err == nil {
+	if err = waitForBoot(ctx, h, bootID, oldSystem, wait); err == nil {
+		err = activateAfterReboot(ctx, h, path, failedBefore, v.Rollback)
+	}
+	if err == nil && len(h.Keys) > 0 {
 		err = waitForBoot(ctx, h, bootID, oldSystem, (*remote.Conn).WaitForRestart)
 	}
 	if err != nil {
@@ -279,7 +281,7 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 	if len(h.Keys) > 0 {
 		h.NewID()
 		h.Entry.OnlyKeys, h.Entry.Identity = true, ""
-		if err := keysAfterReboot(context.WithoutCancel(ctx), h, o.Old, o.FailedBefore, true); err != nil {
+		if err := activateAfterReboot(context.WithoutCancel(ctx), h, o.Old, o.FailedBefore, true); err != nil {
 			f.err = fmt.Errorf("%w; %w", f.err, err)
 		}
 	}

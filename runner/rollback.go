@@ -12,7 +12,8 @@ import (
 
 // Rollback activates req.Built, a system that the host still has. Only damaged paths are copied, and
 // health checks and pre-switch checks before the activation are skipped, because the current system
-// may be unhealthy. Otherwise it is like Deploy.
+// may be unhealthy. The health checks and on_degraded belong to the system in the setup, so they do not
+// make the host return to the system that it leaves. Otherwise it is like Deploy.
 //
 // announce is called right before the host is changed. If it fails, nothing is changed.
 func (r *Runner) Rollback(ctx context.Context, req Request, announce func(context.Context) error) tfhosts.Verdict {
@@ -20,8 +21,32 @@ func (r *Runner) Rollback(ctx context.Context, req Request, announce func(contex
 	defer h.Close()
 	h.Entry.Rollback = true
 	v := tfhosts.Verdict{Node: req.Name, Rollback: true, Started: time.Now()}
+	// The check of the state server still decides, because no later run could do without that server.
+	deciding, advisory := splitChecks(h.Settings.Health)
+	h.Settings.Health = deciding
+	if h.Settings.OnDegraded == "rollback" {
+		h.Settings.OnDegraded = "fail"
+	}
 	err := r.rollback(ctx, h, req, announce, &v)
+	if err == nil && v.Status != tfhosts.RebootPending {
+		h.Settings.Health = advisory
+		if err := checkHealth(ctx, h, tfhosts.HealthAfter, &v); err != nil { // each failed check has been a warning
+			v.Sentence += "; " + err.Error()
+		}
+	}
 	return finish(ctx, h, v, err)
+}
+
+// splitChecks returns the health check of the state server, and all others.
+func splitChecks(all []tfhosts.HealthCheck) (server, others []tfhosts.HealthCheck) {
+	for _, c := range all {
+		if c.ServedBy != "" {
+			server = append(server, c)
+		} else {
+			others = append(others, c)
+		}
+	}
+	return server, others
 }
 
 func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announce func(context.Context) error, v *tfhosts.Verdict) error {

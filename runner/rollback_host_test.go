@@ -80,7 +80,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 	if v.Status != tfhosts.Deployed || !announced || v.OldPath != two.Out || v.NewPath != one.Out {
 		t.Fatalf("an undisturbed rollback: %+v", v)
 	}
-	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check rollback.taint activate.start activate.wait activate.reconnect health.after activate.confirm activate.result verify root.release")
+	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check rollback.taint activate.start activate.wait activate.reconnect activate.confirm activate.result verify root.release health.after")
 	if !slices.Equal(ops, want) {
 		t.Errorf("operations = %v, want %v", ops, want)
 	}
@@ -94,7 +94,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 				op := ops[n]
 				began := slices.Index(ops, "activate.start")
 				v, _, announced := rollback(b, op)
-				if !v.Failed() && op != "root.release" {
+				if !v.Failed() && n < slices.Index(ops, "root.release") { // the later steps only warn
 					t.Errorf("killed at %s: %s", op, v)
 				}
 				if announced != (n > slices.Index(ops, "rollback.taint")) {

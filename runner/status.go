@@ -34,7 +34,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.Since, seen.BootedAt, seen.History = s.Since, s.BootedAt, s.History
 	seen.RebootFor, seen.OnTrial = s.RebootFor(), s.OnTrial
 	seen.NeedsReboot = len(seen.RebootFor) > 0
-	seen.Last = tfhosts.LastChange(s.History)
+	if last := tfhosts.LastChange(s.History); last.Explains(s.Running, s.Profile) {
+		seen.Last = last
+	}
 	if req.Built == "" {
 		return seen
 	}

@@ -93,6 +93,10 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		return f
 	case a.OnlyKeys:
 		v.Status, v.Sentence = tfhosts.Deployed, "has its keys; the system is unchanged"
+		if len(after.Failed) > 0 { // they may need a key, or may have nothing to do with one
+			v.Sentence += "; units that had failed before, and still do: " + strings.Join(after.Failed, " ")
+			h.Warn("verify", "the host has its keys, but these units still fail: "+strings.Join(after.Failed, " "))
+		}
 		return nil
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
@@ -110,7 +114,7 @@ func explainDefault(h *host.Host, s system.State, f *failure) {
 		source = "the EFI variable LoaderEntry" + s.LoaderVariable
 		f.hint = "remove the variable, then apply again: " + h.SSHRoot("bootctl set-"+strings.ToLower(s.LoaderVariable)+` ""`)
 	default:
-		f.hint = "check whether the boot partition is mounted, and whether the system selects another entry; to install the boot loader again, apply with --install-bootloader"
+		f.hint = "check whether the boot partition is mounted, and whether the system selects another entry, as GRUB does with default = \"saved\"; to install the boot loader again, apply with --install-bootloader"
 	}
 	f.err = fmt.Errorf("%w; the default is from %s", f.err, source)
 }
@@ -208,9 +212,21 @@ func unknownResult(h *host.Host, o guard.Outcome, err error, log []string) error
 	}
 }
 
+// excerpt returns the lines of the log that explain an outcome. last are its last lines, which after a rollback are those of
+// the rollback.
+func excerpt(o guard.Outcome, last []string) []string {
+	switch {
+	case o.Result == "rolled_back":
+		return o.Cause
+	case o.Result == "rollback_failed" && len(o.Cause) > 0:
+		return slices.Concat(o.Cause, []string{"…"}, last)
+	}
+	return last
+}
+
 // notActivated describes an activation after which the new system does not stay.
 func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.Verdict) error {
-	f := &failure{status: tfhosts.CheckRefused, log: slices.Concat(v.Log, o.Journal), units: o.FailedNew}
+	f := &failure{status: tfhosts.CheckRefused, log: slices.Concat(excerpt(o, v.Log), o.Journal), units: o.FailedNew}
 	old := cmp.Or(v.OldPath, "the old system")
 	if a.OnlyKeys {
 		old = "the old keys"
@@ -232,6 +248,9 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		explainRollback(h, o, f)
 		if a.OnlyKeys || strings.HasPrefix(o.Reason, "a key ") {
 			f.hint = "correct the key and apply again; to see what the host has logged: " + h.SSHRoot("journalctl --boot --lines=200")
+		} else if late := lateKeys(a.Keys); len(late) > 0 && strings.Contains(o.Reason, "did not end within") {
+			f.hint = "these keys arrive only after the switch: " + strings.Join(late, " ") +
+				`; if a service waits for one, set its "when" to "before", or its uploadAt to "pre-activation"`
 		}
 	case "rollback_failed":
 		f.status = tfhosts.RollbackFailed
@@ -270,7 +289,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		f.hint = "wait until it has ended, then apply again"
 	case "not_started":
 		f.err = fmt.Errorf("the activation could not be started; nothing was changed: %s", o.Reason)
-		f.hint = "see the log on the host: " + h.SSHRoot("cat /var/log/tf-hosts/activation.log")
+		f.hint = "see the log on the host: " + h.SSHRoot("cat "+guard.SavedLog)
 		if o.Record == "" || strings.HasSuffix(o.Reason, "could not be written") {
 			f.hint = "check whether the disk of the host is full: " + h.SSHRoot("df --output=file,avail,iavail /nix/var /run")
 		}
@@ -328,7 +347,7 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 		}
 		f.hint = "if you changed the address or the SSH port, first let the host listen on both the old and the new one; otherwise look for warnings on the host: " + journal
 	default:
-		f.hint = "fix the system and apply again; look for warnings on the host: " + journal
+		f.hint = "fix the system and apply again; to see the whole log of the activation: " + h.SSHRoot("cat "+guard.SavedLog)
 	}
 }
 

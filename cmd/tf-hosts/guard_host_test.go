@@ -368,6 +368,12 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.wantLogin()
 		r.converged()
 	})
+	t.Run("a switch of NixOS starts no second watcher", func(t *testing.T) {
+		r := newGuardRig(t)
+		r.steps(goodDropIn, `switch command command = "test -e /etc/systemd/system/tf-hosts-guard.service && systemctl daemon-reload && `+
+			`systemctl start sysinit.target && timeout 60 sh -c 'while systemctl -q is-active tf-hosts-guard.service\u003b do sleep 0.1\u003b done'"`)
+		r.want(0, "apply")
+	})
 	t.Run("another host is slow and fails", func(t *testing.T) {
 		t.Parallel()
 		r := &guardRig{newCircuitRig(t, "web1", "web2"), asDeploy + "confirm_after = \"30s\"\n"}

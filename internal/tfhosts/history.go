@@ -48,6 +48,12 @@ func (e HistoryEntry) Undone() bool {
 	return e.System != "" && (e.Verdict == RolledBack || e.Verdict == CheckRefused || e.Verdict == Locked)
 }
 
+// Explains reports whether the entry is about the systems that a node has. If it is not, something else has changed the node
+// since, such as nixos-rebuild.
+func (e HistoryEntry) Explains(running, profile string) bool {
+	return e.System == running || e.Verdict == RebootPending && e.System == profile
+}
+
 // LastChange returns the newest entry that the host has not undone, or the zero entry. A reboot is not a change.
 func LastChange(history []HistoryEntry) HistoryEntry {
 	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() && !e.OnlyReboot }); e != nil {

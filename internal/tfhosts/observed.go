@@ -54,7 +54,8 @@ type Observed struct {
 	Keys []KeyChange `json:"keys,omitempty"`
 	// Drift lists what has changed since the last deploy: running, profile, default, units, keys (one is missing).
 	Drift []string `json:"drift,omitempty"`
-	// Last is the last change in the history of the host: who deployed which commit.
+	// Last is the last change in the history of the host: who deployed which commit. It is empty if another tool has
+	// changed the system since.
 	Last HistoryEntry `json:"last,omitzero"`
 	// History is the history of the host, oldest first.
 	History []HistoryEntry `json:"-"`

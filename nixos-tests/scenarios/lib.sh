@@ -8,7 +8,8 @@
 #   KEY                   the private key for root on each host
 #   STATE_HOST APP1_HOST APP2_HOST           IP addresses
 #   STATE_KEY APP1_KEY APP2_KEY              their public host keys, or empty
-#   STATE_1 APP1_1 APP1_2 APP1_SLOW APP1_CUT APP1_AUDIT APP1_OFFLINE APP1_TLS APP2_1 APP2_TLS   systems in this machine's store
+#   STATE_1 APP1_1 APP1_2 APP1_SLOW APP1_CUT APP1_AUDIT APP1_OFFLINE APP1_TLS APP2_1 APP2_TLS
+#   APP1_SECRET_1 APP1_SECRET_2 APP1_FAILING APP1_UNDECRYPTABLE                                systems in this machine's store
 # They also provide ssh and openssl.
 set -eu
 cd "$WORK"
@@ -71,6 +72,22 @@ $3" ] || fail "host $1: $got, want $2 twice and $3"
 nodes=
 node() {
 	nodes="$nodes${nodes:+,} \"$1\": {\"host\": \"$2\", \"host_key\": \"$3\", \"nixos_conf\": \"$4\"${5:+, \"group\": \"$5\"}}"
+}
+
+# withKeys SYSTEM [MORE]: writes a setup with the node prod.app1, whose identity is in the file "identity".
+withKeys() {
+	nodes="\"prod.app1\": {\"host\": \"$APP1_HOST\", \"host_key\": \"$APP1_KEY\", \"nixos_conf\": \"$1\",
+		\"keys\": {\"identity\": {\"file\": \"identity\", \"path\": \"/run/keys/identity\"}}}"
+	setup "$OWN" "${2-}"
+}
+
+# reads IDENTITY: the host of prod.app1 must have the identity, and its service the secret.
+reads() {
+	got=$(on "$APP1_HOST" 'cat /run/keys/identity /run/secret /run/reader/secret; systemctl is-active reader.service') || :
+	[ "$got" = "$1
+decrypted with $1
+decrypted with $1
+active" ] || fail "the host has: $got, want the identity $1 and its secret"
 }
 
 # setup ADDRESS [MORE]: writes the setup with these nodes, and clears the list.

@@ -13,13 +13,14 @@
 # rollback does not have to read or write any of its files. The keys:
 #
 #   new action policy inhibitor rollback        the new system, and how to activate it
-#   keys                                        true if keys come with it; the action "keys" changes nothing else
+#   keys                                        true if keys come with it; the action "keys" activates the running system
+#   lacked                                      yes if one of these keys was missing
 #   install                                     1 if the boot loader is installed again, also by a rollback
 #   who deployer                                the run, and how to recognise its process
 #   details                                     the JSON for the history
 #   guard limit check units steady wait         times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
-#   failed_before                               profile, the boot default, the boot, and the failed units
+#   failed_before                               profile, the boot default, the boot, and the failed units that stay as they are
 #   runs boots                                  what to run and to boot: the new system, or its specialisation with the
 #                                               name of the one that the host ran or booted by default
 #   oldbase                                     the old system, or its parent if it is a specialisation
@@ -31,6 +32,7 @@
 #
 #   used                                        exists once the activation has begun: a record is used once
 #   log journal                                 the output of the activation, and of the units that failed
+#   cause                                       the part of the log that led to a rollback
 #   decision decided                            confirmed or expired, set once; the uptime when the host decided
 #   why                                         why the deployer wants the host to roll back
 #   keyless                                     asks the deployer for the keys after a failed trial boot
@@ -144,8 +146,24 @@ output() { tail -c "+$((logged + 1))" "$D/log" 2>/dev/null; }
 
 printed() { output | grep -q -e "$1"; }
 
+# story prints the output of the last switch up to its first error in the activation script. It leaves out the status of the
+# failed units, which is long and includes units that had failed before.
+story() { output | sed -E "/$SNIPPET_FAILED|^Failed to run activate script|^warning: the following units failed/q"; }
+
+# script_failed reports whether the activation script has failed in the last switch.
+script_failed() { story | grep -Eq "$SNIPPET_FAILED|^Failed to run activate script"; }
+
+# drop_loader_leftover removes the file that an interrupted installer of systemd-boot has left, if the last switch has failed
+# because of it. Otherwise, all later ones would fail too.
+drop_loader_leftover() {
+	leftover=$(output | sed -n "s|^FileExistsError: .* '\(/.*/loader/loader[.]tmp\)'\$|\1|p")
+	[ -f "$leftover" ] && rm -f "$leftover" && echo "removed $leftover, which an interrupted installation has left"
+}
+
 # stc runs an action of a system's switch-to-configuration. If another switch is running, it waits for that to end. If
 # this takes too long, busy names the other switch. With unchecked=1, the system skips its pre-switch checks.
+#
+# The exit code is 2 if the activation script has failed. The switch itself overwrites that with 4 if any unit has failed.
 #
 # The switch does not inherit our lock, because a service that it leaves behind would keep holding it.
 stc() { # $1 = system, $2 = action, $3 = limit in seconds
@@ -157,7 +175,10 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&- 9>&-
 		status=$?
 		uncover
-		[ "$status" != 0 ] && printed 'Could not acquire lock' || return "$status"
+		[ "$status" != 0 ] || return 0
+		if [ "$status" = 4 ] && script_failed; then status=2; fi
+		if drop_loader_leftover; then continue; fi
+		printed 'Could not acquire lock' || return "$status"
 		other=$(switching)
 		echo "waiting for another switch to end: ${other:-its process is not known}"
 		while before_end; do
@@ -177,7 +198,15 @@ ended() { # $1 = what failed, $2 = its exit code
 			while read -r _ unit _ state; do [ "$state" != running ] || echo "$unit"; done | paste -sd' ')
 		echo "$1 did not end within $limit s${jobs:+; systemd is still busy with $jobs}"
 		;;
-	*) if printed 'Pre-switch checks failed'; then echo "$1 was refused by the system's pre-switch checks"; else echo "$1 failed with exit code $2"; fi ;;
+	*)
+		if printed 'Pre-switch checks failed'; then
+			echo "$1 was refused by the system's pre-switch checks"
+		elif script_failed; then
+			echo "the activation script failed$(story | sed -n "s/.*Activation script snippet \('.*'\) failed.*/ in its snippet \1/p")"
+		else
+			echo "$1 failed with exit code $2"
+		fi
+		;;
 	esac
 }
 
@@ -253,13 +282,33 @@ drop_unknown_units() { # $1 = system
 	done
 }
 
+# revive_bus starts D-Bus and logind as the system $1 configures them, because no switch works without them. It then returns
+# to the files of the system that runs, so that the switch can see which units differ.
+revive_bus() {
+	running=$(cur)
+	echo "starting D-Bus and logind with the configuration of $1"
+	timeout -k 5 "$limit" "$1/activate" </dev/null 7>&- 9>&-
+	systemctl daemon-reload
+	systemctl reset-failed dbus.socket dbus.service systemd-logind.service
+	timeout "$limit" systemctl start dbus.socket dbus.service systemd-logind.service
+	[ "$running" = "$1" ] || timeout -k 5 "$limit" "$running/activate" </dev/null 7>&- 9>&-
+}
+
 restore_running() { # $1 = system
 	[ -n "$1" ] || return
-	# After a reboot, the host has started the old default completely.
-	same_boot || [ "$(cur)" != "$1" ] || return 0
+	# After a reboot, the host has started the old default completely, unless it had to do without its keys.
+	same_boot || [ "$(cur)" != "$1" ] || [ -n "$returned" ] || return 0
 	drop_unknown_units "$1"
 	stc "$1" test "$limit"
-	case $? in 0 | 4) ;; *) return 1 ;; esac
+	if [ $? = 1 ] && story | grep -Eq '^(Error: .*dbus|Unable to list users with logind)'; then
+		revive_bus "$1"
+		stc "$1" test "$limit"
+	fi
+	case $status in
+	0 | 4) ;;
+	2) [ "$action $lacked" = 'keys yes' ] ;; # the key is missing again, so the script fails as it did before
+	*) return 1 ;;
+	esac
 }
 
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
@@ -268,6 +317,7 @@ back() { # $1 = reason
 	unchecked=1 patience=$limit
 	ln -s expired "$D/decision" 2>/dev/null
 	spare
+	[ -e "$D/cause" ] || story | tail -n 20 | cut -b 1-4000 >"$D/cause"
 	# A switch that printed without end has filled the memory that the next one needs.
 	if [ -e "$D/log" ] && [ "$(wc -c <"$D/log")" -gt 8000000 ]; then
 		last=$(tail -c 65536 "$D/log")
@@ -278,6 +328,7 @@ back() { # $1 = reason
 		return
 	fi
 	ok=yes
+	echo "rolling back: $1"
 	if in_trial "$record"; then
 		leave_trial "$1"
 		return
@@ -296,12 +347,11 @@ back() { # $1 = reason
 	restore_profile
 	[ -z "$fallback" ] || prepare_home
 	if [ "$phase" = back-boot ]; then restore_default || ok=; fi
-	if ! among "$action" 'boot keys'; then restore_running "$old" || ok=; fi
+	if [ "$action" != boot ]; then restore_running "$old" || ok=; fi
 	restore_profile # again, because the old system may have removed a mount that was in the way
 	[ -z "$returned" ] || { keys_after_switch && run_keys end; } # they stay; see prepare_home
 	run_keys back || ok=
-	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
-	if [ "$action" = keys ]; then run_keys restart $failed_new; else run_keys restart; fi
+	run_keys restart
 	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$oldgen" ] || ok=
 	if [ -n "$ok" ]; then finish "rolled_back $1"; else finish "rollback_failed $1"; fi
 }
@@ -465,6 +515,7 @@ observe() {
 	if [ "$oldbase" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
 		failed=$(sed '1d; /^!/d' "$BEFORE" | paste -sd' ')
 	fi
+	[ -z "$failed" ] || failed=$(excusable "$old" "$runs" "$failed" "$(run_keys due)")
 	# Another activation may have changed the running system since the deployer made this root.
 	# shellcheck disable=SC3013 # see uncover
 	[ -z "$old" ] || [ "$old" -ef "$ROOTS/old" ] || ln -sfn "$old" "$ROOTS/old" || return
@@ -477,7 +528,7 @@ observe() {
 }
 
 switch_failed() { # $1 = exit code
-	if [ -z "$key_error" ] && [ "$(cur)" = "$old" ]; then # nothing was activated
+	if [ -z "$key_error" ] && [ "$(cur)" = "$old" ]; then # nothing may have been activated
 		if [ -n "$busy" ] && restore_profile; then
 			finish "locked $busy"
 			return
@@ -496,14 +547,14 @@ inhibitors_differ() {
 # checked runs the pre-switch checks of the new system before anything is changed. It fails if that led to a result. The
 # action "boot" runs its own checks, because some of them only forbid to activate the system now.
 #
-# "tf-hosts rollback" skips the checks, as back does. The exception is a system with other switch inhibitors, because only
-# its checks can decide whether it needs a boot.
+# The action "keys" skips the checks, because the system runs already. So does "tf-hosts rollback", as back does. The exception
+# is a system with other switch inhibitors, because only its checks can decide whether it needs a boot.
 checked() {
-	if [ "$rollback" = true ] && { [ "$action" = boot ] || ! inhibitors_differ; }; then
+	if [ "$action" = keys ] || { [ "$rollback" = true ] && { [ "$action" = boot ] || ! inhibitors_differ; }; }; then
 		unchecked=1
 		return 0
 	fi
-	! among "$action" 'boot keys' || return 0
+	[ "$action" != boot ] || return 0
 	stc "$runs" check "$check"
 	code=$?
 	case $code in
@@ -690,7 +741,7 @@ settle)
 	lock 600 && settle "$reason"
 	;;
 resume) lock "$wait" && reload && resume ;;
-wake) install_program <"$0" && launch "$record" settle ;;
+wake) alive "$record" || { install_program <"$0" && launch "$record" settle; } ;; # each switch starts its unit again
 settle-held)
 	locked=yes
 	settle "$reason"

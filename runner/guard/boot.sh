@@ -107,13 +107,26 @@ resume() {
 	mkdir -p "${BOOTED%/*}" && true >"$BOOTED" && note trialboot "$boot" || return
 	[ ! -d "$D/keys" ] || note keys true
 	put phase booted || { back "the record could not be written"; return; }
-	began=0 invoked=''
-	if ! keys_after_switch; then # first, because units may be waiting for them
+	invoked='' unchecked=1
+	if ! place_keys pending; then # first, because units may be waiting for them
 		back "$key_error"
 	elif ! await_boot "$limit"; then
 		back "$(ended "the boot" 124)"
-	elif activated 0; then
+	elif ! complete_activation; then
+		back "${key_error:-$(ended "the activation" "$status")}"
+	elif began=0 && activated 0; then
 		await_decision
+	fi
+}
+
+# complete_activation activates the booted system again if its keys were not there at the boot, or if its activation script
+# has failed there. A boot goes on after such a failure.
+complete_activation() {
+	if [ -n "$placed" ] || boot_errors; then
+		switch_with_keys test
+		among "$?" '0 4' && [ -z "$key_error" ]
+	else
+		keys_after_switch
 	fi
 }
 
@@ -134,6 +147,7 @@ leave_trial() { # $1 = reason
 	[ -n "$why" ] || note why "$1"
 	if [ "$phase" = boot ] || [ "$phase" = back-boot ]; then put phase back-boot; else put phase back; fi
 	notify
+	systemd-cat --identifier=tf-hosts <"$D/cause" # the reboot removes the log
 	run_keys back
 	# The firmware may already prefer a new boot loader, which is only half installed and does not have the fallback.
 	[ "$phase $install" != 'back-boot 1' ] || { restore_profile && restore_default; }
@@ -174,16 +188,18 @@ prepare_home() {
 		clock
 		end=$((now + wait))
 		while [ ! -e "$D/keys/list" ] && before_end; do sleep 1; done
-		[ ! -e "$D/keys/list" ] || { note keys true && returned=yes && place_keys pending; }
+		[ ! -e "$D/keys/list" ] || { note keys true && place_keys pending && returned=${placed:+yes}; }
 	fi
-	[ "$(cur)" = "$home" ] || await_boot "$wait"
+	if [ "$(cur)" != "$home" ] || [ -n "$returned" ]; then await_boot "$wait"; fi
 }
 
-# trial_journal prints the warnings of the trial and the last lines of its failed units, or else its last lines.
+# trial_journal prints the warnings of the trial, or else its last lines. Then follow the cause of its rollback and the last
+# lines of its failed units.
 trial_journal() {
 	[ -n "$trialboot" ] || return 0
 	set -- --boot="$(echo "$trialboot" | tr -d -)" --quiet --no-pager --no-hostname --output=short-monotonic
 	journalctl "$@" --priority=warning --lines=15 | grep . || journalctl "$@" --lines=10
+	journalctl "$@" --identifier=tf-hosts --lines=20
 	for unit in $failed_new; do journalctl "$@" --unit="$unit" --lines=10; done
 }
 

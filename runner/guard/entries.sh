@@ -18,6 +18,7 @@ find_entries() {
 	grub) files=${loader_file%/*}/tf-hosts prefix=\$prefix/tf-hosts options=linux ;;
 	*) return 1 ;;
 	esac
+	[ -n "$loader_file" ]
 }
 
 # replace writes its input to the file $1, which a power cut then leaves either old or new.
@@ -217,7 +218,10 @@ obstacle() {
 	elif [ ! -e "$2/kernel" ]; then
 		echo "it has not booted an installed NixOS"
 	elif ! find_entries; then
-		echo "its boot loader is ${loader:-unknown}, and only systemd-boot and GRUB can start a system once"
+		case $loader in
+		systemd-boot | grub) echo "the configuration of its boot loader, $loader, was not found; is the boot partition mounted?" ;;
+		*) echo "its boot loader is ${loader:-unknown}, and only systemd-boot and GRUB can start a system once" ;;
+		esac
 	elif [ "$(od -An -tu1 -j4 "$EFIVARS"/SecureBoot-* 2>/dev/null | tr -d ' ')" = 1 ]; then
 		echo "Secure Boot is on, so the trial cannot get its deadline"
 	elif [ -e "$1/xen.gz" ] || grep -qs control_d /proc/xen/capabilities; then

@@ -48,6 +48,7 @@ func TestObstaclesOfATrial(t *testing.T) {
 	check("GRUB", "", withGRUB())
 	check("container", "container", withGRUB(), files{"/run/container": ""})
 	check("extlinux", "extlinux", files{"/boot/extlinux/extlinux.conf": "DEFAULT x\n"})
+	check("no grub.cfg", "not found", installs("install-grub.sh"))
 	check("Secure Boot", "Secure Boot", withSystemdBoot(), files{variables + "SecureBoot-x": "\x06\x00\x00\x00\x01"})
 	check("old systemd", "255", withGRUB(), files{"/nix/store/new/systemd/bin/systemctl": "#!/bin/sh\necho 'systemd 255 (255.9)'\n"})
 	check("a default in the firmware", "set-default", withSystemdBoot(), files{variables + "LoaderEntryDefault-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f": "x"})

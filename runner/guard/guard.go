@@ -40,7 +40,7 @@ type Activation struct {
 	Rollback bool
 	// Keys are put in place with the system, and restored with the old one.
 	Keys []tfhosts.KeyFile
-	// OnlyKeys leaves the running system alone. The goal is Test.
+	// OnlyKeys activates the system that runs again, whichever it is. The goal is Test.
 	OnlyKeys bool
 	// Trial is why the host boots the system once instead of switching to it, or "" if it does not. Guarded must be set.
 	Trial string
@@ -73,8 +73,8 @@ type Outcome struct {
 	// FailedBefore are units that had failed before the activation, FailedNew those that failed
 	// with it. Journal has the last lines of the latter.
 	FailedBefore, FailedNew, Journal []string
-	// Log is what the activation printed.
-	Log []string
+	// Log is what the activation printed. After a rollback, Cause has the lines that led to it.
+	Log, Cause []string
 
 	// Checked: the checks ran while the host waited for the confirmation.
 	Checked bool
@@ -282,11 +282,15 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 	return err
 }
 
+// neededPrograms are those that every deploy and rollback needs, and that a NixOS configuration can leave out.
+const neededPrograms = "nix-store nix-env nix-daemon systemd-run flock timeout xargs find grep sed"
+
 // sendDecision makes the host keep the new system ("confirmed") or roll back ("expired"). If the host
 // has already decided otherwise, sendDecision returns when that was.
 func sendDecision(ctx context.Context, h *host.Host, record, decision, reason string) (refused time.Time, err error) {
 	err = h.Step(ctx, "activate.confirm", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+confirmBody, nil, record, decision, reason)
+		args := append([]string{record, decision, reason}, strings.Fields(neededPrograms)...)
+		res, err := h.Run(ctx, system.RecordFunctions+confirmBody, nil, args...)
 		if err != nil {
 			return err
 		}
@@ -392,6 +396,8 @@ func (o Outcome) with(answer string) (Outcome, bool) {
 			o.FailedNew = append(o.FailedNew, value)
 		case "journal":
 			o.Journal = append(o.Journal, value)
+		case "cause":
+			o.Cause = append(o.Cause, value)
 		case "log":
 			o.Log = append(o.Log, value)
 		case "logged":

@@ -18,21 +18,25 @@ place_keys() { # $1 = before, pending or after
 	placed=$(run_keys "$1" 2>"$D/keys/errors")
 	set -- $?
 	cat "$D/keys/errors"
-	[ -z "$placed" ] || printf '%s\n' "$placed" | sed 's/^/updated the key /'
+	[ -z "$placed" ] || printf '%s\n' "$placed" | sed 's/ / the key /'
+	if [ -n "$placed" ] && printf '%s\n' "$placed" | grep -q '^added '; then note lacked yes; fi
 	[ "$1" = 0 ] || key_error="a key could not be written: $(tail -n 1 "$D/keys/errors")"
 	return "$1"
 }
 
-# switch_with_keys runs an action of the new system between its keys, and returns the exit code of the switch. With the
-# action "keys", there is no switch.
+# switch_with_keys runs an action of the new system between its keys, and returns the exit code of the switch.
+#
+# The action "keys" switches to the system that runs already. Its activation script decrypts the secrets that a key unlocks,
+# and the switch starts the units that have failed without them.
 switch_with_keys() { # $1 = test, switch or boot
-	clock
-	began=$now switched=0
-	if [ "$action" != keys ]; then
-		place_keys before || return
-		stc "$runs" "$1" "$limit"
-		switched=$?
+	if [ "$action" = keys ]; then place_keys pending; else place_keys before; fi || return
+	# A switch forgets which units have failed, and does not start them again while their target still waits for others.
+	if [ -n "$lacked" ] && [ "$1" != boot ] && ! await_boot "$units"; then
+		scan_units '*.service'
+		retried=$failed
 	fi
+	stc "$runs" "$1" "$limit"
+	switched=$?
 	! among "$switched" '0 4' || keys_after_switch || return
 	return "$switched"
 }
@@ -51,13 +55,11 @@ keys_after_switch() {
 		place_keys after || return
 	fi
 	# Units may have failed only because a key was not there yet, or still belonged to root.
-	if [ -n "$placed$returned" ] || [ "$action" = keys ]; then
+	if [ -n "$placed$returned" ]; then
 		scan_units '*.service'
-		again=
 		for unit in $failed $(complaints); do
-			case $unit in user@*) ;; *) among "$unit" "$failed_before $again" || again="$again $unit" ;; esac
+			case $unit in user@*) ;; *) among "$unit" "$retried" || retried="$retried $unit" ;; esac
 		done
-		retried=$again
 	fi
 	# shellcheck disable=SC2086 # one argument for each unit
 	run_keys restart $retried || { key_error=$(ended "the restart of the units of the keys" "$?"); return 1; }

@@ -75,6 +75,37 @@ func TestBootDefault(t *testing.T) {
 	check("extlinux", "b", files{"/boot/extlinux/extlinux.conf": "DEFAULT nixos-1\n\nLABEL nixos-12\n  APPEND init=/nix/store/a/init\n\nLABEL nixos-1\n  APPEND init=/nix/store/b/init\n"})
 }
 
+// grubMenu has the lines of install-grub.pl, with boot.loader.grub.default, extraEntries and extraPerEntryConfig.
+func grubMenu(choice string) string {
+	entry := func(title, system string) string {
+		return "menuentry \"" + title + "\" --class nixos {\n  savedefault\n  insmod gzio\n  linux /k init=/nix/store/" + system + "/init quiet\n}\n\n"
+	}
+	return "    if [ \"${next_entry}\" ]; then\n      set default=\"${next_entry}\"\n    else\n      set default=" + choice + "\n    fi\n" +
+		"    function savedefault {\n        save_env saved_entry\n    }\n" +
+		entry("NixOS", "a") + entry("NixOS - work", "work") + "menuentry 'Reboot' { reboot }\nmenuentry 'Windows' {\n  chainloader +1\n}\n" +
+		"submenu \"NixOS - All configurations\" --class submenu {\n" + entry("NixOS - Configuration 2", "a2") + entry("NixOS - Configuration 1", "a1") + "}\n" +
+		entry("Last", "last")
+}
+
+func TestEntryThatGRUBChooses(t *testing.T) {
+	const saved = `"${saved_entry}"`
+	for i, row := range []struct{ choice, saved, want string }{
+		{"0", "NixOS - work", "a"},
+		{"1", "", "work"},
+		{"3", "", "unknown"},
+		{"4", "", "a2"},
+		{"5", "", "last"},
+		{"9", "", "a"},
+		{`"4>1"`, "", "a1"},
+		{saved, "", "a"},
+		{saved, "NixOS - All configurations>NixOS - Configuration 1", "a1"},
+		{saved, "NixOS - All configurations>a deleted one", "a"},
+	} {
+		host := files{"/boot/grub/grub.cfg": grubMenu(row.choice), "/boot/grub/grubenv": "# GRUB Environment Block\nsaved_entry=" + row.saved + "\n###"}
+		printsWith(t, fmt.Sprint(i), "find_loader ''; read_chosen; read_default", row.want+" a", host)
+	}
+}
+
 func TestFilesOfEarlierLoadersDoNotCount(t *testing.T) {
 	all := files{
 		"/boot/loader/loader.conf": "default x.conf\n", "/boot/loader/entries/x.conf": bootEntry(1, "s"),
@@ -88,6 +119,10 @@ func TestFilesOfEarlierLoadersDoNotCount(t *testing.T) {
 	const systemdBoot, grub = "systemd-boot /boot/loader/loader.conf /boot/loader/entries s", "grub /boot/grub/grub.cfg g"
 	check("systemd-boot", systemdBoot, installs("install-systemd-boot.sh"))
 	check("GRUB", grub, installs("install-grub.sh"))
+	check("GRUB with mirroredBoots", "grub /mirror/grub/grub.cfg m", installs("install-grub.sh"), files{
+		"/nix/store/x-install-grub.sh": "perl /nix/store/x-install-grub.pl /nix/store/x-grub-config.xml $@\n",
+		"/nix/store/x-grub-config.xml": "<attr name=\"bootPath\">\n  <string value=\"@root@/mirror\" />\n</attr>\n",
+	}, files{"/mirror/grub/grub.cfg": "linux /x init=/nix/store/m/init\n"})
 	check("Limine", "limine /boot/limine/limine.conf l", installs("limine-install.sh"))
 	check("extlinux", "extlinux /boot/extlinux/extlinux.conf e", installs("install-extlinux-conf.sh"))
 	check("an unknown loader", "", installs("refind-install.py"))

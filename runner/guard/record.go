@@ -23,6 +23,9 @@ type record struct {
 // RecordFile returns the path of a record on the disk of its host.
 func RecordFile(name string) string { return "/nix/var/tf-hosts-run." + name }
 
+// SavedLog is the log of the last activation that has ended; see release.sh.
+const SavedLog = "/var/log/tf-hosts/activation.log"
+
 // LogFile returns the path of the log that belongs to a record.
 func LogFile(name string) string { return "/run/tf-hosts-run." + name + "/log" }
 

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -174,9 +175,9 @@ func (s *stand) until(phase string) {
 	}
 }
 
-func (s *stand) decide(word string) string {
+func (s *stand) decide(word string, programs ...string) string {
 	s.t.Helper()
-	out, err := exec.Command(s.shell[0], append(append([]string{}, s.shell[1:]...), s.root+"/decide", "r", word, "")...).Output()
+	out, err := exec.Command(s.shell[0], slices.Concat(s.shell[1:], []string{s.root + "/decide", "r", word, ""}, programs)...).Output()
 	s.must(err)
 	answer, _, _ := strings.Cut(string(out), "\n")
 	return answer
@@ -204,6 +205,19 @@ func shells() map[string][]string {
 // fails returns the behaviour of a switch that leaves a failed unit.
 func fails(unit string) string {
 	return "[ $1 != test ] || { printf 'Id=" + unit + "\\nSubState=failed\\n' >@root@/failed; exit 4; }"
+}
+
+// scriptFails is the output of a switch whose activation script has failed.
+const scriptFails = `[ $1 != test ] || { echo "Activation script snippet 'age' failed (1)"; echo Failed to run activate script; }; `
+
+// failedWith returns a host on which bad@1.service has failed, and whose new system has this file among its units.
+func failedWith(file string) func(*stand) {
+	return func(s *stand) {
+		s.write("failed", "Id=bad@1.service\nSubState=failed\n")
+		path := "nix/store/new/etc/systemd/system/" + file
+		s.must(os.MkdirAll(filepath.Dir(s.root+"/"+path), 0o755))
+		s.write(path, "changed")
+	}
 }
 
 // TestActivateScript runs the script under each shell. The running system, the profile and the boot
@@ -234,6 +248,24 @@ func TestActivateScript(t *testing.T) {
 		{name: "units fail", word: "confirmed", after: fails("bad.service"), verdict: "degraded", has: asWanted},
 		{name: "units fail, and it shall go back", record: map[string]string{"policy": "rollback"}, after: fails("bad.service"), verdict: "rolled_back units failed", has: asBefore},
 		{name: "units fail that had failed before", word: "confirmed", prepare: func(s *stand) { s.write("failed", "Id=bad.service\nSubState=failed\n") }, after: fails("bad.service"), verdict: "deployed", has: asWanted},
+		{name: "a unit fails again after a change", word: "confirmed", prepare: failedWith("bad@1.service"), after: fails("bad@1.service"), verdict: "degraded", has: asWanted},
+		{name: "a unit fails again with another template", word: "confirmed", prepare: failedWith("bad@.service"), after: fails("bad@1.service"), verdict: "degraded", has: asWanted},
+		{name: "a unit fails again with a drop-in", word: "confirmed", prepare: failedWith("bad@1.service.d/a.conf"), after: fails("bad@1.service"), verdict: "degraded", has: asWanted},
+		{name: "a unit fails again, and another has changed", word: "confirmed", prepare: failedWith("bad@2.service"), after: fails("bad@1.service"), verdict: "deployed", has: asWanted},
+		{name: "the script fails beside a failed unit", after: scriptFails + fails("bad.service"), verdict: "rolled_back the activation script failed in its snippet 'age'", has: asBefore},
+		{
+			name: "the script of the old system fails beside a failed unit", verdict: "rollback_failed no confirmation within 1 s", has: asBefore,
+			prepare: func(s *stand) { s.behaviour("ran", "", scriptFails+fails("bad.service")) },
+		},
+		{
+			name: "the status of a unit quotes a failed script", word: "confirmed", verdict: "degraded", has: asWanted,
+			after: "echo 'warning: the following units failed: bad.service'; " + scriptFails + fails("bad.service"),
+		},
+		{
+			name: "an interrupted installer has left a file", word: "confirmed", verdict: "deployed", has: asWanted,
+			before:  `f=@root@/boot/loader/loader.tmp; [ $1 != boot ] || [ ! -e $f ] || { echo "FileExistsError: [Errno 17] File exists: '$f'"; exit 1; }`,
+			prepare: func(s *stand) { s.write("boot/loader/loader.tmp", "") },
+		},
 		{name: "the checks refuse", before: "[ $1 != check ] || { echo Usage: mycheck '[a|b]'; exit 1; }", verdict: "check_refused", has: asBefore},
 		{name: "the checks refuse, then boot", before: "[ $1 != check ] || exit 1", record: map[string]string{"inhibitor": "boot"}, verdict: "reboot_pending the system refused to be switched to", has: "ran system-7-link new"},
 		{name: "the checks would refuse a rollback", word: "confirmed", before: `[ "$NIXOS_NO_CHECK" = 1 ] || exit 1`, record: map[string]string{"rollback": "true"}, verdict: "deployed", has: asWanted},
@@ -374,6 +406,34 @@ func TestActivateScriptKilled(t *testing.T) {
 					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
 				}
 			})
+		}
+	}
+}
+
+func TestSystemThatNoRunCouldReplaceIsNotConfirmed(t *testing.T) {
+	t.Parallel()
+	s := newStand(t, "sh")
+	s.record("guard", "60")
+	cmd := s.command("run")
+	s.must(cmd.Start())
+	s.until("confirm")
+	s.decide("confirmed", "sh", "no-such-program")
+	s.must(cmd.Wait())
+	if got := s.get("verdict"); !strings.HasPrefix(got, "rolled_back") || !strings.Contains(got, "no-such-program") || s.has() != asBefore {
+		t.Errorf("verdict = %q, and the host has %q", got, s.has())
+	}
+}
+
+// After a failed trial boot, a unit starts "settle". The switch of the rollback starts that unit again.
+func TestWakeLeavesARunningActivationAlone(t *testing.T) {
+	t.Parallel()
+	for state, starts := range map[string]bool{"active": false, "inactive": true} {
+		s := newStand(t, "sh")
+		s.write("nix/store/ran/sw/bin/systemctl", "#!/bin/sh\necho "+state+"\n")
+		s.write("nix/store/ran/sw/bin/systemd-run", "#!/bin/sh\necho started\n")
+		s.must(s.command("wake").Run())
+		if got := strings.Contains(s.read("log"), "started"); got != starts {
+			t.Errorf("with an %s activation, another one was started: %t", state, got)
 		}
 	}
 }

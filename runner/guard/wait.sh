@@ -46,6 +46,7 @@ if [ "$state" = ended ]; then
 	say verdict "$verdict"
 	for unit in $failed_new; do say new "$unit"; done
 	for unit in $failed_before; do say before "$unit"; done
+	[ ! -e "$D/cause" ] || sed 's/^/cause /' "$D/cause"
 	[ ! -e "$D/journal" ] || sed 's/^/journal /' "$D/journal"
 fi
 

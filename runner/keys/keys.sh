@@ -12,8 +12,8 @@
 #   end       forgets the old keys
 #   boot      ends a trial that a power cut or a reboot has interrupted
 #
-# A key that is already right is not touched, because units may watch the file. The first three verbs print the keys that
-# they have changed.
+# A key that is already right is not touched, because units may watch the file. The first three verbs print "added PATH"
+# or "updated PATH" for each key that they have changed.
 #
 # An old key is kept next to the new one, so a key that is only in memory never reaches a disk. The directory $T is on disk
 # and contains no secret. It exists from the first change to the end of the activation, and has these files:
@@ -23,7 +23,7 @@
 #   units.ENTRY         the units of that key
 #   stuck.ENTRY         exists if the change could not be undone
 #   started.UNIT        the start of a unit that has read an earlier key
-#   ran.UNIT            exists if the unit ran before the first change
+#   ran.UNIT            exists if the unit ran or had failed before the first change. If it has text, the unit must start.
 set -e
 name=$1 verb=$2
 shift 2
@@ -67,6 +67,8 @@ copy() { # $1 = the path, $2 = mode, $3 = owner, $4 = group
 }
 
 # begin prepares the rollback. After a power cut, the old system boots, and may need its old keys to be reachable.
+# Each switch starts sysinit.target again, and with it the unit. The directory of the record exists until the host goes down,
+# so the unit runs only at a boot.
 begin() {
 	[ ! -e "$T/keys.sh" ] || return 0
 	mkdir -p "$T"
@@ -77,7 +79,7 @@ begin() {
 		umask 022
 		mkdir -p "$UNITS/sysinit.target.wants" &&
 			printf '%s\n' '[Unit]' 'Description=tf-hosts: restore the keys of an interrupted deploy' DefaultDependencies=no \
-				After=local-fs.target Before=sysinit.target '[Service]' Type=oneshot TimeoutStartSec=60 \
+				"ConditionPathExists=!$D" After=local-fs.target Before=sysinit.target '[Service]' Type=oneshot TimeoutStartSec=60 \
 				"ExecStart=/bin/sh $T/keys.sh $name boot" >"$UNITS/$UNIT" &&
 			ln -sfn "../$UNIT" "$UNITS/sysinit.target.wants/$UNIT" && flush "$UNITS/$UNIT" "$UNITS" "$UNITS/sysinit.target.wants"
 	) || echo "warning: after a power cut, the old keys would return only with the next deploy" >&2
@@ -97,7 +99,10 @@ save() {
 	fi
 	printf '%s\n' "$units" >"$T/units.$entry"
 	for unit in $units; do
-		[ -e "$T/started.$unit" ] || ! systemctl --quiet is-active -- "$unit" </dev/null || true >"$T/ran.$unit"
+		[ -e "$T/started.$unit" ] || case $(show ActiveState "$unit") in
+		active | reloading) true >"$T/ran.$unit" ;;
+		failed) echo again >"$T/ran.$unit" ;; # after a switch, it would look stopped
+		esac
 	done
 	printf '%s\n' "$was|${has:-||}|$path" >"$T/new"
 	flush "$T"/*
@@ -121,6 +126,8 @@ place() {
 	done
 	while IFS='|' read -r n when from size sum mode user group_name units path; do
 		[ "$verb $when" != 'before after' ] || continue
+		# A service may put anything in the place of a key in its directory. That must not hold back a new system.
+		[ "$action" = keys ] || (look "$path") || continue
 		look "$path"
 		owner=$(number passwd "$user") group=$(number group "$group_name")
 		if [ -z "$owner" ] || [ -z "$group" ]; then
@@ -135,7 +142,7 @@ place() {
 		[ "$is" != "$sum" ] || sum=
 		write_file </dev/null
 		changed
-		printf '%s\n' "$path"
+		if [ -n "$is" ]; then printf 'updated %s\n' "$path"; else printf 'added %s\n' "$path"; fi
 	done <"$D/keys/list"
 }
 
@@ -242,7 +249,11 @@ boot)
 	! in_trial "$name" || exit 0 # the old keys are needed until the system is confirmed
 	failed=0
 	# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
-	[ "$oldbase" != "$new" ] && [ "$boots" -ef /run/current-system ] || back
+	if [ "$oldbase" = "$new" ] || [ ! "$boots" -ef /run/current-system ]; then
+		back
+		# The boot has decrypted the secrets with the new keys, or has failed to.
+		/run/current-system/activate </dev/null || echo "the activation script has failed with the old keys" >&2
+	fi
 	[ "$failed" = 0 ] && end
 	;;
 esac

@@ -85,7 +85,10 @@ func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
 	cmd.WaitDelay = 2 * time.Second // an agent that the command has started may keep the pipes open
 	err := cmd.Run()
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
-		return stdout.Bytes(), nil
+		if len(bytes.TrimSpace(stdout.Bytes())) > 0 {
+			return stdout.Bytes(), nil
+		}
+		err = errors.New("it has printed no key") // a pipeline succeeds even if its first command fails
 	}
 	message := stderr.Bytes()
 	for line := range bytes.Lines(stdout.Bytes()) { // a shell with "set -x" repeats what it prints

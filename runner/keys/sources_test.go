@@ -16,7 +16,6 @@ func TestSourcesAreReadOnce(t *testing.T) {
 	t.Setenv("TOKEN", "from a variable")
 	all := map[string]tfhosts.Key{
 		"command": {Command: []string{"sh", "-c", `echo >>calls; printf 'a\0b\n'`}},
-		"empty":   {Command: []string{"true"}},
 		"env":     {Env: "TOKEN"},
 		"file":    {File: filepath.Join(dir, "calls")},
 		"text":    {Text: func(context.Context) ([]byte, error) { texts++; return []byte("from Nix"), nil }},
@@ -40,6 +39,8 @@ func TestFailedSourcesShowNoSecret(t *testing.T) {
 	all := map[string]tfhosts.Key{
 		"fails":      {Command: []string{"sh", "-xc", "echo s3cret; false"}},
 		"no program": {Command: []string{"./missing", "s3cret"}},
+		"no output":  {Command: []string{"sh", "-c", "cat /missing | head -n 1"}},
+		"empty line": {Command: []string{"sh", "-c", `echo "$(cat /missing)"`}},
 		"no file":    {File: "/missing"},
 		"empty":      {Env: "TOKEN"},
 	}

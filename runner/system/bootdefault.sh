@@ -24,6 +24,9 @@ find_loader() {
 	?*) loader=lanzaboote ;; # if it has its files; the name of an external installer means nothing
 	esac
 	[ "$loader" != systemd-boot ] || loader_dirs="$(installer_setting EFI_SYS_MOUNT_POINT)/ $loader_dirs"
+	grub_dir=
+	[ "$loader" != grub ] || grub_dir=$(grub_setting bootPath) # the first of mirroredBoots
+	loader_dirs="${grub_dir:+$grub_dir/ }$loader_dirs"
 	# shellcheck disable=SC2034 # not every script needs it
 	loader_wanted=$loader
 	[ -n "$2" ] || prefer_firmware
@@ -31,7 +34,7 @@ find_loader() {
 		set -- "$loader_dir"EFI/Linux/nixos-generation-*.efi
 		[ ! -e "$1" ] || consider_loader lanzaboote loader/loader.conf
 		consider_loader systemd-boot loader/loader.conf
-		consider_loader grub grub/grub.cfg
+		[ "${grub_dir:-${loader_dir%/}}/" != "$loader_dir" ] || consider_loader grub grub/grub.cfg
 		consider_loader limine limine/limine.conf
 		consider_loader extlinux extlinux/extlinux.conf
 	done
@@ -59,6 +62,12 @@ named_in() { grep -o "/nix/store/[^ \"']*$2" "$1" | head -n 1; }
 installer_setting() {
 	[ -f "$installer" ] && program=$(named_in "$installer" /bin/systemd-boot) && [ -n "$program" ] || return 0
 	sed -n "s/^$1 = [^\"]*\"\([^\"]*\)\".*/\1/p" "$program"
+}
+
+# grub_setting prints a setting of the installer of GRUB, or nothing for an unknown version of it.
+grub_setting() {
+	[ -f "$installer" ] && program=$(named_in "$installer" grub-config.xml) && [ -n "$program" ] || return 0
+	sed -n "/<attr name=\"$1\">/{n;s/.* value=\"\([^\"]*\)\".*/\1/p;}" "$program"
 }
 
 # prefer_firmware changes loader if the first entry in the firmware's boot order is another loader of NixOS, which still
@@ -91,7 +100,7 @@ boot_default() {
 	read_default
 }
 
-# read_default is boot_default after find_loader.
+# read_default is boot_default after find_loader. For GRUB, that is the system that NixOS has installed as the default.
 read_default() {
 	[ -n "$loader" ] || return 0
 	system='' init='s|.*init=\(/nix/store/[^/]*\)/init.*|\1|p'
@@ -118,6 +127,49 @@ read_default() {
 		;;
 	esac
 	echo "${system:-unknown}"
+}
+
+# read_chosen is like read_default, but follows boot.loader.grub.default, which can select any entry of the menu.
+read_chosen() {
+	system=
+	if [ "$loader" = grub ] && [ -n "$loader_file" ] && ! grep -q '^# tf-hosts default ' "$loader_file"; then grub_entry "$(grub_choice)"; fi
+	if [ -n "$system" ]; then echo "$system"; else read_default; fi
+}
+
+# grub_choice prints the entry that GRUB starts by default: numbers or titles, with ">" after that of a submenu.
+grub_choice() {
+	choice=$(sed -n '/next_entry/d; s/^ *set default=//p' "$loader_file" | head -n 1)
+	case $choice in
+	*saved_entry*) sed -n 's/^saved_entry=//p' "${loader_file%/*}/grubenv" 2>/dev/null ;;
+	*) printf '%s\n' "$choice" | tr -d '"' ;;
+	esac
+}
+
+# grub_entry sets system to that of the entry $1, or to "unknown" if that entry starts no NixOS. If there is no such entry,
+# it leaves system empty, and GRUB starts the first one.
+grub_entry() {
+	choice=${1:-0} number=0 depth=0 inside=''
+	while read -r word rest; do
+		case $word:$depth in
+		menuentry:0 | submenu:0)
+			title=${rest#[\"\']} title=${title%%[\"\']*}
+			if [ "${choice%%>*}" = "$number" ] || [ "${choice%%>*}" = "$title" ]; then
+				case $choice in *'>'*) choice=${choice#*>} ;; *) choice=0 ;; esac
+				number=0 inside=$word
+				[ "$word" = submenu ] || system=unknown
+			else
+				number=$((number + 1))
+				case $rest in *'}') ;; *) depth=1 ;; esac
+			fi
+			;;
+		menuentry:* | submenu:*) case $rest in *'}') ;; *) depth=$((depth + 1)) ;; esac ;;
+		'}':0) [ -z "$inside" ] || return 0 ;;
+		'}':*) depth=$((depth - 1)) ;;
+		linux:0 | module:0)
+			case $inside:$rest in menuentry:*init=/nix/store/*) system=${rest#*init=} system=${system%%/init*} ;; esac
+			;;
+		esac
+	done <"$loader_file"
 }
 
 # boot_entry sets system to that of the newest boot entry that matches the pattern with the key $1 in loader.conf. With boot

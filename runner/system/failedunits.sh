@@ -1,5 +1,7 @@
 # Which units have failed. observe.sh and activate.sh both use this, so that they agree. Units that had failed before a deploy do
-# not fail it: see new_failures in activate.sh.
+# not fail it, unless it changes them: see excusable, and new_failures in activate.sh.
+
+SNIPPET_FAILED="Activation script snippet '.*' failed" # as the activation script of NixOS prints it
 
 # among reports whether the word $1 is one of the words $2.
 among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
@@ -9,6 +11,31 @@ clock() {
 	read -r now _ </proc/uptime
 	now=${now%.*}
 }
+
+# boot_errors prints the snippets of the activation script that have failed during the boot, and fails if there are none.
+# Where their output is depends on the initrd, and on whether the host is a container.
+boot_errors() {
+	{
+		cat /run/log/stage-2-init.log
+		journalctl --boot --quiet --no-pager --output=cat SYSLOG_IDENTIFIER=stage-2-init + _SYSTEMD_UNIT=initrd-nixos-activation.service
+	} 2>/dev/null </dev/null | grep -E "$SNIPPET_FAILED"
+}
+
+# definition prints the files that define the unit $2 in the system $1.
+definition() {
+	set -- "$1/etc/systemd/system/$2" "$1/etc/systemd/system/${2%%@*}@.${2##*.}" # an instance has a template
+	cat "$1" "$1.d"/*.conf "$2" "$2.d"/*.conf 2>/dev/null
+}
+
+# excusable prints those of the failed units $3 that are the same in the systems $1 and $2, except the units $4. If any other
+# one fails again, the deploy that has changed it has failed.
+excusable() (
+	list=
+	for unit in $3; do
+		among "$unit" "${4-}" || [ "$(definition "$1" "$unit")" != "$(definition "$2" "$unit")" ] || list="$list $unit"
+	done
+	printf '%s\n' "${list# }"
+)
 
 # endings reads from the journal how the service $1 has ended lately. systemd itself forgets the result at the next start,
 # and at each switch. It prints how many seconds the last failed run lasted, and then a letter for each event: F for a

@@ -15,7 +15,7 @@ profile=$base
 say generation "$(readlink "$P")"
 find_system /run/booted-system "$1" && say booted "$base"
 find_loader ''
-default=$(read_default)
+default=$(read_chosen)
 if [ -n "$default" ]; then
 	find_system "$default" "$1"
 	say default "${base:-$default}"
@@ -51,6 +51,7 @@ if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" 
 	steady=$3
 	scan_units '*.service' || exit
 	for unit in $failed; do say failed "$unit"; done
+	[ -z "$failed" ] || for unit in $(excusable /run/current-system "${variant:-/run/current-system}" "$failed"); do say excusable "$unit"; done
 fi
 
 case $2 in

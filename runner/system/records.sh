@@ -11,7 +11,7 @@ TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 # line of a key counts. It fails if there is no such record.
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
-	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' details='' install=''
+	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' lacked='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''

@@ -61,6 +61,8 @@ type State struct {
 	// The step "observe" lists Failed only if the wanted system runs or is the profile.
 	Failed, FailedBefore []string
 	Unproven             string
+	// Excusable are those of Failed that are the same in the wanted system. Their failure is not the fault of that system.
+	Excusable []string
 	// Pending are the parts of the wanted system that only a boot starts, and that are not
 	// those of the booted system.
 	Pending []string
@@ -173,6 +175,8 @@ func parseState(text string) (State, error) {
 			s.Failed = append(s.Failed, value)
 		case "failed_before":
 			s.FailedBefore = append(s.FailedBefore, value)
+		case "excusable":
+			s.Excusable = append(s.Excusable, value)
 		case "unproven":
 			s.Unproven = value
 		case "pending":
@@ -272,6 +276,16 @@ func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error 
 	_, err := h.Run(ctx, FailedUnits+"began=0 units=$1 steady=$2 failed_before=$3; watch_units\n", nil,
 		host.Seconds(l.Units), host.Seconds(l.Steady), strings.Join(failedBefore, " "))
 	return err
+}
+
+// FailedAtBoot reports whether the activation script has failed during the host's boot, which goes on nevertheless.
+func FailedAtBoot(ctx context.Context, h *host.Host) (failed bool, err error) {
+	err = h.Step(ctx, "verify", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, FailedUnits+"boot_errors\n", nil)
+		failed = err == nil && res.Code == 0
+		return err
+	})
+	return failed, err
 }
 
 // Journal returns the last lines in the journal since the last start of each unit, or nothing if the host cannot

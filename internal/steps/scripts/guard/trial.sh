@@ -167,9 +167,11 @@ do_watch() {
 	! is undoing || roll_back
 }
 # After a boot, the trial goes on. A run that is still alive logs in again and renews it.
+# A switch of NixOS starts the unit again without a boot, while the watcher still runs.
 do_boot() {
 	find_trial
 	[ -n "$trial" ] || { disarm; return; }
+	! is_watched || return 0
 	if is armed; then
 		read -r _ limit <"$guard/$trial.armed"
 		extend "${limit:-90}"

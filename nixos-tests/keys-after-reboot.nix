@@ -1,0 +1,8 @@
+{ stage }:
+stage {
+  name = "keys-after-reboot";
+  boots = true;
+  hosts = {
+    app1.APP1_SECRET_1 = "secret1";
+  };
+}
