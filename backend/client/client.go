@@ -56,7 +56,7 @@ func New(cfg Config) (*Client, error) {
 		}
 		*a.dst = u
 	}
-	if cfg.ExposesCredentials() && !cfg.AllowPlainHTTP && cfg.DialContext == nil {
+	if cfg.IsExposed() && cfg.DialContext == nil {
 		return nil, fmt.Errorf("connecting to %q: %w", show(c.state), ErrPlainHTTP)
 	}
 	for name := range cfg.Headers {

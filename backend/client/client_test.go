@@ -182,7 +182,7 @@ func TestRedirectDoesNotTakeThePasswordAlong(t *testing.T) {
 	}
 }
 
-// Credentials are sent to another machine only over HTTPS, through an encrypted connection of the
+// Credentials and states are sent to another machine only over HTTPS, through an encrypted connection of the
 // caller, or if plain HTTP is allowed.
 func TestEavesdropperReadsThePassword(t *testing.T) {
 	dial := (&net.Dialer{}).DialContext
@@ -199,7 +199,7 @@ func TestEavesdropperReadsThePassword(t *testing.T) {
 		{"through SSH", client.Config{Address: "http://192.0.2.1/s", Username: "u", Password: secret, DialContext: dial}, false},
 		{"https", client.Config{Address: "https://192.0.2.1/s", Username: "u", Password: secret}, false},
 		{"loopback", client.Config{Address: "http://127.0.0.1:8080/s", LockAddress: "http://[::1]/s", UnlockAddress: "http://localhost/s", Username: "u", Password: secret}, false},
-		{"no credentials", client.Config{Address: "http://192.0.2.1/s"}, false},
+		{"no credentials", client.Config{Address: "http://192.0.2.1/s"}, true},
 	} {
 		_, err := client.New(tt.cfg)
 		if errors.Is(err, client.ErrPlainHTTP) != tt.refused || !tt.refused && err != nil {
@@ -414,10 +414,10 @@ func TestBadConfig(t *testing.T) {
 		"password in it":     {Address: "http://ops:" + secret + "@host/state"},
 		"password in lock":   {Address: "http://host/state", LockAddress: "http://ops:" + secret + "@host/state"},
 		"broken":             {Address: "http://ops:" + secret + "@ho st/%zz"},
-		"reserved header":    {Address: "http://host", Headers: map[string]string{"content-md5": "x"}},
-		"two authorizations": {Address: "http://host", Username: "u", Headers: map[string]string{"Authorization": "Bearer " + secret}},
-		"no CA":              {Address: "http://host", CAPEM: "x"},
-		"key without cert":   {Address: "http://host", KeyPEM: "x"},
+		"reserved header":    {Address: "https://host", Headers: map[string]string{"content-md5": "x"}},
+		"two authorizations": {Address: "https://host", Username: "u", Headers: map[string]string{"Authorization": "Bearer " + secret}},
+		"no CA":              {Address: "https://host", CAPEM: "x"},
+		"key without cert":   {Address: "https://host", KeyPEM: "x"},
 	} {
 		if _, err := client.New(cfg); err == nil || strings.Contains(err.Error(), secret) {
 			t.Errorf("%s: New() = %v, want an error without the password", name, err)

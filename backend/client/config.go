@@ -28,8 +28,7 @@ type Config struct {
 	Password      string
 	// Headers are sent with every request.
 	Headers map[string]string
-	// AllowPlainHTTP allows sending credentials (the password and Headers) unencrypted to another
-	// machine. Otherwise New returns ErrPlainHTTP.
+	// AllowPlainHTTP allows plain HTTP to another machine. Otherwise New returns ErrPlainHTTP.
 	AllowPlainHTTP bool
 	// CAPEM has CAs to trust in addition to those of the system.
 	CAPEM string
@@ -68,29 +67,16 @@ func FromBackend(b tfhosts.HTTPBackend) Config {
 	}
 }
 
-// ErrPlainHTTP is returned by New if the credentials would cross the network unencrypted.
-var ErrPlainHTTP = errors.New("the password would be sent unencrypted")
-
 // HasCredentials reports whether requests carry a password, or headers that may
 // hold a token.
 func (c Config) HasCredentials() bool { return c.Username != "" || len(c.Headers) > 0 }
 
-// ExposesCredentials reports whether credentials would go to another machine over
-// plain HTTP, if no DialContext encrypts the connection.
-func (c Config) ExposesCredentials() bool {
-	if !c.HasCredentials() {
-		return false
-	}
+// IsExposed reports whether the route to one of the addresses is not trusted, if no DialContext encrypts the connection.
+func (c Config) IsExposed() bool {
 	return slices.ContainsFunc([]string{c.Address, c.LockAddress, c.UnlockAddress}, func(address string) bool {
-		u, err := url.Parse(address)
-		return err == nil && u.Scheme == "http" && !IsLoopback(u.Hostname())
+		u, err := parseAddress(address) // New refuses an invalid address
+		return err == nil && !RouteTo(u, c.AllowPlainHTTP).IsTrusted()
 	})
-}
-
-// IsLoopback reports whether a host name or IP address is this machine's loopback.
-func IsLoopback(host string) bool {
-	ip := net.ParseIP(host)
-	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
 func (c *Config) setDefaults() {

@@ -3,6 +3,7 @@ package postgres
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"hash/fnv"
@@ -13,10 +14,12 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgservicefile"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // variables returns the settings of libpq that an address may have, with the variable of each.
@@ -30,8 +33,8 @@ func variables() map[string]string {
 }
 
 // Open returns a client for postgres://USER@HOST:PORT/DATABASE?schema=SCHEMA&table=TABLE&workspace=NAME. Other settings
-// and the PG* variables mean the same as in libpq, but another machine must offer TLS unless sslmode is set. Open does
-// not connect.
+// and the PG* variables mean the same as in libpq, but unless sslmode is set, another machine must show a valid
+// certificate for its name. Open does not connect.
 func Open(_ context.Context, address string, getenv func(string) string) (*Client, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "postgres" && u.Scheme != "postgresql" || u.Opaque != "" || u.Fragment != "" { // it may contain a secret
@@ -74,25 +77,65 @@ func configure(u url.URL, query url.Values, getenv func(string) string) (*pgx.Co
 			query.Set(key, value)
 		}
 	}
-	if home := getenv("HOME"); home != "" && getenv("PGPASSFILE") == "" && !query.Has("passfile") {
-		query.Set("passfile", filepath.Join(home, ".pgpass"))
+	for key, name := range map[string]string{"passfile": ".pgpass", "servicefile": ".pg_service.conf"} {
+		if home := getenv("HOME"); home != "" && getenv(variables()[key]) == "" && !query.Has(key) {
+			query.Set(key, filepath.Join(home, name))
+		}
 	}
+	mode, err := chosenSSLMode(query, getenv)
+	if err != nil {
+		return nil, err
+	}
+	query.Set("sslmode", cmp.Or(mode, "prefer"))
 	u.Path = cmp.Or(u.Path, "/") // otherwise, an address without a host loses its slashes
 	u.RawQuery = strings.ReplaceAll(query.Encode(), "+", "%20")
 	config, err := pgx.ParseConfig(u.String())
 	if err != nil {
 		return nil, err
 	}
-	if !query.Has("sslmode") && getenv("PGSSLMODE") == "" {
-		// The default of libpq falls back to plain text. OpenTofu's driver does not.
-		config.Fallbacks = slices.DeleteFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
-			return f.TLSConfig == nil && !client.IsLoopback(f.Host) && !filepath.IsAbs(f.Host)
-		})
-	}
+	protect(config, mode != "")
 	config.Password = cmp.Or(getenv("PGPASSWORD"), config.Password)
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, 10*time.Second)
 	config.DefaultQueryExecMode = pgx.QueryExecModeExec // one round trip
 	config.RuntimeParams["application_name"] = "tf-hosts"
 	config.RuntimeParams["client_encoding"] = "UTF8"
 	return config, nil
+}
+
+// chosenSSLMode returns the sslmode of the address, of the service or of PGSSLMODE, or "". pgx does not report whether
+// it has used its default.
+func chosenSSLMode(query url.Values, getenv func(string) string) (string, error) {
+	var ofService string
+	if name := cmp.Or(query.Get("service"), getenv("PGSERVICE")); name != "" {
+		path := cmp.Or(query.Get("servicefile"), getenv("PGSERVICEFILE"))
+		file, err := pgservicefile.ReadServicefile(path)
+		if err != nil {
+			return "", fmt.Errorf("reading the service file %q: %w", path, tfhosts.WithoutPath(err))
+		}
+		service, err := file.GetService(name)
+		if err != nil {
+			return "", fmt.Errorf("the service %q is not in %q", name, path)
+		}
+		ofService = service.Settings["sslmode"]
+	}
+	return cmp.Or(query.Get("sslmode"), ofService, getenv("PGSSLMODE")), nil
+}
+
+// protect makes the route of every connection attempt a trusted one. With sslmode=prefer, pgx tries each host with TLS
+// that accepts any certificate, and then in plain text. If that is not trusted, the first attempt verifies the
+// certificate, and the second is removed.
+func protect(config *pgx.ConnConfig, allowed bool) {
+	needsTLS := func(host string) bool { return !client.Route{Host: host, Allowed: allowed}.IsTrusted() }
+	verify := func(host string, c *tls.Config) {
+		if c != nil && needsTLS(host) {
+			c.InsecureSkipVerify, c.ServerName = false, host // not in a copy: pgx finds the client certificate by this pointer
+		}
+	}
+	verify(config.Host, config.TLSConfig)
+	for _, f := range config.Fallbacks {
+		verify(f.Host, f.TLSConfig)
+	}
+	config.Fallbacks = slices.DeleteFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
+		return f.TLSConfig == nil && needsTLS(f.Host)
+	})
 }

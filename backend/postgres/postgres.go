@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"slices"
 	"strings"
@@ -22,10 +23,14 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // timeout limits one operation.
 const timeout = 2 * time.Minute
+
+const tlsHint = "use a host name that the server's certificate has, and set PGSSLROOTCERT to the file with its CA; " +
+	"if the network is encrypted, set sslmode=prefer in the address of the state, or PGSSLMODE=prefer"
 
 // prepareSession makes the server notice a client that has vanished within two minutes instead of two hours, keep the idle
 // session of a long deploy, and confirm only writes that are on disk.
@@ -193,7 +198,8 @@ func (c *Client) classify(ctx context.Context, err error) error {
 	case ok && server.Code == "3D000":
 		return fmt.Errorf("%s; check its name, or create it", server.Message)
 	case ok && c.conn == nil && strings.HasPrefix(server.Code, "28"):
-		return fmt.Errorf("%w: %s", api.ErrForbidden, server.Message)
+		return tfhosts.WithExit(tfhosts.ExitFailed, "check the user in the address or in PGUSER, and the server's pg_hba.conf",
+			fmt.Errorf("%w: %s", api.ErrForbidden, server.Message))
 	case ok && server.Code == "42501":
 		return fmt.Errorf("%w: %w", api.ErrForbidden, err)
 	case ok && server.Code == "53100":
@@ -204,15 +210,25 @@ func (c *Client) classify(ctx context.Context, err error) error {
 		return err
 	case ctx.Err() != nil:
 		return ctx.Err()
+	case failedAtTLS(err):
+		return tfhosts.WithExit(tfhosts.ExitFailed, tlsHint, fmt.Errorf("%w: %w", api.ErrTLS, err))
 	case dial != nil && dial.Op == "dial":
 		return fmt.Errorf("%w: %w", api.ErrUnreachable, dial)
 	case errors.As(err, new(*net.DNSError)):
 		return fmt.Errorf("%w: %w", api.ErrUnreachable, err)
-	case strings.Contains(err.Error(), "x509: "), // pgx keeps only the text of these
-		strings.Contains(err.Error(), "server refused TLS") && !strings.Contains(err.Error(), "\n"):
-		return fmt.Errorf("%w: %w; check sslmode and sslrootcert", api.ErrTLS, err)
 	}
 	return client.Classify(ctx, err)
+}
+
+// failedAtTLS reports whether the last attempt at any address has ended with a certificate that is not trusted, or with a
+// server without TLS. The error has a line for each attempt, which begins with the address. pgx keeps only their text.
+func failedAtTLS(err error) bool {
+	failed := map[string]bool{}
+	for line := range strings.Lines(err.Error()) {
+		address, reason, _ := strings.Cut(line, " ")
+		failed[address] = strings.Contains(reason, "x509: ") || strings.Contains(reason, "server refused TLS")
+	}
+	return slices.Contains(slices.Collect(maps.Values(failed)), true)
 }
 
 // isMissing reports whether the row, the table or the schema does not exist.

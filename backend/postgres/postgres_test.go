@@ -1,15 +1,14 @@
 package postgres
 
 import (
+	"context"
 	"errors"
 	"io"
 	"net"
 	"os"
-	"slices"
+	"path/filepath"
 	"strings"
 	"testing"
-
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/servertest"
@@ -106,49 +105,97 @@ func TestLocksOfSessions(t *testing.T) {
 	})
 }
 
-func TestOtherMachinesNeedTLS(t *testing.T) {
-	for address, wantPlain := range map[string]bool{
-		"postgres://db.invalid/d":                 false,
-		"postgres://localhost:1,db.invalid:2/d":   false,
-		"postgres://db.invalid/d?sslmode=prefer":  true,
-		"postgres://db.invalid/d?sslmode=disable": true,
-		"postgres://localhost/d":                  true,
-		"postgres:///d?host=/run/postgresql":      true,
+// The server has a certificate of its own CA, and accepts plain text too. ErrNotFound shows that it got the password.
+func TestOtherMachinesNeedVerifiedTLS(t *testing.T) {
+	server, home := servertest.Postgres(t), t.TempDir()
+	_, port, _ := strings.Cut(server.Host, ":")
+	const other = servertest.OtherMachine
+	services := "[silent]\nhost=" + other + "\n[lax]\nhost=" + other + "\nsslmode=require\n"
+	want(t, os.WriteFile(home+"/.pg_service.conf", []byte(services), 0o600), nil)
+	ca, file := "PGSSLROOTCERT="+server.CAFile, "PGSERVICEFILE="+home+"/.pg_service.conf"
+	for name, row := range map[string]struct {
+		hosts, query, env string
+		want              error
+	}{
+		"loopback":                      {"127.0.0.1", "", "", api.ErrNotFound},
+		"unknown CA":                    {other, "", "", api.ErrTLS},
+		"CA in a variable":              {other, "", ca, api.ErrNotFound},
+		"CA in the address":             {other, "sslrootcert=" + server.CAFile, "", api.ErrNotFound},
+		"certificate for another name":  {"db.test", "", ca, api.ErrTLS},
+		"host in a variable":            {"", "", "PGHOST=" + other, api.ErrTLS},
+		"host in the query":             {"127.0.0.1", "host=" + other, "", api.ErrTLS},
+		"host in a service":             {"", "service=silent", file, api.ErrTLS},
+		"after a socket":                {"", "host=/nonexistent," + other, "", api.ErrTLS},
+		"after loopback":                {"127.0.0.2," + other, "", "", api.ErrTLS},
+		"before loopback":               {other + ",127.0.0.1", "", "", api.ErrNotFound},
+		"empty sslmode":                 {other, "sslmode=", "", api.ErrTLS},
+		"sslmode=disable":               {other, "sslmode=disable", "", api.ErrNotFound},
+		"sslmode=prefer":                {other, "sslmode=prefer", "", api.ErrNotFound},
+		"sslmode=verify-ca":             {"db.test", "sslmode=verify-ca", ca, api.ErrNotFound},
+		"sslmode in a variable":         {other, "", "PGSSLMODE=require", api.ErrNotFound},
+		"sslmode in a service":          {"", "", "PGSERVICE=lax HOME=" + home, api.ErrNotFound},
+		"the address before a service":  {"", "service=lax&sslmode=verify-full", file, api.ErrTLS},
+		"the address before a variable": {other, "sslmode=verify-full", "PGSSLMODE=disable", api.ErrTLS},
+		"verify-full on loopback":       {"127.0.0.1", "sslmode=verify-full", "", api.ErrTLS},
 	} {
-		config := open(t, address).config
-		tries := append(config.Fallbacks, &pgconn.FallbackConfig{Host: config.Host, TLSConfig: config.TLSConfig})
-		plain := slices.ContainsFunc(tries, func(try *pgconn.FallbackConfig) bool {
-			return try.TLSConfig == nil && (wantPlain || try.Host == "db.invalid")
+		t.Run(name, func(t *testing.T) {
+			env := append(strings.Fields(row.env), "PGPASSWORD="+servertest.Secret, "PGPORT="+port)
+			c := open(t, "postgres://tester@"+row.hosts+"/postgres?"+row.query, env...)
+			c.config.LookupFunc = func(_ context.Context, host string) ([]string, error) {
+				return []string{strings.Replace(host, "db.test", "127.0.0.1", 1)}, nil
+			}
+			_, err := c.Get(t.Context())
+			want(t, err, row.want)
 		})
-		if plain != wantPlain {
-			t.Errorf("%s: plain text = %v, want %v", address, plain, wantPlain)
-		}
 	}
 }
 
+func TestSocketNeedsNoTLS(t *testing.T) {
+	server := servertest.Postgres(t)
+	_, port, _ := strings.Cut(server.Host, ":")
+	c := open(t, "postgres://tester@/postgres?host=/nonexistent,"+filepath.Dir(server.CAFile), "PGPASSWORD="+servertest.Secret, "PGPORT="+port)
+	_, err := c.Get(t.Context())
+	want(t, err, api.ErrNotFound)
+}
+
 func TestServerWithoutTLSIsNotRetried(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	want(t, err, nil)
-	defer ln.Close()
-	go func() { // the response of PostgreSQL with ssl = off to an SSLRequest
-		if conn, err := ln.Accept(); err == nil {
-			_, _ = io.ReadFull(conn, make([]byte, 8))
-			_, _ = io.WriteString(conn, "N")
-			conn.Close()
-		}
-	}()
-	_, err = open(t, "postgres://u@"+ln.Addr().String()+"/d?sslmode=require").Get(t.Context())
-	want(t, err, api.ErrTLS)
+	for name, row := range map[string]struct {
+		host, query string
+		want        error
+	}{
+		"another machine": {servertest.OtherMachine, "", api.ErrTLS},
+		"sslmode=require": {"127.0.0.1", "sslmode=require", api.ErrTLS},
+		"loopback":        {"127.0.0.1", "", api.ErrUnreachable}, // the attempt in plain text finds the port closed
+	} {
+		t.Run(name, func(t *testing.T) {
+			ln, err := net.Listen("tcp", "127.0.0.1:0")
+			want(t, err, nil)
+			defer ln.Close()
+			go func() { // the response of PostgreSQL with ssl = off to an SSLRequest
+				if conn, err := ln.Accept(); err == nil {
+					_ = ln.Close() // before the response, so that the next attempt is refused
+					_, _ = io.ReadFull(conn, make([]byte, 8))
+					_, _ = io.WriteString(conn, "N")
+					conn.Close()
+				}
+			}()
+			address := strings.Replace(ln.Addr().String(), "127.0.0.1", row.host, 1)
+			_, err = open(t, "postgres://u@"+address+"/d?"+row.query).Get(t.Context())
+			want(t, err, row.want)
+		})
+	}
 }
 
 func TestInvalidAddresses(t *testing.T) {
 	for address, word := range map[string]string{
-		"postgres://u:hunter2@h/d":             "PGPASSWORD",
-		"postgres://u@h/d?password=hunter2":    "PGPASSWORD",
-		"postgres://u:hunter2%zz@h/d":          "USER@HOST",
-		"postgres://u@h/d?sslpassword=hunter2": "sslpassword",
-		"postgres://u@h/d?shcema=s":            "shcema",
-		"postgres://u@h/d?sslmode=always":      "sslmode",
+		"postgres://u:hunter2@h/d":                         "PGPASSWORD",
+		"postgres://u@h/d?password=hunter2":                "PGPASSWORD",
+		"postgres://u:hunter2%zz@h/d":                      "USER@HOST",
+		"postgres://u@h/d?sslpassword=hunter2":             "sslpassword",
+		"postgres://u@h/d?shcema=s":                        "shcema",
+		"postgres://u@h/d?sslmode=always":                  "sslmode",
+		"postgres:///d?service=s&servicefile=/nonexistent": "/nonexistent",
+		"postgres:///d?service=typo&servicefile=/dev/null": "typo",
 	} {
 		_, err := Open(t.Context(), address, func(string) string { return "" })
 		if err == nil || !strings.Contains(err.Error(), word) || strings.Contains(err.Error(), "hunter2") {

@@ -10,6 +10,8 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,10 +21,12 @@ import (
 	"gopkg.in/ini.v1"
 
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Open returns a client for s3://BUCKET/KEY?endpoint=URL&region=REGION&profile=PROFILE. A setting comes from the
-// address, then from the AWS_* variables, then from the profile. Open gets the credentials, but does not contact the bucket.
+// address, then from the AWS_* variables, then from the profile. An http endpoint on another machine needs
+// allow_plain_http=true in the address. Open gets the credentials, but does not contact the bucket.
 func Open(ctx context.Context, address string, getenv func(string) string) (_ *Client, err error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "s3" || u.User != nil || u.Fragment != "" || len(u.Path) < 2 { // it may contain a secret
@@ -35,9 +39,13 @@ func Open(ctx context.Context, address string, getenv func(string) string) (_ *C
 		return nil, err
 	}
 	for key := range query {
-		if key != "endpoint" && key != "region" && key != "profile" {
-			return nil, fmt.Errorf("unknown setting %q: must be endpoint, region or profile", key)
+		if !slices.Contains([]string{"endpoint", "region", "profile", "allow_plain_http"}, key) {
+			return nil, fmt.Errorf("unknown setting %q: must be endpoint, region, profile or allow_plain_http", key)
 		}
+	}
+	allowPlainHTTP, err := strconv.ParseBool(cmp.Or(query.Get("allow_plain_http"), "false"))
+	if err != nil {
+		return nil, fmt.Errorf("invalid allow_plain_http %q: must be true or false", query.Get("allow_plain_http"))
 	}
 	p, err := readProfile(cmp.Or(query.Get("profile"), getenv("AWS_PROFILE")), getenv)
 	if err != nil {
@@ -47,6 +55,9 @@ func Open(ctx context.Context, address string, getenv func(string) string) (_ *C
 		p.settings["endpoint_url"], "https://s3.amazonaws.com"))
 	if err != nil || endpoint.Scheme != "https" && endpoint.Scheme != "http" || endpoint.User != nil || len(endpoint.Path) > 1 {
 		return nil, errors.New("invalid endpoint: must be https://HOST or http://HOST, with an optional port")
+	}
+	if err := checkRoute(endpoint, allowPlainHTTP); err != nil {
+		return nil, err
 	}
 	var ca []byte
 	bundle := cmp.Or(getenv("AWS_CA_BUNDLE"), p.settings["ca_bundle"])
@@ -60,8 +71,9 @@ func Open(ctx context.Context, address string, getenv func(string) string) (_ *C
 		return nil, fmt.Errorf("reading AWS_CA_BUNDLE: %q has no certificate in PEM format", bundle)
 	}
 	c.http = &http.Client{Transport: transport, Timeout: 30 * time.Second}
+	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse } // it would get the token
 	region := cmp.Or(query.Get("region"), getenv("AWS_REGION"), getenv("AWS_DEFAULT_REGION"), p.settings["region"])
-	source, provider, err := findCredentials(p, query.Get("profile") != "", region, getenv)
+	source, provider, err := findCredentials(p, query.Get("profile") != "", region, allowPlainHTTP, getenv)
 	if err != nil {
 		return nil, err
 	}
@@ -77,6 +89,22 @@ func Open(ctx context.Context, address string, getenv func(string) string) (_ *C
 		return nil, err
 	}
 	return c, nil
+}
+
+// AllowPlainHTTP returns the address with allow_plain_http=true.
+func AllowPlainHTTP(address string) string {
+	base, text, _ := strings.Cut(address, "?")
+	return base + "?allow_plain_http=true&" + text // the first value counts
+}
+
+// checkRoute refuses an endpoint whose route is not trusted.
+func checkRoute(endpoint *url.URL, allowPlainHTTP bool) error {
+	if client.RouteTo(endpoint, allowPlainHTTP).IsTrusted() {
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitUsage,
+		"use an https endpoint; if the network is encrypted, add allow_plain_http=true to the address of the state, or set TF_HOSTS_ALLOW_PLAIN_HTTP=1",
+		fmt.Errorf("connecting to %s://%s: %w", endpoint.Scheme, endpoint.Host, client.ErrPlainHTTP))
 }
 
 // profile is a profile of the AWS command line.
@@ -120,7 +148,7 @@ func readProfile(name string, getenv func(string) string) (profile, error) {
 
 // findCredentials returns the first source of credentials that is configured, and the text for its errors. It never
 // falls back from a source that fails. If chosen is set, only the profile counts.
-func findCredentials(p profile, chosen bool, region string, getenv func(string) string) (string, credentials.Provider, error) {
+func findCredentials(p profile, chosen bool, region string, allowPlainHTTP bool, getenv func(string) string) (string, credentials.Provider, error) {
 	const none = "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE"
 	role := &credentials.IAM{Region: region}
 	id, secret, token := getenv("AWS_ACCESS_KEY_ID"), getenv("AWS_SECRET_ACCESS_KEY"), getenv("AWS_WEB_IDENTITY_TOKEN_FILE")
@@ -133,6 +161,15 @@ func findCredentials(p profile, chosen bool, region string, getenv func(string) 
 		}}, nil
 	case !chosen && token != "":
 		role.Endpoint = cmp.Or(getenv("AWS_ENDPOINT_URL_STS"), getenv("AWS_ENDPOINT_URL"))
+		if role.Endpoint != "" {
+			sts, err := url.Parse(role.Endpoint)
+			if err != nil || sts.Host == "" {
+				return "", nil, errors.New("invalid AWS_ENDPOINT_URL_STS or AWS_ENDPOINT_URL: must be https://HOST or http://HOST")
+			}
+			if err := checkRoute(sts, allowPlainHTTP); err != nil {
+				return "", nil, err
+			}
+		}
 		role.EKSIdentity.TokenFile, role.EKSIdentity.RoleARN = token, getenv("AWS_ROLE_ARN")
 		return "assuming a role with AWS_WEB_IDENTITY_TOKEN_FILE", role, nil
 	case p.settings["role_arn"] != "":

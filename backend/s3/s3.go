@@ -20,6 +20,7 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 const (
@@ -225,7 +226,7 @@ func (c *Client) request(ctx context.Context, send func(context.Context) error) 
 	response, ok := errors.AsType[minio.ErrorResponse](err)
 	if !ok {
 		if err = client.Classify(ctx, err); errors.Is(err, api.ErrTLS) {
-			return fmt.Errorf("%w; check the endpoint and AWS_CA_BUNDLE", err)
+			return tfhosts.WithExit(tfhosts.ExitFailed, "check the endpoint, or set AWS_CA_BUNDLE to the file with the CA of the server", err)
 		}
 		return err
 	}
@@ -255,7 +256,11 @@ func (c *Client) request(ctx context.Context, send func(context.Context) error) 
 	if kind == nil || errors.Is(kind, api.ErrNotFound) {
 		kind = api.ErrBadRequest
 	}
-	return fmt.Errorf("%w (%s: %q)", kind, response.Code, response.Message)
+	err = fmt.Errorf("%w (%s: %q)", kind, response.Code, response.Message)
+	if errors.Is(kind, api.ErrForbidden) {
+		return tfhosts.WithExit(tfhosts.ExitFailed, "check the credentials and their permissions: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE", err)
+	}
+	return err
 }
 
 func (c *Client) wrap(doing string, err *error) {

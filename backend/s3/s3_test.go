@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -18,6 +19,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/signer"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/s3"
 	"fediversity.eu/tf-hosts/internal/servertest"
 )
@@ -176,6 +178,7 @@ func TestSourcesOfCredentials(t *testing.T) {
 		"role_arn":            {address + "?profile=role", reach, "role_arn"},
 		"damaged file":        {address, reach + " AWS_SHARED_CREDENTIALS_FILE=" + home + "/damaged", "damaged"},
 		"mistyped setting":    {address + "?regoin=x", reach, "regoin"},
+		"invalid setting":     {address + "?allow_plain_http=vpn", reach, "vpn"},
 		"no key":              {"s3://states/", reach, "KEY"},
 		"secret in address":   {"s3://tester:" + servertest.Secret + "@states/key", reach, "credentials"},
 	} {
@@ -187,6 +190,72 @@ func TestSourcesOfCredentials(t *testing.T) {
 		} else if _, err := s3.Open(t.Context(), row.address, env.Getenv); err == nil ||
 			!strings.Contains(err.Error(), row.refusal) || strings.Contains(err.Error(), servertest.Secret) {
 			t.Errorf("%s: Open() = %v, want an error with %q and without the secret", name, err, row.refusal)
+		}
+	}
+}
+
+// eavesdropper returns the URL of a server on another machine without TLS, and the number of its requests.
+func eavesdropper(t *testing.T, handler http.Handler) (string, *atomic.Int64) {
+	var requests atomic.Int64
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		handler.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	return strings.Replace(server.URL, "127.0.0.1", servertest.OtherMachine, 1), &requests
+}
+
+func TestOtherMachinesNeedVerifiedTLS(t *testing.T) {
+	plain, secure, home := servertest.PlainS3(t), servertest.S3(t), t.TempDir()
+	exposed, requests := eavesdropper(t, httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: plain.Host}))
+	encrypted := "https://" + strings.Replace(secure.Host, "127.0.0.1", servertest.OtherMachine, 1)
+	must(t, os.WriteFile(home+"/config", []byte("[default]\nendpoint_url = "+exposed), 0o600))
+	must(t, os.WriteFile(home+"/token", []byte("token-of-the-job"), 0o600))
+	identity := "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_WEB_IDENTITY_TOKEN_FILE=" + home + "/token"
+	for name, row := range map[string]struct {
+		query, env string
+		want       error // ErrNotFound if the server has accepted the request
+	}{
+		"loopback":            {"endpoint=http://" + plain.Host, "", api.ErrNotFound},
+		"https":               {"endpoint=" + encrypted, "", api.ErrNotFound},
+		"unknown CA":          {"allow_plain_http=true&endpoint=" + encrypted, "AWS_CA_BUNDLE=", api.ErrTLS},
+		"in the address":      {"endpoint=" + exposed, "", client.ErrPlainHTTP},
+		"AWS_ENDPOINT_URL":    {"", "AWS_ENDPOINT_URL=" + exposed, client.ErrPlainHTTP},
+		"AWS_ENDPOINT_URL_S3": {"", "AWS_ENDPOINT_URL_S3=" + exposed, client.ErrPlainHTTP},
+		"in a profile":        {"", "AWS_CONFIG_FILE=" + home + "/config", client.ErrPlainHTTP},
+		"STS":                 {"endpoint=" + encrypted, identity + " AWS_ENDPOINT_URL_STS=" + exposed, client.ErrPlainHTTP},
+		"STS at any endpoint": {"endpoint=" + encrypted, identity + " AWS_ENDPOINT_URL=" + exposed, client.ErrPlainHTTP},
+		"not allowed":         {"allow_plain_http=false&endpoint=" + exposed, "", client.ErrPlainHTTP},
+		"allowed":             {"allow_plain_http=true", "AWS_ENDPOINT_URL=" + exposed, api.ErrNotFound},
+	} {
+		requests.Store(0)
+		env := servertest.Server{Env: slices.Concat(secure.Env, strings.Fields(row.env))}
+		c, err := s3.Open(t.Context(), "s3://states/key?"+row.query, env.Getenv)
+		if err == nil {
+			_, err = c.Get(t.Context())
+			must(t, c.Close())
+		}
+		if sent := requests.Load() > 0; !errors.Is(err, row.want) || sent != (name == "allowed") {
+			t.Errorf("%s: error = %v, want %v; sent unencrypted: %v", name, err, row.want, sent)
+		}
+	}
+}
+
+func TestRedirectsAreNotFollowed(t *testing.T) {
+	exposed, requests := eavesdropper(t, http.NotFoundHandler())
+	redirect := httptest.NewServer(http.RedirectHandler(exposed, http.StatusTemporaryRedirect))
+	defer redirect.Close()
+	token := t.TempDir() + "/token"
+	must(t, os.WriteFile(token, []byte("token-of-the-job"), 0o600))
+	for _, credentials := range []string{"AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b", "AWS_WEB_IDENTITY_TOKEN_FILE=" + token} {
+		env := servertest.Server{Env: strings.Fields("AWS_REGION=us-east-1 AWS_ENDPOINT_URL=" + redirect.URL + " " + credentials)}
+		c, err := s3.Open(t.Context(), "s3://states/key", env.Getenv)
+		if err == nil {
+			_, err = c.Get(t.Context())
+			must(t, c.Close())
+		}
+		if n := requests.Swap(0); err == nil || errors.Is(err, api.ErrNotFound) || n > 0 {
+			t.Errorf("%s: error = %v, and the target of the redirect had %d requests", credentials, err, n)
 		}
 	}
 }

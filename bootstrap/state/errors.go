@@ -26,7 +26,7 @@ func (c Config) hint(err error) tfhosts.Hint {
 	case errors.Is(err, api.ErrUnreachable), errors.Is(err, api.ErrUnavailable):
 		return tfhosts.Say(unreachableHint(c.Setup.Backend))
 	case tfhosts.IsStore(c.Setup.Backend.Address):
-		return storeHint(c.Setup.Backend.Address, err)
+		return storeHint(err)
 	case errors.Is(err, api.ErrUnauthorized), errors.Is(err, api.ErrForbidden):
 		return tfhosts.Say("set http_backend.username and http_backend.password_file, or TF_HTTP_USERNAME and TF_HTTP_PASSWORD")
 	case errors.Is(err, api.ErrBadRequest):

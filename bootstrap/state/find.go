@@ -228,7 +228,7 @@ func (f *finder) isPlaceholder(p place) bool {
 // try asks the server at one place for the state.
 func (f *finder) try(ctx context.Context, p place) (*server, error) {
 	if tfhosts.IsStore(p.Address) {
-		return tryStore(ctx, p.Address)
+		return tryStore(ctx, p.Address, f.setup.Backend.AllowPlainHTTP)
 	}
 	b := &server{served: p.Served, close: func() error { return nil }}
 	if f.setup.IsLocal() && f.readOnly {
@@ -295,7 +295,7 @@ func (f *finder) connect(ctx context.Context, p place) (cfg client.Config, disco
 		return cfg, nil, fmt.Errorf("%w: %w", api.ErrUnreachable, &forwardError{err})
 	}
 	// Beyond the node the connection is no longer encrypted.
-	beyond := cfg.AllowPlainHTTP || !cfg.ExposesCredentials()
+	beyond := !cfg.IsExposed()
 	cfg.DialContext = onNode(forward.Dial, f.setup.Nodes[p.Through].Host, beyond)
 	cfg.DialTimeout = forward.ConnectLimit
 	if !cfg.HasCredentials() && strings.HasPrefix(cfg.Address, "http://") {
@@ -324,9 +324,9 @@ func (f *finder) openForward(ctx context.Context, name string) (Forward, error) 
 	return forward, nil
 }
 
-// checkExposure refuses to send credentials where other people could read them: to the default
-// address, where any user of this machine can listen, and to another machine over plain HTTP. For an
-// address in TF_HTTP_ADDRESS there is only a warning, since spec 004 requires it to work.
+// checkExposure refuses to send credentials to the default address, where any user of this machine can
+// listen, and to send anything to another machine over plain HTTP. For an address in TF_HTTP_ADDRESS
+// there is only a warning, since spec 004 requires it to work.
 func (f *finder) checkExposure(cfg *client.Config) error {
 	b := f.setup.Backend
 	if b.Unconfigured && cfg.Address == b.Address && cfg.HasCredentials() {
@@ -334,14 +334,14 @@ func (f *finder) checkExposure(cfg *client.Config) error {
 			"set http_backend.address or TF_HTTP_ADDRESS; if the server really is at the default address, set TF_HTTP_ADDRESS="+shellescape.Quote(b.Address),
 			fmt.Errorf("the setup has a password for the state backend, but no address: not sending the password to the default address %s, where any user of this machine can listen", b.Address))
 	}
-	if cfg.AllowPlainHTTP || !cfg.ExposesCredentials() {
+	if !cfg.IsExposed() {
 		return nil
 	}
 	if b.FromVariable {
 		cfg.AllowPlainHTTP = true
 		if !f.warned {
 			f.warned = true
-			f.events.Warn("backend.reach", fmt.Sprintf("the password and the state are sent to %s unencrypted: anybody on the network path can read them. Use https, or set self_backend to the node of the server", b.Address))
+			f.events.Warn("backend.reach", fmt.Sprintf("the credentials and the state are sent to %s unencrypted: anybody on the network path can read them. Use https, or set self_backend to the node of the server", b.Address))
 		}
 		return nil
 	}

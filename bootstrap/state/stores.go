@@ -19,16 +19,19 @@ type storeClient interface {
 	Close() error
 }
 
-func openStore(ctx context.Context, address string) (storeClient, error) {
+func openStore(ctx context.Context, address string, allowPlainHTTP bool) (storeClient, error) {
 	if strings.HasPrefix(address, "s3:") {
+		if allowPlainHTTP {
+			address = s3.AllowPlainHTTP(address)
+		}
 		return s3.Open(ctx, address, os.Getenv)
 	}
 	return postgres.Open(ctx, address, os.Getenv)
 }
 
 // tryStore asks a store for the state.
-func tryStore(ctx context.Context, address string) (*server, error) {
-	c, err := openStore(ctx, address)
+func tryStore(ctx context.Context, address string, allowPlainHTTP bool) (*server, error) {
+	c, err := openStore(ctx, address, allowPlainHTTP)
 	if err == nil {
 		b := &server{client: c, served: Served{Address: address}, close: c.Close}
 		if b.body, err = c.Get(ctx); err == nil || errors.Is(err, api.ErrNotFound) {
@@ -42,19 +45,12 @@ func tryStore(ctx context.Context, address string) (*server, error) {
 	return nil, err
 }
 
-// storeHint returns what to do about an error of a store that has answered.
-func storeHint(address string, err error) tfhosts.Hint {
-	credentials, ca := "PGUSER and PGPASSWORD, or ~/.pgpass", "PGSSLROOTCERT"
-	if strings.HasPrefix(address, "s3:") {
-		credentials, ca = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE", "AWS_CA_BUNDLE"
-	}
+// storeHint returns what to do about an error of a store that has answered. The clients of the stores add the hints
+// about credentials, permissions and TLS.
+func storeHint(err error) tfhosts.Hint {
 	switch {
-	case errors.Is(err, api.ErrUnauthorized): // the error names the variables
+	case errors.Is(err, api.ErrUnauthorized), errors.Is(err, api.ErrForbidden): // the error has the details
 		return nil
-	case errors.Is(err, api.ErrForbidden):
-		return tfhosts.Say("check the credentials and their permissions: " + credentials)
-	case errors.Is(err, api.ErrTLS):
-		return tfhosts.Say("set " + ca + " to the file with the CA of the server")
 	case errors.Is(err, api.ErrGone):
 		return tfhosts.Advise("restore the state", tfhosts.Cmd("state restore"))
 	case api.ExitCode(err) == tfhosts.ExitFailed:

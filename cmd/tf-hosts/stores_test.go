@@ -5,6 +5,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -196,4 +197,62 @@ func moveThroughEveryPlace(t *testing.T, files string) {
 	p.fresh().want(0, "apply", "--new-state")
 	p.want(tfhosts.ExitLostState, "state", "migrate", "--from", "local")
 	p.want(tfhosts.ExitLostState, "state", "migrate", "--from", database.Address+"?workspace=typo")
+}
+
+// Each way to a store refuses a route on which others could read the credentials, and shows how to allow it.
+func TestStoreOnAnotherMachineNeedsVerifiedTLS(t *testing.T) {
+	t.Parallel()
+	p := newProject(t, createdOnce)
+	bucket, database := servertest.PlainS3(t), servertest.Postgres(t)
+	p.environ = slices.Concat(p.environ, bucket.Env, database.Env, []string{"PGSSLMODE=", "PGSSLROOTCERT="})
+	p.more["http_backend"] = nil
+	p.want(0, "apply")
+	for _, row := range []struct {
+		address, allow string
+		code           int
+	}{
+		{bucket.Address, "TF_HOSTS_ALLOW_PLAIN_HTTP=1", tfhosts.ExitUsage},
+		{database.Address, "PGSSLMODE=prefer", tfhosts.ExitFailed},
+		{p.address, "TF_HOSTS_ALLOW_PLAIN_HTTP=1", tfhosts.ExitUsage},
+	} {
+		address := strings.Replace(row.address, "127.0.0.1", servertest.OtherMachine, 1)
+		refused := func(code int, args ...string) {
+			t.Helper()
+			if res := p.tfHosts(args...); res.code != code || !strings.Contains(res.stdout+res.stderr, row.allow) {
+				t.Errorf("%s with %s: exit %d, want %d and a hint with %s\n%s%s", args, address, res.code, code, row.allow, res.stdout, res.stderr)
+			}
+		}
+		p.more["state"] = nil
+		refused(row.code, "state", "migrate", address)
+		refused(row.code, "state", "migrate", "--from", address)
+		if tfhosts.IsStore(address) { // TestPasswordIsReadOnTheNetwork has a state server in the setup file
+			p.more["state"] = address
+			refused(row.code, "apply", "--new-state")
+			refused(tfhosts.ExitFailed, "doctor")
+			p.fresh(row.allow).want(0, "plan", "--new-state")
+		}
+	}
+}
+
+// Providers such as aws and postgresql read the same variables as the stores, so OpenTofu gets them. It has no use for
+// the password of a state server.
+func TestCredentialsThatOpenTofuGets(t *testing.T) {
+	t.Parallel()
+	p := newProject(t, createdOnce+`-- env.tf --
+resource "terraform_data" "env" {
+  provisioner "local-exec" { command = "env >$HOME/env" }
+}
+`)
+	p.more["http_backend"] = map[string]any{"address": p.address, "username": testUser}
+	passed := []string{"PGPASSWORD=of-postgres", "AWS_SECRET_ACCESS_KEY=of-aws"}
+	p.with(append(passed, "TF_HTTP_PASSWORD="+testPassword)...).want(0, "apply")
+	env := readFile(t, filepath.Join(p.dir, "env"))
+	for _, variable := range passed {
+		if !strings.Contains(env, variable) {
+			t.Errorf("a provisioner does not get %s", variable)
+		}
+	}
+	if strings.Contains(env, testPassword) {
+		t.Error("a provisioner gets the password of the state server")
+	}
 }

@@ -30,6 +30,10 @@ import (
 // Secret is the secret key of the S3 server and the password of PostgreSQL.
 const Secret = "secret-of-the-test-server"
 
+// OtherMachine is a host that tf-hosts does not take for loopback, although connections to it end there. The certificates
+// of the servers are valid for it.
+const OtherMachine = "0.0.0.0"
+
 // versitygw is the version in tools/s3/go.mod.
 const versitygw = "1.8.0"
 
@@ -100,7 +104,7 @@ func startS3(t testing.TB, scheme string) *Server {
 	return s
 }
 
-// Postgres starts PostgreSQL with the superuser "tester" and the empty database "postgres".
+// Postgres starts PostgreSQL with the superuser "tester" and the empty database "postgres". Its socket is next to CAFile.
 func Postgres(t testing.TB) *Server {
 	t.Helper()
 	bin := filepath.Dir(find(t, "/usr/lib/postgresql/*/bin/initdb", "initdb"))
@@ -118,7 +122,7 @@ func Postgres(t testing.TB) *Server {
 	}
 	_, port, _ := strings.Cut(s.Host, ":")
 	s.argv = []string{
-		bin + "/postgres", "-D", "data", "-h", "127.0.0.1", "-p", port, "-k", "", "--fsync=off", "--shared_buffers=8MB",
+		bin + "/postgres", "-D", "data", "-h", "127.0.0.1", "-p", port, "-k", s.dir, "--fsync=off", "--shared_buffers=8MB",
 		"--ssl=on", "--ssl_cert_file=" + s.CAFile, "--ssl_key_file=" + s.dir + "/key.pem",
 	}
 	s.kill = syscall.SIGQUIT // ends all sessions at once; the next start recovers as after a crash
@@ -164,7 +168,7 @@ func newServer(t testing.TB) *Server {
 	s.must(err)
 	template := &x509.Certificate{
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: true, BasicConstraintsValid: true,
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1), net.ParseIP(OtherMachine)}, IsCA: true, BasicConstraintsValid: true,
 	}
 	template.Subject.CommonName = "servertest"
 	cert, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)

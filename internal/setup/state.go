@@ -81,7 +81,7 @@ func At(s *tfhosts.Setup, where, address string) (*tfhosts.Setup, error) {
 	other := *s
 	other.Self, other.Bootstrap = nil, false
 	setAddress(&other.Backend, address)
-	other.Backend.Pinned, other.Backend.FromVariable = isServer, isServer
+	other.Backend.Pinned, other.Backend.FromVariable = isServer, false
 	return &other, nil
 }
 

@@ -49,7 +49,7 @@ func Variables() []Variable {
 		{Name: "TF_HTTP_RETRY_MAX", Flag: "http-retry-max", Value: "NUMBER", Default: "2", Key: "$.http_backend.retry_max", Doc: "number of retries"},
 		{Name: "TF_HTTP_RETRY_WAIT_MIN", Flag: "http-retry-wait-min", Value: "SECONDS", Default: "1", Key: "$.http_backend.retry_wait_min", Doc: "shortest wait between retries, in seconds"},
 		{Name: "TF_HTTP_RETRY_WAIT_MAX", Flag: "http-retry-wait-max", Value: "SECONDS", Default: "30", Key: "$.http_backend.retry_wait_max", Doc: "longest wait between retries, in seconds"},
-		{Name: "TF_HOSTS_ALLOW_PLAIN_HTTP", Flag: "allow-plain-http", Bool: true, Key: "$.http_backend.allow_plain_http", Doc: "send the backend's password to another machine without encryption"},
+		{Name: "TF_HOSTS_ALLOW_PLAIN_HTTP", Flag: "allow-plain-http", Bool: true, Key: "$.http_backend.allow_plain_http", Doc: "allow plain HTTP to a state server or S3 server on another machine"},
 		{Name: "TF_HTTP_CLIENT_CA_CERTIFICATE_PEM", Flag: "http-ca-file", Default: "the CAs of the system", Key: "$.http_backend.ca_file", Secret: true, Doc: "certificate authorities for the backend, in PEM format"},
 		{Name: "TF_HTTP_CLIENT_CERTIFICATE_PEM", Flag: "http-cert-file", Key: "$.http_backend.cert_file", Secret: true, Doc: "client certificate, in PEM format"},
 		{Name: "TF_HTTP_CLIENT_PRIVATE_KEY_PEM", Flag: "http-key-file", Key: "$.http_backend.key_file", Secret: true, Doc: "key of the client certificate, in PEM format"},

@@ -113,10 +113,10 @@ type HTTPBackend struct {
 	// Unconfigured means that this is the default address. Any user of this machine can
 	// listen there, so credentials are never sent to it.
 	Unconfigured bool
-	// FromVariable means that the address comes from TF_HTTP_ADDRESS or its flag. Sending a
-	// password to it over plain HTTP is a warning, not an error (spec 004).
+	// FromVariable means that the address comes from TF_HTTP_ADDRESS or its flag. Plain HTTP
+	// to another machine is then a warning, not an error (spec 004).
 	FromVariable bool
-	// AllowPlainHTTP allows sending credentials to another machine without encryption.
+	// AllowPlainHTTP allows plain HTTP to a state server or an S3 server on another machine.
 	AllowPlainHTTP bool
 
 	LockAddress   string // default Address
