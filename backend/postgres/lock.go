@@ -25,7 +25,7 @@ type session struct {
 	info api.LockInfo
 }
 
-// Lock takes the lock, and creates the table if it is missing. It returns an *api.LockedError if somebody else holds it.
+// Lock takes the lock. It returns an *api.LockedError if somebody else holds it.
 func (c *Client) Lock(ctx context.Context, info api.LockInfo) error {
 	return c.do(ctx, "locking state at", func(ctx context.Context) error { return c.lock(ctx, info) })
 }
@@ -75,7 +75,7 @@ func (c *Client) tryLock(ctx context.Context, info api.LockInfo) (ok bool, err e
 		return false, err
 	}
 	if c.heldKey == c.creationKey {
-		return true, c.createTable(ctx)
+		return true, c.checkTable(ctx)
 	}
 	other, err := c.otherSession(ctx)
 	return other == nil, err
@@ -133,6 +133,9 @@ func (c *Client) release(ctx context.Context) error {
 func (c *Client) terminate(ctx context.Context, s *session) error {
 	for {
 		tag, err := c.conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM `+advisoryLocks+` WHERE pid = $1`, s.pid)
+		if isDenied(err) { // no privilege on the table would help
+			return fmt.Errorf("%w: session %d belongs to another user", api.ErrForbidden, s.pid)
+		}
 		if err != nil || tag.RowsAffected() == 0 {
 			return err
 		}

@@ -100,7 +100,11 @@ func (c *Client) write(ctx context.Context, body []byte) error {
 	const holds = `EXISTS (SELECT FROM ` + advisoryLocks + ` WHERE pid = pg_backend_pid() AND key = $3)`
 	statement := `UPDATE ` + c.table + ` SET data = $2 WHERE name = $1 AND id = $3 AND ` + holds + ` RETURNING id, true`
 	creating := c.heldKey == c.creationKey
-	if creating { // lock the row before others can see it
+	if creating {
+		if err := c.createTable(ctx); err != nil {
+			return err
+		}
+		// Lock the row before others can see it.
 		statement = `INSERT INTO ` + c.table + ` (name, data) SELECT $1, $2 WHERE ` + holds +
 			` ON CONFLICT (name) DO NOTHING RETURNING id, pg_try_advisory_lock(id)`
 	}
@@ -116,27 +120,6 @@ func (c *Client) write(ctx context.Context, body []byte) error {
 		_, err = c.conn.Exec(ctx, `SELECT pg_advisory_unlock($1)`, c.creationKey)
 	}
 	return err
-}
-
-// createTable creates what is missing, as OpenTofu does. IF NOT EXISTS would need the right to create it in any case.
-func (c *Client) createTable(ctx context.Context) error {
-	const sequence = "public.global_states_id_seq" // one for all tables, because advisory locks belong to the database
-	for _, part := range []struct{ find, name, create string }{
-		{"to_regnamespace", c.schema, `CREATE SCHEMA IF NOT EXISTS ` + c.schema},
-		{"to_regclass", sequence, `CREATE SEQUENCE IF NOT EXISTS ` + sequence + ` AS bigint`},
-		{"to_regclass", c.table, `CREATE TABLE IF NOT EXISTS ` + c.table + ` (id bigint NOT NULL DEFAULT nextval('` + sequence +
-			`') PRIMARY KEY, name text UNIQUE, data text)`},
-	} {
-		var missing bool
-		err := c.conn.QueryRow(ctx, `SELECT `+part.find+`($1) IS NULL`, part.name).Scan(&missing)
-		if err == nil && missing {
-			_, err = c.conn.Exec(ctx, part.create)
-		}
-		if err != nil {
-			return fmt.Errorf("creating %s: %w", part.name, err)
-		}
-	}
-	return nil
 }
 
 // do runs an operation in the session, or in a new one if the session has ended.
@@ -185,7 +168,7 @@ func (c *Client) disconnect() {
 	c.conn, c.held = nil, nil
 }
 
-// classify adds the error of package api to an error of pgx.
+// classify adds the error of package api to an error of pgx, and a hint if the user can fix the cause.
 func (c *Client) classify(ctx context.Context, err error) error {
 	if connect, ok := errors.AsType[*pgconn.ConnectError](err); ok { // it has a line for each try, with and without TLS
 		err = connect.Unwrap()
@@ -200,8 +183,11 @@ func (c *Client) classify(ctx context.Context, err error) error {
 	case ok && c.conn == nil && strings.HasPrefix(server.Code, "28"):
 		return tfhosts.WithExit(tfhosts.ExitFailed, "check the user in the address or in PGUSER, and the server's pg_hba.conf",
 			fmt.Errorf("%w: %s", api.ErrForbidden, server.Message))
-	case ok && server.Code == "42501":
-		return fmt.Errorf("%w: %w", api.ErrForbidden, err)
+	case isDenied(err) && c.conn == nil:
+		return tfhosts.WithExit(tfhosts.ExitFailed, "ask an administrator for the privilege CONNECT on the database",
+			fmt.Errorf("%w: %s", api.ErrForbidden, server.Message))
+	case isDenied(err):
+		return c.askAdministrator(ctx, fmt.Errorf("%w: %w", api.ErrForbidden, err))
 	case ok && server.Code == "53100":
 		return fmt.Errorf("%w: %w", api.ErrFull, err)
 	case ok && slices.Contains([]string{"08", "40", "53", "57"}, server.Code[:min(2, len(server.Code))]): // connection, rollback, resources, shutdown
@@ -229,6 +215,12 @@ func failedAtTLS(err error) bool {
 		failed[address] = strings.Contains(reason, "x509: ") || strings.Contains(reason, "server refused TLS")
 	}
 	return slices.Contains(slices.Collect(maps.Values(failed)), true)
+}
+
+// isDenied reports whether the user lacks a privilege.
+func isDenied(err error) bool {
+	server, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && server.Code == "42501"
 }
 
 // isMissing reports whether the row, the table or the schema does not exist.

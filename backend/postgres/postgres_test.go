@@ -12,6 +12,7 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 const state = `{"lineage": "l", "serial": 1}`
@@ -88,7 +89,7 @@ func TestLocksOfSessions(t *testing.T) {
 	t.Run("a user who may only use the table", func(t *testing.T) {
 		owner := created(t, "?table=granted")
 		sql(t, server, `CREATE USER ci PASSWORD 'of ci'; GRANT USAGE ON SCHEMA terraform_remote_state TO ci;
-			GRANT SELECT, INSERT, UPDATE ON terraform_remote_state.granted TO ci; GRANT USAGE ON public.global_states_id_seq TO ci`)
+			GRANT SELECT, INSERT, UPDATE ON terraform_remote_state.granted TO ci`)
 		home := t.TempDir()
 		want(t, os.WriteFile(home+"/.pgpass", []byte(server.Host+":postgres:ci:of ci\n"), 0o600), nil)
 		host, port, _ := strings.Cut(server.Host, ":")
@@ -103,6 +104,63 @@ func TestLocksOfSessions(t *testing.T) {
 		want(t, open(t, "postgres://?table=granted&workspace=new", env...).Post(ctx, "", []byte(state)), nil)
 		want(t, open(t, "postgres://?table=other", env...).Lock(ctx, a), api.ErrForbidden)
 	})
+}
+
+func TestUsersWithFewPrivileges(t *testing.T) {
+	ctx, server := t.Context(), servertest.Postgres(t)
+	admin := sql(t, server, "CREATE SEQUENCE of_tofu")
+	relations := func(t *testing.T) (n int) {
+		want(t, admin.conn.QueryRow(ctx, `SELECT (SELECT count(*) FROM pg_class) + (SELECT count(*) FROM pg_namespace)`).Scan(&n), nil)
+		return n
+	}
+	for user, row := range map[string]struct {
+		prepare string // NAME is the user and the schema
+		refused bool
+	}{
+		"own_schema": {prepare: "CREATE SCHEMA NAME AUTHORIZATION NAME"},
+		"own_table": {prepare: `CREATE SCHEMA NAME; GRANT USAGE ON SCHEMA NAME TO NAME;
+			CREATE TABLE NAME.states (id bigserial PRIMARY KEY, name text UNIQUE, data text); ALTER TABLE NAME.states OWNER TO NAME`},
+		"no_schema":     {refused: true},
+		"closed_schema": {prepare: "CREATE SCHEMA NAME", refused: true},
+		"no_table":      {prepare: "CREATE SCHEMA NAME; GRANT USAGE ON SCHEMA NAME TO NAME", refused: true},
+		"table_of_tofu": {refused: true, prepare: `CREATE SCHEMA NAME;
+			CREATE TABLE NAME.states (id bigint DEFAULT nextval('of_tofu') PRIMARY KEY, name text UNIQUE, data text)`},
+	} {
+		t.Run(user, func(t *testing.T) {
+			sql(t, server, strings.ReplaceAll("CREATE USER NAME PASSWORD '"+servertest.Secret+"'; "+row.prepare, "NAME", user))
+			c := open(t, strings.Replace(server.Address, "tester", user, 1)+"?schema="+user, server.Env...)
+			lock := api.LockInfo{ID: user}
+			if row.refused {
+				err := c.Lock(ctx, lock)
+				want(t, err, api.ErrForbidden)
+				exit, ok := errors.AsType[*tfhosts.ExitError](err)
+				if !ok || len(exit.Hint) != 1 {
+					t.Fatalf("error = %v, want one with the statements for an administrator", err)
+				}
+				sql(t, server, exit.Hint[0].Command.String())
+			}
+			before := relations(t)
+			want(t, c.Lock(ctx, lock), nil)
+			if relations(t) != before {
+				t.Error("the lock has created something")
+			}
+			want(t, c.Post(ctx, lock.ID, []byte(state)), nil)
+			if created := relations(t) != before; created != (user == "own_schema") {
+				t.Errorf("the first state has created something: %v", created)
+			}
+		})
+	}
+}
+
+// The ID of a row is the key of its lock, which belongs to the whole database.
+func TestTablesDoNotBlockEachOther(t *testing.T) {
+	ctx, server := t.Context(), servertest.Postgres(t)
+	sql(t, server, "SELECT pg_advisory_lock(1)") // the first state of OpenTofu
+	for _, query := range []string{"?table=a", "?table=b", "?table=a&schema=other"} {
+		c := open(t, server.Address+query, server.Env...)
+		want(t, c.Post(ctx, "", []byte(state)), nil)
+		want(t, c.Lock(ctx, api.LockInfo{ID: query}), nil)
+	}
 }
 
 // The server has a certificate of its own CA, and accepts plain text too. ErrNotFound shows that it got the password.

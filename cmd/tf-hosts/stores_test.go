@@ -256,3 +256,34 @@ resource "terraform_data" "env" {
 		t.Error("a provisioner gets the password of the state server")
 	}
 }
+
+// Since PostgreSQL 15, users cannot create anything in the schema public.
+func TestUserOfASharedDatabase(t *testing.T) {
+	t.Parallel()
+	server, p := servertest.Postgres(t), newProject(t, createdOnce)
+	p.environ, p.more["http_backend"] = append(p.environ, server.Env...), nil
+	asAdministrator := func(statements string) {
+		p.sh(`"$(ls /usr/lib/postgresql/*/bin/psql | tail -1)" "$1" -c "$2"`, server.Address, statements)
+	}
+	asAdministrator("CREATE USER ann PASSWORD '" + servertest.Secret + "'; CREATE SCHEMA own AUTHORIZATION ann")
+	address := strings.Replace(server.Address, "tester", "ann", 1)
+
+	p.more["state"] = address + "?schema=missing"
+	for _, args := range [][]string{{"apply", "--new-state"}, {"apply", "--new-state", "--verbose"}, {"doctor"}} {
+		res := p.want(tfhosts.ExitFailed, args...)
+		if text := res.stdout + res.stderr; strings.Count(text, "CREATE TABLE") != 1 || strings.Contains(text, "PGPASSWORD") || strings.Contains(text, "-lock=false") {
+			t.Errorf("%s does not have the statement as its only advice:\n%s", args, text)
+		}
+	}
+
+	p.more["state"] = address + "?schema=own"
+	p.fresh().want(0, "apply", "--new-state")
+	p.sh(`mkdir ../plain; cd ../plain; cp ../infra/main.tf .; echo 'output "by" { value = "tofu" }' >>main.tf
+		printf 'terraform {\n backend "pg" {}\n}\n' >backend.tf
+		export PG_CONN_STR="$1" PG_SCHEMA_NAME=own PG_SKIP_TABLE_CREATION=true
+		tofu init; tofu apply -auto-approve; tofu workspace new second`, address)
+	if got := p.fresh().want(0, "output", "-raw", "by").stdout; got != "tofu" {
+		t.Errorf("tf-hosts reads %q", got)
+	}
+	p.wantCreated("prod")
+}

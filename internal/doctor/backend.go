@@ -177,7 +177,7 @@ func (s subject) checkLock(ctx context.Context, c relay.Upstream) {
 		s.add(check, Warn, locked.Error(), s.holderHint(locked.Holder))
 		return
 	} else if err != nil {
-		s.add(check, Fail, err.Error(), serverHint)
+		s.add(check, Fail, err.Error(), s.hintOf(err, serverHint))
 		return
 	}
 	otherErr := c.Lock(ctx, other)
