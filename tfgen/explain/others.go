@@ -84,7 +84,7 @@ var (
 	nodeFailed = regexp.MustCompile(`^│\s+with terraform_data\.nixos\["([^"]+)"\],`)
 	// ownMessages are warnings about -target, which tf-hosts uses itself, errors without a reason, and those about the
 	// state. OpenTofu recommends a flag that tf-hosts refuses, and to store errored.tfstate, which the next run does.
-	ownMessages = regexp.MustCompile(`^│ (?:Warning: (?:Resource targeting is in effect|Applied changes may be incomplete)|Error: execution halted$|Error message: HTTP remote state already locked|Error: Failed to (?:save state|persist state to backend)$)`)
+	ownMessages = regexp.MustCompile(`^│ (?:Warning: (?:Resource targeting is in effect|Applied changes may be incomplete)|Error: execution halted$|Error message: (?:HTTP remote state already locked|Unexpected HTTP response code)|Error: Failed to (?:save state|persist state to backend)$)`)
 )
 
 func (o *Others) line(text string) error {

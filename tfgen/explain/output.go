@@ -16,7 +16,7 @@ import (
 
 // Output returns a writer for the output of OpenTofu that passes it on to w. Places in generated
 // files become places in the circuits that these were generated from, and paths replaces other paths
-// in a text. It may be nil.
+// in a message. It is nil for results, such as a plan or a value.
 func Output(w io.Writer, program *circuit.Program, generated []tfgen.Generated, paths func(string) string) *lines.Writer {
 	t := &translator{program: program, generated: generated, paths: paths}
 	r := &rewording{translator: t}
@@ -111,6 +111,9 @@ type rewording struct {
 // instanceLine shows the host or item for which a filter has failed.
 var instanceLine = regexp.MustCompile(`^conn3x_key is (".*")$`)
 
+// lockAdvice begins the last paragraph of an error about the lock. It recommends -lock=false, which tf-hosts refuses.
+var lockAdvice = regexp.MustCompile(`^\S+ acquires a state lock to protect the state `)
+
 func (r *rewording) line(text string) (_ string, ok bool) {
 	words := strings.Trim(style.ReplaceAllLiteralString(text, ""), "│ ")
 	summary, isError := strings.CutPrefix(words, "Error: ")
@@ -119,6 +122,9 @@ func (r *rewording) line(text string) (_ string, ok bool) {
 	}
 	switch {
 	case r.skipping:
+		return "", false
+	case r.paths != nil && lockAdvice.MatchString(words):
+		r.skipping = true
 		return "", false
 	case isError && r.held == "" && r.mayReword(summary):
 		r.held, r.summary = text+"\n", summary

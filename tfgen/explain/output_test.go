@@ -75,3 +75,28 @@ no newline`
 		t.Errorf("without circuits, the output became %q, %v", out.String(), err)
 	}
 }
+
+func TestOutputHasNoAdviceToSkipTheLock(t *testing.T) {
+	const (
+		start  = "╷\n│ Error: Error acquiring the state lock\n│ \n│ Error message: Unexpected HTTP response code 424\n│ \n"
+		advice = "\x1b[31m│\x1b[0m \x1b[0mOpenTofu acquires a state lock to protect the state from being written\n" +
+			"│ by multiple users at the same time. Please resolve the issue above and try\n" +
+			"│ again. For most commands, you can disable locking with the \"-lock=false\"\n│ flag, but this is not recommended.\n"
+		end = "╵\nmore\n"
+	)
+	plain := strings.NewReplacer("╷\n", "", "│ ", "", "\x1b[31m│\x1b[0m \x1b[0m", "").Replace
+	message := func(text string) string { return text }
+	for name, row := range map[string]struct {
+		paths    func(string) string
+		in, want string
+	}{
+		"with colours":    {message, start + advice + end, start + end},
+		"without colours": {message, plain(start + advice), plain(start)},
+		"in a value":      {nil, plain(advice), plain(advice)},
+	} {
+		var got bytes.Buffer
+		if _, err := Output(&got, nil, nil, row.paths).Write([]byte(row.in)); err != nil || got.String() != row.want {
+			t.Errorf("%s: Output() = %q, %v, want %q", name, &got, err, row.want)
+		}
+	}
+}
