@@ -75,3 +75,17 @@ func TestSpecTableIsComplete(t *testing.T) {
 		t.Errorf("%s is not in the specification", id)
 	}
 }
+
+// Each promise names its tests in the form that TestDocsNameTestsThatExist checks.
+func TestSecurityPromisesNameTests(t *testing.T) {
+	text := readFile(t, filepath.Join(repository, "docs", "explanation", "security.md"))
+	_, table, _ := strings.Cut(text, "| promise | checked by |\n|---|---|\n")
+	table, _, _ = strings.Cut(table, "\n\n")
+	const test = `[a-z][a-z0-9/-]* Test[A-Z][^\s,]*`
+	row := regexp.MustCompile(`^\| [^|]+ \| ` + test + `(, ` + test + `)* \|$`)
+	for line := range strings.SplitSeq(table, "\n") {
+		if !row.MatchString(line) {
+			t.Errorf("the promise %q does not end with a list of DIRECTORY TEST", line)
+		}
+	}
+}

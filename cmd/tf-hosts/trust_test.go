@@ -4,6 +4,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -113,5 +114,15 @@ func TestSlowRunsLeaveNoSensitiveValue(t *testing.T) {
 				t.Fatal(err)
 			}
 		})
+	}
+}
+
+func TestWorkingDirectoryIsPrivate(t *testing.T) {
+	t.Parallel()
+	p := newProject(t, createdOnce)
+	p.want(0, "apply")
+	modes := p.sh(`cd "$1"; stat -c %a .; grep -rl '"lineage"' . | xargs stat -c %a | sort -u`, p.workDir())
+	if got := strings.Fields(modes); !slices.Equal(got, []string{"700", "600"}) {
+		t.Errorf("the working directory and its states have the modes %q, want 700 and 600", got)
 	}
 }
