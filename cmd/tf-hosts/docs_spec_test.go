@@ -89,3 +89,18 @@ func TestSecurityPromisesNameTests(t *testing.T) {
 		}
 	}
 }
+
+// With DynamicUser, /var/lib/NAME is only a link, and a backup of it has no state.
+func TestDocsNameTheDirectoriesOfTheStateServer(t *testing.T) {
+	module := readFile(t, filepath.Join(repository, "nix", "modules", "backend.nix"))
+	names := regexp.MustCompile(`DynamicUser = true;\s+StateDirectory = "(.+)";`).FindStringSubmatch(module)
+	if names == nil {
+		t.Fatal("the module no longer keeps its data in /var/lib/private")
+	}
+	page := readFile(t, filepath.Join(repository, "docs", "how-to", "state-server.md"))
+	for name := range strings.FieldsSeq(names[1]) {
+		if !strings.Contains(page, "/var/lib/private/"+name) {
+			t.Errorf("the page does not name /var/lib/private/%s", name)
+		}
+	}
+}
