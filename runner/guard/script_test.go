@@ -120,6 +120,7 @@ func (s *stand) write(path, text string) {
 		for _, dir := range []string{"/nix/var/", "/nix/store/", "/run/", "/boot/", "/var/log/tf-hosts"} {
 			text = strings.ReplaceAll(text, dir, s.root+dir)
 		}
+		text = strings.ReplaceAll(text, "/proc/cmdline", s.root+"/cmdline")
 	}
 	syscall.ForkLock.RLock() // a program that another test starts now would inherit the open file, and nobody could run it
 	defer syscall.ForkLock.RUnlock()

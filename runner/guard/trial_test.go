@@ -1,0 +1,64 @@
+package guard
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+// inTrial makes the stand a host that has booted the new system on trial. Its systemctl reboots nothing.
+func (s *stand) inTrial() {
+	s.t.Helper()
+	s.write("cmdline", "quiet tf-hosts.trial=r\n")
+	s.write("nix/store/new/kernel", "kernel")
+	s.must(os.Remove(s.root + "/run/current-system"))
+	s.must(os.Symlink(s.store("new"), s.root+"/run/current-system"))
+	s.must(os.Mkdir(s.root+"/run/log", 0o755))
+	s.write("nix/store/new/sw/bin/systemctl", "#!/bin/sh\ncase $* in is-system-running*) echo running ;; *reboot) touch @root@/rebooted; exit 1 ;; esac\n")
+	s.write("nix/store/new/sw/bin/systemd-cat", "#!/bin/sh\ncat >@root@/journal\n")
+	for key, value := range map[string]string{
+		"phase": "trial", "code": "0", "guard": "60", "old": s.store("ran"), "olddefault": s.store("default"), "oldgen": "system-5-link",
+		"oldboot": "an earlier boot", "fallback": s.store("default"),
+	} {
+		s.record(key, value)
+	}
+}
+
+func TestActivationOfATrialBoot(t *testing.T) {
+	const failedAtBoot, counts = "Activation script snippet 'age' failed (1)\n", "[ $1 != test ] || echo >>@root@/activations; "
+	for name, row := range map[string]struct {
+		bootLog, again string // again is what a second activation does
+		activations    int
+		leaves         bool
+	}{
+		"it has succeeded":           {bootLog: "setting up /etc...\n", again: counts},
+		"it succeeds after the boot": {bootLog: failedAtBoot, again: counts, activations: 1},
+		"it fails again":             {bootLog: failedAtBoot, again: counts + scriptFails + "exit 4", activations: 1, leaves: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newStand(t, "bash", "--posix")
+			s.inTrial()
+			s.write("run/log/stage-2-init.log", row.bootLog)
+			s.write("activations", "")
+			s.behaviour("new", "", row.again)
+			cmd := s.command("resume")
+			s.must(cmd.Start())
+			if !row.leaves {
+				s.until("confirm")
+				s.decide("confirmed")
+			}
+			s.must(cmd.Wait())
+			if got, _ := os.ReadFile(s.root + "/activations"); len(got) != row.activations {
+				t.Errorf("%d activations after the boot, want %d", len(got), row.activations)
+			}
+			_, err := os.Stat(s.root + "/rebooted")
+			if rebooted := err == nil; rebooted != row.leaves || (s.get("verdict") == "deployed") == row.leaves {
+				t.Errorf("rebooted: %t, verdict %q\n%s", rebooted, s.get("verdict"), s.read("log"))
+			}
+			if journal, _ := os.ReadFile(s.root + "/journal"); row.leaves != strings.Contains(string(journal), "'age'") {
+				t.Errorf("the journal of the trial has %q", journal)
+			}
+		})
+	}
+}
