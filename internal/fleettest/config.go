@@ -60,6 +60,8 @@ type HostConfig struct {
 	// VM makes the host a virtual machine with a real kernel, which boots in this way. Its systems need
 	// ClosureSpec.Boot. StoreMiB, Delay, Image and System do not apply.
 	VM Loader
+	// Volume gives a virtual machine a second disk, /dev/vdb, which has 16 MiB of zeros.
+	Volume bool
 }
 
 // Sudo is what a user can do as root: nothing, or the end of a rule for sudo.

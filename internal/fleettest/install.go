@@ -1,6 +1,12 @@
 package fleettest
 
-import "context"
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
 
 // RemoveNixOS makes a host look like a plain Debian, also after a reboot of a container.
 func (h *Host) RemoveNixOS(ctx context.Context) error {
@@ -10,16 +16,50 @@ func (h *Host) RemoveNixOS(ctx context.Context) error {
 
 // InstallCommand returns a command for the setting "install" of a container. A container has no disk and no kexec, so the
 // command only mounts the root at /mnt, and installs the system there. It appends "NODE PHASE" to the file log on this machine
-// when a phase begins.
+// when a phase begins. As with a real installer, the root is not on a disk of AttachDisk after the phase "kexec".
 func InstallCommand(log string) []string {
 	return []string{"sh", "-ec", `echo "$TF_HOSTS_NODE $TF_HOSTS_INSTALL_PHASE" >>"$0"
 as_root() { ssh "$host" "$([ "$username" = root ] || echo sudo) sh -ec '$1'"; }
 case $TF_HOSTS_INSTALL_PHASE in
-kexec) as_root true ;;
+kexec) as_root "! mountpoint -q /sys/dev/block || rm -f /sys/dev/block/*" ;;
 disko) as_root "mountpoint -q /mnt || mount --bind / /mnt" ;;
 install)
 	nix-store --export $(nix-store --query --requisites "$TF_HOSTS_SYSTEM") | as_root "nix-store --import"
 	as_root "nix-env -p ` + systemProfile + ` --set $TF_HOSTS_SYSTEM; ln -sfn $TF_HOSTS_SYSTEM /boot/default; touch /etc/NIXOS"
 	;;
 esac`, log}
+}
+
+// attachScript describes a disk as Documentation/ABI/stable/sysfs-block of Linux does, and hides the disks of this machine.
+const attachScript = `for dir in /sys/block /sys/class/block /sys/dev/block; do mountpoint -q $dir || mount -t tmpfs tmpfs $dir; done
+mkdir -p /var/disks "/sys/block/$1"
+cat >"/var/disks/$1"
+[ -e "/dev/$1" ] || { touch "/dev/$1" && mount --bind "/var/disks/$1" "/dev/$1"; }
+echo $(($(wc -c <"/dev/$1") / 512)) >"/sys/block/$1/size"
+echo 0 >"/sys/block/$1/ro"
+ln -sfn "/sys/block/$1" "/sys/class/block/$1"
+if [ "$1" = sda ]; then ln -sfn /sys/block/sda "/sys/dev/block/$(mountpoint -d /)"; fi`
+
+// AttachDisk gives a container a stand-in for a disk until its next boot, or replaces its content. The root file system seems to
+// be on the disk "sda". The device is a file, which stays in /var/disks.
+func (h *Host) AttachDisk(ctx context.Context, name, content string) error {
+	_, err := h.ExecInput(ctx, content, "sh", "-euc", attachScript, "sh", name)
+	return err
+}
+
+// EmptyDisk returns the content of a new disk.
+func EmptyDisk() string { return strings.Repeat("\x00", 2<<20) }
+
+// FileSystem returns the content of a disk with a new ext4 file system.
+func FileSystem(t testing.TB, label string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "disk")
+	if _, err := command(t.Context(), Tool(t, "mkfs.ext4"), "-qF", "-L", label, path, "2M"); err != nil {
+		t.Fatal(err)
+	}
+	content, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(content)
 }

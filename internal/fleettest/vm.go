@@ -48,6 +48,7 @@ func (h *Host) createVM(ctx context.Context) error {
 	}
 	for _, argv := range [][]string{
 		{"tar", "-cf", filepath.Join(h.dir, "files.tar"), "-C", filepath.Join(h.dir, "upper"), "etc", "root/.ssh"},
+		{"truncate", "--size=16M", filepath.Join(h.dir, "volume")},
 		{"ip", "tuntap", "add", h.net.Link, "mode", "tap", "vnet_hdr"},
 		{"ip", "link", "set", h.net.Link, "master", h.fleet.bridge, "up"},
 	} {
@@ -82,6 +83,9 @@ func (h *Host) powerOn() error {
 		"-device", fmt.Sprintf("virtio-net-pci,netdev=net,romfile=,mac=02:77:02:00:%02x:%02x", h.fleet.subnet, h.index+11),
 		"-chardev", "socket,id=agent,fd=3", "-device", "virtio-serial-pci,max_ports=2", "-device", "virtserialport,chardev=agent,nr=1",
 		"-fw_cfg", "name=opt/tf-hosts,file="+filepath.Join(h.dir, "files.tar"))
+	if h.cfg.Volume {
+		argv = append(argv, "-drive", "if=none,id=volume,format=raw,cache=unsafe,file="+filepath.Join(h.dir, "volume"), "-device", "virtio-blk-pci,drive=volume")
+	}
 	cmd := exec.Command(argv[0], argv[1:]...)
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = console, console, []*os.File{theirs}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
