@@ -83,7 +83,7 @@ func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string)
 		if plan.Nodes[i].Reboot = reboots[n.Name]; reboots[n.Name] != "" {
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "reboots " + reboots[n.Name]})
 		}
-		if c := f.installConsent(n.Name); n.Installs || !n.Leaves && f.nodes[n.Name].Settings.Install != nil && (c.Requested || !c.Created.IsZero()) {
+		if c := f.installConsent(n.Name); n.Installs || !n.Leaves && f.nodes[n.Name].Settings.Install != nil && (c.Requested || c.IsRecent()) {
 			plan.Nodes[i].Installs = true
 			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "erases the disks and installs NixOS, unless it is installed"})
 		}

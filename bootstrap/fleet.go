@@ -236,7 +236,7 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts
 		return f.hosts.Reboot(ctx, req)
 	}
 	req.Built, req.BuildErr = built.Out, built.Err
-	req.Install, req.Erased = f.installConsent(node.Name), func() error { return f.noteErased(node.Name) }
+	f.addConsent(&req)
 	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }
 	}

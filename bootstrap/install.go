@@ -4,11 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // installsNote is the note of a saved plan with the nodes of --install.
@@ -61,19 +61,24 @@ func (s *session) addInstalls() error {
 func (f *fleet) installConsent(name string) tfhosts.InstallConsent {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	m := f.newMachines[name]
-	return tfhosts.InstallConsent{Requested: slices.Contains(f.installs, name), Created: m.JustCreated()}
+	return tfhosts.InstallConsent{Requested: slices.Contains(f.installs, name), OwnMachine: f.newMachines[name].OwnMachine}
 }
 
-// noteErased ends the permission to erase a new machine. It stays new, so the next run waits for it, in case it is rebooting.
-func (f *fleet) noteErased(name string) error {
+// addConsent lets a request use and update the note about its machine.
+func (f *fleet) addConsent(req *runner.Request) {
+	req.Install = f.installConsent(req.Name)
+	req.Remember = func(own tfhosts.OwnMachine) error { return f.remember(req.Name, own) }
+}
+
+// remember is runner.Request.Remember. The machine stays new, so the next run waits for it, in case it is rebooting.
+func (f *fleet) remember(name string, own tfhosts.OwnMachine) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	m := f.newMachines[name]
 	if m.Created.IsZero() {
 		return nil
 	}
-	m.Created, m.Met = time.Time{}, false
+	m.OwnMachine, m.Met = own, false
 	f.newMachines[name] = m
 	notes, err := workdir.ReadMachines(f.dir.Path)
 	if err != nil {

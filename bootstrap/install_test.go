@@ -15,7 +15,7 @@ func TestNewMachineIsErasedOnlyOnce(t *testing.T) {
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		deploy(ctx, req)
 		if req.Name == "a" {
-			if err := req.Erased(); err != nil {
+			if err := req.Remember(tfhosts.OwnMachine{}); err != nil {
 				t.Error(err)
 			}
 		}

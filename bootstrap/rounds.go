@@ -9,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -470,7 +469,7 @@ func (s *session) planAfterRound(ctx context.Context, reviewed *tofu.Planned) (*
 // follow returns the new entry of the file, and notes a machine that is new.
 func (s *session) follow(name string, m tfhosts.Machine, isNew bool, created time.Time) tfhosts.Machine {
 	if _, isNode := s.fleet.nodes[name]; isNew && isNode {
-		s.notes.New[name] = workdir.NewMachine{ID: m.ID, Created: created}
+		s.notes.New[name] = workdir.NewMachine{ID: m.ID, OwnMachine: tfhosts.OwnMachine{Created: created}}
 	} else if m.HostKey == "" && !isNew {
 		for _, known := range s.Setup.Machines { // the node may have been renamed
 			if known.ID == m.ID {
@@ -509,13 +508,13 @@ func (s *session) meetMachines(ctx context.Context) error {
 	if len(names) == 0 {
 		return nil
 	}
-	var mu sync.Mutex
 	tfhosts.Each(len(names), connectsAtOnce, func(i int) {
 		name := names[i]
 		req, _ := s.fleet.nodes[name].Request() // its address is known
+		s.fleet.addConsent(&req)
 		key, failed := s.Hosts.Meet(ctx, req)
-		mu.Lock()
-		defer mu.Unlock()
+		s.fleet.mu.Lock() // fleet.remember changes the notes too
+		defer s.fleet.mu.Unlock()
 		if failed != nil {
 			s.deferred[name] = *failed
 			return

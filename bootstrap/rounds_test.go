@@ -52,7 +52,7 @@ func newRoundsRig(t *testing.T, cloud string) *roundsRig {
 	r.deploy = func(_ context.Context, req runner.Request) tfhosts.Verdict {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if !req.Install.Created.IsZero() {
+		if req.Install.IsRecent() {
 			r.erasable = append(r.erasable, req.Name)
 		}
 		if req.Node.HostKey == "" || !strings.HasSuffix(req.Node.Host, ".test") {

@@ -33,6 +33,9 @@ func (r *Runner) Deploy(ctx context.Context, req Request) tfhosts.Verdict {
 
 // deploy completes v and returns nil if the host has the system. Otherwise, finish turns its error into the verdict.
 func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhosts.Verdict) error {
+	if err := meetIfSkipped(ctx, h, req); err != nil {
+		return err
+	}
 	if req.OnlyKeys {
 		return deployKeys(ctx, h, v)
 	}

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -56,20 +55,35 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 			return true, err
 		}
 	}
-	if facts.Finished != "" {
-		job.System = facts.Finished
+	if erase {
+		if facts, err = eraseDisks(ctx, job, req, own, facts); err != nil {
+			return true, err
+		}
 	}
-	if facts, err = runInstaller(ctx, job, own, facts, erase, req.Erased); err != nil {
-		return true, installFailed(err, job.Log, "fix the error above, then run the same command again")
+	if err := runInstaller(ctx, job, req, facts); err != nil {
+		return true, installFailed(err, job.Log, runAgain)
 	}
 	h.Node = req.Node
-	if err := firstBoot(ctx, h, own, facts.BootID, job.System, v); job.System == want.Path || v.NewPath != job.System {
+	if err := firstBoot(ctx, h, own, facts.BootID); err != nil {
 		return true, err
 	}
-	h.NewID()
-	h.Entry.Verdict, v.Health = "", nil
-	return false, nil // an earlier run has installed another system
+	if facts.Finished != "" && facts.Finished != want.Path { // an earlier run has installed another system, so a deploy follows
+		err = waitForBoot(ctx, h, facts.BootID, want.Path, (*remote.Conn).WaitForRestart)
+		if err == nil {
+			err = recordInstalled(ctx, h, facts.Finished)
+		}
+		return err != nil, err
+	}
+	v.Sentence = "runs the new system, after the installation of NixOS"
+	ctx = context.WithoutCancel(ctx) // an interrupt must not leave the installation without its verdict
+	if err = recordInstalled(ctx, h, want.Path); err == nil {
+		err = judgeBoot(ctx, h, want.Path, facts.BootID, want.Path, nil, v)
+	}
+	v.Status = tfhosts.Installed // unless finish gets an error
+	return true, err
 }
+
+const runAgain = "fix the error above, then run the same command again"
 
 func refuseInstall(why, hint string) error {
 	return &failure{status: tfhosts.CheckRefused, err: errors.New(why + "; nothing was changed"), hint: hint}
@@ -84,7 +98,7 @@ func installFailed(err error, log []string, hint string) error {
 	return f
 }
 
-// mayErase returns an error unless the disks of a host may be erased.
+// mayErase returns an error unless this is a host that may be erased. checkDisks then decides about each disk.
 func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) error {
 	consent := req.Install
 	request := tfhosts.Advise("check the address of the node; to ERASE the disks of this host and install NixOS", tfhosts.Cmd("apply", "--install", h.Name)).In(h.Scope).String()
@@ -94,15 +108,13 @@ func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) e
 	case f.Below && f.Layout == "":
 		return refuseInstall("the host has an installed NixOS below /mnt", "reboot the host to start it; to erase it, unmount /mnt and apply with --install")
 	case consent.Requested:
-	case consent.Created.IsZero():
+	case !consent.IsRecent():
 		return refuseInstall("the host is not an installed NixOS, and tf-hosts has not just created it", request)
-	case f.Age < 0 || f.Age > time.Since(consent.Created):
-		if req.Erased != nil { // otherwise, its next reboot would make it look new
-			if err := req.Erased(); err != nil {
-				return err
-			}
+	case !consent.CanBe(h.Conn().HostKey(), f.Age):
+		if err := req.remember(tfhosts.OwnMachine{}); err != nil { // otherwise, its next reboot would make it look new
+			return err
 		}
-		return refuseInstall("the host may be another machine: it was running before tf-hosts created the machine of this node", request)
+		return refuseInstall(olderHost(req, f.Age), request)
 	}
 	own, err := system.RunsDeployer(ctx, h)
 	if own {
@@ -156,24 +168,103 @@ func FindInstaller(dir string, settings *tfhosts.Install) error {
 	return nil
 }
 
-// runInstaller runs the phases that are left, and returns the facts of the boot that it has ended.
-func runInstaller(ctx context.Context, job *install.Job, own remote.Target, f install.Facts, erase bool, erased func() error) (_ install.Facts, err error) {
+// eraseDisks starts the installer and formats the disks. It returns the facts of the installer's boot.
+//
+// It checks the disks before kexec, so that a refusal leaves the host as it is. It checks them again in the installer, whose
+// kernel may have other drivers and give them other names.
+func eraseDisks(ctx context.Context, job *install.Job, req Request, own remote.Target, f install.Facts) (install.Facts, error) {
 	h := job.Host
-	if erase && f.Kind != install.Installer {
-		own.HostKey = h.Conn().HostKey()
-		if err = job.Kexec(ctx); err == nil {
-			f, err = install.Find(ctx, h, own, h.Limits.Reboot)
+	disks, err := job.Disks(ctx)
+	if err != nil {
+		return f, err
+	}
+	if len(req.Install.Image) == 0 {
+		req.Install.Image = disks.RootMarks()
+	}
+	if f.Kind != install.Installer {
+		disks.Missing = nil // without udev, the image has no links in /dev/disk
+	}
+	if refusal := checkDisks(h, req.Install, disks); refusal != nil {
+		refusal.err = fmt.Errorf("%w; nothing was changed", refusal.err)
+		return f, refusal
+	}
+	if f.Kind != install.Installer {
+		// If this run is killed, the next one finds a system in memory, and must still recognise the image.
+		if err := req.remember(req.Install.OwnMachine); err != nil {
+			return f, err
 		}
-		if err == nil && f.Kind != install.Installer && f.Kind != install.Other {
-			err = errors.New("after kexec, the host may be an installed NixOS, so its disks were not erased")
+		if f, err = kexec(ctx, job, own); err == nil {
+			disks, err = job.Disks(ctx)
+		}
+		if err != nil {
+			return f, installFailed(err, job.Log, runAgain)
+		}
+		if refusal := checkDisks(h, req.Install, disks); refusal != nil {
+			return f, installFailed(fmt.Errorf("after kexec, %w; no disk was changed", refusal.err), refusal.log, refusal.hint)
 		}
 	}
-	if err == nil && erase {
-		err = job.Erase(ctx)
+	if err := job.Erase(ctx, disks); err != nil {
+		return f, installFailed(err, job.Log, runAgain)
 	}
-	if err == nil && erased != nil { // from here on, the disks may have a system that somebody relies on
-		err = erased()
+	return f, nil
+}
+
+// checkDisks logs what the installer is going to do to each disk. Without --install, it refuses to erase data.
+func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disks) *failure {
+	disks.FindImage(consent.Image)
+	var log, withData []string
+	for _, d := range disks.All {
+		if !d.Wiped {
+			log = append(log, "disk to keep: "+d.String())
+			continue
+		}
+		log = append(log, "disk to erase: "+d.String())
+		if d.HasData() {
+			withData = append(withData, d.String())
+		}
 	}
+	force := tfhosts.Cmd("apply", "--install", h.Name)
+	switch {
+	case consent.Requested:
+	case len(withData) > 0:
+		keep := "to keep a disk, set destroy = false for it in disko, and name all disks by their links in /dev/disk/by-id"
+		if h.Settings.Install.With == "" {
+			keep = "your own installer may erase any disk; to keep one, detach it, or check that the installer leaves it alone"
+		}
+		return &failure{
+			status: tfhosts.CheckRefused, log: log,
+			err:  fmt.Errorf("the installer could erase data on %s", strings.Join(withData, " and ")),
+			hint: tfhosts.Advise(keep+"; to install anyway, and ERASE the disks", force).In(h.Scope).String(),
+		}
+	case len(disks.Missing) > 0:
+		return &failure{
+			status: tfhosts.CheckRefused, log: log,
+			err:  fmt.Errorf("disko erases %s, but the host has no such disk", strings.Join(disks.Missing, " and ")),
+			hint: "attach the disk, or correct its device in disko; to list the disks: " + h.SSH("ls -l /dev/disk/by-id"),
+		}
+	}
+	for _, line := range log {
+		h.Notice("install.disk", line)
+	}
+	return nil
+}
+
+// kexec starts the installer, logs in to it, and returns its facts.
+func kexec(ctx context.Context, job *install.Job, own remote.Target) (f install.Facts, err error) {
+	h := job.Host
+	own.HostKey = h.Conn().HostKey()
+	if err = job.Kexec(ctx); err == nil {
+		f, err = install.Find(ctx, h, own, h.Limits.Reboot)
+	}
+	if err == nil && f.Kind != install.Installer && f.Kind != install.Other {
+		err = errors.New("after kexec, the host may be an installed NixOS, so its disks were not erased")
+	}
+	return f, err
+}
+
+// runInstaller runs the phases that are left after the disks are formatted, and ends the boot of the installer.
+func runInstaller(ctx context.Context, job *install.Job, req Request, f install.Facts) error {
+	err := req.remember(tfhosts.OwnMachine{}) // from here on, the disks may have a system that somebody relies on
 	if err == nil && f.Finished == "" {
 		if err = job.WriteKeys(ctx); err == nil {
 			err = job.Install(ctx)
@@ -182,11 +273,11 @@ func runInstaller(ctx context.Context, job *install.Job, own remote.Target, f in
 	if err == nil {
 		err = job.Reboot(ctx)
 	}
-	return f, err
+	return err
 }
 
-// firstBoot waits for the installed system and judges it. There is no guard, because there is no system to return to.
-func firstBoot(ctx context.Context, h *host.Host, own remote.Target, bootID, path string, v *tfhosts.Verdict) error {
+// firstBoot waits for the installed system. There is no guard, because there is no system to return to.
+func firstBoot(ctx context.Context, h *host.Host, own remote.Target, bootID string) error {
 	const console = "check the host's console: the system must boot from its disk, and keep the address, the host key and the login of the node"
 	var f install.Facts
 	err := h.Step(ctx, "install.boot", h.Limits.Reboot, func(ctx context.Context) error {
@@ -205,11 +296,10 @@ func firstBoot(ctx context.Context, h *host.Host, own remote.Target, bootID, pat
 	} else if err != nil {
 		return installFailed(err, nil, console)
 	}
-	v.Sentence = "runs the new system, after the installation of NixOS"
-	ctx = context.WithoutCancel(ctx) // an interrupt must not leave the installation without its verdict
-	if err = checkKnown(ctx, h, system.Wanted{Path: path}, system.State{Running: path, Profile: path}); err == nil {
-		err = judgeBoot(ctx, h, path, bootID, path, nil, v)
-	}
-	v.Status = tfhosts.Installed // unless finish gets an error
-	return err
+	return nil
+}
+
+// recordInstalled notes on the host that its system is from tf-hosts, for the setting replace_unknown.
+func recordInstalled(ctx context.Context, h *host.Host, path string) error {
+	return checkKnown(ctx, h, system.Wanted{Path: path}, system.State{Running: path, Profile: path})
 }

@@ -36,6 +36,26 @@ func newInstallBed(t *testing.T, cfg fleettest.HostConfig) *installBed {
 	return b
 }
 
+func createdAt(t time.Time) tfhosts.InstallConsent {
+	return tfhosts.InstallConsent{OwnMachine: tfhosts.OwnMachine{Created: t}}
+}
+
+// makeNew turns the host into a machine that we have created, and that runs from the disk sda.
+func (b *installBed) makeNew() {
+	b.t.Helper()
+	b.removeNixOS()
+	b.attach("sda", fleettest.FileSystem(b.t, "debian"))
+	b.req.Install = createdAt(time.Now().Add(-time.Hour))
+	b.req.Remember = func(c tfhosts.OwnMachine) error { b.req.Install.OwnMachine = c; return nil }
+}
+
+func (b *installBed) attach(disk, content string) {
+	b.t.Helper()
+	if err := b.host.AttachDisk(b.t.Context(), disk, content); err != nil {
+		b.t.Fatal(err)
+	}
+}
+
 func (b *installBed) removeNixOS() {
 	b.t.Helper()
 	if err := b.host.RemoveNixOS(b.t.Context()); err != nil {
@@ -84,7 +104,7 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 	}{
 		{name: "a Debian server", change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{} }},
 		{name: "a server that is older than the machine", change: func(r *runner.Request) {
-			r.Install, r.Erased = tfhosts.InstallConsent{Created: time.Now()}, func() error { withdrawn = true; return nil }
+			r.Install, r.Remember = createdAt(time.Now()), func(c tfhosts.OwnMachine) error { withdrawn = c.Created.IsZero(); return nil }
 		}},
 		{
 			name: "an installer as a rescue system", before: "echo VARIANT_ID=installer >>/etc/os-release", after: "sed -i /VARIANT_ID/d /usr/lib/os-release",
@@ -92,8 +112,9 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 		},
 		{
 			name: "a rescue system with NixOS below /mnt", before: "mkdir /mnt/etc; touch /mnt/etc/NIXOS", after: "rm -r /mnt/etc",
-			change: func(r *runner.Request) { r.Install = tfhosts.InstallConsent{Created: long} },
+			change: func(r *runner.Request) { r.Install = createdAt(long) },
 		},
+		{name: "a machine that was created two days ago", change: func(r *runner.Request) { r.Install = createdAt(time.Now().AddDate(0, 0, -2)) }},
 		{name: "an initrd", before: "touch /etc/initrd-release", after: "rm /etc/initrd-release"},
 		{name: "an unknown system", before: "mv /usr/lib/os-release /root", after: "mv /root/os-release /usr/lib"},
 		{name: "another host key", change: func(r *runner.Request) { r.Node.HostKey = strangersKey }, want: tfhosts.HostKeyChanged},
@@ -145,7 +166,7 @@ func TestInstallWithOwnCommand(t *testing.T) {
 	}
 	req := b.req
 	req.Built, req.Node.NixosConf, req.Node.Username, req.Node.SSHOpts = c.Out, conf, "deploy", `["Port=2222"]`
-	req.Install, req.Settings.Install.Username = tfhosts.InstallConsent{Created: began}, "debian"
+	req.Install, req.Settings.Install.Username = createdAt(began), "debian"
 	req.Settings.Install.Command = append([]string{"sh", "-ec", `test -s "$TF_HOSTS_DISKO"; exec "$@"`, "sh"}, req.Settings.Install.Command...)
 	req.Keys = []tfhosts.KeyFile{key("age", "/var/lib/keys/age"), key("token", "/run/keys/token")}
 	req.Settings.Health = []tfhosts.HealthCheck{{Name: "token", Command: []string{"test", "-s", "/run/keys/token"}}}
@@ -203,15 +224,27 @@ func TestInstallerEndsAtItsLimit(t *testing.T) {
 func TestInstallContinuesAfterEachStep(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
-	b.removeNixOS()
-	b.req.Install = tfhosts.InstallConsent{Created: time.Now().Add(-time.Hour)}
-	b.req.Erased = func() error { b.req.Install = tfhosts.InstallConsent{}; return nil }
-	for _, step := range [][2]string{
-		{"install.kexec", ""}, {"install.disko", "kexec"}, {"install.keys", "kexec disko"}, {"install.system", ""}, {"install.reboot", "install"},
-	} {
-		b.failAt(step[0])
-		b.wantDeploy(b.req, tfhosts.InstallFailed, step[1])
+	b.makeNew()
+	b.attach("sdb", fleettest.EmptyDisk())
+	stopAt := func(op, phases string) {
+		t.Helper()
+		b.failAt(op)
+		b.wantDeploy(b.req, tfhosts.InstallFailed, phases)
 	}
+	stopAt("install.kexec", "")
+	stopAt("install.disko", "kexec")
+
+	// The installer fails after it has formatted both disks.
+	working := b.req.Settings.Install
+	b.req.Settings.Install = &tfhosts.Install{Command: []string{"sh", "-c", `test "$TF_HOSTS_INSTALL_PHASE" != disko`}}
+	stopAt("", "")
+	b.req.Settings.Install = working
+	b.attach("sda", fleettest.FileSystem(t, "half"))
+	b.attach("sdb", fleettest.FileSystem(t, "half"))
+
+	stopAt("install.keys", "kexec disko")
+	stopAt("install.system", "")
+	stopAt("install.reboot", "install")
 	if !b.req.Install.Created.IsZero() {
 		t.Error("a rescue system could be erased later")
 	}
@@ -219,4 +252,57 @@ func TestInstallContinuesAfterEachStep(t *testing.T) {
 	b.failAt()
 	b.req.Install.Requested, b.req.Built = true, b.closure(fleettest.ClosureSpec{Name: "installed", Version: "2"}).Out
 	b.want(b.wantDeploy(b.req, tfhosts.Deployed, ""), tfhosts.Deployed, b.req.Built)
+}
+
+// The installer's kernel may see other disks than that of the image, or give them other names.
+func TestDisksAreCheckedAgainAfterKexec(t *testing.T) {
+	t.Parallel()
+	b := newInstallBed(t, fleettest.HostConfig{})
+	b.makeNew()
+	b.cfg.Fault = func(op string) error {
+		if op == "install.kexec" {
+			b.attach("sdb", fleettest.FileSystem(t, "customers"))
+		}
+		return nil
+	}
+	if v := b.wantDeploy(b.req, tfhosts.InstallFailed, "kexec"); !strings.Contains(v.Sentence, "/dev/sdb") {
+		t.Errorf("the verdict does not name the disk: %s", v.Sentence)
+	}
+	b.wantDeploy(b.req, tfhosts.CheckRefused, "")
+}
+
+// The host claims that an earlier run has installed something. The installer gets only the system that we have built.
+func TestHostChoosesNoArgumentOfTheInstaller(t *testing.T) {
+	t.Parallel()
+	b := newInstallBed(t, fleettest.HostConfig{})
+	b.removeNixOS()
+	dir := t.TempDir()
+	if err := errors.Join(
+		os.WriteFile(filepath.Join(dir, tfhosts.NixosAnywhere), []byte(`#!/bin/sh
+echo "$* $TF_HOSTS_SYSTEM" >>"$0.calls"; exit 1`), 0o700),
+		os.WriteFile(filepath.Join(dir, "conf.nix"), []byte(`{ config.system.build = {
+			toplevel = import `+b.closure(fleettest.ClosureSpec{Name: "installed"}).PlainFile+`;
+			diskoScript = derivation { name = "disko"; system = builtins.currentSystem; builder = "/bin/sh"; args = [ "-c" "echo >$out" ]; }; }; }`), 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+	installer := filepath.Join(dir, tfhosts.NixosAnywhere)
+	b.req.Node.NixosConf, b.req.Settings.Install = filepath.Join(dir, "conf.nix"), &tfhosts.Install{With: installer}
+	other := b.closure(fleettest.ClosureSpec{Name: "other"}).Out
+	lies := []string{other, "--kexec", "/etc/passwd", ".#other"}
+	for _, lie := range lies {
+		b.shell("echo 'finished " + lie + "' >/run/tf-hosts-install")
+		if v := b.deploy(b.req); !v.Failed() {
+			t.Errorf("with %q: %s", lie, v)
+		}
+	}
+	calls, err := os.ReadFile(installer + ".calls")
+	if err != nil || !strings.Contains(string(calls), b.req.Built) {
+		t.Errorf("the installer was not called with the system: %v", err)
+	}
+	for _, lie := range lies {
+		if strings.Contains(string(calls), lie) {
+			t.Errorf("the installer got %q:\n%s", lie, calls)
+		}
+	}
 }

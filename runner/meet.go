@@ -14,21 +14,48 @@ import (
 	"fediversity.eu/tf-hosts/runner/install"
 )
 
-// Meet waits until a login to a new machine works, and returns the host key of that connection. If the node has no
-// pinned key, any key is accepted, and none is remembered: the caller pins it. The caller also reports the verdict.
+// Meet waits until a login to a new machine works, and returns the host key of that connection. If the node has no pinned key, it
+// accepts the key of any host that is new, and remembers none: the caller pins it. The caller also reports the verdict.
 func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
 	h, started := r.host(req), time.Now()
+	hostKey, err := meet(ctx, h, req)
+	if err == nil {
+		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "contact.done"})
+		return hostKey, nil
+	}
+	f := failureOf(h, err)
+	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Sentence: f.Error(), Hint: f.hint, Seconds: h.Seconds, Started: started, Ended: time.Now()}
+	v.Code = v.ExitCode()
+	return "", &v
+}
+
+// meetIfSkipped checks a new machine that has no pinned key, because Meet has failed and a saved plan does not repeat it.
+func meetIfSkipped(ctx context.Context, h *host.Host, req Request) error {
+	if req.Node.HostKey != "" || req.Install.Created.IsZero() {
+		return nil
+	}
+	_, err := meet(ctx, h, req)
+	return err
+}
+
+// contact is the result of a login.
+type contact struct {
+	hostKey string
+	age     time.Duration
+}
+
+func meet(ctx context.Context, h *host.Host, req Request) (hostKey string, _ error) {
 	users := []string{req.Node.Login()}
 	if in := req.Settings.Install; in != nil { // the node's user may only exist after the installation
 		users = slices.Compact([]string{cmp.Or(in.Username, users[0]), users[0], "root"})
 	}
+	var c contact
 	err := h.Step(ctx, "contact", h.Limits.FirstContact, func(ctx context.Context) (err error) {
-		hostKey, err = waitForLogin(ctx, h, users)
+		c, err = waitForLogin(ctx, h, users)
 		return err
 	})
 	if err == nil {
-		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "contact.done"})
-		return hostKey, nil
+		return c.hostKey, checkNew(h, req, c)
 	}
 	if step, ok := errors.AsType[*host.StepError](err); ok && step.Limit > 0 {
 		err = fmt.Errorf("no login to the new machine within %s: %w", step.Limit, step.Err)
@@ -40,31 +67,63 @@ func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed 
 	case tfhosts.Unreachable, tfhosts.Timeout:
 		f.status, f.hint = tfhosts.Unreachable, "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
 	}
-	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Sentence: f.Error(), Hint: f.hint, Seconds: h.Seconds, Started: started, Ended: time.Now()}
-	v.Code = v.ExitCode()
-	return "", &v
+	return "", f
+}
+
+// olderHost describes a host for which OwnMachine.CanBe is false.
+func olderHost(req Request, age time.Duration) string {
+	if age == install.UnknownAge {
+		return fmt.Sprintf("the host at %s may be another machine: it does not show when it has booted", req.Node.Host)
+	}
+	return fmt.Sprintf("the host at %s may be another machine: it was running before tf-hosts created the machine of this node", req.Node.Host)
+}
+
+// checkNew refuses a host that is older than the machine of its node. If its key is pinned, it is the right host, and only loses
+// the permission to be erased.
+func checkNew(h *host.Host, req Request, c contact) error {
+	machine := req.Install.OwnMachine
+	if machine.Created.IsZero() || machine.CanBe(c.hostKey, c.age) {
+		return nil
+	}
+	if req.Node.HostKey != "" {
+		if req.Settings.Install != nil {
+			h.Warn("contact", "the host was running before tf-hosts created its machine, so only --install can erase it")
+		}
+		return req.remember(tfhosts.OwnMachine{})
+	}
+	if !slices.Contains(machine.Strangers, c.hostKey) {
+		machine.Strangers = append(slices.Clone(machine.Strangers), c.hostKey)
+	}
+	if err := req.remember(machine); err != nil {
+		return err
+	}
+	return &failure{
+		status: tfhosts.CheckRefused,
+		err:    errors.New(olderHost(req, c.age) + "; its key was not pinned, and nothing was changed"),
+		hint:   fmt.Sprintf(`correct the address in the output "machines"; if it is the right host, set its host_key there to %q`, c.hostKey),
+	}
 }
 
 // waitForLogin tries the users in turn until ctx ends. Until cloud-init has finished, a machine may refuse the login or
 // show the host key of its image. sshd adds a penalty of 5 seconds for each refusal, and locks a client out at 15, so
 // the pauses grow. The error is that of the last try.
-func waitForLogin(ctx context.Context, h *host.Host, users []string) (hostKey string, last error) {
+func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact, last error) {
 	target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
 	if err != nil {
-		return "", err
+		return contact{}, err
 	}
 	target.RetryRefused, target.NewMachine = true, true
 	for refusals := 0; ; {
 		target.User = users[refusals%len(users)]
-		hostKey, err = tryLogin(ctx, h, target)
+		c, err = tryLogin(ctx, h, target)
 		if image := target; host.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find
 			image.OtherPort = install.Port
-			if key, other := tryLogin(ctx, h, image); other == nil || errors.Is(other, remote.ErrAuth) || errors.Is(other, remote.ErrShell) {
-				hostKey, err = key, other
+			if there, other := tryLogin(ctx, h, image); other == nil || errors.Is(other, remote.ErrAuth) || errors.Is(other, remote.ErrShell) {
+				c, err = there, other
 			}
 		}
 		if err == nil {
-			return hostKey, nil
+			return c, nil
 		}
 		if last == nil || ctx.Err() == nil { // the end of ctx is not the reason
 			last = err
@@ -76,23 +135,24 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (hostKey st
 			refusals++
 			pause = min(time.Second<<min(refusals, 4), 10*time.Second)
 		case !host.Temporary(err):
-			return "", last
+			return contact{}, last
 		}
 		if tfhosts.Sleep(ctx, pause) != nil {
-			return "", last
+			return contact{}, last
 		}
 	}
 }
 
-// tryLogin also runs a command, because cloud images accept the key of root only to print the name of another user.
-func tryLogin(ctx context.Context, h *host.Host, target remote.Target) (hostKey string, err error) {
+// tryLogin logs in and reads the age of the host. A login alone proves little: cloud images accept the key of root only to
+// print the name of another user.
+func tryLogin(ctx context.Context, h *host.Host, target remote.Target) (contact, error) {
 	ctx, cancel := remote.WithLimit(ctx, h.Limits.Connect, remote.ErrTimeout)
 	defer cancel()
 	conn, err := h.Dial(ctx, target)
 	if err != nil {
-		return "", err
+		return contact{}, err
 	}
 	defer conn.Close()
-	_, err = conn.Run(ctx, remote.Command{Script: "true"})
-	return conn.HostKey(), err
+	age, err := install.Age(ctx, conn)
+	return contact{hostKey: conn.HostKey(), age: age}, err
 }

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -72,5 +74,39 @@ func TestFirstContact(t *testing.T) {
 	}
 	if _, failed := meet("", 1, nil, "Port=1"); failed == nil || failed.Status != tfhosts.Unreachable {
 		t.Errorf("without an answer: %v", failed)
+	}
+}
+
+// A user without root is enough to check that a host is new.
+func TestFirstContactChecksTheAge(t *testing.T) {
+	t.Parallel()
+	before := time.Now()
+	b := newBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "deploy"}}})
+	key := b.host.HostKey()
+	for _, c := range []struct {
+		name, pin   string
+		given, want tfhosts.OwnMachine
+		refused     bool
+	}{
+		{name: "a new host", given: tfhosts.OwnMachine{Created: before}, want: tfhosts.OwnMachine{Created: before}},
+		{name: "a machine that we have not created"},
+		{
+			name: "an older host", refused: true,
+			given: tfhosts.OwnMachine{Created: before.Add(time.Hour)}, want: tfhosts.OwnMachine{Created: before.Add(time.Hour), Strangers: []string{key}},
+		},
+		{
+			name: "an older host after a reboot", refused: true,
+			given: tfhosts.OwnMachine{Created: before, Strangers: []string{key}}, want: tfhosts.OwnMachine{Created: before, Strangers: []string{key}},
+		},
+		{name: "an older host with a pinned key", pin: key, given: tfhosts.OwnMachine{Created: before.Add(time.Hour)}},
+		{name: "an older host whose key was pinned later", pin: key, given: tfhosts.OwnMachine{Created: before, Strangers: []string{key}}},
+	} {
+		noted := c.given
+		req := runner.Request{Name: "web", Node: b.node(""), Remember: func(c tfhosts.OwnMachine) error { noted = c; return nil }}
+		req.Node.Username, req.Node.HostKey, req.Install.OwnMachine = "deploy", c.pin, c.given
+		got, failed := runner.New(b.cfg).Meet(t.Context(), req)
+		if (failed != nil) != c.refused || (got == key) == c.refused || !reflect.DeepEqual(noted, c.want) {
+			t.Errorf("%s: got the key %q, the verdict %v and the note %+v", c.name, got, failed, noted)
+		}
 	}
 }

@@ -82,15 +82,21 @@ type Request struct {
 	OnlyKeys bool
 	// OnlyReboot is set for Reboot. It marks the verdict and the entry in the history.
 	OnlyReboot bool
-	// Install may allow Deploy to install NixOS first.
+	// Install may allow Deploy to install NixOS first. Meet checks the host against its OwnMachine.
 	Install tfhosts.InstallConsent
-	// Erased is called when the disks are formatted, or when the host is older than its machine. It withdraws Install.Created from later
-	// runs, which could otherwise take a rescue system for the new machine. It may be nil.
-	Erased func() error `json:"-"`
+	// Remember replaces Install.OwnMachine for later runs. It may be nil.
+	Remember func(tfhosts.OwnMachine) error `json:"-"`
 	// Origin is for the history of the host.
 	Origin tfhosts.Origin
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
 	Check func(tfhosts.Observed) error `json:"-"`
+}
+
+func (req Request) remember(m tfhosts.OwnMachine) error {
+	if req.Remember == nil {
+		return nil
+	}
+	return req.Remember(m)
 }
 
 func (r *Runner) host(req Request) *host.Host {

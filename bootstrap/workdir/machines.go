@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Machines is new-machines.json: the machines that this working directory has created and not deployed yet. It is not in the
@@ -32,18 +33,10 @@ type Creation struct {
 // NewMachine is a machine that has not answered as an installed NixOS yet.
 type NewMachine struct {
 	ID string `json:"id"`
-	// Created is when the round began that created it. It is zero if no resource of that round has its ID.
-	Created time.Time `json:"created,omitzero"`
+	// OwnMachine is zero if no resource of the round that created the machine has its ID.
+	tfhosts.OwnMachine
 	// Met: a login has worked.
 	Met bool `json:"met,omitempty"`
-}
-
-// JustCreated returns Created, or zero after a day: by then, somebody may have put the machine to use without NixOS.
-func (m NewMachine) JustCreated() time.Time {
-	if time.Since(m.Created) > 24*time.Hour {
-		return time.Time{}
-	}
-	return m.Created
 }
 
 func machinesPath(path string) string { return filepath.Join(path, "new-machines.json") }

@@ -25,8 +25,13 @@ type trialRig struct {
 
 func newTrialRig(t *testing.T, loader fleettest.Loader) *trialRig {
 	t.Helper()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{VM: loader}}})
-	r := &trialRig{rig: newRig(t, fleet), host: fleet.Hosts[0], loader: loader}
+	return newTrialRigOn(t, fleettest.HostConfig{VM: loader})
+}
+
+func newTrialRigOn(t *testing.T, machine fleettest.HostConfig) *trialRig {
+	t.Helper()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{machine}})
+	r := &trialRig{rig: newRig(t, fleet), host: fleet.Hosts[0], loader: machine.VM}
 	r.onHost(trialNode, r.host)
 	r.runner["reboot_if_needed"] = true
 	r.environ = append(r.environ, "TF_RECLAIM_OWN_LOCK=1") // a killed run leaves its lock

@@ -22,9 +22,9 @@ func TestCircuitOnAMachine(t *testing.T) {
 	machineOn := func(host string, generation int) {
 		r.circuit("main.tf", fmt.Sprintf(`resource "terraform_data" "machine" { triggers_replace = %d }
 output "machines" {
-  value = { app = { id = terraform_data.machine.id, host = "{%s}", port = 2222 } }
+  value = { app = { id = terraform_data.machine.id, host = "{%s}", port = 2222, host_key = %q } }
 }
-`, generation, host))
+`, generation, host, r.hosts[host].HostKey()))
 	}
 	machineOn("one", 1)
 	r.circuit("app.circuit.hcl", `circuit "app" {
@@ -90,7 +90,7 @@ func TestSlowMachinesReachNix(t *testing.T) {
 			app, fixed := r.system("app", fleettest.ClosureSpec{Version: "1"}), r.system("fixed", fleettest.ClosureSpec{Version: "2"})
 			r.circuit("main.tf", `resource "terraform_data" "machine" { input = "app" }
 output "machines" {
-  value = { app = { id = terraform_data.machine.id, host = "{app}", values = { system = terraform_data.machine.output, port = 2222 } } }
+  value = { app = { id = terraform_data.machine.id, host = "{app}", host_key = "`+r.hosts["app"].HostKey()+`", values = { system = terraform_data.machine.output, port = 2222 } } }
 }
 `)
 			run := func(argv ...string) string {

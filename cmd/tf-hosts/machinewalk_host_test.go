@@ -97,7 +97,11 @@ type machineWalk struct {
 func (c *cloudRig) walk() *machineWalk {
 	w := &machineWalk{cloudRig: c}
 	c.rig = c.asking(w.at).with(asksAll+"=1", "TF_RECLAIM_OWN_LOCK=1")
-	c.cloud.OnCreate = func(string) { w.at("cloud.create") }
+	image := fleettest.FileSystem(c.t, "debian")
+	c.cloud.OnCreate = func(name string) {
+		c.attach(name, "sda", image)
+		w.at("cloud.create")
+	}
 	c.t.Cleanup(func() { c.t.Logf("%d kills:\n%s", len(w.killed), strings.Join(w.killed, "\n")) })
 	return w
 }

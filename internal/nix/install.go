@@ -15,6 +15,11 @@ type Installation struct {
 	Derivation, Output string
 	// Disko is the script that erases, formats and mounts the disks, or "". It is built, and protected until Release.
 	Disko string
+	// Disks is disko.devices.disk. The script wipes those with Destroy, and formats only what is missing on the others.
+	Disks []struct {
+		Device  string
+		Destroy bool
+	}
 	// HostKeys is services.openssh.hostKeys.
 	HostKeys []struct{ Path, Type string }
 }
@@ -23,6 +28,7 @@ const installationExpr = `(node: if node ? config.system.build.toplevel then wit
   derivation = build.toplevel.drvPath;
   output = build.toplevel.outPath;
   disko = build.diskoScript.drvPath or "";
+  disks = map (disk: { device = toString disk.device; destroy = disk.destroy or true; }) (builtins.attrValues node.config.disko.devices.disk or { });
   hostKeys = map (key: { path = toString key.path; inherit (key) type; }) node.config.services.openssh.hostKeys or [ ];
 } else { })`
 

@@ -3,6 +3,7 @@ package tfhosts
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -42,6 +43,31 @@ const NixosAnywhere = "nixos-anywhere"
 type InstallConsent struct {
 	// Requested: --install names the node.
 	Requested bool
-	// Created is when this working directory began to create the machine, or zero if it has not created it.
-	Created time.Time
+	OwnMachine
+}
+
+// OwnMachine is what a working directory knows about a machine that it has created. It is zero for other machines, and once the
+// disks are formatted.
+type OwnMachine struct {
+	// Created is when the creation began.
+	Created time.Time `json:"created,omitzero"`
+	// Strangers are the keys of older hosts that have answered at its address. After a reboot, they would look new.
+	Strangers []string `json:"strangers,omitempty"`
+	// Image marks the disks from which the machine ran before kexec.
+	Image []DiskMark `json:"image,omitempty"`
+}
+
+// IsRecent reports whether the machine is less than a day old. Later, somebody may have put it to use without NixOS.
+func (m OwnMachine) IsRecent() bool { return time.Since(m.Created) <= 24*time.Hour }
+
+// CanBe reports whether a host with this key, which has booted age ago, can be the machine. A negative age is unknown.
+func (m OwnMachine) CanBe(hostKey string, age time.Duration) bool {
+	return age >= 0 && age <= time.Since(m.Created) && !slices.Contains(m.Strangers, hostKey)
+}
+
+// DiskMark identifies a disk by its size and its file systems. Unlike the name of the device, it is the same after kexec, and
+// changes if somebody formats the disk.
+type DiskMark struct {
+	Size  uint64   `json:"size"`
+	UUIDs []string `json:"uuids"`
 }

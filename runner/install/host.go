@@ -1,5 +1,5 @@
-// Package install has the parts of an installation of NixOS: what a host is, the call of the installer, and the files that the
-// first boot needs. runner/install.go decides whether a disk may be erased.
+// Package install has the parts of an installation of NixOS: what a host is, what is on its disks, the call of the installer,
+// and the files that the first boot needs. runner/install.go decides whether the disks may be erased.
 package install
 
 import (
@@ -9,15 +9,15 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
-// The kinds of hosts. A host of another kind could not be identified.
+// The kinds of hosts. A host without a kind could not be identified.
 const (
 	NixOS     = "nixos"     // an installed NixOS
 	Installer = "installer" // the NixOS installer, from kexec or an ISO
@@ -30,15 +30,18 @@ const Port = 22
 // progressFile is in memory, so it ends with the boot in which it was true.
 const progressFile = "/run/tf-hosts-install"
 
+// UnknownAge is the age of a host that does not show when it has booted.
+const UnknownAge time.Duration = -1
+
 // Facts are what Survey has found.
 type Facts struct {
 	Kind, BootID string
 	// Mounted: /mnt is a mount point. Below: it contains a NixOS.
 	Mounted, Below bool
-	// Age is the time since the boot, or negative if it is unknown.
+	// Age is the time since the boot, or UnknownAge.
 	Age time.Duration
 	// Layout identifies how tf-hosts has formatted the disks during this boot, and Finished is the system that it has
-	// installed on them.
+	// installed on them. Both are what the host claims: compare them, but pass them to nothing on this machine.
 	Layout, Finished string
 	// Stranger is why the login of the node does not work, if another one was used.
 	Stranger error
@@ -50,30 +53,34 @@ func (f Facts) Installed() bool { return f.Kind == NixOS && f.Layout == "" }
 //go:embed survey.sh
 var surveyScript string
 
+//go:embed age.sh
+var ageScript string
+
 // Survey returns the facts of a host that is connected.
-func Survey(ctx context.Context, h *host.Host) (Facts, error) {
-	f := Facts{Age: -1}
-	err := h.Step(ctx, "install.survey", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, "echo boot \"$(\n"+remote.BootIDScript+")\"\n"+surveyScript, nil, progressFile)
+func Survey(ctx context.Context, h *host.Host) (f Facts, err error) {
+	err = h.Step(ctx, "install.survey", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, "echo boot \"$(\n"+remote.BootIDScript+")\"\n"+ageScript+surveyScript, nil, progressFile)
 		if err != nil {
 			return err
 		}
-		found := map[string]string{}
-		for line := range strings.Lines(string(res.Stdout)) {
-			key, value, _ := strings.Cut(strings.TrimSpace(line), " ")
-			found[key] = value
-		}
-		if found["end"] == "" || found["boot"] == "" {
-			return fmt.Errorf("the output of the host is incomplete: %s", host.Tail(res.Stderr, 3))
-		}
-		f.Kind, f.BootID, f.Layout, f.Finished = found["kind"], found["boot"], found["layout"], found["finished"]
-		f.Mounted, f.Below = found["mounted"] != "", found["below"] != ""
-		if seconds, err := strconv.Atoi(found["age"]); err == nil {
-			f.Age = time.Duration(seconds) * time.Second
-		}
-		return nil
+		f, err = parseFacts(res.Stdout)
+		return withStderr(err, res)
 	})
 	return f, err
+}
+
+// Age returns the time since a host has booted, or UnknownAge. It does not need root.
+func Age(ctx context.Context, conn *remote.Conn) (time.Duration, error) {
+	res, err := conn.Run(ctx, remote.Command{Script: ageScript})
+	return parseAge(strings.TrimPrefix(strings.TrimSpace(string(res.Stdout)), "age ")), err
+}
+
+// withStderr adds the messages of a script to the error about its output.
+func withStderr(err error, res remote.Result) error {
+	if text := host.Tail(res.Stderr, 3); err != nil && text != "" {
+		return fmt.Errorf("%w: %s", err, tfhosts.Printable(text))
+	}
+	return err
 }
 
 // Find logs in to a host and surveys it. Before the installation, the host may have other users than the node, and listen

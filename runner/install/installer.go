@@ -45,10 +45,17 @@ func (j *Job) Kexec(ctx context.Context) error {
 	return j.Host.Step(ctx, "install.kexec", j.Host.Limits.Install, func(ctx context.Context) error { return j.call(ctx, "kexec", Port) })
 }
 
-// Erase formats the disks and mounts them below /mnt.
-func (j *Job) Erase(ctx context.Context) error {
+// Erase formats the disks and mounts them below /mnt. It first notes on the host which of them have no data, so that the next
+// run does not take the remains of an interrupted one for data.
+func (j *Job) Erase(ctx context.Context, disks Disks) error {
+	var progress []byte
+	for _, d := range disks.All {
+		if d.Wiped && !d.HasData() {
+			progress = fmt.Appendf(progress, "erasing %s\n", d.name)
+		}
+	}
 	return j.Host.Step(ctx, "install.disko", j.Host.Limits.Install, func(ctx context.Context) error {
-		if err := j.run(ctx, `rm -f "$1"`, nil, progressFile); err != nil {
+		if err := j.run(ctx, `cat >"$1.new" && mv "$1.new" "$1"`, progress, progressFile); err != nil {
 			return err
 		}
 		if err := j.call(ctx, "disko", 0); err != nil {
@@ -120,7 +127,7 @@ func (j *Job) Reboot(ctx context.Context) error {
 func (j *Job) run(ctx context.Context, script string, stdin []byte, args ...string) error {
 	res, err := j.Host.Run(ctx, script, stdin, args...)
 	if err == nil && res.Code != 0 {
-		err = fmt.Errorf("exit code %d: %s", res.Code, host.Tail(res.Stderr, 3))
+		err = withStderr(fmt.Errorf("exit code %d", res.Code), res)
 	}
 	return err
 }
@@ -138,7 +145,7 @@ func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
 	}
 	j.Log = nil
 	output := lines.New(func(line []byte) error {
-		if text := strings.TrimSpace(tfhosts.Printable(strings.ReplaceAll(string(line), "\r", ""))); text != "" {
+		for _, text := range tfhosts.LastLines(tfhosts.Printable(strings.ReplaceAll(string(line), "\r", "")), 1) { // it may be from the host
 			j.Log = append(j.Log[max(0, len(j.Log)-19):], text)
 			h.Notice("install.log", text)
 		}

@@ -13,7 +13,7 @@ store=$({ mounted / && mounted /nix && mounted /nix/store; } | tail -n 1)
 case $store in overlay | squashfs | tmpfs | ramfs | rootfs) in_memory=yes ;; *) in_memory= ;; esac
 
 if exists /etc/initrd-release; then
-	say kind unknown
+	: # an initrd can have any system below it
 elif [ -n "$in_memory" ] && release VARIANT_ID=installer && ! exists /nix/var/tf-hosts-history; then
 	say kind installer
 elif release 'ID(_LIKE)?=nixos' || exists /etc/NIXOS /run/current-system /run/booted-system /nix/var/nix/profiles/system; then
@@ -23,9 +23,5 @@ elif release 'ID=.+' && [ -n "$store" ]; then
 fi
 [ -z "$(mounted /mnt)" ] || say mounted yes
 ! exists /mnt/etc/NIXOS /mnt/nix/var/nix/profiles/system || say below yes
-[ ! -e "$1" ] || cat "$1" || exit
-
-# The age of process 1, which is right in a container, too.
-ticks=$(sed 's/.*) //' /proc/1/stat | cut -d ' ' -f 20)
-read -r now _ </proc/uptime && [ -n "$ticks" ] && say age "$(((${now%.*}${now#*.} - ticks) / 100))"
+[ ! -e "$1" ] || sed '/^erasing /d' "$1" || exit
 say end yes

@@ -32,6 +32,7 @@ disko)
 		start=3328MiB, type=linux, name=installed
 	END
 	mkfs.ext4 -q -F -m 0 -E nodiscard /dev/vda3
+	mkfs.ext4 -q -F -L formatted /dev/vdb
 	mount /dev/vda3 /mnt
 	;;
 install)
