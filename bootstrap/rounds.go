@@ -65,11 +65,15 @@ func (s *session) openMachines(ctx context.Context) (err error) {
 		return err
 	}
 	stored, err := state.Nodes(body)
+	noted := len(s.notes.New)
 	maps.DeleteFunc(s.notes.New, func(name string, m workdir.NewMachine) bool {
 		n, deployed := stored[name] // by a colleague, or by a run that was killed
 		return m.ID != s.Setup.Machines[name].ID || deployed && !n.Tainted && n.Triggers.SSHOpts == s.Setup.Nodes[name].SSHOpts
 	})
 	s.fleet.newMachines = s.notes.New
+	if err == nil && len(s.notes.New) < noted && s.Verb.Writes { // otherwise, a note would hold again after a failed deploy
+		return s.notes.Write(s.dir.Path, s.Fault)
+	}
 	return err
 }
 
