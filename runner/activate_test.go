@@ -211,7 +211,7 @@ func TestSlowRolledBackAndNobodyCanLogIn(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
-	c := b.closure(fleettest.ClosureSpec{Name: "deaf", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh"}}})
+	c := b.closure(fleettest.ClosureSpec{Name: "deaf", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh; systemctl mask --runtime ssh.socket ssh"}}})
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 5, Connect: 10}}})
 	if v.Status != tfhosts.RollbackFailed || !strings.Contains(v.Sentence, "cannot log in") || !strings.Contains(v.Hint, "console") {
 		t.Errorf("verdict = %+v, want rollback_failed and the way out", v)

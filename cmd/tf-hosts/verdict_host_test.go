@@ -60,7 +60,8 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 	})
 	// The output of the host during an activation is the result, and must be complete.
 	run := r.with("nixos_conf="+dry.File, "host="+h.Addr(), "host_key="+h.HostKey(), "key_file="+fleet.KeyFile(), "username=root", "ssh_opts=[]")
-	if res := run.want(0, "run", "--goal", "dry-activate"); res.stdout != "Not checking switch inhibitors (action = dry-activate)\nwould stop the following units: tf-hosts-demo.service\nwould start bad.service\nand nothing else\n" {
+	if res := run.want(0, "run", "--goal", "dry-activate"); res.stdout != "Not checking switch inhibitors (action = dry-activate)\nwould stop the following units: tf-hosts-demo.service\n"+
+		"would activate the configuration...\nwould start the following units: tf-hosts-demo.service\nwould start bad.service\nand nothing else\n" {
 		t.Errorf("stdout of run --goal dry-activate = %q", res.stdout)
 	} else if strings.Count(res.stderr, "dry_run") != 1 {
 		t.Errorf("run prints its verdict more than once:\n%s", res.stderr)
