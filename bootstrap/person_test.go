@@ -161,7 +161,8 @@ func newPersonRig(t *testing.T, nodes int) *rig {
 }
 
 func systemOfNixOS(name, version string) string {
-	return "/nix/store/" + strings.Repeat("0", 32-len(name)) + name + "-nixos-system-" + name + "-" + version + ".drv"
+	hash := strings.NewReplacer("e", "1", "o", "2", "t", "3", "u", "4").Replace(name) // Nix has no hash with these letters
+	return storePath(hash, "nixos-system-"+name+"-"+version+".drv")
 }
 
 func (r *rig) upgrade(names ...string) {

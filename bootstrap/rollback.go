@@ -9,6 +9,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -18,10 +19,7 @@ func VerbRollback() tfhosts.Verb {
 	return tfhosts.Verb{Name: "rollback", Tofu: []string{"taint"}, Operands: "NODE", Writes: true, Addresses: 1}
 }
 
-var (
-	systemPath       = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]+$`)
-	generationNumber = regexp.MustCompile(`^[1-9][0-9]*$`)
-)
+var generationNumber = regexp.MustCompile(`^[1-9][0-9]*$`)
 
 // Rollback activates another system that is on the host of a node: to, which is a generation or a store path,
 // or by default the one that ran before the last deploy. It taints the resource right before the host changes, so that the
@@ -29,7 +27,7 @@ var (
 func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	// Another tool or a colleague with another state may have deployed the node. The next apply then deploys it anyway.
 	cfg.Verb, cfg.Args = VerbRollback(), append(slices.Clip(cfg.Args), "-allow-missing", node)
-	if to != "" && !systemPath.MatchString(to) && !generationNumber.MatchString(to) {
+	if to != "" && !nix.IsStorePath(to) && !generationNumber.MatchString(to) {
 		return tfhosts.WithExit(tfhosts.ExitUsage, listGenerations(node), fmt.Errorf("invalid system %q: must be the number of a generation, or a store path", to))
 	}
 	s, err := prepare(ctx, &cfg)
@@ -77,7 +75,7 @@ func (f *fleet) systemOfGeneration(ctx context.Context, req runner.Request, numb
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("looking for generation %s of %q: %w", number, req.Name, err)
-	case !systemPath.MatchString(system):
+	case !nix.IsStorePath(system):
 		return "", tfhosts.WithExit(tfhosts.ExitFailed, listGenerations(req.Name), fmt.Errorf("%q has no generation %s; nothing was changed", req.Name, number))
 	}
 	return system, nil
@@ -106,7 +104,7 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (before st
 		return "", tfhosts.WithExit(tfhosts.ExitFailed,
 			listGenerations(node).Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "GENERATION")),
 			fmt.Errorf("the system before the current one is %s, whose last deploy failed; nothing was changed", before))
-	case systemPath.MatchString(before):
+	case nix.IsStorePath(before):
 		return before, nil
 	}
 	return "", tfhosts.WithExit(tfhosts.ExitFailed, "change the setup and apply it", fmt.Errorf("%q has no earlier system", node))

@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -76,7 +77,6 @@ func parseEntry(words []string) (e tfhosts.HistoryEntry, complete bool) {
 
 var (
 	commitForm = regexp.MustCompile(`^([0-9a-f]{40}|[0-9a-f]{64})$`)
-	pathForm   = regexp.MustCompile(`^/nix/store/[0-9a-z]{32}-[0-9A-Za-z+._?=-]{1,211}$`)
 	linkForm   = regexp.MustCompile(`^https?://[!-~]{1,300}$`)
 )
 
@@ -84,7 +84,11 @@ var (
 func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Who, e.State, e.Link, e.Commit = oneLine(e.Who, 80), oneLine(e.State, 300), linkForm.FindString(e.Link), commitForm.FindString(e.Commit)
 	e.Tree = commitForm.FindString(e.Tree)
-	e.System, e.Before, e.Identity = pathForm.FindString(e.System), pathForm.FindString(e.Before), pathForm.FindString(e.Identity)
+	for _, path := range []*string{&e.System, &e.Before, &e.Identity} {
+		if !nix.IsStorePath(*path) {
+			*path = ""
+		}
+	}
 	if e.Verdict != tfhosts.Incomplete && !slices.Contains(tfhosts.Statuses(), e.Verdict) {
 		e.Verdict = ""
 	}

@@ -160,6 +160,9 @@ func (c *Client) Outputs(ctx context.Context, drvs []string) (map[string]string,
 
 // Output returns the store path that a derivation builds, whether it is built or not.
 func (c *Client) Output(ctx context.Context, drv string) (string, error) {
+	if err := CheckStorePaths(drv); err != nil {
+		return "", err
+	}
 	printed, err := c.run(ctx, "nix-store", "--query", "--outputs", drv)
 	if err != nil {
 		return "", fmt.Errorf("reading the outputs of %q: %w", drv, err)
@@ -203,6 +206,9 @@ func (c *Client) outputsOf(ctx context.Context, drvs []string) (map[string]strin
 func (c *Client) invalid(ctx context.Context, paths []string) ([]string, error) {
 	if len(paths) == 0 {
 		return nil, nil
+	}
+	if err := CheckStorePaths(paths...); err != nil {
+		return nil, err
 	}
 	out, err := c.run(ctx, "nix-store", append([]string{"--check-validity", "--print-invalid"}, paths...)...)
 	if err != nil {

@@ -90,6 +90,9 @@ func (c *Client) Valid(ctx context.Context, paths []string) ([]string, error) {
 
 // closureInfo is pathInfo for one store path or derivation.
 func (c *Client) closureInfo(ctx context.Context, path string) (map[string]referrer, error) {
+	if err := CheckStorePaths(path); err != nil {
+		return nil, err
+	}
 	if IsDerivation(path) {
 		return c.pathInfo(ctx, []string{path, "--derivation"})
 	}

@@ -47,6 +47,9 @@ func (c *Client) copyArgv(socket, path string) []string {
 // an incomplete copy, and may fail after a complete one.
 func (c *Client) Copy(ctx context.Context, req CopyRequest) (int64, error) {
 	fail := func(err error) error { return fmt.Errorf("copying %q: %w", req.Path, err) }
+	if err := CheckStorePaths(req.Path); err != nil {
+		return 0, err
+	}
 	dir, err := socketDir()
 	if err != nil {
 		return 0, fail(err)
@@ -128,6 +131,10 @@ func (p *pipes) serve(ctx context.Context) {
 	}
 }
 
+// maxReplies limits what the daemon of a host sends over one connection, because Nix prints its messages and Copy keeps them.
+// A daemon needs some hundred bytes for each path.
+const maxReplies = 64 << 20
+
 // join copies in both directions until one side ends, then closes both sides completely. If only one
 // direction were closed, Nix 2.8 would take a lost connection for the end of its input, and exit with
 // 0.
@@ -135,7 +142,7 @@ func (p *pipes) join(ctx context.Context, local net.Conn, remote io.ReadWriteClo
 	ended := make(chan struct{}, 2)
 	var wg sync.WaitGroup
 	wg.Go(func() { _, _ = io.Copy(&countingWriter{remote, &p.sent}, local); ended <- struct{}{} })
-	wg.Go(func() { _, _ = io.Copy(local, remote); ended <- struct{}{} })
+	wg.Go(func() { _, _ = io.CopyN(local, remote, maxReplies); ended <- struct{}{} })
 	select {
 	case <-ended:
 	case <-ctx.Done():

@@ -205,10 +205,24 @@ func (c *Client) runFiltered(ctx context.Context, dir string, argv []string, fil
 	return res, &commandError{tool: tool, stderr: res.stderr, text: text, log: c.writeLog(tool, res.stderr), err: err}
 }
 
+// storePath has the characters that Nix allows in the hash and in the name.
+var storePath = regexp.MustCompile(`^` + DefaultStore + `/[0-9a-df-np-sv-z]{32}-[0-9A-Za-z+._?=-]{1,211}$`)
+
 // IsStorePath reports whether p is the path of something directly in the Nix store.
-func IsStorePath(p string) bool {
-	name, ok := strings.CutPrefix(p, DefaultStore+"/")
-	return ok && len(name) > 33 && name[32] == '-' && !strings.Contains(name, "/")
+func IsStorePath(p string) bool { return storePath.MatchString(p) }
+
+// ErrNotStorePath is the error of CheckStorePaths.
+var ErrNotStorePath = errors.New("not a store path")
+
+// CheckStorePaths returns an error unless each word is a store path. The tools of Nix would take other words for an option,
+// a local file, or a flake to evaluate.
+func CheckStorePaths(words ...string) error {
+	for _, word := range words {
+		if !IsStorePath(word) {
+			return fmt.Errorf("%.300q is %w", word, ErrNotStorePath)
+		}
+	}
+	return nil
 }
 
 // IsDerivation reports whether p is the store path of a derivation.
