@@ -15,6 +15,8 @@ const (
 	bannerSilence = time.Second
 	// approvalLimit is how long the user has to follow a link in a banner.
 	approvalLimit = 5 * time.Minute
+	// longestBanner is how many characters are kept. A host can send banners until the time for the login is up.
+	longestBanner = 2000
 )
 
 // banner is the text that a host has sent during a login, until the login goes on. An ordinary banner is followed by
@@ -27,7 +29,7 @@ type banner struct {
 
 // add adds to the text, and shows it if the host stays silent. A link also stops the time limits of ctx.
 func (b *banner) add(ctx context.Context, p *Pool, node, more string) {
-	text := strings.Join(strings.Fields(b.text+" "+more), " ")
+	text := fmt.Sprintf("%.*s", longestBanner, strings.Join(strings.Fields(b.text+" "+more), " "))
 	b.clear()
 	ctx, b.stop = context.WithCancel(ctx)
 	b.text = text
@@ -35,7 +37,7 @@ func (b *banner) add(ctx context.Context, p *Pool, node, more string) {
 		if tfhosts.Sleep(ctx, bannerSilence) != nil {
 			return
 		}
-		p.emit(tfhosts.EventWarning, node, "connect.banner", fmt.Sprintf("the login is waiting: %.2000s", tfhosts.Printable(text)))
+		p.emit(tfhosts.EventWarning, node, "connect.banner", "the login is waiting: "+tfhosts.Printable(text))
 		if strings.Contains(text, "https://") {
 			defer hold(ctx)()
 			_ = tfhosts.Sleep(ctx, approvalLimit) // the login ends it early
@@ -53,4 +55,4 @@ func (b *banner) clear() {
 // bannerError is the banner with which a host has ended a login.
 type bannerError string
 
-func (e bannerError) Error() string { return fmt.Sprintf("the host's message: %.2000s", string(e)) }
+func (e bannerError) Error() string { return "the host's message: " + string(e) }

@@ -1,6 +1,7 @@
 package tfhosts
 
 import (
+	"slices"
 	"strings"
 	"unicode/utf8"
 )
@@ -15,13 +16,16 @@ func LastLines(text string, n int) []string {
 	if text == "" {
 		return nil
 	}
-	lines := strings.Split(text, "\n")
-	lines = lines[max(0, len(lines)-n):]
-	for i, line := range lines {
+	var lines []string
+	for end := len(text); end >= 0 && len(lines) < n; { // from the end, because a host can send millions of lines
+		start := strings.LastIndexByte(text[:end], '\n') + 1
+		line := text[start:end]
 		if len(line) > longestLine {
-			lines[i] = strings.ToValidUTF8(line[:longestLine], "") + "…"
+			line = strings.ToValidUTF8(line[:longestLine], "") + "…"
 		}
+		lines, end = append(lines, strings.Clone(line)), start-1 // the clone does not keep the whole text in memory
 	}
+	slices.Reverse(lines)
 	return lines
 }
 

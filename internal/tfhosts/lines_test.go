@@ -1,6 +1,7 @@
 package tfhosts
 
 import (
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +22,18 @@ func TestLastLines(t *testing.T) {
 		if got := LastLines(tt.text, tt.n); !slices.Equal(got, tt.want) {
 			t.Errorf("LastLines(%.20q, %d) = %.80q, want %.80q", tt.text, tt.n, got, tt.want)
 		}
+	}
+}
+
+// A host can answer with 64 MiB of short lines.
+func TestLastLinesDoesNotSplitEverything(t *testing.T) {
+	text := strings.Repeat("a\n", 16<<20)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	LastLines(text, 3)
+	runtime.ReadMemStats(&after)
+	if used := after.TotalAlloc - before.TotalAlloc; used > uint64(len(text)) {
+		t.Errorf("three lines of a text of %d bytes took %d bytes", len(text), used)
 	}
 }
 
