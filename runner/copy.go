@@ -27,8 +27,10 @@ func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wante
 	if err := cmp.Or(checkProcessor(h, want.Path, before.Machine), checkLocalName(h, before, want.Path)); err != nil {
 		return 0, err
 	}
-	source := cmp.Or(want.Derivation, want.Path)
-	missing, err := r.findMissing(ctx, h, want, source, before)
+	if before.Complete {
+		return 0, r.prepareExisting(ctx, h, want, before)
+	}
+	missing, err := r.findMissing(ctx, h, want)
 	if err != nil {
 		return 0, err
 	}
@@ -39,34 +41,55 @@ func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wante
 			return 0, err
 		}
 		if err := h.Step(ctx, "copy", h.Limits.Copy, func(ctx context.Context) (err error) {
-			sent, err = r.send(ctx, h, source, missing)
+			sent, err = r.send(ctx, h, want.Source, missing)
 			return err
 		}); err != nil {
 			return sent, err
 		}
 	}
-	if want.Derivation != "" && !before.Complete {
+	if nix.IsDerivation(want.Source) {
 		if err := r.buildOnHost(ctx, h, want); err != nil {
 			return sent, err
 		}
 	}
-	if _, err := syncStore(ctx, h, want, before); err != nil {
-		return sent, err
+	return sent, syncAndCheck(ctx, h, want, before)
+}
+
+// prepareExisting protects, repairs and checks a system that is in the store of the host. This machine may not have it.
+func (r *Runner) prepareExisting(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+	if err := h.Step(ctx, "root.link", h.Limits.Command, func(ctx context.Context) error {
+		_, err := rootSystem(ctx, h, want.Path, nil)
+		return err
+	}); err != nil {
+		return err
 	}
-	return sent, h.Step(ctx, "copy.check", h.Limits.Command, func(ctx context.Context) error {
+	drv := ""
+	if nix.IsDerivation(want.Source) {
+		drv = want.Source
+	}
+	if _, err := r.repairStore(ctx, h, want, []nix.Path{{Path: want.Path}}, drv); err != nil {
+		return err
+	}
+	return syncAndCheck(ctx, h, want, before)
+}
+
+// syncAndCheck waits until the system is on the disk of the host, and checks it there.
+func syncAndCheck(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+	if _, err := syncStore(ctx, h, want, before); err != nil {
+		return err
+	}
+	return h.Step(ctx, "copy.check", h.Limits.Command, func(ctx context.Context) error {
 		return checkSystem(ctx, h, want, before)
 	})
 }
 
-// findMissing protects the system on the host, repairs what the host has of the closure of source, and returns
+// findMissing protects the system on the host, repairs what the host has of the closure of want.Source, and returns
 // the other paths. If the settings allow that, the host downloads what its own substituters have.
-func (r *Runner) findMissing(ctx context.Context, h *host.Host, want system.Wanted, source string, before system.State) (missing []nix.Path, err error) {
+func (r *Runner) findMissing(ctx context.Context, h *host.Host, want system.Wanted) (missing []nix.Path, err error) {
 	var closure []nix.Path
 	err = h.Step(ctx, "root.link", h.Limits.Command, func(ctx context.Context) (err error) {
-		if !before.Complete { // the host may have a system that this machine does not have
-			if closure, err = r.cfg.Nix.Closure(ctx, source); err != nil {
-				return err
-			}
+		if closure, err = r.cfg.Nix.Closure(ctx, want.Source); err != nil {
+			return err
 		}
 		missing, err = rootSystem(ctx, h, want.Path, closure)
 		return err
@@ -79,11 +102,8 @@ func (r *Runner) findMissing(ctx context.Context, h *host.Host, want system.Want
 	for _, p := range missing {
 		absent[p] = true
 	}
-	present, drv := slices.DeleteFunc(slices.Clone(closure), func(p nix.Path) bool { return absent[p] }), ""
-	if before.Complete {
-		present, drv = []nix.Path{{Path: want.Path}}, want.Derivation
-	}
-	_, err = r.repairStore(ctx, h, present, drv)
+	present := slices.DeleteFunc(slices.Clone(closure), func(p nix.Path) bool { return absent[p] })
+	_, err = r.repairStore(ctx, h, want, present, "")
 	if s := h.Settings.Substitute; err != nil || len(missing) == 0 || s == nil || !*s {
 		return missing, err
 	}
@@ -135,15 +155,27 @@ func rootSystem(ctx context.Context, h *host.Host, path string, closure []nix.Pa
 	if res.Code != 0 {
 		return nil, fmt.Errorf("adding a garbage collector root on the host: %s", host.Tail(res.Stderr, 3))
 	}
-	byPath := make(map[string]nix.Path, len(closure))
-	for _, p := range closure {
-		byPath[p.Path] = p
-	}
-	var missing []nix.Path
-	for _, p := range strings.Fields(string(res.Stdout)) {
-		missing = append(missing, byPath[p])
-	}
+	missing, _ := choose(closure, strings.Fields(string(res.Stdout)))
 	return missing, nil
+}
+
+// choose returns the paths of a closure that a host has asked for, each once and in the host's order. others are the words that
+// name nothing in the closure. They must not reach the Nix of this machine, whose store has the systems of all nodes.
+func choose(closure []nix.Path, asked []string) (chosen []nix.Path, others []string) {
+	offered := make(map[string]nix.Path, len(closure))
+	for _, p := range closure {
+		offered[p.Path] = p
+	}
+	taken := map[string]bool{}
+	for _, word := range asked {
+		switch p, isOffered := offered[word]; {
+		case !isOffered:
+			others = append(others, word)
+		case !taken[word]:
+			chosen, taken[word] = append(chosen, p), true
+		}
+	}
+	return chosen, others
 }
 
 func pathList(paths []nix.Path) []byte {
@@ -341,10 +373,10 @@ func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
 // buildOnHost builds the system on the host, and reports which packages it changes there. They
 // cannot be compared earlier, because no other machine has the new system.
 func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Wanted) error {
-	if _, err := r.repairStore(ctx, h, nil, want.Derivation); err != nil {
+	if _, err := r.repairStore(ctx, h, want, nil, want.Source); err != nil {
 		return err
 	}
-	if err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) error { return r.realise(ctx, h, want.Derivation) }); err != nil {
+	if err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) error { return r.realise(ctx, h, want.Source) }); err != nil {
 		return err
 	}
 	closures, err := system.Closures(ctx, h, want.Path)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -30,7 +29,7 @@ func (r *Runner) repairUnbooted(ctx context.Context, h *host.Host, want system.W
 	if !before.Has(want) || before.Running == want.Path && len(before.Pending) == 0 {
 		return false, nil
 	}
-	inStore, err := r.repairStore(ctx, h, []nix.Path{{Path: want.Path}}, "")
+	inStore, err := r.repairStore(ctx, h, want, []nix.Path{{Path: want.Path}}, "")
 	if err != nil {
 		return false, err
 	}
@@ -39,8 +38,9 @@ func (r *Runner) repairUnbooted(ctx context.Context, h *host.Host, want system.W
 }
 
 // repairStore repairs the paths that the host has, and what it has for the build of drv, which may be empty. It reports
-// whether any of them were damaged. This machine sends the paths that it has, and the host downloads or builds the others.
-func (r *Runner) repairStore(ctx context.Context, h *host.Host, paths []nix.Path, drv string) (bool, error) {
+// whether any of them were damaged. This machine sends those in the closure of want.Source, and the host downloads or builds
+// the others.
+func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Wanted, paths []nix.Path, drv string) (bool, error) {
 	var damaged []string
 	err := h.Step(ctx, "copy.verify", h.Limits.Copy, func(ctx context.Context) (err error) {
 		damaged, err = findDamaged(ctx, h, paths, drv)
@@ -51,18 +51,20 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, paths []nix.Path
 	}
 	h.Warn("copy.repair", "repairing damaged paths in the host's Nix store, as a power cut leaves them: "+someOf(damaged))
 	return true, h.Step(ctx, "copy.repair", h.Limits.Copy, func(ctx context.Context) error {
-		here, err := r.cfg.Nix.Valid(ctx, damaged)
-		if err == nil && len(here) > 0 {
-			err = r.sendAgain(ctx, h, here)
-		}
+		offered, err := r.sendable(ctx, want)
 		if err != nil {
 			return err
+		}
+		here, others := choose(offered, damaged)
+		if len(here) > 0 {
+			if err := r.sendAgain(ctx, h, here); err != nil {
+				return err
+			}
 		}
 		options, err := r.cfg.Nix.HostOptions(ctx)
 		if err != nil {
 			return err
 		}
-		others := slices.DeleteFunc(damaged, func(p string) bool { return slices.Contains(here, p) })
 		res, err := h.Run(ctx, `xargs -r nix-store --repair-path "$@" 2>&1 | tail -n 3`, []byte(strings.Join(others, "\n")), options...)
 		if err == nil {
 			damaged, err = findDamaged(ctx, h, paths, drv) // Nix may report a repair that it has not made
@@ -70,12 +72,27 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, paths []nix.Path
 		if err != nil || len(damaged) == 0 {
 			return err
 		}
+		hint := "give the host a binary cache that has these paths, or delete them there with nix-store --delete; then run the same command again"
+		if want.Source == "" {
+			hint = tfhosts.Advise("a rollback or a reboot sends nothing; to send the paths, put this system into your setup and deploy it",
+				tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String()
+		}
 		return &failure{
-			status: tfhosts.CopyFailed, log: tfhosts.LastLines(string(res.Stdout), 3),
-			err:  fmt.Errorf("the host cannot download or build these damaged paths of its Nix store: %s; nothing was activated", someOf(damaged)),
-			hint: "build or copy these paths to this machine, then run the same command again; it sends them to the host",
+			status: tfhosts.CopyFailed, hint: hint, log: tfhosts.LastLines(string(res.Stdout), 3),
+			err: fmt.Errorf("the host cannot download or build these damaged paths of its Nix store: %s; nothing was activated", someOf(damaged)),
 		}
 	})
+}
+
+// sendable returns the paths that the host may get for a system, as far as this machine has them.
+func (r *Runner) sendable(ctx context.Context, want system.Wanted) ([]nix.Path, error) {
+	if want.Source == "" {
+		return nil, nil
+	}
+	if here, err := r.cfg.Nix.Valid(ctx, []string{want.Source}); err != nil || len(here) == 0 {
+		return nil, err
+	}
+	return r.cfg.Nix.Closure(ctx, want.Source)
 }
 
 func someOf(paths []string) string {
@@ -85,16 +102,25 @@ func someOf(paths []string) string {
 	return strings.Join(paths, ", ")
 }
 
+// findDamaged returns the store paths that the host claims to be damaged. They can be any paths.
 func findDamaged(ctx context.Context, h *host.Host, paths []nix.Path, drv string) ([]string, error) {
 	res, err := h.Run(ctx, damagedScript, pathList(paths), drv)
-	if err == nil && res.Code != 0 {
-		err = fmt.Errorf("verifying the host's Nix store: %s", host.Tail(res.Stderr, 3))
+	if err != nil {
+		return nil, err
 	}
-	return strings.Fields(string(res.Stdout)), err
+	if res.Code != 0 {
+		return nil, fmt.Errorf("verifying the host's Nix store: %s", host.Tail(res.Stderr, 3))
+	}
+	damaged := strings.Fields(string(res.Stdout))
+	if err := nix.CheckStorePaths(damaged...); err != nil {
+		return nil, fmt.Errorf("verifying the host's Nix store: %w", err)
+	}
+	return damaged, nil
 }
 
 // sendAgain replaces paths on the host with those of this machine.
-func (r *Runner) sendAgain(ctx context.Context, h *host.Host, paths []string) error {
+func (r *Runner) sendAgain(ctx context.Context, h *host.Host, chosen []nix.Path) error {
+	paths := strings.Fields(string(pathList(chosen)))
 	in, out := io.Pipe()
 	written := make(chan error, 1)
 	go func() {

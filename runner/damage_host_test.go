@@ -119,7 +119,8 @@ func TestSlowDamageInEveryKindOfDeploy(t *testing.T) {
 	})
 	b.row(t, "rollback", func(*testing.T) {
 		b.damage(c.Out)
-		b.want(rollback(c.Out), tfhosts.Deployed, c.Out)
+		b.want(rollback(c.Out), tfhosts.CopyFailed, old) // the host has named the system, so it gets nothing
+		b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
 		b.wantWhole(c.Out)
 	})
 
@@ -160,6 +161,8 @@ func TestSlowDamageInEveryKindOfDeploy(t *testing.T) {
 		b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, one.Out, c.Out, c.Out)
 		b.damage(c.Out)
 		req := runner.Request{Name: "prod.h1", Node: b.node(""), Settings: tfhosts.NodeSettings{UnguardedReboot: new(true)}}
+		b.wantEach(runner.New(b.cfg).Reboot(t.Context(), req), tfhosts.CopyFailed, one.Out, c.Out, c.Out)
+		b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, one.Out, c.Out, c.Out)
 		b.want(runner.New(b.cfg).Reboot(t.Context(), req), tfhosts.Deployed, c.Out)
 		b.wantWhole(c.Out)
 	})

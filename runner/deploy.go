@@ -168,11 +168,7 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 
 // build returns the system of the node. It builds the system, unless the caller or the host does.
 func (r *Runner) build(ctx context.Context, h *host.Host, req Request) (system.Wanted, error) {
-	want := system.Wanted{Path: req.Built, Goal: system.Switch}
-	switch req.Settings.Goal {
-	case system.Boot, system.Test, system.DryActivate:
-		want.Goal = req.Settings.Goal
-	}
+	want := system.Wanted{Path: req.Built, Source: req.Built, Goal: goalOf(req.Settings)}
 	if req.BuildErr != nil {
 		return want, &failure{status: tfhosts.BuildFailed, err: req.BuildErr}
 	}
@@ -185,7 +181,7 @@ func (r *Runner) build(ctx context.Context, h *host.Host, req Request) (system.W
 			return err
 		}
 		if req.Settings.BuildOn == "target" && nix.IsDerivation(id) {
-			want.Derivation = id
+			want.Source = id
 			want.Path, err = r.cfg.Nix.Output(ctx, id)
 			return err
 		}
@@ -193,10 +189,19 @@ func (r *Runner) build(ctx context.Context, h *host.Host, req Request) (system.W
 		if err != nil {
 			return err
 		}
-		want.Path = results[id].Out
+		want.Path, want.Source = results[id].Out, results[id].Out
 		return results[id].Err
 	})
 	return want, err
+}
+
+// goalOf returns the goal of a deploy with these settings.
+func goalOf(s tfhosts.NodeSettings) string {
+	switch s.Goal {
+	case system.Boot, system.Test, system.DryActivate:
+		return s.Goal
+	}
+	return system.Switch
 }
 
 // observe connects to the host and returns what it runs, after earlier activations have ended.

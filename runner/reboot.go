@@ -17,7 +17,7 @@ import (
 const profileLink = "/nix/var/nix/profiles/system"
 
 // Reboot restarts a host into the system of its profile if only a boot starts all of that, or if Settings.Reboot is set.
-// Only damaged paths are copied. The reboot is a trial, as in Deploy.
+// Nothing is sent, because the host has named that system. The reboot is a trial, as in Deploy.
 func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
 	req.Settings.RebootIfNeeded, req.Settings.Goal = new(true), system.Switch
 	h := r.host(req)

@@ -10,9 +10,9 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// Rollback activates req.Built, a system that the host still has. Only damaged paths are copied, and
-// health checks and pre-switch checks before the activation are skipped, because the current system
-// may be unhealthy. The health checks and on_degraded belong to the system in the setup, so they do not
+// Rollback activates req.Built, a system that the host still has. Nothing is built or sent, because the host has
+// named that system. Health checks and pre-switch checks before the activation are skipped, because the current
+// system may be unhealthy. The health checks and on_degraded belong to the system in the setup, so they do not
 // make the host return to the system that it leaves. Otherwise it is like Deploy.
 //
 // announce is called right before the host is changed. If it fails, nothing is changed.
@@ -50,10 +50,7 @@ func splitChecks(all []tfhosts.HealthCheck) (server, others []tfhosts.HealthChec
 }
 
 func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announce func(context.Context) error, v *tfhosts.Verdict) error {
-	want, err := r.build(ctx, h, req)
-	if err != nil {
-		return err
-	}
+	want := system.Wanted{Path: req.Built, Goal: goalOf(req.Settings)}
 	h.Settings.AllowRename = new(true) // a rollback also undoes a rename
 	before, err := observe(ctx, h, want, v)
 	if err == nil && before.Unwrapped != "" && before.Unwrapped != want.Path {
@@ -79,7 +76,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 			hint:   "list the systems on the host: " + h.SSH("ls -l /nix/var/nix/profiles") + "; or undo the change in your setup, then apply",
 		}
 	}
-	if _, err := r.copySystem(ctx, h, want, before); err != nil { // only protects, repairs and checks the system
+	if err := r.prepareExisting(ctx, h, want, before); err != nil {
 		return err
 	}
 	if err := announceChange(ctx, h, announce); err != nil {

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
@@ -73,7 +74,7 @@ type Outcome struct {
 	// FailedBefore are units that had failed before the activation, FailedNew those that failed
 	// with it. Journal has the last lines of the latter.
 	FailedBefore, FailedNew, Journal []string
-	// Log is what the activation printed. After a rollback, Cause has the lines that led to it.
+	// Log is the end of what the activation printed. After a rollback, Cause has the lines that led to it.
 	Log, Cause []string
 
 	// Checked: the checks ran while the host waited for the confirmation.
@@ -358,6 +359,7 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 	if err != nil {
 		return err
 	}
+	o.forgetOldLog()
 	news, ok := o.with(string(res.Stdout))
 	if !ok {
 		return fmt.Errorf("reading the progress of the activation: the output of the host is incomplete: %s", host.Tail(res.Stderr, 3))
@@ -369,8 +371,14 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 	return nil
 }
 
+// forgetOldLog limits the log, because a host can add to it with each answer until the time is up.
+func (o *Outcome) forgetOldLog() {
+	o.Log = tfhosts.LastLines(strings.Join(o.Log, "\n"), 2000)
+}
+
 // with returns the outcome together with an answer of wait.sh, or false if the answer is cut off.
 func (o Outcome) with(answer string) (Outcome, bool) {
+	o.FailedBefore, o.FailedNew, o.Journal, o.Cause = nil, nil, nil, nil // an answer has these lists completely
 	for line := range strings.Lines(answer) {
 		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
 		switch key {
@@ -379,7 +387,9 @@ func (o Outcome) with(answer string) (Outcome, bool) {
 		case "phase":
 			o.phase = value
 		case "old":
-			o.Old = value
+			if nix.IsStorePath(value) {
+				o.Old = value
+			}
 		case "fallback":
 			o.Fallback = value
 		case "boot":

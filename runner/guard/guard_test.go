@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -28,6 +29,14 @@ func TestOutcomeIsReadInPieces(t *testing.T) {
 	}
 	if _, complete := o.with("state alive\nlog three\n"); complete || len(o.Log) != 2 {
 		t.Errorf("an answer that is cut off counts as complete: %v, log %q", complete, o.Log)
+	}
+}
+
+func TestLogOfAnActivationIsLimited(t *testing.T) {
+	o, _ := Outcome{}.with(strings.Repeat("log more\n", 100_000) + "log " + strings.Repeat("long", 1<<20) + "\nlog last\nend yes\n")
+	o.forgetOldLog()
+	if log := strings.Join(o.Log, "\n"); len(log) > 100_000 || !strings.HasSuffix(log, "\nlast") {
+		t.Errorf("%d bytes are kept, with the last line %q", len(log), o.Log[len(o.Log)-1])
 	}
 }
 

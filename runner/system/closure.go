@@ -47,6 +47,11 @@ func parseClosures(text string) ([]Closure, error) {
 	complete := false
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
+		if key == "system" || key == "path" {
+			if err := nix.CheckStorePaths(value); err != nil {
+				return nil, fmt.Errorf("reading the closure on the host: %w", err)
+			}
+		}
 		if key == "system" {
 			all = append(all, Closure{System: value})
 			continue
@@ -60,7 +65,7 @@ func parseClosures(text string) ([]Closure, error) {
 			c.Paths = append(c.Paths, nix.Path{Path: value})
 		case "size":
 			size, err := strconv.ParseInt(value, 10, 64)
-			if err != nil || c.sizes >= len(c.Paths) {
+			if err != nil || size < 0 || c.sizes >= len(c.Paths) {
 				return nil, errIncomplete
 			}
 			c.Paths[c.sizes].NarSize = size
@@ -69,7 +74,7 @@ func parseClosures(text string) ([]Closure, error) {
 			complete = true
 		}
 	}
-	if !complete || slices.ContainsFunc(all, func(c Closure) bool { return c.System == "" || c.sizes != len(c.Paths) }) {
+	if !complete || slices.ContainsFunc(all, func(c Closure) bool { return c.sizes != len(c.Paths) }) {
 		return nil, errIncomplete
 	}
 	return all, nil

@@ -23,10 +23,11 @@ func Generations(ctx context.Context, h *host.Host, number string) (running, ear
 		if err == nil && res.Code != 0 {
 			err = fmt.Errorf("listing the systems of the host: %s", host.Tail(res.Stderr, 3))
 		}
-		if err == nil {
-			running, earlier, _ = strings.Cut(strings.TrimSpace(string(res.Stdout)), "\n")
+		if err != nil {
+			return err
 		}
-		return err
+		running, earlier, _ = strings.Cut(strings.TrimSpace(string(res.Stdout)), "\n")
+		return checkSystems(running, earlier)
 	})
 	return running, earlier, err
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
@@ -30,13 +31,15 @@ const (
 type Wanted struct {
 	// Path is the store path of the system.
 	Path string
-	// Derivation is set if the host builds the system itself.
-	Derivation string
+	// Source is the store path whose closure this machine may send to the host: Path, or its derivation if the host builds the
+	// system itself. It is empty if the host has named the system, as in a rollback or a reboot. The host then gets nothing.
+	Source string
 	// Goal decides where the host should have it: running, booting next, or both.
 	Goal string
 }
 
-// State is what a host runs. Paths are store paths, and empty if the host has none.
+// State is what a host claims to run. Running, Booted, Profile and Unwrapped are store paths, or empty if the host has none.
+// Other texts can be anything, so only compare them, show them, or send them back to the host.
 type State struct {
 	Running, Booted string
 	// Specialisation is the name of the specialisation of Running that the host runs, if it runs one.
@@ -216,13 +219,28 @@ func parseState(text string) (State, error) {
 	if !complete {
 		return State{}, errIncomplete
 	}
+	if err := checkSystems(s.Running, s.Booted, s.Profile, s.Unwrapped); err != nil {
+		return State{}, err
+	}
 	slices.Sort(s.Failed)
 	return s, nil
 }
 
-// timeOf converts seconds since 1970. It returns the zero time if the host did not report any.
+// checkSystems returns an error unless each system that a host has named is a store path or empty.
+func checkSystems(systems ...string) error {
+	for _, system := range systems {
+		if err := nix.CheckStorePaths(system); err != nil && system != "" {
+			return fmt.Errorf("the host names an invalid system: %w", err)
+		}
+	}
+	return nil
+}
+
+// timeOf converts seconds since 1970. It returns the zero time if the host did not report any, or reported a time that JSON
+// cannot encode.
 func timeOf(seconds int64) time.Time {
-	if seconds <= 0 {
+	const year10000 = 253402300800
+	if seconds <= 0 || seconds >= year10000 {
 		return time.Time{}
 	}
 	return time.Unix(seconds, 0).UTC()
@@ -264,7 +282,11 @@ func (s State) Has(want Wanted) bool { return len(s.Differences(want)) == 0 }
 
 // FailedSince returns the failed units that are not in before.
 func (s State) FailedSince(before []string) []string {
-	return slices.DeleteFunc(slices.Clone(s.Failed), func(unit string) bool { return slices.Contains(before, unit) })
+	before = slices.Sorted(slices.Values(before)) // a host can list millions of units
+	return slices.DeleteFunc(slices.Clone(s.Failed), func(unit string) bool {
+		_, found := slices.BinarySearch(before, unit)
+		return found
+	})
 }
 
 // WatchUnits waits after a boot until it is clear which services stay up. It does not wait for those in

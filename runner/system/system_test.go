@@ -17,8 +17,8 @@ func TestParseState(t *testing.T) {
 		want         State
 	}{
 		{
-			"before a deploy", "machine x86_64\nrunning /nix/store/a\ngeneration system-12-link\nfree 123\ninodes 45\nnix yes\nfailed b.service\nfailed a.service\nend yes\n",
-			State{Machine: "x86_64", Running: "/nix/store/a", Generation: 12, FreeBytes: 123, FreeInodes: 45, HasNix: true, Failed: []string{"a.service", "b.service"}},
+			"before a deploy", "machine x86_64\nrunning " + somePath + "\ngeneration system-12-link\nfree 123\ninodes 45\nnix yes\nfailed b.service\nfailed a.service\nend yes\n",
+			State{Machine: "x86_64", Running: somePath, Generation: 12, FreeBytes: 123, FreeInodes: 45, HasNix: true, Failed: []string{"a.service", "b.service"}},
 		},
 		{"no boot loader that names a system", "default unknown\nend yes\n", State{DefaultUnknown: true, FreeBytes: -1, FreeInodes: -1}},
 		{
