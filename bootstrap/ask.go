@@ -128,6 +128,7 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 		identity := cmp.Or(c.After.ConfigIdentity, planned.Systems[name], f.nodes[name].ConfigIdentity)
 		delete(f.held, name)
 		delete(f.strayed, name)
+		delete(f.refused, name)
 		switch held := seen.HeldRollback(identity); {
 		case !asked, seen.Status != "" && (changed || len(f.keys[name].changes) > 0): // see checkLate
 			continue
@@ -146,7 +147,8 @@ func (s *session) checkHosts(ctx context.Context, planned *tofu.Planned) error {
 		case c.Before.ConfigIdentity == identity && didNotBoot(seen.History):
 			s.warnAbout(name, "the last reboot into this system was rolled back; without a reboot, a deploy makes it the boot default again", nil)
 		}
-		if changed || slices.ContainsFunc(keysOnly, func(c tofu.NodeChange) bool { return c.Name == name }) {
+		changed = changed || slices.ContainsFunc(keysOnly, func(c tofu.NodeChange) bool { return c.Name == name })
+		if changed && !s.refuseAlone(ctx, name, seen.History) {
 			histories[name] = seen.History
 		}
 	}

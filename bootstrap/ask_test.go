@@ -225,6 +225,28 @@ func TestOlderCheckoutIsStopped(t *testing.T) {
 	a.deploys(tfhosts.ExitFailed, "")
 }
 
+// Root on a host can write any commit into its history.
+func TestUnknownCommitFailsOnlyItsNode(t *testing.T) {
+	t.Parallel()
+	a := withHistories(newRig(t, 2))
+	a.origin.Commit = inGit(t, a.dir, "git init -q; c first; git rev-parse HEAD")
+	a.deploys(0, app0+" "+app1)
+	a.activate(app1, tfhosts.HistoryEntry{Origin: tfhosts.Origin{Who: "ann", Commit: strings.Repeat("a", 40)}, System: a.host(app1).Running, Verdict: tfhosts.Deployed})
+	for _, name := range []string{app0, app1} {
+		a.changeNode(name, func(n *tfhosts.SetupNode) { n.ConfigIdentity += "2" })
+	}
+	if !a.onMachine("fresh").want(0, "plan").says("ann") {
+		t.Error("the plan does not name the deploy")
+	}
+	a.deploys(tfhosts.ExitNodesFailed, app0)
+	if v := a.record().Nodes[app1]; v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint, "--on "+app1+" --allow-undo") {
+		t.Errorf("the verdict is %+v", v)
+	}
+	a.deploys(tfhosts.ExitNodesFailed, "")
+	a.allowUndo = true
+	a.deploys(0, app1)
+}
+
 func TestFirstApplyLooksForAnotherState(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newSelfRig(t, 1))

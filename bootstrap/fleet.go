@@ -43,10 +43,11 @@ type fleet struct {
 	inFirstCycle bool
 
 	// answers are those of the hosts, see ask. held are the nodes that stay as a rollback has left them, and strayed
-	// the unchanged nodes that run another system.
+	// the unchanged nodes that run another system. refused has the verdicts of refuseAlone.
 	answers    map[string]tfhosts.Observed
 	strayed    map[string]bool
 	held       map[string]bool
+	refused    map[string]tfhosts.Verdict
 	asking     sync.WaitGroup
 	stopAsking context.CancelFunc
 	// check is called before the deploy of a host that has not answered. It may be nil.
@@ -70,7 +71,7 @@ func newFleet(cfg *Config, dir *workdir.Dir) *fleet {
 		verb: cfg.Verb, origin: cfg.Origin, settings: cfg.Setup.Runner, dir: dir, hosts: cfg.Hosts, slots: cfg.DeploySlots,
 		events: cfg.Events, fault: cfg.Fault, showPlan: cfg.showPlan, whatRestarts: cfg.WhatRestarts, installs: cfg.Install, lostMachines: cfg.lostMachines,
 		nodes: cfg.graphNodes(), built: map[string]nix.BuildResult{}, verdicts: map[string]tfhosts.Verdict{}, keys: map[string]nodeKeys{},
-		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, strayed: map[string]bool{}, stopAsking: func() {},
+		answers: map[string]tfhosts.Observed{}, held: map[string]bool{}, strayed: map[string]bool{}, refused: map[string]tfhosts.Verdict{}, stopAsking: func() {},
 	}
 }
 
@@ -211,6 +212,9 @@ const (
 
 // activate does a job on a node when one of the slots is free.
 func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts.Verdict {
+	if v, isRefused := f.refused[node.Name]; isRefused {
+		return v
+	}
 	req, err := node.Request()
 	if err != nil {
 		return tfhosts.Verdict{Node: node.Name, Status: tfhosts.Unreachable, Code: tfhosts.Unreachable.ExitCode(), Sentence: err.Error()}

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/provider"
@@ -77,8 +78,29 @@ func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhos
 	if len(undone) == 0 {
 		return nil
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "pull or merge first; if that commit was rewritten in another clone, or to undo it on purpose, add --allow-undo to the apply",
+	return tfhosts.WithExit(tfhosts.ExitFailed, pullOrUndo+", add --allow-undo to the apply",
 		errors.New(tfhosts.Printable("your checkout does not contain the last deploy of "+strings.Join(undone, "; "))))
+}
+
+const pullOrUndo = "pull or merge first; if that commit was rewritten in another clone, or to undo it on purpose"
+
+// refuseAlone reports whether the last deploy of a node came from a commit that the clone does not have. Only the host vouches for
+// that commit, so it must not stop other hosts: if checkCommits has an objection, only the deploy of this node fails.
+func (s *session) refuseAlone(ctx context.Context, node string, entries []tfhosts.HistoryEntry) bool {
+	git := checkout{dir: history.GitDir(s.Setup, s.CallerDir)}
+	isUnknown := func(e *tfhosts.HistoryEntry) bool { return !git.has(ctx, e.Commit) }
+	if s.Origin.Commit == "" || !slices.ContainsFunc(lastDeploys(entries, s.Origin.State), isUnknown) {
+		return false
+	}
+	if err := s.checkCommits(ctx, map[string][]tfhosts.HistoryEntry{node: entries}); err != nil {
+		s.warnAbout(node, "will not be deployed: "+err.Error(), tfhosts.Advise(pullOrUndo, tfhosts.Cmd("apply", "--on", node, "--allow-undo")))
+		now := time.Now()
+		s.fleet.refused[node] = tfhosts.Verdict{
+			Node: node, Status: tfhosts.CheckRefused, Code: tfhosts.CheckRefused.ExitCode(), Sentence: err.Error() + "; nothing was changed",
+			Hint: pullOrUndo + ", apply with --on " + node + " --allow-undo", Started: now, Ended: now,
+		}
+	}
+	return true
 }
 
 // lastDeploys returns the last deploy in a history, if it has a commit. Several projects can have steps on one host, so for
@@ -153,7 +175,7 @@ func (c checkout) git(ctx context.Context, args ...string) (string, bool) {
 
 // has reports whether a commit is anywhere in the repository.
 func (c checkout) has(ctx context.Context, commit string) bool {
-	_, ok := c.git(ctx, "cat-file", "-e", commit)
+	_, ok := c.git(ctx, "cat-file", "-e", commit+"^{commit}")
 	return ok
 }
 
