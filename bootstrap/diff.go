@@ -30,11 +30,18 @@ func (f *fleet) diffs(ctx context.Context, changes []tofu.NodeChange) map[string
 		f.warn("plan", err)
 		record = &workdir.Record{}
 	}
-	running, packages := f.running(ctx, changes, record)
+	running, reported := f.running(ctx, changes, record)
 	systems := f.systems(ctx, changes)
-	f.addPackages(ctx, packages, running, systems)
+	unreported := maps.Clone(running)
+	maps.DeleteFunc(unreported, func(node, _ string) bool { return reported[node] != nil })
+	known := f.knownPackages(ctx, unreported, systems)
 	for _, c := range changes {
-		d := f.diff(c, running[c.Name], systems[c.After.ConfigIdentity], packages)
+		old, system := running[c.Name], systems[c.After.ConfigIdentity]
+		packages := map[string][]nix.Path{old: known[old], system: known[system]}
+		if packages[old] == nil { // what a host reports counts only for its own node
+			packages[old] = reported[c.Name]
+		}
+		d := f.diff(c, old, system, packages)
 		d.Reason = reason(c, f.answers[c.Name].History, record)
 		diffs[c.Name] = d
 	}
@@ -73,7 +80,7 @@ func whyTainted(node, identity string, record *workdir.Record) string {
 const askLimit = 10 * time.Second
 
 // running returns the systems that the hosts of changed nodes run. It asks the hosts that this
-// machine has not deployed last, and also returns their packages.
+// machine has not deployed last, and also returns their packages. Both maps are by node.
 func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *workdir.Record) (systems map[string]string, packages map[string][]nix.Path) {
 	systems, packages = map[string]string{}, map[string][]nix.Path{}
 	var ask []runner.Request
@@ -104,7 +111,7 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 		if err == nil { // otherwise the plan shows how to compare them later
 			mu.Lock()
 			defer mu.Unlock()
-			systems[ask[i].Name], packages[system] = system, closure
+			systems[ask[i].Name], packages[ask[i].Name] = system, closure
 		}
 	})
 	return systems, packages
@@ -146,9 +153,9 @@ func (f *fleet) systems(ctx context.Context, changes []tofu.NodeChange) map[stri
 	return systems
 }
 
-// addPackages adds the packages of the running and of the new systems to those that are known, as far as
-// this machine has them.
-func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, running, systems map[string]string) {
+// knownPackages returns the packages of the running and of the new systems, as far as this machine has them.
+func (f *fleet) knownPackages(ctx context.Context, running, systems map[string]string) map[string][]nix.Path {
+	known := map[string][]nix.Path{}
 	var ask []string
 	for _, system := range running {
 		if known[system] != nil {
@@ -173,6 +180,7 @@ func (f *fleet) addPackages(ctx context.Context, known map[string][]nix.Path, ru
 			}
 		}
 	}
+	return known
 }
 
 // diff compares the system that a node runs with the new one. Either is "" if it is not known.

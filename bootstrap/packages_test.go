@@ -275,3 +275,25 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 		t.Errorf("the plan does not say why it lists no packages:\n%s", out.stdout)
 	}
 }
+
+// reportingHosts claim to run the same system, each with packages of its own.
+type reportingHosts struct{ Hosts }
+
+func (reportingHosts) Running(_ context.Context, req runner.Request) (string, []nix.Path, error) {
+	return systemOf("1"), []nix.Path{{Path: storePath("9", "pkg-0."+req.Name)}}, nil
+}
+
+func TestHostReportsOnlyItsOwnPackages(t *testing.T) {
+	t.Parallel()
+	r := newDiffRig(t)
+	r.version("2")
+	other := r.setup.Nodes["prod.app0"]
+	other.Host = "other.example"
+	r.setup.Nodes["prod.app1"] = other
+	r.buildPlan = true
+	r.configure = func(c *Config) { c.Hosts = reportingHosts{c.Hosts} }
+	got := diffs(r.want(0, "plan"))
+	if len(got) != 2 || !strings.Contains(got[0], "pkg 0.prod.app0>2") || !strings.Contains(got[1], "pkg 0.prod.app1>2") {
+		t.Errorf("diffs = %q, want the packages that each host has reported", got)
+	}
+}
