@@ -76,6 +76,16 @@ func scriptVariants(kind *Type) []Values {
 	return []Values{{}}
 }
 
+// withRequired adds the required texts that args lacks.
+func withRequired(kind *Type, args Values) Values {
+	for _, a := range kind.Attributes {
+		if a.Required && a.Type == String && !args.Has(a.Name) {
+			args[a.Name] = "/a"
+		}
+	}
+	return args
+}
+
 // sentScripts returns the scripts that steps of a type send to a host.
 func sentScripts(t *testing.T, kind *Type) []string {
 	// This host records each script and does not run it, so all operations fail.
@@ -83,12 +93,7 @@ func sentScripts(t *testing.T, kind *Type) []string {
 	h := NewHost(Config{})
 	h.shell = []string{"/bin/sh", "-c", `{ cat <&3; printf '\0'; } >>"$0"`, log}
 	for _, args := range scriptVariants(kind) {
-		for _, a := range kind.Attributes {
-			if a.Required && a.Type == String && !args.Has(a.Name) {
-				args[a.Name] = "/a"
-			}
-		}
-		s := kind.New(kind.Defaults(args))
+		s := kind.New(kind.Defaults(withRequired(kind, args)))
 		s.Revision = "0123456789abcdef"
 		if kind.change != nil || kind.apply != nil {
 			before := Reading{Content: []byte("a\n"), Values: Values{"source_sha256": sumOf("a")}}
