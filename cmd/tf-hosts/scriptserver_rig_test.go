@@ -1,0 +1,220 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+	"mvdan.cc/sh/v3/syntax"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+)
+
+// scriptServer is an SSH server that hands each script of tf-hosts to a function. It copies what sshd and /bin/sh do with the
+// lines of programLine and shellLine in internal/remote.
+type scriptServer struct {
+	// answer returns the output of a script. Its error cuts the connection, as a reboot does.
+	answer func(cmd remote.Command) (remote.Result, error)
+	// daemon serves the script that runs nix-daemon, which answers while it reads. The command has an Input and a Stdout.
+	daemon func(cmd remote.Command) error
+
+	port    int
+	hostKey string
+	// received has all that the server was sent.
+	received watched
+}
+
+// start serves until the end of the test.
+func (s *scriptServer) start(t testing.TB) {
+	t.Helper()
+	_, private, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	signer, err := ssh.NewSignerFromKey(private)
+	if err != nil {
+		t.Fatal(err)
+	}
+	config := &ssh.ServerConfig{NoClientAuth: true}
+	config.AddHostKey(signer)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.port, s.hostKey = listener.Addr().(*net.TCPAddr).Port, strings.TrimSpace(string(ssh.MarshalAuthorizedKey(signer.PublicKey())))
+	var running sync.WaitGroup
+	running.Go(func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			running.Go(func() { s.serve(t.Context(), conn, config) })
+		}
+	})
+	t.Cleanup(func() {
+		if err := listener.Close(); err != nil {
+			t.Error(err)
+		}
+		running.Wait()
+	})
+}
+
+func (s *scriptServer) serve(ctx context.Context, conn net.Conn, config *ssh.ServerConfig) {
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	_, channels, requests, err := ssh.NewServerConn(conn, config)
+	if err != nil {
+		return // the client reports it
+	}
+	var running sync.WaitGroup
+	defer running.Wait()
+	running.Go(func() { ssh.DiscardRequests(requests) })
+	for opened := range channels {
+		running.Go(func() {
+			if err := s.session(opened); err != nil && !errors.Is(err, io.EOF) {
+				conn.Close()
+			}
+		})
+	}
+}
+
+func (s *scriptServer) session(opened ssh.NewChannel) error {
+	channel, requests, err := opened.Accept()
+	if err != nil {
+		return err
+	}
+	defer channel.Close()
+	for request := range requests {
+		var exec struct{ Command string }
+		isExec := request.Type == "exec" && ssh.Unmarshal(request.Payload, &exec) == nil
+		if err := request.Reply(isExec, nil); err != nil {
+			return err
+		}
+		if !isExec {
+			continue
+		}
+		code, err := s.run(exec.Command, bufio.NewReader(io.TeeReader(channel, &s.received)), channel)
+		if err == nil {
+			_, err = channel.SendRequest("exit-status", false, ssh.Marshal(struct{ Code uint32 }{uint32(code)}))
+		}
+		return err
+	}
+	return nil
+}
+
+// run serves the command of a session, and returns its exit code. Only an installer has another command than /bin/sh.
+func (s *scriptServer) run(command string, in *bufio.Reader, out ssh.Channel) (code int, err error) {
+	cmd := remote.Command{Script: command}
+	if command == "/bin/sh" {
+		var tokens []string
+		if cmd, tokens, err = readShellLine(in); err != nil {
+			return 0, err
+		}
+		if err := writeOutput(out, []byte(tokens[0]+"\n"), []byte(tokens[1]+"\n")); err != nil {
+			return 0, err
+		}
+	}
+	switch {
+	case cmd.Script == "exec /bin/sh\n":
+		return 0, s.persistentShell(in, out)
+	case strings.Contains(cmd.Script, "nix-daemon --stdio"):
+		cmd.Input, cmd.Stdout = in, out
+		return 0, s.daemon(cmd)
+	}
+	if cmd.Stdin, err = io.ReadAll(in); err != nil {
+		return 0, err
+	}
+	res, err := s.answer(cmd)
+	if err != nil {
+		return 0, err
+	}
+	return res.Code, writeOutput(out, res.Stdout, res.Stderr)
+}
+
+func writeOutput(out ssh.Channel, stdout, stderr []byte) error {
+	_, err := out.Write(stdout)
+	if err == nil {
+		_, err = out.Stderr().Write(stderr)
+	}
+	return err
+}
+
+func (s *scriptServer) persistentShell(in *bufio.Reader, out io.Writer) error {
+	for {
+		cmd, tokens, err := readShellLine(in)
+		if err != nil {
+			return err
+		}
+		res, err := s.answer(cmd)
+		if err != nil {
+			return err
+		}
+		if _, err := fmt.Fprintf(out, "%s%s\n%s\n%d\n%s\n", res.Stdout, tokens[0], res.Stderr, res.Code, tokens[1]); err != nil {
+			return err
+		}
+	}
+}
+
+// escapedQuote is how shellescape writes a single quote.
+const escapedQuote = `'"'"'`
+
+// readShellLine reads one line of a shell, and returns its script and the two tokens that it prints.
+func readShellLine(in *bufio.Reader) (cmd remote.Command, tokens []string, err error) {
+	var line strings.Builder
+	for quotes := 0; line.Len() == 0 || quotes%2 == 1; {
+		part, err := in.ReadString('\n')
+		if err != nil {
+			return cmd, nil, err
+		}
+		line.WriteString(part)
+		quotes += strings.Count(strings.ReplaceAll(part, escapedQuote, ""), "'")
+	}
+	file, err := syntax.NewParser().Parse(strings.NewReader(line.String()), "")
+	if err != nil {
+		return cmd, nil, err
+	}
+	syntax.Walk(file, func(node syntax.Node) bool {
+		call, isCall := node.(*syntax.CallExpr)
+		if !isCall {
+			return true
+		}
+		switch w := unquoted(call.Args); {
+		case len(w) >= 2 && w[0] == "set":
+			cmd.Args = w[2:]
+		case len(w) == 2 && w[0] == "eval":
+			cmd.Script = w[1]
+		case len(w) == 3 && w[0] == "printf" && w[1] == "%s":
+			cmd.Stdin = []byte(w[2])
+		case len(w) == 4 && w[0] == "printf":
+			tokens = append(tokens, w[2]+w[3])
+		}
+		return true
+	})
+	if len(tokens) != 2 {
+		return cmd, nil, fmt.Errorf("a line has the tokens %q", tokens)
+	}
+	return cmd, tokens, nil
+}
+
+// unquoted returns the text of words that have no expansions.
+func unquoted(words []*syntax.Word) (texts []string) {
+	for _, word := range words {
+		var text strings.Builder
+		syntax.Walk(word, func(node syntax.Node) bool {
+			switch part := node.(type) {
+			case *syntax.Lit:
+				text.WriteString(part.Value)
+			case *syntax.SglQuoted:
+				text.WriteString(part.Value)
+			}
+			return true
+		})
+		texts = append(texts, text.String())
+	}
+	return texts
+}
