@@ -29,7 +29,8 @@ func (w *Workspace) cached(kind string, inputs ...string) string {
 // checkEngine asks an engine for its version once, and caches the answer.
 func (w *Workspace) checkEngine(ctx context.Context, engine *tofu.Engine) error {
 	checked := w.cached("engine", engine.Fingerprint)
-	if exists(checked) {
+	if version, err := os.ReadFile(checked); err == nil {
+		engine.Version = strings.TrimSpace(string(version))
 		return nil
 	}
 	version, err := engine.CheckVersion(ctx, w.tree.Private, w.cfg.Environ)

@@ -37,6 +37,8 @@ type Engine struct {
 	Resolved string
 	// Fingerprint contains the path, size and time of the file, so it changes when the file does.
 	Fingerprint string
+	// Version is such as "1.12.6", or empty until somebody has asked for it. A Runner then does not ask again.
+	Version string
 }
 
 // FindConfig is where Find looks, and what it accepts.
@@ -142,7 +144,7 @@ func newEngine(path string) (*Engine, error) {
 	}, nil
 }
 
-// CheckVersion asks the engine for its version and refuses one that is too old. dir is any existing
+// CheckVersion asks the engine for its version, sets e.Version, and refuses one that is too old. dir is any existing
 // directory.
 func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (string, error) {
 	if strings.HasPrefix(filepath.Base(e.Resolved), "terraform") { // it ignores .tofu files, and has no -json-into
@@ -167,7 +169,8 @@ func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (st
 	if got.Core().LessThan(version.Must(version.NewVersion(minTofu))) {
 		return "", fmt.Errorf("checking %q: %w: version %s, at least %s is needed", e.Path, errTooOld, got, minTofu)
 	}
-	return got.String(), nil
+	e.Version = got.String()
+	return e.Version, nil
 }
 
 // versionEnviron returns the environment of "tofu version": without the variables of OpenTofu and tf-hosts, since some

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	tfjson "github.com/hashicorp/terraform-json"
 	"golang.org/x/sys/unix"
 )
 
@@ -26,6 +27,8 @@ type launch struct {
 	Files []string
 	// Operands is the number of arguments at the end that are not flags.
 	Operands int
+	// Version makes the launcher answer "tofu version -json" itself, unless it is empty. OpenTofu needs 50 ms for that.
+	Version string
 }
 
 // environment returns the variables for a launcher that adds flags to the command, and starts it with exactly env.
@@ -51,15 +54,24 @@ func IsLauncher() bool { return os.Getenv(launchVariable) != "" }
 // It undoes what terraform-exec does to the process. OpenTofu gets no SIGKILL when its parent dies, and no SIGPIPE
 // either, because it writes to files. It also gets the variables and flags that terraform-exec refuses or does not know.
 func Launch() int {
-	fmt.Fprintln(os.Stderr, "tf-hosts: error: starting OpenTofu:", becomeTofu(os.Args[1:]))
-	return 1
+	var l launch
+	err := json.Unmarshal([]byte(os.Getenv(launchVariable)), &l)
+	switch {
+	case err != nil:
+		err = fmt.Errorf("reading %s: %w", launchVariable, err)
+	case l.Version != "":
+		err = json.NewEncoder(os.Stdout).Encode(tfjson.VersionOutput{Version: l.Version})
+	default:
+		err = l.becomeTofu(os.Args[1:])
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "tf-hosts: error: starting OpenTofu:", err)
+		return 1
+	}
+	return 0
 }
 
-func becomeTofu(args []string) error {
-	var l launch
-	if err := json.Unmarshal([]byte(os.Getenv(launchVariable)), &l); err != nil {
-		return fmt.Errorf("reading %s: %w", launchVariable, err)
-	}
+func (l launch) becomeTofu(args []string) error {
 	var flags, env []string
 	for _, kv := range os.Environ() {
 		if kv, ok := strings.CutPrefix(kv, envPrefix); ok {

@@ -130,6 +130,9 @@ func (r *Runner) run(ctx context.Context, cmd command, c Call, method func(conte
 		}
 	}
 	l := launch{Program: r.engine.Path, Operands: cmd.operands}
+	if cmd.name == "version" {
+		l.Version = r.engine.Version
+	}
 	if !cmd.answers {
 		l.Files = []string{r.logFile(cmd.name, stdoutSuffix), r.logFile(cmd.name, stderrSuffix)}
 	}

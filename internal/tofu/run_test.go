@@ -73,6 +73,22 @@ func TestLauncherPassesEverythingOn(t *testing.T) {
 	}
 }
 
+// terraform-exec asks for the version before some commands.
+func TestKnownVersionIsNotAskedAgain(t *testing.T) {
+	_, dir := script(t, `echo "$1" >>starts; echo '{"terraform_version": "1.12.0"}'`)
+	engine := &tofu.Engine{Path: filepath.Join(dir, "tofu")}
+	_, err := engine.CheckVersion(t.Context(), dir, nil)
+	for range 2 {
+		r, errRunner := tofu.NewRunner(engine, dir, dir)
+		if err = errors.Join(err, errRunner); err == nil {
+			err = r.Taint(t.Context(), tofu.Call{}, "a.b")
+		}
+	}
+	if starts, _ := os.ReadFile(filepath.Join(dir, "starts")); err != nil || string(starts) != "version\ntaint\ntaint\n" {
+		t.Errorf("OpenTofu was started for %q, %v", starts, err)
+	}
+}
+
 // A wrapper may hide the failure of a plan too.
 func TestExitCodeAloneIsNotAnEmptyPlan(t *testing.T) {
 	r, _ := script(t, "exit 0")
