@@ -411,6 +411,37 @@ func TestActivateScriptKilled(t *testing.T) {
 	}
 }
 
+// A rollback after a kill has not seen the checks of the new system pass. It still skips those of the old one.
+func TestRollbackAfterAKillSkipsTheChecks(t *testing.T) {
+	t.Parallel()
+	s := newStand(t, "sh")
+	s.behaviour("ran", `[ "$NIXOS_NO_CHECK" = 1 ] || exit 1`, "")
+	s.behaviour("new", "", `[ $1 != test ] || kill -KILL "$(cat @root@/run/tf-hosts-run.r/used)"`)
+	_ = s.command("run").Run() // it was killed
+	s.must(s.command("settle", "killed").Run())
+	if got := s.get("verdict"); got != "rolled_back killed" || s.has() != asBefore {
+		t.Errorf("verdict = %q, and the host has %q\n%s", got, s.has(), s.read("log"))
+	}
+}
+
+// A power cut keeps only what was synced. The host must find each phase on its disk before the change of that phase.
+func TestPhasesAreSyncedBeforeTheirChanges(t *testing.T) {
+	t.Parallel()
+	s := newStand(t, "sh")
+	s.record("guard", "60")
+	s.must(os.Remove(s.store("ran") + "/sw/bin/sync"))
+	s.write("nix/store/ran/sw/bin/sync", "#!/bin/sh\ncase $1 in */tf-hosts-run.r) cp \"$1\" @root@/disk ;; esac\n")
+	s.behaviour("new", `[ $1 = check ] || echo "$1:" $(grep -s '^phase ' @root@/disk | tail -n 1) $(grep -cs '^oldgen ' @root@/disk) >>@root@/seen`, "")
+	cmd := s.command("run")
+	s.must(cmd.Start())
+	s.until("confirm")
+	s.decide("confirmed")
+	s.must(cmd.Wait())
+	if got, _ := os.ReadFile(s.root + "/seen"); string(got) != "test: phase test 1\nboot: phase boot 1\n" {
+		t.Errorf("during the switches, the disk had:\n%s", got)
+	}
+}
+
 func TestSystemThatNoRunCouldReplaceIsNotConfirmed(t *testing.T) {
 	t.Parallel()
 	s := newStand(t, "sh")

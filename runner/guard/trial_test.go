@@ -1,7 +1,10 @@
 package guard
 
 import (
+	"encoding/base64"
 	"os"
+	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -60,5 +63,41 @@ func TestActivationOfATrialBoot(t *testing.T) {
 				t.Errorf("the journal of the trial has %q", journal)
 			}
 		})
+	}
+}
+
+// Until the deployer has logged in, only the kernel's command line can end a trial.
+func TestTrialRebootsUnlessItIsResumed(t *testing.T) {
+	t.Parallel()
+	out, err := exec.Command("sh", "-c", bootFunctions+"record=r trial=300; trial_parameters").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	parameters, units := strings.Fields(string(out)), map[string][]string{}
+	for _, parameter := range parameters {
+		if unit, ok := strings.CutPrefix(parameter, "systemd.set_credential_binary=systemd.extra-unit."); ok {
+			name, encoded, _ := strings.Cut(unit, ":")
+			text, err := base64.StdEncoding.DecodeString(encoded)
+			if err != nil {
+				t.Fatal(err)
+			}
+			units[name] = strings.Fields(string(text))
+		}
+	}
+	const disarmed = "ConditionPathExists=!/run/tf-hosts/booted"
+	for _, row := range []struct {
+		has  []string
+		want string
+	}{
+		{parameters, "tf-hosts.trial=r panic=3 boot.panic_on_fail systemd.crash_action=reboot"},
+		{parameters, "systemd.wants=tf-hosts-trial.timer rd.systemd.wants=tf-hosts-trial.timer systemd.mask=systemd-bless-boot.service"},
+		{units["tf-hosts-trial.timer"], "OnBootSec=300 DefaultDependencies=no IgnoreOnIsolate=yes " + disarmed},
+		{units["tf-hosts-trial.service"], "SuccessAction=reboot-force DefaultDependencies=no " + disarmed},
+	} {
+		for want := range strings.FieldsSeq(row.want) {
+			if !slices.Contains(row.has, want) {
+				t.Errorf("%q lacks %s", row.has, want)
+			}
+		}
 	}
 }
