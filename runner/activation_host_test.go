@@ -9,6 +9,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
+	"fediversity.eu/tf-hosts/runner/guard"
 )
 
 func quickLimits() tfhosts.Limits { return tfhosts.Limits{Steady: 1, Units: 1} }
@@ -162,7 +163,10 @@ func TestVerdictsAfterEarlierFailures(t *testing.T) {
 		if log := strings.Join(v.Log, "\n"); !strings.Contains(log, "no identity matches") || strings.Contains(log, "backup.service") {
 			t.Errorf("the log is not about the cause of the rollback:\n%s", log)
 		}
-		b.shell("grep -q 'no identity matches' " + v.Hint[strings.LastIndex(v.Hint, " ")+1:len(v.Hint)-1])
+		if !strings.Contains(v.Hint, guard.SavedLog) {
+			t.Errorf("the hint does not name the log: %s", v.Hint)
+		}
+		b.shell("grep -q 'no identity matches' " + guard.SavedLog)
 	})
 	b.row(t, "a second broken edit", func(*testing.T) {
 		backup["backup.service"] += "# a repair that does not work\n"

@@ -71,7 +71,7 @@ func newGuardStand(t *testing.T, limit time.Duration) *guardStand {
 	return s
 }
 
-// write replaces a file of the stand in one step, because the watcher may be reading it.
+// write replaces a file atomically, because the watcher may be reading it.
 func (s *guardStand) write(name, text string) {
 	s.t.Helper()
 	path := s.root + "/" + name
