@@ -3,6 +3,7 @@ package runner_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -63,9 +64,18 @@ func TestKeysThatUnlockSecrets(t *testing.T) {
 		if err := b.host.Reboot(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		b.want(onlyKeys(key(path, "wrong")), tfhosts.RolledBack, first)
+		// A rollback leaves the host as it was, although the activation script then fails.
+		unhealthy := tfhosts.NodeSettings{Health: failingCheck(), Limits: quickLimits()}
+		b.want(b.deploy(runner.Request{Built: first, Settings: unhealthy, Keys: []tfhosts.KeyFile{one}}), tfhosts.RolledBack, first)
+		for range 2 {
+			b.want(onlyKeys(key(path, "wrong")), tfhosts.Degraded, first)
+		}
+		if drift := b.status(runner.Request{Built: first}).Drift; !slices.Contains(drift, "activation") {
+			t.Errorf("drift = %q, want the failed activation", drift)
+		}
 		b.want(onlyKeys(one), tfhosts.Deployed, first)
 		b.wantSecret(one)
+		b.wantSettled(first)
 	})
 	b.row(t, "a service that does not return is named", func(t *testing.T) {
 		b.shell(`printf '[Service]\nType=oneshot\nExecStart=false\n[Install]\nWantedBy=multi-user.target\n' >/run/systemd/system/other.service
@@ -129,19 +139,55 @@ func TestSlowSecretsAfterABoot(t *testing.T) {
 	})
 	b.row(t, "the script fails only after the reboot", func(t *testing.T) {
 		b.shell("touch /run/until-the-reboot")
-		v, system := deploy(fleettest.ClosureSpec{Bare: true, Files: map[string]string{"activation/needs": "ls /run/until-the-reboot"}}, reboots)
+		v, system := deploy(fleettest.ClosureSpec{Bare: true, Files: map[string]string{"activation/needs": "ls /run/until-the-reboot"}}, reboots, inMemory)
 		b.want(v, tfhosts.Degraded, system)
+		b.wantKeys(inMemory)
 		if !strings.Contains(strings.Join(v.Log, "\n"), "/run/until-the-reboot") {
 			t.Errorf("the log lacks the error of the script: %q", v.Log)
 		}
+		// The keys are not the cause, so they can still be changed. No setting makes the failure a success.
+		rotated, tolerant := key(inMemory.Path, "two"), tfhosts.NodeSettings{OnDegraded: "warn", Limits: quickLimits()}
+		if v = b.deploy(runner.Request{OnlyKeys: true, Settings: tolerant, Keys: []tfhosts.KeyFile{rotated}}); v.Status != tfhosts.Degraded || !v.Failed() {
+			t.Errorf("a new key beside the failing script: %s", v)
+		}
+		b.wantKeys(rotated)
 	})
 	b.row(t, "a staged system changes a unit that had failed", func(t *testing.T) {
 		broken := fleettest.ClosureSpec{Bare: true, Units: map[string]string{"bad.service": fleettest.FailingUnit()}}
 		deploy(broken, tfhosts.NodeSettings{Limits: quickLimits()})
 		broken.Units["bad.service"] += "# a repair that does not work\n"
-		_, staged := deploy(broken, tfhosts.NodeSettings{Goal: "boot"})
+		v, staged := deploy(broken, tfhosts.NodeSettings{Goal: "boot"})
+		if v.Status != tfhosts.RebootPending {
+			t.Errorf("before the reboot: %s", v)
+		}
 		b.want(runner.New(b.cfg).Reboot(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Settings: reboots}), tfhosts.Degraded, staged)
 	})
+}
+
+func TestSlowKeysOfAStagedSystem(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	const path = "/run/keys/identity"
+	one, first := key(path, "one"), b.closure(withSecret(path, "one")).Out
+	b.want(b.deploy(runner.Request{Built: first, Keys: []tfhosts.KeyFile{one}}), tfhosts.Deployed, first)
+	stage := func(spec fleettest.ClosureSpec, keys ...tfhosts.KeyFile) {
+		c, settings := b.closure(spec), tfhosts.NodeSettings{Goal: "boot", Limits: quickLimits()}
+		b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: settings, Keys: keys}), tfhosts.RebootPending, first, c.Out, c.Out)
+	}
+
+	// A lost identity brings back the secrets of the running system.
+	if err := b.host.Reboot(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	update := withSecret(path, "one")
+	update.Name = "update"
+	stage(update, one)
+	b.wantSecret(one)
+
+	// The identity of the next system does not take them away.
+	stage(withSecret(path, "two"), key(path, "two"), key("/run/keys/new", "1"))
+	stage(withSecret(path, "two"), key(path, "two"), key("/run/keys/new", "2"), key("/run/keys/newer", "1"))
+	b.shell("grep -x one /run/secret")
 }
 
 func TestVerdictsAfterEarlierFailures(t *testing.T) {

@@ -11,12 +11,12 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-// The systems have a service that waits for a key in /run, as with colmena's NAME-key.service. That key also unlocks a secret.
+// The systems have a service that holds up the boot until a key in /run has unlocked its secret.
 func TestVMKeysOfATrial(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{VM: fleettest.GRUB})
 	inMemory, onDisk := key("/run/keys/token", "1"), key("/var/lib/keys/token", "1")
-	const waits = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c 'until [ -e /run/keys/token ]; do sleep 1; done'\n"
+	const waits = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c 'until [ -e /run/secret ]; do sleep 1; done'\n"
 	build := func(name, identity string, boot fleettest.BootSpec) string {
 		boot.Loader = fleettest.GRUB
 		spec := withSecret(inMemory.Path, identity)

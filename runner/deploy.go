@@ -73,7 +73,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		return err
 	}
 	// An activation starts failed units again, and installs the boot loader and repaired files.
-	activateAgain := len(before.Failed) > 0 && want.Goal != system.Boot || repaired || h.Settings.InstallBootloader
+	activateAgain := before.HasFailures() && want.Goal != system.Boot || repaired || h.Settings.InstallBootloader
 	var newKeys []tfhosts.KeyChange // another system gets all keys, and its host compares them
 	if before.Has(want) {
 		if newKeys, err = keys.Compare(ctx, h); err != nil {

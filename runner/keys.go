@@ -49,7 +49,7 @@ func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 		return err
 	}
 	failedWithKeys := before.Unproven == before.Running && len(before.FailedSince(before.FailedBefore)) > 0
-	if len(changes) == 0 && !failedWithKeys {
+	if len(changes) == 0 && !failedWithKeys && !before.ScriptFailed {
 		if again, err := checkExisting(ctx, h, system.Wanted{Path: before.Running, Goal: system.Test}, before, v); !again {
 			return err
 		}
@@ -127,10 +127,8 @@ func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedB
 		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true, Rollback: onlyMissing}
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {
 			guard.Release(ctx, h, o.Record, guard.Settled{})
-		} else if err == nil && len(o.Cause) > 0 {
-			return &failure{
-				status: tfhosts.Degraded, err: errors.New("the host has rebooted, but " + o.Reason), log: o.Cause,
-				hint: "fix the error above, then apply again; to see the whole log: " + h.SSHRoot("cat "+guard.SavedLog),
+			if len(o.Cause) > 0 {
+				return scriptFailed(h, "the host has rebooted", o.Cause)
 			}
 		} else if err == nil {
 			err = notActivated(h, a, o, &tfhosts.Verdict{Log: o.Log})

@@ -47,6 +47,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	if len(s.Failed) > 0 && goal != system.Boot {
 		seen.Drift = append(seen.Drift, "units")
 	}
+	if s.ScriptFailed && goal != system.Boot {
+		seen.Drift = append(seen.Drift, "activation")
+	}
 	return seen
 }
 

@@ -60,6 +60,13 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	failed := slices.Concat(o.FailedNew, after.FailedSince(o.FailedBefore))
 	slices.Sort(failed)
 	failed = slices.Compact(failed)
+	staged := a.Goal == system.Boot && after.Running != a.Path
+	if staged { // whatever has failed belongs to the old system
+		failed = nil
+	}
+	if (staged || a.OnlyKeys) && len(a.Keys) > 0 && len(failed) == 0 {
+		warnOfFailures(h, after)
+	}
 	switch wrong := after.Differences(a.Wanted); {
 	case len(wrong) > 0:
 		f := &failure{
@@ -71,6 +78,8 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 			explainDefault(h, after, f)
 		}
 		return f
+	case after.ScriptFailed && !staged:
+		return scriptFailed(h, "the host keeps its system and its keys", o.Cause)
 	case unhealthy != nil:
 		what := "the host keeps the new system"
 		if a.OnlyKeys {
@@ -93,14 +102,32 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		return f
 	case a.OnlyKeys:
 		v.Status, v.Sentence = tfhosts.Deployed, "has its keys; the system is unchanged"
-		if len(after.Failed) > 0 { // they may need a key, or may have nothing to do with one
+		if len(after.Failed) > 0 {
 			v.Sentence += "; units that had failed before, and still do: " + strings.Join(after.Failed, " ")
-			h.Warn("verify", "the host has its keys, but these units still fail: "+strings.Join(after.Failed, " "))
 		}
 		return nil
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
 	return nil
+}
+
+// warnOfFailures names what still fails although the host has its keys. It may need a key, or may have nothing to do with one.
+func warnOfFailures(h *host.Host, s system.State) {
+	failures := slices.Clone(s.Failed)
+	if s.ScriptFailed {
+		failures = append(failures, "the activation script")
+	}
+	if len(failures) > 0 {
+		h.Warn("verify", "the host has its keys, but has not recovered from these failures: "+strings.Join(failures, ", "))
+	}
+}
+
+// scriptFailed describes a host whose activation script fails, and that has nothing better to return to. No setting tolerates that.
+func scriptFailed(h *host.Host, what string, cause []string) *failure {
+	return &failure{
+		status: tfhosts.Degraded, err: errors.New(what + ", but the activation script has failed"), log: cause,
+		hint: "fix the error above, then apply again; to see the whole log: " + h.SSHRoot("cat "+guard.SavedLog),
+	}
 }
 
 // explainDefault adds to the failure where a wrong boot default comes from, and how to correct it.
@@ -248,6 +275,8 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		explainRollback(h, o, f)
 		if a.OnlyKeys || strings.HasPrefix(o.Reason, "a key ") {
 			f.hint = "correct the key and apply again; to see what the host has logged: " + h.SSHRoot("journalctl --boot --lines=200")
+		} else if v.Rollback && len(o.Cause) > 0 && strings.HasPrefix(o.Reason, "the activation script") {
+			f.hint = "fix the error above; if the host has lost a key, bring it back with an apply first, because a rollback sends none"
 		} else if late := lateKeys(a.Keys); len(late) > 0 && strings.Contains(o.Reason, "did not end within") {
 			f.hint = "these keys arrive only after the switch: " + strings.Join(late, " ") +
 				`; if a service waits for one, set its "when" to "before", or its uploadAt to "pre-activation"`
@@ -256,6 +285,9 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		f.status = tfhosts.RollbackFailed
 		f.err = fmt.Errorf("%s, and the host could not roll back to %s completely", o.Reason, old)
 		f.hint = "see what the host runs: " + h.SSH(printSystems)
+		if a.OnlyKeys {
+			f.hint = "if the activation fails with the old keys too, they are not its cause; another apply then keeps the new keys"
+		}
 		if loaderFailed(o) {
 			f.hint = "do not reboot before the boot loader is complete; fix the error above, then install it: " +
 				h.SSHRoot("env NIXOS_INSTALL_BOOTLOADER=1 /nix/var/nix/profiles/system/bin/switch-to-configuration boot")

@@ -52,7 +52,8 @@ type Observed struct {
 	FailedUnits []string `json:"failed_units,omitempty"`
 	// Keys are the keys that differ from the setup, or could not be checked.
 	Keys []KeyChange `json:"keys,omitempty"`
-	// Drift lists what has changed since the last deploy: running, profile, default, units, keys (one is missing).
+	// Drift lists what has changed since the last deploy: running, profile, default, units, activation (its script has failed),
+	// keys (one is missing).
 	Drift []string `json:"drift,omitempty"`
 	// Last is the last change in the history of the host: who deployed which commit. It is empty if another tool has
 	// changed the system since.

@@ -14,7 +14,8 @@
 #
 #   new action policy inhibitor rollback        the new system, and how to activate it
 #   keys                                        true if keys come with it; the action "keys" activates the running system
-#   lacked                                      yes if one of these keys was missing
+#   lacked replaced                             yes if one of these keys was missing; yes if one was different
+#   last_activation                             how the last activation script before this one has ended; see records.sh
 #   install                                     1 if the boot loader is installed again, also by a rollback
 #   who deployer                                the run, and how to recognise its process
 #   details                                     the JSON for the history
@@ -32,7 +33,7 @@
 #
 #   used                                        exists once the activation has begun: a record is used once
 #   log journal                                 the output of the activation, and of the units that failed
-#   cause                                       the part of the log that led to a rollback
+#   cause                                       the part of the log that led to a rollback, or with a failed script
 #   decision decided                            confirmed or expired, set once; the uptime when the host decided
 #   why                                         why the deployer wants the host to roll back
 #   keyless                                     asks the deployer for the keys after a failed trial boot
@@ -153,6 +154,11 @@ story() { output | sed -E "/$SNIPPET_FAILED|^Failed to run activate script|^warn
 # script_failed reports whether the activation script has failed in the last switch.
 script_failed() { story | grep -Eq "$SNIPPET_FAILED|^Failed to run activate script"; }
 
+# was_failing reports whether the activation script of the old system had already failed before this activation.
+was_failing() { same_boot && script_has_failed "$old" "$last_activation"; }
+
+save_cause() { story | tail -n 20 | cut -b 1-4000 >"$D/cause"; }
+
 # drop_loader_leftover removes the file that an interrupted installer of systemd-boot has left, if the last switch has failed
 # because of it. Otherwise, all later ones would fail too.
 drop_loader_leftover() {
@@ -175,8 +181,12 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&- 9>&-
 		status=$?
 		uncover
-		[ "$status" != 0 ] || return 0
 		if [ "$status" = 4 ] && script_failed; then status=2; fi
+		case $2:$status in
+		test:[04] | switch:[04]) mark_activation ok ;;
+		test:2 | switch:2) mark_activation "$1" ;;
+		esac
+		[ "$status" != 0 ] || return 0
 		if drop_loader_leftover; then continue; fi
 		printed 'Could not acquire lock' || return "$status"
 		other=$(switching)
@@ -290,8 +300,11 @@ revive_bus() {
 	timeout -k 5 "$limit" "$1/activate" </dev/null 7>&- 9>&-
 	systemctl daemon-reload
 	systemctl reset-failed dbus.socket dbus.service systemd-logind.service
-	timeout "$limit" systemctl start dbus.socket dbus.service systemd-logind.service
-	[ "$running" = "$1" ] || timeout -k 5 "$limit" "$running/activate" </dev/null 7>&- 9>&-
+	timeout "$limit" systemctl start dbus.socket dbus.service
+	timeout "$limit" systemctl restart systemd-logind.service # it does not find a new bus by itself
+	[ "$running" != "$1" ] || return 0
+	timeout -k 5 "$limit" "$running/activate" </dev/null 7>&- 9>&-
+	systemctl daemon-reload
 }
 
 restore_running() { # $1 = system
@@ -306,7 +319,7 @@ restore_running() { # $1 = system
 	fi
 	case $status in
 	0 | 4) ;;
-	2) [ "$action $lacked" = 'keys yes' ] ;; # the key is missing again, so the script fails as it did before
+	2) was_failing ;; # the host is as it was, for example without a key
 	*) return 1 ;;
 	esac
 }
@@ -317,7 +330,7 @@ back() { # $1 = reason
 	unchecked=1 patience=$limit
 	ln -s expired "$D/decision" 2>/dev/null
 	spare
-	[ -e "$D/cause" ] || story | tail -n 20 | cut -b 1-4000 >"$D/cause"
+	[ -e "$D/cause" ] || save_cause
 	# A switch that printed without end has filled the memory that the next one needs.
 	if [ -e "$D/log" ] && [ "$(wc -c <"$D/log")" -gt 8000000 ]; then
 		last=$(tail -c 65536 "$D/log")
@@ -347,11 +360,12 @@ back() { # $1 = reason
 	restore_profile
 	[ -z "$fallback" ] || prepare_home
 	if [ "$phase" = back-boot ]; then restore_default || ok=; fi
-	if [ "$action" != boot ]; then restore_running "$old" || ok=; fi
+	if [ "$action" != boot ] && switches; then restore_running "$old" || ok=; fi
 	restore_profile # again, because the old system may have removed a mount that was in the way
 	[ -z "$returned" ] || { keys_after_switch && run_keys end; } # they stay; see prepare_home
 	run_keys back || ok=
-	run_keys restart
+	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
+	if switches; then run_keys restart; else run_keys restart $failed_new; fi
 	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$oldgen" ] || ok=
 	if [ -n "$ok" ]; then finish "rolled_back $1"; else finish "rollback_failed $1"; fi
 }
@@ -401,7 +415,7 @@ succeed() {
 	case $code in
 	100) finish "reboot_pending the init interface changed (exit 100)" ;;
 	refused) finish "reboot_pending the system refused to be switched to" ;;
-	*) if [ -n "$failed_new" ]; then finish degraded; else finish deployed; fi ;;
+	*) if [ -n "$failed_new" ] || [ -e "$D/cause" ]; then finish degraded; else finish deployed; fi ;;
 	esac
 }
 
@@ -522,7 +536,8 @@ observe() {
 	# succeed needs this file, and the disk may be full by then.
 	# shellcheck disable=SC2086 # one line for each unit
 	printf '%s\n' "$new" $failed >"$BEFORE.new" && reserve || return
-	note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
+	read_activation
+	note last_activation "$last_activation" && note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
 		note olddefault "${default:-$old}" && note oldboot "$boot" || return
 	if add_history "$HISTORY" "$record" - "$oldbase" "$new" "${details:-null}"; then entered=yes; else echo "cannot write $HISTORY"; fi
 }
@@ -629,7 +644,10 @@ plain() {
 	switch_with_keys "$action"
 	note code "$?"
 	case $code in
-	0 | 4) if [ "$action" = boot ] || activated "$code"; then succeed; fi ;;
+	0 | 4)
+		[ "$action" != boot ] || revive_running
+		if [ "$action" = boot ] || activated "$code"; then succeed; fi
+		;;
 	100)
 		# Nothing was activated.
 		if [ "$inhibitor" = boot ]; then

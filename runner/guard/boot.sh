@@ -110,10 +110,10 @@ resume() {
 	invoked='' unchecked=1
 	if ! place_keys pending; then # first, because units may be waiting for them
 		back "$key_error"
+	elif ! complete_activation; then # and others for the secrets that the keys unlock
+		back "${key_error:-$(ended "the activation" "$status")}"
 	elif ! await_boot "$limit"; then
 		back "$(ended "the boot" 124)"
-	elif ! complete_activation; then
-		back "${key_error:-$(ended "the activation" "$status")}"
 	elif began=0 && activated 0; then
 		await_decision
 	fi

@@ -19,26 +19,62 @@ place_keys() { # $1 = before, pending or after
 	set -- $?
 	cat "$D/keys/errors"
 	[ -z "$placed" ] || printf '%s\n' "$placed" | sed 's/ / the key /'
-	if [ -n "$placed" ] && printf '%s\n' "$placed" | grep -q '^added '; then note lacked yes; fi
+	[ -z "$placed" ] || while read -r change _; do
+		case $change in added) note lacked yes ;; updated) note replaced yes ;; esac
+	done <<-END
+		$placed
+	END
 	[ "$1" = 0 ] || key_error="a key could not be written: $(tail -n 1 "$D/keys/errors")"
 	return "$1"
 }
 
+# switches reports whether the activation runs a switch. The action "keys" does so for the system that runs already: its
+# activation script decrypts the secrets that a key unlocks, and the switch starts the units that have failed without them.
+# But if another system waits for the next boot, the keys are those of that system, and may unlock nothing in this one.
+switches() { [ "$action" != keys ] || [ "$(profile)" = "$new" ] || was_failing; }
+
 # switch_with_keys runs an action of the new system between its keys, and returns the exit code of the switch.
-#
-# The action "keys" switches to the system that runs already. Its activation script decrypts the secrets that a key unlocks,
-# and the switch starts the units that have failed without them.
 switch_with_keys() { # $1 = test, switch or boot
-	if [ "$action" = keys ]; then place_keys pending; else place_keys before; fi || return
-	# A switch forgets which units have failed, and does not start them again while their target still waits for others.
-	if [ -n "$lacked" ] && [ "$1" != boot ] && ! await_boot "$units"; then
-		scan_units '*.service'
-		retried=$failed
+	clock
+	began=$now switched=0
+	if switches; then
+		if [ "$action" = keys ]; then place_keys pending; else place_keys before; fi || return
+		[ "$1" = boot ] || await_users
+		stc "$runs" "$1" "$limit"
+		switched=$?
 	fi
-	stc "$runs" "$1" "$limit"
-	switched=$?
+	if [ "$switched" = 2 ] && rollback_is_useless; then
+		save_cause
+		switched=4
+	fi
 	! among "$switched" '0 4' || keys_after_switch || return
 	return "$switched"
+}
+
+# await_users gives a boot some time to end, now that the keys are there. A switch forgets which units have failed, and does
+# not start them again while their target still waits for others. So it sets retried to those units.
+await_users() {
+	[ -n "$lacked" ] || [ "$phase" = booted ] || return 0
+	await_boot "$units" || { scan_units '*.service' && retried=$failed; }
+}
+
+# rollback_is_useless reports whether the failed activation script is that of the old system, and would fail with the old
+# keys, too. A rollback would then only take the new keys away.
+rollback_is_useless() {
+	[ "$runs" = "$old" ] && script_failed || return
+	[ -z "$replaced" ] || was_failing
+}
+
+# revive_running activates the running system after the action "boot", if it has been suffering from a missing key.
+revive_running() {
+	[ -n "$lacked" ] || return 0
+	if ! was_failing; then # its secrets are there, and must not be decrypted with the keys of another system
+		[ -z "$replaced" ] && [ "$olddefault" = "$old" ] || return 0
+		scan_units '*.service' && [ -n "$failed" ] || return 0
+	fi
+	unchecked=1
+	await_boot "$units"
+	stc "$old" test "$limit"
 }
 
 # keys_after_switch writes the remaining keys, and restarts their units.
@@ -55,9 +91,10 @@ keys_after_switch() {
 		place_keys after || return
 	fi
 	# Units may have failed only because a key was not there yet, or still belonged to root.
-	if [ -n "$placed$returned" ]; then
+	if [ -n "$placed$returned" ] || ! switches; then
 		scan_units '*.service'
 		for unit in $failed $(complaints); do
+			[ -n "$lacked" ] || ! among "$unit" "$failed_before" || continue
 			case $unit in user@*) ;; *) among "$unit" "$retried" || retried="$retried $unit" ;; esac
 		done
 	fi

@@ -252,7 +252,8 @@ boot)
 	if [ "$oldbase" = "$new" ] || [ ! "$boots" -ef /run/current-system ]; then
 		back
 		# The boot has decrypted the secrets with the new keys, or has failed to.
-		/run/current-system/activate </dev/null || echo "the activation script has failed with the old keys" >&2
+		if /run/current-system/activate </dev/null; then result=ok; else result=$(readlink -f /run/current-system); fi
+		mark_activation "$result" || :
 	fi
 	[ "$failed" = 0 ] && end
 	;;

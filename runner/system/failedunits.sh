@@ -21,6 +21,16 @@ boot_errors() {
 	} 2>/dev/null </dev/null | grep -E "$SNIPPET_FAILED"
 }
 
+# script_has_failed reports whether the last activation script of the running system $1 has failed, at the boot or later.
+# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
+script_has_failed() { # $2 = the result of read_activation
+	case $2 in
+	'') [ "$1" -ef /run/booted-system ] && boot_errors >/dev/null ;;
+	ok) return 1 ;;
+	*) [ "$1" -ef "$2" ] ;;
+	esac
+}
+
 # definition prints the files that define the unit $2 in the system $1.
 definition() {
 	set -- "$1/etc/systemd/system/$2" "$1/etc/systemd/system/${2%%@*}@.${2##*.}" # an instance has a template

@@ -5,13 +5,14 @@
 RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run. BEFORE=/nix/var/tf-hosts-failed-before
 DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has activated
 HISTORY=/nix/var/tf-hosts-history # see package history
+ACTIVATED=/run/tf-hosts/activated # "ok", or the system whose script has failed in our last switch; see script_has_failed
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 
 # load_record sets D to the directory of the record $1, COPY to its copy, and one variable for each of its keys. The last
 # line of a key counts. It fails if there is no such record.
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
-	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' lacked='' details='' install=''
+	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
@@ -22,6 +23,12 @@ load_record() {
 	done <"$1"
 	runs=${runs:-$new} boots=${boots:-$new} oldbase=${oldbase:-$old}
 }
+
+# mark_activation writes $1 to ACTIVATED.
+mark_activation() { { [ -d "${ACTIVATED%/*}" ] || mkdir "${ACTIVATED%/*}"; } && echo "$1" >"$ACTIVATED"; }
+
+# read_activation sets last_activation to the line in ACTIVATED. It is empty until the first switch of a boot.
+read_activation() { { read -r last_activation <"$ACTIVATED"; } 2>/dev/null || last_activation=; }
 
 # in_trial reports whether this boot is the trial boot of the record $1; see boot.sh in package guard.
 in_trial() {

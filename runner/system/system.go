@@ -64,6 +64,9 @@ type State struct {
 	// The step "observe" lists Failed only if the wanted system runs or is the profile.
 	Failed, FailedBefore []string
 	Unproven             string
+	// ScriptFailed: the activation script of the running system has failed, at the boot or in the last switch by tf-hosts. It
+	// is reported together with Failed.
+	ScriptFailed bool
 	// Excusable are those of Failed that are the same in the wanted system. Their failure is not the fault of that system.
 	Excusable []string
 	// Pending are the parts of the wanted system that only a boot starts, and that are not
@@ -178,6 +181,8 @@ func parseState(text string) (State, error) {
 			s.Failed = append(s.Failed, value)
 		case "failed_before":
 			s.FailedBefore = append(s.FailedBefore, value)
+		case "script_failed":
+			s.ScriptFailed = true
 		case "excusable":
 			s.Excusable = append(s.Excusable, value)
 		case "unproven":
@@ -279,6 +284,9 @@ func (s State) Differences(want Wanted) []Difference {
 
 // Has reports whether the host has the wanted system already, whether or not its units have failed.
 func (s State) Has(want Wanted) bool { return len(s.Differences(want)) == 0 }
+
+// HasFailures reports whether a unit or the activation script has failed. Another activation may repair that.
+func (s State) HasFailures() bool { return len(s.Failed) > 0 || s.ScriptFailed }
 
 // FailedSince returns the failed units that are not in before.
 func (s State) FailedSince(before []string) []string {
