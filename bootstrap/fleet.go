@@ -239,7 +239,7 @@ func (f *fleet) activate(ctx context.Context, node nodes.Node, what job) tfhosts
 	if req.OnlyReboot {
 		return f.hosts.Reboot(ctx, req)
 	}
-	req.Built, req.BuildErr = built.Out, built.Err
+	req.Built, req.BuildErr, req.Restored = built.Out, built.Err, f.held[node.Name]
 	f.addConsent(&req)
 	if seen, asked := f.answers[node.Name]; f.check != nil && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return f.check(ctx, req, seen) }

@@ -21,20 +21,26 @@ func (r *Runner) Rollback(ctx context.Context, req Request, announce func(contex
 	defer h.Close()
 	h.Entry.Rollback = true
 	v := tfhosts.Verdict{Node: req.Name, Rollback: true, Started: time.Now()}
-	// The check of the state server still decides, because no later run could do without that server.
+	err := onEarlierSystem(ctx, h, &v, func() error { return r.rollback(ctx, h, req, announce, &v) })
+	return finish(ctx, h, v, err)
+}
+
+// onEarlierSystem runs a change after which the host has a system that is older than the one in the setup. Health checks then
+// only warn, and failed units undo nothing. The check of the state server still decides, because no later run could do without it.
+func onEarlierSystem(ctx context.Context, h *host.Host, v *tfhosts.Verdict, change func() error) error {
 	deciding, advisory := splitChecks(h.Settings.Health)
 	h.Settings.Health = deciding
 	if h.Settings.OnDegraded == "rollback" {
 		h.Settings.OnDegraded = "fail"
 	}
-	err := r.rollback(ctx, h, req, announce, &v)
-	if err == nil && v.Status != tfhosts.RebootPending {
-		h.Settings.Health = advisory
-		if err := checkHealth(ctx, h, tfhosts.HealthAfter, &v); err != nil { // each failed check has been a warning
-			v.Sentence += "; " + err.Error()
-		}
+	if err := change(); err != nil || v.Status == tfhosts.RebootPending {
+		return err
 	}
-	return finish(ctx, h, v, err)
+	h.Settings.Health = advisory
+	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil { // each failed check has been a warning
+		v.Sentence += "; " + err.Error()
+	}
+	return nil
 }
 
 // splitChecks returns the health check of the state server, and all others.

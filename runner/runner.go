@@ -80,6 +80,8 @@ type Request struct {
 	Keys []tfhosts.KeyFile
 	// OnlyKeys makes Deploy update the keys and Observe compare them. Both leave the system alone.
 	OnlyKeys bool
+	// Restored is set with OnlyKeys if the host runs a system that Rollback has restored. Health checks then only warn.
+	Restored bool
 	// OnlyReboot is set for Reboot. It marks the verdict and the entry in the history.
 	OnlyReboot bool
 	// Install may allow Deploy to install NixOS first. Meet checks the host against its OwnMachine.

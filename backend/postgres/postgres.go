@@ -29,7 +29,7 @@ import (
 // timeout limits one operation.
 const timeout = 2 * time.Minute
 
-const tlsHint = "use a host name that the server's certificate has, and set PGSSLROOTCERT to the file with its CA; " +
+const tlsHint = "turn on TLS in the server, use a host name that its certificate has, and set PGSSLROOTCERT to the file with its CA; " +
 	"if the network is encrypted, set sslmode=prefer in the address of the state, or PGSSLMODE=prefer"
 
 // prepareSession makes the server notice a client that has vanished within two minutes instead of two hours, keep the idle

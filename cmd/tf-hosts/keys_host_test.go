@@ -22,6 +22,25 @@ ExecStartPre=/bin/sh -c 'read -r _ version </var/lib/keys/token && echo $$versio
 ExecStart=/bin/sleep infinity
 `
 
+// The health checks of a setup are for its system, and not for the one that a rollback has restored.
+func TestSlowKeysOfARestoredNode(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{})
+	r := newRig(t, fleet)
+	r.onHost("a", fleet.Hosts[0])
+	r.nodes["a"]["keys"] = map[string]any{"token": map[string]any{"env": "TOKEN"}}
+	r.system("a", fleettest.ClosureSpec{Version: "1"})
+	r.with("TOKEN=1").want(0, "apply")
+	r.system("a", fleettest.ClosureSpec{Version: "2"})
+	r.runner["health"] = []map[string]any{{"name": "new", "command": []string{"grep", "2", fleettest.DemoFile}, "retries": 0}}
+	r.with("TOKEN=1").want(0, "apply")
+	r.want(0, "rollback", "a")
+	r.with("TOKEN=2").want(0, "apply")
+	if got, err := fleet.Hosts[0].Shell(t.Context(), "cat /var/lib/keys/token "+fleettest.DemoFile); err != nil || got != "21\n" {
+		t.Errorf("the key and the version of the host are %q, %v, want 2 and 1", got, err)
+	}
+}
+
 // TestKeysOfNodes follows the keys of two nodes through their life, and then looks for them everywhere else.
 func TestKeysOfNodes(t *testing.T) {
 	t.Parallel()
