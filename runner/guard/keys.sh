@@ -1,5 +1,5 @@
-# These functions are the part of activate.sh that deals with keys. The work is done by keys.sh of package keys. They do
-# nothing unless the record has "keys true".
+# These functions are the part of activate.sh that deals with keys. The work is done by keys.sh of package keys. No key
+# changes unless the record has "keys true".
 
 # run_keys runs a verb of keys.sh. After a reboot, the program exists only if a key has changed.
 run_keys() {
@@ -79,7 +79,11 @@ revive_running() {
 
 # keys_after_switch writes the remaining keys, and restarts their units.
 keys_after_switch() {
-	[ "$keys" = true ] || return 0
+	if [ "$keys" != true ]; then
+		# shellcheck disable=SC2086 # one argument for each unit of await_users; activated finds out which have failed
+		[ -z "$retried" ] || timeout "$limit" systemctl restart -- $retried </dev/null 7>&- 9>&-
+		return 0
+	fi
 	if [ -n "$returned" ] || [ "$action $rollback" = 'keys true' ]; then # an old system may lack the owner of a new key
 		place_keys pending || return
 	elif [ "$(cur)" != "$runs" ]; then

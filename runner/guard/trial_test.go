@@ -66,6 +66,32 @@ func TestActivationOfATrialBoot(t *testing.T) {
 	}
 }
 
+// The second activation resets the failed units, and does not start them while another unit holds up their target.
+func TestUnitsOfASlowBootAreStartedAgain(t *testing.T) {
+	t.Parallel()
+	s := newStand(t, "bash", "--posix")
+	s.inTrial()
+	s.write("run/log/stage-2-init.log", "Activation script snippet 'age' failed (1)\n")
+	s.write("failed", "Id=app.service\nSubState=failed\n")
+	s.behaviour("new", "", "rm -f @root@/failed")
+	s.write("nix/store/new/sw/bin/systemctl", `#!/bin/sh
+case $1 in
+is-system-running) if [ -e @root@/failed ]; then echo starting; else echo running; fi ;;
+show) cat @root@/failed 2>/dev/null ;;
+restart) echo "$3" >@root@/restarted ;;
+esac
+exit 0
+`)
+	cmd := s.command("resume")
+	s.must(cmd.Start())
+	s.until("confirm")
+	s.decide("confirmed")
+	s.must(cmd.Wait())
+	if got, _ := os.ReadFile(s.root + "/restarted"); string(got) != "app.service\n" {
+		t.Errorf("restarted %q, want app.service\n%s", got, s.read("log"))
+	}
+}
+
 // Until the deployer has logged in, only the kernel's command line can end a trial.
 func TestTrialRebootsUnlessItIsResumed(t *testing.T) {
 	t.Parallel()
