@@ -74,7 +74,7 @@ func TestBootstrapWithoutANamedNodeAsksEach(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	direct := s.setup.Backend.Address
-	s.setup.Self = nil
+	s.setup.Self, s.setup.Backend.AllowPlainHTTP = nil, true
 	nobody := dials("", nil)
 	unknown := dials("", errors.New("no answer from the node"))
 	serves := dials(s.addr(), nil)
