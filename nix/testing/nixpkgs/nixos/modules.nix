@@ -69,6 +69,7 @@ let
           Requires = s.requires;
           After = s.after;
           Before = s.before;
+          X-Restart-Triggers = s.restartTriggers;
         }
         // s.unitConfig
       )
