@@ -29,7 +29,6 @@ func TestFailedInitIsNotCached(t *testing.T) {
 		}
 		r.want(tfhosts.ExitFailed, "plan")
 		left, err := filepath.Glob(filepath.Join(r.workDir(), "init", "*"))
-		left = slices.DeleteFunc(left, func(path string) bool { return strings.HasPrefix(filepath.Base(path), "engine-") })
 		if err != nil || len(left) != 0 {
 			t.Errorf("after an error at %s: %q, %v", op, left, err)
 		}
@@ -42,7 +41,7 @@ func TestFailedInitIsNotCached(t *testing.T) {
 func TestRunningTofuWithAnotherNameIsAdopted(t *testing.T) {
 	r := newRig(t, 1)
 	path := r.find.Explicit
-	r.find = tofu.FindConfig{Explicit: filepath.Join(r.dir, "infra")}
+	r.find = tofu.FindConfig{Explicit: filepath.Join(r.dir, "infra"), Environ: os.Environ()}
 	if err := copyFile(path, r.find.Explicit); err != nil {
 		t.Fatal(err)
 	}

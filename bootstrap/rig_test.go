@@ -50,9 +50,6 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	if tofu.IsLauncher() {
-		os.Exit(tofu.Launch())
-	}
 	if os.Getenv(asProcess) != "" {
 		os.Exit(processMain())
 	}
@@ -141,7 +138,7 @@ func newSelfRig(tb testing.TB, nodes int) *rig { return newFaultRig(tb, ours, no
 
 func newFaultRig(tb testing.TB, kind string, nodes int, self bool) *rig {
 	tb.Helper()
-	r := &rig{tb: tb, dir: tb.TempDir(), find: tofu.FindConfig{Explicit: tofutest.Engine(tb).Path}, kind: kind}
+	r := &rig{tb: tb, dir: tb.TempDir(), find: findConfig(tofutest.Engine(tb).Path), kind: kind}
 	open := r.openStates
 	r.forget = r.forgetLock
 	switch kind {
@@ -189,6 +186,13 @@ func newFaultRig(tb testing.TB, kind string, nodes int, self bool) *rig {
 		return built, nil
 	}
 	return r
+}
+
+// findConfig finds the OpenTofu at path. All rigs share the cache that knows its version.
+func findConfig(path string) tofu.FindConfig {
+	find := tofutest.Config()
+	find.Explicit = path
+	return find
 }
 
 // onMachine returns the same fleet, deployed from another machine with its own working directory.
@@ -823,7 +827,7 @@ func processMain() int {
 	}
 	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, asProcess+"=") })
 	cfg := Config{
-		Setup: o.Setup, StateDir: o.StateDir, CallerDir: o.Dir, Executable: []string{self}, Engine: tofu.FindConfig{Explicit: o.Tofu},
+		Setup: o.Setup, StateDir: o.StateDir, CallerDir: o.Dir, Executable: []string{self}, Engine: findConfig(o.Tofu),
 		Environ: append(environ, asRun+"=1"), Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim, Wait: 20 * time.Second,
 		Stdout: os.Stdout, Stderr: os.Stderr, Display: terminal.Tables{}, Verbose: true, Fault: fault, Hosts: hosts,
 		Events: func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "event:", e.Kind, e.Node, e.Op, e.Message) },

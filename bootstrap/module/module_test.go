@@ -17,13 +17,6 @@ import (
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
-func TestMain(m *testing.M) {
-	if tofu.IsLauncher() {
-		os.Exit(tofu.Launch())
-	}
-	m.Run()
-}
-
 func TestFolderName(t *testing.T) {
 	const hash = "/nix/store/0c3k3h0p2v5x8zqsb4i1l7m9nfd6gj2a-"
 	for _, row := range []struct{ name, setupDir, dir, want string }{

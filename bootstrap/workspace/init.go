@@ -26,20 +26,6 @@ func (w *Workspace) cached(kind string, inputs ...string) string {
 	return filepath.Join(workdir.Inits(w.cfg.Dir.Path), kind+"-"+hex.EncodeToString(sum[:16]))
 }
 
-// checkEngine asks an engine for its version once, and caches the answer.
-func (w *Workspace) checkEngine(ctx context.Context, engine *tofu.Engine) error {
-	checked := w.cached("engine", engine.Fingerprint)
-	if version, err := os.ReadFile(checked); err == nil {
-		engine.Version = strings.TrimSpace(string(version))
-		return nil
-	}
-	version, err := engine.CheckVersion(ctx, w.tree.Private, w.cfg.Environ)
-	if err != nil {
-		return err
-	}
-	return durable.Replace(checked, []byte(version+"\n"), 0o600, "engine", w.cfg.Fault)
-}
-
 // initialize does the work of "tofu init", or uses its cached result. flags are those of TF_CLI_ARGS_init.
 //
 // Init gets the address stateless, which has no state. Otherwise it would download every provider

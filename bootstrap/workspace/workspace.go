@@ -89,9 +89,7 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 	if w.circuits, err = w.readCircuits(); err != nil {
 		return nil, err
 	}
-	find := cfg.Engine
-	find.Check = w.checkEngine
-	if w.engine, err = tofu.Get(ctx, find); err != nil {
+	if w.engine, err = tofu.Get(ctx, cfg.Engine); err != nil {
 		return nil, cmp.Or(tfhosts.Interrupted(ctx, "while looking for OpenTofu"), err)
 	}
 	if w.circuits != nil && cfg.Setup.RootModule != "" {

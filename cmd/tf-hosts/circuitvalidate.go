@@ -121,7 +121,7 @@ func treeToCheck(ctx context.Context, p *program, parsed *circuit.Program, dir, 
 // tofuValidates writes the configuration of circuits and runs "tofu validate" on it, with the provider of this
 // process. The error is a circuit.Diagnostics with the problems that OpenTofu found.
 func tofuValidates(ctx context.Context, p *program, parsed *circuit.Program, tree *module.Tree) (err error) {
-	find, err := engineConfig(p.env, p.log.Event)
+	find, err := engineConfig(p)
 	if err != nil {
 		return err
 	}

@@ -80,7 +80,7 @@ func runDoctor(ctx context.Context, p *program, format string, variables []strin
 func doctorConfig(ctx context.Context, p *program) (cfg doctor.Config, done func() error, err error) {
 	done = func() error { return nil }
 	cfg.Environ, cfg.Scope = p.environ, p.scope()
-	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
+	if cfg.Engine, err = engineConfig(p); err != nil {
 		return cfg, done, err
 	}
 	if cfg.Setup, cfg.SetupErr = p.loadSetup(ctx, setup.Need{On: []string{"*"}, IfBroken: setup.Fail}); cfg.SetupErr != nil { // the other checks need no setup

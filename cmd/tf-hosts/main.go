@@ -8,13 +8,9 @@ import (
 	"os"
 
 	"fediversity.eu/tf-hosts/internal/provider"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 func main() {
-	if tofu.IsLauncher() {
-		os.Exit(tofu.Launch())
-	}
 	if provider.IsPlugin(os.Args[0]) {
 		os.Exit(servePlugin())
 	}

@@ -28,7 +28,6 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // asMain makes the test binary run as the program itself, also if a provisioner starts it.
@@ -42,7 +41,7 @@ const asksAt = "TF_HOSTS_TEST_ASKS"
 const asksAll = "TF_HOSTS_TEST_ASKS_ALL"
 
 func TestMain(m *testing.M) {
-	if tofu.IsLauncher() || provider.IsPlugin(os.Args[0]) {
+	if provider.IsPlugin(os.Args[0]) {
 		main()
 	}
 	if os.Getenv(asMain) == "1" {

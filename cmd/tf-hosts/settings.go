@@ -105,12 +105,12 @@ func (p *program) nixClient(setupOptions []string) *nix.Client {
 }
 
 // engineConfig returns where to look for OpenTofu, and whether to download it.
-func engineConfig(env setup.Environment, events tfhosts.Events) (cfg tofu.FindConfig, err error) {
-	cfg = tofu.FindConfig{Explicit: env.Value("TF_HOSTS_TOFU"), Events: events}
-	if cfg.NoDownload, err = isSet(env, "TF_HOSTS_NO_DOWNLOAD"); err != nil {
+func engineConfig(p *program) (cfg tofu.FindConfig, err error) {
+	cfg = tofu.FindConfig{Explicit: p.env.Value("TF_HOSTS_TOFU"), Environ: p.environ, Events: p.log.Event}
+	if cfg.NoDownload, err = isSet(p.env, "TF_HOSTS_NO_DOWNLOAD"); err != nil {
 		return cfg, err
 	}
-	cfg.CacheDir, err = cacheDirOf(env)
+	cfg.CacheDir, err = cacheDirOf(p.env)
 	return cfg, err
 }
 

@@ -123,7 +123,7 @@ func (p *program) baseConfig(s *tfhosts.Setup) (cfg bootstrap.Config, err error)
 	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
 		return cfg, err
 	}
-	if cfg.Engine, err = engineConfig(p.env, p.log.Event); err != nil {
+	if cfg.Engine, err = engineConfig(p); err != nil {
 		return cfg, err
 	}
 	cfg.SelfBackend, err = isSet(p.env, "BOOTSTRAP_SELF_BACKEND")
@@ -184,7 +184,7 @@ func checkBootstrap(env setup.Environment, verb string) error {
 
 // tofuHelp prints OpenTofu's own help of a verb.
 func tofuHelp(ctx context.Context, p *program, verb tfhosts.Verb) error {
-	find, err := engineConfig(p.env, p.log.Event)
+	find, err := engineConfig(p)
 	if err != nil {
 		return err
 	}

@@ -34,13 +34,11 @@ func (r *run) checkEnviron(context.Context) {
 }
 
 func (r *run) checkTofu(ctx context.Context) {
-	var version string
 	find := r.Engine
-	find.Check = func(ctx context.Context, e *tofu.Engine) (err error) {
-		version, err = e.CheckVersion(ctx, os.TempDir(), r.Environ)
-		return err
-	}
 	engine, err := tofu.Find(ctx, find)
+	if err == nil { // the version in the cache does not show that it still starts
+		engine.Version, err = engine.CheckVersion(ctx, r.Environ)
+	}
 	switch {
 	case errors.Is(err, tofu.ErrNoEngine) && find.Explicit == "" && !find.NoDownload:
 		r.add("tofu", OK, "not installed; the first run downloads version "+tofu.Pinned, "")
@@ -49,7 +47,7 @@ func (r *run) checkTofu(ctx context.Context) {
 		r.add("tofu", Fail, err.Error(), "install OpenTofu 1.12 or newer, or set its path: export TF_HOSTS_TOFU=/path/to/tofu")
 		return
 	}
-	r.add("tofu", OK, fmt.Sprintf("version %s at %s", version, engine.Path), "")
+	r.add("tofu", OK, fmt.Sprintf("version %s at %s", engine.Version, engine.Path), "")
 }
 
 func (r *run) checkNix(ctx context.Context) {

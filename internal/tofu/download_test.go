@@ -114,16 +114,9 @@ func (r *release) find(t *testing.T) tofu.FindConfig {
 	return cfg
 }
 
-// checkVersion is the Check of a run.
-func checkVersion(ctx context.Context, engine *tofu.Engine) error {
-	_, err := engine.CheckVersion(ctx, os.TempDir(), nil)
-	return err
-}
-
 func TestDownload(t *testing.T) {
 	rel := newRelease(t, program(tofu.Pinned))
 	cfg := rel.find(t)
-	cfg.Check = checkVersion
 	var events []tfhosts.Event
 	cfg.Events = func(e tfhosts.Event) { events = append(events, e) }
 	leftover := filepath.Join(cfg.CacheDir, "tofu", ".tofu-"+tofu.Pinned+"1234567") // of a run that was killed
@@ -137,8 +130,8 @@ func TestDownload(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := checkVersion(t.Context(), engine); err != nil {
-		t.Error(err)
+	if engine.Version != tofu.Pinned {
+		t.Errorf("the version is %q", engine.Version)
 	}
 	if len(events) == 0 || !strings.Contains(events[0].Message, rel.URL) {
 		t.Errorf("events %v: the first one does not name the server", events)
@@ -210,7 +203,6 @@ func TestDownloadSlowly(t *testing.T) {
 func TestDownloadInsteadOfAnOldVersion(t *testing.T) {
 	rel := newRelease(t, program(tofu.Pinned))
 	cfg := rel.find(t)
-	cfg.Check = checkVersion
 	old := filepath.Join(os.Getenv("PATH"), "tofu")
 	cached := filepath.Join(cfg.CacheDir, "tofu", "tofu-1.11.0")
 	if err := os.Mkdir(filepath.Dir(cached), 0o755); err != nil {
@@ -398,19 +390,14 @@ func TestDownloadKilled(t *testing.T) {
 	_ = cmd.Wait() // it was killed
 
 	rel.answer = nil
-	cfg.Check = checkVersion
 	if _, err := tofu.Get(t.Context(), cfg); err != nil {
 		t.Error("after the kill:", err)
 	}
 }
 
-func TestDownloadRealOpenTofu(t *testing.T) {
+func TestSlowDownloadRealOpenTofu(t *testing.T) {
 	installed := tofutest.Engine(t)
 	program, err := os.ReadFile(installed.Path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want, err := installed.CheckVersion(t.Context(), t.TempDir(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -418,8 +405,8 @@ func TestDownloadRealOpenTofu(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if version, err := engine.CheckVersion(t.Context(), t.TempDir(), nil); err != nil || version != want {
-		t.Errorf("the version is %q, %v, want %q", version, err, want)
+	if engine.Version != installed.Version {
+		t.Errorf("the version is %q, want %q", engine.Version, installed.Version)
 	}
 }
 

@@ -3,6 +3,7 @@ package tofu
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
@@ -37,7 +38,7 @@ type Engine struct {
 	Resolved string
 	// Fingerprint contains the path, size and time of the file, so it changes when the file does.
 	Fingerprint string
-	// Version is such as "1.12.6", or empty until somebody has asked for it. A Runner then does not ask again.
+	// Version is such as "1.12.6". If it is empty, each Runner asks for it.
 	Version string
 }
 
@@ -46,12 +47,12 @@ type FindConfig struct {
 	// Explicit is the value of TF_HOSTS_TOFU. If it is set, Find looks nowhere else.
 	Explicit string
 	// CacheDir is the cache directory of tf-hosts. Get downloads OpenTofu to its tofu/, and tools/deps
-	// builds it there.
+	// builds it there. Find notes the version of each engine there, and asks again only if the file changes.
 	CacheDir string
 	// NoDownload is TF_HOSTS_NO_DOWNLOAD=1.
 	NoDownload bool
-	// Check refuses an engine, with ErrNoEngine if it is too old. If it is nil, any version is accepted.
-	Check func(context.Context, *Engine) error
+	// Environ is the environment in which an engine is asked for its version.
+	Environ []string
 	// Events reports a download.
 	Events tfhosts.Events
 
@@ -59,8 +60,8 @@ type FindConfig struct {
 	releases releases
 }
 
-// Find finds OpenTofu: Explicit, or else tofu on PATH, or else the newest one in the cache. If Check
-// accepts none of them, the error wraps ErrNoEngine.
+// Find finds OpenTofu: Explicit, or else tofu on PATH, or else the newest one in the cache. If none
+// of them is new enough, the error wraps ErrNoEngine.
 func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
 	if cfg.Explicit != "" {
 		path, err := filepath.Abs(cfg.Explicit)
@@ -100,13 +101,35 @@ func (cfg FindConfig) accept(ctx context.Context, path string) (*Engine, error) 
 	if err == nil && cfg.Explicit == "" && filepath.Dir(path) == filepath.Join(cfg.CacheDir, "tofu") { // the user chose all others
 		err = trust.Check(path)
 	}
-	if err == nil && cfg.Check != nil {
-		err = cfg.Check(ctx, engine)
+	if err == nil {
+		engine.Version, err = cfg.versionOf(ctx, engine)
 	}
 	if err != nil {
 		return nil, err
 	}
 	return engine, nil
+}
+
+// versionOf returns the version of an engine that is new enough. It starts each engine only once: the answer becomes
+// the target of a link in the cache, which appears in one step.
+func (cfg FindConfig) versionOf(ctx context.Context, e *Engine) (string, error) {
+	if cfg.CacheDir == "" {
+		return e.CheckVersion(ctx, cfg.Environ)
+	}
+	note := filepath.Join(cfg.CacheDir, "tofu", "versions", fmt.Sprintf("%.16x", sha256.Sum256([]byte(e.Fingerprint))))
+	if noted, err := os.Readlink(note); err == nil && isNewEnough(noted) {
+		return noted, nil
+	}
+	asked, err := e.CheckVersion(ctx, cfg.Environ)
+	if err == nil && os.MkdirAll(filepath.Dir(note), 0o755) == nil {
+		_ = os.Symlink(asked, note) // without a usable cache, the next run asks again
+	}
+	return asked, err
+}
+
+func isNewEnough(text string) bool {
+	v, err := version.NewVersion(text)
+	return err == nil && !v.Core().LessThan(version.Must(version.NewVersion(minTofu)))
 }
 
 // buildPrefix begins the name of a program in the cache. Its version follows.
@@ -144,9 +167,8 @@ func newEngine(path string) (*Engine, error) {
 	}, nil
 }
 
-// CheckVersion asks the engine for its version, sets e.Version, and refuses one that is too old. dir is any existing
-// directory.
-func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (string, error) {
+// CheckVersion asks the engine for its version, and refuses one that is too old with ErrNoEngine.
+func (e *Engine) CheckVersion(ctx context.Context, env []string) (string, error) {
 	if strings.HasPrefix(filepath.Base(e.Resolved), "terraform") { // it ignores .tofu files, and has no -json-into
 		return "", fmt.Errorf("checking %q: %w: Terraform is not supported", e.Path, ErrNoEngine)
 	}
@@ -155,7 +177,7 @@ func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (st
 		name, value, _ := strings.Cut(kv, "=")
 		variables[name] = value
 	}
-	tf, err := tfexec.NewTerraform(dir, e.Path) // this command needs no launcher
+	tf, err := tfexec.NewTerraform("/", e.Path) // without a launcher, and where it finds no lock file of providers
 	if err == nil {
 		err = tf.SetEnv(variables)
 	}
@@ -166,11 +188,10 @@ func (e *Engine) CheckVersion(ctx context.Context, dir string, env []string) (st
 	if err != nil {
 		return "", fmt.Errorf("asking %q for its version: %w", e.Path, cmp.Or(context.Cause(ctx), err))
 	}
-	if got.Core().LessThan(version.Must(version.NewVersion(minTofu))) {
+	if !isNewEnough(got.String()) {
 		return "", fmt.Errorf("checking %q: %w: version %s, at least %s is needed", e.Path, errTooOld, got, minTofu)
 	}
-	e.Version = got.String()
-	return e.Version, nil
+	return got.String(), nil
 }
 
 // versionEnviron returns the environment of "tofu version": without the variables of OpenTofu and tf-hosts, since some

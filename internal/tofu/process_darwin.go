@@ -8,9 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// outliveParent gives this process its own process group, and lets it continue when its parent dies.
-func outliveParent() error { return os.NewSyscallError("setpgid", unix.Setpgid(0, 0)) }
-
 // programsWith returns the programs of this user's processes that have a variable (NAME=VALUE), by their PIDs.
 func programsWith(variable string) (map[int]string, error) {
 	all, err := unix.SysctlKinfoProcSlice("kern.proc.uid", os.Geteuid())

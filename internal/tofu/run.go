@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu/launcher"
 )
 
 // The endings of the files with the output of a command.
@@ -41,11 +42,11 @@ type Runner struct {
 // NewRunner returns a Runner for the root module in dir. logs is an existing private directory for the output. Its name
 // is the ID of the run for FindProcess.
 func NewRunner(engine *Engine, dir, logs string) (*Runner, error) {
-	launcher, err := os.Executable()
+	self, err := os.Executable()
 	if err != nil {
 		return nil, fmt.Errorf("finding the path of this program: %w", err)
 	}
-	tf, err := tfexec.NewTerraform(dir, launcher)
+	tf, err := tfexec.NewTerraform(dir, self)
 	if err != nil {
 		return nil, err
 	}
@@ -66,13 +67,11 @@ type Call struct {
 	Color          bool
 }
 
-const noColor = "-no-color"
-
 func (c Call) allFlags() []string {
 	if c.Color {
 		return c.Flags
 	}
-	return append([]string{noColor}, c.Flags...)
+	return append([]string{launcher.NoColor}, c.Flags...)
 }
 
 // ExitError reports that a command has failed. Its output explains why.
@@ -129,14 +128,14 @@ func (r *Runner) run(ctx context.Context, cmd command, c Call, method func(conte
 			return err
 		}
 	}
-	l := launch{Program: r.engine.Path, Operands: cmd.operands}
+	l := launcher.Launch{Program: r.engine.Path, Operands: cmd.operands}
 	if cmd.name == "version" {
 		l.Version = r.engine.Version
 	}
 	if !cmd.answers {
 		l.Files = []string{r.logFile(cmd.name, stdoutSuffix), r.logFile(cmd.name, stderrSuffix)}
 	}
-	err := r.tf.SetEnv(l.environment(c.allFlags(), append(slices.Clip(c.Env), runVariable+filepath.Base(r.logs))))
+	err := r.tf.SetEnv(l.Environment(c.allFlags(), append(slices.Clip(c.Env), runVariable+filepath.Base(r.logs))))
 	for _, file := range l.Files {
 		err = errors.Join(err, os.WriteFile(file, nil, 0o600))
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -24,13 +25,6 @@ func (o *output) Write(p []byte) (int, error) {
 	defer o.mu.Unlock()
 	o.parts = append(o.parts, strings.Fields(string(p))...)
 	return len(p), nil
-}
-
-func TestMain(m *testing.M) {
-	if tofu.IsLauncher() {
-		os.Exit(tofu.Launch())
-	}
-	m.Run()
 }
 
 // script returns a Runner for a shell script in place of OpenTofu, and its directory.
@@ -73,18 +67,23 @@ func TestLauncherPassesEverythingOn(t *testing.T) {
 	}
 }
 
-// terraform-exec asks for the version before some commands.
-func TestKnownVersionIsNotAskedAgain(t *testing.T) {
-	_, dir := script(t, `echo "$1" >>starts; echo '{"terraform_version": "1.12.0"}'`)
-	engine := &tofu.Engine{Path: filepath.Join(dir, "tofu")}
-	_, err := engine.CheckVersion(t.Context(), dir, nil)
-	for range 2 {
-		r, errRunner := tofu.NewRunner(engine, dir, dir)
-		if err = errors.Join(err, errRunner); err == nil {
-			err = r.Taint(t.Context(), tofu.Call{}, "a.b")
+// Each run looks for OpenTofu, and terraform-exec asks for the version before some commands.
+func TestVersionIsAskedOnceForEachFile(t *testing.T) {
+	_, dir := script(t, `echo "$1" >>"${0%/*}/starts"; echo '{"terraform_version": "1.12.0"}'`)
+	find := tofu.FindConfig{Explicit: filepath.Join(dir, "tofu"), CacheDir: t.TempDir()}
+	run := func() error {
+		engine, err := tofu.Find(t.Context(), find)
+		if err != nil {
+			return err
 		}
+		r, err := tofu.NewRunner(engine, dir, dir)
+		if err != nil {
+			return err
+		}
+		return r.Taint(t.Context(), tofu.Call{}, "a.b")
 	}
-	if starts, _ := os.ReadFile(filepath.Join(dir, "starts")); err != nil || string(starts) != "version\ntaint\ntaint\n" {
+	err := errors.Join(run(), run(), os.Chtimes(find.Explicit, time.Time{}, time.Unix(1, 0)), run())
+	if starts, _ := os.ReadFile(filepath.Join(dir, "starts")); err != nil || string(starts) != "version\ntaint\ntaint\nversion\ntaint\n" {
 		t.Errorf("OpenTofu was started for %q, %v", starts, err)
 	}
 }

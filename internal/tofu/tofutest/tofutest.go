@@ -11,8 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// Config returns where tests and tools look for OpenTofu: in the same places as tf-hosts. It refuses a version that
-// is too old.
+// Config returns where tests and tools look for OpenTofu: in the same places as tf-hosts.
 func Config() tofu.FindConfig {
 	cache := os.Getenv("TF_HOSTS_CACHE")
 	if dir, err := os.UserCacheDir(); cache == "" && err == nil {
@@ -20,10 +19,7 @@ func Config() tofu.FindConfig {
 	}
 	return tofu.FindConfig{
 		Explicit: os.Getenv("TF_HOSTS_TOFU"), CacheDir: cache, NoDownload: os.Getenv("TF_HOSTS_NO_DOWNLOAD") == "1",
-		Check: func(ctx context.Context, e *tofu.Engine) error {
-			_, err := e.CheckVersion(ctx, os.TempDir(), os.Environ())
-			return err
-		},
+		Environ: os.Environ(),
 	}
 }
 

@@ -1,4 +1,9 @@
-package tofu
+// Package launcher stands between terraform-exec and OpenTofu. terraform-exec starts this program, and the launcher
+// replaces it with OpenTofu.
+//
+// It undoes what terraform-exec does to the process. OpenTofu gets no SIGKILL when its parent dies, and no SIGPIPE
+// either, because it writes to files. It also gets the variables and flags that terraform-exec refuses or does not know.
+package launcher
 
 import (
 	"encoding/json"
@@ -8,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 
-	tfjson "github.com/hashicorp/terraform-json"
 	"golang.org/x/sys/unix"
 )
 
@@ -20,8 +24,11 @@ const (
 	envPrefix      = launchVariable + "_ENV_"  // the name follows
 )
 
-// launch describes how the launcher starts OpenTofu.
-type launch struct {
+// NoColor is the flag that terraform-exec adds to each command. The launcher removes it, so the flags decide.
+const NoColor = "-no-color"
+
+// Launch describes how the launcher starts OpenTofu.
+type Launch struct {
 	Program string
 	// Files are existing files for stdout and stderr. Without them, OpenTofu writes to the pipes of terraform-exec.
 	Files []string
@@ -31,8 +38,8 @@ type launch struct {
 	Version string
 }
 
-// environment returns the variables for a launcher that adds flags to the command, and starts it with exactly env.
-func (l launch) environment(flags, env []string) map[string]string {
+// Environment returns the variables for a launcher that adds flags to the command, and starts it with exactly env.
+func (l Launch) Environment(flags, env []string) map[string]string {
 	text, _ := json.Marshal(l) // never fails for such values
 	all := map[string]string{launchVariable: string(text)}
 	for i, flag := range flags {
@@ -45,22 +52,23 @@ func (l launch) environment(flags, env []string) map[string]string {
 	return all
 }
 
-// IsLauncher reports whether a Runner has started this process. Each program that uses a Runner must check that first,
-// and then call Launch.
-func IsLauncher() bool { return os.Getenv(launchVariable) != "" }
+// Go initializes this package before the large libraries, because it imports none of them. A launch in main would
+// wait for them, which takes five times as long.
+func init() {
+	if os.Getenv(launchVariable) != "" {
+		os.Exit(launch())
+	}
+}
 
-// Launch replaces this process with OpenTofu. If that fails, it prints the reason and returns an exit code.
-//
-// It undoes what terraform-exec does to the process. OpenTofu gets no SIGKILL when its parent dies, and no SIGPIPE
-// either, because it writes to files. It also gets the variables and flags that terraform-exec refuses or does not know.
-func Launch() int {
-	var l launch
+// launch replaces this process with OpenTofu. If that fails, it prints the reason and returns an exit code.
+func launch() int {
+	var l Launch
 	err := json.Unmarshal([]byte(os.Getenv(launchVariable)), &l)
 	switch {
 	case err != nil:
 		err = fmt.Errorf("reading %s: %w", launchVariable, err)
 	case l.Version != "":
-		err = json.NewEncoder(os.Stdout).Encode(tfjson.VersionOutput{Version: l.Version})
+		err = json.NewEncoder(os.Stdout).Encode(map[string]string{"terraform_version": l.Version})
 	default:
 		err = l.becomeTofu(os.Args[1:])
 	}
@@ -71,7 +79,7 @@ func Launch() int {
 	return 0
 }
 
-func (l launch) becomeTofu(args []string) error {
+func (l Launch) becomeTofu(args []string) error {
 	var flags, env []string
 	for _, kv := range os.Environ() {
 		if kv, ok := strings.CutPrefix(kv, envPrefix); ok {
@@ -80,8 +88,8 @@ func (l launch) becomeTofu(args []string) error {
 			flags = append(flags, os.Getenv(flagPrefix+strconv.Itoa(len(flags))))
 		}
 	}
-	args = slices.DeleteFunc(args, func(arg string) bool { return arg == noColor }) // the flags decide
-	args = slices.Insert(args, len(args)-l.Operands, flags...)                      // the last flag of a name counts
+	args = slices.DeleteFunc(args, func(arg string) bool { return arg == NoColor })
+	args = slices.Insert(args, len(args)-l.Operands, flags...) // the last flag of a name counts
 	for i, path := range l.Files {
 		fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 		if err == nil {
