@@ -10,6 +10,7 @@ import (
 
 // Without credentials, a state server on loopback accepts states from every local user and from web pages.
 func TestStateServerOfTheModuleNeedsUsers(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	ref := "git+file://" + s.clone
 	if _, err := os.Stat(filepath.Join(s.clone, ".git")); err != nil {

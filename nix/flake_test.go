@@ -19,6 +19,7 @@ var update = flag.Bool("update", false, "write lib/verbs.json and vendor-hash")
 
 // TestFlakeShowAndCheck requires that both commands work without warnings.
 func TestFlakeShowAndCheck(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	var all []string // Nix 2.8 always checks all systems
 	if !strings.Contains(must(t, s.clone, "nix", "--version"), " 2.8.") {
@@ -68,6 +69,7 @@ func TestFlakeShowAndCheck(t *testing.T) {
 
 // TestFlakeCommands builds and runs the flake in a fresh clone.
 func TestFlakeCommands(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	link := filepath.Join(t.TempDir(), "result")
 	must(t, s.clone, "nix", "build", "--out-link", link, ".#tf-hosts")
@@ -119,6 +121,7 @@ func TestFlakeCommands(t *testing.T) {
 
 // The package runs OpenTofu on a machine that has none. State servers do not get it.
 func TestPackageBringsOpenTofu(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	dir := t.TempDir()
 	link := filepath.Join(dir, "result")
@@ -182,6 +185,7 @@ func TestVerbTable(t *testing.T) {
 
 // TestVendorHash compares the vendorHash of the package with the hash of "go mod vendor".
 func TestVendorHash(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	source := strings.TrimSpace(must(t, s.clone, "nix", "eval", "--raw", ".#tf-hosts-unwrapped.src"))
 	dir := t.TempDir()

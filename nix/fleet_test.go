@@ -189,6 +189,7 @@ func commandsFromThenOn(t *testing.T) []string {
 
 // TestFleetOfTheTemplate follows the README of the template on real hosts.
 func TestFleetOfTheTemplate(t *testing.T) {
+	t.Parallel()
 	f := newFleet(t)
 	state, app := f.hosts.Hosts[0], f.hosts.Hosts[1]
 	greeting := func() string {

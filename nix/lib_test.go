@@ -152,6 +152,7 @@ var libRows = []libRow{
 
 // TestLibrary evaluates the library without nixpkgs and environment variables, and builds nothing.
 func TestLibrary(t *testing.T) {
+	t.Parallel()
 	requireNix(t)
 	var all strings.Builder
 	var want []json.RawMessage
@@ -187,6 +188,7 @@ func TestLibrary(t *testing.T) {
 
 // TestEnvironmentAtEvaluation: the library reads environment variables if there is no argument.
 func TestEnvironmentAtEvaluation(t *testing.T) {
+	t.Parallel()
 	requireNix(t)
 	const expr = `(s: [ s.http_backend.address s.http_backend.pinned s.ssh.username s.nodes."prod.app1".host ]) (setupOf { caller = callers + "/fleet.nix"; })`
 	for _, row := range []struct {
@@ -238,6 +240,7 @@ func evaluate(t *testing.T, expr string) string {
 
 // TestPlainHTTPFromAVariable: TF_HTTP_ADDRESS can be a plain HTTP address (spec 004), but there is a warning.
 func TestPlainHTTPFromAVariable(t *testing.T) {
+	t.Parallel()
 	requireNix(t)
 	res := run(".", nil, evaluateArgv(`httpBackend { getEnv = env { TF_HTTP_ADDRESS = "http://s/x"; }; }`)...)
 	if res.code != 0 || !gjson.Get(res.stdout, "allow_plain_http").Bool() || !strings.Contains(res.stderr, "warning: ") {
@@ -246,6 +249,7 @@ func TestPlainHTTPFromAVariable(t *testing.T) {
 }
 
 func TestSetupOfTheLibraryWithAStore(t *testing.T) {
+	t.Parallel()
 	requireNix(t)
 	const address = "postgres://ann@db.example.org:5432/states"
 	text := evaluate(t, `setupOf { `+fleetNix+` settings.state = "`+address+`"; }`)
@@ -260,6 +264,7 @@ func TestSetupOfTheLibraryWithAStore(t *testing.T) {
 
 // TestSetupOfTheLibrary loads the result of setupOf with package setup.
 func TestSetupOfTheLibrary(t *testing.T) {
+	t.Parallel()
 	requireNix(t)
 	text := evaluate(t, `setupOf { `+fleetNix+` settings = { self_backend = { node = "prod.app1"; port = 8080; }; http_backend = { address = "http://192.0.2.1:8080/state/p/x"; }; }; }`)
 	file := filepath.Join(t.TempDir(), "tf-hosts.json")

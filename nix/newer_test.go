@@ -45,7 +45,13 @@ builtins.deepSeq flake.lib {
 // TestEveryOutput requires that all outputs evaluate without warnings, and that two versions of Nix create the
 // same derivations.
 func TestEveryOutput(t *testing.T) {
-	s := newScene(t)
+	t.Parallel()
+	newScene(t).evaluateOutputs(t)
+}
+
+// evaluateOutputs saves the outputs in the scene. In a copy of the scene on a host, it compares them.
+func (s *scene) evaluateOutputs(t *testing.T) {
+	t.Helper()
 	ref, file := "git+file://"+s.clone, filepath.Join(s.dir, "outputs.json")
 	_, err := os.Stat(filepath.Join(s.clone, ".git"))
 	elsewhere := err != nil
@@ -71,16 +77,18 @@ func TestEveryOutput(t *testing.T) {
 // This test runs some tests again on a host with a newer Nix. It runs after TestEveryOutput, to compare the
 // results.
 func TestSlowNewerNix(t *testing.T) {
+	t.Parallel()
 	fleettest.Require(t)
 	s := newScene(t)
-	TestEveryOutput(t)
-	program := filepath.Join(s.dir, "nix.test")
-	cmd := exec.Command("go", "test", "-c", "-o", program, ".")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("building the tests: %v\n%s", err, out)
+	s.evaluateOutputs(t)
+	program, err := os.Executable()
+	if err == nil {
+		err = copyFile(program, filepath.Join(s.dir, "nix.test"))
 	}
-	cmd = exec.Command("tar", "-C", s.dir, "-cf", "-", "--exclude=.git", ".")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command("tar", "-C", s.dir, "-cf", "-", "--exclude=.git", ".")
 	files, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)

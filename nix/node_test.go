@@ -9,6 +9,7 @@ import (
 // TestNodeModuleBesideCommonSettings evaluates a host with settings that many hosts have.
 // It uses the replacement for nixpkgs, and also the nixpkgs in TF_HOSTS_NIXPKGS, which needs Nix 2.18 or newer.
 func TestNodeModuleBesideCommonSettings(t *testing.T) {
+	t.Parallel()
 	requireNix(t)
 	nixpkgs := map[string]string{"stand-in": "./testing/nixpkgs"}
 	if path := os.Getenv("TF_HOSTS_NIXPKGS"); path != "" {

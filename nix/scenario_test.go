@@ -14,6 +14,7 @@ import (
 
 // TestSlowNixOSScenario runs the scripts of the NixOS VM tests on other hosts, to find mistakes without VMs.
 func TestSlowNixOSScenario(t *testing.T) {
+	t.Parallel()
 	s := newScene(t)
 	scripts, err := filepath.Glob(filepath.Join(s.clone, "nixos-tests/scenarios/*.sh"))
 	if err != nil || len(scripts) != 14 {

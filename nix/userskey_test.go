@@ -8,6 +8,7 @@ import (
 
 // On a new machine, nobody can copy the users of the state server to the host before the bootstrap.
 func TestSlowUsersOfTheStateServerAreAKey(t *testing.T) {
+	t.Parallel()
 	f := newFleet(t)
 	users := filepath.Join(t.TempDir(), "users.json")
 	if err := os.WriteFile(users, []byte(`[{"name": "fleet", "password": "`+statePassword+`"}]`), 0o600); err != nil {

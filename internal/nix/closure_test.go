@@ -149,6 +149,7 @@ in sh "nixos-system-x-${version}" "mkdir -p $out/bin; echo ${same} ${lib} ${othe
 
 // TestClosuresAndTheirDiff compares real closures, and the diff with nix's own.
 func TestClosuresAndTheirDiff(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	ctx := context.Background()
 	dir := t.TempDir()

@@ -69,6 +69,7 @@ func TestEvaluationsEatTheMemory(t *testing.T) {
 }
 
 func TestEvaluationIsMeasured(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	res, err := c.runIn(t.Context(), "", c.argv("nix-instantiate", "--eval", "--strict", "-E", "builtins.length (builtins.genList (x: [ x ]) 3000000)"), nil)
 	if err != nil || res.peakKiB < 100<<10 {
@@ -77,6 +78,7 @@ func TestEvaluationIsMeasured(t *testing.T) {
 }
 
 func TestWarningsOfNixOS(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		stderr string
 		want   []string

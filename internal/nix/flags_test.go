@@ -17,6 +17,7 @@ func with(c *Client, flags ...string) *Client {
 
 // Each tool refuses some of the flags of the others.
 func TestEveryFlagWorksWithEveryTool(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	c.cfg.CacheDir = t.TempDir()
 	dir := t.TempDir()
@@ -52,6 +53,7 @@ func TestInvalidFlags(t *testing.T) {
 }
 
 func TestImpureReadsTheEnvironment(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	c.cfg.CacheDir = t.TempDir()
 	dir := t.TempDir()

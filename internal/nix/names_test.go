@@ -12,6 +12,7 @@ import (
 )
 
 func TestNames(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	dir := filepath.Join(t.TempDir(), "with blank")
 	if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -12,6 +12,7 @@ import (
 // The tests of this package run once more with the Nix of the hosts, which is newer than that of Debian 12.
 // "make test-nix" runs them with the newest one.
 func TestSlowNewerClient(t *testing.T) {
+	t.Parallel()
 	fleettest.Require(t)
 	environ, err := fleettest.HostsNix(t.TempDir())
 	if err != nil {

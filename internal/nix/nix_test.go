@@ -61,6 +61,7 @@ func wantRoots(t *testing.T, c *Client, storePath string, want int) {
 }
 
 func TestIdentityKinds(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	ctx := context.Background()
 	dir := t.TempDir()
@@ -127,6 +128,7 @@ func TestIdentityKinds(t *testing.T) {
 }
 
 func TestNewFileOfAFlakeIsUnknownToGit(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	top := filepath.Join(t.TempDir(), "fleet")
 	dir := filepath.Join(top, "hosts")
@@ -164,6 +166,7 @@ func TestNewFileOfAFlakeIsUnknownToGit(t *testing.T) {
 
 // A flake that imports a whole directory does not notice that Nix leaves out a new file.
 func TestWarningAboutFilesUnknownToGit(t *testing.T) {
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "fleet")
 	if err := os.MkdirAll(filepath.Join(dir, "notes"), 0o755); err != nil {
 		t.Fatal(err)
@@ -197,6 +200,7 @@ func TestWarningAboutFilesUnknownToGit(t *testing.T) {
 
 // A plan takes no lock: an apply beside it releases the roots of what it deployed.
 func TestIdentityBesideARelease(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	dir := t.TempDir()
 	writeFile(t, dir, "fn.nix", systemNix)
@@ -231,6 +235,7 @@ func TestIdentityBesideARelease(t *testing.T) {
 }
 
 func TestBuildOneBrokenDoesNotStopTheOthers(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	ctx := context.Background()
 	dir := t.TempDir()
@@ -319,6 +324,7 @@ func buildSystem(t *testing.T, c *Client) (id, out string, closure []Path) {
 }
 
 func TestCopyToAnotherStore(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	ctx := context.Background()
 	id, out, closure := buildSystem(t, c)
@@ -360,6 +366,7 @@ func (c *collector) Write(b []byte) (int, error) {
 }
 
 func TestPathIsCollectedDuringTheCopy(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	ctx := t.Context()
 	_, out, closure := buildSystem(t, c)
@@ -394,6 +401,7 @@ func TestPathIsCollectedDuringTheCopy(t *testing.T) {
 }
 
 func TestCopySaysWhyTheHostDidNotAnswer(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	ctx := context.Background()
 	dir := t.TempDir()

@@ -39,6 +39,7 @@ func recorded(c *Client, flags ...string) (*Client, func(kind string) string) {
 }
 
 func TestUnlockedInputIsRefused(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	c.cfg.CacheDir = t.TempDir()
 	top := t.TempDir()
@@ -78,6 +79,7 @@ func TestUnlockedInputIsRefused(t *testing.T) {
 
 // After a commit in a submodule, Nix 2.26 and newer print the same metadata as before.
 func TestChangedSubmoduleIsNotCached(t *testing.T) {
+	t.Parallel()
 	n := newCounted(t)
 	top := t.TempDir()
 	dir := filepath.Join(top, "fleet")
@@ -140,6 +142,7 @@ func TestAcceptedNixConfigAppliesToBuilds(t *testing.T) {
 }
 
 func TestErrorNamesThePlaceAndTheLog(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	c.cfg.LogDir = filepath.Join(t.TempDir(), "logs")
 	dir := t.TempDir()
@@ -171,6 +174,7 @@ func TestErrorNamesThePlaceAndTheLog(t *testing.T) {
 }
 
 func TestBuildShowsCountsLogsAndTheFirstError(t *testing.T) {
+	t.Parallel()
 	c := client(t)
 	dir := t.TempDir()
 	for name, test := range map[string]struct{ dependency, want string }{
