@@ -101,19 +101,12 @@ func TestVMBootGuard(t *testing.T) {
 		m.row(t, "panic", func(*testing.T) {
 			m.rollsBack(fleettest.Panics, 0, "Kernel panic")
 		})
-		m.row(t, "initrd without a disk", func(*testing.T) {
-			m.rollsBack(fleettest.NoDisk, 0, "found no disk")
-		})
-		m.row(t, "dead network", func(t *testing.T) {
-			v := m.rollsBack(fleettest.NoNetwork, shortDeadline, "virtio_net is blacklisted")
-			// On a slow machine, the deadline may pass before there is a journal.
-			if m.shell("journalctl --boot=-1 --dmesg | grep -c module_blacklist || true") != "0" && !strings.Contains(strings.Join(v.Log, "\n"), "virtio_net") {
-				t.Errorf("the verdict does not have the journal of the failed boot: %q", v.Log)
-			}
-		})
+		// What these rows test does not depend on the loader. TestVMOtherCasesOfTheBootGuard runs each with the other one.
 		if m.loader == fleettest.GRUB {
+			m.row(t, "initrd without a disk", func(*testing.T) { m.findsNoDisk() })
 			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })
 		} else {
+			m.row(t, "dead network", func(*testing.T) { m.hasNoNetwork() })
 			m.row(t, "two bad systems", func(*testing.T) { m.survivesTwoBadSystems() })
 		}
 		m.row(t, "good kernel", func(*testing.T) { m.keepsGoodKernel() })
@@ -127,6 +120,16 @@ func (m machine) rollsBack(defect fleettest.Defect, deadline int, symptom string
 	m.wantSettled(v, tfhosts.RolledBack, old, old)
 	m.wantConsole(1, symptom)
 	return v
+}
+
+func (m machine) findsNoDisk() { m.rollsBack(fleettest.NoDisk, 0, "found no disk") }
+
+func (m machine) hasNoNetwork() {
+	v := m.rollsBack(fleettest.NoNetwork, shortDeadline, "virtio_net is blacklisted")
+	// On a slow machine, the deadline may pass before there is a journal.
+	if m.shell("journalctl --boot=-1 --dmesg | grep -c module_blacklist || true") != "0" && !strings.Contains(strings.Join(v.Log, "\n"), "virtio_net") {
+		m.t.Errorf("the verdict does not have the journal of the failed boot: %q", v.Log)
+	}
 }
 
 // failsHealthCheck begins with a system that the host has not booted, but to which it can switch.
