@@ -20,9 +20,12 @@ test test-slow test-vm test-race test-nix unit: export TMPDIR := $(shell if ! gr
 BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
 # "make test-slow" runs the tests that match this pattern, and "make test" runs all others.
 SLOW := ^TestSlow|OnEachHost$$/^(bookworm|busybox)$$
-# Tests on real hosts often wait, so run more of them than there are cores. The longest packages come first.
-TEST := n=$$(($$(getconf _NPROCESSORS_ONLN) + 1)); TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -p $$n -parallel $$((n + 1)) -timeout 60m
-PACKAGES := ./cmd/tf-hosts ./bootstrap ./internal/steps ./runner ./internal/provider ./nix ./...
+CORES := $(shell getconf _NPROCESSORS_ONLN)
+# Tests often wait, so run more of them than there are cores. "make test" runs the whole go vet, so go test runs none.
+TEST = tools/times tests $@ -vet=off -p $$(($(CORES) + 1)) -parallel $$(($(CORES) + 2)) -timeout 60m
+test test-slow: export TF_HOSTS_REQUIRE_HOSTS := $(HOSTS)
+# The longest packages come first.
+PACKAGES := ./cmd/tf-hosts ./bootstrap ./runner ./internal/steps ./nix ./internal/provider ./internal/nix ./...
 
 help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -44,27 +47,27 @@ deps: ## Install what is missing: Debian packages, OpenTofu, the base image of t
 	@tools/deps
 
 test: ## Test every feature; as root, also on real hosts
-	@tools/deps tests
-	go vet ./...
+	@tools/times begin
+	@tools/times part deps tools/deps tests
+	@tools/times part vet go vet ./...
 	@files=$$(git ls-files -co --exclude-standard '*.go' | xargs gofmt -l); \
 	if [ -n "$$files" ]; then echo "not formatted by gofmt: $$files" >&2; exit 1; fi
-	@# Several packages run their tests one at a time, so start more packages here.
-	$(TEST) -p $$((n + 2)) -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+	@$(TEST) -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES); code=$$?; tools/times report; exit $$code
 
 test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs, other distributions
-	@tools/deps tests
-	$(TEST) -run '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+	@tools/times part deps-slow tools/deps slow
+	@$(TEST) -run '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
 
 test-vm: ## Run the tests in virtual machines, with a real kernel and boot loader; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
-	@tools/deps vm
+	@tools/times part deps-vm tools/deps vm
 	@# Machines also wait for deadlines, so run two packages at once. The longest one comes first.
-	TF_HOSTS_REQUIRE_HOSTS=1 go test -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $$(getconf _NPROCESSORS_ONLN) -timeout 60m $(TESTFLAGS) \
+	@TF_HOSTS_REQUIRE_HOSTS=1 $(TEST) -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $$(($(CORES) + 1)) $(TESTFLAGS) \
 		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -ru | sed 's|^|./|')
 
 test-race: ## Run the quick tests with the race detector
 	@tools/deps race
-	CGO_ENABLED=1 go test -race -short -skip '$(SLOW)' $(TESTFLAGS) ./...
+	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) ./...
 
 test-nix: ## Run the tests of internal/nix with the Nix of Debian unstable; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
@@ -77,8 +80,7 @@ test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in T
 	TF_HOSTS_REQUIRE_HOSTS=1 go test -tags nixos -run '^TestRealNixOS$$' -count=1 -timeout 2h -v $(TESTFLAGS) ./nix
 
 unit: ## Run the quick tests: no root, no hosts, no OpenTofu
-	@# Many tests wait, so run more of them than there are cores.
-	cores=$$(getconf _NPROCESSORS_ONLN); go test -short -skip '$(SLOW)' -p $$((cores + 1)) -parallel $$((cores * 3)) $(TESTFLAGS) ./...
+	go test -short -skip '$(SLOW)' -p $$(($(CORES) + 1)) -parallel $$(($(CORES) * 3)) $(TESTFLAGS) ./...
 
 demo: deps build ## Boot a state server and two hosts, and deploy to them
 	go run ./internal/fleettest/demo
@@ -121,4 +123,4 @@ clean: ## Remove everything that make created here, even ./fleet with your setup
 	@if [ "$$(id -u)" = 0 ]; then go run ./tools/hosts sweep; fi
 
 clean-cache: clean ## Remove the cached base image, programs and evaluations too
-	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/s3" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable"
+	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/s3" "$$cache/gotestsum" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable"

@@ -93,8 +93,8 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestSite builds the website. Mkdocs refuses links that it cannot follow.
-func TestSite(t *testing.T) {
+// TestSlowSite builds the website. Mkdocs refuses links that it cannot follow.
+func TestSlowSite(t *testing.T) {
 	if _, err := exec.LookPath("mkdocs"); err != nil {
 		t.Skip("no mkdocs; install it: sudo apt-get install mkdocs-material")
 	}
