@@ -45,8 +45,8 @@ linters:
         - (io.ReadCloser).Close
   exclusions:
     rules:
-      # Mains print and exit.
-      - path: ^(cmd|tools|internal/fleettest/demo|nix/testing/external)/
+      # Mains print and exit. The launcher is the main of its process.
+      - path: ^(cmd|tools|internal/tofu/launcher|internal/fleettest/demo|nix/testing/external)/
         linters: [forbidigo]
       # TestMain exits, and a test binary that plays the program does too.
       - path: _test\.go$
