@@ -85,6 +85,7 @@ func (d *deployer) stepErrors() (n int, report string) {
 // Somebody copies real steps in the state, and points one attribute of each copy at a file that no step manages. The time
 // of the last access shows whether the file was read at all.
 func TestSlowStatePointsEveryAttributeAtACanary(t *testing.T) {
+	t.Parallel()
 	d, h := applyEveryType(t)
 	const canary, secret = "/srv/cage/canary", "s3cr3t-of-the-canary"
 	// Some types make a path from a name.

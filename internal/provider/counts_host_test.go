@@ -9,8 +9,9 @@ import (
 // Every command logs in once on each host, and a plan reads all steps of a host in one round trip. A new step takes
 // two: it is read, and then changed and read again.
 func TestOneAuthenticationForEachHost(t *testing.T) {
-	const steps = 30
-	fleet := newFleet(t, "web1", "web2", "web3")
+	t.Parallel()
+	const steps = 12 // more than OpenTofu runs at once
+	fleet := twoHosts.borrow(t)
 	d := newDeployer(t, fleet, HostsConfig{})
 	var config, hosts strings.Builder
 	for _, h := range fleet.Hosts {

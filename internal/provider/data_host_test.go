@@ -69,7 +69,8 @@ output "facts" {
 
 // The facts of a host take no round trip of their own, except in the first apply, and no login of their own.
 func TestFactsOfHosts(t *testing.T) {
-	fleet := newFleet(t, "web1", "web2")
+	t.Parallel()
+	fleet := twoHosts.borrow(t)
 	d := newDeployer(t, fleet, HostsConfig{})
 	config := factsConfig(d) + d.logins()
 	d.write(config)
@@ -95,9 +96,7 @@ func TestFactsOfHosts(t *testing.T) {
 
 	// If a host does not answer, the plan goes on with the last facts.
 	d.write(config)
-	if err := fleet.Hosts[1].Cut(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	cut(t, fleet.Hosts[1])
 	d.renew()
 	d.expectState()
 	if out := d.plan(false); strings.Count(out, "Warning:") != 1 || !strings.Contains(out, fleet.Hosts[1].Addr()) {
@@ -113,8 +112,9 @@ func TestFactsOfHosts(t *testing.T) {
 
 // Outputs and contents are not shown. If the host does not answer, the plan goes on with those in the state.
 func TestCommandsAndFilesAsDataSources(t *testing.T) {
+	t.Parallel()
 	const secret = "hunter2"
-	fleet := newFleet(t, "web1")
+	fleet := oneHost.borrow(t)
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{})
 	d.write(`data "conn3x_command" "who" {
@@ -157,9 +157,7 @@ output "mode" {
 		}
 	}
 
-	if err := h.Cut(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	cut(t, h)
 	d.renew()
 	d.expectState()
 	if out := d.plan(false); strings.Count(out, "Warning:") != 1 {

@@ -255,6 +255,7 @@ func importExample(t *steps.Type) string {
 
 // TestExamplesAreValid has a real tofu check every example of the reference.
 func TestExamplesAreValid(t *testing.T) {
+	t.Parallel()
 	d := newDeployer(t, nil, HostsConfig{})
 	files, err := filepath.Glob(filepath.Join(examples, "*.tf"))
 	if err != nil || len(files) == 0 {

@@ -381,7 +381,7 @@ func serve(t *testing.T, fleet *fleettest.Fleet, handler http.HandlerFunc) strin
 // applyEveryType applies everyType to a new host.
 func applyEveryType(t *testing.T) (*deployer, *fleettest.Host) {
 	t.Helper()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", NetAdmin: true, Image: fleettest.Tools, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}}})
+	fleet := fleettest.New(t, fleetConfig(fleettest.Tools, "web1"))
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return map[string]string{hmacVariable: strings.Repeat("k", 32)}[name] }})
 	d.env = append(d.env, "TF_VAR_secret=s3cret")
@@ -426,6 +426,7 @@ ssh-keyscan 127.0.0.1 >/etc/ssh/ssh_known_hosts 2>/dev/null
 
 // After an apply, every argument of every type reads back as configured, and each instance has the id of spec 001.
 func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
+	t.Parallel()
 	blocks := make(map[string]string)
 	for _, block := range strings.Split(everyType, "resource \"conn3x_")[1:] {
 		name, text, _ := strings.Cut(block, `"`)
@@ -433,7 +434,7 @@ func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
 	}
 	for _, kind := range steps.Types() {
 		if kind.Name == "ufw_rule" || kind.Name == "firewalld" {
-			continue // TestUFWRules and TestFirewalld have them, on hosts with these firewalls
+			continue // TestUFWRules and TestSlowFirewalld have them, on hosts with these firewalls
 		}
 		for _, a := range kind.Attributes {
 			if !a.Computed && !regexp.MustCompile(`(?m)^  `+a.Name+` += `).MatchString(blocks[kind.Name]) {

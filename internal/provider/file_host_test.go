@@ -36,11 +36,13 @@ resource "conn3x_file" "web__motd" {
 
 // TestStateLayout compares the state with the example in spec 001.
 func TestStateLayout(t *testing.T) {
-	fleet := newFleet(t, "web1", "web2")
+	t.Parallel()
+	fleet := twoHosts.borrow(t)
 	d := newDeployer(t, fleet, HostsConfig{})
 	web1, web2 := fleet.Hosts[0], fleet.Hosts[1]
 	config := strings.NewReplacer("{key:web2}", web2.HostKey(), "{keyfile}", fleet.KeyFile()).Replace(web)
 	d.write(config)
+	logins := d.accepted()
 	d.apply()
 	got := d.attributes()
 	revision := make(map[string]string)
@@ -81,12 +83,7 @@ func TestStateLayout(t *testing.T) {
 	}
 	d.plan(false)
 	// One login on each host for an apply and a plan in one process.
-	for _, h := range fleet.Hosts {
-		n, err := h.SSHCount(t.Context())
-		if err != nil || n.Accepted != 1 {
-			t.Errorf("%s: %d logins, want 1 (%v)", h.Name, n.Accepted, err)
-		}
-	}
+	d.loggedInOnce(logins)
 	// An id in an older form stays.
 	d.editState(func(text string) string {
 		return strings.ReplaceAll(text, `"id": "`+web2.Addr()+`:2222:/etc/motd"`, `"id": "`+web2.Addr()+`:/etc/motd"`)

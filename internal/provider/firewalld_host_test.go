@@ -7,11 +7,28 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
-// TestFirewalld sets every argument of a firewalld entry, imports an entry, and removes both.
+// TestFirewalld adds only one entry, because each call of firewall-cmd keeps a core busy for half a second.
 func TestFirewalld(t *testing.T) {
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Name: "web1", NetAdmin: true, Image: fleettest.Firewalld, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
-	}}})
+	t.Parallel()
+	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
+	h := fleet.Hosts[0]
+	on(t, h, "systemctl start firewalld")
+	d := newDeployer(t, fleet, HostsConfig{})
+	d.write(`
+resource "conn3x_firewalld" "port" {
+  port = "8080/tcp"
+  {ssh:web1}
+}
+`)
+	d.apply()
+	d.plan(false)
+	on(t, h, "firewall-cmd --query-port=8080/tcp; grep 8080 /etc/firewalld/zones/public.xml")
+}
+
+// TestSlowFirewalld sets every argument of a firewalld entry, imports an entry, and removes both.
+func TestSlowFirewalld(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]
 	on(t, h, "systemctl start firewalld")
 	d := newDeployer(t, fleet, HostsConfig{})

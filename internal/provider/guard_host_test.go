@@ -9,6 +9,7 @@ import (
 
 // The file is confirmed before its handler runs, and must still be undone.
 func TestSlowPlainTofuRollsBack(t *testing.T) {
+	t.Parallel()
 	fleet := newFleet(t, "web1")
 	d := newDeployer(t, fleet, HostsConfig{})
 	d.write(`

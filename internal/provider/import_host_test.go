@@ -10,7 +10,8 @@ import (
 // The user imports files that are managed with content_wo, with an import block and with the command. Their text, and its
 // hash, which would help to guess the text, are in no plan, state or output.
 func TestImportedSecretIsNotStored(t *testing.T) {
-	fleet := newFleet(t, "web1")
+	t.Parallel()
+	fleet := oneHost.borrow(t)
 	h := fleet.Hosts[0]
 	const secret = "imported-s3cr3t"
 	on(t, h, "mkdir -p /srv/imported; cd /srv/imported; for f in one a b; do printf "+secret+" >$f; chmod 600 $f; done; echo sample | tee sample >copy; chmod 644 copy")

@@ -20,6 +20,7 @@ const asServer = "TF_HOSTS_TEST_AS_SERVER"
 
 // The process that serves two plans of 3,100 steps on two hosts needs less than 150 MB.
 func TestSlowThreeThousandInstances(t *testing.T) {
+	t.Parallel()
 	const steps, keys, limit = 31, 100, 150_000_000
 	if os.Getenv(asServer) == "" {
 		fleettest.Require(t)

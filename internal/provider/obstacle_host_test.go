@@ -54,6 +54,7 @@ func samples() map[string]sample {
 // The target of each type is a link, a directory, unreadable or huge, or the program that reads it fails. What was there stays,
 // unless the plan shows that it is replaced. What cannot be read is never absent or as wanted.
 func TestSlowEveryTypeMeetsWhatItCannotRead(t *testing.T) {
+	t.Parallel()
 	fleet := newFleet(t, "web1")
 	h := fleet.Hosts[0]
 	pool := remote.NewPool(remote.Config{KnownHosts: t.TempDir() + "/known_hosts", ConfigFile: "none"})

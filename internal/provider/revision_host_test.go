@@ -126,7 +126,8 @@ func (tb *table) expect(what string, changed map[string]bool, counts map[string]
 
 // TestRevisionTruthTable goes through the table of spec 000.
 func TestRevisionTruthTable(t *testing.T) {
-	fleet := newFleet(t, "web1", "web2")
+	t.Parallel()
+	fleet := twoHosts.borrow(t)
 	web1, web2 := fleet.Hosts[0], fleet.Hosts[1]
 	tb := newTable(t, fleet, "table")
 	none, both, only1 := map[string]bool{}, map[string]bool{"web1": true, "web2": true}, map[string]bool{"web1": true}
@@ -196,9 +197,7 @@ func TestRevisionTruthTable(t *testing.T) {
 	on(t, web1, edit)
 	on(t, web2, "echo edited >"+tb.folder+"/config")
 	tb.renew()
-	if err := web2.Cut(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	cut(t, web2)
 	out := tb.plan(true)
 	if n := strings.Count(out, "Warning: host "+web2.Addr()+" "); n != 1 {
 		t.Errorf("%d warnings about the dead host, want 1:\n%s", n, out)
@@ -231,14 +230,15 @@ func awaitOn(t *testing.T, h *fleettest.Host, script string) {
 		if time.Now().After(deadline) {
 			t.Fatalf("waiting for %q on %s", script, h.Name)
 		}
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(100 * time.Millisecond) // each attempt starts three processes
 	}
 }
 
 // TestKilledBetweenWriteAndState: tofu is killed after the file was written, and before the state
 // was. Because of the receipt on the host, the handlers still run.
 func TestKilledBetweenWriteAndState(t *testing.T) {
-	fleet := newFleet(t, "web1")
+	t.Parallel()
+	fleet := oneHost.borrow(t)
 	web1 := fleet.Hosts[0]
 	tb := newTable(t, fleet, "killed")
 	tb.with(`hosts = { web1 = "web1", web2 = "web2" }`, `hosts = { web1 = "web1" }`)
@@ -279,6 +279,7 @@ func TestKilledBetweenWriteAndState(t *testing.T) {
 // TestFailedUpdateKeepsAFreshRevision: the connection is lost right after the change. The next
 // apply finds the file as wanted, but its watchers still run.
 func TestFailedUpdateKeepsAFreshRevision(t *testing.T) {
+	t.Parallel()
 	fleet := newFleet(t, "web1")
 	web1 := fleet.Hosts[0]
 	tb := newTable(t, fleet, "failed")
@@ -289,9 +290,7 @@ func TestFailedUpdateKeepsAFreshRevision(t *testing.T) {
 	done := make(chan result)
 	go func() { done <- tb.tofu("apply", "-auto-approve", "-no-color") }()
 	awaitOn(t, web1, "test -e "+tb.folder+"/gate")
-	if err := web1.Cut(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	cut(t, web1)
 	// Kill sshd first, because its answer would otherwise wait in the kernel until the link is
 	// back.
 	on(t, web1, "pkill -9 -f '^sshd-session|^sshd:'; true")
@@ -319,11 +318,13 @@ func TestFailedUpdateKeepsAFreshRevision(t *testing.T) {
 // TestNoChangeWithoutAReceipt: the receipt of a change cannot be written, because its disk is full. If the change were
 // made, nothing would record that the handler has to run.
 func TestNoChangeWithoutAReceipt(t *testing.T) {
-	fleet := newFleet(t, "web1")
+	t.Parallel()
+	fleet := oneHost.borrow(t)
 	web1 := fleet.Hosts[0]
 	tb := newTable(t, fleet, "full")
 	tb.with(`hosts = { web1 = "web1", web2 = "web2" }`, `hosts = { web1 = "web1" }`)
 	on(t, web1, "mkdir -p /var/lib/tf-hosts && mount -t tmpfs -o size=64k,mode=755 none /var/lib/tf-hosts")
+	defer on(t, web1, "umount -l /var/lib/tf-hosts")
 	tb.apply()
 	on(t, web1, "if cat /dev/zero >/var/lib/tf-hosts/fill; then exit 1; fi")
 	tb.with(`content   = "one\n"`, `content   = "two\n"`)
@@ -344,7 +345,8 @@ func TestNoChangeWithoutAReceipt(t *testing.T) {
 // TestTwoStepsWithOneTarget: two circuits may need the same group or package. Steps that watch one
 // of these steps must not run because of the other one.
 func TestTwoStepsWithOneTarget(t *testing.T) {
-	d := newDeployer(t, newFleet(t, "web1"), HostsConfig{})
+	t.Parallel()
+	d := newDeployer(t, oneHost.borrow(t), HostsConfig{})
 	const config = `
 resource "conn3x_group" "a" {
   name = "both"

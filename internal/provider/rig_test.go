@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -294,16 +295,71 @@ func on(t testing.TB, h *fleettest.Host, script string) string {
 // newFleet boots hosts with the login deploy.
 func newFleet(t testing.TB, names ...string) *fleettest.Fleet {
 	t.Helper()
-	return newFleetWith(t, fleettest.Plain, names...)
+	return fleettest.New(t, fleetConfig(fleettest.Plain, names...))
 }
 
-func newFleetWith(t testing.TB, image fleettest.Image, names ...string) *fleettest.Fleet {
-	t.Helper()
-	var hosts []fleettest.HostConfig
+func fleetConfig(image fleettest.Image, names ...string) (cfg fleettest.Config) {
 	for _, name := range names {
-		hosts = append(hosts, fleettest.HostConfig{Name: name, Image: image, SSHDConfig: "Port 22\nPort 2222", Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}})
+		cfg.Hosts = append(cfg.Hosts, fleettest.HostConfig{
+			Name: name, Image: image, NetAdmin: true, SSHDConfig: "Port 22\nPort 2222",
+			Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
+		})
 	}
-	return fleettest.New(t, fleettest.Config{Hosts: hosts})
+	return cfg
+}
+
+// sharedFleet serves one test after the other. Each test uses its own paths, users and units.
+type sharedFleet struct {
+	cfg   fleettest.Config
+	inUse sync.Mutex
+	fleet *fleettest.Fleet
+}
+
+var (
+	oneHost  = &sharedFleet{cfg: fleetConfig(fleettest.Tools, "web1")}
+	twoHosts = &sharedFleet{cfg: fleetConfig(fleettest.Plain, "web1", "web2")}
+)
+
+func TestMain(m *testing.M) {
+	code := m.Run()
+	for _, s := range []*sharedFleet{oneHost, twoHosts} {
+		if s.fleet == nil {
+			continue
+		}
+		if err := s.fleet.Close(); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			code = 1
+		}
+	}
+	os.Exit(code)
+}
+
+// borrow returns the fleet, which no other test gets until this one ends. The first test boots it.
+func (s *sharedFleet) borrow(t *testing.T) *fleettest.Fleet {
+	t.Helper()
+	fleettest.Require(t, s.cfg.Hosts...)
+	s.inUse.Lock()
+	t.Cleanup(s.inUse.Unlock)
+	if s.fleet == nil {
+		var err error
+		if s.fleet, err = fleettest.Start(context.Background(), s.cfg); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return s.fleet
+}
+
+// cut takes a host off the network, at most until the test ends.
+func cut(t *testing.T, h *fleettest.Host) {
+	t.Helper()
+	if err := h.Cut(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := h.Restore(context.Background()); err != nil {
+			t.Error(err)
+		}
+	})
 }
 
 // editState changes the text of the state file.

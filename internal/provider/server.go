@@ -36,9 +36,8 @@ type Server struct {
 	dir      string
 }
 
-// NewServer returns a Server, which you have to close. It sets three variables in the environment
-// of this process, for the plugin library. One is the directory of the sockets, which only this
-// user can enter. The others turn off the log of the plugin SDK, which would go to stderr, and its
+// NewServer returns a Server, which you have to close. It changes two variables in the environment
+// of this process. They turn off the log of the plugin SDK, which would go to stderr, and its
 // dump of the requests, which contain write-only values.
 func NewServer(hosts *Hosts) (*Server, error) {
 	// The path of a socket can only have 107 bytes.
@@ -50,7 +49,7 @@ func NewServer(hosts *Hosts) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("creating the directory of the provider's socket: %w", err)
 	}
-	if err := errors.Join(os.Setenv(plugin.EnvUnixSocketDir, dir), quietSDK()); err != nil {
+	if err := quietSDK(); err != nil {
 		return nil, errors.Join(fmt.Errorf("preparing the provider's server: %w", err), os.RemoveAll(dir))
 	}
 	s := &Server{hosts: hosts, dir: dir}
@@ -81,8 +80,17 @@ type Serving struct {
 	Stop func()
 }
 
-// Start serves the provider until Serving.Stop.
+// socketDirLock is held until a server listens. The plugin library takes the directory of the socket only from the
+// environment, which all Servers of this process share.
+var socketDirLock sync.Mutex
+
+// Start serves the provider until Serving.Stop, in a directory that only this user can enter.
 func (s *Server) Start(ctx context.Context) (*Serving, error) {
+	socketDirLock.Lock()
+	defer socketDirLock.Unlock()
+	if err := os.Setenv(plugin.EnvUnixSocketDir, s.dir); err != nil {
+		return nil, fmt.Errorf("preparing the provider's server: %w", err)
+	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	configs, failed := make(chan *plugin.ReattachConfig), make(chan error, 1)
 	var ended sync.WaitGroup

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -17,7 +18,8 @@ import (
 
 // TestStepsOnAHost has the tests that need only one host.
 func TestStepsOnAHost(t *testing.T) {
-	fleet := newFleetWith(t, fleettest.Tools, "web1")
+	t.Parallel()
+	fleet := oneHost.borrow(t)
 	h := fleet.Hosts[0]
 	for name, run := range map[string]func(*testing.T, *fleettest.Fleet, *fleettest.Host){
 		"secrets": secretsAreNowhere, "reads": readsOfAPlan, "guards": guardsOfAPlan, "rename": renamedWithoutMoved, "replaced": replacedByItsDependent,
@@ -37,13 +39,24 @@ func secretsAreNowhere(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) 
 	const keyOfHMAC = "a-key-that-must-not-show-anywhere"
 	env := map[string]string{"CONN3X_HMAC_KEY": keyOfHMAC}
 	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return env[name] }})
-	if err := h.WriteFile(t.Context(), "/srv/secrets/watch", `while [ ! -e /srv/secrets/stop ]; do
-	cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' '
-done >/srv/secrets/seen
+	// The watcher reads the command lines of the newest processes. It starts none, because that would keep a core busy.
+	if err := h.WriteFile(t.Context(), "/srv/secrets/watch", `open OUT, ">/srv/secrets/seen";
+undef $/;
+until (-e "/srv/secrets/stop") {
+	open LOAD, "/proc/loadavg" or die;
+	$first = $last - 10;
+	$last = (split " ", <LOAD>)[4];
+	for ($first .. $last) {
+		open COMMAND, "/proc/$_/cmdline" or next;
+		$line = <COMMAND> =~ tr/\0/ /r;
+		print OUT "$line\n" unless $seen{$line}++;
+	}
+	select undef, undef, undef, 0.002;
+}
 `, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	on(t, h, "systemd-run --quiet --unit=watch-secrets sh /srv/secrets/watch")
+	on(t, h, "systemd-run --quiet --unit=watch-secrets perl /srv/secrets/watch")
 	d.write(`
 variable "token" {
   type      = string
@@ -119,7 +132,7 @@ resource "conn3x_command" "app__login" {
 	on(t, h, "touch /srv/secrets/stop")
 	awaitOn(t, h, "! systemctl is-active --quiet watch-secrets")
 	seen := on(t, h, "cat /srv/secrets/seen; journalctl --quiet --output=cat")
-	if !strings.Contains(seen, "/bin/sh") {
+	if !strings.Contains(on(t, h, "cat /srv/secrets/seen"), "/bin/sh") {
 		t.Error("the watcher saw no process")
 	}
 	places := map[string]string{"the host's processes and journal": seen, "output and TRACE log": said.String()}
@@ -370,7 +383,7 @@ resource "conn3x_command" "web__steps" {
 	}
 	// OpenTofu must have interrupted the provider before the steps end.
 	for !strings.Contains(said(), "Interrupt received") {
-		awaitOn(t, h, "true")
+		time.Sleep(10 * time.Millisecond)
 	}
 	on(t, h, "rm /srv/interrupt/gate")
 	if err := cmd.Wait(); err == nil {
@@ -542,7 +555,7 @@ resource "conn3x_user" "adopted" {
 		switch id, ok := ids[kind.Name]; {
 		case ok:
 			blocks += fmt.Sprintf("import {\nto = conn3x_%s.adopted\nid = \"{addr:web1}:%s\"\n}\n", kind.Name, id)
-		case !kind.Acts && kind.Name != "ufw_rule" && kind.Name != "firewalld": // TestUFWRules and TestFirewalld have them
+		case !kind.Acts && kind.Name != "ufw_rule" && kind.Name != "firewalld": // TestUFWRules and TestSlowFirewalld have them
 			t.Errorf("no conn3x_%s is imported", kind.Name)
 		}
 	}
@@ -560,8 +573,12 @@ resource "conn3x_user" "adopted" {
 		t.Errorf("imported: %v", imported)
 	}
 
+	forget := []string{"state", "rm"}
+	for kind := range ids {
+		forget = append(forget, "conn3x_"+kind+".adopted")
+	}
+	d.must(0, forget...)
 	for kind, id := range ids {
-		d.must(0, "state", "rm", "conn3x_"+kind+".adopted")
 		d.must(0, "import", "conn3x_"+kind+".adopted", "deploy@"+h.Addr()+":"+id)
 	}
 	d.plan(false)

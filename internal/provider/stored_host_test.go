@@ -9,6 +9,7 @@ import (
 
 // TestSlowStoredSteps has the tests of receipts, of removals and of steps that cannot be read. They share a host.
 func TestSlowStoredSteps(t *testing.T) {
+	t.Parallel()
 	fleet := newFleet(t, "web1")
 	for name, run := range map[string]func(*testing.T, *deployer, *fleettest.Host){
 		"unreadable": unreadableStep, "refused": refusedLogin, "unverified": unverifiedRemovals, "without_root": loginWithoutRoot,

@@ -9,9 +9,8 @@ import (
 
 // TestUFWRules creates, converges, edits, imports and removes firewall rules with a real tofu.
 func TestUFWRules(t *testing.T) {
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Name: "web1", NetAdmin: true, Image: fleettest.UFW, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
-	}}})
+	t.Parallel()
+	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]
 	d := newDeployer(t, fleet, HostsConfig{})
 	const rules = `

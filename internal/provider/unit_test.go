@@ -128,6 +128,7 @@ func TestHMACKeyPlaces(t *testing.T) {
 // TestErrorsNameTheirAttribute: validate reports all errors at once, each with its attribute and
 // line.
 func TestErrorsNameTheirAttribute(t *testing.T) {
+	t.Parallel()
 	d := newDeployer(t, nil, HostsConfig{})
 	for _, tt := range []struct{ what, config, at, says string }{
 		{"mode", `mode = 640.5`, "mode", "640.5"},
