@@ -22,8 +22,8 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-func TestScriptsAreCleanPOSIX(t *testing.T) {
-	dir := t.TempDir()
+// Each script is valid for dash. "make lint" runs shellcheck on the artifacts of this test.
+func TestScriptsForShellcheck(t *testing.T) {
 	files, err := filepath.Glob("*/*.sh")
 	if here, hereErr := filepath.Glob("*.sh"); err == nil {
 		files, err = append(files, here...), hereErr
@@ -31,21 +31,28 @@ func TestScriptsAreCleanPOSIX(t *testing.T) {
 	if err != nil || len(files) < 10 {
 		t.Fatalf("scripts: %v, %v", files, err)
 	}
-	for name, text := range map[string]string{"check": checkScript + fitScript, "known": knownScript, "realise": realiseScript} {
-		file := filepath.Join(dir, name)
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+	scripts := map[string]string{"check.sh": checkScript + fitScript, "known.sh": knownScript, "realise.sh": realiseScript}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
 			t.Fatal(err)
 		}
-		files = append(files, file)
+		scripts[file] = string(text)
 	}
 	// SC2015: A && B || C where C may run after A. SC2034, SC2154, SC2317, SC2329: what another part of a script sets or
 	// uses. SC2153: names that only look misspelt.
-	for _, argv := range [][]string{{"dash", "-n"}, {"shellcheck", "--shell=dash", "--exclude=SC2015,SC2034,SC2153,SC2154,SC2317,SC2329"}} {
-		fleettest.Tool(t, argv[0])
-		for _, file := range files {
-			if out, err := exec.Command(argv[0], append(argv[1:len(argv):len(argv)], file)...).CombinedOutput(); err != nil {
-				t.Errorf("%s of %s: %v\n%s", argv[0], file, err, out)
-			}
+	const lenient = "# shellcheck shell=dash disable=SC2015,SC2034,SC2153,SC2154,SC2317,SC2329\n"
+	for name, text := range scripts {
+		options := lenient
+		if filepath.Dir(name) == "install" { // these are complete scripts
+			options = "# shellcheck shell=sh\n"
+		}
+		file := filepath.Join(t.ArtifactDir(), strings.ReplaceAll(name, "/", "-"))
+		if err := os.WriteFile(file, []byte(options+text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := exec.Command(fleettest.Tool(t, "dash"), "-n", file).CombinedOutput(); err != nil {
+			t.Errorf("dash -n of %s: %v\n%s", name, err, out)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -13,8 +12,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"mvdan.cc/sh/v3/syntax"
-
-	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
 // scriptSources returns the files of the directory scripts, with their comments.
@@ -135,8 +132,23 @@ const ignoredChecks = "SC1007," + // "a= b=" clears two variables
 	"SC2119,SC2120," + // functions with optional arguments
 	"SC2317,SC2329" // a script does not call all shared functions
 
-// The files share functions and variables, so shellcheck reads them as a host gets them.
-func TestScriptsPassShellcheck(t *testing.T) {
+// variablesOf returns a script that sets and uses the same variables as one that passes shellcheck on its own.
+func variablesOf(script string) string {
+	var lines []string
+	for _, m := range regexp.MustCompile(`\$\{?([a-z]\w*)(:?[-+?]?)`).FindAllStringSubmatch(script, -1) {
+		line := "export " + m[1] + `="$1"`
+		if mayBeUnset := strings.ContainsAny(m[2], "-+?"); mayBeUnset {
+			line = `: "${` + m[1] + `-}"`
+		}
+		lines = append(lines, line)
+	}
+	slices.Sort(lines)
+	return strings.Join(slices.Compact(lines), "; ") + "\n"
+}
+
+// The files share functions and variables, so shellcheck reads them as a host gets them. "make lint" runs it on the
+// artifacts of this test.
+func TestScriptsForShellcheck(t *testing.T) {
 	t.Parallel()
 	scripts := map[string][]string{
 		"preview":             {preamble + readTrials + publicFunction},
@@ -154,26 +166,24 @@ func TestScriptsPassShellcheck(t *testing.T) {
 		}
 		comments = append(comments, loadScript(name), source)
 	}
-	if testing.Short() {
-		return // shellcheck needs half a second for each script
-	}
-	shellcheck := fleettest.Tool(t, "shellcheck")
 	withComments := strings.NewReplacer(comments...) // some are directives for shellcheck
 	values := regexp.MustCompile(`(?m)[A-Z2-7]{26}|^\(\nset -- .*|^\w+=('[^']*'|\w*)$`)
+	pathVariables := variablesOf(pathScript)
 	for name, texts := range scripts {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			distinct := map[string]string{} // shellcheck is slow, and many scripts differ only in their values
-			for _, text := range texts {
-				distinct[values.ReplaceAllString(text, "")] = text
+		seen := map[string]bool{} // shellcheck is slow, and many scripts differ only in their values
+		for i, text := range texts {
+			shape := values.ReplaceAllString(text, "")
+			if seen[shape] {
+				continue
 			}
-			for _, text := range distinct {
-				cmd := exec.CommandContext(t.Context(), shellcheck, "--shell=dash", "--exclude="+ignoredChecks, "-")
-				cmd.Stdin = strings.NewReader(withComments.Replace(text))
-				if out, err := cmd.CombinedOutput(); err != nil {
-					t.Errorf("shellcheck: %v\n%s", err, out)
-				}
+			seen[shape] = true
+			if name != "preview" { // path.sh is most of each script, so it is checked only once
+				text = strings.Replace(text, pathScript, pathVariables, 1)
 			}
-		})
+			text = "#!/bin/dash\n# shellcheck disable=" + ignoredChecks + "\n" + withComments.Replace(text)
+			if err := os.WriteFile(filepath.Join(t.ArtifactDir(), fmt.Sprintf("%s-%d.sh", name, i)), []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
 	}
 }

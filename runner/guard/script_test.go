@@ -1,7 +1,6 @@
 package guard
 
 import (
-	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
@@ -582,12 +581,9 @@ func TestTwoReadersLeaveNoRecord(t *testing.T) {
 	}
 }
 
-func TestActivateScriptIsClean(t *testing.T) {
-	t.Parallel()
-	cmd := exec.Command(fleettest.Tool(t, "shellcheck"), "--severity=style", "--shell=sh", "-")
-	cmd.Stdin = bytes.NewReader(activateScript())
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Errorf("shellcheck: %v\n%s", err, out)
+// "make lint" runs shellcheck on the artifact of this test.
+func TestScriptsForShellcheck(t *testing.T) {
+	if err := os.WriteFile(t.ArtifactDir()+"/activate.sh", activateScript(), 0o600); err != nil {
+		t.Fatal(err)
 	}
 }

@@ -1,7 +1,6 @@
 package install
 
 import (
-	"bytes"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -193,12 +192,5 @@ func TestDiskNamesItsSizeAndContent(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
-	}
-}
-
-func TestScriptsPassShellcheck(t *testing.T) {
-	out, err := exec.Command(fleettest.Tool(t, "shellcheck"), "--shell=sh", "age.sh", "disks.sh", "survey.sh").CombinedOutput()
-	if err != nil {
-		t.Errorf("shellcheck: %v\n%s", err, bytes.TrimSpace(out))
 	}
 }
