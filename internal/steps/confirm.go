@@ -76,7 +76,7 @@ func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error)
 	}
 	if err != nil && !isRefusal(err) && ctx.Err() == nil {
 		last.cfg.Events.Notice(fmt.Sprintf("%s does not answer a new login; retrying for up to %s", last.cfg.Name, limit))
-		err = retry(ctx, end, err, isRefusal, attempt)
+		err = g.retry(ctx, end, err, isRefusal, attempt)
 	}
 	switch {
 	case err != nil && ctx.Err() == nil:
@@ -115,7 +115,7 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 		return nil
 	}
 	// If this succeeds without a lockout, only the answer to the confirmation was lost.
-	if err := retry(ctx, end, attempt(), func(error) bool { return false }, attempt); err != nil {
+	if err := g.retry(ctx, end, attempt(), func(error) bool { return false }, attempt); err != nil {
 		g.update(func() { g.trial, g.lockout = "", stillLockedOut(h, g.lockout, err) })
 	}
 }
@@ -146,17 +146,17 @@ func isRefusal(err error) bool {
 const LoginPause = 16 * time.Second
 
 // retryPause returns how long to wait after a failed login. OpenSSH locks out clients that are refused too often.
-func retryPause(err error, usual time.Duration) time.Duration {
+func (g *Guard) retryPause(err error, usual time.Duration) time.Duration {
 	if isRefusal(err) {
-		return LoginPause
+		return g.loginPause
 	}
-	return usual
+	return min(usual, g.loginPause)
 }
 
 // retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.
-func retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
-	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(4*wait, LoginPause) {
-		if tfhosts.Sleep(ctx, min(retryPause(err, wait), time.Until(end))) != nil {
+func (g *Guard) retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
+	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(4*wait, g.loginPause) {
+		if tfhosts.Sleep(ctx, min(g.retryPause(err, wait), time.Until(end))) != nil {
 			break
 		}
 		err = attempt()

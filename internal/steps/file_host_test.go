@@ -74,7 +74,7 @@ func TestContentWithoutItsLastNewlineIsChangedForEverOnEachHost(t *testing.T) {
 }
 
 // Binary files arrive unchanged.
-func TestBinaryContent(t *testing.T) {
+func TestBinaryContentOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		all := make([]byte, 1024)

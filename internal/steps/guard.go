@@ -24,6 +24,8 @@ import (
 type Guard struct {
 	// busy is held from saving to the end of a change, and during a confirmation, which must not cover half a change.
 	busy turn
+	// loginPause is LoginPause, unless a test shortens it.
+	loginPause time.Duration
 
 	mu sync.Mutex
 	guardState
@@ -46,7 +48,7 @@ type guardState struct {
 }
 
 // NewGuard returns a Guard without a trial.
-func NewGuard() *Guard { return &Guard{busy: make(turn, 1)} }
+func NewGuard() *Guard { return &Guard{busy: make(turn, 1), loginPause: LoginPause} }
 
 // state returns a copy of the state. Its maps are replaced, and never changed.
 func (g *Guard) state() guardState {
@@ -183,11 +185,15 @@ func (g *Guard) begin(ctx context.Context, h *Host) (loginFacts, error) {
 	if facts := g.state().facts[h]; facts != nil {
 		return facts, g.failure(nil)
 	}
-	conn, err := h.connection(ctx)
-	if err != nil {
-		return nil, err
+	user := h.login
+	if h.cfg.Dial != nil {
+		conn, err := h.connection(ctx)
+		if err != nil {
+			return nil, err
+		}
+		user = conn.Settings().User
 	}
-	r, err := g.ask(ctx, h, "begin", conn.Settings().User, loginPaths())
+	r, err := g.ask(ctx, h, "begin", user, loginPaths())
 	if err != nil {
 		return nil, err
 	}
@@ -360,7 +366,7 @@ func (g *Guard) renew(ctx context.Context, h *Host, first time.Duration) {
 		for wait := first; g.state().trial != "" && tfhosts.Sleep(ctx, wait) == nil; {
 			_, err := g.logIn(ctx, h, "renew", wholeSeconds(limit))
 			if wait = limit / 3; err != nil {
-				wait = retryPause(err, min(wait, LoginPause))
+				wait = g.retryPause(err, wait)
 			}
 		}
 	})

@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,55 +14,102 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// guardStand is a directory that the guard takes for a host with systemd. The test sets its clock.
+// guardStand is a directory that the guard takes for a host with systemd and sshd. The test sets its clock.
 type guardStand struct {
 	t      *testing.T
 	root   string
+	limit  time.Duration
 	guard  *Guard
 	host   *Host
 	logins atomic.Int32
+	// refuse returns why a new login fails, or nil. It is refusal by default.
+	refuse   func() error
+	warnings atomic.Int32
 }
 
 // onStand runs a script of a Host with the paths of the stand $0.
 const onStand = `export HOME=$0
-script=$(sed -e "s|` + stateDir + `|$0/.local/state/tf-hosts|g" -e "s| PATH=/usr/local/sbin| PATH=$0/bin:/usr/local/sbin|" \
-	-e "s|/etc/systemd/|$0/etc/|g" -e "s|/run/systemd/|$0/run/|g" -e "s|/proc/uptime|$0/uptime|" -e 's|^is_root() .*|is_root() { :; }|' <&3)
+script=$(sed -E -e "s,([ '\"])/(etc|run)/,\1$0/\2/,g" -e "s|` + stateDir + `|$0/.local/state/tf-hosts|g" -e "s|/proc/uptime|$0/uptime|" \
+	-e "s| PATH=/usr/local/sbin| PATH=$0/bin:/usr/local/sbin|" -e "s|^is_root\(\) .*|is_root() { [ ! -e $0/unprivileged ]; }|" <&3)
 exec 3<&-
 eval "$script"`
 
-// newGuardStand starts a trial with a time limit at the uptime 100, in which the file "config" changes from old to new.
-func newGuardStand(t *testing.T, limit time.Duration) *guardStand {
+// standPrograms take the place of the programs that would change this machine. A unit is a directory in units, with a
+// file for each property. A restart copies etc/UNIT to loaded, and sshd does so with etc/sshd.conf.
+func standPrograms() map[string]string {
+	return map[string]string{
+		"systemd-run": `while [ "$1" != /bin/sh ]; do shift; done; setsid "$@" </dev/null >/dev/null 2>&1 6<&- &`,
+		"systemctl": `while [ "${1#--}" != "$1" ]; do shift; done
+verb=$1 keys=$3 IFS=,
+for unit; do
+	cd "$HOME/units/$unit" 2>/dev/null || continue
+	case $verb in
+	show) for key in $keys; do read -r value <"$key"; echo "$key=$value"; done ;;
+	is-active) read -r value <ActiveState; [ "$value" = active ]; exit ;;
+	enable | disable) echo "${verb}d" >UnitFileState ;;
+	stop) echo inactive >ActiveState ;;
+	restart) echo active >ActiveState; echo $$ >InvocationID; cp "$HOME/etc/$unit" "$HOME/loaded/" ;;
+	esac
+	case $verb in stop | restart | reload) echo $$ >StateChangeTimestampMonotonic ;; esac
+	case $verb/$unit in restart/ssh.service | reload/ssh.service) sshd ;; esac
+done
+[ "$verb" != is-active ]`,
+		"sshd": `case $1 in
+-t) ! grep typo "$HOME/etc/sshd.conf" ;;
+-T) echo authorizedkeysfile keys ;;
+*) cp "$HOME/etc/sshd.conf" "$HOME/loaded/"; echo none >"$HOME/run/sshd.pid" ;;
+esac`,
+		"getent":  `echo "$2:x:1000:1000::$HOME/home:/bin/sh"`,
+		"usermod": `echo "$@" >"$HOME/loaded/user"`,
+		"nft":     "",
+		"sync":    "",
+		"sleep":   `[ "$1" = 1 ] || exec /bin/sleep "$1"; echo >>"$HOME/ticks"; exec /bin/sleep 0.1`,
+	}
+}
+
+// newIdleStand returns a stand without a trial, on which the user ci logs in. Its uptime is 100.
+func newIdleStand(t *testing.T, limit time.Duration) *guardStand {
 	t.Parallel()
 	fleettest.Tool(t, "flock")
-	s := &guardStand{t: t, root: t.TempDir(), guard: NewGuard()}
+	root, err := filepath.EvalSymlinks(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &guardStand{t: t, root: root, limit: limit}
+	s.refuse = s.refusal
+	for name, text := range standPrograms() {
+		s.write("bin/"+name, "#!/bin/sh\n"+text+"\n")
+	}
 	for name, text := range map[string]string{
-		"bin/systemd-run": "#!/bin/sh\nwhile [ \"$1\" != /bin/sh ]; do shift; done\nsetsid \"$@\" </dev/null >/dev/null 2>&1 6<&- &\n",
-		"bin/systemctl":   "#!/bin/sh\n",
-		"bin/sync":        "#!/bin/sh\n",
-		"bin/sleep":       "#!/bin/sh\necho >>\"$HOME/ticks\"\nexec /bin/sleep 0.02\n",
-		"run/system/unit": "", "ticks": "", "config": "old",
+		"run/systemd/system/unit": "", "run/sshd.pid": "none", "ticks": "", "config": "old", "home/keys": "old",
+		"etc/ssh/sshd_config": "Include " + root + "/etc/sshd.conf", "etc/sshd.conf": "old", "loaded/sshd.conf": "old",
+		"etc/passwd": "ci:x:1000:1000::/home/ci:/bin/sh\n", "etc/shadow": "ci:*:1::::::\n", "etc/group": "wheel:x:10:ci\n",
 	} {
 		s.write(name, text)
 	}
+	for _, unit := range []string{"ssh.service", "nftables.service", "gate.service"} {
+		s.write("etc/"+unit, "old")
+		s.write("loaded/"+unit, "old")
+		for key, value := range map[string]string{"ActiveState": "active", "UnitFileState": "enabled", "InvocationID": "0", "StateChangeTimestampMonotonic": "0"} {
+			s.write("units/"+unit+"/"+key, value+"\n")
+		}
+	}
 	s.setClock(100)
-	cfg := Config{ConfirmAfter: limit}
-	newHost := func() *Host {
-		h := NewHost(cfg)
-		h.shell = []string{"/bin/sh", "-c", onStand, s.root}
-		return h
-	}
-	cfg.LogIn = func() *Host {
-		s.logins.Add(1)
-		return newHost()
-	}
-	s.host = newHost()
-	s.host.cfg.Guard = s.guard
+	s.newRun()
 	t.Cleanup(func() {
 		s.guard.pause()
 		s.killWatcher()
 	})
+	return s
+}
+
+// newGuardStand starts a trial with a time limit at the uptime 100, in which the file "config" changes from old to new.
+func newGuardStand(t *testing.T, limit time.Duration) *guardStand {
+	s := newIdleStand(t, limit)
 	step := newStep(t, "file", Values{"path": s.root + "/config", "content": "new"})
 	if err := s.guard.save(t.Context(), s.host, step, "config", fileItems(s.root+"/config"), false); err != nil {
 		t.Fatal(err)
@@ -69,6 +117,64 @@ func newGuardStand(t *testing.T, limit time.Duration) *guardStand {
 	s.guard.noteChange(s.host)
 	s.write("config", "new")
 	return s
+}
+
+// newRun replaces the Guard and the Host, as if the program was killed and started again.
+func (s *guardStand) newRun() {
+	if s.guard != nil {
+		s.guard.pause()
+	}
+	s.guard = NewGuard()
+	s.guard.loginPause = 100 * time.Millisecond
+	s.host = s.newHost("ci", func() error { return s.refuse() })
+	s.host.cfg.Guard = s.guard
+}
+
+// newHost returns a Host on which a user is logged in. Its new logins fail if refuse returns an error.
+func (s *guardStand) newHost(user string, refuse func() error) *Host {
+	cfg := Config{ConfirmAfter: s.limit, Events: func(e tfhosts.Event) {
+		if e.Kind == tfhosts.EventWarning {
+			s.warnings.Add(1)
+		}
+	}}
+	cfg.LogIn = func() *Host {
+		s.logins.Add(1)
+		if err := refuse(); err != nil {
+			return NewHost(Config{Dial: func(context.Context) (*remote.Conn, error) { return nil, err }})
+		}
+		return s.newHost(user, refuse)
+	}
+	h := NewHost(cfg)
+	h.shell, h.login = []string{"/bin/sh", "-c", onStand, s.root}, user
+	return h
+}
+
+// refusal refuses a login if sshd is stopped, if others can write to the home, or if a file that is in use contains "bad".
+func (s *guardStand) refusal() error {
+	if s.read("units/ssh.service/ActiveState") != "active" {
+		return remote.ErrAuth
+	}
+	if home, err := os.Stat(s.root + "/home"); err != nil || home.Mode()&0o002 != 0 {
+		return remote.ErrAuth
+	}
+	for _, name := range []string{"loaded/sshd.conf", "loaded/ssh.service", "loaded/nftables.service", "loaded/gate.service", "loaded/user", "home/keys", "etc/group"} {
+		if strings.Contains(s.read(name), "bad") {
+			return remote.ErrAuth
+		}
+	}
+	return nil
+}
+
+// shell runs a script in the stand, with its programs.
+func (s *guardStand) shell(script string) string {
+	s.t.Helper()
+	cmd := exec.CommandContext(s.t.Context(), "/bin/sh", "-ec", script)
+	cmd.Dir, cmd.Env = s.root, []string{"HOME=" + s.root, "PATH=" + s.root + "/bin:" + os.Getenv("PATH")}
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return string(out)
 }
 
 // write replaces a file atomically, because the watcher may be reading it.
@@ -103,7 +209,7 @@ func (s *guardStand) read(pattern string) string {
 
 const (
 	standGuard    = ".local/state/tf-hosts/guard/"
-	standBootUnit = "etc/system/sysinit.target.wants/tf-hosts-guard.service"
+	standBootUnit = "etc/systemd/system/sysinit.target.wants/tf-hosts-guard.service"
 )
 
 func (s *guardStand) until(what string, done func() bool) {

@@ -7,7 +7,7 @@ import (
 )
 
 func TestWhichChangesRunOnTrial(t *testing.T) {
-	facts := loginFacts(parseReport("user ci\nhome /var/lib/ci\ngroup wheel\nkeys /var/lib/ci/.ssh/authorized_keys\nsshd /opt/sshd/*.conf\npath \n"))
+	facts := loginFacts(parseReport("user ci\nhome /var/lib/ci\ngroup wheel\nkeys /var/lib/ci/.ssh/authorized_keys\nsshd /opt/sshd/*.conf\npath \nlink /srv/pam\t/etc/pam.d/common-auth\n"))
 	for _, c := range []struct {
 		kind string
 		args Values
@@ -30,6 +30,16 @@ func TestWhichChangesRunOnTrial(t *testing.T) {
 		{"file", Values{"path": "/etc/nftables.conf"}, "[nft]"},
 		{"file", Values{"path": "/etc/iptables/rules.v4"}, "[iptables]"},
 		{"file", Values{"path": "/etc/fail2ban/jail.local"}, "[unit fail2ban.service]"},
+		{"file", Values{"path": "/opt/rules", "reload": "nft -f /opt/rules"}, "[nft]"},
+		{"file", Values{"path": "/opt/rules", "reload": "ip6tables-restore /opt/rules"}, "[iptables]"},
+		{"file", Values{"path": "/etc/systemd/network/a.network"}, "[unit systemd-networkd.service]"},
+		{"file", Values{"path": "/etc/systemd/system/ssh.service.d/a.conf"}, "[unit ssh.service]"},
+		{"file", Values{"path": "/srv/pam"}, "[file /srv/pam]"},
+		{"line", Values{"path": "/etc/ssh/sshd_config"}, "[sshd]"},
+		{"line", Values{"path": "/etc/group"}, "[file /etc/group]"},
+		{"ufw_rule", Values{"action": "deny", "from": "10.0.0.0/8"}, "[file /etc/ufw/user.rules]"},
+		{"service_action", Values{"name": "sshd"}, "[unit sshd.service]"},
+		{"user", Values{"name": "ci"}, "[user ci]"},
 		{"user", Values{"name": "root"}, "[user root]"},
 		{"file", Values{"path": "/opt/sshd/a.conf"}, "[sshd]"},
 		{"link", Values{"path": "/etc/systemd/system/ssh.socket.d/port.conf"}, "[unit ssh.socket]"},

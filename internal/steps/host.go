@@ -47,6 +47,7 @@ type Config struct {
 type Host struct {
 	cfg   Config
 	shell []string // runs scripts on this machine; tests replace it
+	login string   // who is logged in without a connection; only tests set it
 
 	dialing turn
 	reading turn // held by the call that reads for all waiting ones
@@ -79,7 +80,7 @@ func (h *Host) user() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.conn == nil || h.conn.Err() != nil {
-		return ""
+		return h.login
 	}
 	return h.conn.Settings().User
 }

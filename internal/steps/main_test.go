@@ -68,7 +68,7 @@ func sharedConfigs() map[string]fleettest.HostConfig {
 			{Name: "noisy", Sudo: fleettest.SudoNoPassword},
 		}},
 		"managers":  {Image: fleettest.PackageManagers},
-		"ufw":       {NetAdmin: true, Image: fleettest.UFW, Users: []fleettest.User{plain}},
+		"ufw":       {NetAdmin: true, Image: fleettest.Firewalls, Users: []fleettest.User{plain}},
 		"firewalld": {NetAdmin: true, Image: fleettest.Firewalld},
 		"bookworm":  {SSHDConfig: locales, NetAdmin: true, Image: fleettest.Debian12},
 		"busybox":   {SSHDConfig: locales, NetAdmin: true, Image: fleettest.BusyBox},
