@@ -126,14 +126,27 @@ func TestSudoPasswordIsAskedForOnce(t *testing.T) {
 	wantAsked("with requiretty", asked, 0)
 }
 
+// A script takes the place of the PAM module, so that "make test" needs no image for it.
 func TestSudoThatAsksTheForwardedAgent(t *testing.T) {
+	sudoAsksTheAgent(t, fleettest.Plain, "pam_exec.so seteuid quiet /usr/local/bin/ask-agent")
+}
+
+func TestSlowSudoWithPAMSSHAgentAuth(t *testing.T) {
+	sudoAsksTheAgent(t, fleettest.AgentAuth, "pam_ssh_agent_auth.so file=/etc/sudo-keys")
+}
+
+func sudoAsksTheAgent(t *testing.T, image fleettest.Image, module string) {
 	t.Parallel()
 	f := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
-		Users: []fleettest.User{{Name: "ann", Sudo: fleettest.SudoPassword, Password: "unknown"}}, Image: fleettest.AgentAuth,
+		Users: []fleettest.User{{Name: "ann", Sudo: fleettest.SudoPassword, Password: "unknown"}}, Image: image,
 	}}})
 	h := f.Hosts[0]
 	if _, err := h.Shell(t.Context(), `cp /home/ann/.ssh/authorized_keys /etc/sudo-keys
-sed -i '1a auth sufficient pam_ssh_agent_auth.so file=/etc/sudo-keys' /etc/pam.d/sudo
+install /dev/stdin /usr/local/bin/ask-agent <<'E'
+#!/bin/sh
+SSH_AUTH_SOCK=$(tr '\0' '\n' </proc/$PPID/environ | sed -n s/^SSH_AUTH_SOCK=//p) exec ssh-add -T /etc/sudo-keys
+E
+sed -i '1a auth sufficient `+module+`' /etc/pam.d/sudo
 echo 'Defaults env_keep += SSH_AUTH_SOCK' >/etc/sudoers.d/agent`); err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 // reads stdin, where sudo read the password before. A program with the name of the password
 // shows whether the shell runs it.
 func TestSudoStopsAskingInTheMiddleOfAnApply(t *testing.T) {
+	t.Parallel()
 	const secret = "open-sesame-4711"
 	f := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoPassword, Password: secret}}}}})
 	h := f.Hosts[0]
