@@ -136,6 +136,7 @@ const (
 	badDropIn   = dropIn + `"AllowUsers ops\n"`
 	goodDropIn  = dropIn + `"AllowUsers deploy root\n"`
 	allowSSH    = `ssh ufw action = "allow"; port = "22/tcp"; enable = true`
+	noSudo      = `sudo file path = "/etc/sudoers"; content = "root ALL=(ALL) ALL\n"; mode = "0440"`
 	rebootsHost = `reboot reboot timeout = "5m"`
 )
 
@@ -149,29 +150,15 @@ type lockout struct {
 	before, steps []string
 }
 
+// lockouts returns the cases in which the real systemd, sshd, sudo or firewall decides whether a rollback works. All
+// others belong in TestLockoutsRollBack of internal/steps, which needs no host.
 func lockouts() map[string]lockout {
-	const sudoByGroup = "rm /etc/sudoers.d/*; echo '%sudo ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/group; usermod -aG sudo deploy"
 	const network = `[Match]\nName=eth0\n[Network]\nAddress=`
-	const noSSH = `; content = "table inet a {\nchain b {\ntype filter hook input priority 0\ntcp dport 22 tcp flags syn reject\n}\n}\n"`
-	const nftFile, options = `nft file path = "/etc/nftables.conf"` + noSSH, `options file path = "/etc/default/ssh"; content = "SSHD_OPTS=-oDenyUsers=deploy\n" => reload ssh`
-	exclusiveKey := `key authorized_key user = "deploy"; exclusive = true; key = "` + otherKey + `"`
 	return map[string]lockout{
-		"AllowUsers":          {steps: []string{badDropIn + `; validate = "sshd -t -f %s" => reload ssh`}},
-		"typo and restart":    {steps: []string{dropIn + `"Prot 22\n" => restart ssh`}},
-		"typo without reload": {steps: []string{dropIn + `"Prot 22\n"`}},
-		"reload by a command": {steps: []string{badDropIn, `load command command = "systemctl reload ssh"`}},
-		"loaded by a reboot":  {steps: []string{badDropIn, rebootsHost}},
-		"loaded a run later":  {before: []string{badDropIn}, steps: []string{badDropIn + " => reload ssh"}},
-		"options a run later": {before: []string{options}, steps: []string{options, `load command command = "systemctl restart ssh"`}},
-		"linked drop-in":      {prepare: "touch /srv/a; ln -s /srv/a /etc/ssh/sshd_config.d/a.conf", steps: []string{`a line path = "/srv/a"; line = "AllowUsers ops" => reload ssh`}},
-		"another port":        {steps: []string{`port line path = "/etc/ssh/sshd_config"; regexp = "^#?Port "; line = "Port 2200"; reload = "systemctl restart ssh"`}},
-		"sshd masked":         {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
-		"sshd disabled":       {steps: []string{`off service name = "ssh"; enabled = false`}},
-		"sshd left behind": { // as when systemd loses track of it, which "sshd disabled" causes only sometimes
-			steps: []string{`unit file path = "/etc/systemd/system/ssh.service.d/a.conf"; content = "[Service]\nKillMode=none\n"`, `load command command = "systemctl daemon-reload && systemctl stop ssh"`},
-			check: "systemctl is-active ssh",
-		},
-		"sshd left behind under its alias": {
+		"typo and restart":   {steps: []string{dropIn + `"Prot 22\n" => restart ssh`}},
+		"loaded by a reboot": {steps: []string{badDropIn, rebootsHost}},
+		"sshd masked":        {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
+		"sshd left behind under its alias": { // as when systemd loses track of it, which disabling it causes only sometimes
 			prepare: `mkdir -p /run/systemd/system/ssh.service.d; printf '[Service]\nKillMode=none\n' >/run/systemd/system/ssh.service.d/a.conf; systemctl daemon-reload`,
 			steps:   []string{`off service_action name = "sshd"; action = "stop"`},
 			check:   "systemctl is-active ssh",
@@ -183,29 +170,8 @@ func lockouts() map[string]lockout {
 				`load command command = "systemctl daemon-reload && systemctl stop ssh && systemctl restart ssh.socket"`,
 			},
 		},
-		"no systemd":   {prepare: "rm -r /run/systemd/system", steps: []string{badDropIn, `load command command = "kill -HUP $(cat /run/sshd.pid)"`}},
-		"sshd stopped": {steps: []string{`off service_action name = "ssh"; action = "stop"`}},
-		"unit of sshd": {steps: []string{`unit file path = "/etc/systemd/system/ssh.service.d/a.conf"; content = "[Service]\nExecStartPre=false\n" => restart ssh`}},
+		"sudoers": {steps: []string{noSudo}},
 
-		"sudoers":        {steps: []string{`sudo file path = "/etc/sudoers"; content = "root ALL=(ALL) ALL\n"; mode = "0440"`}},
-		"group for sudo": {prepare: sudoByGroup, steps: []string{`user user name = "deploy"; groups = ["adm"]`}},
-		"shell":          {steps: []string{`user user name = "deploy"; shell = "/usr/sbin/nologin"`}},
-		"line in /etc/group": {prepare: sudoByGroup, check: "getent group app", steps: []string{
-			`sudo line path = "/etc/group"; regexp = "^sudo:"; line = "sudo:x:27:"`, `app group name = "app"`,
-		}},
-		"PAM":          {steps: []string{`pam line path = "/etc/pam.d/sshd"; line = "account required pam_deny.so"; insert_before = "BOF"`}},
-		"mode of home": {steps: []string{`home directory path = "/home/deploy"; mode = "0777"`}},
-
-		"exclusive key":      {steps: []string{exclusiveKey}},
-		"login without root": {login: "user = \"deploy\"\n", steps: []string{exclusiveKey}},
-		"own key removed":    {before: []string{motd, `key authorized_key user = "deploy"; key = "{own}"`}, steps: []string{motd}},
-		"linked keys": {
-			prepare: "install -m 644 /home/deploy/.ssh/authorized_keys /srv/keys; ln -sf /srv/keys /home/deploy/.ssh/authorized_keys",
-			steps:   []string{`keys file path = "/srv/keys"; content = "` + otherKey + `\n"`},
-		},
-
-		"ufw for others":       {image: fleettest.UFW, prepare: "iptables -P FORWARD DROP", check: "iptables -S FORWARD | grep DROP", steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
-		"ufw denies us":        {image: fleettest.UFW, before: []string{allowSSH}, steps: []string{allowSSH, `us ufw action = "deny"; from = "10.0.0.0/8"; prepend = true`}},
 		"ufw narrowed too far": {image: fleettest.UFW, before: []string{allowSSH}, steps: []string{allowSSH + `; from = "192.0.2.0/24"`}},
 		"firewalld":            {image: fleettest.Firewalld, prepare: "systemctl start firewalld", steps: []string{`us firewalld rich_rule = "rule family=\"ipv4\" source address=\"{gateway}\" reject"`}},
 		"nftables drops all": {image: fleettest.Nftables, steps: []string{
@@ -213,9 +179,8 @@ func lockouts() map[string]lockout {
 		}},
 		"new rules for nft": {
 			image: fleettest.Nftables, prepare: "nft add table ip other", check: "nft list table ip other",
-			steps: []string{`nft file path = "/opt/rules"; reload = "nft -f /opt/rules"` + noSSH},
+			steps: []string{`nft file path = "/opt/rules"; reload = "nft -f /opt/rules"; content = "table inet a {\nchain b {\ntype filter hook input priority 0\ntcp dport 22 tcp flags syn reject\n}\n}\n"`},
 		},
-		"nft a run later": {image: fleettest.Nftables, prepare: "systemctl start nftables", before: []string{nftFile}, steps: []string{nftFile + " => restart nftables"}},
 		"new rules for iptables": {
 			image: fleettest.UFW, prepare: "iptables -N other; iptables -P FORWARD DROP", check: "iptables -S other; iptables -S FORWARD | grep DROP",
 			steps: []string{`rules file path = "/opt/rules"; reload = "iptables-restore /opt/rules"; content = "*filter\n-A INPUT -p tcp --syn -j REJECT\nCOMMIT\n"`},
@@ -223,10 +188,6 @@ func lockouts() map[string]lockout {
 		"address": {
 			prepare: `printf "` + network + `$(ip -4 -o a show eth0 | awk '{ print $4 }')\n" >/etc/systemd/network/a.network; systemctl restart systemd-networkd`,
 			steps:   []string{`net file path = "/etc/systemd/network/a.network"; content = "` + network + `192.0.2.7/24\n" => restart systemd-networkd`},
-		},
-		"file of our own": {
-			prepare: `echo 'rm -f /etc/nologin' >/srv/gate; printf '[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=sh /srv/gate\n' >/etc/systemd/system/gate.service; systemctl start gate`,
-			steps:   []string{`gate file path = "/srv/gate"; content = "echo closed >/etc/nologin"; confirm_after = "20s" => restart gate`},
 		},
 	}
 }
@@ -260,16 +221,22 @@ func TestSlowLockoutsRollBack(t *testing.T) {
 
 func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ lockout, op, then string }{
-		{"AllowUsers", "guard.confirm", "power cut"},
-		{"ufw for others", "guard.confirm", ""},
-		{"exclusive key", "guard.undo", "mount"},
-		{"sudoers", "guard.confirm", "full disk"},
-		{"own key removed", "guard.confirm", ""},
-		{"login without root", "guard.confirm", ""},
+	const exclusiveKey = `key authorized_key user = "deploy"; exclusive = true; key = "` + otherKey + `"`
+	for _, c := range []struct {
+		name, op, then string
+		lockout
+	}{
+		{"AllowUsers", "guard.confirm", "power cut", lockout{steps: []string{badDropIn + `; validate = "sshd -t -f %s" => reload ssh`}}},
+		{"ufw for others", "guard.confirm", "", lockout{
+			image: fleettest.UFW, prepare: "iptables -P FORWARD DROP", check: "iptables -S FORWARD | grep DROP", steps: []string{allowSSH + `; from = "192.0.2.0/24"`},
+		}},
+		{"exclusive key", "guard.undo", "mount", lockout{steps: []string{exclusiveKey}}},
+		{"sudoers", "guard.confirm", "full disk", lockout{steps: []string{noSudo}}},
+		{"own key removed", "guard.confirm", "", lockout{before: []string{motd, `key authorized_key user = "deploy"; key = "{own}"`}, steps: []string{motd}}},
+		{"login without root", "guard.confirm", "", lockout{login: "user = \"deploy\"\n", steps: []string{exclusiveKey}}},
 	} {
-		t.Run(c.lockout+" "+c.then, func(t *testing.T) {
-			r := lockouts()[c.lockout].arrange(t)
+		t.Run(c.name+" "+c.then, func(t *testing.T) {
+			r := c.arrange(t)
 			if c.then == "full disk" {
 				r.on("web1", "mkdir -p /var/lib/tf-hosts; mount -t tmpfs -o size=1m,mode=700 none /var/lib/tf-hosts")
 			}
@@ -288,8 +255,9 @@ func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 				r.on("web1", "cat /dev/zero >/var/lib/tf-hosts/filler || :")
 			}
 			r.wantLogin()
+			r.on("web1", c.check)
 			r.wantChanges()
-			r.steps(append(lockouts()[c.lockout].before, `next command command = "true"`)...)
+			r.steps(append(c.before, `next command command = "true"`)...)
 			r.want(0, "apply")
 			r.converged()
 		})

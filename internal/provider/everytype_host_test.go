@@ -434,7 +434,7 @@ func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
 	}
 	for _, kind := range steps.Types() {
 		if kind.Name == "ufw_rule" || kind.Name == "firewalld" {
-			continue // TestUFWRules and TestSlowFirewalld have them, on hosts with these firewalls
+			continue // TestSlowUFWRules and TestSlowFirewalld have them, on hosts with these firewalls
 		}
 		for _, a := range kind.Attributes {
 			if !a.Computed && !regexp.MustCompile(`(?m)^  `+a.Name+` += `).MatchString(blocks[kind.Name]) {

@@ -7,8 +7,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
-// TestFirewalld adds only one entry, because each call of firewall-cmd keeps a core busy for half a second.
-func TestFirewalld(t *testing.T) {
+// TestFirewalls adds only one entry to each firewall, because each call of their programs keeps a core busy for half a second.
+func TestFirewalls(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]
@@ -19,10 +19,17 @@ resource "conn3x_firewalld" "port" {
   port = "8080/tcp"
   {ssh:web1}
 }
+resource "conn3x_ufw_rule" "ssh" {
+  action     = "allow"
+  port       = "22/tcp"
+  enable     = true
+  depends_on = [conn3x_firewalld.port]
+  {ssh:web1}
+}
 `)
 	d.apply()
 	d.plan(false)
-	on(t, h, "firewall-cmd --query-port=8080/tcp; grep 8080 /etc/firewalld/zones/public.xml")
+	on(t, h, "firewall-cmd --query-port=8080/tcp; grep 8080 /etc/firewalld/zones/public.xml; iptables -S ufw-user-input | grep 'dport 22 '")
 }
 
 // TestSlowFirewalld sets every argument of a firewalld entry, imports an entry, and removes both.

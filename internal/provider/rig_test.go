@@ -189,7 +189,7 @@ func (d *deployer) command(args ...string) *exec.Cmd {
 	cmd.Dir = d.dir
 	cmd.Env = append([]string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + filepath.Join(d.dir, "home"), "TF_INPUT=0", "TF_IN_AUTOMATION=1", "CHECKPOINT_DISABLE=1",
-		"TF_CLI_CONFIG_FILE=" + os.DevNull,
+		"TF_CLI_CONFIG_FILE=" + os.DevNull, "GOGC=400", // as tf-hosts sets it
 	}, d.env...)
 	return cmd
 }

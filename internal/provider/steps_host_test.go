@@ -23,7 +23,7 @@ func TestStepsOnAHost(t *testing.T) {
 	h := fleet.Hosts[0]
 	for name, run := range map[string]func(*testing.T, *fleettest.Fleet, *fleettest.Host){
 		"secrets": secretsAreNowhere, "reads": readsOfAPlan, "guards": guardsOfAPlan, "rename": renamedWithoutMoved, "replaced": replacedByItsDependent,
-		"interrupt": interruptedAmidSteps, "import": importOfEachType, "occupied": occupiedPlaces,
+		"interrupt": interruptedAmidSteps, "import": importBlocks, "occupied": occupiedPlaces,
 		"login": storedLogin, "ssh_config": aliasOfSSHConfig, "handler": editedHandler,
 		"template": undefinedVariable, "git": movedBranch,
 	} {
@@ -185,7 +185,7 @@ func guardsOfAPlan(t *testing.T, fleet *fleettest.Fleet, _ *fleettest.Host) {
 	d := newDeployer(t, fleet, HostsConfig{})
 	const config = `
 resource "conn3x_command" "web__guards" {
-  for_each = toset([for i in range(50) : tostring(i)])
+  for_each = toset([for i in range(12) : tostring(i)]) # more than OpenTofu reads at once
   command  = "mkdir -p /srv/guards"
   unless   = "test -d /srv/guards"
   {ssh:web1}
@@ -197,7 +197,7 @@ resource "conn3x_command" "web__guards" {
 	before := d.hosts.Trips()
 	d.plan(false)
 	if n := d.hosts.Trips() - before; n != 1 {
-		t.Errorf("a plan of 50 guarded commands took %d round trips, want 1", n)
+		t.Errorf("a plan of 12 guarded commands took %d round trips, want 1", n)
 	}
 	// A new process does not run the old check, but its command is planned anyway.
 	d.renew()
@@ -407,10 +407,13 @@ resource "conn3x_command" "web__steps" {
 	}
 }
 
-// importOfEachType imports what is on a host, with import blocks and with the command. Objects that
+func importBlocks(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
+	importEachType(t, newDeployer(t, fleet, HostsConfig{}), h)
+}
+
+// importEachType imports what is on a host with import blocks, and returns the ID for each type. Objects that
 // match the configuration are imported without a change, so that no handler runs.
-func importOfEachType(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+func importEachType(t *testing.T, d *deployer, h *fleettest.Host) map[string]string {
 	on(t, h, `mkdir -p /srv/import; printf 'hello\n' >/srv/import/file; chmod 640 /srv/import/file; printf 'a=1\nb=2\n' >/srv/import/lines; printf '\377\0' >/srv/import/bytes
 mkdir -m 750 /srv/import/folder; ln -s "no where" /srv/import/link
 useradd --create-home --shell /bin/sh --groups adm imported; groupadd -g 4720 imported-group
@@ -555,7 +558,7 @@ resource "conn3x_user" "adopted" {
 		switch id, ok := ids[kind.Name]; {
 		case ok:
 			blocks += fmt.Sprintf("import {\nto = conn3x_%s.adopted\nid = \"{addr:web1}:%s\"\n}\n", kind.Name, id)
-		case !kind.Acts && kind.Name != "ufw_rule" && kind.Name != "firewalld": // TestUFWRules and TestSlowFirewalld have them
+		case !kind.Acts && kind.Name != "ufw_rule" && kind.Name != "firewalld": // TestSlowUFWRules and TestSlowFirewalld have them
 			t.Errorf("no conn3x_%s is imported", kind.Name)
 		}
 	}
@@ -572,7 +575,14 @@ resource "conn3x_user" "adopted" {
 	if imported["content"] != "hello\n" || imported["on_remove"] != "forget" || imported["owner"] != nil {
 		t.Errorf("imported: %v", imported)
 	}
+	return ids
+}
 
+func TestSlowImportCommandForEachType(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleetConfig(fleettest.Tools, "web1"))
+	d, h := newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]
+	ids := importEachType(t, d, h)
 	forget := []string{"state", "rm"}
 	for kind := range ids {
 		forget = append(forget, "conn3x_"+kind+".adopted")

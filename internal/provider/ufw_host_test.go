@@ -7,8 +7,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
-// TestUFWRules creates, converges, edits, imports and removes firewall rules with a real tofu.
-func TestUFWRules(t *testing.T) {
+// TestSlowUFWRules creates, converges, edits, imports and removes firewall rules with a real tofu.
+func TestSlowUFWRules(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]

@@ -2,9 +2,12 @@ package provider
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -130,7 +133,7 @@ func TestHMACKeyPlaces(t *testing.T) {
 func TestErrorsNameTheirAttribute(t *testing.T) {
 	t.Parallel()
 	d := newDeployer(t, nil, HostsConfig{})
-	for _, tt := range []struct{ what, config, at, says string }{
+	rows := []struct{ what, config, at, says string }{
 		{"mode", `mode = 640.5`, "mode", "640.5"},
 		{"mode as a word", `mode = "rw"`, "mode", `"rw"`},
 		{"on_remove", `on_remove = "purge"`, "on_remove", `"purge"`},
@@ -144,19 +147,23 @@ func TestErrorsNameTheirAttribute(t *testing.T) {
 		{"jump", "ssh {\nhost = \"h\"\njump_hosts = [\"a b\"]\n}", "jump_hosts", "a b"},
 		{"timeout", "ssh {\nhost = \"h\"\ntimeout = \"soon\"\n}", "timeout", `"soon"`},
 		{"become_method", "ssh {\nhost = \"h\"\nbecome_method = \"su\"\n}", "become_method", `"su"`},
-	} {
-		t.Run(tt.what, func(t *testing.T) {
-			config := tt.config
-			if !strings.Contains(config, "ssh {") {
-				config += "\nssh {\nhost = \"h\"\n}"
-			}
-			d.write("resource \"conn3x_file\" \"x\" {\npath = \"/x\"\n" + config + "\n}\n")
-			out := strings.Join(strings.Fields(strings.ReplaceAll(d.must(1, "validate"), "│", " ")), " ")
-			line := "on main.tf line"
-			if !strings.Contains(out, line) || !strings.Contains(out, tt.says) || !strings.Contains(out, tt.at) {
-				t.Errorf("want %q at %q:\n%s", tt.says, tt.at, out)
-			}
-		})
+	}
+	var config strings.Builder
+	for i, tt := range rows {
+		if !strings.Contains(tt.config, "ssh {") {
+			tt.config += "\nssh {\nhost = \"h\"\n}"
+		}
+		fmt.Fprintf(&config, "resource \"conn3x_file\" \"x%d\" {\npath = \"/x%[1]d\"\n%s\n}\n", i, tt.config)
+	}
+	d.write(config.String())
+	errs := strings.Split(strings.Join(strings.Fields(d.must(1, "validate")), " "), "Error: ")
+	for i, tt := range rows {
+		line := regexp.MustCompile(fmt.Sprintf(`on main.tf line \d+, in resource "conn3x_file" "x%d"`, i))
+		if !slices.ContainsFunc(errs, func(e string) bool {
+			return line.MatchString(e) && strings.Contains(e, tt.says) && strings.Contains(e, tt.at)
+		}) {
+			t.Errorf("%s: want %q at %q:\n%s", tt.what, tt.says, tt.at, strings.Join(errs, "\n"))
+		}
 	}
 }
 

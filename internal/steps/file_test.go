@@ -33,6 +33,21 @@ func TestFileOnThisMachine(t *testing.T) {
 	}
 }
 
+func TestEditAfterThePlanStays(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	h, s := NewHost(Config{}), newStep(t, "file", Values{"path": path, "content": "ours", "mode": "0600"})
+	r := twice(t, h, s)
+	if err := os.WriteFile(path, []byte("edited"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s.Prior, s.Reviewed = Values{"path": path, "content": "ours", "mode": "0644", "sha256": r.Values["sha256"]}, true // the plan shows only the mode
+	s.Args, s.Prior = s.Type.Defaults(s.Args), s.Type.Defaults(s.Prior)
+	res := h.Converge(t.Context(), s)
+	if text, err := os.ReadFile(path); err != nil || string(text) != "edited" || !errors.Is(res.Err, ErrUnplanned) {
+		t.Errorf("the step returned %v, and the file is %q, %v", res.Err, text, err)
+	}
+}
+
 // notRoot returns this machine with a login that is not root, and a directory of that login.
 func notRoot(t *testing.T) (h *Host, dir string) {
 	h = NewHost(Config{})
