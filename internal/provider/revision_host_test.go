@@ -276,9 +276,9 @@ func TestKilledBetweenWriteAndState(t *testing.T) {
 	tb.plan(false)
 }
 
-// TestFailedUpdateKeepsAFreshRevision: the connection is lost right after the change. The next
+// TestSlowFailedUpdateKeepsAFreshRevision: the connection is lost right after the change. The next
 // apply finds the file as wanted, but its watchers still run.
-func TestFailedUpdateKeepsAFreshRevision(t *testing.T) {
+func TestSlowFailedUpdateKeepsAFreshRevision(t *testing.T) {
 	t.Parallel()
 	fleet := newFleet(t, "web1")
 	web1 := fleet.Hosts[0]

@@ -22,7 +22,7 @@ func TestStepsOnAHost(t *testing.T) {
 	fleet := oneHost.borrow(t)
 	h := fleet.Hosts[0]
 	for name, run := range map[string]func(*testing.T, *fleettest.Fleet, *fleettest.Host){
-		"secrets": secretsAreNowhere, "reads": readsOfAPlan, "guards": guardsOfAPlan, "rename": renamedWithoutMoved, "replaced": replacedByItsDependent,
+		"secrets": secretsAreNowhere, "reads": readsOfAPlan, "guards": guardsOfAPlan, "replaced": replacedByItsDependent,
 		"interrupt": interruptedAmidSteps, "import": importBlocks, "occupied": occupiedPlaces,
 		"login": storedLogin, "ssh_config": aliasOfSSHConfig, "handler": editedHandler,
 		"template": undefinedVariable, "git": movedBranch,
@@ -266,10 +266,12 @@ resource "conn3x_service" "web__ssh" {
 	}
 }
 
-// renamedWithoutMoved renames a step or the key of a host. The file that the apply wrote for the
+// TestSlowRenamedWithoutMoved renames a step or the key of a host. The file that the apply wrote for the
 // new name must not be removed with the old one.
-func renamedWithoutMoved(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+func TestSlowRenamedWithoutMoved(t *testing.T) {
+	t.Parallel()
+	fleet := oneHost.borrow(t)
+	d, h := newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]
 	config := `
 resource "conn3x_file" "web__NAME" {
   for_each  = toset(["KEY"])
@@ -580,7 +582,7 @@ resource "conn3x_user" "adopted" {
 
 func TestSlowImportCommandForEachType(t *testing.T) {
 	t.Parallel()
-	fleet := fleettest.New(t, fleetConfig(fleettest.Tools, "web1"))
+	fleet := fleettest.New(t, fleetConfig(fleettest.Tools, "web1")) // TestStepsOnAHost creates the same users
 	d, h := newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]
 	ids := importEachType(t, d, h)
 	forget := []string{"state", "rm"}

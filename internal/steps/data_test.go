@@ -30,7 +30,7 @@ func TestHostFacts(t *testing.T) {
 	}
 }
 
-func TestFactsOnARealHost(t *testing.T) {
+func TestFactsOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("ip route replace 1.1.1.1 dev eth0") // the hosts of the tests have no default route

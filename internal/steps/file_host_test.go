@@ -18,7 +18,7 @@ func oddNames() []string {
 }
 
 // ansible 6013, 17396; pyinfra 603: a blank, a quote or a newline in a name.
-func TestBlankOrQuoteInANameBreaksTheStepOnEachHost(t *testing.T) {
+func TestSlowBlankOrQuoteInANameBreaksTheStep(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		for _, name := range oddNames() {
@@ -357,10 +357,10 @@ print $log join(" ", sort keys %seen), "\n"; close $log; rename "/srv/f-half-see
 	})
 }
 
-// A source of 2 GiB is copied without being held in memory.
+// A source of 400 MiB is copied without being held in memory.
 func TestSlowSourceLargerThanTheMemory(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it carries 2 GiB")
+		t.Skip("it carries 400 MiB")
 	}
 	b := realHost(t, "h1")
 	source := filepath.Join(t.TempDir(), "source")
@@ -370,7 +370,7 @@ func TestSlowSourceLargerThanTheMemory(t *testing.T) {
 	}
 	_, err = io.WriteString(f, "begin")
 	if err == nil {
-		err = f.Truncate(2 << 30)
+		err = f.Truncate(400 << 20) // twice the limit below
 	}
 	if cerr := f.Close(); err != nil || cerr != nil {
 		t.Fatal(err, cerr)
@@ -379,7 +379,7 @@ func TestSlowSourceLargerThanTheMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	twice(t, b.Host, newStep(t, "file", Values{"path": "/srv/f-large", "source": source}))
-	if got := b.shell("stat -c %s /srv/f-large; head -c 5 /srv/f-large; rm /srv/f-large"); got != "2147483648\nbegin" {
+	if got := b.shell("stat -c %s /srv/f-large; head -c 5 /srv/f-large; rm /srv/f-large"); got != "419430400\nbegin" {
 		t.Errorf("arrived: %s", got)
 	}
 	status, err := os.ReadFile("/proc/self/status")

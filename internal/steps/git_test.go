@@ -58,7 +58,7 @@ func (g gitBed) expect(dir, script, want string) {
 	}
 }
 
-func TestGitRefsOnEachHost(t *testing.T) {
+func TestSlowGitRefs(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		g := newGitBed(b, "/srv/git-refs")

@@ -231,7 +231,7 @@ func TestRebootIsDoneWhenTheHostIsBack(t *testing.T) {
 }
 
 // ansible 72629, 57768: containers have the boot ID of their kernel.
-func TestRestartOfAHostThatSharesItsBootID(t *testing.T) {
+func TestSlowRestartOfAHostThatSharesItsBootID(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "same-id")
 	b.write("/etc/shared-boot-id", "11111111-2222-3333-4444-555555555555\n", 0o444)

@@ -167,7 +167,7 @@ while systemctl is-active --quiet 'planter-*'; do sleep 0.1; done`)
 
 // Root writes a file only if at most one other user can change the directories above it. In a sticky directory, the
 // owner of the directory inside it counts.
-func TestFoldersAboveAFileThatOthersCanChangeOnEachHost(t *testing.T) {
+func TestSlowFoldersAboveAFileThatOthersCanChange(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`for user in p-alice p-bob; do id $user >/dev/null 2>&1 || useradd -M $user; done

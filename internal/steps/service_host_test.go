@@ -145,7 +145,7 @@ func TestTemplateUnitNeedsAnInstance(t *testing.T) {
 	}
 }
 
-func TestServiceActionActsOnceAndFailsWhereItCannotOnEachHost(t *testing.T) {
+func TestSlowServiceActionActsOnceAndFailsWhereItCannot(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-act.service", sleeper)
@@ -223,7 +223,7 @@ func TestServiceActionActsOnceAndFailsWhereItCannotOnEachHost(t *testing.T) {
 
 // Handlers exceeded the start limit of systemd, which left the service down. A pass, which has no state, then reported
 // that nothing had to be done.
-func TestHandlerRunsIntoTheStartLimitOnEachHost(t *testing.T) {
+func TestSlowHandlerRunsIntoTheStartLimit(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-limit.service", "[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=1\n"+sleeper)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestTimerOnEachHost(t *testing.T) {
+func TestSlowTimer(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		args := Values{"name": "t-job", "on_calendar": "yearly", "command": `/bin/sh -c 'echo "100% of $$USER" >/srv/t-job'`, "user": "root", "description": "50% done", "persistent": true}
@@ -52,7 +52,7 @@ func TestTimerOnEachHost(t *testing.T) {
 	})
 }
 
-func TestStepLeavesWhatOthersMadeOnEachHost(t *testing.T) {
+func TestSlowStepLeavesWhatOthersMade(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.useApt()
