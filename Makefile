@@ -105,9 +105,14 @@ macos: ## Check that the program compiles for macOS, and run go vet for it
 			$$(go list -deps -f '{{if not .Standard}}{{.Dir}}{{end}}' ./cmd/tf-hosts | grep "^$$PWD/") || exit; \
 	done
 
-lint: ## Run golangci-lint (built once from tools/lint), and check the language and go.mod
+lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and check the language and go.mod
 	"$$(tools/deps lint)" run ./...
 	"$$(tools/deps lint)" fmt --diff
+	@# The tests write the scripts as hosts get them.
+	@tools/deps shellcheck
+	dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && \
+		go test -short -run '^TestScriptsForShellcheck$$' -artifacts -outputdir "$$dir" ./internal/steps ./runner ./runner/guard && \
+		shellcheck .ci/run tools/deps tools/times internal/doctor/facts.sh $$(find "$$dir" -name '*.sh')
 	go mod tidy -diff
 	go run ./tools/words
 

@@ -69,6 +69,9 @@ func recipes() map[Image]recipe {
 // Images returns all images.
 func Images() []Image { return slices.Sorted(maps.Keys(recipes())) }
 
+// QuickImages returns the images that "make test" builds. Only slow tests may use the others.
+func QuickImages() []Image { return []Image{Plain, Tools, Firewalls} }
+
 // ErrNoImage means that a host needs an image or a disk that has not been built.
 var ErrNoImage = errors.New("an image of the hosts is missing")
 
@@ -118,6 +121,9 @@ func findImage(cache string, hc HostConfig) (image, error) {
 	}
 	img, err := imageIn(cache, hc.Image)
 	dirs, target := strings.Split(img.lower(), ":"), "tests"
+	if !slices.Contains(QuickImages(), hc.Image) {
+		target = "slow"
+	}
 	if hc.VM != "" {
 		img = image{disk: diskIn(vmRootIn(cache, img), hc.VM)}
 		dirs, target = []string{img.disk}, "vm"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"testing"
 	"time"
@@ -17,11 +18,21 @@ func Require(t testing.TB, hosts ...HostConfig) {
 	if testing.Short() && !required {
 		t.Skip("boots hosts, which -short leaves out")
 	}
+	for _, h := range hosts { // also on a machine that has all images
+		if !slices.Contains(QuickImages(), h.Image) && !isSlow(t.Name()) {
+			t.Fatalf(`"make test" does not build the image %q; use one of %q, or begin the name of the test with TestSlow`, h.Image, QuickImages())
+		}
+	}
 	if _, _, err := prepare(Config{Hosts: hosts}); err != nil && required {
 		t.Fatal(err)
 	} else if err != nil {
 		t.Skip(err)
 	}
+}
+
+// isSlow reports whether "make test" leaves a test out. The Makefile has the same pattern for the tests that it can run.
+func isSlow(name string) bool {
+	return regexp.MustCompile(`^(TestSlow|TestVM|Benchmark)|OnEachHost/(bookworm|busybox)(/|$)`).MatchString(name)
 }
 
 // Tool returns the path of a program that a test needs. If this machine does not have it, the test is

@@ -1,6 +1,6 @@
 // Command hosts manages test hosts for the Makefile and for developers:
 //
-//	images TARGET     builds the missing images for the demo, the tests or the virtual machines: all, tests or vm
+//	images TARGET     builds the missing images for the demo, the tests, the slow tests or the virtual machines: all, tests, slow or vm
 //	sweep             removes hosts of processes that have died
 //	up N              boots N hosts until Ctrl-C, and prints how to log in
 //	fleet BINARY DIR  boots the two hosts of the tutorial until Ctrl-C, and writes their files to DIR
@@ -58,16 +58,19 @@ func run(ctx context.Context, args []string) error {
 
 // hostsOf returns a host with each image that a target of tools/deps needs.
 func hostsOf(target string) (hosts []fleettest.HostConfig) {
+	images := []fleettest.Image{fleettest.Plain}
 	switch target {
 	case "tests":
-		for _, image := range fleettest.Images() {
-			hosts = append(hosts, fleettest.HostConfig{Image: image})
-		}
-		return hosts
+		images = fleettest.QuickImages()
+	case "slow":
+		images = fleettest.Images()
 	case "vm":
 		return []fleettest.HostConfig{{VM: fleettest.SystemdBoot}, {VM: fleettest.GRUB}, {VM: fleettest.GRUBOnBtrfs}}
 	}
-	return fleettest.Hosts(1)
+	for _, image := range images {
+		hosts = append(hosts, fleettest.HostConfig{Image: image})
+	}
+	return hosts
 }
 
 func cloud(ctx context.Context, cfg fleettest.Config, dir string) error {
