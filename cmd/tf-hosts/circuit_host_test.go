@@ -664,7 +664,7 @@ const fourSteps = `circuit "web" {
 `
 
 // If an apply ends between a change and its handler, the next apply runs the handler once.
-func TestCircuitLosesNoNotification(t *testing.T) {
+func TestSlowCircuitLosesNoNotification(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	content := func(text string) { r.circuit("web.circuit.hcl", strings.ReplaceAll(fourSteps, "CONTENT", text)) }
@@ -761,7 +761,7 @@ circuit "facts" {
 `
 
 // One of three hosts does not answer, which stops the circuit. With --skip-unreachable, the others get all steps.
-func TestCircuitSkipsUnreachableHosts(t *testing.T) {
+func TestSlowCircuitSkipsUnreachableHosts(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2", "web3")
 	hosts := `{ web1 = "{web1}", web2 = "{web2}", web3 = "{web3}" }`

@@ -132,7 +132,7 @@ func TestRescueSystemIsNotErased(t *testing.T) {
 }
 
 // The output has the address of a host that was there before, and that accepts our key.
-func TestOlderHostIsNotTakenForANewMachine(t *testing.T) {
+func TestSlowOlderHostIsNotTakenForANewMachine(t *testing.T) {
 	t.Parallel()
 	for _, image := range []string{"nixos", "debian"} {
 		t.Run(image, func(t *testing.T) {

@@ -275,7 +275,7 @@ func TestFromFlakeToHosts(t *testing.T) {
 }
 
 // After init, every change is made in the flake alone.
-func TestHostsFollowTheFlake(t *testing.T) {
+func TestSlowHostsFollowTheFlake(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "one"}, {Name: "two"}, {Name: "three"}}})
 	one, two, three := fleet.Hosts[0], fleet.Hosts[1], fleet.Hosts[2]

@@ -26,7 +26,7 @@ import (
 // another answer. So a new script is covered without a change here, and one run can meet a hundred liars.
 
 // Root on a host gets no command run on the deployer, and nothing from its store but the host's own system.
-func TestLyingHost(t *testing.T) {
+func TestSlowLyingHost(t *testing.T) {
 	t.Parallel()
 	r := newLiarRig(t)
 	r.deploy(r.old.Out)

@@ -35,7 +35,7 @@ func (c *cloudRig) wantErased(want map[string]int) {
 
 // Only a machine that we have created for a node is installed without --install.
 // The host keys come from the output, because the age of a host alone would prevent its installation otherwise.
-func TestImportedAndRenamedMachinesAreNotInstalled(t *testing.T) {
+func TestSlowImportedAndRenamedMachinesAreNotInstalled(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	c.add("old", cloudMachine{address: 11, image: "debian", keyInOutput: true})

@@ -136,7 +136,7 @@ func TestOneApplyFromNothing(t *testing.T) {
 	}
 }
 
-func TestMachinesThatFailDoNotStopTheOthers(t *testing.T) {
+func TestSlowMachinesThatFailDoNotStopTheOthers(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	systems := map[string]*fleettest.Closure{}
@@ -173,7 +173,7 @@ func TestMachinesThatFailDoNotStopTheOthers(t *testing.T) {
 }
 
 // A machine is replaced only with consent, and then its node is deployed again, although the address is the same.
-func TestReplacingMachines(t *testing.T) {
+func TestSlowReplacingMachines(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	a := c.add("a", cloudMachine{address: 11})
@@ -229,7 +229,7 @@ func TestReplacingMachines(t *testing.T) {
 	c.want(0, "plan", "-detailed-exitcode")
 }
 
-func TestForgedStateRedirectsNoNode(t *testing.T) {
+func TestSlowForgedStateRedirectsNoNode(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	c.add("a", cloudMachine{address: 11, keyInOutput: true})
@@ -264,7 +264,7 @@ func TestForgedStateRedirectsNoNode(t *testing.T) {
 }
 
 // The setting "machines" adds no start of OpenTofu to an apply that changes no machine.
-func TestMachinesAddNoStartsOfTofu(t *testing.T) {
+func TestSlowMachinesAddNoStartsOfTofu(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	log, wrapper := filepath.Join(c.dir, "starts"), filepath.Join(c.dir, "tofu")

@@ -11,7 +11,7 @@ import (
 
 // The project in the address has a typing error. No host is connected to, and the server gets no
 // second state.
-func TestMistypedProjectDeploysNothing(t *testing.T) {
+func TestSlowMistypedProjectDeploysNothing(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

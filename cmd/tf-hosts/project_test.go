@@ -110,9 +110,9 @@ func newMirror(t *testing.T) (tofurc string) {
 	return fmt.Sprintf("provider_installation {\n  filesystem_mirror {\n    path = %q\n  }\n}\n", dir)
 }
 
-// TestProjectMeansTheSameAsUnderTofu applies each project with plain tofu and moves it in. Then it applies the project
+// TestSlowProjectMeansTheSameAsUnderTofu applies each project with plain tofu and moves it in. Then it applies the project
 // from nothing with tf-hosts. The lines "env" and "flag" of a project are for both programs.
-func TestProjectMeansTheSameAsUnderTofu(t *testing.T) {
+func TestSlowProjectMeansTheSameAsUnderTofu(t *testing.T) {
 	tofutest.Engine(t)
 	t.Parallel()
 	files, _ := filepath.Glob("testdata/projects/*.txtar")
@@ -273,7 +273,7 @@ func (p *project) useWrapper() {
 	p.environ = append(p.environ, "TF_HOSTS_TOFU="+filepath.Join(p.dir, "wrapper"))
 }
 
-func TestWrapperThatHidesChanges(t *testing.T) {
+func TestSlowWrapperThatHidesChanges(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, "-- main.tf --\n")
 	p.useWrapper()
@@ -433,7 +433,7 @@ resource "terraform_data" "further" { triggers_replace = [path.module, file("f")
 }
 
 // OpenTofu cannot read a circuit, in whichever file it is.
-func TestCircuitsInAndBesideTheRootModule(t *testing.T) {
+func TestSlowCircuitsInAndBesideTheRootModule(t *testing.T) {
 	t.Parallel()
 	const circuit = "circuit \"%[1]s\" {\n  hosts = {}\n  step \"a\" {\n    directory { path = \"/a\" }\n  }\n}\noutput \"%[1]s\" { value = \"${path.module} ${trimspace(file(\"${path.module}/f\"))}\" }\n"
 	for _, name := range []string{"a.tf", "a.tofu", "a.circuit.hcl"} {

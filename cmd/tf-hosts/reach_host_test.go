@@ -102,7 +102,7 @@ func TestSSHAndExecReachHostsOfCircuits(t *testing.T) {
 }
 
 // The address of a host can come from a resource. status and history select hosts of circuits, also on a fresh machine.
-func TestLookAtHostsOfCircuits(t *testing.T) {
+func TestSlowLookAtHostsOfCircuits(t *testing.T) {
 	t.Parallel()
 	r := newReachRig(t, "terraform_data.address.output")
 	r.want(tfhosts.ExitNodesFailed, "exec", "--on", "db1", "true") // its address is not known yet

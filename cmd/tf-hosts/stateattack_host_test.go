@@ -23,7 +23,7 @@ import (
 // Another user of the project writes a state with steps that no configuration has. Before an apply is
 // accepted, these steps must not start a program or read a file, unless the configuration names it. A host
 // that only the state names gets a login for the removal, but no password. Steps of the configuration still work.
-func TestStateWriterRunsNothing(t *testing.T) {
+func TestSlowStateWriterRunsNothing(t *testing.T) {
 	strace := fleettest.Tool(t, "strace")
 	r := newCircuitRig(t, "web1", "evil")
 	// The attacker's host accepts every login, and records everything that it receives.

@@ -100,7 +100,7 @@ func TestSteadyApply(t *testing.T) {
 }
 
 // Every form of nixos_conf can be deployed.
-func TestKindsOfNixosConf(t *testing.T) {
+func TestSlowKindsOfNixosConf(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

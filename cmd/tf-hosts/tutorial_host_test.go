@@ -70,7 +70,7 @@ func pattern(text string) *regexp.Regexp {
 
 // The commands of the tutorial print what the page shows. A block without an output block must print nothing.
 // "first terminal" is a shell that stays open.
-func TestTutorial(t *testing.T) {
+func TestSlowTutorial(t *testing.T) {
 	t.Parallel()
 	fleettest.Require(t)
 	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "tutorial", "first-fleet.md"))

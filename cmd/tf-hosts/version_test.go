@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestGoInstallReportsTheVersion(t *testing.T) {
+func TestSlowGoInstallReportsTheVersion(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds the program")
 	}
