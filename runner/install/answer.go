@@ -17,7 +17,10 @@ import (
 const longestAnswer = 1 << 20
 
 // word matches names of devices, types of file systems, UUIDs, boot IDs and the names of store paths.
-var word = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9!+=?:._-]{0,255}$`)
+var word = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9!+=?:._-]*$`)
+
+// isWord checks the length apart from the expression. With {0,255}, compiling it would slow down each start of the program.
+func isWord(text string) bool { return len(text) <= 256 && word.MatchString(text) }
 
 var errIncomplete = errors.New("the output of the host is incomplete")
 
@@ -49,7 +52,7 @@ func parseFacts(answer []byte) (Facts, error) {
 			return value == NixOS || value == Installer || value == Other
 		case "boot":
 			f.BootID = value
-			return word.MatchString(value)
+			return isWord(value)
 		case "mounted":
 			f.Mounted = true
 		case "below":
@@ -58,7 +61,7 @@ func parseFacts(answer []byte) (Facts, error) {
 			f.Age = parseAge(value)
 		case "layout":
 			f.Layout = value
-			return word.MatchString(value) || isStorePath(value)
+			return isWord(value) || isStorePath(value)
 		case "finished":
 			f.Finished = value
 			return isStorePath(value)
@@ -77,7 +80,7 @@ func parseFacts(answer []byte) (Facts, error) {
 }
 
 func isStorePath(text string) bool {
-	return nix.IsStorePath(text) && word.MatchString(strings.TrimPrefix(text, nix.DefaultStore+"/"))
+	return nix.IsStorePath(text) && isWord(strings.TrimPrefix(text, nix.DefaultStore+"/"))
 }
 
 // parseAge returns UnknownAge unless the text is a number of seconds.
@@ -100,7 +103,7 @@ func parseDisks(answer []byte, devices []string, wipesAll bool) (Disks, error) {
 				change(&all[i])
 			}
 		}
-		return word.MatchString(name)
+		return isWord(name)
 	}
 	err := eachLine(answer, func(key, value string) bool {
 		first, rest, _ := strings.Cut(value, " ")
@@ -109,7 +112,7 @@ func parseDisks(answer []byte, devices []string, wipesAll bool) (Disks, error) {
 			size, ends, _ := strings.Cut(rest, " ")
 			sectors, err := strconv.ParseUint(size, 10, 54)
 			all = append(all, Disk{name: first, size: sectors * 512, zeros: ends == "zeros", Wiped: wipesAll})
-			return err == nil && word.MatchString(first) && len(all) <= mostDisks
+			return err == nil && isWord(first) && len(all) <= mostDisks
 		case "content":
 			if len(all) == 0 {
 				return false
@@ -154,7 +157,7 @@ func parseContent(line string) (c content) {
 		switch name, value := tag[1], tag[2]; {
 		case name == "LABEL":
 			c.label = value
-		case !word.MatchString(value):
+		case !isWord(value):
 		case name == "TYPE":
 			c.kind = value
 		case name == "PTTYPE":
