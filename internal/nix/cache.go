@@ -50,7 +50,8 @@ const mostCached = 5000
 func (r *identification) findKeys(ctx context.Context) {
 	var asking sync.WaitGroup
 	var settings, evaluator string
-	if r.cfg.CacheDir != "" && len(r.all) > 0 {
+	inStore := func(e *evaluation) bool { return strings.HasPrefix(e.file, DefaultStore+"/") }
+	if r.cfg.CacheDir != "" && slices.ContainsFunc(r.all, func(e *evaluation) bool { return inStore(e) || e.attr.flake != "" }) {
 		asking.Go(func() { settings = r.settings(ctx) })
 	}
 	if slices.ContainsFunc(r.all, func(e *evaluation) bool { return e.attr.raw }) {
@@ -70,7 +71,7 @@ func (r *identification) findKeys(ctx context.Context) {
 	for _, e := range r.all {
 		switch {
 		case settings == "":
-		case strings.HasPrefix(e.file, DefaultStore+"/"):
+		case inStore(e):
 			e.key = keyOf(settings, e.file+r.cfg.Values)
 		case e.attr.flake != "":
 			if source := r.source(ctx, r.dir, e.attr.flake); source != "" {
