@@ -158,9 +158,6 @@ func TestDoctorFindsTheGraphsOwnBackend(t *testing.T) {
 		}
 	}
 
-	if err := s.state.WriteFile(t.Context(), "/usr/local/bin/tf-hosts", readFile(t, st.binary), 0o755); err != nil {
-		t.Fatal(err)
-	}
 	if _, err := s.state.Exec(t.Context(), "bash", "-euc", fmt.Sprintf(
 		"systemd-run --quiet --unit=states tf-hosts backend serve --init --users %s --dir %s --listen 127.0.0.1:%d; until (exec 3<>/dev/tcp/127.0.0.1/%d) 2>/dev/null; do sleep 0.1; done",
 		usersFile, statesDir, statePort, statePort)); err != nil {

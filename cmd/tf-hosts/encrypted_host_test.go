@@ -22,8 +22,9 @@ variable "passphrase" { default = "not the right passphrase" }
 terraform {
   encryption {
     key_provider "pbkdf2" "k" {
-      passphrase = var.passphrase
-      iterations = 200000
+      passphrase    = var.passphrase
+      iterations    = 200000
+      hash_function = "sha256"
     }
     method "aes_gcm" "m" { keys = key_provider.pbkdf2.k }
     state { method = method.aes_gcm.m }
@@ -57,11 +58,12 @@ func TestSlowEncryptStatePage(t *testing.T) {
 		t.Fatal(err)
 	}
 	exports := fmt.Sprintf("export PATH=%q:$PATH TF_HOSTS_SETUP=%q\n", p.dir, filepath.Join(p.dir, "tf-hosts.json"))
+	keyProvider := regexp.MustCompile(`key_provider "pbkdf2" .*\{`) // with its defaults, each key takes half a second
 	var keys []string
 	page := readFile(t, filepath.Join(repository, "docs", "how-to", "encrypt-state.md"))
 	for _, block := range regexp.MustCompile("(?s)```(sh|hcl encryption.tf)\n(.*?)```").FindAllStringSubmatch(page, -1) {
 		if block[1] != "sh" {
-			p.add("-- encryption.tf --\n" + block[2])
+			p.add("-- encryption.tf --\n" + keyProvider.ReplaceAllString(block[2], "$0\niterations = 200000\nhash_function = \"sha256\""))
 			continue
 		}
 		p.sh(exports + block[2])

@@ -181,7 +181,11 @@ func TestSlowNoStateIsLost(t *testing.T) {
 
 	s.row(t, "encryption is turned on", func(t *testing.T, r *rig) {
 		wantDone(t, r.with(`TF_ENCRYPTION=
-key_provider "pbkdf2" "new" { passphrase = "correct-horse-battery-staple" }
+key_provider "pbkdf2" "new" {
+  passphrase    = "correct-horse-battery-staple"
+  iterations    = 200000
+  hash_function = "sha256"
+}
 method "aes_gcm" "new" { keys = key_provider.pbkdf2.new }
 method "unencrypted" "old" {}
 state {

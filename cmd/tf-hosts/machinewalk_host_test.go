@@ -97,8 +97,11 @@ type machineWalk struct {
 func (c *cloudRig) walk() *machineWalk {
 	w := &machineWalk{cloudRig: c}
 	c.rig = c.asking(w.at).with(asksAll+"=1", "TF_RECLAIM_OWN_LOCK=1")
-	image := fleettest.FileSystem(c.t, "debian")
+	image, prepare := fleettest.FileSystem(c.t, "debian"), c.cloud.OnCreate
 	c.cloud.OnCreate = func(name string) {
+		if prepare != nil {
+			prepare(name)
+		}
 		c.attach(name, "sda", image)
 		w.at("cloud.create")
 	}

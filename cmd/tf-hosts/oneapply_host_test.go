@@ -57,11 +57,12 @@ func (c *cloudRig) withStateServer(st stage, m cloudMachine) *fleettest.Closure 
 	c.more["self_backend"] = map[string]any{"node": "state", "port": statePort, "path": statePath}
 	c.more["http_backend"] = map[string]any{"address": c.address, "pinned": false, "username": testUser, "password_file": "password", "retry_max": 0}
 	unit := strings.Replace(serveUnit("", fmt.Sprintf("--dir %s --listen 127.0.0.1:%d", statesDir, statePort)), usersFile, "/var/lib/keys/users", 1)
-	binary, err := os.ReadFile(st.binary)
-	if err != nil {
-		c.t.Fatal(err)
+	c.cloud.OnCreate = func(name string) {
+		if name == "state" {
+			st.install(c.t, c.cloud.Machine(name))
+		}
 	}
-	return c.system("state", fleettest.ClosureSpec{Files: map[string]string{"bin/tf-hosts": string(binary)}, Units: map[string]string{backendUnit: unit}})
+	return c.system("state", fleettest.ClosureSpec{Units: map[string]string{backendUnit: unit}})
 }
 
 // servedState returns the state on the disk of the node "state".
@@ -89,7 +90,6 @@ func TestOneApplyFromNothing(t *testing.T) {
 	c.writeSetup()
 	git := member{c.rig}.git
 	git("init", "-q", "-b", "main")
-	git("config", "core.compression", "0") // the system of the state server is large
 	git("add", "flake.nix", "infra", "systems", "tf-hosts.json", "password")
 	git("commit", "-qm", "the fleet")
 

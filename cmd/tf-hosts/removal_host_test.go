@@ -201,8 +201,9 @@ func TestForgetADeadHost(t *testing.T) {
 	r.circuit("encryption.tf", `terraform {
   encryption {
     key_provider "pbkdf2" "k" {
-      passphrase = "a passphrase for this test"
-      iterations = 200000
+      passphrase    = "a passphrase for this test"
+      iterations    = 200000
+      hash_function = "sha256"
     }
     method "aes_gcm" "m" { keys = key_provider.pbkdf2.k }
     state { method = method.aes_gcm.m }

@@ -117,7 +117,7 @@ func newRig(t testing.TB, fleet *fleettest.Fleet) *rig {
 	r := &rig{
 		t: t, dir: dir, fleet: fleet, address: hs.URL + "/state/test/fleet",
 		nodes: map[string]map[string]any{}, server: hs,
-		runner: map[string]any{"limits": map[string]any{"steady": 2, "connect": 30}},
+		runner: map[string]any{"limits": map[string]any{"steady": 1, "connect": 30}},
 	}
 	if err := os.WriteFile(filepath.Join(dir, "password"), []byte(testPassword+"\n"), 0o600); err != nil {
 		t.Fatal(err)

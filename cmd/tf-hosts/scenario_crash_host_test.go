@@ -321,6 +321,7 @@ func TestSlowBackendMachineIsLostForGood(t *testing.T) {
 	}
 	s.with("BOOTSTRAP=1").want(tfhosts.ExitUnreachable, "apply")
 	s.state = fleet.Hosts[2]
+	st.install(t, s.state)
 	withUsers(t, s.state)
 	s.onHost(stateNode, s.state)
 	s.want(0, "state-restore", "--local")

@@ -46,13 +46,14 @@ func deploymentTFHosts(t *testing.T, st stage) {
 	certs := map[string]string{}
 	for i, h := range fleet.Hosts {
 		name := fmt.Sprintf("prod.app%d", i+1)
+		st.install(t, h)
 		withUsers(t, h)
 		r.onHost(name, h)
 		cert, key := certificate(t, h.Addr())
 		certs[name] = cert
 		closures[name] = r.system(name, fleettest.ClosureSpec{
 			Version: "1",
-			Files:   map[string]string{"bin/tf-hosts": readFile(t, st.binary), "etc/tls/cert.pem": cert, "etc/tls/key.pem": key},
+			Files:   map[string]string{"etc/tls/cert.pem": cert, "etc/tls/key.pem": key},
 			Units: map[string]string{"ssl.service": serveUnit("", fmt.Sprintf(
 				"--dir %s --listen 0.0.0.0:%d --tls-cert @toplevel@/etc/tls/cert.pem --tls-key @toplevel@/etc/tls/key.pem", statesDir, port))},
 		})

@@ -71,10 +71,22 @@ func buildStage(t *testing.T) stage {
 	return stage{filepath.Join(p.dir, "tf-hosts")}
 }
 
-// serveUnit returns a unit that runs "tf-hosts backend serve" of its own system.
+// install writes the program to a host. In a system, each run would have to hash its 30 MB, and each deploy to copy them.
+func (st stage) install(t testing.TB, h *fleettest.Host) {
+	t.Helper()
+	binary, err := os.ReadFile(st.binary)
+	if err == nil {
+		err = h.WriteFile(t.Context(), "/usr/local/bin/tf-hosts", string(binary), 0o755)
+	}
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// serveUnit returns a unit that runs "tf-hosts backend serve". The unit names its system, so each new system restarts it.
 func serveUnit(before, args string) string {
-	return "[Service]\nType=exec\nStateDirectory=tf-hosts-states\nStateDirectoryMode=0700\nRestart=on-failure\n" +
-		"ExecStart=/bin/sh -c '" + before + "exec @toplevel@/bin/tf-hosts backend serve --init --users " + usersFile + " " + args + "'\n"
+	return "[Service]\nType=exec\nStateDirectory=tf-hosts-states\nStateDirectoryMode=0700\nRestart=on-failure\nEnvironment=SYSTEM=@toplevel@\n" +
+		"ExecStart=/bin/sh -c '" + before + "exec /usr/local/bin/tf-hosts backend serve --init --users " + usersFile + " " + args + "'\n"
 }
 
 // withUsers writes the credentials of the state server to a host. As on a real NixOS host, they are
@@ -93,7 +105,6 @@ func withUsers(t *testing.T, h *fleettest.Host) {
 // selfRig is a fleet whose node prod.state serves the state of the graph.
 type selfRig struct {
 	*rig
-	stage stage
 	state *fleettest.Host
 	apps  []*fleettest.Host
 	// listen is where the server of the node listens, before is the time in seconds for which it
@@ -108,7 +119,8 @@ type selfRig struct {
 // newSelfRig uses the first host for the backend. The others are prod.app1 and so on.
 func newSelfRig(t *testing.T, st stage, fleet *fleettest.Fleet, hosts []*fleettest.Host) *selfRig {
 	t.Helper()
-	s := &selfRig{rig: newRig(t, fleet), stage: st, state: hosts[0], apps: hosts[1:], listen: fmt.Sprintf("127.0.0.1:%d", statePort)}
+	s := &selfRig{rig: newRig(t, fleet), state: hosts[0], apps: hosts[1:], listen: fmt.Sprintf("127.0.0.1:%d", statePort)}
+	st.install(t, s.state)
 	withUsers(t, s.state)
 	s.onHost(stateNode, s.state)
 	for i, h := range s.apps {
@@ -145,7 +157,7 @@ func (s *selfRig) stateVersion(version string) {
 		before = fmt.Sprintf("sleep %d; ", s.before)
 	}
 	s.system(stateNode, fleettest.ClosureSpec{
-		Version: version, Files: map[string]string{"bin/tf-hosts": readFile(s.t, s.stage.binary)}, PreSwitch: s.preSwitch, Behaviour: s.switching,
+		Version: version, PreSwitch: s.preSwitch, Behaviour: s.switching,
 		Units: map[string]string{backendUnit: serveUnit(before, "--dir "+statesDir+" --listen "+s.listen)},
 	})
 }

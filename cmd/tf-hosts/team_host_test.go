@@ -149,8 +149,9 @@ func TestSlowTeam(t *testing.T) {
 	t.Parallel()
 	for name, encryption := range map[string]string{"plain": "", "encrypted": `
 key_provider "pbkdf2" "team" {
-  passphrase = "correct-horse-battery-staple"
-  iterations = 200000
+  passphrase    = "correct-horse-battery-staple"
+  iterations    = 200000
+  hash_function = "sha256"
 }
 method "aes_gcm" "team" { keys = key_provider.pbkdf2.team }
 state { method = method.aes_gcm.team }

@@ -13,8 +13,9 @@ func TestSlowUnreadableStepInAnEncryptedState(t *testing.T) {
 terraform {
   encryption {
     key_provider "pbkdf2" "k" {
-      passphrase = "a passphrase for this test"
-      iterations = 200000
+      passphrase    = "a passphrase for this test"
+      iterations    = 200000
+      hash_function = "sha256"
     }
     method "aes_gcm" "m" {
       keys = key_provider.pbkdf2.k
