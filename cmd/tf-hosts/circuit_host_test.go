@@ -378,7 +378,7 @@ variable "key" {}
 // This is the syntax that circuits of Conn3x use: fields of hosts, items from any list, steps that
 // exclude each other, and dependencies between circuits by the addresses of resources, including
 // those of handlers.
-func TestCircuitInTheWordsOfConn3x(t *testing.T) {
+func TestSlowCircuitInTheWordsOfConn3x(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.circuit("web.circuit.hcl", `locals {
@@ -913,7 +913,7 @@ moved {
 
 // A step that was renamed without a moved block keeps what is on its host, even if a step before it fails. Afterwards,
 // the new step still removes what the old one has made.
-func TestCircuitRenamesWithoutAMove(t *testing.T) {
+func TestSlowCircuitRenamesWithoutAMove(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	text := func(name, command string, steps bool) string {

@@ -32,8 +32,8 @@ func (r *circuitRig) circuitFiles() (names []string) {
 	return names
 }
 
-// TestCircuitInAModule uses a ready-made circuit: a module with variables and outputs, called in a .tf file.
-func TestCircuitInAModule(t *testing.T) {
+// TestSlowCircuitInAModule uses a ready-made circuit: a module with variables and outputs, called in a .tf file.
+func TestSlowCircuitInAModule(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.write("motd/variables.tf", `variable "hosts" {
@@ -292,8 +292,8 @@ module "group" {
 	}
 }
 
-// TestSavedPlanOnLateHosts removes steps from a host whose address OpenTofu reads only in a plan.
-func TestSavedPlanOnLateHosts(t *testing.T) {
+// TestSlowSavedPlanOnLateHosts removes steps from a host whose address OpenTofu reads only in a plan.
+func TestSlowSavedPlanOnLateHosts(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.write("vms/main.tf", "resource \"terraform_data\" \"vm\" {\n  input = \"{web1}\"\n}\noutput \"addresses\" {\n  value = { web1 = terraform_data.vm.output }\n}\n")

@@ -89,7 +89,7 @@ func TestPlanOfACircuitOnATerminal(t *testing.T) {
 }
 
 // A fresh CI runner has no record of what the hosts run, so it must ask them.
-func TestLogsShowWhatATerminalShows(t *testing.T) {
+func TestSlowLogsShowWhatATerminalShows(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

@@ -141,7 +141,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 
 // The backend listens only on the loopback interface of its node. It is reached through the same SSH
 // connection as the checks of the node.
-func TestDoctorFindsTheGraphsOwnBackend(t *testing.T) {
+func TestSlowDoctorFindsTheGraphsOwnBackend(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})

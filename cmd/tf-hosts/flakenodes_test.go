@@ -204,7 +204,7 @@ func TestOnlyTheNecessaryNixWork(t *testing.T) {
 }
 
 // The settings of unselected nodes of a hive are not read, unless an output would store them.
-func TestSelectionInAHive(t *testing.T) {
+func TestSlowSelectionInAHive(t *testing.T) {
 	t.Parallel()
 	fleettest.Require(t)
 	r := newRig(t, nil)

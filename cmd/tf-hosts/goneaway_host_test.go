@@ -56,7 +56,7 @@ func TestForwardSurvivesItsConnection(t *testing.T) {
 
 // The reader of stderr goes away during the deploy, as "| head" does, and the switch fails if it
 // cannot print. The deploy is finished and recorded.
-func TestStdoutClosesDuringTheSwitch(t *testing.T) {
+func TestSlowStdoutClosesDuringTheSwitch(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

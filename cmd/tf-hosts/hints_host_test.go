@@ -12,7 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func TestHintRestoresTheLostStateOfAGroup(t *testing.T) {
+func TestSlowHintRestoresTheLostStateOfAGroup(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet).with("TF_HOSTS_SETUP=missing.json") // only --setup finds the file

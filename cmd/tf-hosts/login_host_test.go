@@ -102,7 +102,7 @@ func TestOwnLoginAndOneQuestionForSudo(t *testing.T) {
 }
 
 // Like Tailscale SSH, an sshd accepts the method "none" if the user has an empty password.
-func TestDoctorWithAHostThatNeedsNoKey(t *testing.T) {
+func TestSlowDoctorWithAHostThatNeedsNoKey(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
 		SSHDConfig: "Match all\nPermitRootLogin yes\nPasswordAuthentication yes\nPermitEmptyPasswords yes",

@@ -184,7 +184,7 @@ resource "terraform_data" "x" { triggers_replace = var.v }
 output "v" { value = var.v }
 `
 
-func TestInputsAreNeverIgnored(t *testing.T) {
+func TestSlowInputsAreNeverIgnored(t *testing.T) {
 	t.Parallel()
 	const state = `{"version": 4, "lineage": "l", "serial": 1, "resources": [{}]}`
 	for _, row := range []struct {
@@ -227,7 +227,7 @@ func TestVariablesFromAPipe(t *testing.T) {
 }
 
 // This setting is in no plan, but the state needs it for the day on which the block is gone.
-func TestApplyWithoutChangesStoresTheLifecycle(t *testing.T) {
+func TestSlowApplyWithoutChangesStoresTheLifecycle(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, oneResource)
 	for _, text := range []string{`resource "terraform_data" "db" {}`, "resource \"terraform_data\" \"db\" {\n  lifecycle { destroy = false }\n}", ""} {
@@ -323,7 +323,7 @@ func (p *project) startApply() (cmd *exec.Cmd, stderr *bytes.Buffer, tofu int) {
 	return cmd, stderr, tofu
 }
 
-func TestPlanBesideAnApply(t *testing.T) {
+func TestSlowPlanBesideAnApply(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, waiting)
 	apply, stderr, _ := p.startApply()
@@ -340,7 +340,7 @@ func TestPlanBesideAnApply(t *testing.T) {
 	p.wantClean()
 }
 
-func TestProjectAfterSIGKILL(t *testing.T) {
+func TestSlowProjectAfterSIGKILL(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, waiting)
 	apply, _, _ := p.startApply()
@@ -357,7 +357,7 @@ func TestProjectAfterSIGKILL(t *testing.T) {
 }
 
 // "systemctl stop" signals every process. After a second interrupt, OpenTofu would exit without storing the state.
-func TestOneInterruptInTotal(t *testing.T) {
+func TestSlowOneInterruptInTotal(t *testing.T) {
 	t.Parallel()
 	for _, to := range []string{"all processes", "tf-hosts", "tf-hosts with a wrapper"} {
 		t.Run(to, func(t *testing.T) {
@@ -394,7 +394,7 @@ func TestOneInterruptInTotal(t *testing.T) {
 }
 
 // Each version of the project has another path in the Nix store.
-func TestReadOnlyProject(t *testing.T) {
+func TestSlowReadOnlyProject(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, `-- main.tf --
 variable "v" {}

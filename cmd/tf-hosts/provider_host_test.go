@@ -135,7 +135,7 @@ func (r *rig) writeReceipt(h *fleettest.Host, kind string, args steps.Values) {
 // A state with host steps needs the provider, which tf-hosts serves. Steps that are in no circuit
 // are read in one round trip, and removed according to their on_remove, with a login of the
 // configuration.
-func TestStepsOfAStateAreServed(t *testing.T) {
+func TestSlowStepsOfAStateAreServed(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]

@@ -102,56 +102,55 @@ func handshake(t *testing.T, addr string, cert []byte) {
 // deploymentTFHostsBootstrap: one host becomes the backend and one an application server. The deployer
 // has no backend.
 func deploymentTFHostsBootstrap(t *testing.T, st stage) {
-	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(6)})
-	for i, row := range []struct {
-		name    string
-		prepare func(*selfRig)
-	}{
-		{"pinned address", func(*selfRig) {}},
-		{"address derived from self_backend", func(s *selfRig) {
+	t.Run("pinned address", func(t *testing.T) { bootstrapTwoHosts(t, st, func(*selfRig) {}) })
+	t.Run("address derived from self_backend", func(t *testing.T) {
+		bootstrapTwoHosts(t, st, func(s *selfRig) {
 			s.address = fmt.Sprintf("http://localhost:%d%s", fleettest.FreePort(t), statePath)
 			s.pin(false)
-		}},
-		{"server that also listens on the network", func(s *selfRig) {
-			s.listen = fmt.Sprintf("0.0.0.0:%d", statePort)
-		}},
-	} {
-		t.Run(row.name, func(t *testing.T) {
-			s := newSelfRig(t, st, fleet, fleet.Hosts[2*i:2*i+2])
-			row.prepare(s)
-			s.version("1")
-			s.want(tfhosts.ExitUnreachable, "apply") // without BOOTSTRAP=1
-
-			res := s.with("BOOTSTRAP=1").want(0, "apply")
-			wantInOrder(t, res.stderr, "tf-hosts: [cycle 1/2]", "tf-hosts: [wait]", "tf-hosts: [migrate]", "tf-hosts: [cycle 2/2]", "tf-hosts: [verdict]")
-			s.wantVerdicts(deployed(stateNode, "prod.app1"))
-			if s.has("terraform.tfstate") || !s.has("terraform.tfstate.migrated") {
-				t.Error("the local state did not become the marker")
-			}
-			state, cycleOne := s.served(), s.stateFile("terraform.tfstate.migrated")
-			s.wantNodes(cycleOne, stateNode)
-			s.wantNodes(state, stateNode, "prod.app1")
-			if got, want := state.Get("lineage").Str, cycleOne.Get("lineage").Str; got != want || got == "" {
-				t.Errorf("lineage on the backend = %q, that of cycle 1 = %q", got, want)
-			}
-			s.wantNoGap()
-
-			node, app := s.sshCount(s.state), s.sshCount(s.apps[0])
-			if app.Connections != 2 {
-				t.Errorf("connections to the app's host = %d, want one to plan and deploy, and one to confirm", app.Connections)
-			}
-			s.want(0, "apply")
-			s.wantVerdicts(map[string]tfhosts.Status{})
-			s.want(0, "plan", "--", "-detailed-exitcode")
-			wantNode := node // the server is reached through SSH
-			wantNode.Connections, wantNode.Accepted = node.Connections+3, node.Accepted+3
-			app.Connections, app.Accepted = app.Connections+1, app.Accepted+1 // the apply asks both hosts
-			if got := s.sshCount(s.state); got != wantNode {
-				t.Errorf("SSH to the backend's host after two steady runs: %+v, want %+v", got, wantNode)
-			}
-			if got := s.sshCount(s.apps[0]); got != app {
-				t.Errorf("SSH to the app's host after two steady runs: %+v, want %+v", got, app)
-			}
 		})
+	})
+}
+
+func TestSlowBootstrapOfAServerThatListensOnTheNetwork(t *testing.T) {
+	t.Parallel()
+	bootstrapTwoHosts(t, buildStage(t), func(s *selfRig) { s.listen = fmt.Sprintf("0.0.0.0:%d", statePort) })
+}
+
+func bootstrapTwoHosts(t *testing.T, st stage, prepare func(*selfRig)) {
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
+	s := newSelfRig(t, st, fleet, fleet.Hosts)
+	prepare(s)
+	s.version("1")
+	s.want(tfhosts.ExitUnreachable, "apply") // without BOOTSTRAP=1
+
+	res := s.with("BOOTSTRAP=1").want(0, "apply")
+	wantInOrder(t, res.stderr, "tf-hosts: [cycle 1/2]", "tf-hosts: [wait]", "tf-hosts: [migrate]", "tf-hosts: [cycle 2/2]", "tf-hosts: [verdict]")
+	s.wantVerdicts(deployed(stateNode, "prod.app1"))
+	if s.has("terraform.tfstate") || !s.has("terraform.tfstate.migrated") {
+		t.Error("the local state did not become the marker")
+	}
+	state, cycleOne := s.served(), s.stateFile("terraform.tfstate.migrated")
+	s.wantNodes(cycleOne, stateNode)
+	s.wantNodes(state, stateNode, "prod.app1")
+	if got, want := state.Get("lineage").Str, cycleOne.Get("lineage").Str; got != want || got == "" {
+		t.Errorf("lineage on the backend = %q, that of cycle 1 = %q", got, want)
+	}
+	s.wantNoGap()
+
+	node, app := s.sshCount(s.state), s.sshCount(s.apps[0])
+	if app.Connections != 2 {
+		t.Errorf("connections to the app's host = %d, want one to plan and deploy, and one to confirm", app.Connections)
+	}
+	s.want(0, "apply")
+	s.wantVerdicts(map[string]tfhosts.Status{})
+	s.want(0, "plan", "--", "-detailed-exitcode")
+	wantNode := node // the server is reached through SSH
+	wantNode.Connections, wantNode.Accepted = node.Connections+3, node.Accepted+3
+	app.Connections, app.Accepted = app.Connections+1, app.Accepted+1 // the apply asks both hosts
+	if got := s.sshCount(s.state); got != wantNode {
+		t.Errorf("SSH to the backend's host after two steady runs: %+v, want %+v", got, wantNode)
+	}
+	if got := s.sshCount(s.apps[0]); got != app {
+		t.Errorf("SSH to the app's host after two steady runs: %+v, want %+v", got, app)
 	}
 }

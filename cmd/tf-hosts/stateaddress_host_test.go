@@ -98,7 +98,7 @@ func besideEavesdropper(t *testing.T, host string, users []server.User, do func(
 }
 
 // No address is configured, and another user of this machine runs a server at the default one.
-func TestLocalUserListensAtTheDefaultAddress(t *testing.T) {
+func TestSlowLocalUserListensAtTheDefaultAddress(t *testing.T) {
 	t.Parallel()
 	const statePath = "/state/project1/example"
 	node := map[string]any{"nixos_conf": "/nix/store/00000000000000000000000000000000-system", "host": "192.0.2.1"}

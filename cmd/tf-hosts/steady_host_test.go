@@ -138,7 +138,7 @@ func TestSlowKindsOfNixosConf(t *testing.T) {
 }
 
 // The login has sudo rights, but nix does not trust it.
-func TestLacksASignatureByATrustedKey(t *testing.T) {
+func TestSlowLacksASignatureByATrustedKey(t *testing.T) {
 	t.Parallel()
 	const password = "sudo-secret-that-must-not-show"
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Users: []fleettest.User{

@@ -93,7 +93,7 @@ func TestPlainTofuSharesAStore(t *testing.T) {
 	})
 }
 
-func TestStoreWithoutAStateDeploysNothing(t *testing.T) {
+func TestSlowStoreWithoutAStateDeploysNothing(t *testing.T) {
 	onEachStore(t, createdOnce, func(t *testing.T, p *project, server *servertest.Server) {
 		refused := func(p *project, code int, names string, verbs ...string) {
 			t.Helper()
@@ -200,7 +200,7 @@ func moveThroughEveryPlace(t *testing.T, files string) {
 }
 
 // Each way to a store refuses a route on which others could read the credentials, and shows how to allow it.
-func TestStoreOnAnotherMachineNeedsVerifiedTLS(t *testing.T) {
+func TestSlowStoreOnAnotherMachineNeedsVerifiedTLS(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, createdOnce)
 	bucket, database := servertest.PlainS3(t), servertest.Postgres(t)
@@ -258,7 +258,7 @@ resource "terraform_data" "env" {
 }
 
 // Since PostgreSQL 15, users cannot create anything in the schema public.
-func TestUserOfASharedDatabase(t *testing.T) {
+func TestSlowUserOfASharedDatabase(t *testing.T) {
 	t.Parallel()
 	server, p := servertest.Postgres(t), newProject(t, createdOnce)
 	p.environ, p.more["http_backend"] = append(p.environ, server.Env...), nil
