@@ -58,8 +58,9 @@ ExecReload=/bin/sh -c 'date +%%s%%N >>/var/log/nginx/reloaded'
 [Install]
 WantedBy=multi-user.target
 E
-systemctl daemon-reload
-systemctl enable --now nginx`)
+# "systemctl enable" would reload all units, which is slow.
+ln -s /etc/systemd/system/nginx.service /etc/systemd/system/multi-user.target.wants/
+systemctl start nginx`)
 	}
 	return r
 }

@@ -46,7 +46,7 @@ func newRolloutRig(t *testing.T, startSeconds int, names ...string) *rolloutRig 
 	t.Parallel()
 	r := &rolloutRig{newCircuitRig(t, names...), names}
 	for _, name := range names {
-		r.on(name, fmt.Sprintf("cat >/etc/systemd/system/app.service <<'E'\n%sE\ncat >/srv/app <<'E'\n%sE\necho 0 >/srv/version; systemctl daemon-reload; systemctl start app",
+		r.on(name, fmt.Sprintf("cat >/etc/systemd/system/app.service <<'E'\n%sE\ncat >/srv/app <<'E'\n%sE\necho 0 >/srv/version; systemctl start app",
 			appUnit, fmt.Sprintf(appProgram, startSeconds)))
 	}
 	return r
