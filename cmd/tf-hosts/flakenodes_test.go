@@ -65,7 +65,7 @@ func (f *flake) write(version string) {
 
 // Plans and applies of unchanged flakes evaluate nothing, until the garbage collector removes the systems.
 // The store is one of the test, so that it can be collected. The provisioner's command does nothing.
-func TestUnchangedFlakeNodes(t *testing.T) {
+func TestSlowUnchangedFlakeNodes(t *testing.T) {
 	t.Parallel()
 	fleettest.Require(t)
 	r := newRig(t, nil)

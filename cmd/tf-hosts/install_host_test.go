@@ -10,7 +10,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func TestInstallFlag(t *testing.T) {
+func TestSlowInstallFlag(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{NoPenalties: true}}})
 	r, h := newRig(t, fleet), fleet.Hosts[0]

@@ -23,7 +23,7 @@ ExecStart=/bin/sleep infinity
 `
 
 // The health checks of a setup are for its system, and not for the one that a rollback has restored.
-func TestSlowKeysOfARestoredNode(t *testing.T) {
+func TestKeysOfARestoredNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{})
 	r := newRig(t, fleet)
@@ -41,8 +41,8 @@ func TestSlowKeysOfARestoredNode(t *testing.T) {
 	}
 }
 
-// TestKeysOfNodes follows the keys of two nodes through their life, and then looks for them everywhere else.
-func TestKeysOfNodes(t *testing.T) {
+// TestSlowKeysOfNodes follows the keys of two nodes through their life, and then looks for them everywhere else.
+func TestSlowKeysOfNodes(t *testing.T) {
 	t.Parallel()
 	deploy := []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "a"}, {Name: "b", Users: deploy}}})

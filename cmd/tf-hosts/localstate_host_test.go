@@ -14,7 +14,7 @@ import (
 
 // This test follows docs/how-to/local-state.md: a fleet is deployed without a server, the
 // machine with the state is lost, and later the state moves to a server.
-func TestNoServerNeeded(t *testing.T) {
+func TestSlowNoServerNeeded(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

@@ -72,7 +72,7 @@ func (c *cloudRig) servedState() gjson.Result {
 }
 
 // One command goes from a cloud without machines to a fleet that holds its own state.
-func TestOneApplyFromNothing(t *testing.T) {
+func TestSlowOneApplyFromNothing(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
 	c := newCloudRig(t)

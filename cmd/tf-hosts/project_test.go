@@ -244,7 +244,7 @@ func TestProvisionerCannotWaitForTheTerminal(t *testing.T) {
 	}
 }
 
-func TestConsentToDestroyOwnResources(t *testing.T) {
+func TestSlowConsentToDestroyOwnResources(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, oneResource)
 	want := func(value string) {

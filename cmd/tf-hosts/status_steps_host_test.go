@@ -16,7 +16,7 @@ import (
 )
 
 // status and drift also compare the host steps with the last apply, in one round trip for each host.
-func TestStatusAndDriftCheckSteps(t *testing.T) {
+func TestSlowStatusAndDriftCheckSteps(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	h, other := fleet.Hosts[0], fleet.Hosts[1]
