@@ -17,12 +17,12 @@ import (
 // awaySeconds is how long the state server is down while its node is redeployed.
 const awaySeconds = 60
 
-// An apply redeploys the node that serves its own state, and ten others. The server is down for a
-// minute.
+// An apply redeploys the node that serves its own state, and as many others as it deploys at once. The
+// server is down for a minute.
 func TestSlowBackendNodeIsRedeployedMidApply(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
-	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(11)})
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(5)})
 	s := newSelfRig(t, st, fleet, fleet.Hosts)
 	s.version("1")
 	s.with("BOOTSTRAP=1").want(0, "apply")
@@ -35,7 +35,7 @@ func TestSlowBackendNodeIsRedeployedMidApply(t *testing.T) {
 			Version: "2", Behaviour: map[string]fleettest.Behaviour{"activate": {SleepSeconds: 25}},
 		})
 	}
-	s.want(0, "apply")
+	s.want(0, "apply", "-parallelism=4")
 	names := []string{stateNode}
 	for i := range s.apps {
 		names = append(names, fmt.Sprintf("prod.app%d", i+1))
