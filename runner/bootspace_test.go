@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -72,12 +71,9 @@ func TestRoomOnTheBootPartition(t *testing.T) {
 				write("nix/store/y/bin/systemd-boot", "BOOT_MOUNT_POINT = Path(\"/boot\")\nCONFIGURATION_LIMIT = int(\""+row.limit+"\")\n")
 			}
 			write("room", "df() { printf 'Filesystem\\nx 9 9 1024 9%% /boot\\n'; }\n"+system.BootDefault+bootSpaceScript)
-			for _, shell := range [][]string{{"bash", "--posix"}, {"busybox", "sh"}, {"dash"}} {
-				fleettest.Tool(t, shell[0])
-				out, err := exec.Command(shell[0], append(shell[1:len(shell):len(shell)], dir+"/room", dir+"/nix/store/new")...).CombinedOutput()
-				if (err == nil) != (row.says == "") || !strings.Contains(string(out), row.says) || row.says == "" && len(out) > 0 {
-					t.Errorf("%s: %v: %s, want %q", shell[0], err, out, row.says)
-				}
+			out, err := exec.Command("bash", "--posix", dir+"/room", dir+"/nix/store/new").CombinedOutput()
+			if (err == nil) != (row.says == "") || !strings.Contains(string(out), row.says) || row.says == "" && len(out) > 0 {
+				t.Errorf("%v: %s, want %q", err, out, row.says)
 			}
 		})
 	}

@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/host"
@@ -41,15 +40,12 @@ try 3 8; try 2 8; try 0 8; try 2 8; try 2 7
 func TestBootedSystemStaysInTheMenu(t *testing.T) {
 	t.Parallel()
 	for _, installer := range []string{"install-systemd-boot.sh", "install-grub.sh", "limine-install.sh"} {
-		for _, shell := range [][]string{{"bash", "--posix"}, {"busybox", "sh"}, {"dash"}} {
-			fleettest.Tool(t, shell[0])
-			root := t.TempDir()
-			script := strings.NewReplacer("/nix/", root+"/nix/", "/run/", root+"/run/", "/boot/", root+"/boot/").
-				Replace(system.Systems + system.BootDefault + "keep_booted() {\n" + keepBootedScript + "}\n" + menuHost)
-			out, err := exec.Command(shell[0], append(shell[1:len(shell):len(shell)], "-c", script, "sh", installer)...).CombinedOutput()
-			if got, want := strings.Join(strings.Fields(string(out)), " "), ": :booted : :booted loses:"; err != nil || got != want {
-				t.Errorf("%s, %s: printed %q, %v; want %q", installer, shell[0], got, err, want)
-			}
+		root := t.TempDir()
+		script := strings.NewReplacer("/nix/", root+"/nix/", "/run/", root+"/run/", "/boot/", root+"/boot/").
+			Replace(system.Systems + system.BootDefault + "keep_booted() {\n" + keepBootedScript + "}\n" + menuHost)
+		out, err := exec.Command("bash", "--posix", "-c", script, "sh", installer).CombinedOutput()
+		if got, want := strings.Join(strings.Fields(string(out)), " "), ": :booted : :booted loses:"; err != nil || got != want {
+			t.Errorf("%s: printed %q, %v; want %q", installer, got, err, want)
 		}
 	}
 }

@@ -4,48 +4,40 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
 type files = map[string]string
 
-// printsWith runs a script after bootdefault.sh in each shell, on a host that has only these files.
+// printsWith runs a script after bootdefault.sh, on a host that has only these files.
 func printsWith(t *testing.T, name, script, want string, layers ...files) {
 	t.Helper()
-	for shellName, shell := range shells() {
-		t.Run(name+"/"+shellName, func(t *testing.T) {
-			t.Parallel()
-			fleettest.Tool(t, shell[0])
-			s := &stand{t: t, root: t.TempDir()}
-			for _, layer := range layers {
-				for _, file := range slices.Sorted(maps.Keys(layer)) {
-					s.must(os.MkdirAll(filepath.Dir(s.root+file), 0o755))
-					s.write(file, layer[file])
-				}
+	t.Run(name, func(t *testing.T) {
+		t.Parallel()
+		s := &stand{t: t, root: t.TempDir()}
+		for _, layer := range layers {
+			for _, file := range slices.Sorted(maps.Keys(layer)) {
+				s.must(os.MkdirAll(filepath.Dir(s.root+file), 0o755))
+				s.write(file, layer[file])
 			}
-			s.write("script", "set -u\n"+system.BootDefault+script)
-			text, err := os.ReadFile(s.root + "/script")
-			s.must(err)
-			s.write("script", strings.ReplaceAll(string(text), "/sys/firmware/", s.root+"/sys/firmware/"))
-			cmd := exec.Command(shell[0], append(slices.Clone(shell[1:]), s.root+"/script")...)
-			cmd.Env = []string{"PATH=/usr/bin:/bin"}
-			if shell[0] == "busybox" {
-				cmd.Env = []string{"PATH=" + applets}
-			}
-			out, err := cmd.CombinedOutput()
-			got := strings.Join(strings.Fields(strings.NewReplacer(s.store(""), "", s.root, "").Replace(string(out))), " ")
-			if err != nil || got != want {
-				t.Errorf("printed %q, %v; want %q", got, err, want)
-			}
-		})
-	}
+		}
+		s.write("script", "set -u\n"+system.BootDefault+script)
+		text, err := os.ReadFile(s.root + "/script")
+		s.must(err)
+		s.write("script", strings.ReplaceAll(string(text), "/sys/firmware/", s.root+"/sys/firmware/"))
+		cmd := sh(s.root + "/script")
+		cmd.Env = []string{"PATH=/usr/bin:/bin"}
+		out, err := cmd.CombinedOutput()
+		got := strings.Join(strings.Fields(strings.NewReplacer(s.store(""), "", s.root, "").Replace(string(out))), " ")
+		if err != nil || got != want {
+			t.Errorf("printed %q, %v; want %q", got, err, want)
+		}
+	})
 }
 
 func bootEntry(generation int, system string) string {

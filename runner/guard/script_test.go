@@ -5,7 +5,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -18,23 +17,11 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// applets is a directory with the programs of BusyBox.
-var applets string
-
-func TestMain(m *testing.M) {
-	applets, _ = os.MkdirTemp("", "applets")
-	_ = exec.Command("busybox", "--install", "-s", applets).Run() // tests that need BusyBox look for it
-	code := m.Run()
-	_ = os.RemoveAll(applets)
-	os.Exit(code)
-}
-
 // stand is a directory that the scripts use as a host. It has three systems: one runs, one is the
 // profile, and one is the boot default.
 type stand struct {
-	t     *testing.T
-	root  string
-	shell []string
+	t    *testing.T
+	root string
 }
 
 const standSTC = `#!/bin/sh
@@ -60,13 +47,15 @@ case $3 in
 	ln -s "$4" "${P%/*}/system-7-link"
 	;;
 --switch-generation) n=$4 ;;
+--rollback) n=4 ;;
 esac
 ln -sfn "system-$n-link" "$P"
 `
 
-func newStand(t *testing.T, shell ...string) *stand {
+func newStand(t *testing.T) *stand {
 	t.Helper()
-	s := &stand{t: t, root: t.TempDir(), shell: shell}
+	fleettest.Tool(t, "flock")
+	s := &stand{t: t, root: t.TempDir()}
 	for _, dir := range []string{"run/nixos", "run/systemd/system", "boot/loader/entries", "nix/var/nix/profiles", "nix/var/nix/gcroots/tf-hosts", "run/tf-hosts-run.r"} {
 		s.must(os.MkdirAll(filepath.Join(s.root, dir), 0o755))
 	}
@@ -78,12 +67,9 @@ func newStand(t *testing.T, shell ...string) *stand {
 		s.write("nix/store/"+name+"/sw/bin/nix-env", standNixEnv)
 		s.behaviour(name, "", "")
 		s.must(os.Symlink("/bin/true", s.store(name)+"/sw/bin/sync")) // these tests need no power cut, and a disk may be slow
+		s.must(os.Symlink("/bin/true", s.store(name)+"/sw/bin/fallocate"))
 		s.write("nix/store/"+name+"/sw/bin/systemctl", "#!/bin/sh\n[ ! -e @root@/deaf ] || exit 1\n[ $1 = show ] && cat @root@/failed 2>/dev/null\nexit 0\n")
 		s.write("nix/store/"+name+"/sw/bin/journalctl", "#!/bin/sh\necho why it failed\n")
-	}
-	if shell[0] == "busybox" { // the scripts look here before /usr/bin
-		s.must(os.Mkdir(s.root+"/nix/var/nix/profiles/default", 0o755))
-		s.must(os.Symlink(applets, s.root+"/nix/var/nix/profiles/default/bin"))
 	}
 	s.must(os.Symlink(s.store("ran"), s.root+"/run/current-system"))
 	s.must(os.Symlink(s.store("profile"), s.root+"/nix/var/nix/profiles/system-5-link"))
@@ -142,8 +128,7 @@ func (s *stand) behaviour(name, before, after string) {
 }
 
 func (s *stand) command(verb ...string) *exec.Cmd {
-	argv := append(append([]string{}, s.shell...), s.root+"/script", verb[0], "r")
-	cmd := exec.Command(argv[0], append(argv[1:], verb[1:]...)...)
+	cmd := sh(append([]string{s.root + "/script", verb[0], "r"}, verb[1:]...)...)
 	log, err := os.OpenFile(s.root+"/run/tf-hosts-run.r/log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	s.must(err)
 	s.t.Cleanup(func() { _ = log.Close() })
@@ -177,7 +162,7 @@ func (s *stand) until(phase string) {
 
 func (s *stand) decide(word string, programs ...string) string {
 	s.t.Helper()
-	out, err := exec.Command(s.shell[0], slices.Concat(s.shell[1:], []string{s.root + "/decide", "r", word, ""}, programs)...).Output()
+	out, err := sh(append([]string{s.root + "/decide", "r", word, ""}, programs...)...).Output()
 	s.must(err)
 	answer, _, _ := strings.Cut(string(out), "\n")
 	return answer
@@ -197,9 +182,9 @@ const (
 	asWanted = "new system-7-link new"
 )
 
-// shells returns the shells that a host may have as /bin/sh. On NixOS it is bash.
-func shells() map[string][]string {
-	return map[string][]string{"bash": {"bash", "--posix"}, "busybox": {"busybox", "sh"}, "dash": {"dash"}}
+// sh returns a command of the /bin/sh of NixOS.
+func sh(args ...string) *exec.Cmd {
+	return exec.Command("bash", append([]string{"--posix"}, args...)...)
 }
 
 // fails returns the behaviour of a switch that leaves a failed unit.
@@ -220,11 +205,10 @@ func failedWith(file string) func(*stand) {
 	}
 }
 
-// TestActivateScript runs the script under each shell. The running system, the profile and the boot
+// TestActivateScript runs the script. The running system, the profile and the boot
 // default of the host are three different systems.
 func TestActivateScript(t *testing.T) {
-	fleettest.Tool(t, "dash")
-	fleettest.Tool(t, "flock")
+	t.Parallel()
 	for _, row := range []struct {
 		name          string
 		before, after string // of the new system
@@ -239,6 +223,22 @@ func TestActivateScript(t *testing.T) {
 		{name: "the switch fails", before: "[ $1 != test ] || exit 3", verdict: "rolled_back the switch failed with exit code 3", has: asBefore},
 		{name: "the switch fails after its work", after: "[ $1 != test ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 		{name: "the switch hangs", after: "[ $1 != test ] || sleep 60", record: map[string]string{"limit": "1"}, verdict: "rolled_back the switch did not end within 1 s", has: asBefore},
+		{
+			name: "the switch ignores TERM", after: "[ $1 != test ] || { trap '' TERM; sleep 600; }", record: map[string]string{"limit": "1"},
+			verdict: "rolled_back the switch did not end within 1 s", has: asBefore,
+		},
+		{
+			name: "no system can write to a full /boot", word: "confirmed", before: "[ $1 != boot ] || exit 1",
+			prepare: func(s *stand) { s.behaviour("default", "[ $1 != boot ] || exit 1", "") },
+			verdict: "rolled_back making it the boot default failed with exit code 1", has: asBefore,
+		},
+		{
+			name: "the rollback goes one generation too far", word: "confirmed", verdict: "rolled_back the profile could not be set", has: asBefore,
+			prepare: func(s *stand) {
+				s.write("set-fails", "")
+				s.must(os.Symlink(s.store("ran"), s.root+"/nix/var/nix/profiles/system-4-link"))
+			},
+		},
 		{name: "boot fails", word: "confirmed", after: "[ $1 != boot ] || exit 1", verdict: "rolled_back making it the boot default failed with exit code 1", has: asBefore},
 		{name: "the profile cannot be set", word: "confirmed", prepare: func(s *stand) { s.write("set-fails", "") }, verdict: "rolled_back the profile could not be set", has: asBefore},
 		{name: "the lock cannot be written", prepare: func(s *stand) { s.must(os.MkdirAll(s.root+"/run/tf-hosts.lock", 0o700)) }, verdict: "not_started the host's lock could not be written", has: asBefore},
@@ -299,49 +299,47 @@ func TestActivateScript(t *testing.T) {
 		{name: "plain", record: map[string]string{"guard": "0"}, verdict: "deployed", has: asWanted},
 		{name: "plain, and it fails", record: map[string]string{"guard": "0"}, after: "[ $1 != switch ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 	} {
-		for name, shell := range shells() {
-			t.Run(row.name+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				fleettest.Tool(t, shell[0])
-				s := newStand(t, shell...)
-				s.behaviour("new", row.before, row.after)
-				for file, text := range row.record {
-					s.record(file, text)
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			s := newStand(t)
+			s.behaviour("new", row.before, row.after)
+			for file, text := range row.record {
+				s.record(file, text)
+			}
+			if row.prepare != nil {
+				row.prepare(s)
+			}
+			if row.word != "" {
+				s.record("guard", "60")
+			}
+			cmd := s.command("run")
+			s.must(cmd.Start())
+			if row.word != "" {
+				s.until("confirm")
+				if got := s.has(); got != "new system-5-link default" {
+					t.Errorf("while it waits the host has %q, want only the running system changed", got)
 				}
-				if row.prepare != nil {
-					row.prepare(s)
+				if got := s.decide(row.word); got != row.word {
+					t.Errorf("decision = %q, want %q", got, row.word)
 				}
-				if row.word != "" {
-					s.record("guard", "60")
-				}
-				cmd := s.command("run")
-				s.must(cmd.Start())
-				if row.word != "" {
-					s.until("confirm")
-					if got := s.has(); got != "new system-5-link default" {
-						t.Errorf("while it waits the host has %q, want only the running system changed", got)
-					}
-					if got := s.decide(row.word); got != row.word {
-						t.Errorf("decision = %q, want %q", got, row.word)
-					}
-				}
-				s.must(cmd.Wait())
-				if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
-					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
-				}
-				// A record is used once.
-				s.must(s.command("run").Run())
-				if got := s.has(); got != row.has {
-					t.Errorf("a second start changed the host to %q", got)
-				}
-			})
-		}
+			}
+			s.must(cmd.Wait())
+			if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
+				t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
+			}
+			// A record is used once.
+			s.must(s.command("run").Run())
+			if got := s.has(); got != row.has {
+				t.Errorf("a second start changed the host to %q", got)
+			}
+		})
 	}
 }
 
 // TestActivateScriptKilled kills the process at each phase. Afterwards "settle" must leave the host
 // with one system, whether the host has rebooted in between or not.
 func TestActivateScriptKilled(t *testing.T) {
+	t.Parallel()
 	for _, row := range []struct {
 		name, phase  string
 		word         string
@@ -362,58 +360,55 @@ func TestActivateScriptKilled(t *testing.T) {
 		{"at the boot default during the rollback, and it booted", "back-boot", "confirmed", true, "rolled_back the host restarted during the activation", asBefore, "default", "boot"},
 		{"after the boot default during the rollback", "back-boot", "confirmed", false, "rolled_back killed", asBefore, "ran", "boot"},
 	} {
-		for name, shell := range shells() {
-			t.Run(row.name+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				fleettest.Tool(t, shell[0])
-				s := newStand(t, shell...)
-				s.record("guard", "60")
-				action := map[string]string{"test": "test", "boot": "boot", "confirm": "none"}[row.phase]
-				if row.old != "" {
-					action = map[string]string{"ran": "test", "default": "boot"}[row.old]
-				}
-				hangs := `[ -e @root@/settling ] || case $1 in ` + action + `) touch @root@/stuck; sleep 60 ;; esac`
-				if row.old == "" {
-					s.behaviour("new", "", hangs)
-				} else {
-					s.behaviour("new", "", "[ $1 != "+row.fails+" ] || exit 3")
-					s.behaviour(row.old, hangs, "")
-				}
-				cmd := s.command("run")
-				s.must(cmd.Start())
-				if row.word != "" {
-					s.until("confirm")
-					s.decide(row.word)
-				}
-				s.until(row.phase)
-				if row.phase != "confirm" {
-					for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-						if _, err := os.Stat(s.root + "/stuck"); err == nil {
-							break
-						}
+		t.Run(row.name, func(t *testing.T) {
+			t.Parallel()
+			s := newStand(t)
+			s.record("guard", "60")
+			action := map[string]string{"test": "test", "boot": "boot", "confirm": "none"}[row.phase]
+			if row.old != "" {
+				action = map[string]string{"ran": "test", "default": "boot"}[row.old]
+			}
+			hangs := `[ -e @root@/settling ] || case $1 in ` + action + `) touch @root@/stuck; sleep 60 ;; esac`
+			if row.old == "" {
+				s.behaviour("new", "", hangs)
+			} else {
+				s.behaviour("new", "", "[ $1 != "+row.fails+" ] || exit 3")
+				s.behaviour(row.old, hangs, "")
+			}
+			cmd := s.command("run")
+			s.must(cmd.Start())
+			if row.word != "" {
+				s.until("confirm")
+				s.decide(row.word)
+			}
+			s.until(row.phase)
+			if row.phase != "confirm" {
+				for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+					if _, err := os.Stat(s.root + "/stuck"); err == nil {
+						break
 					}
 				}
-				s.must(cmd.Process.Kill())
-				_ = cmd.Wait() // it was killed
-				s.write("settling", "")
-				if row.reboot {
-					s.record("oldboot", "another boot")
-					s.must(os.Remove(s.root + "/run/tf-hosts-run.r/record"))
-					s.must(exec.Command("ln", "-sfn", s.store("ran"), s.root+"/run/current-system").Run())
-				}
-				s.must(s.command("settle", "killed").Run())
-				if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
-					t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
-				}
-			})
-		}
+			}
+			s.must(cmd.Process.Kill())
+			_ = cmd.Wait() // it was killed
+			s.write("settling", "")
+			if row.reboot {
+				s.record("oldboot", "another boot")
+				s.must(os.Remove(s.root + "/run/tf-hosts-run.r/record"))
+				s.must(exec.Command("ln", "-sfn", s.store("ran"), s.root+"/run/current-system").Run())
+			}
+			s.must(s.command("settle", "killed").Run())
+			if diff := cmp.Diff([]string{row.verdict, row.has}, []string{s.get("verdict"), s.has()}); diff != "" {
+				t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
+			}
+		})
 	}
 }
 
 // A rollback after a kill has not seen the checks of the new system pass. It still skips those of the old one.
 func TestRollbackAfterAKillSkipsTheChecks(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, "sh")
+	s := newStand(t)
 	s.behaviour("ran", `[ "$NIXOS_NO_CHECK" = 1 ] || exit 1`, "")
 	s.behaviour("new", "", `[ $1 != test ] || kill -KILL "$(cat @root@/run/tf-hosts-run.r/used)"`)
 	_ = s.command("run").Run() // it was killed
@@ -426,7 +421,7 @@ func TestRollbackAfterAKillSkipsTheChecks(t *testing.T) {
 // A power cut keeps only what was synced. The host must find each phase on its disk before the change of that phase.
 func TestPhasesAreSyncedBeforeTheirChanges(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, "sh")
+	s := newStand(t)
 	s.record("guard", "60")
 	s.must(os.Remove(s.store("ran") + "/sw/bin/sync"))
 	s.write("nix/store/ran/sw/bin/sync", "#!/bin/sh\ncase $1 in */tf-hosts-run.r) cp \"$1\" @root@/disk ;; esac\n")
@@ -443,7 +438,7 @@ func TestPhasesAreSyncedBeforeTheirChanges(t *testing.T) {
 
 func TestSystemThatNoRunCouldReplaceIsNotConfirmed(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, "sh")
+	s := newStand(t)
 	s.record("guard", "60")
 	cmd := s.command("run")
 	s.must(cmd.Start())
@@ -459,7 +454,7 @@ func TestSystemThatNoRunCouldReplaceIsNotConfirmed(t *testing.T) {
 func TestWakeLeavesARunningActivationAlone(t *testing.T) {
 	t.Parallel()
 	for state, starts := range map[string]bool{"active": false, "inactive": true} {
-		s := newStand(t, "sh")
+		s := newStand(t)
 		s.write("nix/store/ran/sw/bin/systemctl", "#!/bin/sh\necho "+state+"\n")
 		s.write("nix/store/ran/sw/bin/systemd-run", "#!/bin/sh\necho started\n")
 		s.must(s.command("wake").Run())
@@ -472,87 +467,66 @@ func TestWakeLeavesARunningActivationAlone(t *testing.T) {
 // After a power cut, a file system may have kept the phase and lost what the host had before. An
 // unknown profile must not be restored: that would remove the current one.
 func TestRecordLostInAPowerCut(t *testing.T) {
-	for name, shell := range shells() {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			fleettest.Tool(t, shell[0])
-			s := newStand(t, shell...)
-			s.must(os.Remove(s.root + "/run/tf-hosts-run.r/record"))
-			s.write("nix/var/tf-hosts-run.r", "\x00\x00\x00\nphase confirm\n")
-			s.must(s.command("settle", "the power was cut").Run())
-			want := []string{"rollback_failed the power was cut; there is no record of the old system", asBefore}
-			if diff := cmp.Diff(want, []string{s.get("verdict"), s.has()}); diff != "" {
-				t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
-			}
-		})
+	t.Parallel()
+	s := newStand(t)
+	s.must(os.Remove(s.root + "/run/tf-hosts-run.r/record"))
+	s.write("nix/var/tf-hosts-run.r", "\x00\x00\x00\nphase confirm\n")
+	s.must(s.command("settle", "the power was cut").Run())
+	want := []string{"rollback_failed the power was cut; there is no record of the old system", asBefore}
+	if diff := cmp.Diff(want, []string{s.get("verdict"), s.has()}); diff != "" {
+		t.Errorf("verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
 	}
 }
 
 // The old system must not start units that only the new one has, and that a killed switch had not
 // started yet.
 func TestUnitsOfAKilledSwitchAreDropped(t *testing.T) {
-	for name, shell := range shells() {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			fleettest.Tool(t, shell[0])
-			s := newStand(t, shell...)
-			s.record("limit", "1")
-			s.behaviour("new", "", `[ $1 != test ] || { printf 'old.service\nnew.service\nlogin@tty1.service\n' >@root@/run/nixos/start-list; sleep 60; }`)
-			s.behaviour("ran", "[ $1 != test ] || mv @root@/run/nixos/start-list @root@/seen", "")
-			s.write("nix/store/ran/etc/systemd/system/old.service", "")
-			s.write("nix/store/ran/etc/systemd/system/login@.service", "")
-			s.must(s.command("run").Run())
-			got, err := os.ReadFile(s.root + "/seen")
-			if err != nil || string(got) != "old.service\nlogin@tty1.service\n" {
-				t.Errorf("the old system started %q, %v", got, err)
-			}
-		})
+	t.Parallel()
+	s := newStand(t)
+	s.record("limit", "1")
+	s.behaviour("new", "", `[ $1 != test ] || { printf 'old.service\nnew.service\nlogin@tty1.service\n' >@root@/run/nixos/start-list; sleep 60; }`)
+	s.behaviour("ran", "[ $1 != test ] || mv @root@/run/nixos/start-list @root@/seen", "")
+	s.write("nix/store/ran/etc/systemd/system/old.service", "")
+	s.write("nix/store/ran/etc/systemd/system/login@.service", "")
+	s.must(s.command("run").Run())
+	got, err := os.ReadFile(s.root + "/seen")
+	if err != nil || string(got) != "old.service\nlogin@tty1.service\n" {
+		t.Errorf("the old system started %q, %v", got, err)
 	}
 }
 
-// Confirmations that arrive around the deadline: the answer to the deployer must match what the
-// host does.
+// A confirmation arrives just before or just after the host has decided that the time is up. The answer to the deployer
+// must match what the host does.
 func TestRolledBackAlthoughConfirmed(t *testing.T) {
-	fleettest.Tool(t, "dash")
-	n := 40
-	if testing.Short() {
-		n = 8
-	}
-	seen := map[string]int{}
-	var mu sync.Mutex
-	for i := range n {
-		t.Run(fmt.Sprint(i), func(t *testing.T) {
+	t.Parallel()
+	const (
+		confirm = `[ -e @root@/answer ] || bash --posix @root@/decide r confirmed '' >@root@/answer`
+		decide  = `command -p ln "$@"; code=$?`
+	)
+	for name, row := range map[string]struct{ race, answer, verdict, has string }{
+		"before": {confirm + "; " + decide, "confirmed", "deployed", asWanted},
+		"after":  {decide + "; " + confirm, "expired", "rolled_back no confirmation within 1 s", asBefore},
+	} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newStand(t, "dash")
-			cmd := s.command("run")
-			s.must(cmd.Start())
-			s.until("confirm")
-			time.Sleep(time.Duration(i*1400/n) * time.Millisecond) // its place around the deadline
-			answer := s.decide("confirmed")
-			s.must(cmd.Wait())
-			want, has := "deployed", asWanted
-			if answer != "confirmed" {
-				want, has = "rolled_back no confirmation within 1 s", asBefore
+			s := newStand(t)
+			// The host decides with a link.
+			s.write("nix/store/ran/sw/bin/ln", "#!/bin/sh\ncase $* in *expired*) "+row.race+" ;; *) "+decide+" ;; esac\nexit $code\n")
+			s.must(s.command("run").Run())
+			printed, err := os.ReadFile(s.root + "/answer")
+			s.must(err)
+			answer, _, _ := strings.Cut(string(printed), "\n")
+			if diff := cmp.Diff([]string{row.answer, row.verdict, row.has}, []string{answer, s.get("verdict"), s.has()}); diff != "" {
+				t.Errorf("answer, verdict and host (-want +got):\n%s\n%s", diff, s.read("log"))
 			}
-			if got := s.get("verdict"); got != want || s.has() != has {
-				t.Errorf("the deployer read %q, the verdict is %q, the host has %s", answer, got, s.has())
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			seen[answer]++
 		})
 	}
-	t.Cleanup(func() {
-		if seen["confirmed"] == 0 || seen["expired"] == 0 {
-			t.Errorf("the answers to the deployers were %v, want some of each", seen)
-		}
-	})
 }
 
 // The last of two deploys that read a record removes it, also if both end at the same time.
 func TestTwoReadersLeaveNoRecord(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, "sh")
+	s := newStand(t)
 	s.write("release", system.RecordFunctions+releaseBody)
 	record := s.root + "/run/tf-hosts-run.r"
 	for range 20 {

@@ -40,7 +40,7 @@ func TestActivationOfATrialBoot(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newStand(t, "bash", "--posix")
+			s := newStand(t)
 			s.inTrial()
 			s.write("run/log/stage-2-init.log", row.bootLog)
 			s.write("activations", "")
@@ -69,7 +69,7 @@ func TestActivationOfATrialBoot(t *testing.T) {
 // The second activation resets the failed units, and does not start them while another unit holds up their target.
 func TestUnitsOfASlowBootAreStartedAgain(t *testing.T) {
 	t.Parallel()
-	s := newStand(t, "bash", "--posix")
+	s := newStand(t)
 	s.inTrial()
 	s.write("run/log/stage-2-init.log", "Activation script snippet 'age' failed (1)\n")
 	s.write("failed", "Id=app.service\nSubState=failed\n")
