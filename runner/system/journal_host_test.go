@@ -9,10 +9,11 @@ import (
 
 // The log of a unit ends with the reason of its failure, and has nothing from an earlier start. The journal is late, as on a
 // busy host.
-func TestUnitLog(t *testing.T) {
-	f := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "trixie"}, {Name: "bookworm", Image: fleettest.Debian12}}})
-	for _, h := range f.Hosts {
-		t.Run(h.Name, func(t *testing.T) {
+func TestUnitLogOnEachHost(t *testing.T) {
+	for _, cfg := range []fleettest.HostConfig{{Name: "trixie"}, {Name: "bookworm", Image: fleettest.Debian12}} {
+		t.Run(cfg.Name, func(t *testing.T) {
+			t.Parallel()
+			h := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{cfg}}).Hosts[0]
 			out, err := h.Shell(t.Context(), FailedUnits+`
 cat >'/run/systemd/system/odd\x2dname@.service' <<'E'
 [Service]
