@@ -322,10 +322,14 @@ func (c *Closure) Instantiate(ctx context.Context) error {
 	return nil
 }
 
-// Build evaluates and builds the closure into this machine's store.
+// Build evaluates and builds the closure into this machine's store, unless the store has it.
 func (c *Closure) Build(ctx context.Context) error {
 	if err := c.Instantiate(ctx); err != nil {
 		return err
+	}
+	// Nix sets the time of a finished output to 1, and removes its lock after it has registered it.
+	if out, err := os.Stat(c.Out); err == nil && out.ModTime().Unix() == 1 && !exists(c.Out+".lock") {
+		return nil
 	}
 	if _, err := nix(ctx, "nix-store", "--realise", c.Drv); err != nil {
 		return fmt.Errorf("building closure %q: %w", c.Name, err)
