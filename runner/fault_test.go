@@ -156,7 +156,7 @@ func TestDiskFull(t *testing.T) {
 	})
 }
 
-func TestSystemThatIsNotNixOS(t *testing.T) {
+func TestSystemThatCannotRun(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -166,16 +166,11 @@ func TestSystemThatIsNotNixOS(t *testing.T) {
 	if !strings.Contains(v.Sentence, "nixos-version") {
 		t.Errorf("sentence = %q, want nixos-version", v.Sentence)
 	}
-}
 
-// A system for another processor is refused before the copy.
-func TestSystemForAnotherProcessor(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	old := b.system().Running
+	// A system for another processor is refused before the copy.
 	const other = "riscv64-linux"
-	c := b.closure(fleettest.ClosureSpec{Name: "riscv", Files: map[string]string{"system": other}})
-	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnInhibitor: "boot"}})
+	c = b.closure(fleettest.ClosureSpec{Name: "riscv", Files: map[string]string{"system": other}})
+	v = b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnInhibitor: "boot"}})
 	b.want(v, tfhosts.CheckRefused, old)
 	if !strings.Contains(v.Sentence, other) || v.BytesCopied != 0 {
 		t.Errorf("verdict = %+v, want both processors and nothing copied", v)
@@ -222,7 +217,7 @@ func (b *bed) whileCopying(act func() error) (acted func() error) {
 }
 
 // The garbage collector removes a path that an incomplete copy had left and that nothing protects yet.
-func TestGarbageCollectionDuringTheCopy(t *testing.T) {
+func TestSlowGarbageCollectionDuringTheCopy(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "collected", PayloadPaths: 12, PayloadBytes: 1 << 20})
@@ -246,7 +241,7 @@ func TestGarbageCollectionDuringTheCopy(t *testing.T) {
 }
 
 // The result depends on what the host has, not on the exit code of nix.
-func TestNixFailsAfterACompleteCopy(t *testing.T) {
+func TestSlowNixFailsAfterACompleteCopy(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	bin := t.TempDir()
@@ -338,43 +333,6 @@ const idle = `D=$(echo /run/tf-hosts-run.*) COPY=$(echo /nix/var/tf-hosts-run.*)
 ended() { grep -q '^verdict ' "$D/record"; }
 idle() { case $(systemctl is-active "tf-hosts-${D#*.}.service") in inactive | failed | unknown) ;; *) false ;; esac; }
 `
-
-// Each step fails once. Afterwards the same deploy must succeed.
-func TestSlowFaultAtEachOperation(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	old := b.system().Running
-	c := b.closure(fleettest.ClosureSpec{Name: "faults"})
-	health := []tfhosts.HealthCheck{{Name: "true", Command: []string{"true"}, When: tfhosts.HealthBoth}}
-	ops := []string{"connect", "observe", "health.before", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start", "activate.wait", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release"}
-	for _, failing := range ops {
-		b.failAt(failing)
-		// The host waits for a confirmation that never comes. One that comes may take longer on a busy machine.
-		want, limits := old, tfhosts.Limits{Guard: 3}
-		switch failing {
-		case "activate.result", "verify", "root.release":
-			want, limits = c.Out, tfhosts.Limits{}
-		}
-		v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Health: health, Limits: limits}})
-		if v.Status == "" || (failing != "root.release" && !v.Failed()) {
-			t.Errorf("a fault at %s = %s, want a failure", failing, v)
-		}
-		if slices.Index(ops, failing) >= slices.Index(ops, "activate.wait") {
-			// The activation continues without the deployer.
-			b.shell(idle + `until ! ls "$D/used" || ended; do sleep 0.1; done >/dev/null 2>&1
-[ ! -d "$D" ] || until idle; do sleep 0.1; done`)
-		}
-		if s := b.system(); s.Running != want || s.Profile != want || s.Default != want {
-			t.Fatalf("a fault at %s left %+v, want %s as a whole", failing, s, want)
-		}
-		if want == c.Out {
-			b.shell("/nix/var/nix/profiles/system-1-link/bin/switch-to-configuration switch; nix-env -p /nix/var/nix/profiles/system --switch-generation 1")
-		}
-		b.shell("rm -rf /run/tf-hosts-run.* /nix/var/tf-hosts-run.*") // what the faults left
-	}
-	b.failAt()
-	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
-}
 
 // If a run fails before it has finished and read the record of a killed deployer, the next run does it.
 func TestSlowFaultAtALeftRecord(t *testing.T) {

@@ -2,11 +2,13 @@ package runner_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -14,18 +16,26 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
+// newDeployer returns a runner with its own connections. Closing them is part of killing it.
+func newDeployer(t testing.TB, fault func(string) error) (*runner.Runner, *remote.Pool) {
+	t.Helper()
+	pool := remote.NewPool(remote.Config{KnownHosts: t.TempDir() + "/known_hosts", DeadAfter: 3 * time.Second})
+	return runner.New(runner.Config{Dial: pool.Dial, Fault: fault, RunID: "cut"}), pool
+}
+
+var errKilled = errors.New("the deployer was killed")
+
 // TestSlowRollbackKilled kills the deployer at each step of a rollback. The host must not change before the
 // change was announced, must have one of the two systems everywhere, and must go back if nobody confirms
 // the rollback. The next deploy must report what it finds.
 func TestSlowRollbackKilled(t *testing.T) {
 	t.Parallel()
-	const hosts = 7
+	const hosts = 4
 	beds := newBeds(t, fleettest.Hosts(hosts)...)
-	settings := cutSettings()
-	settings.Limits.Guard = 5
+	settings := tfhosts.NodeSettings{Limits: tfhosts.Limits{Connect: 4, Command: 12, Copy: 15, Activate: 20, Guard: 5}}
 	settings.Health = []tfhosts.HealthCheck{{Name: "true", Command: []string{"true"}, When: tfhosts.HealthBoth}}
-	one := beds[0].closure(fleettest.ClosureSpec{Name: "one"})
-	two := beds[0].closure(fleettest.ClosureSpec{Name: "two"})
+	one := beds[0].closure(fleettest.ClosureSpec{Name: "one", Bare: true})
+	two := beds[0].closure(fleettest.ClosureSpec{Name: "two", Bare: true})
 	request := func(b *bed, c *fleettest.Closure) runner.Request {
 		return runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out, Settings: settings}
 	}

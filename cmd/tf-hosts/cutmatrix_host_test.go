@@ -1,11 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"net/http"
 	"os/exec"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -22,7 +23,14 @@ const (
 	dies     cutKind = "program and tofu killed"
 	cutShort cutKind = "link down for 5 s"
 	cutLong  cutKind = "link down for good"
+	fails    cutKind = "the operation fails"
 )
+
+// cutOps are the operations of a deploy with a health check.
+var cutOps = []string{
+	"connect", "observe", "health.before", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start",
+	"activate.wait", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release",
+}
 
 // cutCell describes an apply to which something happened at an operation.
 type cutCell struct {
@@ -34,51 +42,56 @@ type cutCell struct {
 	next  tfhosts.Status // of the next apply; empty if it had nothing to do
 }
 
-// TestSlowApplyCutMatrix is TestSlowCutMatrix of package runner with the whole program, a state server and
-// a real OpenTofu. At each operation of a redeploy, it kills the program and its tofu, or cuts the
-// network for 5 s or for good. The next apply must end with a correct verdict, and the host, the
-// state and the setup must then agree. With -v, it prints the table.
+func (c cutCell) String() string { return fmt.Sprintf("%s at %q", c.kind, c.op) }
+
+// TestSlowApplyCutMatrix disturbs a redeploy at each of its operations. It kills the program and its tofu, cuts the
+// network for 5 s or for good, or lets the operation fail. The host must then have either the old or the new system
+// everywhere, without any help. The next apply must end with a correct verdict, and the host, the state and the setup must
+// then agree. With -v, it prints the table.
 func TestSlowApplyCutMatrix(t *testing.T) {
 	t.Parallel()
-	ops := []string{
-		"connect", "observe", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start",
-		"activate.wait", "activate.reconnect", "activate.confirm", "activate.result", "verify", "root.release",
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(7)})
+	cuts := make(chan cutCell, 3*len(cutOps))
+	for _, op := range slices.Backward(cutOps) { // the long waits first
+		for _, kind := range []cutKind{dies, cutShort, cutLong} {
+			cuts <- cutCell{op: op, kind: kind}
+		}
 	}
-	kinds := []cutKind{dies, cutShort, cutLong}
-	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(len(ops))})
-	cells := make([][]cutCell, len(ops))
+	close(cuts)
+	show := func(c cutCell) {
+		t.Logf("%-18s %-24s exit %2d %-14s host %s, next apply: %s", c.op, c.kind, c.code, c.first, c.whole, cmp.Or(c.next, "-"))
+	}
 	// The hosts mostly wait, and t.Parallel would run only one test for each core.
 	var wg sync.WaitGroup
-	for i, op := range ops {
+	for i, h := range fleet.Hosts {
 		wg.Go(func() {
-			r := newCutRig(t, fleet, fleet.Hosts[i])
-			if seen := r.first(); !slices.Equal(seen, ops) {
-				t.Errorf("operations of a deploy = %q, want %q: the matrix needs its row", seen, ops)
+			r := newCutRig(t, fleet, h)
+			if seen := r.first(); !slices.Equal(seen, cutOps) {
+				t.Errorf("operations of a deploy = %q, want %q: the matrix needs its row", seen, cutOps)
 				return
 			}
-			for n, kind := range kinds {
-				cells[i] = append(cells[i], r.cell(n+2, op, kind))
+			if i == 0 { // each failed apply starts with what the last one has left
+				var c cutCell
+				for _, op := range cutOps {
+					c = r.disturb(cutCell{op: op, kind: fails})
+					show(c)
+				}
+				r.applyAgain(c)
+			}
+			for c := range cuts {
+				show(r.applyAgain(r.disturb(c)))
 			}
 		})
 	}
 	wg.Wait()
-	t.Logf("%-18s %-24s %4s %-14s %-6s %s", "operation", "what happens", "exit", "verdict", "host", "next apply")
-	for _, row := range cells {
-		for _, c := range row {
-			next := string(c.next)
-			if next == "" {
-				next = "nothing to do"
-			}
-			t.Logf("%-18s %-24s %4d %-14s %-6s %s", c.op, c.kind, c.code, c.first, c.whole, next)
-		}
-	}
 }
 
 // cutRig is a deployer whose graph has one node.
 type cutRig struct {
 	*rig
-	host   *fleettest.Host
-	wanted *fleettest.Closure
+	host     *fleettest.Host
+	wanted   *fleettest.Closure
+	versions int
 }
 
 const cutNode = "prod.app1"
@@ -88,28 +101,27 @@ func newCutRig(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) *cutRig 
 	r := &cutRig{rig: newRig(t, fleet), host: h}
 	r.onHost(cutNode, h)
 	r.nodes[cutNode]["ssh_opts"] = []string{"ConnectTimeout=2", "ServerAliveInterval=1"}
+	r.runner["health"] = []map[string]any{{"name": "true", "command": []string{"true"}, "when": tfhosts.HealthBoth, "retries": 0}}
 	return r
 }
 
-// version changes the system of the node.
-func (r *cutRig) version(n int) {
+// change gives the node a system that its host does not have.
+func (r *cutRig) change() {
 	r.t.Helper()
-	// The system needs some data, so that the copy takes time.
-	r.wanted = r.system(cutNode, fleettest.ClosureSpec{
-		Version: fmt.Sprintf("%d-%s", n, strings.ReplaceAll(r.host.Addr(), ".", "-")), Marker: fmt.Sprint(n), PayloadPaths: 1, PayloadBytes: 1000,
-	})
+	r.versions++
+	r.wanted = r.system(cutNode, fleettest.ClosureSpec{Version: fmt.Sprint(r.versions), Bare: true})
 	if err := r.wanted.Build(r.t.Context()); err != nil {
 		r.t.Fatal(err)
 	}
 	r.nodes[cutNode]["nixos_conf"] = r.wanted.Out
 }
 
-// first deploys version 1, and returns the operations of that deploy, each once.
+// first deploys a first system, and returns the operations of that deploy, each once.
 func (r *cutRig) first() []string {
 	r.t.Helper()
 	var ops []string
 	var mu sync.Mutex
-	r.version(1)
+	r.change()
 	r.asking(func(op string) {
 		mu.Lock()
 		defer mu.Unlock()
@@ -121,14 +133,13 @@ func (r *cutRig) first() []string {
 	return ops
 }
 
-// cell redeploys the node while something happens at the operation.
-func (r *cutRig) cell(version int, op string, kind cutKind) cutCell {
+// disturb redeploys the node while something happens at the operation. It returns the cell with the results.
+func (r *cutRig) disturb(c cutCell) cutCell {
 	t := r.t
 	t.Helper()
-	c := cutCell{op: op, kind: kind}
-	where := fmt.Sprintf("%s at %q", kind, op)
+	op, kind, where := c.op, c.kind, c.String()
 	old := r.now(where)
-	r.version(version)
+	r.change()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 
@@ -142,6 +153,10 @@ func (r *cutRig) cell(version int, op string, kind cutKind) cutCell {
 		<-started
 		mu.Lock()
 		defer mu.Unlock()
+		if at == op && kind == fails {
+			happened = true
+			panic(http.ErrAbortHandler) // without an answer, the operation fails
+		}
 		if at != op || happened {
 			return
 		}
@@ -159,7 +174,15 @@ func (r *cutRig) cell(version int, op string, kind cutKind) cutCell {
 			time.AfterFunc(5*time.Second, func() { restored <- r.host.Restore(ctx) })
 		}
 	})
-	r.runner["limits"] = map[string]any{"connect": 4, "command": 12, "copy": 15, "activate": 20, "guard": 8}
+	confirmed := slices.Index(cutOps, op) > slices.Index(cutOps, "activate.confirm")
+	switch {
+	case kind != fails:
+		r.runner["limits"] = map[string]any{"connect": 4, "command": 12, "copy": 15, "activate": 20, "guard": 8}
+	case confirmed: // a confirmation may take long on a busy machine
+		r.runner["limits"] = map[string]any{}
+	default: // the host waits for a confirmation that never comes
+		r.runner["limits"] = map[string]any{"guard": 5}
+	}
 	cmd, stderr = asked.start("apply")
 	r.runner["limits"] = map[string]any{"connect": 4} // the others are too short for an apply on a busy machine
 	close(started)
@@ -209,10 +232,22 @@ func (r *cutRig) cell(version int, op string, kind cutKind) cutCell {
 	if c.first == tfhosts.Deployed && c.whole != "new" || c.first == tfhosts.RolledBack && c.whole != "old" {
 		t.Errorf("%s: verdict %s, and the host is the %s system", where, c.first, c.whole)
 	}
+	if kind == fails && (confirmed != (c.whole == "new") || c.code == 0 && op != "root.release") {
+		t.Errorf("%s: exit %d, and the host is the %s system", where, c.code, c.whole)
+	}
 	if err := r.host.Restore(ctx); err != nil {
 		t.Errorf("%s: %v", where, err)
 	}
+	return c
+}
 
+// applyAgain runs the apply after a disturbed one. It returns the cell with its verdict.
+func (r *cutRig) applyAgain(c cutCell) cutCell {
+	t := r.t
+	t.Helper()
+	where := c.String()
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
 	// The killed run left its own lock.
 	again := r.with("TF_RECLAIM_OWN_LOCK=1")
 	res := again.tfHosts("apply")
