@@ -56,37 +56,6 @@ func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 	b.want(b.deploy(runner.Request{Built: older.Out}), tfhosts.Deployed, older.Out)
 }
 
-func TestSlowSwitchThatFails(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	first := b.closure(fleettest.ClosureSpec{Name: "first", Marker: "first"})
-	b.want(b.deploy(runner.Request{Built: first.Out}), tfhosts.Deployed, first.Out)
-	for _, tt := range []struct {
-		name      string
-		behaviour fleettest.Behaviour
-		limit     int
-		want      tfhosts.Status
-		says      string
-	}{
-		{"exit 2 after half of the work", fleettest.Behaviour{Exit: 2, Shell: "echo half done >&2"}, 0, tfhosts.RolledBack, "exit code 2"},
-		{"exit 101 before any work", fleettest.Behaviour{Exit: 101, Nothing: true}, 0, tfhosts.RolledBack, "exit code 101"},
-		{"exit 100: the init interface changed", fleettest.Behaviour{Exit: 100, Nothing: true}, 0, tfhosts.CheckRefused, "reboot"},
-		{"hangs", fleettest.Behaviour{Hang: true}, 10, tfhosts.RolledBack, "within 10 s"}, // the rollback has the same limit
-	} {
-		b.row(t, tt.name, func(t *testing.T) {
-			bad := b.closure(fleettest.ClosureSpec{Name: "bad", Marker: "bad", Behaviour: map[string]fleettest.Behaviour{"activate": tt.behaviour}})
-			v := b.deploy(runner.Request{Built: bad.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Activate: tt.limit}}})
-			b.want(v, tt.want, first.Out)
-			if !strings.Contains(v.Sentence, tt.says) {
-				t.Errorf("sentence = %q, want %q in it", v.Sentence, tt.says)
-			}
-			if s := b.system(); s.Demo != "first" {
-				t.Errorf("the service shows %q, want first", s.Demo)
-			}
-		})
-	}
-}
-
 // custom returns a system whose switch-to-configuration is only the given script.
 func (b *bed) custom(name, script string) *fleettest.Closure {
 	b.t.Helper()
@@ -96,24 +65,33 @@ func (b *bed) custom(name, script string) *fleettest.Closure {
 // If the switch exits with 100, the init interface changed, and nothing was activated.
 func TestInhibitorBoots(t *testing.T) {
 	t.Parallel()
-	for name, settings := range map[string]tfhosts.NodeSettings{"guarded": {}, "plain": unguarded()} {
-		t.Run(name, func(t *testing.T) {
-			b := newBed(t, fleettest.HostConfig{})
-			old := b.system().Running
-			c := b.closure(fleettest.ClosureSpec{Name: "inhibited", Behaviour: map[string]fleettest.Behaviour{"activate": {Exit: 100, Nothing: true}}})
-			b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.CheckRefused, old)
-			settings.OnInhibitor = "boot"
-			v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
-			b.wantEach(v, tfhosts.RebootPending, old, c.Out, c.Out)
-			if v.Failed() || !strings.Contains(v.Sentence, "exit 100") {
-				t.Errorf("verdict = %+v, want a success that says why", v)
-			}
-			if err := b.host.Reboot(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-			b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Unchanged, c.Out)
-		})
+	testInhibitorBoots(t, tfhosts.NodeSettings{})
+}
+
+func TestSlowInhibitorBootsWithoutAGuard(t *testing.T) {
+	t.Parallel()
+	testInhibitorBoots(t, unguarded())
+}
+
+func testInhibitorBoots(t *testing.T, settings tfhosts.NodeSettings) {
+	b := newBed(t, fleettest.HostConfig{})
+	old := b.system().Running
+	c := b.closure(fleettest.ClosureSpec{Name: "inhibited", Behaviour: map[string]fleettest.Behaviour{"activate": {Exit: 100, Nothing: true}}})
+	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
+	b.want(v, tfhosts.CheckRefused, old)
+	if !strings.Contains(v.Sentence, "reboot") {
+		t.Errorf("sentence = %q, want the reboot in it", v.Sentence)
 	}
+	settings.OnInhibitor = "boot"
+	v = b.deploy(runner.Request{Built: c.Out, Settings: settings})
+	b.wantEach(v, tfhosts.RebootPending, old, c.Out, c.Out)
+	if v.Failed() || !strings.Contains(v.Sentence, "exit 100") {
+		t.Errorf("verdict = %+v, want a success that says why", v)
+	}
+	if err := b.host.Reboot(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Unchanged, c.Out)
 }
 
 func TestAnotherActivationHoldsTheHost(t *testing.T) {
@@ -130,25 +108,9 @@ func TestAnotherActivationHoldsTheHost(t *testing.T) {
 	}
 }
 
-// A user of the host who could open the lock of the activations could hold it forever.
-func TestHostUserCannotBlockDeploys(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	hold := "setpriv --reuid 65534 --regid 65534 --clear-groups flock --nonblock /run/tf-hosts.lock "
-	b.shell("mkdir -m 755 /var/log/tf-hosts")
-	c := b.closure(fleettest.ClosureSpec{Name: "wanted"})
-	b.want(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 30}}}), tfhosts.Deployed, c.Out)
-	if got := b.shell(hold + "true || echo refused"); got != "refused" {
-		t.Errorf("after the deploy, a user of the host can still take the lock: %q", got)
-	}
-	if got := b.shell("stat -c '%a %U %F' /run/tf-hosts /var/log/tf-hosts"); got != "700 root directory\n700 root directory" {
-		t.Errorf("the directories on the host are:\n%s", got)
-	}
-}
-
 // The boot default is found with boot counting, too. A switch that does not write it is not a
 // success.
-func TestBootDefaultComesFromTheBootLoader(t *testing.T) {
+func TestSlowBootDefaultComesFromTheBootLoader(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	writes := b.closure(fleettest.ClosureSpec{Name: "writes", Files: map[string]string{"boot-counting": ""}})
@@ -190,7 +152,7 @@ func TestSlowSwitchByHandIsUnderWay(t *testing.T) {
 	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
 }
 
-func TestHostWithoutSystemd(t *testing.T) {
+func TestSlowHostWithoutSystemd(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -260,14 +222,26 @@ func TestUnitsThatFail(t *testing.T) {
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnDegraded: "rollback"}})
 	b.want(v, tfhosts.RolledBack, old)
 	wantUnits(v)
+	if !strings.Contains(v.Sentence, "units failed") {
+		t.Errorf("sentence = %q, want the reason of the rollback", v.Sentence)
+	}
 	b.shell("systemctl reset-failed")
 
 	v = b.deploy(runner.Request{Built: c.Out})
 	b.want(v, tfhosts.Degraded, c.Out)
 	wantUnits(v)
-	if !v.Failed() {
-		t.Error("a degraded node passes by default")
+	if !v.Failed() || !strings.Contains(v.Sentence, "bad.service") {
+		t.Errorf("verdict = %+v, want a failure that names the unit", v)
 	}
+}
+
+func TestSlowUnitsThatFailAgainOrLater(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	unit := map[string]string{"bad.service": fleettest.FailingUnit()}
+	c := b.closure(fleettest.ClosureSpec{Name: "units", Units: unit})
+	v := b.deploy(runner.Request{Built: c.Out})
+	b.want(v, tfhosts.Degraded, c.Out)
 
 	// A unit that had failed before does not make the host degraded.
 	next := b.closure(fleettest.ClosureSpec{Name: "units", Version: "1b", Units: unit})
@@ -300,6 +274,7 @@ func TestUnitsThatFail(t *testing.T) {
 
 func TestSlowLinkDropsDuringTheSwitch(t *testing.T) {
 	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
 	for _, tt := range []struct {
 		name string
 		exit int
@@ -308,9 +283,8 @@ func TestSlowLinkDropsDuringTheSwitch(t *testing.T) {
 		{"it succeeds", 0, tfhosts.Deployed},
 		{"it fails", 2, tfhosts.RolledBack},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			b := newBed(t, fleettest.HostConfig{})
-			old := b.system().Running
+		b.row(t, tt.name, func(t *testing.T) {
+			old, logins := b.system().Running, b.accepted()
 			c := b.closure(fleettest.ClosureSpec{Name: "cut", Behaviour: map[string]fleettest.Behaviour{"activate": {
 				Shell: "trap '' PIPE; for i in $(seq 60); do echo line $i && echo line $i >&2 || exit 101; sleep 0.1; done", Exit: tt.exit,
 			}}})
@@ -330,14 +304,14 @@ func TestSlowLinkDropsDuringTheSwitch(t *testing.T) {
 				want = old
 			}
 			b.want(v, tt.want, want)
-			if n := b.accepted(); n != 3 {
+			if n := b.accepted() - logins; n != 3 {
 				t.Errorf("sshd accepted %d logins, want 3: the link was cut", n)
 			}
 		})
 	}
 }
 
-func TestTwoDeploysAtOnce(t *testing.T) {
+func TestSlowTwoDeploysAtOnce(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	slow := b.closure(fleettest.ClosureSpec{Name: "slow", Behaviour: map[string]fleettest.Behaviour{"activate": {SleepSeconds: 3}}})
@@ -388,7 +362,7 @@ func TestGoalBoot(t *testing.T) {
 	b.want(b.deploy(boot), tfhosts.Unchanged, c.Out)
 }
 
-func TestHostRebootsDuringTheSwitch(t *testing.T) {
+func TestSlowHostRebootsDuringTheSwitch(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "reboots", Behaviour: map[string]fleettest.Behaviour{"activate": {SleepSeconds: 60}}})

@@ -38,7 +38,7 @@ func (b *bed) wantSecret(k tfhosts.KeyFile) {
 	}
 }
 
-func TestKeysThatUnlockSecrets(t *testing.T) {
+func TestSlowKeysThatUnlockSecrets(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	const path = "/run/keys/identity"
@@ -190,7 +190,7 @@ func TestSlowKeysOfAStagedSystem(t *testing.T) {
 	b.shell("grep -x one /run/secret")
 }
 
-func TestVerdictsAfterEarlierFailures(t *testing.T) {
+func TestSlowVerdictsAfterEarlierFailures(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	base, settings := b.system().Running, tfhosts.NodeSettings{Limits: quickLimits()}

@@ -16,6 +16,7 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "root", Marker: "hello", PayloadPaths: 3, PayloadBytes: 100000})
+	b.shell("mkdir -m 755 /var/log/tf-hosts")
 
 	v := b.deploy(runner.Request{Node: b.node(c.File)})
 	b.want(v, tfhosts.Deployed, c.Out)
@@ -39,6 +40,15 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 		t.Errorf("roots on the host = %q, want the old system's alone", got)
 	}
 
+	// A user of the host who could open the lock of the activations could hold it forever.
+	b.row(t, "a user of the host blocks deploys", func(t *testing.T) {
+		if got := b.shell("setpriv --reuid 65534 --regid 65534 --clear-groups flock --nonblock /run/tf-hosts.lock true || echo refused"); got != "refused" {
+			t.Errorf("after the deploy, a user of the host can still take the lock: %q", got)
+		}
+		if got := b.shell("stat -c '%a %U %F' /run/tf-hosts /var/log/tf-hosts"); got != "700 root directory\n700 root directory" {
+			t.Errorf("the directories on the host are:\n%s", got)
+		}
+	})
 	b.row(t, "the deploy deletes the generation to go back to", func(t *testing.T) {
 		if got := b.shell("readlink -f /nix/var/nix/profiles/system-1-link /nix/var/nix/profiles/system-2-link"); got != old+"\n"+c.Out {
 			t.Errorf("generations 1 and 2 = %q, want %s and %s", got, old, c.Out)

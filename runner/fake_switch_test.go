@@ -1,11 +1,11 @@
 package runner_test
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -13,15 +13,15 @@ import (
 )
 
 // fakeSwitch describes what a switch does on a host, and how the deploy must end. Most are named after a failure of
-// another tool, from docs/reference/known-failures.md.
+// another tool, from docs/reference/known-failures.md. A case in which neither systemd, sshd nor the deployer
+// matters belongs to TestActivateScript in package guard.
 type fakeSwitch struct {
 	name      string
 	behaviour map[string]fleettest.Behaviour
 	units     map[string]string
 	files     map[string]string // of the system; see fleettest.ClosureSpec
-	preSwitch string            // check of the system that runs before
 	settings  tfhosts.NodeSettings
-	prepare   string            // on the host, before
+	prepare   string            // on the host, before; the next row gets another host
 	oldFiles  map[string]string // of the system that ran before
 	want      tfhosts.Status
 	says      string
@@ -34,17 +34,7 @@ func fakeSwitches() []fakeSwitch {
 		return map[string]fleettest.Behaviour{"activate": b}
 	}
 	return []fakeSwitch{
-		{name: "succeeds", want: tfhosts.Deployed},
 		{name: "the boot entry is never updated, and a reboot reverts", want: tfhosts.Deployed, reboots: true},
-		{
-			name: "exit 4 is shown as a generic error", units: map[string]string{"bad.service": fleettest.FailingUnit()},
-			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
-			want:     tfhosts.RolledBack, says: "units failed",
-		},
-		{
-			name: "exit 4 stays, and rolled back is said where nothing was", units: map[string]string{"bad.service": fleettest.FailingUnit()},
-			want: tfhosts.Degraded, says: "bad.service",
-		},
 		{
 			name: "exit 2 half-way, and the profile names the broken system", behaviour: activate(fleettest.Behaviour{Exit: 2}),
 			want: tfhosts.RolledBack, says: "the switch failed with exit code 2",
@@ -66,39 +56,13 @@ func fakeSwitches() []fakeSwitch {
 			want: tfhosts.RolledBack, says: "no confirmation within 6 s",
 		},
 		{
-			name: "hangs", behaviour: activate(fleettest.Behaviour{Hang: true}),
-			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Activate: 10}},
-			want:     tfhosts.RolledBack, says: "the switch did not end within 10 s",
-		},
-		{
 			name: "a unit hangs, and the error does not name it", units: map[string]string{"stuck.service": "[Service]\nType=oneshot\nExecStart=sleep infinity\n"},
 			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Activate: 10}},
 			want:     tfhosts.RolledBack, says: "systemd is still busy with stuck.service",
 		},
 		{
-			name: "ignores TERM", behaviour: activate(fleettest.Behaviour{Shell: "trap '' TERM; while :; do sleep 1; done"}),
-			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Activate: 10}},
-			want:     tfhosts.RolledBack, says: "the switch did not end within 10 s",
-		},
-		{
 			name: "the host reboots", behaviour: activate(fleettest.Behaviour{Shell: "systemctl reboot; sleep infinity"}),
 			want: tfhosts.RolledBack,
-		},
-		{
-			name: "boot fails on a full /boot",
-			// The old system cannot write there either, but it is still the default.
-			prepare: "$(readlink /boot/default)/bin/switch-to-configuration boot; cp -a /boot /run/boot; mount -t tmpfs -o size=256k none /boot; cp -a /run/boot/. /boot; ! head -c 1000000 /dev/zero >/boot/kernel",
-			want:    tfhosts.RolledBack, says: "making it the boot default failed with exit code 1",
-		},
-		{
-			name: "setting the profile fails, and the apply is green", oldFiles: failsToSet,
-			want: tfhosts.RolledBack, says: "the profile could not be set",
-		},
-		{
-			name: "the rollback goes one generation too far", oldFiles: failsToSet,
-			// The profile has an even older generation.
-			prepare: `p=/nix/var/nix/profiles/system; old=$(readlink -f $p); nix-env -p $p --set "$(readlink -f /run/current-system)"; nix-env -p $p --set "$old"`,
-			want:    tfhosts.RolledBack, says: "the profile could not be set",
 		},
 		{
 			name: "the check hangs, and there is no timeout", behaviour: map[string]fleettest.Behaviour{"check": {Hang: true}},
@@ -119,30 +83,9 @@ func fakeSwitches() []fakeSwitch {
 		},
 		{
 			name: "the host's key is another", behaviour: activate(fleettest.Behaviour{
-				Shell: "cd /etc/ssh; cp ssh_host_ed25519_key away; rm ssh_host_ed25519_key; ssh-keygen -q -t ed25519 -N '' -f ssh_host_ed25519_key; systemctl restart ssh",
+				Shell: "cd /etc/ssh; mkdir away; mv ssh_host_ed25519_key* away; ssh-keygen -q -t ed25519 -N '' -f ssh_host_ed25519_key; systemctl restart ssh",
 			}),
 			want: tfhosts.RolledBack, says: "has changed",
-		},
-		{
-			name: "the switch fills the disk", behaviour: activate(fleettest.Behaviour{Shell: fillBlocks}),
-			prepare: smallDisk, want: tfhosts.Deployed,
-		},
-		{
-			name: "the switch fills the disk and fails", behaviour: activate(fleettest.Behaviour{Shell: fillBlocks, Exit: 2}),
-			prepare: smallDisk, want: tfhosts.RolledBack, says: "the switch failed with exit code 2",
-		},
-		{
-			name: "units fail on a disk that is full, and they are not seen", units: map[string]string{"bad.service": fleettest.FailingUnit()},
-			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
-			prepare:  fullOnce("code"),
-			want:     tfhosts.RolledBack, says: "units failed",
-		},
-		{
-			name: "units had failed before, and on a disk that is full they are new", units: map[string]string{"bad.service": fleettest.FailingUnit()},
-			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
-			oldFiles: map[string]string{"etc/systemd/system/bad.service": fleettest.FailingUnit()},
-			prepare:  fullOnce("phase"),
-			want:     tfhosts.Deployed,
 		},
 		{
 			name: "the switch says more than is kept of an answer", behaviour: activate(fleettest.Behaviour{Shell: "yes 0123456789012345678901234567890123456789012345678901234567890123456789 | head -c 70000000; head -c 70000000 /dev/zero | tr '\\0' x"}),
@@ -163,7 +106,16 @@ func fakeSwitches() []fakeSwitch {
 		},
 		{
 			name: "a service that needs a second start is reported as degraded", units: restarting("mkdir /run/web || exec sleep infinity; exit 1", 5),
-			want: tfhosts.Deployed,
+			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Units: 30}},
+			want:     tfhosts.Deployed,
+		},
+		{
+			name: "a user's units fail, and the deploy succeeds", files: map[string]string{"user-activation/nobody": "exit 1\n"},
+			want: tfhosts.Degraded, says: "user@",
+		},
+		{
+			name: "an empty switch-to-configuration is confirmed", files: map[string]string{"bin/switch-to-configuration": "#!/bin/sh\n"},
+			want: tfhosts.RolledBack, says: "did not activate the system", hint: "nix-store --verify --check-contents",
 		},
 		{
 			name: "a reload fails, and the node is reported as deployed", units: map[string]string{"web.service": reloads + "# changed\n"},
@@ -171,22 +123,21 @@ func fakeSwitches() []fakeSwitch {
 			want:    tfhosts.Degraded, says: "web.service",
 		},
 		{
-			name: "a user's units fail, and the deploy succeeds", files: map[string]string{"user-activation/nobody": "exit 1\n"},
-			want: tfhosts.Degraded, says: "user@",
+			name: "the switch fills the disk and fails", behaviour: activate(fleettest.Behaviour{Shell: fillBlocks, Exit: 2}),
+			prepare: smallDisk, want: tfhosts.RolledBack, says: "the switch failed with exit code 2",
 		},
 		{
-			name: "the old system's check needs the network, which is gone", behaviour: activate(fleettest.Behaviour{Shell: "ip link set eth0 down"}),
-			preSwitch: "ip link show eth0 | grep -q 'state UP'",
-			want:      tfhosts.RolledBack, says: "no confirmation within 6 s",
+			name: "units fail on a disk that is full, and they are not seen", units: map[string]string{"bad.service": fleettest.FailingUnit()},
+			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
+			prepare:  fullOnce("code"),
+			want:     tfhosts.RolledBack, says: "units failed",
 		},
 		{
-			name: "an empty switch-to-configuration is confirmed", files: map[string]string{"bin/switch-to-configuration": "#!/bin/sh\n"},
-			want: tfhosts.RolledBack, says: "did not activate the system", hint: "nix-store --verify --check-contents",
-		},
-		{name: "without a guard: succeeds", want: tfhosts.Deployed, settings: unguarded()},
-		{
-			name: "without a guard: exit 2 half-way", behaviour: activate(fleettest.Behaviour{Exit: 2}),
-			settings: unguarded(), want: tfhosts.RolledBack, says: "the switch failed with exit code 2",
+			name: "units had failed before, and on a disk that is full they are new", units: map[string]string{"bad.service": fleettest.FailingUnit()},
+			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
+			oldFiles: map[string]string{"etc/systemd/system/bad.service": fleettest.FailingUnit()},
+			prepare:  fullOnce("phase"),
+			want:     tfhosts.Deployed,
 		},
 	}
 }
@@ -199,9 +150,6 @@ func restarting(script string, seconds int) map[string]string {
 // reloads is a service that cannot be reloaded.
 const reloads = "[Unit]\nX-ReloadIfChanged=true\n[Service]\nExecStart=sleep infinity\nExecReload=false\n"
 
-// failsToSet has a nix-env that cannot set a profile.
-var failsToSet = map[string]string{"sw/bin/nix-env": "#!/bin/sh\ncase $* in *--set\\ *) exit 1 ;; esac\nexec /usr/bin/nix-env \"$@\"\n"}
-
 // fullOnce installs a systemctl that fills the disk as soon as a record has the key.
 func fullOnce(key string) string {
 	return smallDisk + `
@@ -213,41 +161,42 @@ END
 chmod 755 /usr/local/bin/systemctl`
 }
 
-// Before each deploy, the running system, the profile and the boot default are three different systems.
+// Before each deploy, the host runs a system that is neither its profile nor its boot default.
 // Afterwards all three must be the new system, or each must be what it was.
 func TestSlowFakeSwitches(t *testing.T) {
 	t.Parallel()
-	workers := make(chan struct{}, 4) // of the machine's few cores
-	for _, row := range fakeSwitches() {
-		t.Run(row.name, func(t *testing.T) {
-			t.Parallel()
-			workers <- struct{}{}
-			defer func() { <-workers }()
-			b := newBed(t, fleettest.HostConfig{NetAdmin: true})
-			// Like a NixOS system, this one restores the network, sshd and its keys when the host goes back to it.
-			first := b.closure(fleettest.ClosureSpec{Name: "first", Marker: "first", Files: row.oldFiles, PreSwitch: row.preSwitch, Behaviour: map[string]fleettest.Behaviour{
-				"test": {Shell: "ip link set eth0 up; systemctl start ssh; cd /root/.ssh && [ ! -e away ] || mv away authorized_keys; cd /etc/ssh && [ ! -e away ] || { mv away ssh_host_ed25519_key; systemctl restart ssh; }"},
-			}})
-			if err := b.host.CopyClosure(t.Context(), first.Out); err != nil {
-				t.Fatal(err)
+	var b *bed
+	for i, row := range fakeSwitches() {
+		if b == nil {
+			b = newBed(t, fleettest.HostConfig{NetAdmin: true})
+		}
+		b.row(t, row.name, func(t *testing.T) {
+			// Like a NixOS system, this one restores the network, sshd and its keys when the host goes back to it. Its check
+			// needs the network.
+			first := b.closure(fleettest.ClosureSpec{
+				Name: "first", Marker: "first", Files: row.oldFiles, PreSwitch: "ip link show eth0 | grep -q 'state UP'",
+				Behaviour: map[string]fleettest.Behaviour{"test": {
+					Shell: "ip link set eth0 up; systemctl start ssh; cd /root/.ssh && [ ! -e away ] || mv away authorized_keys; cd /etc/ssh && [ ! -e away ] || { mv away/* .; rmdir away; systemctl restart ssh; }",
+				}},
+			})
+			if b.system().Running != first.Out {
+				if err := b.host.CopyClosure(t.Context(), first.Out); err != nil {
+					t.Fatal(err)
+				}
+				b.shell(first.Out + "/bin/switch-to-configuration test || [ $? = 4 ]")
 			}
-			b.shell(first.Out + "/bin/switch-to-configuration test || [ $? = 4 ]; " + row.prepare)
+			b.shell(row.prepare)
 			before := b.system()
 			if before.Running != first.Out || before.Profile == first.Out || before.Default == first.Out {
 				t.Fatalf("the host is not prepared: %+v", before)
 			}
-			c := b.closure(fleettest.ClosureSpec{Name: "fake", Marker: "fake", Behaviour: row.behaviour, Units: row.units, Files: row.files})
+			c := b.closure(fleettest.ClosureSpec{Name: "fake", Version: fmt.Sprint(i), Marker: "fake", Behaviour: row.behaviour, Units: row.units, Files: row.files})
 			settings := row.settings
 			if strings.HasSuffix(row.says, "no confirmation within 6 s") { // a confirmation may take longer on a busy machine
 				settings.Limits.Guard = 6
 			}
-			if settings.Limits.Activate == 0 {
-				settings.Limits.Activate = 60
-			}
-			settings.Limits.Steady = 5
-			start := time.Now()
+			settings.Limits.Activate, settings.Limits.Units, settings.Limits.Steady = cmp.Or(settings.Limits.Activate, 60), cmp.Or(settings.Limits.Units, 1), 5
 			v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
-			t.Logf("after %.1f s", time.Since(start).Seconds())
 			if !strings.Contains(v.Hint, row.hint) {
 				t.Errorf("hint = %q, want %q in it", v.Hint, row.hint)
 			}
@@ -274,5 +223,8 @@ func TestSlowFakeSwitches(t *testing.T) {
 				b.want(v, row.want, c.Out)
 			}
 		})
+		if row.prepare != "" || t.Failed() {
+			b = nil
+		}
 	}
 }

@@ -69,16 +69,18 @@ func TestSystemOfAnotherHostIsRefused(t *testing.T) {
 	b.want(b.rollback(db.Out), tfhosts.Deployed, db.Out)
 }
 
+// specialised builds a system with the specialisation "gpu".
+func (b *bed) specialised(version string) (base, gpu string) {
+	b.t.Helper()
+	special := b.closure(fleettest.ClosureSpec{Name: "gpu", Version: version, Bare: true})
+	return b.closure(fleettest.ClosureSpec{Version: version, Bare: true, Specialisations: map[string]*fleettest.Closure{"gpu": special}}).Out, special.Out
+}
+
 func TestHostStaysInItsSpecialisation(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	pair := func(version string) (base, gpu string) {
-		special := b.closure(fleettest.ClosureSpec{Name: "gpu", Version: version, Bare: true})
-		return b.closure(fleettest.ClosureSpec{Version: version, Bare: true, Specialisations: map[string]*fleettest.Closure{"gpu": special}}).Out, special.Out
-	}
-	one, oneGPU := pair("1")
-	two, twoGPU := pair("2")
-	three, threeGPU := pair("3")
+	one, oneGPU := b.specialised("1")
+	two, twoGPU := b.specialised("2")
 	b.want(b.deploy(runner.Request{Built: one}), tfhosts.Deployed, one)
 
 	// The host boots the base system.
@@ -94,8 +96,19 @@ func TestHostStaysInItsSpecialisation(t *testing.T) {
 	if running, earlier, err := runner.New(b.cfg).Generations(t.Context(), b.request(""), ""); running != two || earlier != one {
 		t.Errorf("Generations = %s, %s, %v; want the base systems", running, earlier, err)
 	}
+	if b.warned("gpu") {
+		t.Error("there is a warning, although every system had the specialisation")
+	}
+}
 
-	// The host boots the specialisation, as after "nixos-rebuild switch --specialisation gpu".
+// The host boots the specialisation, as after "nixos-rebuild switch --specialisation gpu".
+func TestSlowHostBootsItsSpecialisation(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	one, oneGPU := b.specialised("1")
+	two, twoGPU := b.specialised("2")
+	three, threeGPU := b.specialised("3")
+	b.want(b.deploy(runner.Request{Built: two}), tfhosts.Deployed, two)
 	b.shell(two + "/specialisation/gpu/bin/switch-to-configuration switch")
 	unhealthy := []tfhosts.HealthCheck{{Name: "false", Command: []string{"false"}, When: tfhosts.HealthAfter, Retries: new(0)}}
 	b.wantEach(b.deploy(runner.Request{Built: three, Settings: tfhosts.NodeSettings{Health: unhealthy}}), tfhosts.RolledBack, twoGPU, two, twoGPU)
@@ -114,7 +127,7 @@ func TestHostStaysInItsSpecialisation(t *testing.T) {
 
 	// A specialisation that was deployed by its own path is a system like any other.
 	b.want(b.deploy(runner.Request{Built: twoGPU}), tfhosts.Deployed, twoGPU)
-	if v = b.deploy(runner.Request{Built: one, Settings: tfhosts.NodeSettings{Goal: "boot"}}); v.NewPath != twoGPU {
+	if v := b.deploy(runner.Request{Built: one, Settings: tfhosts.NodeSettings{Goal: "boot"}}); v.NewPath != twoGPU {
 		t.Errorf("the host runs %s, want %s", v.NewPath, twoGPU)
 	}
 }

@@ -10,35 +10,35 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-// The goal "test" runs a system until the next boot, with and without the guard. It never writes the
-// profile or the boot default, also if the activation fails.
+// The goal "test" runs a system until the next boot. It never writes the profile or the boot default, also if the
+// activation fails.
 func TestGoalTest(t *testing.T) {
 	t.Parallel()
+	testGoalTest(t, nil)
+}
+
+func TestSlowGoalTestWithoutAGuard(t *testing.T) {
+	t.Parallel()
+	testGoalTest(t, new(false))
+}
+
+func testGoalTest(t *testing.T, guard *bool) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
-	no := false
 	b.shell("touch -h -d @1 /boot/default /nix/var/nix/profiles/system")
-	for _, guard := range []*bool{nil, &no} {
-		name := "guarded"
-		if guard != nil {
-			name = "plain"
-		}
-		t.Run(name, func(t *testing.T) {
-			c := b.closure(fleettest.ClosureSpec{Name: "test" + name, Marker: name})
-			settings := tfhosts.NodeSettings{Goal: "test", Guard: guard, OnInhibitor: "boot"}
-			v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
-			b.wantEach(v, tfhosts.Deployed, c.Out, old, old)
-			if !strings.Contains(v.Sentence, "until the next boot") {
-				t.Errorf("sentence = %q, want how long it holds", v.Sentence)
-			}
-			b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Unchanged, c.Out, old, old)
-
-			bad := b.closure(fleettest.ClosureSpec{Name: "bad" + name, Behaviour: map[string]fleettest.Behaviour{"test": {Exit: 2}}})
-			b.wantEach(b.deploy(runner.Request{Built: bad.Out, Settings: settings}), tfhosts.RolledBack, c.Out, old, old)
-			inhibited := b.closure(fleettest.ClosureSpec{Name: "init" + name, Behaviour: map[string]fleettest.Behaviour{"test": {Exit: 100, Nothing: true}}})
-			b.wantEach(b.deploy(runner.Request{Built: inhibited.Out, Settings: settings}), tfhosts.CheckRefused, c.Out, old, old)
-		})
+	c := b.closure(fleettest.ClosureSpec{Name: "test"})
+	settings := tfhosts.NodeSettings{Goal: "test", Guard: guard, OnInhibitor: "boot"}
+	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
+	b.wantEach(v, tfhosts.Deployed, c.Out, old, old)
+	if !strings.Contains(v.Sentence, "until the next boot") {
+		t.Errorf("sentence = %q, want how long it holds", v.Sentence)
 	}
+	b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Unchanged, c.Out, old, old)
+
+	bad := b.closure(fleettest.ClosureSpec{Name: "bad", Behaviour: map[string]fleettest.Behaviour{"test": {Exit: 2}}})
+	b.wantEach(b.deploy(runner.Request{Built: bad.Out, Settings: settings}), tfhosts.RolledBack, c.Out, old, old)
+	inhibited := b.closure(fleettest.ClosureSpec{Name: "init", Behaviour: map[string]fleettest.Behaviour{"test": {Exit: 100, Nothing: true}}})
+	b.wantEach(b.deploy(runner.Request{Built: inhibited.Out, Settings: settings}), tfhosts.CheckRefused, c.Out, old, old)
 	if got := b.shell("stat -c %Y /boot/default /nix/var/nix/profiles/system"); got != "1\n1" {
 		t.Errorf("boot default and profile were written at %q, want never", got)
 	}

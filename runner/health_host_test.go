@@ -89,7 +89,7 @@ func TestHealthCheckRefusesTheDeploy(t *testing.T) {
 
 // Without the guard, the host does not go back if a check fails. The verdict reports the check. The next
 // deploy finds the system in place, and reports it again.
-func TestHealthCheckFailsAfterAnUnguardedActivation(t *testing.T) {
+func TestSlowHealthCheckFailsAfterAnUnguardedActivation(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "sick"})
@@ -118,7 +118,7 @@ func TestHealthCheckFailsAfterAnUnguardedActivation(t *testing.T) {
 
 // A node that runs the wanted system is activated again if a check fails, because only an activation
 // starts a service that somebody has stopped.
-func TestStoppedServiceIsStartedAgain(t *testing.T) {
+func TestSlowStoppedServiceIsStartedAgain(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "stopped"})
@@ -165,7 +165,7 @@ func TestHealthCheckEndsWhenItsUnitHasFailed(t *testing.T) {
 }
 
 // A connection that is lost during the checks is replaced once for all of them.
-func TestHealthCheckOverALostConnection(t *testing.T) {
+func TestSlowHealthCheckOverALostConnection(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "lostcheck"})

@@ -223,10 +223,10 @@ func (b *bed) waitUnread() {
 	b.shell(`read_by_nobody() {
 			read -r now _ </proc/uptime
 			for reader in /run/tf-hosts-run.*/reader.*; do
-				[ ! -e "$reader" ] || [ $((${now%.*} - $(cat "$reader"))) -ge 10 ] || return 1
+				[ ! -e "$reader" ] || { read -r seen <"$reader" && [ $((${now%.*} - seen)) -ge 10 ]; } || return 1
 			done
 		}
-		until read_by_nobody; do sleep 0.2; done`)
+		until read_by_nobody; do sleep 1; done`)
 }
 
 // ops returns the steps since the last call.

@@ -221,7 +221,7 @@ func TestInstallerEndsAtItsLimit(t *testing.T) {
 }
 
 // Each run stops one step later. The disks are formatted once, and the permission to erase them ends with that.
-func TestInstallContinuesAfterEachStep(t *testing.T) {
+func TestSlowInstallContinuesAfterEachStep(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
 	b.makeNew()
@@ -272,7 +272,7 @@ func TestDisksAreCheckedAgainAfterKexec(t *testing.T) {
 }
 
 // The host claims that an earlier run has installed something. The installer gets only the system that we have built.
-func TestHostChoosesNoArgumentOfTheInstaller(t *testing.T) {
+func TestSlowHostChoosesNoArgumentOfTheInstaller(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
 	b.removeNixOS()

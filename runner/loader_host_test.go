@@ -48,40 +48,50 @@ func (b *bed) withLoader(name, loader string, moreFiles ...string) string {
 	return b.closure(fleettest.ClosureSpec{Name: name, Bare: true, Files: files}).Out
 }
 
+// wantLoader deploys, and compares the verdict, the system and the loader that the firmware starts.
+func (b *bed) wantLoader(req runner.Request, status tfhosts.Status, system, loader string) tfhosts.Verdict {
+	b.t.Helper()
+	v := b.deploy(req)
+	b.want(v, status, system)
+	if got := b.shell("cat /boot/firmware"); got != loader {
+		b.t.Errorf("the firmware starts %s, want %s", got, loader)
+	}
+	return v
+}
+
 func TestChangeOfTheBootLoader(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	deploy := func(req runner.Request, status tfhosts.Status, system, loader string) tfhosts.Verdict {
-		t.Helper()
-		v := b.deploy(req)
-		b.want(v, status, system)
-		if got := b.shell("cat /boot/firmware"); got != loader {
-			t.Errorf("the firmware starts %s, want %s", got, loader)
-		}
-		return v
-	}
+	grub, systemdBoot := b.withLoader("a", "grub"), b.withLoader("b", "systemd-boot")
+	b.wantLoader(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
+	b.wantLoader(runner.Request{Built: b.withLoader("half", "systemd-boot", "fails")}, tfhosts.RolledBack, grub, "grub")
+	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Deployed, systemdBoot, "systemd-boot")
+}
+
+func TestSlowBootLoaderIsInstalledAgain(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
 	grub, systemdBoot, limine := b.withLoader("a", "grub"), b.withLoader("b", "systemd-boot"), b.withLoader("c", "limine")
-	deploy(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
-	deploy(runner.Request{Built: b.withLoader("half", "systemd-boot", "fails")}, tfhosts.RolledBack, grub, "grub")
-	deploy(runner.Request{Built: systemdBoot}, tfhosts.Deployed, systemdBoot, "systemd-boot")
+	b.wantLoader(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
+	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Deployed, systemdBoot, "systemd-boot")
 
 	b.shell("rm /boot/sd.efi; echo other >/boot/firmware")
-	deploy(runner.Request{Built: systemdBoot}, tfhosts.Unchanged, systemdBoot, "other")
-	if v := deploy(runner.Request{Built: b.withLoader("next", "systemd-boot")}, tfhosts.RolledBack, systemdBoot, "other"); !strings.Contains(v.Hint, "--install-bootloader") {
+	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Unchanged, systemdBoot, "other")
+	if v := b.wantLoader(runner.Request{Built: b.withLoader("next", "systemd-boot")}, tfhosts.RolledBack, systemdBoot, "other"); !strings.Contains(v.Hint, "--install-bootloader") {
 		t.Errorf("hint = %q, want the flag", v.Hint)
 	}
-	deploy(runner.Request{Built: systemdBoot, Settings: tfhosts.NodeSettings{InstallBootloader: true}}, tfhosts.Deployed, systemdBoot, "systemd-boot")
+	b.wantLoader(runner.Request{Built: systemdBoot, Settings: tfhosts.NodeSettings{InstallBootloader: true}}, tfhosts.Deployed, systemdBoot, "systemd-boot")
 
-	deploy(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
-	deploy(runner.Request{Built: limine}, tfhosts.Deployed, limine, "limine")
-	deploy(runner.Request{Built: b.withLoader("rejected", "limine", "fails")}, tfhosts.RolledBack, limine, "limine")
+	b.wantLoader(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
+	b.wantLoader(runner.Request{Built: limine}, tfhosts.Deployed, limine, "limine")
+	b.wantLoader(runner.Request{Built: b.withLoader("rejected", "limine", "fails")}, tfhosts.RolledBack, limine, "limine")
 	if got := b.shell("cat /boot/limine/limine.conf"); !strings.Contains(got, limine) {
 		t.Errorf("after the rollback, Limine boots\n%s", got)
 	}
 }
 
 // The installer has a limit of two generations, and lists only one profile.
-func TestWarningBeforeTheBootedSystemLeavesTheMenu(t *testing.T) {
+func TestSlowWarningBeforeTheBootedSystemLeavesTheMenu(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	b.shell("mkdir /boot/extlinux; touch /boot/extlinux/extlinux.conf")

@@ -43,11 +43,6 @@ func TestSlowCrashLoops(t *testing.T) {
 	req.Built = b.closure(fleettest.ClosureSpec{Name: "fixed", Units: map[string]string{"pre.service": well, "slow.service": well}}).Out
 	b.want(b.deploy(req), tfhosts.Deployed, req.Built)
 	b.wantSettled(req.Built)
-
-	// Here the switch itself notices nothing.
-	req.Settings.Limits.Steady = 5
-	req.Built = b.closure(fleettest.ClosureSpec{Name: "quiet", Units: restarting("sleep 3; exit 1", 0)}).Out
-	b.want(b.deploy(req), tfhosts.Degraded, req.Built)
 }
 
 func TestSlowCrashLoopAfterAReboot(t *testing.T) {

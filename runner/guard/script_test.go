@@ -224,7 +224,8 @@ func TestActivateScript(t *testing.T) {
 		{name: "the switch fails after its work", after: "[ $1 != test ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 		{name: "the switch hangs", after: "[ $1 != test ] || sleep 60", record: map[string]string{"limit": "1"}, verdict: "rolled_back the switch did not end within 1 s", has: asBefore},
 		{
-			name: "the switch ignores TERM", after: "[ $1 != test ] || { trap '' TERM; sleep 600; }", record: map[string]string{"limit": "1"},
+			name: "the switch ignores TERM", record: map[string]string{"limit": "1"},
+			after:   "[ $1 != test ] || { trap '' TERM; sleep 60; rm @root@/nix/store/ran/bin/*; }", // if it survives, the rollback fails
 			verdict: "rolled_back the switch did not end within 1 s", has: asBefore,
 		},
 		{
