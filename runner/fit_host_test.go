@@ -108,7 +108,9 @@ func TestSlowHostBootsItsSpecialisation(t *testing.T) {
 	one, oneGPU := b.specialised("1")
 	two, twoGPU := b.specialised("2")
 	three, threeGPU := b.specialised("3")
-	b.want(b.deploy(runner.Request{Built: two}), tfhosts.Deployed, two)
+	for _, system := range []string{one, two} {
+		b.want(b.deploy(runner.Request{Built: system}), tfhosts.Deployed, system)
+	}
 	b.shell(two + "/specialisation/gpu/bin/switch-to-configuration switch")
 	unhealthy := []tfhosts.HealthCheck{{Name: "false", Command: []string{"false"}, When: tfhosts.HealthAfter, Retries: new(0)}}
 	b.wantEach(b.deploy(runner.Request{Built: three, Settings: tfhosts.NodeSettings{Health: unhealthy}}), tfhosts.RolledBack, twoGPU, two, twoGPU)
