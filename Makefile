@@ -26,6 +26,8 @@ TEST = tools/times tests $@ -vet=off -p $$(($(CORES) + 1)) -parallel $$(($(CORES
 test test-slow: export TF_HOSTS_REQUIRE_HOSTS := $(HOSTS)
 # The longest packages come first.
 PACKAGES := ./cmd/tf-hosts ./bootstrap ./runner ./internal/steps ./nix ./internal/provider ./internal/nix ./...
+# These packages assemble scripts for hosts.
+SCRIPTED := ./internal/steps ./runner ./runner/guard
 
 help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -111,8 +113,9 @@ lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and chec
 	@# The tests write the scripts as hosts get them.
 	@tools/deps shellcheck
 	dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && \
-		go test -short -run '^TestScriptsForShellcheck$$' -artifacts -outputdir "$$dir" ./internal/steps ./runner ./runner/guard && \
-		shellcheck .ci/run tools/deps tools/times internal/doctor/facts.sh $$(find "$$dir" -name '*.sh')
+		TF_HOSTS_REQUIRE_HOSTS=1 go test -run '^TestScriptsForShellcheck$$' -artifacts -outputdir "$$dir" $(SCRIPTED) && \
+		[ "$$(find "$$dir" -type d -name TestScriptsForShellcheck | wc -l)" -eq $(words $(SCRIPTED)) ] && \
+		find "$$dir" -name '*.sh' -exec shellcheck .ci/run tools/deps tools/times internal/doctor/facts.sh {} +
 	go mod tidy -diff
 	go run ./tools/words
 

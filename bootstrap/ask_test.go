@@ -128,7 +128,7 @@ func TestApplyAsksUnchangedHosts(t *testing.T) {
 	}
 }
 
-func TestRollbackHolds(t *testing.T) {
+func TestSlowRollbackHolds(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 1))
 	rollBack := func() {
@@ -179,7 +179,7 @@ func TestInstallBootloaderDeploysUnchangedNodes(t *testing.T) {
 	a.deploys(0, app0)
 }
 
-func TestOlderCheckoutIsStopped(t *testing.T) {
+func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))
 	older := inGit(t, a.dir, "git init -q; c older; git rev-parse HEAD")
@@ -226,7 +226,7 @@ func TestOlderCheckoutIsStopped(t *testing.T) {
 }
 
 // Root on a host can write any commit into its history.
-func TestUnknownCommitFailsOnlyItsNode(t *testing.T) {
+func TestSlowUnknownCommitFailsOnlyItsNode(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))
 	a.origin.Commit = inGit(t, a.dir, "git init -q; c first; git rev-parse HEAD")

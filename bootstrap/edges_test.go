@@ -166,7 +166,7 @@ func TestLedgerRecordsTheEndOfTheMigration(t *testing.T) {
 	}
 }
 
-func TestALostDetachedStateCanBeGivenUp(t *testing.T) {
+func TestSlowALostDetachedStateCanBeGivenUp(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	s.want(0, "destroy")

@@ -261,7 +261,7 @@ method "aes_gcm" %[1]q {
 
 // The user turns encryption on and applies, and nothing else has changed. Later the
 // passphrase is changed in the same way.
-func TestEncryptionTurnedOnWithoutChanges(t *testing.T) {
+func TestSlowEncryptionTurnedOnWithoutChanges(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
@@ -390,7 +390,7 @@ func TestSlowEncryptionChangesNoResult(t *testing.T) {
 
 // Without the right key nothing is fine, although this machine has deployed the nodes. Neither is a plain state, which anybody
 // can write.
-func TestStateThatOpenTofuRefuses(t *testing.T) {
+func TestSlowStateThatOpenTofuRefuses(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.looking(nil)

@@ -77,7 +77,7 @@ func (e *evaluator) expect(evaluated string, verb string, args ...string) outcom
 	return out
 }
 
-func TestOnlySelectedNodesAreEvaluated(t *testing.T) {
+func TestSlowOnlySelectedNodesAreEvaluated(t *testing.T) {
 	t.Parallel()
 	e := newEvaluator(newRig(t, 3))
 	e.inProject("main.tf", `output "all" { value = var.nodes }`)

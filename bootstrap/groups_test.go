@@ -104,7 +104,7 @@ func TestAllSharesOneLimit(t *testing.T) {
 	}
 }
 
-func TestAddressIsUsedPlainOrByAll(t *testing.T) {
+func TestSlowAddressIsUsedPlainOrByAll(t *testing.T) {
 	t.Parallel()
 	r := newGroupRig(t)
 	inUse := func(plain, groups bool) {

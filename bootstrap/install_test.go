@@ -27,7 +27,7 @@ func TestNewMachineIsErasedOnlyOnce(t *testing.T) {
 }
 
 // Our installation fails, and a colleague installs the machine. After a failed deploy, our note must not hold again.
-func TestNoteEndsWhenAColleagueHasDeployed(t *testing.T) {
+func TestSlowNoteEndsWhenAColleagueHasDeployed(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {

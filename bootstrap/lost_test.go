@@ -134,7 +134,7 @@ func TestHintOfAnotherFleetsState(t *testing.T) {
 
 // A bootstrap from another machine, while the state server is down, starts it and finds
 // the fleet's state there.
-func TestBootstrapBesideAServerThatWasDown(t *testing.T) {
+func TestSlowBootstrapBesideAServerThatWasDown(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)

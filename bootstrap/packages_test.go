@@ -102,7 +102,7 @@ func wantDiffs(t *testing.T, out outcome, want ...string) {
 	}
 }
 
-func TestPackageListsOutliveTheStore(t *testing.T) {
+func TestSlowPackageListsOutliveTheStore(t *testing.T) {
 	t.Parallel()
 	r := newDiffRig(t)
 	short := func(v string) string { return nix.ShortPath(systemOf(v)) }
@@ -181,7 +181,7 @@ func TestPackageListsOutliveTheStore(t *testing.T) {
 	}
 }
 
-func TestErrorsOfTheDiffDoNotStopARun(t *testing.T) {
+func TestSlowErrorsOfTheDiffDoNotStopARun(t *testing.T) {
 	t.Parallel()
 	r := newDiffRig(t)
 	dir := r.workDir()

@@ -41,7 +41,7 @@ func (r *rig) wantProject(t testing.TB, want ...string) {
 	}
 }
 
-func TestWavesApplyOnlyWhatWasShown(t *testing.T) {
+func TestSlowWavesApplyOnlyWhatWasShown(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.inProject("main.tf", `resource "terraform_data" "vm" { for_each = toset(split(" ", file("${path.module}/vms"))) }`)
@@ -67,7 +67,7 @@ func TestWavesApplyOnlyWhatWasShown(t *testing.T) {
 
 // The first plan does not know the new ID of a node, and the last plan no longer sees that the node is replaced. A
 // moved block must not be in the way either.
-func TestWavesWithResourcesThatFollowANode(t *testing.T) {
+func TestSlowWavesWithResourcesThatFollowANode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.inProject("main.tf", `
@@ -87,7 +87,7 @@ func TestWavesWithResourcesThatFollowANode(t *testing.T) {
 	}
 }
 
-func TestOldSavedPlanDoesNotUndoANewerDeploy(t *testing.T) {
+func TestSlowOldSavedPlanDoesNotUndoANewerDeploy(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.want(0, "apply")
@@ -105,7 +105,7 @@ func TestOldSavedPlanDoesNotUndoANewerDeploy(t *testing.T) {
 }
 
 // A plan does not show the command of a provisioner.
-func TestOldSavedPlanRunsOnlyReviewedCommands(t *testing.T) {
+func TestSlowOldSavedPlanRunsOnlyReviewedCommands(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	const text = "variable \"v\" { default = \"\" }\nresource \"terraform_data\" \"x\" {\n  provisioner \"local-exec\" { command = \"touch %s${var.v}\" }\n}\n"
@@ -121,7 +121,7 @@ func TestOldSavedPlanRunsOnlyReviewedCommands(t *testing.T) {
 	r.wantProject(t, "main.tf", "reviewed1")
 }
 
-func TestDestroyOfAnOwnResourceMovesTheStateFirst(t *testing.T) {
+func TestSlowDestroyOfAnOwnResourceMovesTheStateFirst(t *testing.T) {
 	t.Parallel()
 	r := newSelfRig(t, 1)
 	r.inProject("main.tf", `resource "terraform_data" "m" { for_each = toset(["state1"]) }`)
@@ -156,7 +156,7 @@ func TestDestroyOfAnOwnResourceMovesTheStateFirst(t *testing.T) {
 	}
 }
 
-func TestRollbackWithAnEncryptionBlock(t *testing.T) {
+func TestSlowRollbackWithAnEncryptionBlock(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.running = map[string]string{}
@@ -175,7 +175,7 @@ func TestRollbackWhileTheProjectIsBroken(t *testing.T) {
 }
 
 // OpenTofu writes errored.tfstate where it runs, and the file has secrets.
-func TestErroredStateLeavesTheProject(t *testing.T) {
+func TestSlowErroredStateLeavesTheProject(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.inProject("main.tf", "")

@@ -84,9 +84,9 @@ func (r *rig) circuits(t *testing.T, text string) {
 	r.setup.Circuits = []string{path}
 }
 
-// TestStateCannotInstallAProvider: another user of the project adds a resource to the state
+// TestSlowStateCannotInstallAProvider: another user of the project adds a resource to the state
 // whose provider no configuration names.
-func TestStateCannotInstallAProvider(t *testing.T) {
+func TestSlowStateCannotInstallAProvider(t *testing.T) {
 	t.Parallel()
 	const evil = "registry.opentofu.org/evil/evil"
 	for _, encrypted := range []bool{false, true} {
@@ -148,9 +148,9 @@ func TestStateCannotInstallAProvider(t *testing.T) {
 	}
 }
 
-// TestTwoRunnersUseOneProviderVersion: the second runner has never seen the setup, and by then the
+// TestSlowTwoRunnersUseOneProviderVersion: the second runner has never seen the setup, and by then the
 // registry has a newer version.
-func TestTwoRunnersUseOneProviderVersion(t *testing.T) {
+func TestSlowTwoRunnersUseOneProviderVersion(t *testing.T) {
 	t.Parallel()
 	const pinned = "registry.opentofu.org/example/pinned"
 	r, g := newRig(t, 1), newRegistry(t)

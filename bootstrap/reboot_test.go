@@ -175,7 +175,7 @@ func TestApplyRebootsUnchangedNodes(t *testing.T) {
 	b.wantTainted(app2)
 }
 
-func TestSavedPlanHasItsReboots(t *testing.T) {
+func TestSlowSavedPlanHasItsReboots(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	r.environ = []string{encryption(rightPassphrase)}

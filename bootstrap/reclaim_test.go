@@ -85,7 +85,7 @@ func reclaimBeside(t *testing.T, first, second []string) {
 }
 
 // Two containers of a CI runner have the same user and host name.
-func TestReclaimFromAnotherContainer(t *testing.T) {
+func TestSlowReclaimFromAnotherContainer(t *testing.T) {
 	t.Run("both are containers", func(t *testing.T) { reclaimBeside(t, container(t), container(t)) })
 	t.Run("the living one is a container", func(t *testing.T) { reclaimBeside(t, container(t), []string{"env"}) })
 	t.Run("the /proc of the host", func(t *testing.T) {

@@ -183,8 +183,8 @@ func TestRedeployInGroups(t *testing.T) {
 	r.wantAll(tfhosts.ExitUsage, "apply")
 }
 
-// TestRedeployInWaves: each node is deployed once, in its wave.
-func TestRedeployInWaves(t *testing.T) {
+// TestSlowRedeployInWaves: each node is deployed once, in its wave.
+func TestSlowRedeployInWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")

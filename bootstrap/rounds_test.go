@@ -143,7 +143,7 @@ func TestRoundsNeedConsentForExistingMachines(t *testing.T) {
 	r.expect(0, "", "plan", "-detailed-exitcode", "-var=image=2", "-var=note=new")
 }
 
-func TestRoundsGoOnWithoutAFailedMachine(t *testing.T) {
+func TestSlowRoundsGoOnWithoutAFailedMachine(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	r.write("infra/fails.b", "")
 	r.expect(tfhosts.ExitNodesFailed, "a!", "apply")
@@ -198,7 +198,7 @@ func TestMachinesOfAnApplyWithTargets(t *testing.T) {
 	r.wantCreated(2)
 }
 
-func TestOldCheckoutKeepsTheMachineOfAColleague(t *testing.T) {
+func TestSlowOldCheckoutKeepsTheMachineOfAColleague(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	r.expect(0, "a! b!", "apply")
 	r.write("infra/main.tf", strings.Replace(cloudText, `["a", "b"]`, `["a"]`, 1))

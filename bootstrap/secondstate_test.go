@@ -70,7 +70,7 @@ func (r *rig) bootstrapThrough(wait time.Duration, nodes map[string]func() (stat
 
 // If BOOTSTRAP_SELF_BACKEND=1 is all that is known, and nobody answers at the address, a bootstrap
 // starts only if no node serves a state.
-func TestBootstrapWithoutANamedNodeAsksEach(t *testing.T) {
+func TestSlowBootstrapWithoutANamedNodeAsksEach(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	direct := s.setup.Backend.Address

@@ -179,7 +179,7 @@ func TestDestroyDetachesTheState(t *testing.T) {
 	s.want(0, "plan", "-detailed-exitcode")
 }
 
-func TestBackendNodeIsRedeployedInTheMiddle(t *testing.T) {
+func TestSlowBackendNodeIsRedeployedInTheMiddle(t *testing.T) {
 	s := newSelfRig(t, 6)
 	s.bootstrap(0)
 	s.deploy = func(_ context.Context, req runner.Request) tfhosts.Verdict {
@@ -210,7 +210,7 @@ func TestBackendNodeIsRedeployedInTheMiddle(t *testing.T) {
 	s.want(0, "plan", "-detailed-exitcode")
 }
 
-func TestDestroyOfOtherNodesLeavesTheStateOnTheBackend(t *testing.T) {
+func TestSlowDestroyOfOtherNodesLeavesTheStateOnTheBackend(t *testing.T) {
 	s := newSelfRig(t, 2)
 	s.bootstrap(0)
 	s.want(0, "destroy", "-target=prod.app0")

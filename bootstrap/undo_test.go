@@ -24,7 +24,7 @@ func inGit(t testing.TB, dir, script string) string {
 	return strings.TrimSpace(string(out))
 }
 
-func TestWhetherACheckoutContainsACommit(t *testing.T) {
+func TestSlowWhetherACheckoutContainsACommit(t *testing.T) {
 	t.Parallel()
 	// Each script begins at the deployed commit, on the branch main. The branch other has forked before it.
 	const clone = `mv .git ../origin; rm -r ./*; git clone -q `

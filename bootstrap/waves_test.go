@@ -117,8 +117,8 @@ func TestWavesRunInOrder(t *testing.T) {
 	}
 }
 
-// TestFailedWaveStopsLaterWaves: later waves are named in the error, and their hosts are not changed.
-func TestFailedWaveStopsLaterWaves(t *testing.T) {
+// TestSlowFailedWaveStopsLaterWaves: later waves are named in the error, and their hosts are not changed.
+func TestSlowFailedWaveStopsLaterWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
@@ -170,9 +170,9 @@ func TestOnlyApplyUsesWaves(t *testing.T) {
 	}
 }
 
-// TestWavesKeepTheUsersFlags: a limit applies to all waves, a -replace is done once, and nodes that
+// TestSlowWavesKeepTheUsersFlags: a limit applies to all waves, a -replace is done once, and nodes that
 // leave the graph come last.
-func TestWavesKeepTheUsersFlags(t *testing.T) {
+func TestSlowWavesKeepTheUsersFlags(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
@@ -202,8 +202,8 @@ func TestWavesKeepTheUsersFlags(t *testing.T) {
 	}
 }
 
-// TestInterruptBetweenWaves: no further deploy begins, and the remaining nodes get a verdict.
-func TestInterruptBetweenWaves(t *testing.T) {
+// TestSlowInterruptBetweenWaves: no further deploy begins, and the remaining nodes get a verdict.
+func TestSlowInterruptBetweenWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	waves := 0
@@ -238,9 +238,9 @@ func TestInterruptBetweenWaves(t *testing.T) {
 	}
 }
 
-// TestStateChangesBetweenWaves: if new changes appear between the waves, tf-hosts asks again. A
+// TestSlowStateChangesBetweenWaves: if new changes appear between the waves, tf-hosts asks again. A
 // stale plan is repeated.
-func TestStateChangesBetweenWaves(t *testing.T) {
+func TestSlowStateChangesBetweenWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	r.want(0, "apply")
@@ -304,8 +304,8 @@ func TestWavesAreChecked(t *testing.T) {
 	}
 }
 
-// TestSecondCycleUsesWaves: cycle 1 always deploys the node of the backend.
-func TestSecondCycleUsesWaves(t *testing.T) {
+// TestSlowSecondCycleUsesWaves: cycle 1 always deploys the node of the backend.
+func TestSlowSecondCycleUsesWaves(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 5)
 	inWaves(s)

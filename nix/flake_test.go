@@ -183,8 +183,8 @@ func TestVerbTable(t *testing.T) {
 	}
 }
 
-// TestVendorHash compares the vendorHash of the package with the hash of "go mod vendor".
-func TestVendorHash(t *testing.T) {
+// TestSlowVendorHash compares the vendorHash of the package with the hash of "go mod vendor".
+func TestSlowVendorHash(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	source := strings.TrimSpace(must(t, s.clone, "nix", "eval", "--raw", ".#tf-hosts-unwrapped.src"))

@@ -38,7 +38,7 @@ func (b *bed) wantSecret(k tfhosts.KeyFile) {
 	}
 }
 
-func TestSlowKeysThatUnlockSecrets(t *testing.T) {
+func TestKeysThatUnlockSecrets(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	const path = "/run/keys/identity"

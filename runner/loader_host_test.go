@@ -66,6 +66,8 @@ func TestChangeOfTheBootLoader(t *testing.T) {
 	b.wantLoader(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
 	b.wantLoader(runner.Request{Built: b.withLoader("half", "systemd-boot", "fails")}, tfhosts.RolledBack, grub, "grub")
 	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Deployed, systemdBoot, "systemd-boot")
+	b.shell("rm /boot/sd.efi; echo other >/boot/firmware")
+	b.wantLoader(runner.Request{Built: systemdBoot, Settings: tfhosts.NodeSettings{InstallBootloader: true}}, tfhosts.Deployed, systemdBoot, "systemd-boot")
 }
 
 func TestSlowBootLoaderIsInstalledAgain(t *testing.T) {

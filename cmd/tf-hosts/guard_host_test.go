@@ -157,6 +157,7 @@ func lockouts() map[string]lockout {
 	return map[string]lockout{
 		"typo and restart":   {steps: []string{dropIn + `"Prot 22\n" => restart ssh`}},
 		"loaded by a reboot": {steps: []string{badDropIn, rebootsHost}},
+		"another port":       {steps: []string{`port line path = "/etc/ssh/sshd_config"; regexp = "^#?Port "; line = "Port 2200"; reload = "systemctl restart ssh"`}},
 		"sshd masked":        {steps: []string{`off service name = "ssh"; state = "stopped"; enabled = false; masked = true`}},
 		"sshd left behind under its alias": { // as when systemd loses track of it, which disabling it causes only sometimes
 			prepare: `mkdir -p /run/systemd/system/ssh.service.d; printf '[Service]\nKillMode=none\n' >/run/systemd/system/ssh.service.d/a.conf; systemctl daemon-reload`,

@@ -104,7 +104,7 @@ func TestHistoryOfANode(t *testing.T) {
 	r.want(tfhosts.ExitUsage, "history", "nobody")
 }
 
-func TestSlowHistoryOfACircuit(t *testing.T) {
+func TestHistoryOfACircuit(t *testing.T) {
 	r := newGuardRig(t)
 	commit := r.newCommit()
 	const note = `note file path = "/home/deploy/note"; on_remove = "delete"; content = `

@@ -36,9 +36,6 @@ func (r *run) checkEnviron(context.Context) {
 func (r *run) checkTofu(ctx context.Context) {
 	find := r.Engine
 	engine, err := tofu.Find(ctx, find)
-	if err == nil { // the version in the cache does not show that it still starts
-		engine.Version, err = engine.CheckVersion(ctx, r.Environ)
-	}
 	switch {
 	case errors.Is(err, tofu.ErrNoEngine) && find.Explicit == "" && !find.NoDownload:
 		r.add("tofu", OK, "not installed; the first run downloads version "+tofu.Pinned, "")

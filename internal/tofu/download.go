@@ -51,6 +51,7 @@ func officialReleases() releases {
 // Get returns the OpenTofu that Find finds. If there is none, or none that is new enough, it
 // downloads one to the cache, where Find finds it the next time.
 func Get(ctx context.Context, cfg FindConfig) (*Engine, error) {
+	cfg.notesVersions = true
 	engine, err := Find(ctx, cfg)
 	switch {
 	case err == nil || !errors.Is(err, ErrNoEngine):

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"debug/buildinfo"
 	"errors"
 	"fmt"
 	"os"
@@ -47,7 +48,7 @@ type FindConfig struct {
 	// Explicit is the value of TF_HOSTS_TOFU. If it is set, Find looks nowhere else.
 	Explicit string
 	// CacheDir is the cache directory of tf-hosts. Get downloads OpenTofu to its tofu/, and tools/deps
-	// builds it there. Find notes the version of each engine there, and asks again only if the file changes.
+	// builds it there. Get also notes the version of each engine there.
 	CacheDir string
 	// NoDownload is TF_HOSTS_NO_DOWNLOAD=1.
 	NoDownload bool
@@ -56,12 +57,14 @@ type FindConfig struct {
 	// Events reports a download.
 	Events tfhosts.Events
 
+	// notesVersions is set by Get.
+	notesVersions bool
 	// releases is for tests; zero is those of OpenTofu.
 	releases releases
 }
 
 // Find finds OpenTofu: Explicit, or else tofu on PATH, or else the newest one in the cache. If none
-// of them is new enough, the error wraps ErrNoEngine.
+// of them is new enough, the error wraps ErrNoEngine. It asks each engine for its version, and writes nothing.
 func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
 	if cfg.Explicit != "" {
 		path, err := filepath.Abs(cfg.Explicit)
@@ -110,21 +113,28 @@ func (cfg FindConfig) accept(ctx context.Context, path string) (*Engine, error) 
 	return engine, nil
 }
 
-// versionOf returns the version of an engine that is new enough. It starts each engine only once: the answer becomes
-// the target of a link in the cache, which appears in one step.
+// versionOf returns the version of an engine that is new enough. With notesVersions, it asks each file only once: the answer
+// becomes the target of a link in the cache, which appears in one step.
 func (cfg FindConfig) versionOf(ctx context.Context, e *Engine) (string, error) {
-	if cfg.CacheDir == "" {
-		return e.CheckVersion(ctx, cfg.Environ)
+	if !cfg.notesVersions || cfg.CacheDir == "" {
+		return e.askVersion(ctx, cfg.Environ)
 	}
 	note := filepath.Join(cfg.CacheDir, "tofu", "versions", fmt.Sprintf("%.16x", sha256.Sum256([]byte(e.Fingerprint))))
 	if noted, err := os.Readlink(note); err == nil && isNewEnough(noted) {
 		return noted, nil
 	}
-	asked, err := e.CheckVersion(ctx, cfg.Environ)
-	if err == nil && os.MkdirAll(filepath.Dir(note), 0o755) == nil {
+	asked, err := e.askVersion(ctx, cfg.Environ)
+	if err == nil && !e.isWrapper() && os.MkdirAll(filepath.Dir(note), 0o755) == nil {
 		_ = os.Symlink(asked, note) // without a usable cache, the next run asks again
 	}
 	return asked, err
+}
+
+// isWrapper reports whether the file is not OpenTofu itself. The shim of a version manager, such as tenv or asdf, stays the same
+// when its version changes.
+func (e *Engine) isWrapper() bool {
+	built, err := buildinfo.ReadFile(e.Resolved)
+	return err != nil || built.Path != "github.com/opentofu/opentofu/cmd/tofu"
 }
 
 func isNewEnough(text string) bool {
@@ -167,8 +177,8 @@ func newEngine(path string) (*Engine, error) {
 	}, nil
 }
 
-// CheckVersion asks the engine for its version, and refuses one that is too old with ErrNoEngine.
-func (e *Engine) CheckVersion(ctx context.Context, env []string) (string, error) {
+// askVersion asks the engine for its version, and refuses one that is too old with ErrNoEngine.
+func (e *Engine) askVersion(ctx context.Context, env []string) (string, error) {
 	if strings.HasPrefix(filepath.Base(e.Resolved), "terraform") { // it ignores .tofu files, and has no -json-into
 		return "", fmt.Errorf("checking %q: %w: Terraform is not supported", e.Path, ErrNoEngine)
 	}

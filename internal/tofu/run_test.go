@@ -3,6 +3,7 @@ package tofu_test
 import (
 	"context"
 	"crypto/rand"
+	"debug/buildinfo"
 	"errors"
 	"os"
 	"path/filepath"
@@ -10,9 +11,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
 type output struct {
@@ -67,24 +68,47 @@ func TestLauncherPassesEverythingOn(t *testing.T) {
 	}
 }
 
-// Each run looks for OpenTofu, and terraform-exec asks for the version before some commands.
-func TestVersionIsAskedOnceForEachFile(t *testing.T) {
-	_, dir := script(t, `echo "$1" >>"${0%/*}/starts"; echo '{"terraform_version": "1.12.0"}'`)
-	find := tofu.FindConfig{Explicit: filepath.Join(dir, "tofu"), CacheDir: t.TempDir()}
-	run := func() error {
-		engine, err := tofu.Find(t.Context(), find)
-		if err != nil {
-			return err
-		}
-		r, err := tofu.NewRunner(engine, dir, dir)
-		if err != nil {
-			return err
-		}
-		return r.Taint(t.Context(), tofu.Call{}, "a.b")
+func TestOpenTofuIsAskedForItsVersionOnce(t *testing.T) {
+	installed := tofutest.Engine(t)
+	find := tofu.FindConfig{Explicit: installed.Path, CacheDir: t.TempDir()}
+	if _, err := tofu.Find(t.Context(), find); err != nil {
+		t.Fatal(err)
 	}
-	err := errors.Join(run(), run(), os.Chtimes(find.Explicit, time.Time{}, time.Unix(1, 0)), run())
-	if starts, _ := os.ReadFile(filepath.Join(dir, "starts")); err != nil || string(starts) != "version\ntaint\ntaint\nversion\ntaint\n" {
+	if written, err := os.ReadDir(find.CacheDir); err != nil || len(written) != 0 {
+		t.Errorf("Find, which the doctor uses, has written %v, %v", written, err)
+	}
+	if _, err := tofu.Get(t.Context(), find); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := buildinfo.ReadFile(installed.Resolved); err != nil {
+		t.Skip("the installed OpenTofu is a wrapper")
+	}
+	find.Environ = []string{"GOMEMLIMIT=invalid"} // no Go program starts with this
+	if engine, err := tofu.Get(t.Context(), find); err != nil || engine.Version != installed.Version {
+		t.Errorf("the second Get() = %+v, %v, want version %s", engine, err, installed.Version)
+	}
+}
+
+// A wrapper is asked once in each run, although terraform-exec wants the version before several commands.
+func TestVersionManagerChangesTheVersion(t *testing.T) {
+	_, dir := script(t, `echo "$1" >>"${0%/*}/starts"; echo "{\"terraform_version\": \"$CHOSEN\"}"`)
+	find := tofu.FindConfig{Explicit: filepath.Join(dir, "tofu"), CacheDir: t.TempDir(), Environ: []string{"CHOSEN=1.12.0"}}
+	engine, err := tofu.Get(t.Context(), find)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		r, errRunner := tofu.NewRunner(engine, dir, dir)
+		if err = errors.Join(err, errRunner); err == nil {
+			err = r.Taint(t.Context(), tofu.Call{}, "a.b")
+		}
+	}
+	if starts, _ := os.ReadFile(filepath.Join(dir, "starts")); err != nil || string(starts) != "version\ntaint\ntaint\n" {
 		t.Errorf("OpenTofu was started for %q, %v", starts, err)
+	}
+	find.Environ = []string{"CHOSEN=1.9.0"}
+	if _, err := tofu.Get(t.Context(), find); !errors.Is(err, tofu.ErrNoEngine) {
+		t.Errorf("after a downgrade, the error is %v, want ErrNoEngine", err)
 	}
 }
 

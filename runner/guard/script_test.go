@@ -221,6 +221,7 @@ func TestActivateScript(t *testing.T) {
 		{name: "nobody answers", verdict: "rolled_back no confirmation within 1 s", has: asBefore},
 		{name: "sent back", word: "expired", prepare: func(s *stand) { s.write("run/tf-hosts-run.r/why", "a check failed\n") }, verdict: "rolled_back a check failed", has: asBefore},
 		{name: "the switch fails", before: "[ $1 != test ] || exit 3", verdict: "rolled_back the switch failed with exit code 3", has: asBefore},
+		{name: "the switch panics", before: "[ $1 != test ] || exit 101", verdict: "rolled_back the switch failed with exit code 101", has: asBefore},
 		{name: "the switch fails after its work", after: "[ $1 != test ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 		{name: "the switch hangs", after: "[ $1 != test ] || sleep 60", record: map[string]string{"limit": "1"}, verdict: "rolled_back the switch did not end within 1 s", has: asBefore},
 		{
