@@ -114,7 +114,7 @@ lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and chec
 	@tools/deps shellcheck
 	dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && \
 		TF_HOSTS_REQUIRE_HOSTS=1 go test -run '^TestScriptsForShellcheck$$' -artifacts -outputdir "$$dir" $(SCRIPTED) && \
-		[ "$$(find "$$dir" -type d -name TestScriptsForShellcheck | wc -l)" -eq $(words $(SCRIPTED)) ] && \
+		[ "$$(find "$$dir" -mindepth 2 -maxdepth 2 -type d | wc -l)" -eq $(words $(SCRIPTED)) ] && \
 		find "$$dir" -name '*.sh' -exec shellcheck .ci/run tools/deps tools/times internal/doctor/facts.sh {} +
 	go mod tidy -diff
 	go run ./tools/words

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
 // restartingHost is a host whose boot ID and state of systemd are in files. asked returns how often systemd was asked.
@@ -86,8 +87,10 @@ func TestHostComesBackWithAnotherKey(t *testing.T) {
 	}
 	conn.target.HostKey = genKey(t, filepath.Join(t.TempDir(), "other"), "ed25519")
 	f.hangUpAll()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // if the key is accepted, the host never restarts
+	defer cancel()
 	var changed *HostKeyError
-	if _, err := conn.WaitForRestart(t.Context(), before); !errors.As(err, &changed) {
+	if _, err := conn.WaitForRestart(ctx, before); !errors.As(err, &changed) {
 		t.Errorf("WaitForRestart = %v, want a *HostKeyError", err)
 	}
 }
