@@ -233,6 +233,10 @@ func TestUnitsThatFail(t *testing.T) {
 	if !v.Failed() || !strings.Contains(v.Sentence, "bad.service") {
 		t.Errorf("verdict = %+v, want a failure that names the unit", v)
 	}
+
+	// The unit fails again after a reboot, which is not the fault of the reboot.
+	reboot := tfhosts.NodeSettings{Reboot: true, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}}
+	b.want(runner.New(b.cfg).Reboot(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Settings: reboot}), tfhosts.Deployed, c.Out)
 }
 
 func TestSlowUnitsThatFailAgainOrLater(t *testing.T) {

@@ -1,6 +1,7 @@
 package runner_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -83,6 +84,9 @@ func TestDeploySudoer(t *testing.T) {
 	b.want(b.deploy(runner.Request{Node: node, Built: c.Out}), tfhosts.Deployed, c.Out)
 	if n := b.accepted() - before; n != 2 {
 		t.Errorf("sshd accepted %d logins, want one for the deploy and one to confirm it", n)
+	}
+	if i := slices.IndexFunc(b.events, func(e tfhosts.Event) bool { return e.Kind == tfhosts.EventNotice && e.Op == "activate.confirm" }); i >= 0 {
+		t.Errorf("the host has taken the confirmation, but the user reads %q", b.events[i].Message)
 	}
 }
 

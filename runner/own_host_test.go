@@ -33,7 +33,12 @@ func runOnHost(verb string) {
 	}
 }
 
-func TestSlowHostDeploysItself(t *testing.T) {
+func TestHostDeploysItself(t *testing.T) { hostDeploysItself(t, true) }
+
+func TestSlowHostDeploysItself(t *testing.T) { hostDeploysItself(t, false) }
+
+// hostDeploysItself runs either the main cases or all others.
+func hostDeploysItself(t *testing.T, main bool) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	for to, from := range map[string]string{"/root/program": "/proc/self/exe", "/root/key": b.fleet.KeyFile()} {
@@ -70,6 +75,9 @@ func TestSlowHostDeploysItself(t *testing.T) {
 		{"from a session", session, "deploy", ci, db + changed, tfhosts.Deployed, ""},
 		{"a reboot", session, "reboot", ci, db, tfhosts.Degraded, "systemctl reboot"},
 	} {
+		if main != (row.name == "its unit changes" || row.name == "a reboot") {
+			continue
+		}
 		b.row(t, row.name, func(t *testing.T) {
 			spec := fleettest.ClosureSpec{Name: "own", Marker: row.name, Units: map[string]string{"db.service": row.db}}
 			if row.ci != "" {

@@ -33,6 +33,15 @@ func TestFileOnThisMachine(t *testing.T) {
 	}
 }
 
+func TestPlanOfAnAbsentFileHasNoSum(t *testing.T) {
+	planned, err := fileType().Predict(Values{"path": "/a", "state": "absent"}, nil, false)
+	for _, name := range []string{"sha256", "size", "source_sha256"} {
+		if err != nil || planned[name] != nil {
+			t.Errorf("%s = %#v, %v, want null", name, planned[name], err)
+		}
+	}
+}
+
 func TestEditAfterThePlanStays(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	h, s := NewHost(Config{}), newStep(t, "file", Values{"path": path, "content": "ours", "mode": "0600"})

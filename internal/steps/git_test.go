@@ -2,6 +2,7 @@ package steps
 
 import (
 	"maps"
+	"os/exec"
 	"strings"
 	"testing"
 )
@@ -18,6 +19,16 @@ func TestGitArguments(t *testing.T) {
 		"ref":      {"--upload-pack=id", "+main", "a:b", "a*", "main~1", "a b", ""},
 		"key_file": {"/root/key"},
 	})
+}
+
+func TestGitThatHangsNamesItsTimeLimit(t *testing.T) {
+	t.Parallel()
+	out, err := exec.Command("sh", "-c", gitFunctions+`
+program='sleep 600' user=
+run 1 || echo "$? $why"`).Output()
+	if got := string(out); err != nil || !strings.HasPrefix(got, "124 ") || !strings.Contains(got, " 1 seconds") {
+		t.Errorf("the exit code and the reason are %q, %v", got, err)
+	}
 }
 
 // gitBed has a repository in dir/repo with one commit on main.

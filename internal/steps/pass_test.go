@@ -380,7 +380,7 @@ step "b" {
 		t.Fatalf("error = %v", err)
 	}
 	for _, name := range []string{"variable.text", "resource.terraform_data.x", "terraform_data.x", "var.text", "conn3x_file.web__a"} {
-		if !strings.Contains(err.Error(), name+" needs OpenTofu") {
+		if !strings.Contains(err.Error(), " "+name+" needs OpenTofu") {
 			t.Errorf("%s is missing in:\n%v", name, err)
 		}
 	}

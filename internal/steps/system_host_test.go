@@ -8,6 +8,12 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 )
 
+func TestPasswordIsNotTakenForAHash(t *testing.T) {
+	checkArguments(t, "user", Values{"name": "a"},
+		map[string][]string{"password_hash_wo": {"$6$salt$hash", "*", "!"}},
+		map[string][]string{"password_hash_wo": {"s3cret", "$6$s3cret:0:0"}})
+}
+
 func TestUserOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {

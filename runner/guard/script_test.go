@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -14,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -221,6 +223,13 @@ func TestActivateScript(t *testing.T) {
 		{name: "nobody answers", verdict: "rolled_back no confirmation within 1 s", has: asBefore},
 		{name: "sent back", word: "expired", prepare: func(s *stand) { s.write("run/tf-hosts-run.r/why", "a check failed\n") }, verdict: "rolled_back a check failed", has: asBefore},
 		{name: "the switch fails", before: "[ $1 != test ] || exit 3", verdict: "rolled_back the switch failed with exit code 3", has: asBefore},
+		{
+			name: "a key cannot be written", record: map[string]string{"keys": "true"}, verdict: "rolled_back a key could not be written: no space", has: asBefore,
+			prepare: func(s *stand) {
+				s.must(os.Mkdir(s.root+"/run/tf-hosts-run.r/keys", 0o700))
+				s.write("run/tf-hosts-run.r/keys/keys.sh", `[ "$2" != before ] || { echo no space >&2; exit 1; }`)
+			},
+		},
 		{name: "the switch panics", before: "[ $1 != test ] || exit 101", verdict: "rolled_back the switch failed with exit code 101", has: asBefore},
 		{name: "the switch fails after its work", after: "[ $1 != test ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 		{name: "the switch hangs", after: "[ $1 != test ] || sleep 60", record: map[string]string{"limit": "1"}, verdict: "rolled_back the switch did not end within 1 s", has: asBefore},
@@ -335,6 +344,30 @@ func TestActivateScript(t *testing.T) {
 				t.Errorf("a second start changed the host to %q", got)
 			}
 		})
+	}
+}
+
+// The log of the rollback comes last, so the end of the log does not show why the switch has failed.
+func TestDeployerLearnsTheCauseOfARollback(t *testing.T) {
+	t.Parallel()
+	s := newStand(t)
+	s.behaviour("new", "[ $1 != test ] || { echo what went wrong; exit 3; }", "")
+	s.must(s.command("run").Run())
+	s.write("wait", system.RecordFunctions+"boot_id() { echo boot; }\n"+waitBody)
+	answer, err := sh(s.root+"/wait", "r", "0", "0", "", "test").Output()
+	s.must(err)
+	if o, complete := (Outcome{}).with(string(answer)); !complete || !slices.Contains(o.Cause, "what went wrong") {
+		t.Errorf("the cause is %q in the answer\n%s", o.Cause, answer)
+	}
+}
+
+// The host has no connection, so waiting for any of these would fail.
+func TestActivationsThatNeedNoWait(t *testing.T) {
+	want := system.Wanted{Path: "/nix/store/new", Goal: system.Switch}
+	for _, record := range []string{"r alive confirm switch /nix/store/other", "r booted trial switch /nix/store/new"} {
+		if changed, err := FinishEarlier(t.Context(), host.New(host.Config{}), want, []string{record}); changed || err != nil {
+			t.Errorf("FinishEarlier(%q) = %v, %v, want no change", record, changed, err)
+		}
 	}
 }
 
