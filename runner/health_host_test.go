@@ -51,12 +51,6 @@ func TestHealthChecks(t *testing.T) {
 	if n := b.accepted(); n != 1 {
 		t.Errorf("sshd accepted %d logins, want 1", n)
 	}
-
-	settings.Health = []tfhosts.HealthCheck{{Name: "sick", Command: []string{"sh", "-c", "echo no database >&2; exit 3"}, When: tfhosts.HealthBefore, Retries: &none}}
-	v = b.deploy(runner.Request{Built: b.closure(fleettest.ClosureSpec{Name: "next"}).Out, Settings: settings})
-	if b.want(v, tfhosts.CheckRefused, c.Out); len(v.Health) != 1 || !strings.Contains(v.Health[0].Message, "no database") {
-		t.Errorf("checks = %+v, want the output of the command", v.Health)
-	}
 }
 
 func TestHealthCheckRefusesTheDeploy(t *testing.T) {
