@@ -11,6 +11,7 @@ import (
 // A circuit takes over nothing that others have made. It follows a branch, with and without a state, and restarts its
 // service once for each move.
 func TestSlowCircuitFollowsABranch(t *testing.T) {
+	t.Parallel()
 	r := newGuardRigWith(t, fleettest.Tools)
 	push := func() string {
 		return strings.TrimSpace(r.on("web1", "cd /srv/repo; git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m a; git rev-parse HEAD"))

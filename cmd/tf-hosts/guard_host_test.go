@@ -34,12 +34,12 @@ const (
 
 func newGuardRig(t *testing.T) *guardRig {
 	t.Helper()
+	t.Parallel()
 	return newGuardRigWith(t, fleettest.Plain)
 }
 
 func newGuardRigWith(t *testing.T, image fleettest.Image) *guardRig {
 	t.Helper()
-	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{
 		Name: "web1", NetAdmin: true, Image: image, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}},
 	}}})
@@ -150,6 +150,10 @@ type lockout struct {
 	before, steps []string
 }
 
+// waitingRows is how many rows wait for their deadlines at once. With t.Parallel, they would start after all other tests,
+// and leave the processor idle.
+const waitingRows = 4
+
 // lockouts returns the cases in which the real systemd, sshd, sudo or firewall decides whether a rollback works. All
 // others belong in TestLockoutsRollBack of internal/steps, which needs no host.
 func lockouts() map[string]lockout {
@@ -209,21 +213,24 @@ func (l lockout) arrange(t *testing.T) *guardRig {
 
 func TestSlowLockoutsRollBack(t *testing.T) {
 	t.Parallel()
-	for name, l := range lockouts() {
-		t.Run(name, func(t *testing.T) {
+	rows := lockouts()
+	names := tfhosts.SortedNames(rows)
+	tfhosts.Each(len(names), waitingRows, func(i int) {
+		t.Run(names[i], func(t *testing.T) {
+			l := rows[names[i]]
 			r := l.arrange(t)
 			r.wantVerdict(tfhosts.RolledBack)
 			r.wantLogin()
 			r.on("web1", l.check)
 			r.wantChanges()
 		})
-	}
+	})
 }
 
 func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 	t.Parallel()
 	const exclusiveKey = `key authorized_key user = "deploy"; exclusive = true; key = "` + otherKey + `"`
-	for _, c := range []struct {
+	rows := []struct {
 		name, op, then string
 		lockout
 	}{
@@ -235,7 +242,9 @@ func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 		{"sudoers", "guard.confirm", "full disk", lockout{steps: []string{noSudo}}},
 		{"own key removed", "guard.confirm", "", lockout{before: []string{motd, `key authorized_key user = "deploy"; key = "{own}"`}, steps: []string{motd}}},
 		{"login without root", "guard.confirm", "", lockout{login: "user = \"deploy\"\n", steps: []string{exclusiveKey}}},
-	} {
+	}
+	tfhosts.Each(len(rows), waitingRows, func(i int) {
+		c := rows[i]
 		t.Run(c.name+" "+c.then, func(t *testing.T) {
 			r := c.arrange(t)
 			if c.then == "full disk" {
@@ -262,7 +271,7 @@ func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 			r.want(0, "apply")
 			r.converged()
 		})
-	}
+	})
 }
 
 // If the next apply left the trial of a killed run alone, it would succeed, and the host would roll back afterwards.
@@ -300,6 +309,7 @@ func TestSlowReplacedKeyIsRevokedAfterARollback(t *testing.T) {
 }
 
 func TestSlowRootDoesNotLockOutAnotherCircuit(t *testing.T) {
+	t.Parallel()
 	r := newGuardRigWith(t, fleettest.Nftables)
 	r.login = "user = \"root\"\n"
 	const firewall = `firewall service_action name = "nftables"; action = "start"`
@@ -354,6 +364,7 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.on("web1", "grep deploy /etc/ssh/sshd_config.d/00-test.conf")
 	})
 	t.Run("narrowed rule for SSH", func(t *testing.T) {
+		t.Parallel()
 		r := newGuardRigWith(t, fleettest.UFW)
 		r.steps(allowSSH)
 		r.want(0, "apply")
@@ -366,6 +377,7 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		}
 	})
 	t.Run("many removals under ufw limit", func(t *testing.T) {
+		t.Parallel()
 		r := newGuardRigWith(t, fleettest.UFW)
 		steps := []string{`ssh ufw action = "limit"; port = "22/tcp"; enable = true`}
 		for i := range 6 {
@@ -406,6 +418,7 @@ func TestSlowFailedReloadRestoresEverything(t *testing.T) {
 for name in $(busybox --list | grep -Ev '^(busybox|dpkg.*|init|halt|poweroff|reboot|login|su|passwd)$'); do ln -s /usr/bin/busybox /usr/local/bin/$name; done
 ln -sfn busybox /usr/bin/sh`} {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			r := newGuardRigWith(t, fleettest.BusyBox)
 			r.on("web1", "mount --bind /proc/sys/net /proc/sys/net; mount -o remount,bind,rw /proc/sys/net")
 			r.on("web1", tools+"\ngroupadd -U deploy ops; ln -s /etc/issue /etc/security/link; echo a >/etc/security/old; chmod 2750 /etc/sudoers.d")
