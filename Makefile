@@ -51,7 +51,7 @@ deps: ## Install what is missing: Debian packages, OpenTofu, the base image of t
 test: ## Test every feature; as root, also on real hosts
 	@tools/times begin
 	@tools/times part deps tools/deps tests
-	@tools/times part vet go vet ./...
+	@tools/times part vet go vet $(PACKAGES)
 	@files=$$(git ls-files -co --exclude-standard '*.go' | xargs gofmt -l); \
 	if [ -n "$$files" ]; then echo "not formatted by gofmt: $$files" >&2; exit 1; fi
 	@$(TEST) -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES); code=$$?; tools/times report; exit $$code
@@ -69,7 +69,7 @@ test-vm: ## Run the tests in virtual machines, with a real kernel and boot loade
 
 test-race: ## Run the quick tests with the race detector
 	@tools/deps race
-	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) ./...
+	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
 
 test-nix: ## Run the tests of internal/nix with the Nix of Debian unstable; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
@@ -82,7 +82,7 @@ test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in T
 	TF_HOSTS_REQUIRE_HOSTS=1 go test -tags nixos -run '^TestRealNixOS$$' -count=1 -timeout 2h -v $(TESTFLAGS) ./nix
 
 unit: ## Run the quick tests: no root, no hosts, no OpenTofu
-	go test -short -skip '$(SLOW)' -p $$(($(CORES) + 1)) -parallel $$(($(CORES) * 3)) $(TESTFLAGS) ./...
+	go test -short -skip '$(SLOW)' -p $$(($(CORES) + 1)) -parallel $$(($(CORES) * 3)) $(TESTFLAGS) $(PACKAGES)
 
 demo: deps build ## Boot a state server and two hosts, and deploy to them
 	go run ./internal/fleettest/demo

@@ -20,7 +20,7 @@ func Require(t testing.TB, hosts ...HostConfig) {
 	}
 	for _, h := range hosts { // also on a machine that has all images
 		if !slices.Contains(QuickImages(), h.Image) && !isSlow(t.Name()) {
-			t.Fatalf(`"make test" does not build the image %q; use one of %q, or begin the name of the test with TestSlow`, h.Image, QuickImages())
+			t.Fatalf(`"make test" does not build the image %q; use one of fleettest.QuickImages, or begin the name of the test with TestSlow`, h.Image)
 		}
 	}
 	if _, _, err := prepare(Config{Hosts: hosts}); err != nil && required {
