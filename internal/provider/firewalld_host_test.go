@@ -7,13 +7,19 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
-// TestFirewalls adds only one entry to each firewall, because each call of their programs keeps a core busy for half a second.
-func TestFirewalls(t *testing.T) {
-	t.Parallel()
+// withFirewalld boots a host on which firewalld runs.
+func withFirewalld(t *testing.T) (*deployer, *fleettest.Host) {
+	t.Helper()
 	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]
 	on(t, h, "systemctl start firewalld")
-	d := newDeployer(t, fleet, HostsConfig{})
+	return newDeployer(t, fleet, HostsConfig{}), h
+}
+
+// TestFirewalls adds only one entry to each firewall, because each call of their programs keeps a core busy for half a second.
+func TestFirewalls(t *testing.T) {
+	t.Parallel()
+	d, h := withFirewalld(t)
 	d.write(`
 resource "conn3x_firewalld" "port" {
   port = "8080/tcp"
@@ -35,10 +41,7 @@ resource "conn3x_ufw_rule" "ssh" {
 // TestSlowFirewalld sets every argument of a firewalld entry, imports an entry, and removes both.
 func TestSlowFirewalld(t *testing.T) {
 	t.Parallel()
-	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
-	h := fleet.Hosts[0]
-	on(t, h, "systemctl start firewalld")
-	d := newDeployer(t, fleet, HostsConfig{})
+	d, h := withFirewalld(t)
 	d.write(`
 resource "conn3x_firewalld" "port" {
   port      = "8080/tcp"

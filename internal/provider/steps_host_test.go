@@ -384,8 +384,10 @@ resource "conn3x_command" "web__steps" {
 		t.Fatal(err)
 	}
 	// OpenTofu must have interrupted the provider before the steps end.
-	for !strings.Contains(said(), "Interrupt received") {
-		time.Sleep(10 * time.Millisecond)
+	for end := time.Now().Add(time.Minute); !strings.Contains(said(), "Interrupt received"); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("OpenTofu has not noticed the interrupt:\n%s", said())
+		}
 	}
 	on(t, h, "rm /srv/interrupt/gate")
 	if err := cmd.Wait(); err == nil {

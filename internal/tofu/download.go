@@ -51,8 +51,7 @@ func officialReleases() releases {
 // Get returns the OpenTofu that Find finds. If there is none, or none that is new enough, it
 // downloads one to the cache, where Find finds it the next time.
 func Get(ctx context.Context, cfg FindConfig) (*Engine, error) {
-	cfg.notesVersions = true
-	engine, err := Find(ctx, cfg)
+	engine, err := cfg.find(ctx, cfg.cachedVersion)
 	switch {
 	case err == nil || !errors.Is(err, ErrNoEngine):
 		return engine, err
@@ -68,7 +67,7 @@ func Get(ctx context.Context, cfg FindConfig) (*Engine, error) {
 	if err != nil {
 		return nil, err
 	}
-	return cfg.accept(ctx, path)
+	return cfg.accept(ctx, path, cfg.cachedVersion)
 }
 
 // download returns the path of the pinned version in the cache, and downloads it if it is not there.

@@ -57,8 +57,6 @@ type FindConfig struct {
 	// Events reports a download.
 	Events tfhosts.Events
 
-	// notesVersions is set by Get.
-	notesVersions bool
 	// releases is for tests; zero is those of OpenTofu.
 	releases releases
 }
@@ -66,6 +64,13 @@ type FindConfig struct {
 // Find finds OpenTofu: Explicit, or else tofu on PATH, or else the newest one in the cache. If none
 // of them is new enough, the error wraps ErrNoEngine. It asks each engine for its version, and writes nothing.
 func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
+	return cfg.find(ctx, func(ctx context.Context, e *Engine) (string, error) { return e.askVersion(ctx, cfg.Environ) })
+}
+
+// versionFunc returns the version of an engine, or an error if it is too old.
+type versionFunc func(context.Context, *Engine) (string, error)
+
+func (cfg FindConfig) find(ctx context.Context, versionOf versionFunc) (*Engine, error) {
 	if cfg.Explicit != "" {
 		path, err := filepath.Abs(cfg.Explicit)
 		if err != nil {
@@ -75,7 +80,7 @@ func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
 		if err != nil {
 			return nil, fmt.Errorf("finding the engine %q of TF_HOSTS_TOFU: %w: not an executable file", cfg.Explicit, ErrNoEngine)
 		}
-		return cfg.accept(ctx, found)
+		return cfg.accept(ctx, found, versionOf)
 	}
 	var paths []string
 	onPath := &fs.AnyVersion{Product: &product.Product{Name: "tofu", BinaryName: func() string { return "tofu" }}}
@@ -87,7 +92,7 @@ func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
 	}
 	var refused error
 	for _, path := range paths {
-		engine, err := cfg.accept(ctx, path)
+		engine, err := cfg.accept(ctx, path, versionOf)
 		if !errors.Is(err, ErrNoEngine) {
 			return engine, err
 		}
@@ -99,13 +104,13 @@ func Find(ctx context.Context, cfg FindConfig) (*Engine, error) {
 	return nil, fmt.Errorf("finding tofu: %w: not in TF_HOSTS_TOFU, on PATH or in %q", ErrNoEngine, filepath.Join(cfg.CacheDir, "tofu"))
 }
 
-func (cfg FindConfig) accept(ctx context.Context, path string) (*Engine, error) {
+func (cfg FindConfig) accept(ctx context.Context, path string, versionOf versionFunc) (*Engine, error) {
 	engine, err := newEngine(path)
 	if err == nil && cfg.Explicit == "" && filepath.Dir(path) == filepath.Join(cfg.CacheDir, "tofu") { // the user chose all others
 		err = trust.Check(path)
 	}
 	if err == nil {
-		engine.Version, err = cfg.versionOf(ctx, engine)
+		engine.Version, err = versionOf(ctx, engine)
 	}
 	if err != nil {
 		return nil, err
@@ -113,10 +118,10 @@ func (cfg FindConfig) accept(ctx context.Context, path string) (*Engine, error) 
 	return engine, nil
 }
 
-// versionOf returns the version of an engine that is new enough. With notesVersions, it asks each file only once: the answer
+// cachedVersion returns the version of an engine that is new enough. It asks each file only once: the answer
 // becomes the target of a link in the cache, which appears in one step.
-func (cfg FindConfig) versionOf(ctx context.Context, e *Engine) (string, error) {
-	if !cfg.notesVersions || cfg.CacheDir == "" {
+func (cfg FindConfig) cachedVersion(ctx context.Context, e *Engine) (string, error) {
+	if cfg.CacheDir == "" {
 		return e.askVersion(ctx, cfg.Environ)
 	}
 	note := filepath.Join(cfg.CacheDir, "tofu", "versions", fmt.Sprintf("%.16x", sha256.Sum256([]byte(e.Fingerprint))))

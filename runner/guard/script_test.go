@@ -418,9 +418,11 @@ func TestActivateScriptKilled(t *testing.T) {
 			}
 			s.until(row.phase)
 			if row.phase != "confirm" {
-				for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+				for end := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 					if _, err := os.Stat(s.root + "/stuck"); err == nil {
 						break
+					} else if time.Now().After(end) {
+						t.Fatalf("the switch has not started:\n%s", s.read("log"))
 					}
 				}
 			}
