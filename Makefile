@@ -26,6 +26,8 @@ TEST = tools/times tests $@ -vet=off -p $$(($(CORES) + 1)) -parallel $$(($(CORES
 test test-slow: export TF_HOSTS_REQUIRE_HOSTS := $(HOSTS)
 # The longest packages come first.
 PACKAGES := ./cmd/tf-hosts ./bootstrap ./runner ./internal/steps ./nix ./internal/provider ./internal/nix ./...
+# Of the slow tests, those of bootstrap wait least, so they keep all cores busy until the end.
+test-slow: PACKAGES := ./cmd/tf-hosts ./runner ./internal/steps ./nix ./internal/provider ./internal/tofu ./bootstrap ./...
 # These packages assemble scripts for hosts.
 SCRIPTED := ./internal/steps ./runner ./runner/guard
 
@@ -58,7 +60,8 @@ test: ## Test every feature; as root, also on real hosts
 
 test-slow: ## Run the remaining tests: kill walks, fault matrices, large inputs, other distributions
 	@tools/times part deps-slow tools/deps slow
-	@$(TEST) -run '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+	@# The first package is half of the work, so it gets half of the tests that run at once.
+	@$(TEST) -p 2 -parallel $$(($(CORES) * 3)) -run '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
 
 test-vm: ## Run the tests in virtual machines, with a real kernel and boot loader; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }

@@ -168,7 +168,7 @@ func (m machine) survivesTwoBadSystems() {
 }
 
 func (m machine) keepsGoodKernel() {
-	const deadline = 120 // ten times as long as the boot takes on an idle machine
+	const deadline = 60 // five times as long as the boot takes on an idle machine; the test waits until it has passed
 	m.shell(`echo secret >/root/secret
 		mkdir -p /run/further/extra && cd /run/further && echo further >extra/further
 		find extra | busybox cpio -o -H newc >/boot/further.cpio`)

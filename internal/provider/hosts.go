@@ -164,14 +164,19 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 			retrying(limit, err)
 			retrying = nil
 		}
-		pause := time.Second
-		if attempt >= 10 {
-			pause = min(steps.LoginPause, time.Until(end))
-		}
-		if err := tfhosts.Sleep(ctx, pause); err != nil {
+		if err := tfhosts.Sleep(ctx, dialPause(attempt, time.Until(end))); err != nil {
 			return nil, err
 		}
 	}
+}
+
+// dialPause returns how long to wait after a failed attempt, counted from 0, if this much time is left. A host that
+// boots is tried each second. After that, a firewall may be the cause, which more attempts would keep closed.
+func dialPause(attempt int, left time.Duration) time.Duration {
+	if attempt < 10 {
+		return min(time.Second, left)
+	}
+	return min(steps.LoginPause, left)
 }
 
 // noteRetries prints one notice for each host that does not answer.
