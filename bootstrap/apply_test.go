@@ -108,7 +108,7 @@ func TestBuildHasATimeLimit(t *testing.T) {
 				return nil, context.Cause(ctx)
 			}}}
 			cfg.Setup.Runner.Limits.Build = seconds
-			err := newFleet(cfg, nil).build(t.Context(), []tofu.NodeChange{{Name: "a", Deploys: true}})
+			err := newSystems(&graph{Config: cfg}).build(t.Context(), []tofu.NodeChange{{Name: "a", Deploys: true}})
 			if tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed || !strings.Contains(err.Error(), want) {
 				t.Errorf("build = %v, want an error with the limit %s", err, want)
 			}

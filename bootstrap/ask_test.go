@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -36,7 +37,10 @@ func withHistories(r *rig) *askedHosts {
 		return deploy(ctx, req)
 	}
 	r.configure = func(c *Config) {
-		a.asked, c.Origin, c.AllowUndo, c.Redeploy = nil, a.origin, a.allowUndo, a.redeploy
+		a.asked, c.Origin, c.Redeploy = nil, a.origin, a.redeploy
+		if a.allowUndo {
+			c.Allow = proposal.Allowed{"undo"}
+		}
 		c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
 			seen := a.host(req.Name)
 			a.hostsMu.Lock()
@@ -198,7 +202,7 @@ func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	ann.Verdict = tfhosts.Deployed
 	a.activate(app0, ann)
 	a.change()
-	if o := a.deploys(tfhosts.ExitFailed, "", "-refresh=false"); !strings.Contains(o.err.Error(), "ann") || !strings.Contains(hintOf(o.err), "--allow-undo") {
+	if o := a.deploys(tfhosts.ExitFailed, "", "-refresh=false"); !strings.Contains(o.err.Error(), "ann") || !strings.Contains(hintOf(o.err), "--allow undo:") {
 		t.Errorf("the error is %q, and the hint %q", o.err, hintOf(o.err))
 	}
 	if a.work = "fresh"; !a.want(0, "plan", "-out=plan").says(newer[:12]) {
@@ -239,7 +243,7 @@ func TestSlowUnknownCommitFailsOnlyItsNode(t *testing.T) {
 		t.Error("the plan does not name the deploy")
 	}
 	a.deploys(tfhosts.ExitNodesFailed, app0)
-	if v := a.record().Nodes[app1]; v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint, "--on "+app1+" --allow-undo") {
+	if v := a.record().Nodes[app1]; v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint, "--allow undo:"+app1) {
 		t.Errorf("the verdict is %+v", v)
 	}
 	a.deploys(tfhosts.ExitNodesFailed, "")

@@ -12,36 +12,52 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Check finds mistakes in the arguments and options before a run creates a file or opens a
 // connection.
 func (c *Config) Check() error {
-	_, _, err := c.readArguments()
+	_, err := c.readArguments()
 	return err
 }
 
-// readArguments returns the arguments of the verb and the waves of the setup, after all checks.
-func (c *Config) readArguments() (*arguments, [][]string, error) {
+// readArguments returns the arguments of the verb, after all checks.
+func (c *Config) readArguments() (*arguments, error) {
 	if err := workspace.CheckEnviron(c.Environ); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	args, err := parseArguments(c.Verb, c.Args, c.CallerDir, c.Setup.Runner.AtOnce())
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if err := c.checkCount(args.operands); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if err := args.addresses(c.Verb, c.Setup); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	if err := c.check(args); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	waves, err := c.readWaves(args)
-	return args, waves, err
+	args.waves, err = readWaves(c)
+	return args, err
+}
+
+// readWaves returns the selectors of the waves for a plan, an apply or a reboot. It returns nil for other verbs, and with --no-waves. If the
+// setup has circuits, only the schedule can check them.
+func readWaves(c *Config) ([][]string, error) {
+	if !slices.Contains([]string{"plan", "apply", "reboot"}, c.Verb.Name) || c.NoWaves {
+		return nil, nil
+	}
+	var errs []error
+	for i, patterns := range c.Setup.Runner.Waves {
+		if _, err := tfhosts.Select(c.Setup.Nodes, patterns); err != nil && !c.Setup.HasUnread() && len(c.Setup.Circuits) == 0 {
+			errs = append(errs, fmt.Errorf("runner.waves[%d]: %w", i, err))
+		}
+	}
+	return c.Setup.Runner.Waves, errors.Join(errs...)
 }
 
 // check refuses arguments and options that are wrong, or that cannot be combined.
@@ -119,7 +135,6 @@ func (c *Config) checkSavedPlan(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use it when you make the plan", tfhosts.Cmd("plan", again...)), fmt.Errorf("%s cannot change a saved plan", option))
 	}
 	out := "-out=" + args.operands[0]
-	flag := slices.IndexFunc(args.flags, plansOnly)
 	switch {
 	case len(args.operands) > 1:
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd("plan", "--on", "NODES", out)).Say("then apply that plan"), fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
@@ -133,8 +148,8 @@ func (c *Config) checkSavedPlan(args *arguments) error {
 		return refuse("--on", "--on", strings.Join(c.On, ","), out)
 	case c.SkipUnreachable:
 		return refuse("--skip-unreachable", "--skip-unreachable", out)
-	case flag >= 0:
-		return refuse(args.flags[flag], out, args.flags[flag])
+	case len(args.ofScope) > 0:
+		return refuse(args.ofScope[0].String(), out, args.ofScope[0].String())
 	}
 	return nil
 }
@@ -145,7 +160,7 @@ func (c *Config) checkSelection(args *arguments) error {
 	if c.OnFailed {
 		option = "--on-failed"
 	}
-	narrower := slices.IndexFunc(args.flags, narrows)
+	narrower := slices.IndexFunc(args.ofScope, func(a Argument) bool { return tofuFlags[a.Flag].limits })
 	switch {
 	case len(c.On) == 0 && !c.OnFailed && c.Setup.Hive.NeedsSelection && (c.Verb.Name == "apply" || c.Verb.Name == "reboot") && args.savedPlan == "":
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them", tfhosts.Cmd(c.Verb.Name, "--on", "*")),
@@ -155,8 +170,8 @@ func (c *Config) checkSelection(args *arguments) error {
 	case c.OnFailed && c.Verb.Name != "apply" && c.Verb.Name != "plan", !c.Verb.Selects:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove "+option, fmt.Errorf("%s cannot be used with %s", option, c.Verb.Command()))
 	case narrower >= 0:
-		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", fmt.Errorf("%s cannot be combined with %s", option, args.flags[narrower]))
-	case len(c.On) == 0, c.selectsHosts(): // only OpenTofu knows the hosts of circuits
+		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", fmt.Errorf("%s cannot be combined with %s", option, args.ofScope[narrower]))
+	case len(c.On) == 0, c.selectsHosts(args.scope): // only OpenTofu knows the hosts of circuits
 		return nil
 	}
 	_, err := SelectNodes(c.Setup, c.On)
@@ -166,15 +181,8 @@ func (c *Config) checkSelection(args *arguments) error {
 // checkSkip refuses arguments that cannot be combined with --skip-unreachable, which limits the
 // plan itself.
 func (c *Config) checkSkip(args *arguments) error {
-	if !c.SkipUnreachable {
-		return nil
-	}
-	const option = "--skip-unreachable"
-	switch {
-	case len(c.Setup.Circuits) == 0:
-		return tfhosts.WithExit(tfhosts.ExitUsage, "remove the option: a node that does not answer does not stop the others", errors.New(option+" needs circuits, and the setup has none"))
-	case slices.ContainsFunc(args.flags, narrows):
-		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", errors.New(option+" cannot be combined with flags that limit the plan"))
+	if c.SkipUnreachable && args.scope.IsLimited() {
+		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", errors.New("--skip-unreachable cannot be combined with flags that limit the plan"))
 	}
 	return nil
 }
@@ -197,4 +205,28 @@ func (c *Config) checkRedeploy() error {
 		}
 	}
 	return nil
+}
+
+// checkRollout refuses invalid flags for batches and health checks.
+func (c *Config) checkRollout() error {
+	r := c.Rollout
+	var err error
+	switch {
+	case r.Strategy != "" && r.Strategy != tfhosts.Lockstep && r.Strategy != tfhosts.PerHost:
+		err = fmt.Errorf("invalid --strategy %q: must be %s or %s", r.Strategy, tfhosts.Lockstep, tfhosts.PerHost)
+	case r.BatchSize != "" && r.BatchSize.Check(1) != nil:
+		err = fmt.Errorf("invalid --batch-size %q: %w", r.BatchSize, r.BatchSize.Check(1))
+	case r.MaxFailures != "" && r.MaxFailures.Check(0) != nil:
+		err = fmt.Errorf("invalid --max-failures %q: %w", r.MaxFailures, r.MaxFailures.Check(0))
+	case r.Strategy == tfhosts.Lockstep && len(c.Setup.Circuits) == 0:
+		err = errors.New("--strategy lockstep needs circuits: nodes are always independent")
+	case c.HealthTimeout != 0 && c.HealthCheck == "":
+		err = errors.New("--health-timeout needs --health-check: a wait_for step has its own timeout")
+	case c.HealthCheck != "":
+		waitFor, _ := steps.Lookup("wait_for") // it exists
+		if errs := waitFor.Check(c.healthCheck()); errs != nil {
+			err = fmt.Errorf("invalid --health-check or --health-timeout: %w", errs)
+		}
+	}
+	return tfhosts.WithExit(tfhosts.ExitUsage, "", err)
 }

@@ -5,6 +5,7 @@ import (
 	"io"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/provider"
@@ -54,8 +55,6 @@ type Config struct {
 	// Deployment is DEPLOYMENT: a JSON object, or the path of a file with one. published_names_expr
 	// selects the nodes that it keeps in the graph. Empty keeps all.
 	Deployment string
-	// AllowEmpty lets a submission turn off every node.
-	AllowEmpty bool
 	// On limits the verb to the nodes and hosts of circuits that these patterns select, and OnFailed to those whose last
 	// deploy failed.
 	On       []string
@@ -68,25 +67,29 @@ type Config struct {
 	// 5 minutes.
 	HealthCheck   string
 	HealthTimeout time.Duration
-	// SkipUnreachable leaves out the steps of circuits on hosts that do not answer.
+	// SkipUnreachable leaves out the hosts that do not answer.
 	SkipUnreachable bool
 	// Redeploy names nodes to deploy again although they did not change; "drifted" is all nodes
 	// that have drifted.
 	Redeploy []string
 	// Install names nodes whose disks may be erased to install NixOS, unless they have it. They are deployed in any case.
 	Install []string
-	// AllowUndo changes hosts even if the checkout does not contain the commit of their last deploy.
-	AllowUndo bool
-	// AcceptMachines consents to all differences between the output "machines" and the file.
-	AcceptMachines bool
-	// Earlier is the error of the last Run, if that was a *NextRound.
-	Earlier *NextRound
+	// Allow is the consent that the user has given in advance.
+	Allow proposal.Allowed
+	// Goal replaces the goal of all nodes, unless it is "". Reboot reboots all selected nodes, even unchanged ones.
+	Goal   string
+	Reboot bool
 	// BuildPlan builds the systems of a plan, to compare their packages. WhatRestarts also copies
 	// them to the hosts, to list what their activation would restart.
 	BuildPlan, WhatRestarts bool
 
 	// Wait is how long to wait for a backend; zero is 10 minutes.
 	Wait time.Duration
+	// LockCheck is how often a run checks that it still has its lock; zero is 10 seconds.
+	LockCheck time.Duration
+	// Reload reads the setup again, after the run has changed the file of the machines. With allNodes, it also reads the settings of the
+	// nodes that On does not select, from then on. It must not read a pipe again, and must keep the earlier connections open.
+	Reload func(ctx context.Context, allNodes bool) (Loaded, error)
 	// Hosts does the work on the nodes.
 	Hosts Hosts
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
@@ -102,12 +105,21 @@ type Config struct {
 
 	// kept are the nodes that the submission keeps; nil is all.
 	kept map[string]bool
+	// reboots has the reboots that a saved plan has shown; see proposal.RebootAlways.
+	reboots map[string]string
+}
+
+// Loaded is a setup with its connections, as in Config.
+type Loaded struct {
+	Setup *tfhosts.Setup
+	Hosts Hosts
+	Steps *provider.Hosts
 }
 
 // ClaimGroups records that "tf-hosts all" uses the address of the backend, with one state for each
 // group, whose addresses are given. See state.ClaimGroups.
 func (c *Config) ClaimGroups(ctx context.Context, addresses map[string]string) error {
-	args, _, err := c.readArguments()
+	args, err := c.readArguments()
 	if err != nil {
 		return err
 	}

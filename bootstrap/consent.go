@@ -1,42 +1,134 @@
 package bootstrap
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // ErrDeclined is returned if the operator does not confirm a plan.
 var ErrDeclined = errors.New("not confirmed; nothing was changed")
 
-// confirm asks whether to apply a plan, if Config.Ask is set or the plan destroys resources of the user. It returns
-// ErrDeclined if the answer is not yes, or if there is nobody to ask.
-func (s *session) confirm(question string, planned *tofu.Planned) error {
-	ask := s.Ask
-	if names := s.unapproved(s.fleet.machines); len(names) > 0 {
-		change := "the plan changes the machines of " + listResources(names)
-		if ask, question = s.asker(), change+"; "+question; ask == nil {
-			return tfhosts.WithExit(tfhosts.ExitFailed, "if a colleague has changed them, update your checkout and "+s.Setup.MachinesFile+
-				"; if you want these changes, add --accept-machines, run it on a terminal, or apply a saved plan", fmt.Errorf("%s: %w", change, ErrDeclined))
+// approve gets the consent for a proposal. The first one of a run gets one question, or one refusal that lists everything. A later
+// one needs none if it stays within the approved one.
+func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage, earlier *approval) error {
+	if earlier != nil {
+		d := earlier.proposal.Check(p, earlier.due)
+		if earlier.isStale && len(d.All()) > 0 {
+			return errOutOfDate(r.graph, d.All())
+		}
+		if err := acceptDifferences(ctx, r.graph, "the rest", d); err != nil {
+			return err
 		}
 	}
-	if s.args.autoApprove {
+	if len(stages) == 0 {
 		return nil
 	}
-	if lost := s.withoutMachines(planned, ownLosses(planned)); len(lost) > 0 && s.args.savedPlan == "" {
-		loss := "the plan destroys or replaces " + listResources(lost)
-		if ask, question = s.asker(), loss+"; "+question; ask == nil {
-			return tfhosts.WithExit(tfhosts.ExitFailed, "if you want that, run the same command on a terminal or with -auto-approve, or apply a saved plan",
-				fmt.Errorf("%s: %w", loss, ErrDeclined))
+	unbuilt, err := r.checkBuilds(ctx, p, stages)
+	if err != nil {
+		return err
+	}
+	question := r.Verb.Name + " as planned above?"
+	if r.Verb.Name == "reboot" {
+		question = "reboot these hosts?"
+	} else if unbuilt > 0 {
+		question = fmt.Sprintf("%s not build; %s the rest as planned above?", english.Plural(unbuilt, "system does", "systems do"), r.Verb.Name)
+	}
+	missing, ask := r.missingConsent(p), r.asker()
+	stopsAll := slices.ContainsFunc(missing, func(n proposal.Need) bool { return !n.Alone })
+	switch {
+	case len(missing) == 0 && (earlier != nil || r.Ask == nil || ask == nil):
+	case ask != nil:
+		if err := agree(ask, strings.Join(append(reasonsOf(missing), question), "; ")); err != nil {
+			return err
+		}
+	case stopsAll:
+		return tfhosts.WithExit(tfhosts.ExitFailed, allowHint(r.graph, missing), fmt.Errorf("%s: %w", strings.Join(reasonsOf(missing), "; "), ErrDeclined))
+	default:
+		r.deployer.refuse(missing)
+		return nil
+	}
+	r.deployer.allowed = r.deployer.allowed.With(p.Needs)
+	return nil
+}
+
+// missingConsent returns the needs of a proposal that nothing covers. -auto-approve covers the user's resources, as under OpenTofu. A
+// saved plan covers its machines too, because somebody has read it.
+func (r *run) missingConsent(p *proposal.Proposal) []proposal.Need {
+	allowed := slices.Clone(r.deployer.allowed)
+	if r.args.autoApprove || r.args.savedPlan != "" {
+		allowed = append(allowed, string(proposal.Destroy))
+	}
+	if r.args.savedPlan != "" {
+		allowed = append(allowed, string(proposal.DestroyMachine), string(proposal.ChangeMachine))
+	}
+	return allowed.Missing(p.Needs)
+}
+
+// warnOfNeeds is for the verb plan. It names the needs that the plan itself does not show, and that a saved plan does not cover.
+func (r *run) warnOfNeeds(p *proposal.Proposal) {
+	needs := slices.DeleteFunc(r.missingConsent(p), func(n proposal.Need) bool { return n.Consent != proposal.Undo && n.Consent != proposal.Rename })
+	if len(needs) > 0 {
+		warnAbout(r.Events, "", "an apply would stop: "+strings.Join(reasonsOf(needs), "; "), allowHint(r.graph, needs))
+	}
+}
+
+func reasonsOf(needs []proposal.Need) (reasons []string) {
+	for _, n := range needs {
+		reasons = append(reasons, tfhosts.Printable(n.Why))
+	}
+	return reasons
+}
+
+// allowHint returns what to check before some needs are allowed, and the command that allows them all.
+func allowHint(g *graph, needs []proposal.Need) (hint tfhosts.Hint) {
+	advice := map[proposal.Consent]string{
+		proposal.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + g.Setup.MachinesFile,
+		proposal.Undo:           "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
+		proposal.Rename:         "check whether the node has the address or the system of another host",
+	}
+	advice[proposal.ChangeMachine] = advice[proposal.DestroyMachine]
+	for _, n := range needs {
+		if !slices.Contains(hint, tfhosts.Advice{Text: advice[n.Consent]}) {
+			hint = hint.Say(advice[n.Consent])
 		}
 	}
-	if ask == nil {
+	verb, args := "apply", []string{"--allow", g.Allow.With(needs).String()}
+	if g.Verb.Name == "destroy" {
+		verb, args = "destroy", []string{"-auto-approve"}
+	}
+	if len(g.On) > 0 {
+		args = append(args, "--on", strings.Join(g.On, ","))
+	}
+	return hint.Advise("if you want these changes, use a terminal, or add your other flags to", tfhosts.Cmd(verb, append(args, g.args.operands...)...))
+}
+
+// acceptDifferences asks whether to apply changes that the approved proposal did not show. It refuses them if there is nobody to ask.
+func acceptDifferences(ctx context.Context, g *graph, title string, d proposal.Differences) error {
+	if len(d.Foreign) > 0 {
+		return errForeign(d.Foreign)
+	}
+	if len(d.All()) == 0 {
 		return nil
 	}
-	return agree(ask, question)
+	difference := fmt.Sprintf("%s now differs from the first plan in %s", title, proposal.List(d.All()))
+	if ask := g.asker(); ask != nil {
+		ok, err := ask(difference + "; continue?")
+		if err = cmp.Or(tfhosts.Interrupted(ctx, "before "+title), err); ok || err != nil {
+			return err
+		}
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier stages are done; to plan the rest, run the same command again, without -replace; "+
+		"if a value differs in every plan, as plantimestamp() does, use ignore_changes, or no waves and batches", errors.New(difference))
 }
 
 // agree returns ErrDeclined unless the answer to a question is yes.
@@ -49,41 +141,4 @@ func agree(ask func(string) (bool, error), question string) error {
 		return ErrDeclined
 	}
 	return nil
-}
-
-// asker returns the function for a question that needs an answer, or nil if nobody can give one.
-func (s *session) asker() func(question string) (bool, error) {
-	switch {
-	case s.args.autoApprove:
-		return nil
-	case s.Ask != nil:
-		return s.Ask
-	case !IsFlagOn(s.Args, "input", true):
-		return nil
-	}
-	return s.AskIfNeeded
-}
-
-// ownLosses returns the addresses of the user's own resources that a plan destroys or replaces. Nodes, steps and handlers
-// do not count: that is how they are deployed, which needs no consent (spec 004).
-func ownLosses(planned *tofu.Planned) (addresses []string) {
-	for _, c := range planned.Others {
-		if destroysOwn(c) {
-			addresses = append(addresses, c.Address)
-		}
-	}
-	return addresses
-}
-
-// listResources returns the first few addresses for a message, with nodes by their names.
-func listResources(addresses []string) string {
-	const most = 8
-	var names []string
-	for _, address := range addresses[:min(most, len(addresses))] {
-		names = append(names, tfhosts.NodeOf(address))
-	}
-	if len(addresses) > most {
-		return fmt.Sprintf("%s and %d more", strings.Join(names, ", "), len(addresses)-most)
-	}
-	return strings.Join(names, ", ")
 }

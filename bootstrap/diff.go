@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -19,30 +20,30 @@ import (
 // diffs returns, for each node that is deployed, the system that the host runs as far as that is
 // known, the new one, and how their packages differ. If something is missing or fails, the diff
 // explains why, and the run continues.
-func (f *fleet) diffs(ctx context.Context, changes []tofu.NodeChange) map[string]tfhosts.Diff {
+func (s *systems) diffs(ctx context.Context, changes []tofu.NodeChange, answers map[string]tfhosts.Observed) map[string]tfhosts.Diff {
 	diffs := map[string]tfhosts.Diff{}
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c tofu.NodeChange) bool { return !c.Deploys })
 	if len(changes) == 0 {
 		return diffs
 	}
-	record, err := workdir.ReadRecord(f.dir.Path)
+	record, err := workdir.ReadRecord(s.dir.Path)
 	if err != nil {
-		f.warn("plan", err)
+		warn(s.Events, "plan", err)
 		record = &workdir.Record{}
 	}
-	running, reported := f.running(ctx, changes, record)
-	systems := f.systems(ctx, changes)
+	running, reported := s.running(ctx, changes, answers, record)
+	systems := s.paths(ctx, changes)
 	unreported := maps.Clone(running)
 	maps.DeleteFunc(unreported, func(node, _ string) bool { return reported[node] != nil })
-	known := f.knownPackages(ctx, unreported, systems)
+	known := s.knownPackages(ctx, unreported, systems)
 	for _, c := range changes {
 		old, system := running[c.Name], systems[c.After.ConfigIdentity]
 		packages := map[string][]nix.Path{old: known[old], system: known[system]}
 		if packages[old] == nil { // what a host reports counts only for its own node
 			packages[old] = reported[c.Name]
 		}
-		d := f.diff(c, old, system, packages)
-		d.Reason = reason(c, f.answers[c.Name].History, record)
+		d := s.diff(c, old, system, packages)
+		d.Reason = reason(c, answers[c.Name].History, record)
 		diffs[c.Name] = d
 	}
 	return diffs
@@ -81,7 +82,7 @@ const askLimit = 10 * time.Second
 
 // running returns the systems that the hosts of changed nodes run. It asks the hosts that this
 // machine has not deployed last, and also returns their packages. Both maps are by node.
-func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *workdir.Record) (systems map[string]string, packages map[string][]nix.Path) {
+func (s *systems) running(ctx context.Context, changes []tofu.NodeChange, answers map[string]tfhosts.Observed, record *workdir.Record) (systems map[string]string, packages map[string][]nix.Path) {
 	systems, packages = map[string]string{}, map[string][]nix.Path{}
 	var ask []runner.Request
 	for _, c := range changes {
@@ -92,22 +93,22 @@ func (f *fleet) running(ctx context.Context, changes []tofu.NodeChange, record *
 			if c.Reason == "tainted" {
 				systems[c.Name] = ""
 			}
-		} else if seen := f.answers[c.Name].Running; systems[c.Name] != "" && (seen == "" || seen == systems[c.Name]) {
+		} else if seen := answers[c.Name].Running; systems[c.Name] != "" && (seen == "" || seen == systems[c.Name]) {
 			continue
 		}
-		if req, err := f.nodes[c.Name].Request(); err == nil && f.answers[c.Name].Status == "" { // a host without an address cannot be asked
+		if req, err := s.nodes[c.Name].Request(); err == nil && answers[c.Name].Status == "" { // a host without an address cannot be asked
 			ask = append(ask, req)
 		}
 	}
 	if len(ask) == 0 {
 		return systems, packages
 	}
-	f.events.Step("ask", "asking the hosts which systems they run")
+	s.Events.Step("ask", "asking the hosts which systems they run")
 	ctx, cancel := remote.WithLimit(ctx, askLimit, context.DeadlineExceeded)
 	defer cancel()
 	var mu sync.Mutex
-	tfhosts.Each(len(ask), f.settings.AtOnce(), func(i int) {
-		system, closure, err := f.hosts.Running(ctx, ask[i])
+	tfhosts.Each(len(ask), s.Setup.Runner.AtOnce(), func(i int) {
+		system, closure, err := s.Hosts.Running(ctx, ask[i])
 		if err == nil { // otherwise the plan shows how to compare them later
 			mu.Lock()
 			defer mu.Unlock()
@@ -127,8 +128,8 @@ const (
 	unknownOld   = "this machine has no record of what the host runs, and could not ask the host"
 )
 
-// systems returns the store paths of the systems to deploy, by config identity, as far as they are known.
-func (f *fleet) systems(ctx context.Context, changes []tofu.NodeChange) map[string]string {
+// paths returns the store paths of the systems to deploy, by config identity, as far as they are known.
+func (s *systems) paths(ctx context.Context, changes []tofu.NodeChange) map[string]string {
 	systems := map[string]string{}
 	var ask []string
 	for _, c := range changes {
@@ -136,7 +137,7 @@ func (f *fleet) systems(ctx context.Context, changes []tofu.NodeChange) map[stri
 		if _, seen := systems[id]; seen {
 			continue
 		}
-		systems[id] = f.built[id].Out
+		systems[id] = s.built[id].Out
 		switch {
 		case systems[id] != "":
 		case nix.IsStorePath(id) && !nix.IsDerivation(id):
@@ -146,23 +147,23 @@ func (f *fleet) systems(ctx context.Context, changes []tofu.NodeChange) map[stri
 		}
 	}
 	if len(ask) > 0 {
-		outs, err := f.hosts.Outputs(ctx, ask)
-		f.warn("plan", err)
+		outs, err := s.Hosts.Outputs(ctx, ask)
+		warn(s.Events, "plan", err)
 		maps.Copy(systems, outs)
 	}
 	return systems
 }
 
 // knownPackages returns the packages of the running and of the new systems, as far as this machine has them.
-func (f *fleet) knownPackages(ctx context.Context, running, systems map[string]string) map[string][]nix.Path {
+func (s *systems) knownPackages(ctx context.Context, running, systems map[string]string) map[string][]nix.Path {
 	known := map[string][]nix.Path{}
 	var ask []string
 	for _, system := range running {
 		if known[system] != nil {
 			continue
 		}
-		list, err := readList(f.dir.Path, system)
-		f.warn("plan", err)
+		list, err := readList(s.dir.Path, system)
+		warn(s.Events, "plan", err)
 		if list == nil {
 			ask = append(ask, system)
 			continue
@@ -170,13 +171,13 @@ func (f *fleet) knownPackages(ctx context.Context, running, systems map[string]s
 		known[system] = list
 	}
 	ask = slices.AppendSeq(ask, maps.Values(systems))
-	have, err := f.hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
-	f.warn("plan", err)
+	have, err := s.Hosts.Closures(ctx, slices.DeleteFunc(ask, func(p string) bool { return p == "" || nix.IsDerivation(p) }))
+	warn(s.Events, "plan", err)
 	maps.Copy(known, have)
-	if f.verb.Writes {
+	if s.Verb.Writes {
 		for _, system := range systems {
 			if list := have[system]; list != nil {
-				f.warn("packages", writeList(f.dir.Path, system, list, f.fault))
+				warn(s.Events, "packages", writeList(s.dir.Path, system, list, s.Fault))
 			}
 		}
 	}
@@ -184,14 +185,14 @@ func (f *fleet) knownPackages(ctx context.Context, running, systems map[string]s
 }
 
 // diff compares the system that a node runs with the new one. Either is "" if it is not known.
-func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string][]nix.Path) tfhosts.Diff {
+func (s *systems) diff(c tofu.NodeChange, old, system string, packages map[string][]nix.Path) tfhosts.Diff {
 	d := tfhosts.Diff{Old: old, New: cmp.Or(system, c.After.ConfigIdentity)}
-	built, tried := f.built[c.After.ConfigIdentity]
+	built, tried := s.built[c.After.ConfigIdentity]
 	switch {
 	case built.Err != nil:
 		d.Unavailable = failsToBuild
 	case old == system && system != "":
-	case packages[system] == nil && f.nodes[c.Name].Settings.BuildOn == "target":
+	case packages[system] == nil && s.nodes[c.Name].Settings.BuildOn == "target":
 		d.Unavailable = hostBuilds
 	case packages[system] == nil && !tried:
 		d.Unavailable = notBuilt
@@ -210,27 +211,27 @@ func (f *fleet) diff(c tofu.NodeChange, old, system string, packages map[string]
 
 // showRestarts reports what the activation of each new system would stop, start and restart. It
 // copies the systems to the hosts, which changes nothing that runs there.
-func (f *fleet) showRestarts(ctx context.Context, changes []tofu.NodeChange) error {
-	if !f.whatRestarts {
+func (d *deployer) showRestarts(ctx context.Context, changes []tofu.NodeChange) error {
+	if !d.WhatRestarts {
 		return nil
 	}
-	if err := f.fault.At("plan.restarts"); err != nil {
+	if err := d.Fault.At("plan.restarts"); err != nil {
 		return err
 	}
-	tfhosts.Each(len(changes), f.settings.AtOnce(), func(i int) {
+	tfhosts.Each(len(changes), d.Setup.Runner.AtOnce(), func(i int) {
 		c := changes[i]
-		if !c.Deploys || f.built[c.After.ConfigIdentity].Err != nil {
+		if !c.Deploys || d.systems.built[c.After.ConfigIdentity].Err != nil {
 			return
 		}
-		node := f.nodes[c.Name]
+		node := d.nodes[c.Name]
 		node.Settings.Goal = "dry-activate"
-		v := f.activate(ctx, node, wholeSystem)
+		v := d.activate(ctx, node, proposal.System)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan.restarts"}
 		if v.Status != tfhosts.DryRun {
 			event.Kind, v.Log = tfhosts.EventWarning, []string{"cannot list the units that would restart: " + v.Sentence}
 		}
 		for _, event.Message = range v.Log {
-			f.events.Send(event)
+			d.Events.Send(event)
 		}
 	})
 	return nil

@@ -3,13 +3,14 @@ package bootstrap
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/nix"
-	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -34,135 +35,216 @@ func (c *Config) planOutput() io.Writer {
 	return c.Stderr
 }
 
-func (c *Config) showPlan(plan tfhosts.Plan) error {
-	plan.Group = c.Setup.Group
-	return c.Display.Plan(c.planOutput(), plan)
+// buildAndShow builds the systems of a proposal, and prints its table and the order of its stages. The verb plan builds only if it is
+// asked to.
+func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) (err error) {
+	if r.Verb.Name != "plan" || r.BuildPlan || r.WhatRestarts {
+		err = r.systems.build(ctx, r.firstSystems(p, stages))
+	}
+	if r.Verb.Name == "plan" { // also after a failed build, because their derivations are GC roots
+		warn(r.Events, "roots", r.systems.savePlanned(p.Plan.Nodes))
+	}
+	if err != nil {
+		return err
+	}
+	p.Needs = append(p.Needs, r.survey.needsOfNames(p)...)
+	if err := r.Display.Plan(r.planOutput(), r.table(ctx, p)); err != nil {
+		return err
+	}
+	if err := r.deployer.showRestarts(ctx, r.survey.withoutHeld(p.Plan.Nodes)); err != nil {
+		return err
+	}
+	showOrder(r.Config, p, stages)
+	return nil
 }
 
-// show reports what a plan with these flags changes on the nodes, as events and as a table.
-func (f *fleet) show(ctx context.Context, planned *tofu.Planned, flags []string) error {
-	jobs, reboots := f.jobs(planned), f.plannedReboots(planned)
-	plan := tfhosts.Plan{
-		Unchanged: f.unchanged(slices.Concat(planned.Nodes, jobs), flags), IfEmpty: f.describeEmpty(planned, flags),
-		ChangesOthers: planned.ChangesOthers(), Others: countOthers(planned.Others, false), Actions: map[string]string{}, OnHost: map[string]string{},
+// firstSystems returns the changes of the nodes whose systems are built before the question. The first cycle of a bootstrap does not
+// wait for the builds of the second.
+func (r *run) firstSystems(p *proposal.Proposal, stages []schedule.Stage) []tofu.NodeChange {
+	changes := r.survey.withoutHeld(p.Plan.Nodes)
+	if len(stages) < 2 || stages[1].Kind != schedule.Move {
+		return changes
 	}
-	for _, c := range planned.Others {
+	return slices.DeleteFunc(changes, func(c tofu.NodeChange) bool { return !slices.Contains(proposal.HostsOf(stages[0].Changes), c.Name) })
+}
+
+// checkBuilds returns how many systems do not build. It ends the run if nothing else is left, or if a machine would be lost for them.
+func (r *run) checkBuilds(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) (unbuilt int, _ error) {
+	if err := r.checkReplacements(p); err != nil {
+		return 0, err
+	}
+	var failed []string
+	for _, c := range r.firstSystems(p, stages) {
+		if c.Deploys && r.systems.built[c.After.ConfigIdentity].Err != nil {
+			failed = append(failed, c.Name)
+		}
+	}
+	canSucceed := func(c proposal.Change) bool {
+		isOfSystem := c.Deploys() || c.WithSystem
+		return !isOfSystem || !slices.Contains(failed, c.Host)
+	}
+	for _, st := range stages {
+		if st.Kind == schedule.Move {
+			break
+		}
+		if slices.ContainsFunc(st.Changes, canSucceed) {
+			return len(failed), nil
+		}
+	}
+	for _, name := range failed { // they get their verdicts; applying the plan would only taint them
+		r.report.AddNode(r.deployer.activate(ctx, r.nodes[name], proposal.System))
+	}
+	if len(failed) == 0 {
+		return 0, nil
+	}
+	return len(failed), tfhosts.WithExit(tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again", schedule.ErrNothingBuilds)
+}
+
+// showOrder prints the order of waves and batches, and the hosts on which all steps run again.
+func showOrder(c *Config, p *proposal.Proposal, stages []schedule.Stage) {
+	if again := p.RepeatedSteps(c.Setup); len(again) > 0 {
+		c.Events.Notice("all steps run again on the new machine of " + proposal.List(proposal.HostsOf(again)))
+	}
+	var titles []string
+	for _, st := range stages {
+		if st.Title != "" {
+			titles = append(titles, st.String())
+		}
+	}
+	if len(titles) == 0 {
+		return
+	}
+	c.Events.Notice("order: " + strings.Join(titles, ", then "))
+	unchecked := slices.DeleteFunc(proposal.HostsOf(proposal.Where(p.Changes, runsHandler)), func(name string) bool {
+		return slices.ContainsFunc(p.Hosts[name].Steps, isWait)
+	})
+	if len(unchecked) > 0 && c.HealthCheck == "" && stages[len(stages)-1].ChecksHealth {
+		c.Events.Send(tfhosts.Event{
+			Kind: tfhosts.EventWarning, Op: "health", Message: "nothing checks that the services are ready after their handlers on " + proposal.List(unchecked),
+			Hint: tfhosts.Say("add a wait_for step to the circuit, or use --health-check"),
+		})
+	}
+}
+
+// table returns the table of a proposal, and sends its rows as events.
+func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
+	plan := tfhosts.Plan{
+		Group: r.Setup.Group, Nodes: r.rowsOfSystems(ctx, p), IfEmpty: describeEmpty(r.graph, p),
+		ChangesOthers: p.Plan.ChangesOthers(), Others: schedule.CountResources(p.Plan.Others, false), Actions: map[string]string{}, OnHost: map[string]string{},
+	}
+	for _, c := range p.Plan.Others {
 		if c.Action != "" {
 			plan.Actions[c.Address], plan.OnHost[c.Address] = c.Action, c.OnHost.Summary()
 		}
 	}
-	diffs, lost := f.diffs(ctx, f.withoutHeld(planned.Nodes)), f.lostMachines(planned)
-	for _, c := range planned.Nodes {
-		d := diffs[c.Name]
-		switch {
-		case f.held[c.Name]:
-			plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, Held: true})
-			continue
-		case c.Deploys:
-			message := cmp.Or(nix.ShortPath(d.Old), "unknown") + " -> " + cmp.Or(nix.ShortPath(d.New), "unknown")
-			if c.Reason != "" {
-				message += " (" + c.Reason + ")"
-			}
-			f.events.Send(tfhosts.Event{Kind: tfhosts.EventDiff, Node: c.Name, Op: "plan", Message: message, Diff: &d})
-		case c.Leaves && lost[c.Name] != nil:
-			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed, and its machine will be destroyed"})
-		case c.Leaves:
-			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan", Message: "will be removed from the state; the host keeps running"})
-		}
-		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{
-			Name: c.Name, Leaves: c.Leaves, LosesMachine: lost[c.Name] != nil, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
-			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: f.built[c.After.ConfigIdentity].Err,
-		})
+	hasRow := func(name string) bool {
+		return slices.ContainsFunc(plan.Nodes, func(n tfhosts.PlannedNode) bool { return n.Name == name })
 	}
-	for _, c := range jobs {
-		hasKeys := len(f.keys[c.Name].describe()) > 0
-		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Name, OnlyKeys: hasKeys, OnlyReboot: !hasKeys})
-	}
-	f.showMachines(&plan)
-	for i, n := range plan.Nodes {
-		if plan.Nodes[i].Reboot = reboots[n.Name]; reboots[n.Name] != "" {
-			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "reboots " + reboots[n.Name]})
-		}
-		if c := f.installConsent(n.Name); n.Installs || !n.Leaves && f.nodes[n.Name].Settings.Install != nil && (c.Requested || c.IsRecent()) {
-			plan.Nodes[i].Installs = true
-			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: "erases the disks and installs NixOS, unless it is installed"})
-		}
-		plan.Nodes[i].Keys = f.keys[n.Name].describe()
-		for _, line := range plan.Nodes[i].Keys {
-			f.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: line})
+	for _, c := range proposal.Where(p.Pending(), proposal.Change.IsJob) { // keys come first
+		if !hasRow(c.Host) {
+			plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Host, OnlyKeys: c.Kind == proposal.Key, OnlyReboot: c.Kind == proposal.Reboot})
 		}
 	}
-	if err := f.showPlan(plan); err != nil {
-		return err
+	plan.Nodes = r.withMachines(plan.Nodes, p)
+	covered, _ := p.Scope.Nodes(tfhosts.SortedNames(r.nodes))
+	plan.Unchanged = slices.DeleteFunc(covered, hasRow)
+
+	reboots := map[string]string{}
+	for _, c := range p.Of(proposal.Reboot) {
+		if reboots[c.Host] = c.Digest; !c.WithSystem {
+			reboots[c.Host] = r.survey.whyReboot(c.Host)
+		}
 	}
-	return f.showRestarts(ctx, f.withoutHeld(planned.Nodes))
+	for i := range plan.Nodes {
+		n := &plan.Nodes[i]
+		tell := func(message string) {
+			r.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: message})
+		}
+		if n.Reboot = reboots[n.Name]; n.Reboot != "" {
+			tell("reboots " + n.Reboot)
+		}
+		consent := r.machines.installConsent(n.Name)
+		mayErase := !n.Leaves && r.nodes[n.Name].Settings.Install != nil && (consent.Requested || consent.IsRecent())
+		if n.Installs = n.Installs || mayErase; n.Installs {
+			tell("erases the disks and installs NixOS, unless it is installed")
+		}
+		n.Keys = r.survey.keys[n.Name].describe()
+		for _, line := range n.Keys {
+			tell(line)
+		}
+	}
+	return plan
 }
 
-// describeEmpty returns what it means if a plan with these flags changes no resource.
-func (f *fleet) describeEmpty(planned *tofu.Planned, flags []string) tfhosts.Hint {
+// rowsOfSystems returns a row for each node whose resource changes.
+func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []tfhosts.PlannedNode) {
+	diffs, lost := r.systems.diffs(ctx, r.survey.withoutHeld(p.Plan.Nodes), r.survey.answers), machines.Lost(r.Setup, p.Plan)
+	for _, c := range p.Plan.Nodes {
+		d := diffs[c.Name]
+		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan"}
+		switch {
+		case r.survey.held[c.Name]:
+			rows = append(rows, tfhosts.PlannedNode{Name: c.Name, Held: true})
+			continue
+		case c.Deploys:
+			event.Kind, event.Diff = tfhosts.EventDiff, &d
+			event.Message = cmp.Or(nix.ShortPath(d.Old), "unknown") + " -> " + cmp.Or(nix.ShortPath(d.New), "unknown")
+			if c.Reason != "" {
+				event.Message += " (" + c.Reason + ")"
+			}
+		case c.Leaves && lost[c.Name] != nil:
+			event.Message = "will be removed, and its machine will be destroyed"
+		case c.Leaves:
+			event.Message = "will be removed from the state; the host keeps running"
+		}
+		if event.Message != "" {
+			r.Events.Send(event)
+		}
+		rows = append(rows, tfhosts.PlannedNode{
+			Name: c.Name, Leaves: c.Leaves, LosesMachine: lost[c.Name] != nil, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
+			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: r.systems.built[c.After.ConfigIdentity].Err,
+		})
+	}
+	return rows
+}
+
+// withMachines adds the machines to the rows of a table, and the nodes that wait for them.
+func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []tfhosts.PlannedNode {
+	waiting := tfhosts.SortedNames(p.Machines)
+	if r.Verb.Name == "plan" || len(waiting) > 0 {
+		waiting = append(waiting, tfhosts.SortedNames(r.systems.unevaluated)...)
+	}
+	for _, name := range waiting {
+		m := p.Machines[name]
+		i := slices.IndexFunc(rows, func(n tfhosts.PlannedNode) bool { return n.Name == name })
+		if i < 0 {
+			i, rows = len(rows), append(rows, tfhosts.PlannedNode{Name: name, AfterMachines: true})
+		} else if rows[i].OnlyKeys && (r.systems.unevaluated[name] != nil || m.Action == machines.Created) {
+			rows[i].AfterMachines, rows[i].OnlyKeys = true, false
+		}
+		if m.Action != "" {
+			rows[i].Machine = m.String()
+			rows[i].Installs = (m.IsNew() || m.IsOurs) && r.nodes[name].Settings.Install != nil
+		}
+	}
+	return rows
+}
+
+// describeEmpty returns what it means if a proposal changes no resource.
+func describeEmpty(g *graph, p *proposal.Proposal) tfhosts.Hint {
 	switch {
-	case f.verb.Name == "reboot":
+	case g.Verb.Name == "reboot":
 		return tfhosts.Say("No host needs a reboot.")
-	case f.verb.Name == "destroy" && slices.ContainsFunc(flags, narrows):
+	case g.Verb.Name == "destroy" && p.Scope.IsLimited():
 		return tfhosts.Say("There is nothing to remove.")
-	case f.verb.Name == "destroy":
+	case g.Verb.Name == "destroy":
 		return tfhosts.Say("There is nothing to remove: the state is empty.")
-	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Imported }):
+	case slices.ContainsFunc(p.Plan.Others, func(c tofu.Change) bool { return c.Imported }):
 		return tfhosts.Say("Only the state changes. Your hosts stay as they are.")
-	case slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Was != "" }):
+	case slices.ContainsFunc(p.Plan.Others, func(c tofu.Change) bool { return c.Was != "" }):
 		return tfhosts.Say("Only addresses in the state change. Your hosts stay as they are.")
-	case len(f.nodes) > 0:
+	case len(g.nodes) > 0:
 		return tfhosts.Advise("No node has changed since the last apply. To look at the hosts", tfhosts.Cmd("status"))
 	}
 	return tfhosts.Say("No resource has changed since the last apply.") // an output may have changed
-}
-
-// unchanged returns the nodes that a plan with these flags does not change. It returns none if the flags
-// limit the plan to something else than nodes.
-func (f *fleet) unchanged(changes []tofu.NodeChange, flags []string) []string {
-	var targets []string
-	for _, flag := range flags {
-		address, ok := strings.CutPrefix(flag, "-target=")
-		switch {
-		case ok:
-			targets = append(targets, tfhosts.NodeOf(address))
-		case narrows(flag) && !slices.Contains(flags, noNode): // the file of a limit has no nodes
-			return nil
-		}
-	}
-	return slices.DeleteFunc(tfhosts.SortedNames(f.nodes), func(name string) bool {
-		return targets != nil && !slices.Contains(targets, name) ||
-			slices.ContainsFunc(changes, func(c tofu.NodeChange) bool { return c.Name == name })
-	})
-}
-
-// isStep reports whether a change is about a step or a handler.
-func isStep(c tofu.Change) bool { return strings.HasPrefix(c.Resource, steps.ResourcePrefix) }
-
-// countOthers describes the planned changes of resources that are not nodes, as in "2 to create, 1 to
-// update", or after the apply "2 created, 1 updated".
-func countOthers(others []tofu.Change, applied bool) string {
-	counts := map[string]int{}
-	for _, c := range others {
-		if !isStep(c) {
-			counts[c.Action]++
-		}
-	}
-	var parts []string
-	for _, w := range []struct{ action, planned, applied string }{
-		{"create", "to create", "created"},
-		{"update", "to update", "updated"},
-		{"replace", "to replace", "replaced"},
-		{"delete", "to delete", "deleted"},
-		{"forget", "to remove from the state", "removed from the state"},
-	} {
-		word := w.planned
-		if applied {
-			word = w.applied
-		}
-		if n := counts[w.action]; n > 0 {
-			parts = append(parts, fmt.Sprintf("%d %s", n, word))
-		}
-	}
-	return strings.Join(parts, ", ")
 }

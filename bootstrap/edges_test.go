@@ -39,18 +39,17 @@ func TestSlowStaleSavedPlanDoesOnlyWhatWasReviewed(t *testing.T) {
 		r := newRig(t, 3)
 		r.want(0, "plan", "-out=reviewed", "-target=prod.app0")
 		r.want(0, "apply", "-target=prod.app1")
-		out := r.want(tfhosts.ExitFailed, "apply", "reviewed")
-		if len(out.deployed) != 0 || !strings.Contains(out.err.Error(), "prod.app2") {
-			t.Errorf("deployed %q, %v; want the further node named", out.deployed, out.err)
+		if out := r.want(0, "apply", "reviewed"); !cmp.Equal(out.deployed, []string{"prod.app0"}) {
+			t.Errorf("deployed %q, want only the target", out.deployed)
 		}
 	})
 	t.Run("it was a destroy", func(t *testing.T) {
 		r := newRig(t, 2)
-		r.want(0, "apply")
+		r.want(0, "apply", "-target=prod.app0")
 		r.want(0, "plan", "-out=reviewed", "-destroy")
-		r.want(0, "taint", "prod.app0")
-		if out := r.want(tfhosts.ExitFailed, "apply", "reviewed"); len(out.deployed) != 0 {
-			t.Errorf("a stale destroy plan deployed %q", out.deployed)
+		r.want(0, "apply")
+		if out := r.want(tfhosts.ExitFailed, "apply", "reviewed"); len(out.deployed) != 0 || !strings.Contains(out.err.Error(), "prod.app1") {
+			t.Errorf("deployed %q, %v; want the further node named", out.deployed, out.err)
 		}
 	})
 	t.Run("a node has changed", func(t *testing.T) {

@@ -2,109 +2,78 @@ package bootstrap
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"maps"
-	"reflect"
 	"slices"
 	"sync"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// ErrNeedsAllNodes means that Run has done nothing, and needs a setup with the settings of all nodes.
-var ErrNeedsAllNodes = errors.New("your circuits or OpenTofu files may use any node, but not all nodes were read")
-
-// evaluate finds the config identities that the plans of this run need. The other nodes keep an empty identity in the
-// variable "nodes". OpenTofu does not read it, because the plans are limited with -target.
-func (s *session) evaluate(ctx context.Context) error {
-	twoCycles := s.state.Place == state.NoBackend || s.state.Place == state.Unmoved
-	if s.nodesInPlan = s.args.savedPlan != "" && !twoCycles && s.Verb.Name != "destroy"; s.nodesInPlan { // see checkSavedNodes and evaluateAfterAll
+// evaluateFirst evaluates the systems for the first plan of a run. A saved plan has them: see checkSavedNodes and leaveSavedPlan.
+func (r *run) evaluateFirst(ctx context.Context, scope fleet.Scope) error {
+	if r.machines.isUpdated(scope) { // before the evaluation, so that an edit during it counts
+		r.systems.sources = hashSources(ctx, r.Config)
+	}
+	if r.nodesInPlan {
 		return nil
 	}
-	if s.changesMachines() || len(s.awaiting()) > 0 {
-		s.fleet.unevaluated = map[string]error{}
+	if err := r.evaluate(ctx, scope, true); err != nil || r.machines.mayChange(scope) { // the plan shows whether a machine is going to help
+		return err
 	}
-	names := tfhosts.SortedNames(s.fleet.nodes)
+	return r.systems.evaluationFailure(r.machines.awaiting())
+}
+
+// evaluate finds the config identities that the plans of a scope need. The other nodes keep an empty identity in the variable "nodes".
+// OpenTofu does not read it, because the plans are limited with -target. With buildsEarly, changed systems begin to build at once.
+func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool) error {
 	// A step that depends on the nodes goes with any of them, and needs the login of its own.
-	removesSteps := len(s.Setup.Circuits) > 0 && (s.Verb.Name == "destroy" || IsFlagOn(s.args.flags, "destroy", false))
-	if mayStore := s.tofu.MayStoreNodes(); (mayStore || removesSteps) && s.Setup.HasUnread() {
-		return ErrNeedsAllNodes
-	} else if s.selected != nil && !mayStore {
-		names = slices.DeleteFunc(names, func(name string) bool {
-			return !slices.Contains(s.selected, name) && (!twoCycles || s.Setup.Self == nil || name != s.Setup.Self.Node)
-		})
-	}
-	for _, name := range names {
-		if err := s.fleet.nodes[name].Unread(); err != nil {
+	removesSteps, mayStore := len(r.Setup.Circuits) > 0 && scope.Destroy, r.tofu.MayStoreNodes()
+	if (mayStore || removesSteps) && r.Setup.HasUnread() && !r.systems.hasAllNodes {
+		if err := r.readAllNodes(ctx, scope); err != nil {
 			return err
 		}
 	}
-	// The first cycle must not wait for the builds of the second, and other flags may leave a changed node out.
-	flags := s.args.flags
-	if s.Verb.Name != "apply" || twoCycles || s.selected == nil && slices.ContainsFunc(flags, narrows) ||
-		IsFlagOn(flags, "destroy", false) || IsFlagOn(flags, "refresh-only", false) {
-		return s.fleet.identify(ctx, names, nil)
+	names := tfhosts.SortedNames(r.nodes)
+	covered, _ := scope.Nodes(names)
+	if scope.Only != nil && !mayStore {
+		names = covered
 	}
-	body, err := s.readableState(ctx)
+	for _, name := range names {
+		if err := r.nodes[name].Unread(); err != nil {
+			return err
+		}
+	}
+	clear(r.systems.unevaluated)
+	// The first cycle must not wait for the builds of the second, and the user's limits may leave a changed node out.
+	isApply := r.Verb.Name == "apply" && scope.Updates()
+	if !buildsEarly || !isApply || r.state.Place != state.OnBackend || scope.HasUserLimits() {
+		return r.systems.identify(ctx, names, nil)
+	}
+	deployed, err := r.storedNodes(ctx)
 	if err != nil {
 		return err
 	}
-	deployed, err := state.Nodes(body)
-	if err != nil {
-		return err
-	}
-	s.fleet.early = newEarlyBuilds(ctx, s.fleet.hosts, s.Events)
-	return s.fleet.identify(ctx, names, func(name, identity string) {
-		if s.fleet.nodes[name].Settings.BuildOn != "target" && (s.selected == nil || slices.Contains(s.selected, name)) && deployed[name].Triggers.ConfigIdentity != identity {
-			s.fleet.early.add(identity)
+	r.systems.stopEarlyBuilds()
+	r.systems.early = newEarlyBuilds(ctx, r.Hosts, r.Events)
+	return r.systems.identify(ctx, names, func(name, identity string) {
+		_, isBuilt := r.systems.built[identity]
+		isChanged := slices.Contains(covered, name) && deployed[name].Triggers.ConfigIdentity != identity
+		if isChanged && !isBuilt && r.nodes[name].Settings.BuildOn != "target" {
+			r.systems.early.add(identity)
 		}
 	})
 }
 
-// checkSavedNodes evaluates the nodes that a saved plan deploys, which also creates their derivations on another machine.
-// It refuses the plan if one of them has changed since.
-func (s *session) checkSavedNodes(ctx context.Context, changes []tofu.NodeChange) error {
-	changes = slices.DeleteFunc(slices.Clone(changes), func(c tofu.NodeChange) bool { return !c.Deploys })
-	var names, changed []string
-	for _, c := range changes {
-		if _, inSetup := s.fleet.nodes[c.Name]; inSetup {
-			names = append(names, c.Name)
-		}
-	}
-	if err := s.fleet.identify(ctx, names, nil); err != nil {
+// readAllNodes reads the settings of the nodes that the run does not select, because the user's files may use any node.
+func (r *run) readAllNodes(ctx context.Context, scope fleet.Scope) error {
+	if err := r.reloadSetup(ctx, true); err != nil {
 		return err
 	}
-	for _, c := range changes {
-		now, err := s.fleet.nodes[c.Name].Entry() // it is empty if the node has left the setup
-		if s.Setup.Nodes[c.Name].Unread != nil {
-			return err
-		}
-		if !c.Unknown && !reflect.DeepEqual(now.Triggers(), c.After.Triggers()) {
-			changed = append(changed, tfhosts.NodeAddress(c.Name))
-		}
-	}
-	if len(changed) > 0 {
-		return tfhosts.WithExit(tfhosts.ExitFailed,
-			tfhosts.Advise("check out the commit of the plan, or make and review a new plan", tfhosts.Cmd("plan", "-out="+s.args.operands[0])),
-			fmt.Errorf("the saved plan was made from another configuration: this checkout differs in %s", listResources(changed)))
-	}
-	return nil
-}
-
-// evaluateAfterAll prepares a new plan in place of a stale saved plan.
-func (s *session) evaluateAfterAll(ctx context.Context) error {
-	s.fleet.nodes, s.nodesInPlan, s.made = s.graphNodes(), false, nil
-	if err := s.fleet.identify(ctx, tfhosts.SortedNames(s.fleet.nodes), nil); err != nil {
-		return err
-	}
-	if err := s.disconnectTofu(); err != nil {
-		return err
-	}
-	return s.connectTofu(ctx)
+	r.systems.hasAllNodes = true
+	return r.survey.begin(ctx, scope)
 }
 
 // earlyBuilds builds changed systems while others are evaluated and while OpenTofu plans. It runs one Nix at a time, so
@@ -142,7 +111,7 @@ func newEarlyBuilds(ctx context.Context, hosts Hosts, events tfhosts.Events) *ea
 // work builds until nothing is waiting.
 func (b *earlyBuilds) work(ctx context.Context, hosts Hosts, identities []string) {
 	for identities != nil {
-		built, _ := hosts.Build(ctx, identities) // fleet.build tries again, and reports the error
+		built, _ := hosts.Build(ctx, identities) // systems.build tries again, and reports the error
 		b.mu.Lock()
 		maps.Copy(b.built, built)
 		b.running, b.waiting = slices.DeleteFunc(b.waiting, func(id string) bool { _, done := b.built[id]; return done }), nil
@@ -182,17 +151,17 @@ func (b *earlyBuilds) finish(ctx context.Context, wanted []string, events tfhost
 }
 
 // stopEarlyBuilds ends the early builds, and removes the GC roots of systems that no plan has used.
-func (f *fleet) stopEarlyBuilds() {
-	if f.early == nil {
+func (s *systems) stopEarlyBuilds() {
+	if s.early == nil {
 		return
 	}
-	f.early.cancel()
-	f.early.working.Wait()
+	s.early.cancel()
+	s.early.working.Wait()
 	var unused []string
-	for _, result := range f.early.built {
+	for _, result := range s.early.built {
 		unused = append(unused, result.Out)
 	}
-	if len(unused) > 0 {
-		f.warn("roots", f.hosts.Release(unused...))
+	if s.early = nil; len(unused) > 0 {
+		warn(s.Events, "roots", s.Hosts.Release(unused...))
 	}
 }

@@ -135,12 +135,14 @@ func killed(where string, again int, signal syscall.Signal) func(*testing.T, *ri
 		switch where {
 		case "create":
 			r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict { kill(); return deploy(ctx, req) }
-		case "lock":
-			r.host.Fault(foreigntest.Lock, foreigntest.Fault{}, foreigntest.Fault{After: kill})
+		case "lock": // of the plan; the later locks of tofu end at the relay
+			r.host.Fault(foreigntest.Lock, foreigntest.Fault{After: kill})
 		case "post": // it arrives long after tofu has died
 			r.host.Fault(foreigntest.Post, foreigntest.Fault{Before: kill, Delay: 500 * time.Millisecond})
+		case "stored":
+			r.host.Fault(foreigntest.Post, foreigntest.Fault{After: kill})
 		case "unlock":
-			r.host.Fault(foreigntest.Unlock, foreigntest.Fault{}, foreigntest.Fault{Before: kill})
+			r.host.Fault(foreigntest.Unlock, foreigntest.Fault{Before: kill})
 		}
 		first := r.run("apply")
 		r.deploy = deploy

@@ -103,7 +103,8 @@ func faultRows() []faultRow {
 			{name: "2x SIGINT during create", run: interruptedTwice},
 			{name: "SIGKILL during LOCK", run: killed("lock", 1, syscall.SIGKILL)},
 			{name: "SIGKILL during POST", run: killed("post", 0, syscall.SIGKILL)},
-			{name: "SIGKILL during UNLOCK", run: killed("unlock", 0, syscall.SIGKILL)},
+			{name: "SIGKILL after POST", run: killed("stored", 0, syscall.SIGKILL)},
+			{name: "SIGKILL during UNLOCK", run: killed("unlock", 1, syscall.SIGKILL)},
 		}},
 		{name: "F6 tf-hosts", cells: []faultCell{
 			{name: "SIGKILL during POST", run: wrapperKilled("relay.post", false)},

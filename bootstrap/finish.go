@@ -8,173 +8,117 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// finish ends an apply, destroy or reboot. It prints the outputs and the verdicts, records the verdicts,
-// and returns an error with everything that failed.
-func (s *session) finish(ctx context.Context, done applied, failure error) error {
+// finish ends an apply, destroy or reboot. It releases the lock, prints the outputs and the verdicts, records the verdicts, and returns an
+// error with everything that failed.
+func (r *run) finish(ctx context.Context, failure error) error {
+	if cause := context.Cause(ctx); errors.Is(cause, state.ErrLockLost) {
+		failure = errors.Join(cause, failure)
+	}
+	if failure == nil && r.Verb.Name == "apply" && r.Steps != nil {
+		if err := r.Steps.Adopt(ctx); err != nil {
+			r.Events.Warn("steps", "drift cannot check some steps, because their receipts could not be written: "+err.Error())
+		}
+		if schedule.CountFailed(r.report.Hosts) == 0 {
+			r.survey.warnOfLeftSteps(ctx)
+		}
+	}
 	if failure == nil {
-		failure = s.state.CheckStored(ctx)
+		failure = r.state.CheckStored(ctx)
 	}
-	failure = s.finishRounds(&done, failure)
-	verdicts := s.fleet.allVerdicts()
-	deploys := 0
-	for _, c := range done.Nodes {
-		if !c.Deploys {
-			continue
-		}
-		deploys++
-		if _, ok := verdicts[c.Name]; !ok && ctx.Err() != nil {
-			s.fleet.addVerdict(droppedVerdict(c.Name))
+	switch {
+	case !r.machines.isDone: // its failure has ended the run
+	case tfhosts.ExitCodeOf(failure) == tfhosts.ExitNodesFailed && len(r.machines.deferred) > 0:
+		failure = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", r.machines.failure))
+	default:
+		failure = errors.Join(r.machines.failure, failure)
+	}
+	failure = errors.Join(failure, r.machines.afterDeploys(r.report.Nodes()), r.state.Release(ctx))
+	for _, c := range proposal.Where(r.report.Begun, proposal.Change.Deploys) {
+		if _, hasVerdict := r.report.Nodes()[c.Host]; !hasVerdict && ctx.Err() != nil {
+			r.report.AddNode(droppedVerdict(c.Host))
 		}
 	}
-	failed := countFailed(s.fleet.allVerdicts())
-	err := deployError(failure, failed, deploys, len(done.notBegun), done.ChangesOthers())
-	err = errors.Join(err, s.hostsError)
-	if s.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
+	if r.Steps != nil {
+		r.report.LeftOnHosts, r.report.WithoutReceipt = r.Steps.LeftOnHosts()
+	}
+
+	err, failed := r.report.Err(failure, r.args.detailedExitcode), schedule.CountFailed(r.report.Nodes())
+	if r.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
 		err = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("%s failed", english.Plural(failed, "reboot", ""))))
 	}
-	if len(s.skipped) > 0 {
-		err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitNodesFailed, "when they answer again, run the same command to bring them up to date",
-			fmt.Errorf("skipped hosts that do not answer: %s", strings.Join(tfhosts.SortedNames(s.skipped), ", "))))
+	if r.Verb.Name == "apply" && r.state.IsServed() && (failure == nil || failed > 0) {
+		err = errors.Join(err, printOutputs(ctx, r.graph))
 	}
-	if s.args.detailedExitcode && (len(done.Nodes) > 0 || done.ChangesOthers()) {
-		err = errors.Join(err, tfhosts.Exit(tfhosts.ExitChanges))
+	if failure != nil && len(r.report.Begun)+len(r.report.Table()) == 0 { // it was refused, and has no result of its own
+		r.report.Strayed = nil
 	}
-	if s.Verb.Name == "apply" && s.state.IsServed() && (failure == nil || failed > 0) {
-		err = errors.Join(err, s.printOutputs(ctx))
+	strayed := r.report.StrayedErr()
+	err = errors.Join(err, r.record(tfhosts.ExitCodeOf(errors.Join(err, strayed))))
+	if text := r.report.Summary(); err == nil && text != "" {
+		_, err = fmt.Fprintln(r.Stderr, text)
 	}
-	strayed := s.strayedError()
-	err = errors.Join(err, s.record(tfhosts.ExitCodeOf(errors.Join(err, strayed)), done))
-	if text := done.summary(); err == nil && text != "" {
-		_, err = fmt.Fprintln(s.Stderr, text)
-	}
-	return errors.Join(err, strayed, s.reportVerdicts())
+	return errors.Join(err, strayed, r.showVerdicts())
 }
 
-// reportVerdicts passes the verdicts to Config.Verdicts, or prints them.
-func (s *session) reportVerdicts() error {
-	all := s.fleet.allVerdicts()
-	for name, v := range all {
-		if s.fleet.built[s.fleet.nodes[name].ConfigIdentity].Err != nil { // the table of the plan explains it
+// addHostVerdict records the verdict of a host of a circuit, and sends it as an event.
+func (r *run) addHostVerdict(name string, v tfhosts.Verdict) {
+	_, isNode := r.Setup.Nodes[name]
+	v = r.report.AddHost(name, isNode, v)
+	r.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence})
+}
+
+// showVerdicts passes the verdicts to Config.Verdicts, or prints them.
+func (r *run) showVerdicts() error {
+	all := r.report.Table()
+	for name, v := range r.report.Nodes() {
+		if r.systems.built[r.nodes[name].ConfigIdentity].Err != nil { // the table of the plan explains it
 			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
 		}
 	}
-	for _, v := range s.hostVerdicts {
-		all[v.Node] = v
-	}
 	switch {
-	case s.Verdicts != nil:
-		s.Verdicts(all)
+	case r.Verdicts != nil:
+		r.Verdicts(all)
 		return nil
 	case len(all) == 0:
 		return nil
 	}
-	s.Events.Phase("verdict", "")
-	return s.Display.Verdicts(s.Stderr, all, nil)
-}
-
-// deployError combines the failure of an apply with the nodes that failed. notBegun is the number
-// of nodes in waves that did not begin, and others is set if other resources may have failed, too.
-func deployError(failure error, failed, deploys, notBegun int, others bool) error {
-	if failed == 0 || errors.Is(failure, errNothingBuilds) {
-		return failure
-	}
-	if end, ok := errors.AsType[*tofu.ExitError](failure); ok && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
-		if failure = nil; others {
-			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
-		}
-	}
-	later, hint := "", "fix the errors above, then run the same command again"
-	if failed < deploys {
-		hint += "; the other nodes are done"
-	}
-	if notBegun > 0 {
-		later = fmt.Sprintf("; %s not started", english.Plural(notBegun, "node", ""))
-		hint = "fix the errors above, then run the same command again: it begins with the failed nodes"
-	}
-	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("%d of %s failed%s", failed, english.Plural(deploys, "node", ""), later)))
-}
-
-func countFailed(verdicts map[string]tfhosts.Verdict) int {
-	failed := 0
-	for _, v := range verdicts {
-		if v.Failed() {
-			failed++
-		}
-	}
-	return failed
+	r.Events.Phase("verdict", "")
+	return r.Display.Verdicts(r.Stderr, all, nil)
 }
 
 // printOutputs prints the outputs as "tofu output -json" does, but sensitive values only with
 // -show-sensitive, because the log of a CI job has this text. They come from the state that OpenTofu
 // stored last.
-func (s *session) printOutputs(ctx context.Context) error {
+func printOutputs(ctx context.Context, g *graph) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // even after an interrupt
 	defer cancel()
-	body, err := s.readableState(ctx)
+	body, err := g.readableState(ctx)
 	if err != nil {
 		return err
 	}
 	if len(body) > 0 && !json.Valid(body) {
 		return errors.New("printing the outputs: the state is not valid JSON")
 	}
-	doc, err := outputs(gjson.GetBytes(body, "outputs"), IsFlagOn(s.args.flags, "show-sensitive", false))
+	doc, err := outputs(gjson.GetBytes(body, "outputs"), IsFlagOn(g.args.flags, "show-sensitive", false))
 	if err != nil {
 		return fmt.Errorf("printing the outputs: %w", err)
 	}
-	if err := s.Display.Outputs(s.Stdout, doc); err != nil {
+	if err := g.Display.Outputs(g.Stdout, doc); err != nil {
 		return fmt.Errorf("printing the outputs: %w", err)
 	}
 	return nil
-}
-
-// summary describes what was applied besides the nodes that have verdicts.
-func (a applied) summary() string {
-	left, steps, removed := 0, 0, 0
-	for _, c := range a.Nodes {
-		if c.Leaves {
-			left++
-		}
-	}
-	for _, c := range a.Others {
-		switch {
-		case !isStep(c) || c.Action == "" || c.After["skipped"] == true:
-		case c.Action == "delete" || c.Action == "forget":
-			removed++
-		default:
-			steps++
-		}
-	}
-	var done []string
-	if left > 0 {
-		done = append(done, english.Plural(left, "node", "")+" removed from the state")
-	}
-	if steps > 0 {
-		done = append(done, english.Plural(steps, "step", "")+" applied")
-	}
-	if removed -= a.leftOnHosts; removed > 0 {
-		done = append(done, english.Plural(removed, "step", "")+" removed")
-	}
-	if a.leftOnHosts > 0 {
-		done = append(done, english.Plural(a.leftOnHosts, "step", "")+" forgotten but not removed from the host (see the warnings)")
-	}
-	if others := countOthers(a.Others, true); others != "" {
-		done = append(done, "other resources: "+others)
-	}
-	if len(done) == 0 {
-		return ""
-	}
-	return "Done: " + strings.Join(done, "; ")
 }
 
 // outputs returns a JSON object with the type and value of each output. Unless showSensitive is set,
@@ -195,61 +139,54 @@ func outputs(all gjson.Result, showSensitive bool) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// recordHosts adds the verdicts of the hosts of circuits to a record. A host that was not started keeps its last verdict.
-func (s *session) recordHosts(r *workdir.Record) {
-	if r.Hosts == nil || s.Verb.Name == "destroy" && !slices.ContainsFunc(s.args.flags, narrows) {
-		r.Hosts = map[string]tfhosts.Verdict{}
-	}
-	for _, name := range s.settledHosts {
-		if r.Hosts[name].Failed() {
-			delete(r.Hosts, name)
-		}
-	}
-	for name, v := range s.hostVerdicts {
-		if v.Status != tfhosts.NotStarted {
-			r.Hosts[name] = v
-		}
-	}
-}
-
-// record adds the verdicts of this run to verdict.json, and removes what no verdict needs any more.
-func (s *session) record(code int, done applied) error {
-	f := s.fleet
-	r, err := workdir.ReadRecord(f.dir.Path)
+// record adds the report to verdict.json, and removes what no verdict needs any more.
+func (r *run) record(code int) error {
+	record, err := workdir.ReadRecord(r.dir.Path)
 	if err != nil { // it is only a report
-		f.events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
-		path := workdir.RecordPath(f.dir.Path)
+		r.Events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
+		path := workdir.RecordPath(r.dir.Path)
 		if err := os.Rename(path, path+".broken"); err != nil {
 			return fmt.Errorf("renaming the damaged verdict.json: %w", err)
 		}
-		r = &workdir.Record{Nodes: map[string]workdir.NodeRecord{}}
+		record = &workdir.Record{Nodes: map[string]workdir.NodeRecord{}}
 	}
-	f.warn("roots", f.releaseRoots(r))
-	r.Version, r.Run, r.Verb, r.ExitCode, r.Started, r.Ended = 1, f.dir.Run.RunID, f.verb.Name, code, f.dir.Started, time.Now()
-	r.NotBegun = done.notBegun
-	s.recordHosts(r)
-	for _, c := range done.Nodes {
-		if c.Leaves {
-			delete(r.Nodes, c.Name)
+	warn(r.Events, "roots", r.systems.releaseRoots(record, r.report.Nodes()))
+	record.Version, record.Run, record.Verb, record.ExitCode = 1, r.dir.Run.RunID, r.Verb.Name, code
+	record.Started, record.Ended, record.NotBegun = r.dir.Started, time.Now(), r.report.NotBegun
+	destroysAll := r.Verb.Name == "destroy" && !r.args.scope.IsLimited() && len(r.On) == 0
+	if record.Hosts == nil || destroysAll {
+		record.Hosts = map[string]tfhosts.Verdict{}
+	}
+	for _, name := range r.report.Settled {
+		if record.Hosts[name].Failed() {
+			delete(record.Hosts, name)
 		}
 	}
-	for name, v := range f.allVerdicts() {
-		last, node := r.Nodes[name], f.nodes[name]
+	for name, v := range r.report.Hosts {
+		if v.Status != tfhosts.NotStarted { // it keeps its last verdict
+			record.Hosts[name] = v
+		}
+	}
+	for _, c := range proposal.Where(r.report.Begun, proposal.Change.Leaves) {
+		delete(record.Nodes, c.Host)
+	}
+	for name, v := range r.report.Nodes() {
+		last, node := record.Nodes[name], r.nodes[name]
 		if v.Status == tfhosts.Unreachable && !last.Restarted.IsZero() {
 			v.Sentence += last.NotBack()
-			f.addVerdict(v)
+			r.report.AddNode(v)
 		}
-		next := last.Next(f.dir.Run.RunID, v)
-		next.Identity, next.Built = node.ConfigIdentity, f.built[node.ConfigIdentity].Out
-		if v.OnlyKeys || v.OnlyReboot {
+		next := last.Next(r.dir.Run.RunID, v)
+		next.Identity, next.Built = node.ConfigIdentity, r.systems.built[node.ConfigIdentity].Out
+		if v.OnlyKeys || v.OnlyReboot || slices.Contains(r.report.Skipped, name) {
 			next.Identity, next.Built = last.Identity, last.Built
 		}
-		r.Nodes[name] = next
+		record.Nodes[name] = next
 	}
-	f.recordKeys(r)
-	if err := r.Write(f.dir.Path, f.fault); err != nil {
+	r.survey.recordKeys(record)
+	if err := record.Write(r.dir.Path, r.Fault); err != nil {
 		return err
 	}
-	f.warn("packages", sweepLists(f.dir.Path, r))
+	warn(r.Events, "packages", sweepLists(r.dir.Path, record))
 	return nil
 }

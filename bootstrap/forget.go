@@ -16,13 +16,13 @@ import (
 )
 
 // forget removes everything that the state has for some hosts, in one write. It does not connect to them.
-func (s *session) forget(ctx context.Context) error {
-	stored, err := s.storedInstances(ctx)
+func forget(ctx context.Context, g *graph) error {
+	stored, err := storedInstances(ctx, g)
 	if err != nil {
 		return err
 	}
 	dropped := map[string]provider.StoredInstance{}
-	for _, name := range s.args.operands {
+	for _, name := range g.args.operands {
 		found, err := instancesOn(name, stored)
 		if err != nil {
 			return err
@@ -33,45 +33,45 @@ func (s *session) forget(ctx context.Context) error {
 	}
 	addresses := tfhosts.SortedNames(dropped)
 	for _, address := range addresses {
-		if _, err := fmt.Fprintln(s.Stdout, tfhosts.Printable("  - "+address+" on "+dropped[address].Host)); err != nil {
+		if _, err := fmt.Fprintln(g.Stdout, tfhosts.Printable("  - "+address+" on "+dropped[address].Host)); err != nil {
 			return err
 		}
 	}
-	s.warnConfigured(ctx, slices.Collect(maps.Values(dropped)))
-	if IsFlagOn(s.args.flags, "dry-run", false) {
+	warnConfigured(ctx, g, slices.Collect(maps.Values(dropped)))
+	if IsFlagOn(g.args.flags, "dry-run", false) {
 		return nil
 	}
-	hosts, count := strings.Join(s.args.operands, ", "), english.Plural(len(addresses), "resource", "")
-	if err := s.confirmForget(fmt.Sprintf("remove these %s from the state, and leave %s unchanged?", count, hosts)); err != nil {
+	hosts, count := strings.Join(g.args.operands, ", "), english.Plural(len(addresses), "resource", "")
+	if err := confirmForget(g, fmt.Sprintf("remove these %s from the state, and leave %s unchanged?", count, hosts)); err != nil {
 		return err
 	}
-	if err := s.Fault.At("verb.forget"); err != nil {
+	if err := g.Fault.At("verb.forget"); err != nil {
 		return err
 	}
-	err = s.tofu.RunVerb(ctx, s.args.flags, addresses, 0, nil)
-	if err := s.state.SaveRejected(); err != nil {
+	err = g.tofu.RunVerb(ctx, g.args.scope, g.args.flags, addresses, 0, nil)
+	if err := g.state.SaveRejected(); err != nil {
 		return err
 	}
 	if err != nil {
-		return s.explain(ctx, err)
+		return g.explain(ctx, err)
 	}
-	if stored, err = s.storedInstances(ctx); err != nil {
+	if stored, err = storedInstances(ctx, g); err != nil {
 		return err
 	}
-	for _, name := range s.args.operands { // the lock was taken only after the question
+	for _, name := range g.args.operands { // the lock was taken only after the question
 		if left, _ := instancesOn(name, stored); len(left) > 0 {
 			return tfhosts.WithExit(tfhosts.ExitFailed, staleHint, fmt.Errorf("the state still has %s", left[0].Address))
 		}
 	}
-	s.Events.Notice(fmt.Sprintf("forgot %s: removed %s from the state", hosts, count))
+	g.Events.Notice(fmt.Sprintf("forgot %s: removed %s from the state", hosts, count))
 	return nil
 }
 
-func (s *session) confirmForget(question string) error {
-	if s.args.autoApprove {
+func confirmForget(g *graph, question string) error {
+	if g.args.autoApprove {
 		return nil
 	}
-	ask := s.asker()
+	ask := g.asker()
 	if ask == nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, "if you want that, run the same command on a terminal or with -auto-approve", ErrDeclined)
 	}
@@ -79,8 +79,8 @@ func (s *session) confirmForget(question string) error {
 }
 
 // storedInstances returns the steps, handlers, data sources and nodes of the state.
-func (s *session) storedInstances(ctx context.Context) ([]provider.StoredInstance, error) {
-	body, err := s.readableState(ctx)
+func storedInstances(ctx context.Context, g *graph) ([]provider.StoredInstance, error) {
+	body, err := g.readableState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -132,39 +132,39 @@ func instancesOn(name string, all []provider.StoredInstance) ([]provider.StoredI
 }
 
 // warnConfigured warns about the hosts that the next apply would set up again.
-func (s *session) warnConfigured(ctx context.Context, dropped []provider.StoredInstance) {
+func warnConfigured(ctx context.Context, g *graph, dropped []provider.StoredInstance) {
 	const effect = ", so the next apply treats it as new; if it is gone, remove it there too"
 	hosts := map[string]bool{}
 	for _, i := range dropped {
-		if _, isInSetup := s.Setup.Nodes[i.Key]; i.IsNode && isInSetup {
-			s.Events.Warn("forget", fmt.Sprintf("the setup still has the node %s%s", i.Key, effect))
+		if _, isInSetup := g.Setup.Nodes[i.Key]; i.IsNode && isInSetup {
+			g.Events.Warn("forget", fmt.Sprintf("the setup still has the node %s%s", i.Key, effect))
 		} else if !i.IsNode {
 			hosts[i.Host] = true
 		}
 	}
-	if len(hosts) == 0 || !mayHaveSteps(s.Setup) {
+	if len(hosts) == 0 || !mayHaveSteps(g.Setup) {
 		return
 	}
-	cfg := *s.Config
-	cfg.Args, cfg.Stderr, cfg.Events = s.args.variables, nil, nil
+	cfg := *g.Config
+	cfg.Args, cfg.Stderr, cfg.Events = g.args.variables, nil, nil
 	set, err := cfg.planHosts(ctx, false)
 	if err != nil {
-		s.Events.Warn("forget", "if the configuration still has the host, the next apply treats it as new; that could not be checked: "+err.Error())
+		g.Events.Warn("forget", "if the configuration still has the host, the next apply treats it as new; that could not be checked: "+err.Error())
 		return
 	}
-	for _, name := range tfhosts.SortedNames(set.hosts) {
-		if address := set.hosts[name].address; hosts[address] {
-			s.Events.Warn("forget", fmt.Sprintf("a circuit still has the host %s (%s)%s", name, address, effect))
+	for _, h := range set.WithSteps() {
+		if hosts[h.Address] {
+			g.Events.Warn("forget", fmt.Sprintf("a circuit still has the host %s (%s)%s", h.Name, h.Address, effect))
 		}
 	}
 }
 
 // checkEmptySetup refuses a setup without nodes and circuits, unless that removes the last steps of a state.
-func (s *session) checkEmptySetup(ctx context.Context) error {
-	if !s.Setup.IsEmpty || !s.Verb.NeedsNodes || s.Verb.Name == "destroy" {
+func checkEmptySetup(ctx context.Context, g *graph) error {
+	if !g.Setup.IsEmpty || !g.Verb.NeedsNodes || g.Verb.Name == "destroy" {
 		return nil
 	}
-	body, err := s.readableState(ctx)
+	body, err := g.readableState(ctx)
 	if err != nil {
 		return err
 	}

@@ -12,20 +12,21 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
 // releaseRoots removes the GC roots of systems that were applied or superseded, also by plans that
 // were never applied. The system of a failed node keeps its root until the next deploy.
-func (f *fleet) releaseRoots(before *workdir.Record) error {
+func (s *systems) releaseRoots(before *workdir.Record, verdicts map[string]tfhosts.Verdict) error {
 	needed, current := map[string]bool{}, map[string]bool{}
-	for _, n := range f.nodes {
+	for _, n := range s.nodes {
 		current[n.ConfigIdentity] = true
 	}
 	var done []string
-	for name, v := range f.allVerdicts() {
-		identity := f.nodes[name].ConfigIdentity
-		out := f.built[identity].Out
+	for name, v := range verdicts {
+		identity := s.nodes[name].ConfigIdentity
+		out := s.built[identity].Out
 		if v.Failed() {
 			needed[identity], needed[out] = true, true
 			continue
@@ -36,13 +37,13 @@ func (f *fleet) releaseRoots(before *workdir.Record) error {
 			done = append(done, old.Identity, old.Built)
 		}
 	}
-	planned, files, err := f.superseded(before)
+	planned, files, err := s.superseded(before, verdicts)
 	if err != nil {
 		return err
 	}
 	done = slices.DeleteFunc(append(done, planned...), func(p string) bool { return p == "" || needed[p] })
 	if len(done) > 0 {
-		if err := f.hosts.Release(done...); err != nil {
+		if err := s.Hosts.Release(done...); err != nil {
 			return err
 		}
 	}
@@ -63,25 +64,24 @@ type plannedSystem struct {
 // savePlanned records the systems that a plan evaluated and built, by node. They are GC
 // roots until an apply supersedes them. Each run has its own file, since several plans can run
 // beside an apply.
-func (f *fleet) savePlanned(changes []tofu.NodeChange) error {
+func (s *systems) savePlanned(changes []tofu.NodeChange) error {
 	planned := map[string]plannedSystem{}
 	for _, c := range changes {
 		if id := c.After.ConfigIdentity; c.Deploys && id != "" {
-			planned[c.Name] = plannedSystem{id, f.built[id].Out}
+			planned[c.Name] = plannedSystem{id, s.built[id].Out}
 		}
 	}
 	if len(planned) == 0 {
 		return nil
 	}
-	return writeJSON(plannedDir(f.dir.Path), f.dir.Run.RunID+".json", planned, "planned", f.fault)
+	return writeJSON(plannedDir(s.dir.Path), s.dir.Run.RunID+".json", planned, "planned", s.Fault)
 }
 
 // superseded returns the systems of plans that no node needs any more: they were applied, or the
 // setup has other systems now. files are the plan files whose systems are all superseded.
-func (f *fleet) superseded(before *workdir.Record) (paths, files []string, err error) {
+func (s *systems) superseded(before *workdir.Record, verdicts map[string]tfhosts.Verdict) (paths, files []string, err error) {
 	needed := map[string]bool{}
-	verdicts := f.allVerdicts()
-	for name, n := range f.nodes {
+	for name, n := range s.nodes {
 		v, deployed := verdicts[name]
 		last, known := before.Nodes[name]
 		applied := deployed && !v.Failed() || !deployed && known && !last.Failed() && last.Identity == n.ConfigIdentity
@@ -89,7 +89,7 @@ func (f *fleet) superseded(before *workdir.Record) (paths, files []string, err e
 			needed[n.ConfigIdentity] = true
 		}
 	}
-	dir := plannedDir(f.dir.Path)
+	dir := plannedDir(s.dir.Path)
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, fmt.Errorf("reading the planned systems: %w", err)
@@ -105,7 +105,7 @@ func (f *fleet) superseded(before *workdir.Record) (paths, files []string, err e
 		}
 		over := true
 		for name, system := range planned {
-			if n, inSetup := f.nodes[name]; needed[system.Identity] || inSetup && n.ConfigIdentity == "" { // it was not evaluated
+			if n, inSetup := s.nodes[name]; needed[system.Identity] || inSetup && n.ConfigIdentity == "" { // it was not evaluated
 				over = false
 			} else {
 				paths = append(paths, system.Identity, system.Built)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -16,16 +17,16 @@ func History(ctx context.Context, cfg Config, only string, forState LoadSetup) (
 	if only != "" {
 		patterns = []string{only}
 	}
-	hosts, err := (&hostSet{}).pick(cfg.Setup, patterns)
+	hosts, err := pick(fleet.Of(cfg.Setup, nil, nil), patterns)
 	if mayHaveSteps(cfg.Setup) {
-		var found []Host
+		var found []*fleet.Host
 		if found, err = cfg.findHosts(ctx, patterns, forState); err == nil {
 			hosts = found
 		}
 	}
 	byAddress := map[string]string{}
 	for _, h := range hosts {
-		if byAddress[h.inCircuits.address] = h.Name; h.IsNode {
+		if byAddress[h.Address] = h.Name; h.IsNode {
 			names = append(names, h.Name)
 		}
 	}

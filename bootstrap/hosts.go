@@ -47,6 +47,8 @@ type Hosts interface {
 	Reboot(ctx context.Context, req runner.Request) tfhosts.Verdict
 	// Observe compares a node with req.Built and changes nothing.
 	Observe(ctx context.Context, req runner.Request) tfhosts.Observed
+	// AddUnchanged adds this run to the history of a node that already runs req.Built.
+	AddUnchanged(ctx context.Context, req runner.Request)
 	// Running returns the system that a node runs, and its packages.
 	Running(ctx context.Context, req runner.Request) (system string, packages []nix.Path, err error)
 	// Generations returns the system that a node runs, and the one that it had before, or "". If number is not
@@ -145,6 +147,10 @@ func (h *sshHosts) ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyF
 
 func (h *sshHosts) Observe(ctx context.Context, req runner.Request) tfhosts.Observed {
 	return h.quiet.Observe(ctx, req)
+}
+
+func (h *sshHosts) AddUnchanged(ctx context.Context, req runner.Request) {
+	h.quiet.AddUnchanged(ctx, req)
 }
 
 func (h *sshHosts) Running(ctx context.Context, req runner.Request) (string, []nix.Path, error) {

@@ -284,6 +284,29 @@ func TestGroupsWithoutAServer(t *testing.T) {
 	r.wantAll(0, "plan", "-detailed-exitcode")
 }
 
+func TestSecondWorktree(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 1)
+	r.withoutServer()
+	use := func(checkout string) {
+		file := filepath.Join(r.dir, checkout+".json")
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		r.setup.LocalAddress, r.setup.Backend.Address = file, file
+	}
+	for _, checkout := range []string{"first", "second", "first"} {
+		use(checkout)
+		r.want(0, "apply")
+	}
+
+	// Only the state knows this resource, so a second one would create it again.
+	r.circuits(t, `resource "terraform_data" "own" {}`)
+	r.want(0, "apply")
+	use("third")
+	r.want(tfhosts.ExitLostState, "apply")
+}
+
 // A copy of the project can take the state, and give it back.
 func TestStateMovesToACopyAndBack(t *testing.T) {
 	t.Parallel()

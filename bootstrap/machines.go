@@ -1,358 +1,393 @@
 package bootstrap
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
+	"sync"
 
-	"github.com/tidwall/gjson"
-
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
 )
 
-// This file compares the output "machines" with the file of the setup. rounds.go acts on the differences.
+// machineFile keeps the file of the machines and the notes about new ones. Package machines decides what they get.
+type machineFile struct {
+	*graph
+	// deferred has the verdicts of the hosts whose machines have failed or do not answer, and failure is the error of OpenTofu for them.
+	deferred map[string]tfhosts.Verdict
+	failure  error
+	// isDone is set after the stage of machines, and hasSaid once the user was told to commit the file.
+	isDone, hasSaid bool
+	stateAtStart    []byte
 
-// What a plan does to the machine of a node.
-const (
-	machineCreated  = "will be created"
-	machineAdopted  = "exists, but is not in the file"
-	machineReplaced = "will be replaced"
-	machineChanged  = "changes"
-	machineRemoved  = "will be removed"
-)
-
-// leavesFile is the detail of an entry that the output no longer has, although its machine may stay.
-const leavesFile = "it leaves the file"
-
-// machineChange is a difference between the output and the file.
-type machineChange struct {
-	// action is one of the constants above, and detail may say more.
-	action, detail string
-	// loses are the addresses of the resources that are the old machine, if the plan destroys them.
-	loses []string
-	// isOurs is set for a machine that an earlier apply of this working directory has created.
-	isOurs bool
+	mu    sync.Mutex // several hosts are met and installed at once
+	notes *workdir.Machines
 }
 
-func (c machineChange) String() string { return strings.TrimSuffix(c.action+": "+c.detail, ": ") }
-
-// outputEntry is an entry of the output. If parts of it are not known yet, it has at most an ID and a host.
-type outputEntry struct {
-	tfhosts.Machine
-	unknown bool
+func newMachineFile(g *graph) *machineFile {
+	return &machineFile{graph: g, notes: &workdir.Machines{}, deferred: map[string]tfhosts.Verdict{}}
 }
 
-// readOutput returns the entries of the output "machines". If even their names are unknown, it returns one for each node that has a
-// machine or needs one.
-func (s *session) readOutput(out tofu.Output) (map[string]outputEntry, error) {
-	invalid := func(hint string, err error) error {
-		return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf(`invalid output "machines": %w`, err))
+// open reads the notes about new machines, and drops those that no longer hold.
+func (m *machineFile) open(ctx context.Context) (err error) {
+	if m.notes, err = workdir.ReadMachines(m.dir.Path); err != nil || m.Setup.MachinesFile == "" {
+		return err
 	}
-	if out.Sensitive {
-		return nil, invalid("leave secrets out of it; for a value that is not secret, use nonsensitive()", errors.New("it is sensitive, but is written to "+s.Setup.MachinesFile))
+	if m.stateAtStart, err = m.state.Known(); err != nil {
+		return err
 	}
-	entries := map[string]outputEntry{}
-	if out.Unknown == true {
-		for _, name := range slices.Concat(tfhosts.SortedNames(s.Setup.Machines), s.awaiting()) {
-			entries[name] = outputEntry{unknown: true}
-		}
-		return entries, nil
+	if slices.Contains([]string{"import", "state-mv", "state-push"}, m.Verb.Name) { // they put existing machines at these addresses
+		return m.dropUnfinished()
 	}
-	values, isObject := out.Value.(map[string]any)
-	if !isObject && out.Value != nil {
-		return nil, invalid("", errors.New("it must be a map with the names of nodes as its keys"))
+	if len(m.notes.New) == 0 || !m.Verb.NeedsNodes {
+		return nil
 	}
-	for name := range out.UnknownKeys() {
-		entry := outputEntry{unknown: true}
-		known, _ := values[name].(map[string]any)
-		if entry.Host, _ = known["host"].(string); known["id"] != nil {
-			entry.ID = idText(known["id"])
-		}
-		entries[name] = entry
+	stored, err := m.storedNodes(ctx)
+	if err != nil {
+		return err
 	}
-	for _, name := range tfhosts.SortedNames(values) {
-		if entries[name].unknown {
-			continue
-		}
-		raw, err := json.Marshal(values[name])
-		var m tfhosts.Machine
-		if err == nil {
-			m, err = setup.ParseMachine(name, raw)
-		}
-		if err != nil {
-			return nil, invalid("", err)
-		}
-		entries[name] = outputEntry{Machine: m}
+	noted := len(m.notes.New)
+	maps.DeleteFunc(m.notes.New, func(name string, note workdir.NewMachine) bool {
+		n, isStored := stored[name]
+		isDeployed := isStored && !n.Tainted && n.Triggers.SSHOpts == m.Setup.Nodes[name].SSHOpts // by a colleague, or by a run that was killed
+		return note.ID != m.Setup.Machines[name].ID || isDeployed
+	})
+	if len(m.notes.New) < noted && m.Verb.Writes { // otherwise, a note would hold again after a failed deploy
+		return m.writeNotes()
 	}
-	return entries, nil
+	return nil
+}
+
+func (m *machineFile) writeNotes() error { return m.notes.Write(m.dir.Path, m.Fault) }
+
+// dropUnfinished drops the notes of an unfinished stage, so that its consent cannot cover a later change.
+func (m *machineFile) dropUnfinished() error {
+	m.notes.Approved, m.notes.Destroys, m.notes.Creates = nil, nil, map[string]workdir.Creation{}
+	return m.writeNotes()
+}
+
+func (m *machineFile) known() machines.Known {
+	return machines.Known{Setup: m.Setup, Awaiting: m.awaiting(), Notes: m.notes}
 }
 
 // awaiting returns the nodes that have neither an address of their own nor a machine.
-func (s *session) awaiting() []string {
-	return slices.DeleteFunc(tfhosts.SortedNames(s.fleet.nodes), func(name string) bool { return !s.Setup.Nodes[name].AwaitsMachine })
+func (m *machineFile) awaiting() []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(m.nodes), func(name string) bool { return !m.Setup.Nodes[name].AwaitsMachine })
 }
 
-// differences names the attributes in which an entry of the output differs from that of the file. An entry without a host key
-// accepts the pinned one.
-func differences(file, out tfhosts.Machine) (names []string) {
-	for _, d := range []struct {
-		differs bool
-		name    string
-	}{
-		{file.ID != out.ID, "id " + file.ID + " → " + out.ID},
-		{file.Host != out.Host, "host " + file.Host + " → " + out.Host},
-		{file.Port != out.Port, "port"},
-		{file.HostKey != out.HostKey && out.HostKey != "", "host_key"},
-		{!bytes.Equal(file.Values, out.Values), "values"},
-	} {
-		if d.differs {
-			names = append(names, d.name)
-		}
+// newOnes returns the hosts whose machines this working directory has created and not deployed yet.
+func (m *machineFile) newOnes() []string { return tfhosts.SortedNames(m.notes.New) }
+
+// isUpdated reports whether the run is a plan or an apply that brings a setup with machines up to date.
+func (m *machineFile) isUpdated(scope fleet.Scope) bool {
+	return m.Setup.MachinesFile != "" && (m.Verb.Name == "apply" || m.Verb.Name == "plan") && scope.Updates()
+}
+
+// mayChange reports whether a proposal for a scope can have changes of machines.
+func (m *machineFile) mayChange(scope fleet.Scope) bool {
+	return m.isUpdated(scope) && scope.HasResources() && !m.isDone
+}
+
+// mayDiffer reports whether a plan without changes must be read to compare the machines with their file.
+func (m *machineFile) mayDiffer(ctx context.Context, scope fleet.Scope) bool {
+	if !m.mayChange(scope) {
+		return false
 	}
-	return names
+	body, err := m.readableState(ctx)
+	return err != nil || !m.known().MatchesState(body)
 }
 
-// stateMatchesFile reports whether the output in the state is what the file has. After a plan without changes, this saves
-// reading that plan.
-func (s *session) stateMatchesFile(ctx context.Context) (bool, error) {
-	body, err := s.readableState(ctx)
+// addTo adds the changes of machines to a proposal, and what needs consent in its graph.
+func (m *machineFile) addTo(ctx context.Context, p *proposal.Proposal, s *systems) error {
+	changes, err := m.compare(ctx, p)
 	if err != nil {
-		return false, err
+		return err
 	}
-	output := gjson.GetBytes(body, "outputs.machines")
-	entries := output.Get("value").Map()
-	for name, entry := range entries {
-		file, inFile := s.Setup.Machines[name]
-		if m, err := setup.ParseMachine(name, []byte(entry.Raw)); err != nil || !inFile || differences(file, m) != nil {
-			return false, nil //nolint:nilerr // readOutput reports it
+	if m.mayChange(p.Scope) && len(changes) == 0 {
+		if err := s.evaluationFailure(m.awaiting()); err != nil {
+			return err
+		}
+		if m.Verb.Name == "apply" && m.args.savedPlan == "" && len(m.notes.Approved)+len(m.notes.Creates) > 0 {
+			if err := m.dropUnfinished(); err != nil {
+				return err
+			}
 		}
 	}
-	return len(entries) == len(s.Setup.Machines) && len(s.awaiting())+len(s.notes.Approved) == 0 && !output.Get("sensitive").Bool(), nil
+	var unmet []string
+	if m.isUpdated(p.Scope) && !p.Scope.HasUserLimits() && !m.isDone {
+		unmet = slices.DeleteFunc(m.unmet(p.Scope, p.Hosts), func(name string) bool { return changes[name].Action != "" })
+	}
+	p.AddMachines(m.Setup, changes, unmet)
+	p.Plan.Nodes = asAfterMachines(p, m.nodes, s.unevaluated)
+	p.Needs = p.NeedsOfGraph(m.known())
+	if len(changes)+len(unmet) > 0 || m.isDone {
+		p.Sources = s.sources
+	}
+	return nil
 }
 
-// owners returns the resources of the user that are the machine with an ID, before or after a plan. exact is set if the ID is
-// their attribute "id". Otherwise it is another attribute, which resources that only refer to the machine have, too.
-func owners(planned *tofu.Planned, id string, after bool) (found []tofu.Change, exact bool) {
-	for _, c := range planned.Others {
-		attributes := c.Before
-		if after {
-			attributes = c.After
-		}
+// compare returns how a proposal changes the machines. Only a plan of all the user's resources may replace or remove one.
+func (m *machineFile) compare(ctx context.Context, p *proposal.Proposal) (machines.Changes, error) {
+	if !m.isUpdated(p.Scope) || !p.Plan.IsComplete {
+		return nil, nil
+	}
+	if !m.mayChange(p.Scope) {
+		lost := strings.Join(tfhosts.SortedNames(machines.Lost(m.Setup, p.Plan)), ", ")
 		switch {
-		case isStep(c) || id == "":
-		case idText(attributes["id"]) == id:
-			if !exact {
-				found = nil
-			}
-			found, exact = append(found, c), true
-		case !exact && slices.ContainsFunc(slices.Collect(maps.Values(attributes)), func(v any) bool { return idText(v) == id }):
-			found = append(found, c)
+		case lost == "":
+			return nil, nil
+		case m.isDone:
+			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "run the same command again; if an attribute differs in every plan, add it to ignore_changes",
+				fmt.Errorf("the plan of the hosts would replace or remove the machine of %s", lost))
 		}
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on, -target and -exclude; to replace one machine, use -replace",
+			fmt.Errorf("a plan of only some resources cannot replace or remove the machine of %s", lost))
 	}
-	return found, exact
-}
-
-// idText returns a value as the file has it in "id". Some providers have numbers as IDs.
-func idText(v any) string {
-	if number, ok := v.(float64); ok {
-		return strconv.FormatFloat(number, 'f', -1, 64)
-	}
-	return fmt.Sprint(v)
-}
-
-// allOf reports whether there are changes, and is returns true for all of them.
-func allOf(changes []tofu.Change, is func(tofu.Change) bool) bool {
-	return len(changes) > 0 && !slices.ContainsFunc(changes, func(c tofu.Change) bool { return !is(c) })
-}
-
-func creates(c tofu.Change) bool {
-	return !isStep(c) && (c.Action == "replace" || c.Action == "create" && !c.Imported)
-}
-
-func destroysOwn(c tofu.Change) bool {
-	return !isStep(c) && (c.Action == "replace" || c.Action == "delete")
-}
-
-// lostMachines returns the resources that a plan destroys and that are machines, by node. A checkout that is out of date
-// lacks the machines of colleagues, so those in the state count, too.
-func (c *Config) lostMachines(planned *tofu.Planned) map[string][]string {
-	lost := map[string][]string{}
-	add := func(name, id string) {
-		if was, _ := owners(planned, id, false); lost[name] == nil && allOf(was, destroysOwn) {
-			for _, change := range was {
-				lost[name] = append(lost[name], change.Address)
-			}
+	if p.Scope.Only != nil && !p.Plan.Machines.Planned && !m.nodesInPlan { // a plan with targets may lack the output
+		whole := p.Scope
+		whole.Only = nil
+		listed, err := m.list(ctx, whole)
+		if err != nil {
+			return nil, err
 		}
+		p.Plan.Machines = listed.Plan.Machines
 	}
-	for name, m := range c.Setup.Machines {
-		add(name, m.ID)
-	}
-	stored, _ := planned.Machines.Before.(map[string]any)
-	for name, entry := range stored {
-		if entry, _ := entry.(map[string]any); entry["id"] != nil {
-			add(name, idText(entry["id"]))
-		}
-	}
-	return lost
-}
-
-// compareMachines returns how a plan of the whole configuration changes the machines, by node.
-func (s *session) compareMachines(planned *tofu.Planned) (map[string]machineChange, error) {
-	entries, err := s.readOutput(planned.Machines)
+	changes, err := m.known().Compare(p.Plan)
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range s.awaiting() {
-		if _, ok := entries[name]; !ok && s.Setup.Nodes[name].Deferred == nil {
-			return nil, tfhosts.WithExit(tfhosts.ExitUsage, cmp.Or(tfhosts.Suggest(name, tfhosts.SortedNames(entries)), `add an entry for it to the output, or give it a "host"`),
-				fmt.Errorf(`node %q has no host, and the output "machines" has no entry for it`, name))
-		}
-	}
-	changes, lost := map[string]machineChange{}, s.lostMachines(planned)
-	for _, name := range slices.Concat(tfhosts.SortedNames(s.Setup.Machines), tfhosts.SortedNames(lost)) {
-		if _, stays := entries[name]; !stays && lost[name] != nil {
-			changes[name] = machineChange{action: machineRemoved, loses: lost[name]}
-		} else if !stays {
-			changes[name] = machineChange{action: machineChanged, detail: leavesFile}
-		}
-	}
-	for name, entry := range entries {
-		file, inFile := s.Setup.Machines[name]
-		is, _ := owners(planned, entry.ID, true)
-		isNew := allOf(is, creates) || entry.unknown && entry.ID == "" && slices.ContainsFunc(planned.Others, creates)
-		was, _ := owners(planned, file.ID, false)
-		for _, c := range was {
-			if entry.ID == "" && destroysOwn(c) && !allOf(was, destroysOwn) { // the others only refer to the machine
-				lost[name] = append(lost[name], c.Address)
-			}
-		}
-		switch {
-		case lost[name] != nil:
-			changes[name] = machineChange{action: machineReplaced, loses: lost[name]}
-		case inFile && isNew && was == nil:
-			changes[name] = machineChange{action: machineReplaced, detail: "the state lacks the old one; if that still exists, find the right state first"}
-		case !inFile && (isNew || entry.unknown && is == nil && slices.ContainsFunc(planned.Others, creates)):
-			changes[name] = machineChange{action: machineCreated}
-		case !inFile:
-			changes[name] = machineChange{action: machineAdopted, detail: entry.Host, isOurs: s.createdBefore(is)}
-		case entry.unknown:
-			later := "(known after apply)"
-			file.Port, file.Values, entry.ID, entry.Host = 0, nil, cmp.Or(entry.ID, later), cmp.Or(entry.Host, later)
-			changes[name] = machineChange{action: machineChanged, detail: strings.Join(append(differences(file, entry.Machine), "parts are known only after the apply"), ", ")}
-		case differences(file, entry.Machine) != nil:
-			changes[name] = machineChange{action: machineChanged, detail: strings.Join(differences(file, entry.Machine), ", ")}
-		case slices.Contains(s.notes.Approved, name) && (s.createdBefore(is) || s.mayBeOld(is)): // by an interrupted round, with the same ID
-			changes[name] = machineChange{action: machineChanged, detail: "it may have been replaced"}
-		}
-	}
-	for _, name := range s.awaiting() {
-		if err := s.Setup.Nodes[name].Deferred; err != nil && len(changes) == 0 { // no machine is going to help
-			return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("reading the settings of %q: %w", name, err))
-		}
-	}
-	return changes, nil
+	ending := slices.DeleteFunc(tfhosts.SortedNames(changes), func(name string) bool { return !changes[name].EndsOld() })
+	return changes, checkServerMachine(m.graph, ending)
 }
 
-// createdBefore reports whether a round of this working directory has created these resources.
-func (s *session) createdBefore(resources []tofu.Change) bool {
-	return !s.mayBeOld(resources) && allOf(resources, func(c tofu.Change) bool { return !c.Imported && !s.notes.Creates[c.Address].Begun.IsZero() })
-}
-
-// mayBeOld reports whether a round that failed or was interrupted had to replace one of these resources, which looks as before.
-func (s *session) mayBeOld(resources []tofu.Change) bool {
-	return slices.ContainsFunc(resources, func(c tofu.Change) bool {
-		return c.Before != nil && s.notes.Creates[c.Address].Replaces == hashBefore(c)
-	})
-}
-
-// hashBefore returns a hash of the attributes that a resource has before a change, or "" if it does not exist.
-func hashBefore(c tofu.Change) string {
-	if c.Before == nil {
-		return ""
-	}
-	return fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, c.Before)))
-}
-
-// unapproved returns the nodes whose changes need consent. The state is not trusted: without this check, whoever can write it
-// could send the system and the keys of a node to any address.
-func (s *session) unapproved(changes map[string]machineChange) []string {
-	return slices.DeleteFunc(tfhosts.SortedNames(changes), func(name string) bool {
-		c := changes[name]
-		requested := c.loses != nil && !slices.ContainsFunc(c.loses, func(address string) bool { return !slices.Contains(s.args.flags, "-replace="+address) })
-		resumed := c.loses == nil && slices.Contains(s.notes.Approved, name)
-		return c.action == machineCreated || c.isOurs || requested || resumed || s.AcceptMachines || s.args.savedPlan != ""
-	})
-}
-
-// withoutMachines returns the lost resources that unapproved does not cover. It also leaves out a machine that is tainted because
-// its creation has failed: the next apply must finish that job.
-func (s *session) withoutMachines(planned *tofu.Planned, lost []string) []string {
-	for _, m := range s.fleet.machines {
-		lost = slices.DeleteFunc(lost, func(address string) bool {
-			return slices.Contains(m.loses, address) || !s.notes.Creates[address].Begun.IsZero() &&
-				slices.ContainsFunc(planned.Others, func(c tofu.Change) bool { return c.Address == address && c.Reason == "tainted" })
-		})
-	}
-	return lost
-}
-
-// syncMachines removes the machines from the file that a destroy has removed from the state.
-func (s *session) syncMachines(ctx context.Context) error {
-	if len(s.Setup.Machines) == 0 {
+// noteTargets notes the resources that a plan with -target creates, so that the next apply can add its machines to the file.
+func (m *machineFile) noteTargets(p *proposal.Proposal) error {
+	if !m.isUpdated(p.Scope) || !p.Scope.HasUserLimits() || p.Scope.Only != nil {
 		return nil
 	}
-	before, err := s.tofu.Readable(ctx, s.stateAtStart)
+	m.known().Begin(p.Plan, nil)
+	return m.writeNotes()
+}
+
+// unmet returns the hosts of a scope whose machines are new or have no host key.
+func (m *machineFile) unmet(scope fleet.Scope, hosts fleet.Hosts) []string {
+	covered, _ := scope.Nodes(tfhosts.SortedNames(m.nodes))
+	return slices.DeleteFunc(tfhosts.SortedNames(m.Setup.Machines), func(name string) bool {
+		_, isDeferred := m.deferred[name]
+		note, isNew := m.notes.New[name]
+		isSilent := isNew && !note.Met
+		if _, isNode := m.Setup.Nodes[name]; isNode {
+			hasNoKey := m.Setup.Nodes[name].HostKey == ""
+			return isDeferred || !slices.Contains(covered, name) || !m.nodes[name].Known() || !hasNoKey && !isSilent
+		}
+		h := hostOn(m.Setup.Machines[name], hosts)
+		if h == nil || isDeferred {
+			return true
+		}
+		_, target := m.Steps.Reach(h.Logins())
+		hasRun := slices.ContainsFunc(h.Steps, func(c tofu.Change) bool { return c.Before != nil }) // with a key of known_hosts
+		return !isSilent && (target.HostKey != "" || hasRun)
+	})
+}
+
+// hostOn returns the host with steps at the address of a machine, or nil.
+func hostOn(machine tfhosts.Machine, hosts fleet.Hosts) *fleet.Host {
+	for _, h := range hosts.WithSteps() {
+		if h.Address == provider.MachineAddress(machine) && len(h.Logins()) > 0 {
+			return h
+		}
+	}
+	return nil
+}
+
+// request returns how to log in to a machine: as its node, or as its steps do.
+func (m *machineFile) request(name string, hosts fleet.Hosts) (runner.Request, error) {
+	if node, isNode := m.nodes[name]; isNode {
+		return node.Request()
+	}
+	_, target := m.Steps.Reach(hostOn(m.Setup.Machines[name], hosts).Logins())
+	return runner.Request{Name: name, Settings: tfhosts.NodeSettings{Limits: m.Setup.Runner.Limits}, Node: tfhosts.Node{
+		Host: target.Host, Username: target.User, KeyFile: target.KeyFile, HostKey: target.HostKey, SSHOpts: tfhosts.EncodeOptions(target.Options),
+	}}, nil
+}
+
+// meet waits for the machines of a scope that are new, and pins the host keys that the file lacks. It reports whether the file has changed.
+func (m *machineFile) meet(ctx context.Context, scope fleet.Scope, hosts fleet.Hosts) (hasPinned bool, err error) {
+	names, file := m.unmet(scope, hosts), maps.Clone(m.Setup.Machines)
+	if len(names) == 0 {
+		return false, nil
+	}
+	tfhosts.Each(len(names), connectsAtOnce, func(i int) {
+		name := names[i]
+		req, _ := m.request(name, hosts) // its address is known
+		m.addConsent(&req)
+		key, failed := m.Hosts.Meet(ctx, req)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if failed != nil {
+			m.deferred[name] = *failed
+			return
+		}
+		if note, isNew := m.notes.New[name]; isNew {
+			note.Met = true
+			m.notes.New[name] = note
+		}
+		if _, isNode := m.nodes[name]; !isNode { // it has nothing to install
+			delete(m.notes.New, name)
+		}
+		if entry := file[name]; req.Node.HostKey == "" {
+			entry.HostKey, hasPinned = key, true
+			file[name] = entry
+		}
+	})
+	if hasPinned {
+		if err := m.write(file); err != nil {
+			return false, err
+		}
+	}
+	return hasPinned, errors.Join(m.writeNotes(), tfhosts.Interrupted(ctx, "while waiting for the machines"))
+}
+
+// follow copies the approved entries of the output to the file, given a plan that was made after the machines have changed.
+func (m *machineFile) follow(ctx context.Context, changes machines.Changes, after *proposal.Proposal) error {
+	known := m.known()
+	o, err := known.Follow(changes, after.Plan)
 	if err != nil {
 		return err
 	}
-	after, err := s.readableState(ctx)
+	for name, note := range o.New {
+		if _, isNode := m.nodes[name]; isNode || hostOn(o.File[name], after.Hosts) != nil {
+			m.notes.New[name] = note
+		}
+	}
+	for _, name := range o.Missing {
+		v := noMachine(name, "its machine could not be created or changed", "fix the error above, then run the same command again")
+		if m.failure == nil {
+			v = noMachine(name, "its entry in the output is still unknown", "a machine must not depend on a node, on a step, or on a value that changes in every plan")
+		}
+		m.deferred[name] = v
+	}
+	// The order matters if the run is killed: the file must not have a machine that lacks its taint or its note, or that still has the
+	// steps of the last one.
+	if err := m.forgetWork(ctx, o.SameID, o.Gone); err != nil {
+		return err
+	}
+	if err := m.writeNotes(); err != nil {
+		return err
+	}
+	if err := m.write(o.File); err != nil {
+		return err
+	}
+	known.End(after.Plan, o)
+	return m.writeNotes()
+}
+
+// forgetWork makes the next apply set up hosts again, wherever it runs: it taints some nodes, and removes the steps on some machines from
+// the state. A new machine may have the ID, the address and the host key of the last one, and then nothing else changes.
+func (m *machineFile) forgetWork(ctx context.Context, nodes, gone []string) error {
+	if len(nodes)+len(gone) == 0 {
+		return nil
+	}
+	body, err := m.readableState(ctx)
+	if err != nil {
+		return err
+	}
+	instances, err := provider.StoredInstances(body)
+	if err != nil {
+		return err
+	}
+	stored, err := m.storedNodes(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range nodes {
+		if n, ok := stored[name]; ok && !n.Tainted {
+			err = errors.Join(err, m.explain(ctx, m.tofu.Taint(ctx, tfhosts.NodeAddress(name))))
+		}
+	}
+	if steps := machines.StoredOn(m.Setup, gone, instances); len(steps) > 0 && err == nil {
+		if err = m.Fault.At("machines.forget"); err == nil {
+			err = m.explain(ctx, m.tofu.Forget(ctx, steps))
+		}
+	}
+	return errors.Join(err, m.state.SaveRejected())
+}
+
+// afterDestroy removes the machines from the file that a destroy has removed from the state, also after a failure.
+func (m *machineFile) afterDestroy(ctx context.Context) error {
+	if len(m.Setup.Machines) == 0 {
+		return nil
+	}
+	before, err := m.tofu.Readable(ctx, m.stateAtStart)
+	if err != nil {
+		return err
+	}
+	after, err := m.readableState(ctx)
 	if err != nil || after == nil {
 		return err
 	}
-	left := maps.Clone(s.Setup.Machines)
-	maps.DeleteFunc(left, func(name string, m tfhosts.Machine) bool {
-		gone := hasID(before, m.ID) && !hasID(after, m.ID) || !gjson.GetBytes(after, `resources.#(mode=="managed")`).Exists()
-		if gone {
-			delete(s.notes.New, name)
-		}
-		return gone
-	})
-	if len(left) == len(s.Setup.Machines) {
+	gone, left := machines.Destroyed(m.Setup.Machines, before, after), maps.Clone(m.Setup.Machines)
+	if len(gone) == 0 {
 		return nil
 	}
-	s.notes.Approved, s.notes.Creates = nil, nil
-	return errors.Join(s.notes.Write(s.dir.Path, s.Fault), s.writeMachines(left))
-}
-
-// hasID reports whether a resource of a state has an attribute with this value.
-func hasID(state []byte, id string) bool {
-	for _, attributes := range gjson.GetBytes(state, "resources.#.instances.#.attributes|@flatten").Array() {
-		for _, value := range attributes.Map() {
-			if value.String() == id {
-				return true
-			}
-		}
+	for _, name := range gone {
+		delete(left, name)
+		delete(m.notes.New, name)
 	}
-	return false
+	return errors.Join(m.forgetWork(ctx, gone, gone), m.dropUnfinished(), m.write(left))
 }
 
-func (s *session) writeMachines(machines map[string]tfhosts.Machine) error {
-	if err := setup.WriteMachines(s.Setup.MachinesFile, machines, s.Fault); err != nil {
+// afterDeploys drops the notes of the machines that now run NixOS.
+func (m *machineFile) afterDeploys(verdicts map[string]tfhosts.Verdict) error {
+	if len(m.notes.New) == 0 || m.Verb.Name != "apply" {
+		return nil
+	}
+	maps.DeleteFunc(m.notes.New, func(name string, _ workdir.NewMachine) bool { return verdicts[name].NewPath != "" })
+	return m.writeNotes()
+}
+
+func (m *machineFile) write(file map[string]tfhosts.Machine) error {
+	if err := setup.WriteMachines(m.Setup.MachinesFile, file, m.Fault); err != nil {
 		return err
 	}
-	s.Setup.Machines = machines
-	if s.Earlier == nil || s.Earlier.applied == nil { // otherwise, the first round has said it
-		s.Events.Notice("updated " + s.Setup.MachinesFile + "; commit it like a lock file")
+	m.Setup.Machines = file
+	if !m.hasSaid {
+		m.Events.Notice("updated " + m.Setup.MachinesFile + "; commit it like a lock file")
 	}
+	m.hasSaid = true
 	return nil
+}
+
+// whyDeferred returns the verdict of a node that cannot be deployed before its machine or another one exists. unevaluated is the error
+// of its system, or nil.
+func (m *machineFile) whyDeferred(name string, unevaluated error) (v tfhosts.Verdict, isDeferred bool) {
+	if v, isDeferred = m.deferred[name]; isDeferred {
+		return v, true
+	}
+	node := m.Setup.Nodes[name]
+	if node.AwaitsMachine && node.Deferred == nil {
+		return noMachine(name, "it has no machine", `to create it, apply without --on and -target; the output "machines" must have an entry for it`), true
+	}
+	err := cmp.Or(node.Deferred, unevaluated)
+	if err == nil {
+		return v, false
+	}
+	v = noMachine(name, "its system does not evaluate while a machine is missing: "+err.Error(), "run the same command again when all machines exist")
+	v.Status, v.Code = tfhosts.BuildFailed, tfhosts.BuildFailed.ExitCode()
+	return v, true
+}
+
+func noMachine(host, sentence, hint string) tfhosts.Verdict {
+	return verdictNow(host, tfhosts.Unreachable, sentence, hint)
 }

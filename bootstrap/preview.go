@@ -7,26 +7,29 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// showCircuits prints what a plan with these flags changes in the circuits. It first reads the new steps on their hosts.
+// showCircuits prints what a proposal changes in the circuits. It first reads the new steps on their hosts.
 // That is not part of OpenTofu's plan, so the planned values do not depend on whether a host has answered.
-func (s *session) showCircuits(ctx context.Context, planned *tofu.Planned, flags []string) error {
+func showCircuits(ctx context.Context, g *graph, proposed *proposal.Proposal, startsAfresh func(node string) bool) error {
+	planned := proposed.Plan
 	var changes []*tofu.Change
 	var created []provider.NewStep
 	for i, c := range planned.Others {
-		if isNewOnHost(c) && s.tofu.ServesSteps() {
+		if isNewOnHost(c) && g.tofu.ServesSteps() {
 			changes, created = append(changes, &planned.Others[i]), append(created, newStep(c))
 		}
 	}
 	var previews []tfhosts.Preview
-	if !IsFlagOn(flags, "refresh", true) {
+	if proposed.Scope.SkipRefresh {
 		previews = slices.Repeat([]tfhosts.Preview{{Finding: tfhosts.HostNotRead, Detail: "-refresh=false"}}, len(created))
 	} else if len(created) > 0 {
-		previews = s.Steps.Preview(ctx, created, s.fleet.startsAfresh)
+		previews = g.Steps.Preview(ctx, created, startsAfresh)
 	}
 	if err := tfhosts.Interrupted(ctx, "while reading the hosts"); err != nil {
 		return err
@@ -41,10 +44,22 @@ func (s *session) showCircuits(ctx context.Context, planned *tofu.Planned, flags
 		path, _ := c.After["path"].(string)
 		c.OnHost = withoutSecrets(p, *c, secret[path])
 	}
-	if err := s.tofu.ShowCircuits(s.planOutput(), planned); err != nil {
+	if err := g.tofu.ShowCircuits(g.planOutput(), withReplaced(planned, proposed.RepeatedSteps(g.Setup))); err != nil {
 		return err
 	}
 	return errors.Join(refusals...)
+}
+
+// withReplaced returns a copy of a plan in which some steps are replaced. OpenTofu sees only their new login, or no change at all.
+func withReplaced(planned *tofu.Planned, steps []proposal.Change) *tofu.Planned {
+	shown := *planned
+	shown.Others = slices.Clone(planned.Others)
+	for i, c := range shown.Others {
+		if slices.ContainsFunc(steps, func(step proposal.Change) bool { return step.Address == c.Address }) {
+			shown.Others[i].Action = "replace"
+		}
+	}
+	return &shown
 }
 
 // newStep returns a step that a plan creates or replaces.
@@ -57,7 +72,7 @@ func newStep(c tofu.Change) provider.NewStep {
 // isNewOnHost reports whether a plan applies a step to a target that the state knows nothing about.
 func isNewOnHost(c tofu.Change) bool {
 	switch {
-	case !isStep(c) || c.After == nil || c.After["skipped"] == true:
+	case !fleet.IsStep(c) || c.After == nil || c.After["skipped"] == true:
 		return false
 	case c.Before["skipped"] == true && c.Before["revision"] == nil: // it never ran
 		return c.Action != ""
@@ -65,18 +80,12 @@ func isNewOnHost(c tofu.Change) bool {
 	return c.Action == "create" || c.Action == "replace" && c.Before["id"] != c.After["id"]
 }
 
-// startsAfresh reports whether the run replaces what is on a node before its steps run.
-func (f *fleet) startsAfresh(node string) bool {
-	action, consent := f.machines[node].action, f.installConsent(node)
-	return action == machineCreated || action == machineReplaced || consent.Requested || !consent.Created.IsZero()
-}
-
 // secretPaths returns the files in which a step has or had a secret, on any host.
 func secretPaths(planned *tofu.Planned) map[string]bool {
 	paths := map[string]bool{}
 	for _, c := range planned.Others {
 		for _, values := range []map[string]any{c.Before, c.After} {
-			if path, ok := values["path"].(string); ok && isStep(c) && (values["content_hmac"] != nil || c.Unknown["content_hmac"] == true && c.Unknown["skipped"] != true || isSensitive(c)) {
+			if path, ok := values["path"].(string); ok && fleet.IsStep(c) && (values["content_hmac"] != nil || c.Unknown["content_hmac"] == true && c.Unknown["skipped"] != true || isSensitive(c)) {
 				paths[path] = true
 			}
 		}

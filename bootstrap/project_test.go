@@ -97,7 +97,9 @@ func TestSlowOldSavedPlanDoesNotUndoANewerDeploy(t *testing.T) {
 	r.want(0, "plan", "-out=saved")
 	r.change()
 	r.want(0, "apply")
-	r.want(1, "apply", "replace") // a new plan is empty, but nobody has replaced the node
+	if out := r.want(0, "apply", "replace"); len(out.deployed) != 1 || out.deployed[0] != "prod.app1" {
+		t.Errorf("deployed %q, want the node that nobody has replaced yet", out.deployed)
+	}
 	r.setup.Nodes["prod.app0"] = saved
 	if out := r.want(1, "apply", "saved"); len(out.deployed) > 0 {
 		t.Errorf("deployed %q", out.deployed)
@@ -113,11 +115,10 @@ func TestSlowOldSavedPlanRunsOnlyReviewedCommands(t *testing.T) {
 	r.want(0, "apply", "-target=prod.app0")
 	r.want(0, "plan", "-out=saved", "-var=v=1")
 	r.want(0, "apply", "-target=prod.app0", "-replace=prod.app0")
-	r.want(1, "apply", "saved")
 	r.inProject("main.tf", fmt.Sprintf(text, "other"))
-	r.want(1, "apply", "saved", "-var=v=1")
+	r.want(1, "apply", "saved")
 	r.inProject("main.tf", fmt.Sprintf(text, "reviewed"))
-	r.want(0, "apply", "saved", "-var=v=1")
+	r.want(0, "apply", "saved") // with the variable of the plan
 	r.wantProject(t, "main.tf", "reviewed1")
 }
 

@@ -1,7 +1,6 @@
 package bootstrap
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,23 +9,13 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
-
-// Host is a node or a host of a circuit, for the verbs that only log in or look.
-type Host struct {
-	Name   string
-	IsNode bool
-	// Logins are the ssh blocks of its steps in the configuration, as in the JSON of a plan. Those that are only known after
-	// an apply are left out.
-	Logins []any
-
-	inCircuits circuitHost
-}
 
 // LoadSetup reads the setup with the secrets that a connection to the state server needs.
 type LoadSetup func() (*tfhosts.Setup, error)
@@ -49,35 +38,36 @@ func mayHaveSteps(s *tfhosts.Setup) bool {
 }
 
 // SelectHosts returns the selected nodes and hosts of circuits. It takes no lock and evaluates no system.
-func SelectHosts(ctx context.Context, cfg Config, patterns []string, forState LoadSetup) ([]Host, error) {
+func SelectHosts(ctx context.Context, cfg Config, patterns []string, forState LoadSetup) ([]*fleet.Host, error) {
 	if SelectsOnlyNodes(cfg.Setup, patterns) {
-		return (&hostSet{}).pick(cfg.Setup, patterns)
+		return pick(fleet.Of(cfg.Setup, nil, nil), patterns)
 	}
 	return cfg.findHosts(ctx, patterns, forState)
 }
 
 // findHosts returns the selected hosts, or all if patterns is nil, and passes the logins of the configuration to c.Steps. You need your
 // hosts most when something is broken, so it reads the state only if the selection depends on it.
-func (c Config) findHosts(ctx context.Context, patterns []string, forState LoadSetup) ([]Host, error) {
+func (c Config) findHosts(ctx context.Context, patterns []string, forState LoadSetup) ([]*fleet.Host, error) {
 	quiet := c
 	quiet.Stderr = io.Discard
 	set, err := quiet.planHosts(ctx, false)
 	if err == nil {
-		hosts, err := set.pick(c.Setup, patterns)
+		hosts, err := pick(set, patterns)
 		mustBeKnown := hosts
 		if err != nil || strings.ContainsAny(strings.Join(patterns, ""), "*?[") { // an address that is not known yet may match
-			mustBeKnown, _ = set.pick(c.Setup, nil)
+			mustBeKnown, _ = pick(set, nil)
 		}
-		if !slices.ContainsFunc(mustBeKnown, func(h Host) bool { return !h.IsNode && len(h.Logins) == 0 }) {
+		if !slices.ContainsFunc(mustBeKnown, func(h *fleet.Host) bool { return !h.IsNode && len(h.Logins()) == 0 }) {
 			return hosts, err
 		}
 	}
 	if _, inPlan := errors.AsType[*tofu.ExitError](err); err == nil || inPlan && ctx.Err() == nil {
 		withState := c
 		if withState.Setup, err = forState(); err == nil {
-			var complete *hostSet
-			complete, err = withState.planHosts(ctx, true)
-			set = cmp.Or(complete, set)
+			var complete fleet.Hosts
+			if complete, err = withState.planHosts(ctx, true); complete != nil {
+				set = complete
+			}
 		}
 	}
 	switch {
@@ -90,11 +80,11 @@ func (c Config) findHosts(ctx context.Context, patterns []string, forState LoadS
 	case err != nil:
 		c.Events.Warn("steps", "cannot find the logins that depend on resources: "+err.Error())
 	}
-	return set.pick(c.Setup, patterns)
+	return pick(set, patterns)
 }
 
 // planHosts lists the hosts in a run of its own. It leaves out the steps that only the state has.
-func (c Config) planHosts(ctx context.Context, withState bool) (_ *hostSet, err error) {
+func (c Config) planHosts(ctx context.Context, withState bool) (_ fleet.Hosts, err error) {
 	// The run saves the logins again, and without the state it may not find all of them.
 	if err := c.Steps.LoadLogins(workdir.StepLogins(workdir.Path(c.StateDir, c.Setup.Backend.Address)), ""); err != nil {
 		return nil, err
@@ -105,29 +95,29 @@ func (c Config) planHosts(ctx context.Context, withState bool) (_ *hostSet, err 
 		return nil, err
 	}
 	c.Args = onlyVariables(c.Args)
-	s, err := prepare(ctx, &c)
+	g, err := openGraph(ctx, &c, nil)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, s.close()) }()
+	defer func() { err = errors.Join(err, g.close()) }()
 	if withState {
-		s.state, err = state.Open(ctx, s.dir, s.stateConfig())
+		g.state, err = state.Open(ctx, g.dir, g.stateConfig())
 	} else {
-		s.state, err = state.OpenLocal(s.dir, s.stateConfig())
+		g.state, err = state.OpenLocal(g.dir, g.stateConfig())
 	}
 	if err != nil {
 		return nil, err
 	}
-	s.args.flags = []string{"-refresh=false"} // so that nobody connects ahead
-	if err := s.connectTofu(ctx); err != nil {
+	g.args.scope.SkipRefresh = true // so that nobody connects ahead
+	if err := g.connect(ctx); err != nil {
 		return nil, err
 	}
-	set, err := s.listHosts(ctx, nil)
+	listed, err := g.list(ctx, g.args.scope)
 	if err != nil {
 		return nil, err
 	}
-	set.planned.Others = slices.DeleteFunc(set.planned.Others, func(c tofu.Change) bool { return c.After == nil })
-	return s.hostsOf(set.planned), nil
+	configured := slices.DeleteFunc(listed.Plan.Others, func(c tofu.Change) bool { return c.After == nil })
+	return fleet.Of(g.Setup, configured, g.Steps.NodeOf), nil
 }
 
 // onlyVariables returns the flags -var and -var-file. Other flags of TF_CLI_ARGS_plan are for real plans.
@@ -140,41 +130,29 @@ func onlyVariables(args []string) (variables []string) {
 	return variables
 }
 
-// pick returns the selected nodes and hosts of the set, or all if patterns is nil.
-func (set *hostSet) pick(setup *tfhosts.Setup, patterns []string) (hosts []Host, err error) {
-	all, noun := set.withNodes(setup)
+// pick returns the selected hosts, or all if patterns is nil.
+func pick(all fleet.Hosts, patterns []string) (hosts []*fleet.Host, err error) {
 	names := tfhosts.SortedNames(all)
 	if patterns != nil {
-		if names, err = all.Select(noun, patterns); err != nil {
+		if names, err = all.Select(patterns); err != nil {
 			return nil, err
 		}
 	}
 	for _, name := range names {
-		_, isNode := setup.Nodes[name]
-		h := Host{Name: name, IsNode: isNode, inCircuits: *cmp.Or(set.hosts[name], &circuitHost{})}
-		for _, p := range h.inCircuits.parts {
-			for _, c := range p.instances {
-				if c.After["ssh"] != nil && c.Unknown["ssh"] != true {
-					h.Logins = append(h.Logins, c.After["ssh"])
-				}
-			}
-		}
-		hosts = append(hosts, h)
+		hosts = append(hosts, all[name])
 	}
 	return hosts, nil
 }
 
 // LimitStatus limits the steps that Status checks to those on some hosts, and returns the names of their nodes.
-func (c *Config) LimitStatus(hosts []Host) (nodes []string) {
+func (c *Config) LimitStatus(hosts []*fleet.Host) (nodes []string) {
 	selected := map[string]bool{}
 	for _, h := range hosts {
-		if selected[h.inCircuits.machine] = true; h.IsNode {
+		if selected[h.Machine] = true; h.IsNode {
 			nodes = append(nodes, h.Name)
 		}
-		for _, p := range h.inCircuits.parts {
-			for _, step := range p.instances { // the state may have another address for the host
-				selected[step.Address] = true
-			}
+		for _, step := range h.Steps { // the state may have another address for the host
+			selected[step.Address] = true
 		}
 	}
 	c.Steps.OnlyCheck(func(address, machine, node string) bool {

@@ -202,13 +202,10 @@ func TestRebootsOfAFleetThatServesItsState(t *testing.T) {
 	b.want([]string{"+prod.state", "+" + app0}, 0, "apply")
 	b.want([]string{app0, "prod.state"}, 0, "apply")
 
-	unlocks := 0 // the state server is back only for the second one
 	r.boot, b.on, b.during = false, []string{"prod.state"}, r.host.Stop
 	r.fault = func(op string) error {
-		if op == "reboot.unlock" {
-			if unlocks++; unlocks == 2 {
-				r.host.Start()
-			}
+		if op == "run.unlock" { // the state server is back only at the end
+			r.host.Start()
 		}
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -92,13 +93,13 @@ func TestRestartedHostDoesNotComeBack(t *testing.T) {
 		{tfhosts.Verdict{Status: tfhosts.CopyFailed, OldPath: "/nix/store/old", NewPath: "/nix/store/old"}, false},
 		{tfhosts.Verdict{Status: tfhosts.Unreachable}, false},
 	} {
-		f := newFleet(cfg, dir)
+		f := newRun(&graph{Config: cfg, args: &arguments{}, dir: dir, nodes: cfg.graphNodes()}, &schedule.Report{})
 		run.ends.Node = "a"
-		f.addVerdict(run.ends)
-		if err := (&session{Config: cfg, fleet: f, args: &arguments{}}).record(tfhosts.ExitNodesFailed, applied{}); err != nil {
+		f.report.AddNode(run.ends)
+		if err := f.record(tfhosts.ExitNodesFailed); err != nil {
 			t.Fatal(err)
 		}
-		if got := f.allVerdicts()["a"].Sentence; strings.Contains(got, since) != run.says {
+		if got := f.report.Nodes()["a"].Sentence; strings.Contains(got, since) != run.says {
 			t.Errorf("%s: the verdict says %q", run.ends.Status, got)
 		}
 		record, err := workdir.ReadRecord(dir.Path)

@@ -380,6 +380,8 @@ func (m *modelHosts) Observe(_ context.Context, req runner.Request) tfhosts.Obse
 	return m.observe(req)
 }
 
+func (*modelHosts) AddUnchanged(context.Context, runner.Request) {}
+
 func (m *modelHosts) Running(_ context.Context, req runner.Request) (string, []nix.Path, error) {
 	system := m.running[req.Name]
 	if system == "" {

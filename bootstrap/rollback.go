@@ -30,34 +30,34 @@ func Rollback(ctx context.Context, cfg Config, node, to string) (err error) {
 	if to != "" && !nix.IsStorePath(to) && !generationNumber.MatchString(to) {
 		return tfhosts.WithExit(tfhosts.ExitUsage, listGenerations(node), fmt.Errorf("invalid system %q: must be the number of a generation, or a store path", to))
 	}
-	s, err := prepare(ctx, &cfg)
+	r, err := prepare(ctx, &cfg)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, s.close()) }()
-	req, err := nodes.Of(s.Setup)[node].Request()
+	defer func() { err = errors.Join(err, r.close()) }()
+	req, err := nodes.Of(r.Setup)[node].Request()
 	if err != nil {
 		return err
 	}
 	switch {
 	case to == "":
-		to, err = s.fleet.systemBefore(ctx, req)
+		to, err = systemBefore(ctx, r.Hosts, req)
 	case generationNumber.MatchString(to):
-		to, err = s.fleet.systemOfGeneration(ctx, req, to)
+		to, err = systemOfGeneration(ctx, r.Hosts, req, to)
 	}
 	if err != nil {
 		return err
 	}
-	if s.state, err = state.Open(ctx, s.dir, s.stateConfig()); err != nil {
+	if r.state, err = state.Open(ctx, r.dir, r.stateConfig()); err != nil {
 		return err
 	}
-	if s.state.Place != state.OnBackend {
+	if r.state.Place != state.OnBackend {
 		return errNotOnBackend()
 	}
-	if err := s.connectTofu(ctx); err != nil {
+	if err := r.connect(ctx); err != nil {
 		return err
 	}
-	return s.rollback(ctx, req, to)
+	return r.rollback(ctx, req, to)
 }
 
 func errNotOnBackend() error {
@@ -70,8 +70,8 @@ func listGenerations(node string) tfhosts.Hint {
 }
 
 // systemOfGeneration returns the system of a generation on the host of a node.
-func (f *fleet) systemOfGeneration(ctx context.Context, req runner.Request, number string) (string, error) {
-	_, system, err := f.hosts.Generations(ctx, req, number)
+func systemOfGeneration(ctx context.Context, hosts Hosts, req runner.Request, number string) (string, error) {
+	_, system, err := hosts.Generations(ctx, req, number)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("looking for generation %s of %q: %w", number, req.Name, err)
@@ -84,8 +84,8 @@ func (f *fleet) systemOfGeneration(ctx context.Context, req runner.Request, numb
 // systemBefore returns the system that a node ran before the last deploy that changed it. If another tool has changed the
 // host since, or the host has no history, that is its previous generation. It never returns a system whose last deploy
 // failed, such as the one that an earlier rollback left.
-func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (before string, err error) {
-	node, seen := req.Name, f.hosts.Observe(ctx, req)
+func systemBefore(ctx context.Context, hosts Hosts, req runner.Request) (before string, err error) {
+	node, seen := req.Name, hosts.Observe(ctx, req)
 	last := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return e.Before != "" && e.Before != e.System && !e.Undone() })
 	switch {
 	case seen.Status != "":
@@ -93,7 +93,7 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (before st
 	case last != nil && (seen.Running == last.System || last.Verdict == tfhosts.RebootPending && seen.Running == last.Before):
 		before = last.Before
 	default:
-		_, before, err = f.hosts.Generations(ctx, req, "")
+		_, before, err = hosts.Generations(ctx, req, "")
 	}
 	if err != nil {
 		return "", fmt.Errorf("looking for an earlier system of %q: %w", node, err)
@@ -111,30 +111,25 @@ func (f *fleet) systemBefore(ctx context.Context, req runner.Request) (before st
 }
 
 // rollback activates a system that is on the host of a node.
-func (s *session) rollback(ctx context.Context, req runner.Request, to string) error {
+func (r *run) rollback(ctx context.Context, req runner.Request, to string) error {
 	node := req.Name
-	req.Settings.Goal, req.Built, req.Origin = "switch", to, s.Origin
-	body, _ := s.readableState(ctx)
-	stored, _ := state.Nodes(body) // if it is unreadable, the history takes the identity of the last deploy
+	req.Settings.Goal, req.Built, req.Origin = "switch", to, r.Origin
+	stored, _ := r.storedNodes(ctx) // if it is unreadable, the history takes the identity of the last deploy
 	req.Node.ConfigIdentity = stored[node].Triggers.ConfigIdentity
-	if n, reboots := nodes.Of(s.Setup)[node], req.Settings.RebootIfNeeded; len(n.Keys) > 0 && reboots != nil && *reboots {
-		req.Keys = s.Hosts.ReadKeys(ctx, n)
+	if n, reboots := nodes.Of(r.Setup)[node], req.Settings.RebootIfNeeded; len(n.Keys) > 0 && reboots != nil && *reboots {
+		req.Keys = r.Hosts.ReadKeys(ctx, n)
 	}
-	tainted, unlock := false, func() error { return nil }
+	var tainted bool
 	var refused error
-	verdict := s.Hosts.Rollback(ctx, req, func(ctx context.Context) error {
-		if refused = s.runCommand(ctx); refused != nil {
-			return refused
+	verdict := r.Hosts.Rollback(ctx, req, func(ctx context.Context) error {
+		if refused = r.state.Hold(ctx, state.Hold{Wait: r.args.wait}); refused == nil {
+			refused = r.runCommand(ctx, r.args.scope)
 		}
-		tainted = true
-		var release func() error
-		if release, refused = s.state.Lock(ctx, "rollback"); refused == nil {
-			unlock = release
-		}
+		tainted = refused == nil
 		return refused
 	})
-	err := errors.Join(unlock(), refused)
-	s.fleet.addVerdict(verdict)
+	err := errors.Join(r.state.Release(ctx), refused)
+	r.report.AddNode(verdict)
 	if refused == nil && verdict.Failed() {
 		code := tfhosts.ExitNodesFailed
 		if verdict.Status == tfhosts.Dropped {
@@ -142,13 +137,13 @@ func (s *session) rollback(ctx context.Context, req runner.Request, to string) e
 		}
 		err = errors.Join(err, tfhosts.WithExit(code, "", fmt.Errorf("the rollback of %q failed", node)))
 	}
-	err = errors.Join(err, s.record(tfhosts.ExitCodeOf(err), applied{}), s.Display.Verdicts(s.Stderr, s.fleet.allVerdicts(), nil))
+	err = errors.Join(err, r.record(tfhosts.ExitCodeOf(err)), r.Display.Verdicts(r.Stderr, r.report.Nodes(), nil))
 	if tainted {
 		message := "the next apply will deploy the system of your setup again"
 		if !verdict.Failed() {
 			message = "it keeps this system until you change its configuration, or name it in --redeploy"
 		}
-		s.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: node, Op: "rollback", Message: message})
+		r.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: node, Op: "rollback", Message: message})
 	}
 	return err
 }

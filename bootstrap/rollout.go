@@ -10,395 +10,380 @@ import (
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// rollout applies an approved plan. OpenTofu starts a step only after the one before it has succeeded on all hosts (spec 000). So for
-// waves and batches, and to let hosts finish after another has failed, a rollout plans some hosts again and applies that plan.
-//
-// waves.go decides the order, and outcome.go follows what has happened to each host.
+// rollout applies the stages of an approved proposal. OpenTofu starts a step only after the one before it has succeeded on all hosts
+// (spec 000). So for waves and batches, and to let hosts finish after another has failed, a rollout plans some hosts again, checks that
+// plan against the approved one, and applies it.
 type rollout struct {
-	s        *session
-	reviewed *tofu.Planned
-	flags    []string // of the plan
-	set      *hostSet
-	// parts are those that change. leaving has the nodes that leave the graph, and keysOnly those that only get keys.
-	parts    []*part
-	leaving  map[string]bool
-	keysOnly []tofu.NodeChange
-	// hostsOf has the hosts of each circuit, and needs the units that each unit depends on. needs is nil until readGraph.
-	hostsOf, needs map[string]map[string]bool
-	// silent has the addresses of hosts that did not answer during the plan.
-	silent map[string]bool
-
-	waves                   map[string]int
-	unhealthy, failedBefore map[string]bool
-	stages                  []stage
-	checksHealth            bool
-
-	// failed has the parts that cannot finish, reasons why hosts of circuits have failed, and failure the first error of OpenTofu.
-	failed  map[*part]bool
-	reasons map[string]tfhosts.Verdict
+	*run
+	approved *proposal.Proposal
+	stages   []schedule.Stage
+	progress *schedule.Progress
+	// failure is the first error of OpenTofu that only concerns some parts.
 	failure error
-	times   map[string][2]time.Time // by host: when its first stage began, and its last one ended
-	// verified has the hosts whose last stage has come to its end.
-	verified map[string]bool
-	// isPartial is set once a plan of everything could repeat a step, and replacesSaved once the saved plan cannot be applied any more.
-	isPartial, replacesSaved bool
+	// isPartial is set if a plan of the whole scope could repeat a step, or could have more than the saved plan.
+	isPartial bool
 }
 
-// newRollout returns the rollout of a plan that was made with the given flags. It changes nothing.
-func (s *session) newRollout(ctx context.Context, planned *tofu.Planned, flags []string) (*rollout, error) {
-	r := &rollout{
-		s: s, reviewed: planned, flags: flags, set: &hostSet{planned: planned}, keysOnly: s.fleet.keysOnly(planned),
-		leaving: map[string]bool{}, hostsOf: map[string]map[string]bool{}, silent: s.unreachable(),
-		unhealthy: map[string]bool{}, failedBefore: map[string]bool{}, failed: map[*part]bool{},
-		reasons: map[string]tfhosts.Verdict{}, times: map[string][2]time.Time{}, verified: map[string]bool{},
-	}
-	if s.Verb.Name == "apply" && s.tofu.ServesSteps() {
-		r.set = s.hostsOf(planned)
-	}
-	s.applied = map[string]bool{}
-	for _, c := range slices.Concat(planned.Nodes, s.fleet.jobs(planned)) {
-		r.parts, r.leaving[c.Name] = append(r.parts, &part{unit: nodesUnit, host: c.Name}), !c.Deploys
-	}
-	for _, p := range r.set.parts {
-		if r.hostsOf[p.unit] == nil {
-			r.hostsOf[p.unit] = map[string]bool{}
-		}
-		if slices.ContainsFunc(p.instances, func(c tofu.Change) bool { return c.After != nil }) {
-			r.hostsOf[p.unit][p.host] = true
-		}
-		if len(r.pending(p)) > 0 {
-			r.parts = append(r.parts, p)
-		}
-	}
-	for _, c := range planned.Others {
-		if p := (&part{unit: tofu.WithoutKeys(resourceOf(c)), instances: []tofu.Change{c}}); (!isStep(c) || r.set.hosts == nil) && len(r.pending(p)) > 0 {
-			r.parts = append(r.parts, p)
-		}
-	}
-	return r, r.schedule(ctx)
+func (r *run) newRollout(p *proposal.Proposal, stages []schedule.Stage) *rollout {
+	return &rollout{run: r, approved: p, stages: stages, progress: schedule.NewProgress(p, r.policy(p))}
 }
 
-// show prints the order of batches, before the question.
-func (r *rollout) show() {
-	if len(r.stages) < 2 || !r.checksHealth {
-		return
-	}
-	titles := make([]string, len(r.stages))
-	for i, st := range r.stages {
-		titles[i] = st.String()
-	}
-	r.s.Events.Notice("order: " + strings.Join(titles, ", then "))
-	hosts := slices.DeleteFunc(tfhosts.SortedNames(r.set.hosts), func(name string) bool { return !r.set.hosts[name].runsHandler() || r.set.hosts[name].hasWait() })
-	if len(hosts) > 0 && r.s.HealthCheck == "" {
-		r.s.Events.Send(tfhosts.Event{
-			Kind: tfhosts.EventWarning, Op: "health", Message: "nothing checks that the services are ready after their handlers on " + listResources(hosts),
-			Hint: tfhosts.Say("add a wait_for step to the circuit, or use --health-check"),
-		})
-	}
+func (o *rollout) isSaved() bool {
+	return o.approved.Plan.File == o.args.savedPlan && o.args.savedPlan != ""
 }
 
-// run applies the stages one after the other, until too many hosts have failed. plan is the file of the reviewed plan.
-func (r *rollout) run(ctx context.Context, plan string) (done applied, err error) {
-	done.Planned, done.Nodes = *r.reviewed, nil
-	if len(r.stages) > 1 || r.replacesSaved {
-		if plan, err = "", r.prepareStages(ctx); err != nil {
-			return done, err
-		}
-	}
-	for i, st := range r.stages {
-		after := r.stages[i+1:]
-		changes, err := r.applyStage(ctx, st, plan, len(after) == 0)
-		if done.Nodes = slices.Concat(done.Nodes, changes); errors.Is(err, errStale) {
-			return done, err
-		}
-		err = r.runJobs(ctx, &done, func(c tofu.NodeChange) bool { return plan != "" || slices.Contains(nodesOf(st.parts), c.Name) }, err)
-		if err != nil && ctx.Err() != nil {
-			for _, c := range without(r.reviewed.Nodes, done.Nodes) {
-				if c.Deploys { // finish adds a verdict for it
-					done.Nodes = append(done.Nodes, c)
-				}
-			}
-			_ = r.judge() // the interrupt replaces an earlier error of OpenTofu
-			return done, err
-		}
-		r.noteFailedNodes()
-		if n := r.countFailed(); err != nil || r.othersFailed() || n > st.maxFailures || n > 0 && len(after) > 0 && after[0].series != st.series {
-			done.notBegun = append(done.notBegun, r.stop(st, after)...)
-			return done, errors.Join(err, r.judge())
-		}
-	}
-	if r.isPartial && r.countFailed() == 0 {
-		err = r.endStages(ctx)
-	}
-	return done, errors.Join(err, r.judge())
-}
-
-// endStages does what no plan of only some hosts can do.
-func (r *rollout) endStages(ctx context.Context) error {
-	err := r.s.use(r.s.selection)
-	if err == nil && len(r.set.hosts) > 1 {
-		err = r.findOutdated(ctx)
-	}
-	if err != nil || !r.reviewed.ChangesOutputs {
-		return err
-	}
-	return r.s.storeRefresh(ctx)
-}
-
-// runJobs deploys the keys and does the reboots of the nodes for which isHere returns true. It returns failure, or else its own error.
-func (r *rollout) runJobs(ctx context.Context, done *applied, isHere func(tofu.NodeChange) bool, failure error) error {
-	here := func(all []tofu.NodeChange) []tofu.NodeChange {
-		return slices.DeleteFunc(slices.Clone(all), func(c tofu.NodeChange) bool { return !isHere(c) })
-	}
-	s, soFar := r.s, cmp.Or(failure, r.failure)
-	done.Nodes = append(done.Nodes, s.deployKeys(ctx, here(r.keysOnly), soFar)...)
-	if len(r.reasons) > 0 {
-		soFar = cmp.Or(soFar, errors.New("a host has failed"))
-	}
-	if err := s.reboot(ctx, done, soFar, namesOf(here(s.fleet.onlyReboots(r.reviewed)))); soFar == nil {
-		return err
-	}
-	return failure
-}
-
-// stop warns about the stages that do not begin after a failure, and returns their nodes.
-func (r *rollout) stop(failed stage, after []stage) (nodes []string) {
-	var titles []string
-	for _, st := range after {
-		titles, nodes = append(titles, st.String()), append(nodes, nodesOf(st.parts)...)
-	}
-	if len(after) > 0 {
-		r.s.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.title, strings.Join(titles, ", ")))
-	}
-	slices.Sort(nodes)
-	return nodes
-}
-
-// nodesOf returns the nodes among some parts.
-func nodesOf(parts []*part) (names []string) {
-	for _, p := range parts {
-		if p.unit == nodesUnit {
-			names = append(names, p.host)
-		}
-	}
-	return names
-}
-
-// preparePlans makes further plans possible after a saved one, with its variables.
-func (r *rollout) preparePlans(ctx context.Context) error {
-	s := r.s
-	if !s.nodesInPlan {
-		return nil
-	}
-	r.replacesSaved = true
-	if err := s.tofu.UseVariablesOf(r.reviewed); err != nil {
-		return err
-	}
-	return s.evaluateAfterAll(ctx)
-}
-
-// prepareStages is for a plan that is applied in several stages.
-func (r *rollout) prepareStages(ctx context.Context) error {
-	for _, address := range r.reviewed.Triggered() { // their trigger may be in an earlier stage
-		r.flags = append(slices.Clip(r.flags), "-replace="+address)
-	}
-	if err := r.preparePlans(ctx); err != nil || len(r.reviewed.Moved()) == 0 {
-		return err
-	}
-	return r.s.storeRefresh(ctx)
-}
-
-// storeRefresh stores outputs and moved blocks, and changes nothing else. While a move is pending, OpenTofu refuses to plan only some hosts.
-func (s *session) storeRefresh(ctx context.Context) error {
-	flags := []string{"-refresh-only"}
-	if s.selected != nil || s.listed != nil { // outputs must not see nodes that were not evaluated
-		flags = append(flags, slices.DeleteFunc(slices.Clone(s.args.flags), func(flag string) bool { return !narrows(flag) })...)
-	}
-	plan, _, err := s.makePlan(ctx, flags, nil)
-	if err != nil {
-		return err
-	}
-	return s.runApply(ctx, plan)
-}
-
-// applyStage applies a stage and checks its hosts. It makes a plan unless it gets one, and returns the changes of nodes in that plan.
-func (r *rollout) applyStage(ctx context.Context, st stage, plan string, isLast bool) (nodes []tofu.NodeChange, err error) {
-	s, started, failures := r.s, time.Now(), len(r.failed)
-	if len(r.stages) > 1 {
-		if err := cmp.Or(tfhosts.Interrupted(ctx, "before "+st.title), s.Fault.At("wave.begin")); err != nil {
-			return nil, err
-		}
-		s.Events.Phase(st.title, cmp.Or(strings.Join(st.hosts, ", "), "the rest of the plan"))
-	}
-	todo, err := r.ready(ctx, st.parts)
-	if err != nil {
-		return nil, err
-	}
-	r.prepareSteps(st, false)
-	switch {
-	case plan != "":
-		nodes, err = r.reviewed.Nodes, r.apply(ctx, plan, todo, r.reviewed)
-	case isLast && !r.isPartial && failures == 0 && !r.replacesSaved:
-		if err = s.use(s.selection); err == nil {
-			nodes, err = r.planAndApply(ctx, st, todo, r.flagsWith(nil, todo))
-		}
-	case len(todo) > 0:
-		nodes, err = r.applyParts(ctx, st, todo)
-	}
-	if errors.Is(err, errStale) {
-		return nodes, err
-	}
-	stopsOthers := func(p *part) bool { return r.failed[p] && r.isIndependent(p) }
-	for err == nil && len(r.failed) > failures && slices.ContainsFunc(st.parts, stopsOthers) {
-		failures = len(r.failed)
-		err = r.continueWithOthers(ctx, st)
-	}
-	return nodes, r.checkHosts(ctx, st, started, err)
-}
-
-// continueWithOthers applies the steps of a stage that have only stopped because an independent host has failed.
-func (r *rollout) continueWithOthers(ctx context.Context, st stage) error {
-	todo, err := r.ready(ctx, st.parts)
-	if todo = slices.DeleteFunc(todo, func(p *part) bool { return !p.hasSteps() }); err != nil || len(todo) == 0 {
-		return err
-	}
-	if err := cmp.Or(r.s.Fault.At("hosts.continue"), r.preparePlans(ctx)); err != nil {
-		return err
-	}
-	r.prepareSteps(st, true)
-	r.s.Events.Notice("continuing with the hosts that have not failed")
-	_, err = r.applyParts(ctx, st, todo, "-refresh=false") // the apply has stored what its plan had read
-	return err
-}
-
-// applyParts plans and applies only some parts.
-func (r *rollout) applyParts(ctx context.Context, st stage, parts []*part, extra ...string) ([]tofu.NodeChange, error) {
-	l, err := r.s.limitTo(ctx, r.set, r.withoutUnchanged(parts), "stage")
-	if err == nil {
-		err = r.s.use(l)
-	}
-	if err != nil {
-		return nil, err
-	}
-	r.isPartial = r.isPartial || r.replacesSaved || slices.ContainsFunc(parts, (*part).hasSteps)
-	return r.planAndApply(ctx, st, parts, append(r.flagsWith(append(targets(nodesOf(parts)), l.flags...), parts), extra...))
-}
-
-// withoutUnchanged returns parts without the instances that the reviewed plan found as they are stored. Planning them again would take
-// most of the time of a batch. After a saved plan it is needed, because this process has not seen them, and could not check them.
-func (r *rollout) withoutUnchanged(parts []*part) []*part {
-	if r.replacesSaved {
-		return parts
-	}
-	drifted := map[string]bool{} // the refresh may have found a new revision, which runs a handler
-	for _, c := range r.reviewed.Drift {
-		drifted[c.Address] = true
-	}
-	smaller := make([]*part, len(parts))
-	for i, p := range parts {
-		smaller[i] = &part{unit: p.unit, host: p.host, instances: slices.DeleteFunc(slices.Clone(p.instances), func(c tofu.Change) bool {
-			return c.Action == "" && !c.Imported && !drifted[c.Address]
-		})}
-	}
-	return smaller
-}
-
-// flagsWith returns the flags for a plan of some parts. limits replace those of the user, unless they are nil. Nothing is replaced twice.
-func (r *rollout) flagsWith(limits []string, parts []*part) []string {
-	return append(limits, slices.DeleteFunc(slices.Clone(r.flags), func(flag string) bool {
-		address, replaces := strings.CutPrefix(flag, "-replace=")
-		if node := tfhosts.NodeOf(address); replaces && node != address {
-			return !slices.Contains(nodesOf(parts), node)
-		}
-		return limits != nil && narrows(flag) || replaces && r.s.applied[address]
-	})...)
-}
-
-// planAndApply plans and applies a stage. The review has shown its changes.
-func (r *rollout) planAndApply(ctx context.Context, st stage, parts []*part, flags []string) ([]tofu.NodeChange, error) {
-	s := r.s
-	for range 2 {
-		var text bytes.Buffer
-		plan, changed, err := s.makePlan(ctx, flags, &text)
-		if err != nil {
-			_, unprinted := text.WriteTo(s.Stderr)
-			return nil, errors.Join(err, unprinted)
-		}
-		if !changed {
-			r.noteDone(parts, &tofu.Planned{})
-			return nil, nil
-		}
-		planned, err := s.readPlan(ctx, plan)
-		if err == nil {
-			err = s.checkWithin(planned)
-		}
-		if err != nil {
-			return nil, err
-		}
-		if more := planned.Beyond(r.reviewed); len(more) > 0 {
-			if _, err := text.WriteTo(s.Stderr); err != nil {
-				return nil, err
-			}
-			if _, err := s.review(ctx, plan, flags); err != nil {
-				return nil, err
-			}
-			if err := s.confirmStage(ctx, cmp.Or(st.title, "the rest"), more, differsHint); err != nil {
-				return nil, err
-			}
-		}
-		if err := r.apply(ctx, plan, parts, planned); !errors.Is(err, errStale) {
-			return planned.Nodes, err
-		}
-		s.Events.Notice(planAgain)
-	}
-	return nil, tfhosts.WithExit(tfhosts.ExitFailed, staleHint, fmt.Errorf("the state changed again during %s", st.title))
-}
-
-const differsHint = "the earlier hosts are done; to plan the rest, run the same command again; " +
-	"if a value differs in every plan, as plantimestamp() does, use ignore_changes, or no waves and batches"
-
-// confirmStage asks whether to apply changes that the first plan did not show. It refuses them if there is nobody to ask.
-func (s *session) confirmStage(ctx context.Context, title string, more []string, hint string) error {
-	difference := fmt.Sprintf("%s now differs from the first plan in %s", title, listResources(more))
-	if ask := s.asker(); ask != nil {
-		ok, err := ask(difference + "; continue?")
-		if err = cmp.Or(tfhosts.Interrupted(ctx, "before "+title), err); ok || err != nil {
+// begin announces a stage, unless the run must not begin anything new.
+func (o *rollout) begin(ctx context.Context, i int) error {
+	st := o.stages[i]
+	if i > 0 || len(o.report.Begun) > 0 {
+		if err := cmp.Or(tfhosts.Interrupted(ctx, "before "+cmp.Or(st.Title, "the next stage")), o.state.CheckLock(ctx)); err != nil {
 			return err
 		}
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(difference))
-}
-
-// flagsFor returns the flags to plan only some nodes, from those of the whole plan. The nodes replace the user's limits.
-func flagsFor(nodes, flags []string) []string {
-	return append(targets(nodes), slices.DeleteFunc(slices.Clone(flags), func(flag string) bool {
-		node, replaces := replacedBy(flag)
-		return narrows(flag) || replaces && !slices.Contains(nodes, node)
-	})...)
-}
-
-// replacedBy returns the node that a -replace flag names, or the address of another resource.
-func replacedBy(flag string) (node string, replaces bool) {
-	address, replaces := strings.CutPrefix(flag, "-replace=")
-	return tfhosts.NodeOf(address), replaces
-}
-
-// targets returns the -target flags of nodes.
-func targets(names []string) []string {
-	flags := make([]string, len(names))
-	for i, name := range names {
-		flags[i] = "-target=" + tfhosts.NodeAddress(name)
+	if o.approved.Scope.Destroy && !st.IsWhole {
+		return o.Fault.At("destroy.round")
 	}
-	return flags
+	if st.Title == "" {
+		return nil
+	}
+	if err := o.Fault.At("wave.begin"); err != nil {
+		return err
+	}
+	o.Events.Phase(st.Title, cmp.Or(strings.Join(st.Hosts, ", "), "the rest of the plan"))
+	return nil
 }
 
-// without returns the changes of nodes that are not in others.
-func without(changes, others []tofu.NodeChange) []tofu.NodeChange {
-	return slices.DeleteFunc(slices.Clone(changes), func(c tofu.NodeChange) bool {
-		return slices.ContainsFunc(others, func(o tofu.NodeChange) bool { return o.Name == c.Name })
-	})
+// changeHosts applies a stage of the kind Hosts.
+func (o *rollout) changeHosts(ctx context.Context, i int) error {
+	st, started := o.stages[i], time.Now()
+	o.setStage(o.approved.Scope, o.stageOfSteps(st)) // for the health checks, even if nothing is applied
+	failures := o.progress.FailedParts()
+	err := o.applyGraph(ctx, i)
+	stopsOthers := func(c proposal.Change) bool {
+		return o.progress.HasFailed(c.Part()) && o.progress.IsIndependent(c.Part())
+	}
+	for err == nil && o.progress.FailedParts() > failures && slices.ContainsFunc(st.Changes, stopsOthers) {
+		failures = o.progress.FailedParts()
+		err = o.continueWithOthers(ctx, st)
+	}
+	err = o.verify(ctx, st, started, err)
+	err = o.runJobs(ctx, st, err)
+	o.progress.NoteVerdicts(st, o.report.Nodes())
+	return err
+}
+
+// applyGraph applies the resources, systems and steps of a stage.
+func (o *rollout) applyGraph(ctx context.Context, i int) error {
+	st, p := o.stages[i], o.approved
+	isLast := !slices.ContainsFunc(o.stages[i+1:], func(later schedule.Stage) bool { return later.Kind == schedule.Hosts })
+	if p.Plan.File == "" || !p.Plan.HasChanges && o.stages[len(o.stages)-1].Kind == schedule.Move {
+		return nil
+	}
+	if st.IsWhole && o.isSaved() == o.nodesInPlan {
+		return o.applyChanges(ctx, p, st.Changes, o.stageOfSteps(st))
+	}
+	if err := o.preparePlans(ctx, i); err != nil {
+		return err
+	}
+	o.isPartial = o.isPartial || o.isSaved() && !p.Scope.Destroy
+	todo, err := o.ready(ctx, st.Changes)
+	switch {
+	case err != nil:
+		return err
+	case isLast && !o.isPartial && o.progress.FailedParts() == 0:
+		return o.planAndApply(ctx, st, p.ScopeAfter(o.progress.Applied), todo, o.stageOfSteps(st))
+	case len(todo) == 0:
+		return nil
+	}
+	scope, err := o.scopeOf(ctx, todo)
+	if err != nil {
+		return err
+	}
+	return o.planAndApply(ctx, st, scope, todo, o.stageOfSteps(st))
+}
+
+// preparePlans makes plans of only some hosts possible before the first stage.
+func (o *rollout) preparePlans(ctx context.Context, i int) error {
+	if err := o.leaveSavedPlan(ctx, o.approved); err != nil || i > 0 {
+		return err
+	}
+	hasMoves := o.approved.HasMoves()
+	if o.approved.Scope.Destroy {
+		body, err := o.readableState(ctx)
+		if err != nil {
+			return err
+		}
+		hasMoves = destroysMoved(o.approved.Plan, body)
+	}
+	if !hasMoves {
+		return nil
+	}
+	return o.storeRefresh(ctx, o.approved.Scope.Only)
+}
+
+// continueWithOthers applies the steps of a stage that have only stopped because an independent host has failed.
+func (o *rollout) continueWithOthers(ctx context.Context, st schedule.Stage) error {
+	todo, err := o.ready(ctx, st.Changes)
+	if todo = proposal.Where(todo, func(c proposal.Change) bool { return c.Part().HasSteps() }); err != nil || len(todo) == 0 {
+		return err
+	}
+	if err := cmp.Or(o.Fault.At("hosts.continue"), o.leaveSavedPlan(ctx, o.approved)); err != nil {
+		return err
+	}
+	o.Events.Notice("continuing with the hosts that have not failed")
+	scope, err := o.scopeOf(ctx, todo)
+	if err != nil {
+		return err
+	}
+	steps := o.stageOfSteps(st)
+	scope.SkipRefresh, steps.Continues = true, true // the apply has stored what its plan had read
+	return o.planAndApply(ctx, st, scope, todo, steps)
+}
+
+// ready returns the changes in the graph that can still be applied.
+func (o *rollout) ready(ctx context.Context, changes []proposal.Change) ([]proposal.Change, error) {
+	if o.progress.FailedParts() > 0 {
+		if err := o.readDependencies(ctx, o.approved); err != nil {
+			return nil, err
+		}
+	}
+	return o.progress.Ready(proposal.Where(changes, proposal.Change.InGraph)), nil
+}
+
+// scopeOf returns the scope of a plan with only some changes.
+func (o *rollout) scopeOf(ctx context.Context, todo []proposal.Change) (fleet.Scope, error) {
+	p := o.approved
+	s := proposal.Selecting{Changes: todo, Applied: o.progress.Applied}
+	if !p.Scope.Destroy { // a destroy goes the other way: it takes with it what depends on its targets
+		// Planning unchanged steps again would take most of the time of a batch. After a saved plan it is needed, because this
+		// process has not seen them, and could not check them.
+		s.Changes, s.MayLackHosts = p.WithUnchanged(todo, o.isSaved()), o.args.savedPlan != ""
+		o.isPartial = o.isPartial || slices.ContainsFunc(todo, func(c proposal.Change) bool { return c.Kind == proposal.Step })
+		if proposal.NeedsGraph(todo) {
+			var err error
+			if s.Graph, err = o.tofu.Graph(ctx); err != nil {
+				return fleet.Scope{}, o.explain(ctx, err)
+			}
+		}
+	}
+	return p.ScopeAfter(o.progress.Applied).With(p.Select(s)), nil
+}
+
+// planStage plans a scope, and checks that this does the changes that are due.
+func (o *rollout) planStage(ctx context.Context, title string, scope fleet.Scope, due []proposal.Change, steps provider.Stage) (*proposal.Proposal, error) {
+	var text bytes.Buffer
+	planned, err := o.plan(ctx, planning{scope: scope, stage: steps, text: &text, needsDetails: func(hasChanges bool) bool { return hasChanges || len(due) > 0 }})
+	if err != nil {
+		_, unprinted := text.WriteTo(o.Stderr)
+		return nil, errors.Join(err, unprinted)
+	}
+	now := o.proposalOf(scope, planned)
+	now.State = version(o.state.Served())
+	d := o.approved.Check(now, proposal.Due{Changes: due})
+	if len(d.All()) > 0 && len(d.Foreign) == 0 {
+		if _, err := text.WriteTo(o.Stderr); err != nil {
+			return nil, err
+		}
+		if err := o.tofu.ShowCircuits(o.Stderr, planned); err != nil {
+			return nil, err
+		}
+	}
+	return now, acceptDifferences(ctx, o.graph, title, d)
+}
+
+func (o *rollout) planAndApply(ctx context.Context, st schedule.Stage, scope fleet.Scope, due []proposal.Change, steps provider.Stage) error {
+	now, err := o.planStage(ctx, cmp.Or(st.Title, "the rest"), scope, due, steps)
+	if err != nil {
+		return err
+	}
+	if !now.Plan.HasChanges {
+		o.markApplied(due)
+		return nil
+	}
+	return o.applyChanges(ctx, now, due, steps)
+}
+
+func (o *rollout) markApplied(changes []proposal.Change) {
+	for _, c := range proposal.Where(changes, proposal.Change.InGraph) {
+		o.progress.Applied[c.Address] = true
+	}
+}
+
+// applyChanges applies the plan of now, which has the changes that are due. If OpenTofu fails only because of parts, it records them and
+// returns nil.
+func (o *rollout) applyChanges(ctx context.Context, now *proposal.Proposal, due []proposal.Change, steps provider.Stage) error {
+	changes := proposal.Where(now.Pending(), proposal.Change.InGraph)
+	o.report.Begin(changes)
+	steps.TakenOver, steps.Doomed = o.approved.Plan.TakenOver(), machines.Doomed(o.Setup, now.Plan)
+	for _, c := range o.approved.Of(proposal.Step) {
+		if c.Action == "create" || c.Action == "replace" {
+			steps.Created = append(steps.Created, newStep(c.Change))
+		}
+	}
+	progress, err := o.applyPlan(ctx, now, steps, o.deployer.deploy)
+	if err == nil {
+		o.markApplied(slices.Concat(changes, due))
+		return nil
+	}
+	for _, c := range changes {
+		action, isDone := progress.Done[c.Address]
+		isHalfReplaced := action == "delete" && c.Action != "delete"
+		if isDone && !isHalfReplaced && !progress.Failed[c.Address] {
+			o.progress.Applied[c.Address] = true
+		}
+	}
+	known, silent := o.progress.FailedParts(), o.silentHosts()
+	for _, c := range o.approved.Changes {
+		if !c.InGraph() || !progress.Failed[c.Address] {
+			continue
+		}
+		o.progress.Fail(c.Part())
+		if c.Part().HasSteps() {
+			o.progress.Blame(c.Host, o.stepFailure(ctx, c, silent))
+		}
+	}
+	if !isOnlyTofu(err) || o.progress.FailedParts() == known {
+		return err
+	}
+	o.failure = cmp.Or(o.failure, err)
+	return nil
+}
+
+// isOnlyTofu reports whether an error says nothing but that a command of OpenTofu has failed.
+func isOnlyTofu(err error) bool {
+	exit, ok := errors.AsType[*tofu.ExitError](err)
+	return ok && err.Error() == exit.Error()
+}
+
+// stepFailure returns the verdict of a host on which a step has failed. OpenTofu has printed the error.
+func (o *rollout) stepFailure(ctx context.Context, c proposal.Change, silent map[string]bool) tfhosts.Verdict {
+	if ctx.Err() != nil {
+		return tfhosts.Verdict{Status: tfhosts.Incomplete}
+	}
+	if silent[o.approved.Hosts[c.Host].Address] {
+		return noAnswer()
+	}
+	what, circuit := c.Address, o.approved.Circuits[c.Unit].Name
+	if _, name, _ := strings.Cut(c.Resource, "__"); c.Role.RunsHandler {
+		what = fmt.Sprintf("handler %q of circuit %s", name, circuit)
+	} else if c.Role.Position > 0 {
+		what = fmt.Sprintf("step %q of circuit %s", name, circuit)
+	}
+	return tfhosts.Verdict{Status: tfhosts.StepFailed, Sentence: what + "; its error is above"}
+}
+
+func noAnswer() tfhosts.Verdict {
+	return tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+}
+
+// runJobs deploys the keys and does the reboots of a stage, after its graph has ended with failure. A resource that has failed does not
+// hold keys back, but an apply that could not begin does. No host goes down after anything has failed.
+func (o *rollout) runJobs(ctx context.Context, st schedule.Stage, failure error) error {
+	jobs := proposal.Where(st.Changes, proposal.Change.IsJob)
+	keys := proposal.Where(jobs, func(c proposal.Change) bool { return c.Kind == proposal.Key })
+	reboots := proposal.Where(jobs, func(c proposal.Change) bool { return c.Kind == proposal.Reboot })
+	hasBegun := errors.As(failure, new(*tofu.ExitError)) && o.state.StoredCount() > 0
+	if failure == nil || hasBegun || ctx.Err() != nil {
+		o.report.Begin(keys)
+		o.deployer.deployKeys(ctx, proposal.HostsOf(keys))
+	}
+	if len(reboots) == 0 || failure != nil || o.failure != nil || len(o.progress.Blamed()) > 0 || schedule.CountFailed(o.report.Nodes()) > 0 {
+		return failure
+	}
+	o.report.Begin(reboots)
+	return o.deployer.reboot(ctx, proposal.HostsOf(reboots))
+}
+
+// end ends the rollout after a stage, and adds it to the report. later are the stages that do not begin.
+func (o *rollout) end(ctx context.Context, st schedule.Stage, later []schedule.Stage, failure error) error {
+	hasStopped := failure != nil || len(later) > 0 || o.progress.FailedParts() > 0 || o.progress.FailedHosts() > 0
+	switch {
+	case failure != nil && ctx.Err() != nil:
+		o.report.Begin(proposal.Where(o.approved.Changes, proposal.Change.Deploys)) // finish adds their verdicts
+		o.judge(true)
+		return failure // the interrupt replaces an earlier error of OpenTofu
+	case hasStopped:
+		o.noteNotBegun(st, later)
+	default:
+		failure = o.endPartialPlans(ctx)
+	}
+	o.judge(true)
+	isExplained := len(o.progress.Blamed()) > 0 && !o.report.InLockstep && !o.progress.ResourceFailed() // by the verdicts
+	if !isExplained {
+		failure = errors.Join(failure, o.failure)
+	}
+	if failure != nil || len(o.progress.Blamed()) > 0 {
+		return failure
+	}
+	return o.recordPlan(o.approved.Plan, true)
+}
+
+// noteNotBegun warns about the stages and the reboots that do not begin after a failure.
+func (o *rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
+	var titles []string
+	var changes []proposal.Change
+	for _, st := range later {
+		if changes = append(changes, st.Changes...); st.Title != "" {
+			titles = append(titles, st.String())
+		}
+	}
+	if len(titles) > 0 && failed.Title != "" && o.Verb.Name != "reboot" {
+		o.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.Title, strings.Join(titles, ", ")))
+	}
+	verdicts := o.report.Nodes()
+	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool { return c.IsJob() && !verdicts[c.Host].OnlyReboot })
+	o.report.NotBegun = proposal.HostsOf(append(proposal.Where(changes, func(c proposal.Change) bool { return c.Unit == proposal.NodesUnit }), reboots...))
+	if len(reboots) > 0 {
+		warnNotRebooted(o.Events, reboots)
+	}
+}
+
+// endPartialPlans does what no plan of only some hosts can do.
+func (o *rollout) endPartialPlans(ctx context.Context) error {
+	if !o.isPartial {
+		return nil
+	}
+	if err := o.findOutdated(ctx); err != nil || !o.approved.Plan.ChangesOutputs {
+		return err
+	}
+	return o.storeRefresh(ctx, o.approved.Scope.Only)
+}
+
+// judge adds the hosts of circuits to the report. Unless this is the end of the run, it leaves out those that have not started.
+func (o *rollout) judge(isEnd bool) {
+	verdicts, settled := o.progress.Judge()
+	for _, name := range tfhosts.SortedNames(verdicts) {
+		v := verdicts[name]
+		if !slices.Contains(o.report.Skipped, name) && (isEnd || v.Status != tfhosts.NotStarted) {
+			o.addHostVerdict(name, v)
+		}
+	}
+	for _, name := range settled {
+		if _, hasVerdict := o.report.Hosts[name]; !hasVerdict {
+			o.report.Settled = append(o.report.Settled, name)
+		}
+	}
+	o.report.InLockstep = o.progress.InLockstep(o.stages)
+}
+
+// rest returns the scope that is left after a stage that renews the proposal, and what is approved in it.
+func (o *rollout) rest(ctx context.Context) (fleet.Scope, *approval, error) {
+	p, afterMachines := o.approved, o.stages[0].Kind == schedule.Machines
+	scope := p.ScopeAfter(o.progress.Applied)
+	due := o.progress.Open(p.Pending())
+	if !afterMachines {
+		o.judge(false)
+		return scope, &approval{proposal: p, due: proposal.Due{Changes: due}}, nil
+	}
+	scope, due, err := o.withoutMissing(ctx, scope, due)
+	return scope, &approval{proposal: p, due: proposal.Due{Changes: due, AfterMachines: true, Applied: o.progress.Applied}}, err
 }

@@ -12,10 +12,10 @@ import (
 
 	"github.com/tidwall/sjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
 )
 
@@ -34,7 +34,11 @@ output "machines" {
 }
 `
 
-// roundsRig runs verbs as the command does: it loads the setup for each round.
+func allowMachines() proposal.Allowed {
+	return proposal.Allowed{string(proposal.DestroyMachine), string(proposal.ChangeMachine)}
+}
+
+// roundsRig runs verbs as the command does: it loads the setup again when the machines have changed.
 type roundsRig struct {
 	*rig
 	accept bool
@@ -81,17 +85,22 @@ func (r *roundsRig) expect(code int, deployed string, verb string, args ...strin
 	v, _ := tfhosts.LookupVerb(verb)
 	r.erasable = nil
 	o := r.runBy(v, args, func(ctx context.Context, cfg Config) error {
-		for {
-			s, err := setup.Load(ctx, setup.Options{Path: filepath.Join(r.dir, "tf-hosts.json")})
-			if err != nil {
-				return err
+		once := map[string][]byte{}
+		cfg.Reload = func(ctx context.Context, _ bool) (Loaded, error) {
+			s, err := setup.Load(ctx, setup.Options{Path: filepath.Join(r.dir, "tf-hosts.json"), ReadOnce: once})
+			if err == nil {
+				s.Backend, s.LocalAddress = r.setup.Backend, ""
 			}
-			s.Backend, s.LocalAddress, cfg.Setup, cfg.AcceptMachines, cfg.On = r.setup.Backend, "", s, r.accept, r.on
-			err = Run(ctx, cfg)
-			if !errors.As(err, &cfg.Earlier) {
-				return err
-			}
+			return Loaded{Setup: s, Hosts: cfg.Hosts}, err
 		}
+		first, err := cfg.Reload(ctx, false)
+		if err != nil {
+			return err
+		}
+		if cfg.Setup, cfg.On = first.Setup, r.on; r.accept {
+			cfg.Allow = allowMachines()
+		}
+		return Run(ctx, cfg)
 	})
 	slices.Sort(o.deployed)
 	for i, name := range o.deployed {
@@ -163,13 +172,12 @@ func TestSlowRoundsGoOnWithoutAFailedMachine(t *testing.T) {
 	}
 }
 
-func TestSavedFirstRound(t *testing.T) {
+func TestSavedPlanCreatesMachinesAndDeploys(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
-	r.expect(0, "", "plan", "-out=first", "-var=image=2", "-var=note=saved")
-	r.expect(0, "", "apply", "first")
-	r.expect(0, "", "plan", "-out=second", "-var=image=2", "-var=note=saved")
-	r.expect(0, "a! b!", "apply", "second")
+	r.expect(0, "", "plan", "-out=saved", "-var=image=2", "-var=note=saved")
+	r.expect(0, "a! b!", "apply", "saved")
 	r.wantCreated(2)
+	r.expect(0, "", "plan", "-detailed-exitcode", "-var=image=2", "-var=note=saved")
 }
 
 func TestMachinesOfAnApplyWithTargets(t *testing.T) {
@@ -313,12 +321,11 @@ func TestSlowConsentEndsWithItsRound(t *testing.T) {
 	r.expect(tfhosts.ExitFailed, "", "apply")
 }
 
-func TestSlowSavedRoundThatIsAppliedTwiceGivesNoRights(t *testing.T) {
+func TestSlowSavedPlanThatIsAppliedTwiceGivesNoRights(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	r.expect(0, "a! b!", "apply")
 	r.expect(0, "", "plan", "-out=first", `-replace=terraform_data.machine["a"]`)
-	r.expect(0, "", "apply", "first")
-	r.expect(0, "a!", "apply")
+	r.expect(0, "a!", "apply", "first")
 	r.expect(tfhosts.ExitFailed, "", "apply", "first")
 	r.expect(0, "", "apply")
 }
@@ -338,9 +345,7 @@ func TestSlowMachineWithAReusedNumberIsDeployedAgain(t *testing.T) {
 	r := newRoundsRig(t, strings.NewReplacer(`"${each.key}.test"`, `each.key == "a" ? 12345678 : 12345679`, "id = m.id, host = m.output", `id = m.output, host = "${name}.test"`).Replace(cloudText))
 	r.expect(0, "a b", "apply")
 	r.expect(0, "", "plan", "-out=first", "-var=image=2")
-	r.expect(0, "", "apply", "first")
-	r.expect(0, "", "plan", "-out=second", "-var=image=2")
-	r.expect(0, "a", "apply", "second")
+	r.expect(0, "a", "apply", "first")
 
 	// In between, the file has no entry.
 	r.write("infra/fails.a", "")
@@ -350,17 +355,6 @@ func TestSlowMachineWithAReusedNumberIsDeployedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.expect(0, "a", "apply", "-var=image=3", "-auto-approve")
-}
-
-func TestMachineIsReplacedAlthoughAnotherResourceWithItsIDStays(t *testing.T) {
-	id := map[string]any{"id": float64(12345678)}
-	s := &session{Config: &Config{Setup: &tfhosts.Setup{Machines: map[string]tfhosts.Machine{"a": {ID: "12345678"}}}}, fleet: &fleet{}, notes: &workdir.Machines{}}
-	changes, err := s.compareMachines(&tofu.Planned{Machines: tofu.Output{Unknown: true}, Others: []tofu.Change{
-		{Address: "cloud_server.a", Action: "replace", Before: id}, {Address: "cloud_power.a", Action: "update", Before: id},
-	}})
-	if c := changes["a"]; err != nil || c.action != machineReplaced || !slices.Equal(c.loses, []string{"cloud_server.a"}) {
-		t.Errorf("got %#v, %v", c, err)
-	}
 }
 
 func TestSlowSecondRoundReplacesWhatThePlanHasShown(t *testing.T) {

@@ -1,9 +1,9 @@
-// Package bootstrap runs one verb on the graph of a setup: apply, plan, destroy and so on, up to
-// the verdict of each node. Run is the main function. OpenTofu plans and applies; the packages
-// below find the state, build the systems and deploy the nodes.
+// Package bootstrap runs one verb on the graph of a setup: apply, plan, destroy and so on, up to the verdict of each host. Run is the
+// main function, and apply.go has the story of an apply. OpenTofu plans and applies; the packages below decide what happens in which
+// order, find the state, build the systems and deploy the nodes.
 //
 // During an apply, OpenTofu starts "tf-hosts run" for each node. That process passes the node over a socket
-// to this one, which deploys it: see handover.go, fleet.deploy and runner.Deploy.
+// to this one, which deploys it: see handover.go, deployer.deploy and runner.Deploy.
 //
 // It does not know the output device: text goes to the writers of Config, tables to its Display, and
 // everything else is an event.
@@ -15,118 +15,140 @@ import (
 	"fmt"
 	"slices"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Run runs one verb. An apply may return a *NextRound. tfhosts.ExitCodeOf returns the exit code for its error. When ctx ends, Run
-// still completes what must not be interrupted: activations on hosts, and storing the state.
+// run has the parts of one run of a verb.
+type run struct {
+	*graph
+	systems  *systems
+	survey   *survey
+	machines *machineFile
+	deployer *deployer
+	report   *schedule.Report
+	// abort cancels the context of the run.
+	abort context.CancelCauseFunc
+}
+
+// prepare checks the arguments, opens the working directory and finds OpenTofu. It does not open any connection.
+func prepare(ctx context.Context, cfg *Config) (*run, error) {
+	report := &schedule.Report{}
+	g, err := openGraph(ctx, cfg, report.HasFailed)
+	if err != nil {
+		return nil, err
+	}
+	return newRun(g, report), nil
+}
+
+func newRun(g *graph, report *schedule.Report) *run {
+	r := &run{graph: g, report: report, systems: newSystems(g), machines: newMachineFile(g)}
+	r.survey = newSurvey(g, r.systems)
+	r.deployer = newDeployer(r)
+	return r
+}
+
+func (r *run) close() error {
+	r.survey.stop()
+	r.systems.stopEarlyBuilds()
+	return r.graph.close()
+}
+
+// Run runs one verb. tfhosts.ExitCodeOf returns the exit code for its error. When ctx ends, Run still completes what must not be
+// interrupted: activations on hosts, and storing the state.
 func Run(ctx context.Context, cfg Config) (err error) {
-	s, err := prepare(ctx, &cfg)
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	r, err := prepare(ctx, &cfg)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, s.close()) }()
-	if s.Verb.Name == "validate" { // needs no state
-		s.state, err = state.OpenLocal(s.dir, s.stateConfig())
-	} else {
-		if !s.Verbose { // a server that does not answer is asked for some seconds
-			s.Events.Step("state", "looking for the state")
+	r.abort = abort
+	defer func() { err = errors.Join(err, r.close()) }()
+	if err := r.openState(ctx); err != nil {
+		return err
+	}
+	if err := r.checkState(ctx); err != nil {
+		return err
+	}
+	scope, some, err := r.selectNodes(ctx)
+	if err != nil || !some { // --on-failed may select none
+		return err
+	}
+	if err := r.machines.open(ctx); err != nil {
+		return err
+	}
+	if r.Verb.NeedsNodes {
+		if err := r.survey.begin(ctx, scope); err != nil {
+			return err
 		}
-		s.state, err = state.Open(ctx, s.dir, s.stateConfig())
+		if err := r.evaluateFirst(ctx, scope); err != nil {
+			return err
+		}
 	}
-	if err != nil {
+	switch r.Verb.Name {
+	case "plan":
+		return r.apply(ctx, scope)
+	case "apply", "reboot":
+		return r.finish(ctx, r.apply(ctx, scope))
+	case "destroy":
+		return r.destroy(ctx, scope)
+	}
+	if err := r.connect(ctx); err != nil {
 		return err
 	}
-	place := s.state.Place
-	if s.Verb.Name == "apply" && place == state.InFile {
+	switch r.Verb.Name {
+	case "drift":
+		return drift(ctx, r.graph, scope)
+	case "forget":
+		return forget(ctx, r.graph)
+	}
+	if scope, err = r.selectHosts(ctx, scope); err != nil {
+		return err
+	}
+	return r.runCommand(ctx, scope)
+}
+
+// checkState refuses a state with which the verb would do harm.
+func (g *graph) checkState(ctx context.Context) error {
+	if g.Verb.Name == "apply" && g.state.Place == state.InFile {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the fleet and its state server again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
 			errors.New("the last destroy moved the state from its server to this machine"))
 	}
-	if err := s.checkSecondFleet(ctx); err != nil {
+	if g.Verb.Name == "reboot" && g.state.Place != state.OnBackend {
+		return errNotOnBackend()
+	}
+	if err := checkSecondFleet(ctx, g); err != nil {
 		return err
 	}
-	if err := s.checkEmptySetup(ctx); err != nil {
-		return err
-	}
-	if some, err := s.selectNodes(ctx); err != nil || !some { // --on-failed may select none
-		return err
-	}
-	if err := s.openMachines(ctx); err != nil {
-		return err
-	}
-	hasRounds := s.changesMachines() && s.Verb.Name == "apply"
-	if hasRounds {
-		if err := s.meetMachines(ctx); err != nil {
-			return err
-		}
-		if s.Earlier != nil && s.args.savedPlan != "" {
-			return s.finishSavedRound(ctx)
-		}
-	}
-	if s.Verb.NeedsNodes {
-		if err := s.startAsking(ctx); err != nil {
-			return err
-		}
-		if err := s.evaluate(ctx); err != nil {
-			return err
-		}
-	}
-	if hasRounds {
-		if err := s.firstRound(ctx); errors.Is(err, errNoneReady) {
-			return s.finish(ctx, applied{}, nil)
-		} else if err != nil {
-			return err
-		}
-	}
-	switch {
-	case s.Verb.Name == "reboot":
-		return s.rebootFleet(ctx)
-	case place == state.NoBackend, place == state.Unmoved: // only with BOOTSTRAP=1, which is for apply
-		return s.runTwoCycles(ctx)
-	case s.Verb.Name == "destroy":
-		return s.destroy(ctx)
-	}
-	if err := s.connectTofu(ctx); err != nil {
-		return err
-	}
-	switch s.Verb.Name {
-	case "apply":
-		return s.apply(ctx, applied{})
-	case "plan":
-		return s.plan(ctx)
-	case "drift":
-		return s.drift(ctx)
-	case "forget":
-		return s.forget(ctx)
-	}
-	return s.runCommand(ctx)
+	return checkEmptySetup(ctx, g)
 }
 
 // runCommand runs a verb that is a single command of OpenTofu.
-func (s *session) runCommand(ctx context.Context) (err error) {
-	operands, isPush := slices.Clone(s.args.operands), s.Verb.Name == "state-push"
+func (g *graph) runCommand(ctx context.Context, scope fleet.Scope) (err error) {
+	operands, isPush := slices.Clone(g.args.operands), g.Verb.Name == "state-push"
 	if isPush && (operands[0] == "-" || operands[0] == "/dev/stdin") {
-		if operands[0], err = s.tofu.Spool(s.Stdin, ""); err != nil {
+		if operands[0], err = g.tofu.Spool(g.Stdin, ""); err != nil {
 			return fmt.Errorf("reading the state from stdin: %w", err)
 		}
 	}
-	if len(operands) > 0 && (isPush || s.Verb.Name == "show") {
-		operands[0] = absolute(s.CallerDir, operands[0])
+	if len(operands) > 0 && (isPush || g.Verb.Name == "show") {
+		operands[0] = absolute(g.CallerDir, operands[0])
 	}
-	if err := s.Fault.At("verb." + s.Verb.Name); err != nil {
+	if err := g.Fault.At("verb." + g.Verb.Name); err != nil {
 		return err
 	}
-	if err := s.selectHosts(ctx); err != nil {
+	g.setStage(scope, provider.Stage{})
+	err = g.tofu.RunVerb(ctx, scope, g.args.flags, operands, g.args.parallelism, g.Stdout)
+	if err := g.state.SaveRejected(); err != nil {
 		return err
 	}
-	err = s.tofu.RunVerb(ctx, s.args.flags, operands, s.args.parallelism, s.Stdout)
-	if err := s.state.SaveRejected(); err != nil {
-		return err
-	}
-	switch err = s.explain(ctx, err); {
-	case err == nil && s.Verb.Name == "force-unlock":
-		s.Events.Send(tfhosts.Event{
+	switch err = g.explain(ctx, err); {
+	case err == nil && g.Verb.Name == "force-unlock":
+		g.Events.Send(tfhosts.Event{
 			Kind: tfhosts.EventWarning, Op: "state", Message: "the run that held the lock may have changed hosts without storing that in the state",
 			Hint: tfhosts.Advise("to bring all hosts to your setup", tfhosts.Cmd("apply", "--redeploy", redeployDrifted)),
 		})
@@ -134,23 +156,23 @@ func (s *session) runCommand(ctx context.Context) (err error) {
 	case !isPush:
 		return err
 	case err != nil:
-		return s.state.PushError(err)
+		return g.state.PushError(err)
 	}
-	return s.state.GiveUpWaiting()
+	return g.state.GiveUpWaiting()
 }
 
 // UpgradeProviders pins the newest versions of the providers that the configuration allows, like "tofu init
 // -upgrade". It needs no state and no node.
 func UpgradeProviders(ctx context.Context, cfg Config) (err error) {
 	cfg.Verb, _ = tfhosts.LookupVerb("validate") // which needs the same parts of a run
-	s, err := prepare(ctx, &cfg)
+	g, err := openGraph(ctx, &cfg, nil)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, s.close()) }()
-	if s.state, err = state.OpenLocal(s.dir, s.stateConfig()); err != nil {
+	defer func() { err = errors.Join(err, g.close()) }()
+	if err := g.openState(ctx); err != nil {
 		return err
 	}
-	s.args.upgrade = true
-	return s.connectTofu(ctx)
+	g.args.upgrade = true
+	return g.connect(ctx)
 }

@@ -8,7 +8,10 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
@@ -83,179 +86,209 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 	return node, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("unknown node %q", name))
 }
 
-// selectNodes limits the run to the nodes of --on and --on-failed. It returns false if there are none. A
+// selectNodes returns the scope of the arguments, limited to the nodes of --on and --on-failed. some is false if they select nothing. A
 // node that a submission turns off can be selected, too: it then leaves the graph.
-func (s *session) selectNodes(ctx context.Context) (some bool, err error) {
-	if len(s.On) == 0 && !s.OnFailed {
-		return true, nil
+func (r *run) selectNodes(ctx context.Context) (scope fleet.Scope, some bool, err error) {
+	scope = r.args.scope
+	// A selection never changes a machine, so with machines even '*' is less than everything.
+	selectsAll := len(r.On) == 0 || slices.Equal(tfhosts.Selectors(r.On), []string{"*"}) && r.Setup.MachinesFile == ""
+	if selectsAll && !r.OnFailed {
+		return withServer(r.graph, scope), true, nil
 	}
-	s.selected = slices.DeleteFunc(tfhosts.SortedNames(s.Setup.Nodes), func(name string) bool { return !s.Setup.InGraph(name) })
-	all := len(s.selected)
-	if len(s.On) > 0 {
-		on := tfhosts.Matching(s.Setup.Nodes, s.On) // checkSelection or selectHosts refuses unknown names
-		s.selected = slices.DeleteFunc(s.selected, func(name string) bool { return !slices.Contains(on, name) })
+	names := slices.DeleteFunc(tfhosts.SortedNames(r.Setup.Nodes), func(name string) bool { return !r.Setup.InGraph(name) })
+	if len(r.On) > 0 {
+		on := tfhosts.Matching(r.Setup.Nodes, r.On) // checkSelection or selectHosts refuses unknown names
+		names = slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(on, name) })
 	}
-	mayHaveHosts := s.selectsHosts()
-	if s.OnFailed {
-		record, err := workdir.ReadRecord(s.dir.Path)
-		if err != nil {
-			return false, tfhosts.WithExit(tfhosts.ExitFailed, "run it without --on-failed: the next apply writes a new file", err)
+	mayHaveHosts := r.selectsHosts(scope)
+	if r.OnFailed {
+		var hostsFailed bool
+		if names, hostsFailed, err = failedNodes(ctx, r.graph, names); err != nil {
+			return scope, false, err
 		}
-		body, err := s.readableState(ctx)
-		if err != nil {
-			return false, err
-		}
-		stored, err := state.Nodes(body)
-		if err != nil {
-			return false, err
-		}
-		mayHaveHosts = mayHaveHosts && countFailed(record.Hosts) > 0
-		s.selected = slices.DeleteFunc(s.selected, func(name string) bool {
-			last, tried := record.Nodes[name] // the state does not show failures of keys, or that all builds failed
-			return !stored[name].Tainted && (!tried || !last.Failed())
-		})
-		if record.Run == "" && bytes.Contains(body, []byte(provider.Source)) {
-			const unknown = "--on-failed cannot find the failed hosts of circuits, because no apply has run on this machine"
-			if len(s.selected) == 0 {
-				return false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on-failed: an apply does only what is left", errors.New(unknown))
-			}
-			s.Events.Warn("steps", unknown+"; selecting only the failed nodes")
+		mayHaveHosts = mayHaveHosts && hostsFailed
+	}
+	if len(names) == 0 && !mayHaveHosts {
+		r.Events.Notice("no host failed in its last deploy: nothing to do")
+		return scope, false, nil
+	}
+	for _, address := range scope.Replace {
+		if tfhosts.NodeOf(address) == address && r.Setup.MachinesFile != "" {
+			return scope, false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on", fmt.Errorf("a selection of nodes never changes a machine, so it cannot replace %s", address))
 		}
 	}
-	if len(s.selected) == 0 && !mayHaveHosts {
-		s.Events.Notice("no host failed in its last deploy: nothing to do")
-		return false, nil
+	return withServer(r.graph, scope.With(fleet.Selection{Nodes: names})), true, nil
+}
+
+// failedNodes returns those of some nodes whose last deploy has failed, and whether that is so for a host of a circuit.
+func failedNodes(ctx context.Context, g *graph, names []string) (failed []string, hostsFailed bool, err error) {
+	record, err := workdir.ReadRecord(g.dir.Path)
+	if err != nil {
+		return nil, false, tfhosts.WithExit(tfhosts.ExitFailed, "run it without --on-failed: the next apply writes a new file", err)
 	}
-	for _, flag := range s.args.flags {
-		if node, replaces := replacedBy(flag); replaces && flag == "-replace="+node && s.Setup.MachinesFile != "" {
-			return false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on", fmt.Errorf("a selection of nodes never changes a machine, so it cannot replace %s", node))
+	body, err := g.readableState(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	stored, err := state.Nodes(body)
+	if err != nil {
+		return nil, false, err
+	}
+	failed = slices.DeleteFunc(names, func(name string) bool {
+		last, tried := record.Nodes[name] // the state does not show failures of keys, or that all builds failed
+		return !stored[name].Tainted && (!tried || !last.Failed())
+	})
+	if record.Run == "" && bytes.Contains(body, []byte(provider.Source)) {
+		const unknown = "--on-failed cannot find the failed hosts of circuits, because no apply has run on this machine"
+		if len(failed) == 0 {
+			return nil, false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on-failed: an apply does only what is left", errors.New(unknown))
 		}
+		g.Events.Warn("steps", unknown+"; selecting only the failed nodes")
 	}
-	if len(s.selected) < all || s.Setup.MachinesFile != "" { // a selection never changes a machine
-		s.args.flags = append(s.args.flags, targets(s.selected)...)
-		if len(s.selected) == 0 {
-			s.args.flags = append(s.args.flags, noNode)
-		}
-	}
-	return true, nil
+	return failed, schedule.CountFailed(record.Hosts) > 0, nil
 }
 
 // selectsHosts reports whether a selection may cover hosts of circuits. OpenTofu cannot destroy the steps of only one host.
-func (c *Config) selectsHosts() bool {
-	return len(c.Setup.Circuits) > 0 && slices.Contains([]string{"apply", "plan", "refresh"}, c.Verb.Name) && !IsFlagOn(c.Args, "destroy", false)
+func (c *Config) selectsHosts(scope fleet.Scope) bool {
+	return len(c.Setup.Circuits) > 0 && slices.Contains([]string{"apply", "plan", "refresh"}, c.Verb.Name) && !scope.Destroy
 }
 
-// selectHosts limits the plans of the run to the hosts of circuits that --on and --on-failed select, and that --skip-unreachable does
-// not leave out.
-func (s *session) selectHosts(ctx context.Context) (err error) {
-	isSelection := len(s.On) > 0 || s.OnFailed
-	if !isSelection && !s.SkipUnreachable || !s.selectsHosts() {
-		return nil
+// selectHosts adds the steps of the hosts of --on and --on-failed to a scope, and leaves out the hosts of --skip-unreachable.
+func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
+	isSelection, skips := scope.Only != nil && (len(r.On) > 0 || r.OnFailed), r.SkipUnreachable && !scope.Destroy
+	if !skips && (!isSelection || !r.selectsHosts(scope)) {
+		return scope, nil
 	}
-	set := &hostSet{}
-	if s.SkipUnreachable {
-		s.Steps.SkipUnreachable()
+	listed, names, err := r.listSelected(ctx, scope)
+	if err != nil {
+		return scope, err
 	}
-	if s.tofu.HasCircuits() || s.SkipUnreachable {
-		if set, err = s.listHosts(ctx, nil); err != nil {
-			return err
+	if skips {
+		if r.report.Skipped, err = r.skipUnreachable(ctx, listed, scope, names); err != nil {
+			return scope, err
 		}
 	}
-	parts, err := s.selectedParts(set)
-	if err == nil && s.SkipUnreachable {
-		parts, err = s.withoutUnreachable(ctx, parts)
+	if !isSelection && len(r.report.Skipped) == 0 {
+		return scope, nil
 	}
-	isNarrow := slices.ContainsFunc(s.args.flags, narrows)
-	if err != nil || len(set.parts) == 0 || len(parts) == len(set.parts) && !isNarrow {
-		return err
-	}
-	nodes := s.selected
-	if nodes == nil { // only dead hosts are left out
-		nodes = slices.Concat(tfhosts.SortedNames(s.fleet.nodes), namesOf(set.planned.Nodes))
-		others := slices.DeleteFunc(slices.Clone(set.planned.Others), isStep)
-		if parts = append(parts, &part{instances: others}); len(parts) == 1 && len(others)+len(nodes) == 0 {
-			return tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host of the circuits answers"))
+
+	s := proposal.Selecting{KeepsMachines: isSelection}
+	var skipped []string
+	for _, c := range listed.Changes {
+		_, isDeferred := r.machines.deferred[c.Host]
+		switch {
+		case c.Kind == proposal.Step && slices.Contains(r.report.Skipped, c.Host):
+			skipped = append(skipped, c.ResourceAddress())
+		case c.Kind == proposal.Step && slices.Contains(names, c.Host) && !isDeferred, c.Kind == proposal.Resource && !isSelection:
+			s.Changes = append(s.Changes, c)
 		}
 	}
-	s.listed, s.selection = set, limit{}
-	if s.selection, err = s.limitTo(ctx, set, parts, "selection"); err != nil {
-		return err
+	if len(s.Changes) > 0 {
+		if s.Graph, err = r.tofu.Graph(ctx); err != nil {
+			return scope, r.explain(ctx, err)
+		}
 	}
-	if i := slices.IndexFunc(set.planned.Others, func(c tofu.Change) bool { return c.Was != "" && isStep(c) && !s.selection.within[c.Address] }); i >= 0 {
-		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("first store the new names, which changes no host", tfhosts.Cmd("apply", "-refresh-only")),
-			fmt.Errorf("OpenTofu cannot plan only some hosts while a moved block renames %s", set.planned.Others[i].Was))
+	only := listed.Select(s)
+	only.Nodes = slices.Concat(tfhosts.SortedNames(r.nodes), proposal.HostsOf(proposal.Where(listed.Changes, proposal.Change.Leaves)))
+	if scope.Only != nil {
+		only.Nodes = slices.Clone(scope.Only.Nodes)
 	}
-	if !isNarrow {
-		s.args.flags = slices.Concat(s.args.flags, targets(nodes))
+	only.Nodes = slices.DeleteFunc(only.Nodes, func(name string) bool { return slices.Contains(r.report.Skipped, name) })
+	only.HasResources, only.Skipped = !isSelection, slices.Compact(skipped)
+	if !isSelection && len(only.Nodes)+len(only.Instances) == 0 {
+		return scope, tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host answers"))
 	}
-	s.args.flags = slices.Concat(s.args.flags, s.selection.flags)
-	return s.use(s.selection)
+	for _, c := range listed.Changes {
+		if c.Kind == proposal.Step && c.Was != "" && !slices.Contains(only.Instances, c.Address) {
+			return scope, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("first store the new names, which changes no host", tfhosts.Cmd("apply", "-refresh-only")),
+				fmt.Errorf("OpenTofu cannot plan only some hosts while a moved block renames %s", c.Was))
+		}
+	}
+	return scope.With(only), nil
 }
 
-// selectedParts returns the parts of the hosts that --on and --on-failed select.
-func (s *session) selectedParts(set *hostSet) (parts []*part, err error) {
-	names := tfhosts.SortedNames(set.hosts)
-	if len(s.On) > 0 {
-		if names, err = set.selectFrom(s.Setup, s.On); err != nil {
-			return nil, err
+// listSelected returns all hosts with their steps, and the names of those that --on and --on-failed select.
+func (r *run) listSelected(ctx context.Context, scope fleet.Scope) (listed *proposal.Proposal, names []string, err error) {
+	whole := scope
+	whole.Only = nil
+	listed = r.proposalOf(whole, &tofu.Planned{})
+	if r.tofu.HasCircuits() || r.SkipUnreachable && (len(r.Setup.Circuits) > 0 || scope.Only == nil) {
+		if listed, err = r.list(ctx, whole); err != nil {
+			return nil, nil, err
 		}
 	}
-	if s.OnFailed {
-		record, err := workdir.ReadRecord(s.dir.Path)
+	for i, patterns := range r.args.waves {
+		if _, err := listed.Hosts.Select(patterns); err != nil && !r.Setup.HasUnread() && r.Verb.Name == "apply" {
+			return nil, nil, fmt.Errorf("runner.waves[%d]: %w", i, err)
+		}
+	}
+	names = tfhosts.SortedNames(listed.Hosts)
+	if len(r.On) > 0 {
+		if names, err = listed.Hosts.Select(r.On); err != nil {
+			return nil, nil, err
+		}
+	}
+	if r.OnFailed {
+		record, err := workdir.ReadRecord(r.dir.Path)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 		names = slices.DeleteFunc(names, func(name string) bool { last, tried := record.Hosts[name]; return !tried || !last.Failed() })
 	}
-	for _, name := range names {
-		h := set.hosts[name]
-		if h.node != "" && s.fleet.nodes[h.node].Unread() != nil {
-			return nil, ErrNeedsAllNodes
-		}
-		parts = append(parts, h.parts...)
+	needsNode := func(name string) bool { return len(listed.Hosts[name].Steps) > 0 && r.nodes[name].Unread() != nil }
+	if !slices.ContainsFunc(names, needsNode) || r.systems.hasAllNodes {
+		return listed, names, nil
 	}
-	return parts, nil
+	if err := r.readAllNodes(ctx, scope); err != nil {
+		return nil, nil, err
+	}
+	if err := errors.Join(r.evaluateFirst(ctx, scope), r.connect(ctx)); err != nil {
+		return nil, nil, err
+	}
+	return r.listSelected(ctx, scope)
 }
 
 // redeployDrifted is the value of --redeploy for all nodes that have drifted.
 const redeployDrifted = "drifted"
 
-// addRedeploys adds a -replace flag for each selected node of --redeploy or --install-bootloader. Nodes that the first
-// cycle of a bootstrap has just deployed are left out.
-func (s *session) addRedeploys(ctx context.Context) error {
-	again := slices.Clone(s.Redeploy)
-	if s.Setup.Runner.RedeployDrifted && s.asksAll() {
-		again = append(again, redeployDrifted)
+// withRedeploys returns a scope that also replaces its nodes of --install, --redeploy and --install-bootloader.
+func (r *run) withRedeploys(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
+	for _, name := range r.Install {
+		if _, inGraph := r.nodes[name]; !inGraph && r.Setup.InGraph(name) {
+			return scope, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("--install: DEPLOYMENT turns off %q", name))
+		}
 	}
-	members := slices.DeleteFunc(tfhosts.SortedNames(s.fleet.nodes), func(name string) bool {
-		return s.selected != nil && !slices.Contains(s.selected, name)
-	})
-	if slices.Contains(again, redeployDrifted) {
-		drifted, err := s.drifted(ctx, members)
+	members := tfhosts.SortedNames(r.nodes)
+	if scope.Only != nil {
+		members, _ = scope.Nodes(members)
+	}
+	again := slices.Concat(r.Install, r.Redeploy)
+	bySetup := r.Setup.Runner.RedeployDrifted && scope.Updates() && !scope.SkipRefresh
+	if bySetup || slices.Contains(r.Redeploy, redeployDrifted) {
+		drifted, err := driftedNodes(ctx, r.survey, members)
 		if err != nil {
-			return err
+			return scope, err
 		}
 		again = append(again, drifted...)
 	}
-	done := s.fleet.allVerdicts()
 	for _, name := range members {
-		if _, deployed := done[name]; !deployed && (slices.Contains(again, name) || s.Setup.Nodes[name].Runner.InstallBootloader) {
-			s.args.flags = append(s.args.flags, "-replace="+tfhosts.NodeAddress(name))
+		if slices.Contains(again, name) || r.Setup.Nodes[name].Runner.InstallBootloader {
+			scope = scope.Replacing(tfhosts.NodeAddress(name))
 		}
 	}
-	return nil
+	return scope, nil
 }
 
-// drifted returns the nodes whose hosts have drifted. It warns about hosts that it cannot look at.
-func (s *session) drifted(ctx context.Context, names []string) ([]string, error) {
+// driftedNodes returns the nodes whose hosts have drifted. It warns about hosts that it cannot look at.
+func driftedNodes(ctx context.Context, s *survey, names []string) ([]string, error) {
 	s.Events.Step("observe", "checking the hosts for drift")
-	s.fleet.asking.Wait()
-	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return s.fleet.answers[name].Status != "" }) // checkHosts warns
+	s.asking.Wait()
+	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return s.answers[name].Status != "" }) // addTo warns
 	body, err := s.currentState(ctx)
 	if err != nil {
 		return nil, err
 	}
-	seen, err := s.compareNodes(ctx, names, body)
+	seen, err := compareNodes(ctx, s.graph, names, body)
 	if err != nil {
 		return nil, err
 	}

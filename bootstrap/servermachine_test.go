@@ -89,12 +89,12 @@ func (r cloudRig) do(code int, verb string, args ...string) (outcome, []string) 
 	}
 	v, _ := tfhosts.LookupVerb(verb)
 	out := r.runBy(v, args, func(ctx context.Context, cfg Config) error {
-		for {
-			err := Run(ctx, cfg)
-			if r.load(); !errors.As(err, &cfg.Earlier) {
-				return err
-			}
+		defer r.load()
+		cfg.Reload = func(context.Context, bool) (Loaded, error) {
+			r.load()
+			return Loaded{Setup: r.setup, Hosts: cfg.Hosts, Steps: cfg.Steps}, nil
 		}
+		return Run(ctx, cfg)
 	})
 	if out.code != code {
 		r.t.Fatalf("%s %q: code %d (%v), want %d\n%s\n%s", verb, args, out.code, out.err, code, tail(out.stdout), tail(out.stderr))
@@ -269,13 +269,13 @@ func TestSlowNoApplyTakesTheServerAway(t *testing.T) {
 	if out := r.logs(bothCreated(), 0, "bootstrap", "-replace=prod.state"); len(out.deployed) != 2 {
 		t.Errorf("deployed %q, want each node once", out.deployed)
 	}
-	r.configure = func(c *Config) { c.AcceptMachines = true }
+	r.configure = func(c *Config) { c.Allow = allowMachines() }
 
-	// A plan from a checkout without the setting "machines" has no notes.
+	// A plan from a checkout without the setting "machines" says nothing about them.
 	r.runBy(tfhosts.Verb{}, nil, func(ctx context.Context, cfg Config) error {
 		other := *r.setup
 		other.MachinesFile, other.Machines = "", nil
-		cfg.Setup, cfg.Args = &other, []string{"-destroy", "-target=" + serverVM, "-out=saved"}
+		cfg.Setup, cfg.Args = &other, []string{"-replace=" + serverVM, "-out=saved"}
 		cfg.Verb, _ = tfhosts.LookupVerb("plan")
 		if err := Run(ctx, cfg); err != nil {
 			t.Fatal(err)

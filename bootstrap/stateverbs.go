@@ -20,11 +20,11 @@ func Migrate(ctx context.Context, cfg Config) (err error) {
 			return err
 		}
 	}
-	s, err := prepare(ctx, &cfg)
+	g, err := openGraph(ctx, &cfg, nil)
 	if err != nil {
 		return err
 	}
-	return errors.Join(state.Migrate(ctx, s.dir, s.stateConfig(), cfg.MoveFrom), s.close())
+	return errors.Join(state.Migrate(ctx, g.dir, g.stateConfig(), cfg.MoveFrom), g.close())
 }
 
 // VerbRestore is the verb "state-restore". It does not run OpenTofu.
@@ -34,9 +34,9 @@ func VerbRestore() tfhosts.Verb { return tfhosts.Verb{Name: "state-restore", Wri
 // working directory instead, for a backend whose machine is gone.
 func Restore(ctx context.Context, cfg Config, local bool) error {
 	cfg.Verb, cfg.Deployment = VerbRestore(), ""
-	s, err := prepare(ctx, &cfg)
+	g, err := openGraph(ctx, &cfg, nil)
 	if err != nil {
 		return err
 	}
-	return errors.Join(state.Restore(ctx, s.dir, s.stateConfig(), local), s.close())
+	return errors.Join(state.Restore(ctx, g.dir, g.stateConfig(), local), g.close())
 }

@@ -195,12 +195,12 @@ func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error
 	if own.Args, err = WithEnvArgs(own.Verb, c.Args, c.Environ, c.Setup.RootModule); err != nil {
 		return nil, err
 	}
-	s, err := prepare(ctx, &own)
+	g, err := openGraph(ctx, &own, nil)
 	if err != nil {
 		return nil, err
 	}
-	body, err = s.tofu.Readable(ctx, body)
-	return body, errors.Join(err, s.close())
+	body, err = g.tofu.Readable(ctx, body)
+	return body, errors.Join(err, g.close())
 }
 
 // wanted returns what nodes should run according to a state. If the state cannot be read (err), that is unknown for all of
@@ -284,6 +284,10 @@ func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all
 func (c *Config) addPending(ctx context.Context, seen []tfhosts.Observed, all map[string]wanted, identities map[string]string) {
 	for i := range seen {
 		id := identities[seen[i].Node]
+		if seen[i].Tainted && slices.Contains([]string{"failed", "interrupted", string(tfhosts.RolledBack)}, seen[i].Reason) && seen[i].Runs(id) {
+			seen[i].Tainted, seen[i].Reason, seen[i].Wanted = false, "", seen[i].Running // only the state remembers that run
+			continue
+		}
 		if id == "" || id == all[seen[i].Node].Triggers.ConfigIdentity && !seen[i].Tainted {
 			continue
 		}

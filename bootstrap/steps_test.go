@@ -33,8 +33,8 @@ func TestRefreshesAll(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			s := &session{Config: &Config{Verb: verb}, args: args, waves: tt.waves}
-			if got := s.refreshesAll(); got != tt.want {
+			args.waves = tt.waves
+			if got := args.refreshesAll(verb); got != tt.want {
 				t.Errorf("got %t, want %t", got, tt.want)
 			}
 		})

@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -111,8 +113,8 @@ func (c *Config) checkNames(names []string) (map[string]bool, error) {
 	case len(unknown) > 0:
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "correct published_names_expr, or add these nodes to the setup",
 			fmt.Errorf("published_names_expr returned nodes that are not in the setup: %s", strings.Join(unknown, ", ")))
-	case len(names) == 0 && !c.AllowEmpty:
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "to turn off all nodes: --allow-empty",
+	case len(names) == 0 && !c.Allow.Has(proposal.Empty, ""):
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "to turn off all nodes: --allow empty",
 			errors.New("DEPLOYMENT turns off every node"))
 	case self != nil && !kept[self.Node] && (len(names) > 0 || c.Bootstrap):
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "change DEPLOYMENT so that it keeps this node",
@@ -121,9 +123,20 @@ func (c *Config) checkNames(names []string) (map[string]bool, error) {
 	return kept, nil
 }
 
-// graphNodes returns the nodes that are in the graph.
+// graphNodes returns the nodes that are in the graph, with the settings of this run.
 func (c *Config) graphNodes() nodes.Set {
 	set := nodes.Of(c.Setup)
 	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !c.Setup.InGraph(name) || c.kept != nil && !c.kept[name] })
+	for name, n := range set {
+		// As in colmena, the goal of a reboot is boot, unless --goal changes it.
+		if c.Reboot || c.reboots[name] == proposal.RebootAlways && !n.Settings.Reboot {
+			n.Settings.Reboot, n.Settings.Goal = true, "boot"
+		}
+		if c.reboots[name] == proposal.RebootIfNeeded || c.Verb.Name == "reboot" {
+			n.Settings.RebootIfNeeded = new(true)
+		}
+		n.Settings.Goal = cmp.Or(c.Goal, n.Settings.Goal)
+		set[name] = n
+	}
 	return set
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -69,9 +70,9 @@ func TestDeploymentTurnsNodesOff(t *testing.T) {
 	if out := r.submitted("plan", "submission.json", nil, "-detailed-exitcode"); out.code != 0 {
 		t.Errorf("plan from the file: code %d (%v), want 0", out.code, out.err)
 	}
-	// All nodes can be turned off with --allow-empty, and the state still counts as that of this
+	// All nodes can be turned off with --allow empty, and the state still counts as that of this
 	// setup.
-	if out := r.submitted("apply", `{}`, func(c *Config) { c.AllowEmpty = true }); out.code != 0 {
+	if out := r.submitted("apply", `{}`, func(c *Config) { c.Allow = proposal.Allowed{"empty"} }); out.code != 0 {
 		t.Errorf("apply of none: code %d (%v), want 0", out.code, out.err)
 	}
 	if out := r.want(0, "state-list"); out.stdout != "" {
@@ -97,10 +98,10 @@ func TestDeploymentRefuses(t *testing.T) {
 		"empty":               {submission: `{"keep": []}`, want: "every node"},
 		"without the backend": {submission: `{"keep": ["prod.app1"]}`, want: `"prod.app0"`},
 		"without the backend, though empty is allowed": {
-			submission: `{"keep": ["prod.app1"]}`, change: func(c *Config) { c.AllowEmpty = true }, want: `"prod.app0"`,
+			submission: `{"keep": ["prod.app1"]}`, change: func(c *Config) { c.Allow = proposal.Allowed{"empty"} }, want: `"prod.app0"`,
 		},
 		"empty in a bootstrap": {
-			submission: `{}`, change: func(c *Config) { c.AllowEmpty, c.Bootstrap = true, true }, want: `"prod.app0"`,
+			submission: `{}`, change: func(c *Config) { c.Allow, c.Bootstrap = proposal.Allowed{"empty"}, true }, want: `"prod.app0"`,
 		},
 		"no expression": {
 			submission: `{}`, want: "DEPLOYMENT",

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -17,7 +19,7 @@ import (
 //
 // A flag reaches OpenTofu in three steps. The command line moves it behind "--"
 // (cmd/tf-hosts/commandline.go). parseArguments refuses it, keeps it for tf-hosts, or makes its
-// path absolute. The verb's command gets it with arguments.flags.
+// path absolute. The verb's command gets it with arguments.scope or arguments.flags.
 type tofuFlag struct {
 	// value: it has a value, which may be the next word.
 	value bool
@@ -93,16 +95,6 @@ func IsTofuFlag(name string) bool {
 	return ok
 }
 
-// flagNamed returns the table's entry for a flag such as "-target=x".
-func flagNamed(flag string) tofuFlag {
-	name, _, _ := strings.Cut(strings.TrimLeft(flag, "-"), "=")
-	return tofuFlags[name]
-}
-
-func plansOnly(flag string) bool { return flagNamed(flag).plans }
-
-func narrows(flag string) bool { return flagNamed(flag).limits }
-
 // Argument is one argument of a verb: an operand, or a flag with its value.
 type Argument struct {
 	// Flag is the name of the flag; empty for an operand.
@@ -167,17 +159,24 @@ const defaultLockTimeout = 60 * time.Second
 
 // arguments are the arguments of a verb after tf-hosts has looked at them.
 type arguments struct {
-	// flags are passed to OpenTofu's command, operands after them.
+	// scope has the flags that decide what a plan contains, and ofScope these flags as they were written.
+	scope   fleet.Scope
+	ofScope []Argument
+	// flags are the others that are passed to OpenTofu's command, operands after them.
 	flags    []string
 	operands []string
 	// savedPlan is the absolute path of the plan to apply, or "".
 	savedPlan string
+	note      proposal.Note
+	// waves has the selectors of each wave.
+	waves [][]string
 
 	// variables are the flags -var and -var-file, which are not in flags.
 	variables []string
 
 	parallelism      int // of an apply
 	planParallelism  int
+	rebootsAtOnce    int // 1 without -parallelism: runner.parallelism would take ten hosts down
 	wait             time.Duration
 	lock             bool // -lock=true was given
 	detailedExitcode bool
@@ -195,7 +194,9 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		parallelism: parallelism,
 		// A plan changes nothing, and mostly waits for its hosts.
 		planParallelism: 50,
+		rebootsAtOnce:   1,
 		wait:            defaultLockTimeout,
+		scope:           fleet.Scope{Destroy: verb.Name == "destroy", RefreshOnly: verb.Name == "drift"},
 	}
 	var errs []error
 	for _, arg := range SplitArguments(words) {
@@ -223,6 +224,8 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		case arg.Flag == "lock", arg.Flag == "input", arg.Flag == "no-color": // OpenTofu never asks, and Config has the colours
 		case arg.Flag == "var", arg.Flag == "var-file":
 			a.variables = append(a.variables, arg.String())
+		case flag.plans:
+			errs = append(errs, a.addToScope(arg))
 		case arg.Flag == "json-into" && slices.Contains([]string{"plan", "apply", "destroy", "drift"}, verb.Name):
 			a.jsonInto = arg.Value
 		case arg.Flag == "json":
@@ -232,7 +235,7 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 			if err != nil || n < 1 {
 				errs = append(errs, fmt.Errorf("invalid -parallelism %q: must be at least 1", arg.Value))
 			}
-			a.parallelism, a.planParallelism = n, n
+			a.parallelism, a.planParallelism, a.rebootsAtOnce = n, n, n
 		case arg.Flag == "lock-timeout":
 			wait, err := time.ParseDuration(arg.Value)
 			if err != nil {
@@ -256,6 +259,35 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		a.savedPlan = absolute(callerDir, a.operands[0])
 	}
 	return a, tfhosts.WithExit(tfhosts.ExitUsage, "remove these flags", errors.Join(errs...))
+}
+
+// addToScope adds a flag that decides what a plan contains.
+func (a *arguments) addToScope(arg Argument) error {
+	s := &a.scope
+	a.ofScope = append(a.ofScope, arg)
+	lists := map[string]*[]string{"target": &s.Targets, "exclude": &s.Excludes, "target-file": &s.TargetFiles, "exclude-file": &s.ExcludeFiles, "replace": &s.Replace}
+	if list := lists[arg.Flag]; list != nil {
+		*list = append(*list, arg.Value)
+		return nil
+	}
+	if _, err := strconv.ParseBool(arg.Value); err != nil && arg.hasValue {
+		return fmt.Errorf("invalid -%s %q: must be true or false", arg.Flag, arg.Value)
+	}
+	switch arg.Flag {
+	case "destroy":
+		s.Destroy = s.Destroy || arg.IsOn()
+	case "refresh-only":
+		s.RefreshOnly = arg.IsOn()
+	case "refresh":
+		s.SkipRefresh = !arg.IsOn()
+	}
+	return nil
+}
+
+// refreshesAll reports whether OpenTofu is going to read every resource of the state, and not only some of them.
+func (a *arguments) refreshesAll(verb tfhosts.Verb) bool {
+	inStages := len(a.waves) > 0 && verb.Name != "plan"
+	return verb.Name != "import" && a.savedPlan == "" && !inStages && !a.scope.SkipRefresh && !a.scope.IsLimited()
 }
 
 // WithEnvArgs returns the words after a verb, behind those of TF_CLI_ARGS and TF_CLI_ARGS_name. As under tofu, relative
@@ -317,16 +349,13 @@ func (a *arguments) addresses(verb tfhosts.Verb, s *tfhosts.Setup) error {
 		}
 		a.operands[i] = resource
 	}
-	for i, flag := range a.flags {
-		name, value, _ := strings.Cut(flag, "=")
-		if name != "-target" && name != "-replace" && name != "-exclude" {
-			continue
+	for name, list := range map[string][]string{"-target": a.scope.Targets, "-replace": a.scope.Replace, "-exclude": a.scope.Excludes} {
+		for i, value := range list {
+			var err error
+			if list[i], err = address(value); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
 		}
-		resource, err := address(value)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		a.flags[i] = name + "=" + resource
 	}
 	return nil
 }

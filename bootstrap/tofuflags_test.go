@@ -7,11 +7,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestParseArguments(t *testing.T) {
-	defaults := arguments{parallelism: 10, planParallelism: 50, wait: time.Minute}
+	defaults := arguments{parallelism: 10, planParallelism: 50, rebootsAtOnce: 1, wait: time.Minute}
 	for _, tt := range []struct {
 		verb, words string
 		parallelism int
@@ -20,17 +21,18 @@ func TestParseArguments(t *testing.T) {
 		{"apply", "", 0, func(*arguments) {}},
 		{"apply", "", 3, func(a *arguments) { a.parallelism = 3 }},
 		{"apply", "-parallelism 7 -lock-timeout=5s", 3, func(a *arguments) {
-			a.parallelism, a.planParallelism, a.wait = 7, 7, 5*time.Second
+			a.parallelism, a.planParallelism, a.rebootsAtOnce, a.wait = 7, 7, 7, 5*time.Second
 		}},
 		{"apply", "--target a --refresh=false saved", 0, func(a *arguments) {
-			a.flags, a.operands = []string{`-target=terraform_data.nixos["a"]`, "-refresh=false"}, []string{"saved"}
+			a.scope, a.operands = fleet.Scope{Targets: []string{`terraform_data.nixos["a"]`}, SkipRefresh: true}, []string{"saved"}
+			a.ofScope = SplitArguments([]string{"-target=a", "-refresh=false"})
 			a.savedPlan = "/dir/saved"
 		}},
 		{"plan", "-out p -var-file=v -lock=false -json -quite-new", 0, func(a *arguments) {
 			a.out, a.variables, a.flags, a.json = "/dir/p", []string{"-var-file=/dir/v"}, []string{"-quite-new", "-json"}, true
 		}},
 		{"plan", "-lock -detailed-exitcode -auto-approve=false", 0, func(a *arguments) { a.lock, a.detailedExitcode = true, true }},
-		{"destroy", "-auto-approve=0 -detailed-exitcode=f", 0, func(*arguments) {}},
+		{"destroy", "-auto-approve=0 -detailed-exitcode=f", 0, func(a *arguments) { a.scope.Destroy = true }},
 		{"state-mv", "a new", 0, func(a *arguments) {
 			a.operands = []string{`terraform_data.nixos["a"]`, `terraform_data.nixos["new"]`}
 		}},
@@ -51,7 +53,7 @@ func TestParseArguments(t *testing.T) {
 		}
 		want := defaults
 		tt.want(&want)
-		if diff := cmp.Diff(want, *got, cmp.AllowUnexported(arguments{})); diff != "" {
+		if diff := cmp.Diff(want, *got, cmp.AllowUnexported(arguments{}, Argument{})); diff != "" {
 			t.Errorf("%s %s (-want +got):\n%s", tt.verb, tt.words, diff)
 		}
 	}
@@ -77,6 +79,7 @@ func TestRefusedFlags(t *testing.T) {
 		"-state=x --state-out y -backup=z": {"-state", "-state-out", "-backup"},
 		"-chdir /tmp -lock=false -destroy": {"-chdir", "-lock=false", "-destroy"},
 		"-lock-timeout=soon":               {"-lock-timeout"},
+		"-refresh=maybe":                   {"-refresh"},
 		"-parallelism=0":                   {"-parallelism"},
 	} {
 		apply, _ := tfhosts.LookupVerb("apply")

@@ -10,97 +10,83 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
-	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// checkHistories refuses to change hosts if that would undo somebody's work, or start a second state for them. For the verb
-// plan, it only warns.
-func (s *session) checkHistories(ctx context.Context, histories map[string][]tfhosts.HistoryEntry) error {
-	err := s.checkFirstApply(histories)
-	if err == nil {
-		err = s.checkCommits(ctx, histories)
-	}
-	if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok && s.Verb.Name == "plan" {
-		s.warnAbout("", "an apply would stop: "+err.Error(), exit.Hint)
-		return nil
-	}
-	return cmp.Or(tfhosts.Interrupted(ctx, "while reading the histories; nothing was changed"), err)
+// hostHistory is the history of a host that a proposal changes: that of its node, or that of its steps.
+type hostHistory struct {
+	host    string
+	entries []tfhosts.HistoryEntry
+	isNode  bool
 }
 
 // checkFirstApply refuses to start a shared state for hosts that have another one. A fresh machine has no other way to notice a
-// mistyped address. It also looks at hosts that only the second cycle of a bootstrap would change.
-func (s *session) checkFirstApply(histories map[string][]tfhosts.HistoryEntry) error {
+// mistyped address. For the verb plan, it only warns.
+func (s *survey) checkFirstApply(histories []hostHistory) error {
 	if !s.isFirst {
 		return nil
 	}
-	for _, host := range slices.Concat(tfhosts.SortedNames(histories), tfhosts.SortedNames(s.fleet.answers)) {
-		history := slices.Concat(s.fleet.answers[host].History, histories[host])
-		if e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.State != "" }); e != nil && e.State != s.Origin.State {
-			return tfhosts.WithExit(tfhosts.ExitLostState,
-				tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to start a new state there`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1")),
-				errors.New(tfhosts.Printable(fmt.Sprintf("there is no state at %s, but %s changed %q with the state at %s", s.Origin.State, describeRun(e), host, e.State))))
+	for _, name := range tfhosts.SortedNames(s.answers) {
+		histories = append(slices.Clip(histories), hostHistory{host: name, entries: s.answers[name].History})
+	}
+	for _, h := range histories {
+		e := tfhosts.LastEntry(h.entries, func(e tfhosts.HistoryEntry) bool { return e.State != "" })
+		if e == nil || e.State == s.Origin.State {
+			continue
 		}
+		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to start a new state there`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		why := tfhosts.Printable(fmt.Sprintf("there is no state at %s, but %s changed %q with the state at %s", s.Origin.State, describeRun(e), h.host, e.State))
+		if s.Verb.Name == "plan" {
+			warnAbout(s.Events, "", "an apply would stop: "+why, hint)
+			return nil
+		}
+		return tfhosts.WithExit(tfhosts.ExitLostState, hint, errors.New(why))
 	}
 	return nil
 }
 
-// checkCommits refuses to change hosts whose last deploy came from a commit that the checkout does not contain.
-func (s *session) checkCommits(ctx context.Context, histories map[string][]tfhosts.HistoryEntry) error {
-	if s.Origin.Commit == "" || s.AllowUndo {
+// needsOfHistories returns a need for each host whose last deploy came from a commit that the checkout does not contain. If the clone
+// does not have that commit at all, only the host vouches for it.
+func (s *survey) needsOfHistories(ctx context.Context, histories []hostHistory) (needs []proposal.Need) {
+	if s.Origin.Commit == "" {
 		return nil
 	}
 	git := checkout{dir: history.GitDir(s.Setup, s.CallerDir), head: s.Origin.Commit}
 	relations := map[string]relation{}
-	var undone []string
-	for _, host := range tfhosts.SortedNames(histories) {
-		for _, last := range lastDeploys(histories[host], s.Origin.State) {
-			if _, known := relations[last.Commit]; !known {
-				relations[last.Commit] = git.relationTo(ctx, last)
+	for _, h := range histories {
+		if s.Allow.Has(proposal.Undo, h.host) {
+			continue
+		}
+		for _, last := range lastDeploys(h.entries, s.Origin.State) {
+			for _, e := range equalDeploys(h.entries, last) {
+				if _, known := relations[e.Commit]; !known {
+					relations[e.Commit] = git.relationTo(ctx, e)
+				}
+				if relations[e.Commit] == contained {
+					last = e
+					break
+				}
 			}
 			deploy := fmt.Sprintf("%s deployed commit %.12s", describeRun(last), last.Commit)
+			hasStepsOfOthers := last.System == "" && last.State != s.Origin.State
 			switch r := relations[last.Commit]; {
-			case r != contained && last.System == "" && last.State != s.Origin.State && !git.has(ctx, last.Commit):
-				s.warnAbout(host, deploy+" with another state; your clone does not have it, so it counts as another project", nil)
+			case r != contained && hasStepsOfOthers && !git.has(ctx, last.Commit):
+				warnAbout(s.Events, h.host, deploy+" with another state; your clone does not have it, so it counts as another project", nil)
 			case r == missing:
-				undone = append(undone, host+": "+deploy)
+				why := fmt.Sprintf("your checkout does not contain the last deploy of %s: %s", h.host, deploy)
+				needs = append(needs, proposal.Need{Consent: proposal.Undo, Host: h.host, Why: why, Alone: h.isNode && !git.has(ctx, last.Commit)})
 			case r == cutOff:
-				s.warnAbout(host, deploy+"; cannot check whether your checkout contains it, because it is not a full clone", tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
+				warnAbout(s.Events, h.host, deploy+"; cannot check whether your checkout contains it, because it is not a full clone", tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
 			case last.Dirty && last.Who != s.Origin.Who:
-				s.warnAbout(host, deploy+" with uncommitted changes, which your checkout may not have", nil)
+				warnAbout(s.Events, h.host, deploy+" with uncommitted changes, which your checkout may not have", nil)
 			}
 		}
 	}
-	if len(undone) == 0 {
-		return nil
-	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, pullOrUndo+", add --allow-undo to the apply",
-		errors.New(tfhosts.Printable("your checkout does not contain the last deploy of "+strings.Join(undone, "; "))))
-}
-
-const pullOrUndo = "pull or merge first; if that commit was rewritten in another clone, or to undo it on purpose"
-
-// refuseAlone reports whether the last deploy of a node came from a commit that the clone does not have. Only the host vouches for
-// that commit, so it must not stop other hosts: if checkCommits has an objection, only the deploy of this node fails.
-func (s *session) refuseAlone(ctx context.Context, node string, entries []tfhosts.HistoryEntry) bool {
-	git := checkout{dir: history.GitDir(s.Setup, s.CallerDir)}
-	isUnknown := func(e *tfhosts.HistoryEntry) bool { return !git.has(ctx, e.Commit) }
-	if s.Origin.Commit == "" || !slices.ContainsFunc(lastDeploys(entries, s.Origin.State), isUnknown) {
-		return false
-	}
-	if err := s.checkCommits(ctx, map[string][]tfhosts.HistoryEntry{node: entries}); err != nil {
-		s.warnAbout(node, "will not be deployed: "+err.Error(), tfhosts.Advise(pullOrUndo, tfhosts.Cmd("apply", "--on", node, "--allow-undo")))
-		now := time.Now()
-		s.fleet.refused[node] = tfhosts.Verdict{
-			Node: node, Status: tfhosts.CheckRefused, Code: tfhosts.CheckRefused.ExitCode(), Sentence: err.Error() + "; nothing was changed",
-			Hint: pullOrUndo + ", apply with --on " + node + " --allow-undo", Started: now, Ended: now,
-		}
-	}
-	return true
+	return needs
 }
 
 // lastDeploys returns the last deploy in a history, if it has a commit. Several projects can have steps on one host, so for
@@ -113,23 +99,41 @@ func lastDeploys(history []tfhosts.HistoryEntry, state string) []*tfhosts.Histor
 	return slices.DeleteFunc(all, func(e *tfhosts.HistoryEntry) bool { return e == nil || e.Commit == "" })
 }
 
+// equalDeploys returns a deploy and, if that has changed nothing, the earlier ones that have left the host in the same way. The
+// newest is first. A checkout that contains one of them undoes nothing.
+func equalDeploys(history []tfhosts.HistoryEntry, last *tfhosts.HistoryEntry) []*tfhosts.HistoryEntry {
+	all := []*tfhosts.HistoryEntry{last}
+	for _, e := range slices.Backward(history[:max(0, slices.Index(history, *last))]) {
+		if all[len(all)-1].Verdict != tfhosts.Unchanged || e.System != last.System || e.State != last.State || e.Commit == "" || e.Rollback {
+			break
+		}
+		if !e.OnlyReboot {
+			all = append(all, &e)
+		}
+	}
+	return all
+}
+
 // describeRun returns who made an entry and when, as the subject of a sentence.
 func describeRun(e *tfhosts.HistoryEntry) string {
 	return fmt.Sprintf("%s (%s)", cmp.Or(e.Who, "somebody"), strings.TrimSuffix(e.Time.UTC().Format("2006-01-02 15:04 UTC")+", "+e.Link, ", "))
 }
 
-// stepHistories returns the histories of the hosts on which a plan changes steps, by address. The refresh has read most of them.
-func (s *session) stepHistories(ctx context.Context, planned *tofu.Planned) map[string][]tfhosts.HistoryEntry {
-	histories := map[string][]tfhosts.HistoryEntry{}
-	if !s.tofu.ServesSteps() || !s.isFirst && (s.Origin.Commit == "" || s.AllowUndo) {
-		return histories
+// stepHistories returns the histories of the hosts on which a proposal changes steps. The refresh has read most of them. A machine that
+// is going to change has no history to lose.
+func (s *survey) stepHistories(ctx context.Context, p *proposal.Proposal) (histories []hostHistory) {
+	if !s.tofu.ServesSteps() || !s.isFirst && (s.Origin.Commit == "" || s.Allow.Has(proposal.Undo, "")) {
+		return nil
 	}
-	changes := map[string]tofu.Change{} // one for each host
-	for _, c := range planned.Others {
-		if key, ssh := loginOf(c); key != "" && c.Action != "" && c.After["skipped"] != true {
-			if address := provider.Address(ssh); changes[address].Before == nil { // a new login may not work yet
-				changes[address] = c
-			}
+	changes := map[string]proposal.Change{} // one for each address
+	for _, c := range p.Of(proposal.Step) {
+		key, ssh := loginOf(c.Change)
+		isLost := slices.ContainsFunc(c.Awaits, func(name string) bool { return p.Machines[name].Loses != nil && c.IsOn(s.Setup, name) })
+		if key == "" || c.Action == "" || c.After["skipped"] == true || isLost {
+			continue
+		}
+		if address := provider.Address(ssh); changes[address].Before == nil { // a new login may not work yet
+			changes[address] = c
 		}
 	}
 	known := s.Steps.Histories()
@@ -139,16 +143,16 @@ func (s *session) stepHistories(ctx context.Context, planned *tofu.Planned) map[
 	})
 	tfhosts.Each(len(unread), connectsAtOnce, func(i int) {
 		c := changes[unread[i]]
-		_, ssh := loginOf(c)
+		_, ssh := loginOf(c.Change)
 		if c.Unknown["ssh"] == true {
-			s.warnAbout("", fmt.Sprintf("cannot check who changed %s last: its login is not known yet", unread[i]), nil)
+			warnAbout(s.Events, "", fmt.Sprintf("cannot check who changed %s last: its login is not known yet", unread[i]), nil)
 		} else if err := s.Steps.ReadHistory(ctx, ssh, c.After == nil); err != nil && ctx.Err() == nil && !errors.Is(err, tfhosts.ErrNoMachine) {
-			s.warnAbout("", fmt.Sprintf("cannot check who changed %s last: %v", unread[i], err), nil)
+			warnAbout(s.Events, "", fmt.Sprintf("cannot check who changed %s last: %v", unread[i], err), nil)
 		}
 	})
 	known = s.Steps.Histories()
-	for address := range changes {
-		histories[address] = known[address]
+	for _, address := range tfhosts.SortedNames(changes) {
+		histories = append(histories, hostHistory{host: cmp.Or(changes[address].Host, address), entries: known[address]})
 	}
 	return histories
 }

@@ -71,7 +71,7 @@ func TestProjectsShareTheHostOfACircuit(t *testing.T) {
 	dir := t.TempDir()
 	older := inGit(t, dir, "git init -q; c older; git rev-parse HEAD")
 	newer, unknown := inGit(t, dir, "c newer; git rev-parse HEAD"), strings.Repeat("a", 40)
-	s := &session{Config: &Config{Setup: &tfhosts.Setup{Dir: dir}, Origin: tfhosts.Origin{Commit: older, State: "ours"}}}
+	s := &survey{graph: &graph{Config: &Config{Setup: &tfhosts.Setup{Dir: dir}, Origin: tfhosts.Origin{Commit: older, State: "ours"}}}}
 	steps := func(state, commit string) tfhosts.HistoryEntry {
 		return tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: commit, State: state}}
 	}
@@ -86,8 +86,8 @@ func TestProjectsShareTheHostOfACircuit(t *testing.T) {
 		{[]tfhosts.HistoryEntry{steps("theirs", newer)}, true},
 		{[]tfhosts.HistoryEntry{node}, true},
 	} {
-		if err := s.checkCommits(t.Context(), map[string][]tfhosts.HistoryEntry{"web": c.history}); (err != nil) != c.stops {
-			t.Errorf("after %+v: %v", c.history, err)
+		if needs := s.needsOfHistories(t.Context(), []hostHistory{{host: "web", entries: c.history}}); (needs != nil) != c.stops {
+			t.Errorf("after %+v: %v", c.history, needs)
 		}
 	}
 }

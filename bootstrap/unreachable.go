@@ -9,53 +9,104 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// withoutUnreachable connects to the hosts of some parts, and returns the parts whose logins work.
-// NixOS nodes always stay in the run, because a node that fails does not stop the others.
-func (s *session) withoutUnreachable(ctx context.Context, parts []*part) ([]*part, error) {
-	logins, hosts := map[string]any{}, map[string]bool{}
-	for _, p := range parts {
-		for _, c := range p.instances {
+// skipUnreachable connects to some hosts of a listing and to the nodes of a scope, and returns the sorted names of those whose logins
+// fail. A host whose machine is going to change stays in the run, because its old one does not matter.
+func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, scope fleet.Scope, names []string) ([]string, error) {
+	staying, err := r.hostsOnChangingMachines(listed, scope)
+	if err != nil {
+		return nil, err
+	}
+	stays := func(name string) bool { return slices.Contains(staying, name) }
+	nodes, _ := scope.Nodes(tfhosts.SortedNames(r.nodes))
+	nodes, names = slices.DeleteFunc(nodes, stays), slices.DeleteFunc(slices.Clone(names), stays)
+	started := time.Now()
+	r.survey.ask(ctx, nodes)
+	dead := connectAll(ctx, r.graph, listed.Hosts, names)
+	if err := r.survey.askHosts(ctx, nodes); err != nil {
+		return nil, err
+	}
+	skipped := map[string]bool{}
+	for _, name := range tfhosts.SortedNames(dead) {
+		r.Events.Warn("skip", fmt.Sprintf("skipping host %s %v", name, dead[name]))
+		if skipped[name] = true; r.Verb.Name == "apply" {
+			r.addHostVerdict(name, tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()})
+		}
+	}
+	for _, name := range nodes {
+		seen := r.survey.answers[name]
+		if slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, seen.Status) {
+			r.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, seen.Error)))
+			skipped[name] = true
+			r.report.AddNode(verdictNow(name, seen.Status, "", ""))
+		}
+	}
+	return tfhosts.SortedNames(skipped), nil
+}
+
+// hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that are to be installed.
+func (r *run) hostsOnChangingMachines(listed *proposal.Proposal, scope fleet.Scope) ([]string, error) {
+	changes := machines.Changes{}
+	if r.machines.mayChange(scope) {
+		var err error
+		if changes, err = r.machines.known().Compare(listed.Plan); err != nil {
+			return nil, err
+		}
+	}
+	names := slices.Concat(tfhosts.SortedNames(changes), r.machines.newOnes())
+	onMachine := proposal.Where(listed.Changes, func(c proposal.Change) bool {
+		return slices.ContainsFunc(names, func(name string) bool {
+			isAtNewAddress := c.Part().HasSteps() && changes[name].Host != "" && listed.Hosts[c.Host].Address == changes[name].Host
+			return c.IsOn(r.Setup, name) || isAtNewAddress
+		})
+	})
+	return slices.Concat(names, r.Install, proposal.HostsOf(onMachine)), nil
+}
+
+// connectAll tries the logins of the steps on some hosts, and returns an error for each host on which one fails.
+func connectAll(ctx context.Context, g *graph, hosts fleet.Hosts, names []string) map[string]error {
+	logins, hostOf := map[string]any{}, map[string][]string{}
+	count := 0
+	for _, name := range names {
+		for _, c := range hosts[name].Steps {
 			if key, block := loginOf(c); key != "" {
-				logins[key], hosts[p.host] = block, true
+				logins[key], hostOf[key] = block, append(hostOf[key], name)
+			}
+		}
+		count += min(1, len(hosts[name].Steps))
+	}
+	if count > 0 {
+		g.Events.Step("connect", "connecting to "+english.Plural(count, "host of a circuit", "hosts of circuits"))
+	}
+	keys := tfhosts.SortedNames(logins)
+	errs := make([]error, len(keys))
+	tfhosts.Each(len(keys), connectsAtOnce, func(i int) {
+		if address, err := g.Steps.Connect(ctx, logins[keys[i]]); err != nil {
+			errs[i] = fmt.Errorf("(%s): %w", address, err)
+		}
+	})
+	dead := map[string]error{}
+	for i, key := range keys {
+		for _, name := range hostOf[key] {
+			if errs[i] != nil {
+				dead[name] = errs[i]
 			}
 		}
 	}
-	s.Events.Step("connect", "connecting to "+english.Plural(len(hosts), "host of a circuit", "hosts of circuits"))
-	started, keys := time.Now(), tfhosts.SortedNames(logins)
-	addresses, errs := make([]string, len(keys)), make([]error, len(keys))
-	tfhosts.Each(len(keys), connectsAtOnce, func(i int) { addresses[i], errs[i] = s.Steps.Connect(ctx, logins[keys[i]]) })
-	if err := tfhosts.Interrupted(ctx, "while connecting to the hosts; nothing was changed"); err != nil {
-		return nil, err
-	}
-	s.skipped = map[string]bool{}
-	return slices.DeleteFunc(slices.Clone(parts), func(p *part) bool {
-		return slices.ContainsFunc(p.instances, func(c tofu.Change) bool {
-			key, _ := loginOf(c)
-			i, connects := slices.BinarySearch(keys, key)
-			if !connects || errs[i] == nil {
-				return false
-			}
-			if !s.skipped[p.host] {
-				s.Events.Warn("skip", fmt.Sprintf("skipping host %s (%s): %v", p.host, addresses[i], errs[i]))
-				if s.Verb.Name == "apply" {
-					s.addHostVerdict(p.host, tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()})
-				}
-			}
-			s.skipped[p.host] = true
-			return true
-		})
-	}), nil
+	return dead
 }
 
 // loginOf returns the ssh block of a host step, and a key for its connection. The key is "" for other
 // resources, if the login is only known after the apply, and if OpenTofu does not connect, as for a
 // step that is only forgotten.
 func loginOf(c tofu.Change) (key string, block any) {
-	if !isStep(c) {
+	if !fleet.IsStep(c) {
 		return "", nil
 	}
 	values := c.After

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -151,7 +150,7 @@ func TestSlowFailedWaveStopsLaterWaves(t *testing.T) {
 	}
 }
 
-// TestOnlyApplyUsesWaves: other verbs and --no-waves ignore the waves.
+// TestOnlyApplyUsesWaves: destroy and --no-waves ignore the waves.
 func TestOnlyApplyUsesWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
@@ -160,11 +159,6 @@ func TestOnlyApplyUsesWaves(t *testing.T) {
 		t.Errorf("--no-waves: %q, %d plans", waveEvents(out), plans(out))
 	}
 	r.configure = nil
-	r.changeAll("second")
-	r.want(0, "plan", "-out=saved")
-	if out := r.want(0, "apply", "saved"); len(waveEvents(out)) != 0 || len(out.deployed) != 5 {
-		t.Errorf("saved plan: %q, deployed %q", waveEvents(out), out.deployed)
-	}
 	if out := r.want(0, "destroy"); len(waveEvents(out)) != 0 {
 		t.Errorf("destroy: %q", waveEvents(out))
 	}
@@ -235,47 +229,6 @@ func TestSlowInterruptBetweenWaves(t *testing.T) {
 	r.fault, r.onEvent = nil, nil
 	if out := r.want(0, "apply"); len(out.deployed) != 4 {
 		t.Errorf("the next apply deployed %q", out.deployed)
-	}
-}
-
-// TestSlowStateChangesBetweenWaves: if new changes appear between the waves, tf-hosts asks again. A
-// stale plan is repeated.
-func TestSlowStateChangesBetweenWaves(t *testing.T) {
-	t.Parallel()
-	r := newWaveRig(t)
-	r.want(0, "apply")
-	r.changeAll("second")
-	taint := func(node string) {
-		other := &rig{tb: t, dir: r.dir, find: r.find, setup: r.setup, work: "elsewhere", deploy: r.deploy, build: r.build}
-		other.want(0, "taint", node)
-	}
-	waves, applies := 0, 0
-	r.fault = func(op string) error {
-		switch op {
-		case "apply":
-			if applies++; applies == 2 {
-				taint("prod.app0")
-			}
-		case "wave.begin":
-			if waves++; waves == 3 {
-				taint("prod.app3")
-			}
-		}
-		return nil
-	}
-	var questions []string
-	r.configure = func(c *Config) {
-		c.Ask = func(q string) (bool, error) { questions = append(questions, q); return len(questions) == 1, nil }
-	}
-	out := r.want(1, "apply")
-	if !out.says(planAgain) {
-		t.Error("a stale plan of a wave was not repeated")
-	}
-	if len(questions) != 2 || !strings.Contains(questions[1], "prod.app3") {
-		t.Errorf("questions = %q, want a second one about prod.app3", questions)
-	}
-	if !strings.Contains(fmt.Sprint(out.err), "last wave") || len(out.deployed) != 3 {
-		t.Errorf("deployed %q, %v", out.deployed, out.err)
 	}
 }
 

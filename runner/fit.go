@@ -15,9 +15,9 @@ import (
 
 // oldName returns the host name that the host loses if it gets a system with this name, or "" if it loses none. It
 // compares what the systems declare, because the name of the kernel may come from DHCP or a cloud.
-func oldName(before system.State, name string) string {
+func oldName(names []string, name string) string {
 	old := ""
-	for _, own := range before.HostNames {
+	for _, own := range names {
 		if strings.EqualFold(own, name) {
 			return ""
 		}
@@ -28,16 +28,27 @@ func oldName(before system.State, name string) string {
 	return old
 }
 
+// Renames returns the name that a host loses with a system, and the one that it gets. old is "" if it loses none, or if this machine
+// does not have the system.
+func Renames(seen tfhosts.Observed, path string) (old, name string) {
+	text, err := os.ReadFile(path + "/etc/hostname")
+	if err != nil || path == "" {
+		return "", ""
+	}
+	name = strings.TrimSpace(string(text))
+	return oldName(seen.HostNames, name), name
+}
+
 // checkName refuses a system with another host name. It is probably for another host, and the guard would not notice.
 func checkName(h *host.Host, before system.State, name string) error {
-	old := oldName(before, name)
+	old := oldName(before.HostNames, name)
 	if allowed := h.Settings.AllowRename; old == "" || allowed != nil && *allowed {
 		return nil
 	}
 	return &failure{
 		status: tfhosts.CheckRefused,
 		err:    fmt.Errorf("the host is named %q, but the system has networking.hostName = %q; nothing was changed", old, name),
-		hint:   "check whether the node has the address or the system of another host; to rename the host, run the command again with --allow-rename",
+		hint:   "check whether the node has the address or the system of another host; to rename the host, run the command again with --allow rename:" + h.Name,
 	}
 }
 
@@ -65,7 +76,7 @@ func checkFit(h *host.Host, before system.State, output string) error {
 			if err := checkName(h, before, name); err != nil {
 				return err
 			}
-			if old := oldName(before, name); old != "" {
+			if old := oldName(before.HostNames, name); old != "" {
 				h.Warn("copy.check", fmt.Sprintf("this system changes the host name from %q to %q", old, name))
 			}
 		case "loses":
@@ -109,7 +120,7 @@ func checkKnown(ctx context.Context, h *host.Host, want system.Wanted, before sy
 			return &failure{
 				status: tfhosts.CheckRefused,
 				err:    fmt.Errorf("the host has %s, which tf-hosts did not deploy and this machine does not have; nothing was changed", strings.Join(unknown, " and ")),
-				hint:   "find out who deployed it; replace_unknown is false, so to replace it anyway, run the command again with --replace-unknown",
+				hint:   "find out who deployed it; replace_unknown is false, so to replace it anyway, run the command again with --allow replace-unknown:" + h.Name,
 			}
 		case res.Code != 0:
 			h.Warn("observe.known", "cannot record the system on the host: "+host.Tail(res.Stderr, 1))

@@ -5,6 +5,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
 )
@@ -32,7 +33,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.Running, seen.Profile, seen.Default, seen.Booted = s.Running, s.Profile, s.Default, s.Booted
 	seen.Generation, seen.FailedUnits, seen.Specialisation = s.Generation, s.Failed, s.Specialisation
 	seen.Since, seen.BootedAt, seen.History = s.Since, s.BootedAt, s.History
-	seen.RebootFor, seen.OnTrial = s.RebootFor(), s.OnTrial
+	seen.RebootFor, seen.OnTrial, seen.HostNames = s.RebootFor(), s.OnTrial, s.HostNames
 	seen.NeedsReboot = len(seen.RebootFor) > 0
 	if last := tfhosts.LastChange(s.History); last.Explains(s.Running, s.Profile) {
 		seen.Last = last
@@ -89,4 +90,15 @@ func (r *Runner) Generations(ctx context.Context, req Request, number string) (r
 // withExit returns a failure with an exit code. Its hint may end with a command, so it must stay in one line.
 func (f *failure) withExit() error {
 	return tfhosts.WithExit(tfhosts.ExitNodesFailed, tfhosts.Advise("", tfhosts.Shell(f.hint)), f)
+}
+
+// AddUnchanged adds a deploy without a change to the history of a host that already runs req.Built. A failure is only a warning.
+func (r *Runner) AddUnchanged(ctx context.Context, req Request) {
+	h := r.host(req)
+	defer h.Keep()
+	if err := h.Connect(ctx); err != nil {
+		h.Warn("history.write", "this run could not be added to the history on the host: "+err.Error())
+		return
+	}
+	guard.AddToHistory(ctx, h, tfhosts.Verdict{Status: tfhosts.Unchanged, OldPath: req.Built, NewPath: req.Built})
 }

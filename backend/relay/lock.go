@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,29 +22,33 @@ func (r *Relay) lock(w http.ResponseWriter, req *http.Request, body []byte) {
 		r.refuse(w, req, errNoLockID())
 		return
 	}
-	if held, ok := r.Held(); ok && held.ID == info.ID {
-		answer(w, http.StatusOK, nil)
-		return
+	var err error
+	if held, ok := r.sharedLock(info.ID); ok {
+		err = r.lend(held, true)
+	} else if held.ID != info.ID {
+		info.Info = cmp.Or(info.Info, r.cfg.LockInfo)
+		err = r.acquire(req.Context(), info)
 	}
-	if info.Info == "" {
-		info.Info = r.cfg.LockInfo
-	}
-	err := r.takeLock(req.Context(), info).err
-	r.mu.Lock()
-	r.holder = nil
-	var locked *api.LockedError
-	if errors.As(err, &locked) && locked.Holder.ID != "" {
-		r.holder = &locked.Holder
-	}
-	if err == nil {
-		r.held, r.conflict, r.lockWasLost = &info, nil, false
-	}
-	r.mu.Unlock()
 	if err != nil {
 		r.refuse(w, req, err)
 		return
 	}
 	answer(w, http.StatusOK, nil)
+}
+
+// acquire takes a new lock, and remembers it or its holder. The caller holds r.writes.
+func (r *Relay) acquire(ctx context.Context, info api.LockInfo) error {
+	err := r.takeLock(ctx, info).err
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.holder = nil
+	if locked, ok := errors.AsType[*api.LockedError](err); ok && locked.Holder.ID != "" {
+		r.holder = &locked.Holder
+	}
+	if err == nil {
+		r.held, r.conflict, r.lockWasLost, r.shared = &info, nil, false, false
+	}
+	return err
 }
 
 // takeLock takes the lock at the upstream. If the upstream refuses it and names our own ID as
@@ -71,7 +76,12 @@ func (r *Relay) unlock(w http.ResponseWriter, req *http.Request, body []byte) {
 		return
 	}
 	var err error
-	if held, ok := r.Held(); ok && held.ID == info.ID {
+	if held, ok := r.sharedLock(info.ID); ok {
+		r.mu.Lock()
+		r.released = info.ID
+		r.mu.Unlock()
+		err = r.lend(held, false)
+	} else if held.ID == info.ID {
 		err = r.Release(r.base)
 	} else {
 		err = r.forceUnlock(r.base, info)
@@ -83,7 +93,7 @@ func (r *Relay) unlock(w http.ResponseWriter, req *http.Request, body []byte) {
 	answer(w, http.StatusOK, nil)
 }
 
-// Release releases the lock that OpenTofu left behind, if there is one. Close the relay first, because
+// Release releases the lock of Hold, or one that OpenTofu left behind. For the second, close the relay first, because
 // the lock of an OpenTofu that was killed may still arrive.
 func (r *Relay) Release(ctx context.Context) error {
 	held, ok := r.Held()

@@ -56,6 +56,9 @@ type Config struct {
 	RunID string
 	// LockInfo is the Info of the lock. OpenTofu leaves it empty.
 	LockInfo string
+	// InUse is called with the ID of the lock of Hold when a command of OpenTofu begins to use it, and when that has ended. Its error
+	// refuses the command. It may be nil.
+	InUse func(id string, inUse bool) error
 	// Events gets waits, recoveries and refusals. It must not block.
 	Events tfhosts.Events
 	// Fault is for tests. It is called before each try with the name of the operation:
@@ -142,6 +145,8 @@ type Relay struct {
 	// lockWasLost means that another run may have written since OpenTofu read the state. Until the
 	// state proves to be unchanged, no write is safe, even under the lock. writes guards it.
 	lockWasLost bool
+	// shared means that held may belong to the run, and not to one command: see Hold. writes guards it.
+	shared bool
 
 	interrupted chan struct{} // closed by Interrupted
 
@@ -149,7 +154,7 @@ type Relay struct {
 	interruptedAt time.Time
 	contacted     bool
 	absent        bool          // the upstream has answered that there is no state
-	held          *api.LockInfo // the lock of OpenTofu
+	held          *api.LockInfo // the lock of OpenTofu, or of Hold
 	released      string        // the ID of the lock that was released last
 	last          []byte        // the state as this run saw it last; nil if there was none
 	lastMeta      api.Meta
@@ -166,7 +171,7 @@ func New(cfg Config) (*Relay, error) {
 	}
 	cfg.setDefaults()
 	r := &Relay{
-		cfg: cfg, held: cfg.Held, contacted: cfg.Contacted || cfg.Held != nil,
+		cfg: cfg, held: cfg.Held, shared: cfg.Held != nil, contacted: cfg.Contacted || cfg.Held != nil,
 		interrupted: make(chan struct{}), served: make(chan error, 1),
 	}
 	if cfg.JournalDir != "" {
@@ -283,7 +288,7 @@ func (r *Relay) LockHolder() (info api.LockInfo, ok bool) {
 	return *r.holder, true
 }
 
-// Held returns the lock that OpenTofu holds. If OpenTofu has ended, it left the lock behind.
+// Held returns the lock of Hold, or the one that OpenTofu holds or has left behind.
 func (r *Relay) Held() (info api.LockInfo, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

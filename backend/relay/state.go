@@ -112,6 +112,9 @@ func (r *Relay) post(w http.ResponseWriter, req *http.Request, body []byte) {
 	if err == nil && r.hasReleased(id) { // OpenTofu does this after a second interrupt
 		err = fmt.Errorf("%w: OpenTofu released the lock before it sent this state", api.ErrNotLocked)
 	}
+	if held, ok := r.sharedLock(id); ok {
+		id = held.ID
+	}
 	if err == nil {
 		err = r.send(r.base, id, body)
 	}

@@ -169,6 +169,9 @@ type LockRef struct {
 	// Left is set if the run no longer needed the lock but could not release it, for example because
 	// the password had changed. The next run releases it.
 	Left bool `json:"left,omitempty"`
+	// Idle is set while the run holds the lock between two commands of OpenTofu. If it dies then, the state has everything that
+	// OpenTofu has done, so the next run in this working directory releases the lock.
+	Idle bool `json:"idle,omitempty"`
 }
 
 // locksKept limits the locks in the ledger. Only the last one can still be held.
@@ -185,8 +188,9 @@ func (l *Ledger) lock(id string) *LockRef {
 }
 
 // hasLeftLock reports whether an earlier run may have left a lock on the backend.
-func (l *Ledger) hasLeftLock() bool {
-	return slices.ContainsFunc(l.Locks, func(l LockRef) bool { return l.Left })
+// Only a run that writes knows that an idle lock is not in use.
+func (l *Ledger) hasLeftLock(writes bool) bool {
+	return slices.ContainsFunc(l.Locks, func(l LockRef) bool { return l.Left || l.Idle && writes })
 }
 
 // addLock records a lock before it is taken: the ledger then knows it even if the run is killed
@@ -214,6 +218,16 @@ func (l *ledger) forgetLocks(released func(LockRef) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.Locks = slices.DeleteFunc(l.Locks, released)
+}
+
+// markLock records whether a command of OpenTofu uses a lock; see LockRef.Idle.
+func (l *ledger) markLock(id string, inUse bool) error {
+	l.mu.Lock()
+	if ref := l.lock(id); ref != nil {
+		ref.Idle = !inUse
+	}
+	l.mu.Unlock()
+	return l.save()
 }
 
 // leaveLock records that the run could not release a lock.

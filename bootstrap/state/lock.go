@@ -135,6 +135,9 @@ func (l *locks) record(c relay.Upstream) relay.Upstream {
 }
 
 func (r recorder) Lock(ctx context.Context, info api.LockInfo) error {
+	if info.Operation == relay.OperationProbe {
+		return r.Upstream.Lock(ctx, info)
+	}
 	if err := r.ledger.addLock(info.ID, r.run); err != nil {
 		return err
 	}
@@ -162,7 +165,7 @@ func (r recorder) Unlock(ctx context.Context, info api.LockInfo) error {
 // requester if the server does not name the holder.
 func (l *locks) reclaim(ctx context.Context, c relay.Upstream) error {
 	fromDead := l.writes && (l.reclaimOwn || l.local)
-	if !fromDead && !l.ledger.hasLeftLock() {
+	if !fromDead && !l.ledger.hasLeftLock(l.writes) {
 		return nil
 	}
 	upstream := l.record(c)
@@ -176,7 +179,7 @@ func (l *locks) reclaim(ctx context.Context, c relay.Upstream) error {
 		if err := l.fault.At("reclaim.unlock"); err != nil {
 			return err
 		}
-		l.ledger.forgetLocks(func(ref LockRef) bool { return ref.Left })
+		l.ledger.forgetLocks(func(ref LockRef) bool { return ref.Left || ref.Idle })
 		return unlock(ctx, upstream, probe)
 	}
 	var locked *api.LockedError
@@ -186,7 +189,7 @@ func (l *locks) reclaim(ctx context.Context, c relay.Upstream) error {
 	holder := locked.Holder
 	left, why := l.ledger.lock(holder.ID), l.whyKeep(holder)
 	switch {
-	case left != nil && left.Left:
+	case left != nil && (left.Left || left.Idle && l.writes && why == ""):
 		l.events.Report("reclaim", fmt.Sprintf("releasing the lock %s, which an earlier run failed to release", holder.ID))
 	case !fromDead, why != "" && !l.reclaimOwn:
 		return nil // whoever needs the lock waits for it

@@ -129,7 +129,7 @@ func (s *State) CanDetach() bool {
 // repeated.
 func (s *State) Detach(ctx context.Context) (unlock func() error, err error) {
 	s.Events.Phase("detach", "moving the state from the backend to "+s.records.localPath())
-	unlock, err = s.Lock(ctx, "detach")
+	_, unlock, err = s.locks.take(ctx, s.locks.record(s.backend.client), "detach")
 	if err != nil {
 		return nil, err
 	}

@@ -34,7 +34,7 @@ func (c Config) checkAddress(sit situation, d decision) (decision, error) {
 	if len(missing) == 0 { // the usual case, which reads no other working directory
 		return d, nil
 	}
-	other, names, err := c.stateElsewhere(sit, hasNodes(missing))
+	other, names, err := c.stateElsewhere(sit, c.exceptOtherCheckouts(hasNodes(missing)))
 	if err != nil || other == nil {
 		return d, err
 	}
@@ -77,6 +77,23 @@ func (c Config) wrongAddress(other *Ledger, why string) decision {
 
 // matcher returns the names of the wanted resources that the state of a working directory has.
 type matcher func(workDir string, l *Ledger) ([]string, error)
+
+// exceptOtherCheckouts returns a matcher that ignores the local state of another checkout, such as a second worktree, if it has only
+// nodes. Nothing is lost by a state for each checkout: the hosts know what they run, and which commit has deployed it.
+func (c Config) exceptOtherCheckouts(match matcher) matcher {
+	return func(workDir string, l *Ledger) ([]string, error) {
+		names, err := match(workDir, l)
+		if len(names) == 0 || !c.Setup.IsLocal() || !filepath.IsAbs(l.Address) || l.Project.isSetup(c.Setup.LocalAddress) {
+			return names, err
+		}
+		theirs, known, err := lastResources(workDir, l)
+		isOther := func(r resource) bool { return tfhosts.NodeOf(r.Name) == r.Name }
+		if !known || slices.ContainsFunc(theirs, isOther) {
+			return names, err
+		}
+		return nil, err
+	}
+}
 
 // stateElsewhere returns the state that this machine used last among those at other addresses that match. Copies of the
 // state here, and the states of the other groups of "tf-hosts all", do not count.

@@ -198,7 +198,7 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 	if isOurs && (len(here.Resources) > 0 && s.records.known() || sit.backend != nil && sit.backend.Resources > 0) {
 		return nil // -target selects only new resources
 	}
-	match := func(dir string, l *Ledger) ([]string, error) {
+	match := s.exceptOtherCheckouts(func(dir string, l *Ledger) ([]string, error) {
 		// The state here was destroyed. The other one is older, or is for other variables.
 		if isOurs && here.Run != "" && (here.Run > l.Project.Run || here.Inputs == inputs && l.Project.Inputs != inputs) {
 			return nil, nil
@@ -208,7 +208,7 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 			return []string{"encrypted resources"}, err
 		}
 		return repeats(want, theirs, l.Project.isSetup(s.Setup.LocalAddress), l.Project.Inputs == inputs), err
-	}
+	})
 	// If production and staging were moved together, both match. Prefer the one with the same files and variables.
 	other, names, err := s.stateElsewhere(sit, func(dir string, l *Ledger) ([]string, error) {
 		if l.Project.Inputs != inputs {

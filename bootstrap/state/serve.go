@@ -22,7 +22,7 @@ import (
 func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 	b := s.Setup.Backend
 	cfg := relay.Config{
-		JournalDir: s.records.journal.dir, RunID: s.dir.Run.RunID, LockInfo: s.dir.Run.Encode(),
+		JournalDir: s.records.journal.dir, RunID: s.dir.Run.RunID, LockInfo: s.dir.Run.Encode(), InUse: s.records.markLock,
 		Events: s.Events, Fault: s.Fault, FirstTries: b.RetryMax + 1, RetryWaitMin: b.RetryWaitMin, RetryWaitMax: b.RetryWaitMax,
 		AllowRewind: s.Force, ReadOnly: !s.Verb.Writes, SkipEmpty: s.Verb.Name != push,
 	}
@@ -93,11 +93,12 @@ func (s *State) isRecorded() bool {
 	return s.Verb.Writes && s.Verb.Name != forceUnlock && !s.isLost
 }
 
-// StopServing releases the lock if OpenTofu left it, and records the last state.
+// StopServing releases the lock of Hold or one that OpenTofu left, and records the last state.
 func (s *State) StopServing() error {
 	if s.relay == nil {
 		return nil
 	}
+	s.endChecks()
 	r := s.relay
 	s.relay = nil
 	s.unwatch()

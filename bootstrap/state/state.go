@@ -11,10 +11,10 @@ package state
 
 import (
 	"cmp"
-	"context"
 
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // State is the state of one graph, as one run uses it.
@@ -28,6 +28,8 @@ type State struct {
 	// unwatch ends the relay's wait for an interrupt. Until then, the context keeps the relay and its states
 	// in memory.
 	unwatch func() bool
+	// stopChecks is set while the run has the lock of Hold.
+	stopChecks func()
 	// isLost is set if the run continues although the state is lost. It then records nothing.
 	isLost bool
 	// moving is set between SendToBackend and FinishMove.
@@ -65,8 +67,5 @@ func newLocation(workDir string, cfg Config) (*location, error) {
 	}, nil
 }
 
-// Lock takes the lock of the backend. The function that it returns also works after an interrupt.
-func (s *State) Lock(ctx context.Context, op string) (unlock func() error, err error) {
-	_, unlock, err = s.locks.take(ctx, s.locks.record(s.backend.client), op)
-	return unlock, err
-}
+// UseSetup replaces the setup after its machines have changed. One of them may serve the state.
+func (s *State) UseSetup(setup *tfhosts.Setup) { s.Setup, s.finder.setup = setup, setup }

@@ -16,24 +16,26 @@ import (
 // Machines is new-machines.json: the machines that this working directory has created and not deployed yet. It is not in the
 // state, because it allows to erase disks, and because a forged state must not count as consent.
 type Machines struct {
-	// Approved are the nodes whose machines an unfinished round may change, and Creates the resources that it creates, by address.
+	// Approved are the entries whose machines an unfinished stage may change, and Creates the resources that it creates, by address.
 	Approved []string            `json:"approved,omitempty"`
 	Creates  map[string]Creation `json:"creates,omitempty"`
-	// New is keyed by node.
+	// Destroys are those of Approved whose old machines it destroys.
+	Destroys []string `json:"destroys,omitempty"`
+	// New is keyed by the name of the entry.
 	New map[string]NewMachine `json:"new,omitempty"`
 }
 
-// Creation is a resource that a round was going to create.
+// Creation is a resource that a stage was going to create.
 type Creation struct {
 	Begun time.Time `json:"begun"`
 	// Replaces is a hash of the attributes of the old resource. It is empty if there was none, or if it is certainly gone.
 	Replaces string `json:"replaces,omitempty"`
 }
 
-// NewMachine is a machine that has not answered as an installed NixOS yet.
+// NewMachine is a machine that has not answered yet, or not as the installed NixOS of its node.
 type NewMachine struct {
 	ID string `json:"id"`
-	// OwnMachine is zero if no resource of the round that created the machine has its ID.
+	// OwnMachine is zero if no resource of the stage that created the machine has its ID.
 	tfhosts.OwnMachine
 	// Met: a login has worked.
 	Met bool `json:"met,omitempty"`

@@ -196,9 +196,9 @@ func (w *Workspace) Circuit(module, name string) *circuit.Circuit {
 	return nil
 }
 
-// HoldOutputs makes the next plans with -target leave these outputs as they are in the state. OpenTofu evaluates an output only if
+// holdOutputs makes the next plans with -target leave these outputs as they are in the state. OpenTofu evaluates an output only if
 // all resources that it reads are targets, so they now read one that never is.
-func (w *Workspace) HoldOutputs(names []string) error {
+func (w *Workspace) holdOutputs(names []string) error {
 	const source, override = "tf-hosts.held.tf", "tf-hosts.held_override.tf"
 	if len(names) == 0 {
 		return errors.Join(os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), source)), os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), override)))

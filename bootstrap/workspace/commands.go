@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -60,10 +61,15 @@ func (w *Workspace) NewPlan() string {
 
 // PlanOptions are the options of Plan.
 type PlanOptions struct {
-	tofu.PlanOptions
-	Flags []string
-	// Shown is set if nobody is going to apply the plan in Out.
+	Scope fleet.Scope
+	// Out is the file for the plan, or "". Shown is set if nobody is going to apply it.
+	Out   string
 	Shown bool
+	// Flags are those that change only the output.
+	Flags       []string
+	Lock        bool
+	Parallelism int
+	JSONInto    io.Writer
 }
 
 // Plan makes a plan. If stdout is nil, its text is shown only after a failure.
@@ -85,16 +91,14 @@ func (w *Workspace) Plan(ctx context.Context, o PlanOptions, stdout io.Writer) (
 	if stdout == nil {
 		run = w.runQuietly
 	}
-	checksRemovals := w.steps != nil && !o.RefreshOnly
-	if checksRemovals {
-		w.cfg.Steps.BeginPlan()
-	}
-	err = run(ctx, "plan", tofu.Call{Flags: o.Flags, Stdout: stdout}, func(c tofu.Call) (err error) {
-		summary, err = w.runner.Plan(ctx, c, o.PlanOptions)
-		return err
-	})
-	if checksRemovals {
-		err = w.cfg.Steps.EndPlan(ctx, err)
+	flags, err := w.flagsOf(o.Scope)
+	if err == nil {
+		err = run(ctx, "plan", tofu.Call{Flags: slices.Concat(flags, o.Flags), Stdout: stdout}, func(c tofu.Call) (err error) {
+			summary, err = w.runner.Plan(ctx, c, tofu.PlanOptions{
+				Out: o.Out, Destroy: o.Scope.Destroy, RefreshOnly: o.Scope.RefreshOnly, Lock: o.Lock, Parallelism: o.Parallelism, JSONInto: o.JSONInto,
+			})
+			return err
+		})
 	}
 	switch {
 	case err != nil && created:
@@ -140,9 +144,12 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 		planned.Texts = append(planned.Texts, string(f.Text))
 	}
 	hashes, err := readHashes(file)
+	planned.File, planned.Files = file, map[string]string{}
 	for name, hash := range hashes {
 		if isConfiguration(name) {
 			planned.Inputs[w.tree.SourcePath(name)] = hash
+		} else {
+			planned.Files[w.readPath(name)] = hash
 		}
 	}
 	return planned, err
@@ -168,7 +175,7 @@ func (w *Workspace) Graph(ctx context.Context) (tofu.Graph, error) {
 func (w *Workspace) UseVariablesOf(planned *tofu.Planned) error {
 	values := map[string]any{}
 	for input, value := range planned.Inputs {
-		if name, ok := strings.CutPrefix(input, "var."); ok && value != nil {
+		if name, ok := strings.CutPrefix(input, "var."); ok && value != nil && !strings.Contains(name, ".") { // not a file such as var.tf
 			values[name] = value
 		}
 	}
@@ -210,8 +217,18 @@ func (w *Workspace) Taint(ctx context.Context, address string) error {
 	return w.run(ctx, "taint", call, func(c tofu.Call) error { return w.runner.Taint(ctx, c, address) })
 }
 
+// Forget removes instances from the state, whatever the verb of the run is.
+func (w *Workspace) Forget(ctx context.Context, addresses []string) error {
+	return w.runQuietly(ctx, "state rm", tofu.Call{}, func(c tofu.Call) error { return w.runner.StateRm(ctx, c, addresses[0], addresses[1:]...) })
+}
+
 // RunVerb runs a verb that is a single command of OpenTofu. The number of operands must fit the verb.
-func (w *Workspace) RunVerb(ctx context.Context, flags, operands []string, parallelism int, stdout io.Writer) error {
+func (w *Workspace) RunVerb(ctx context.Context, scope fleet.Scope, flags, operands []string, parallelism int, stdout io.Writer) error {
+	limits, err := w.flagsOf(scope)
+	if err != nil {
+		return err
+	}
+	flags = slices.Concat(limits, modeFlags(scope), flags)
 	r, name := w.runner, strings.Join(w.cfg.Verb.Tofu, " ")
 	validate := func(c tofu.Call) error {
 		_, err := r.Validate(ctx, c)

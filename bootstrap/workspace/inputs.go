@@ -39,14 +39,7 @@ func (w *Workspace) spoolVariables() error {
 		if !ok || IsFile(file) && file != "/dev/stdin" && !strings.HasPrefix(file, "/dev/fd/") {
 			continue
 		}
-		text, known := w.cfg.ReadOnce[file]
-		var err error
-		if !known {
-			text, err = os.ReadFile(file)
-		}
-		if w.cfg.ReadOnce != nil {
-			w.cfg.ReadOnce[file] = text
-		}
+		text, err := os.ReadFile(file)
 		if err == nil {
 			file, err = w.Spool(bytes.NewReader(text), filepath.Ext(file))
 		}

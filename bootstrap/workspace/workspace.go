@@ -41,9 +41,7 @@ type Config struct {
 	Engine     tofu.FindConfig
 	// Variables are the flags -var and -var-file, with absolute paths. Every command gets them: a plan does not contain
 	// ephemeral values, and encryption and the sources of modules can depend on variables.
-	Variables []string
-	// ReadOnce has the content of variable files that are pipes, by their paths, for a later workspace. It may be nil.
-	ReadOnce    map[string][]byte
+	Variables   []string
 	LockTimeout time.Duration
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
 	Steps *provider.Hosts
@@ -104,6 +102,13 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 		return nil, errors.Join(err, w.Close())
 	}
 	return w, nil
+}
+
+// UseSetup replaces the setup and the connections of the steps, after the machines have changed. Call Connect afterwards.
+func (w *Workspace) UseSetup(setup *tfhosts.Setup, steps *provider.Hosts) error {
+	err := w.Close()
+	w.cfg.Setup, w.cfg.Steps, w.steps = setup, steps, nil
+	return err
 }
 
 // Engine returns the path of OpenTofu without links, or "".

@@ -18,13 +18,13 @@ func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var rollout tfhosts.Rollout
 	var healthCheck string
 	var healthTimeout time.Duration
-	ask, allowUndo, acceptMachines, goal := false, false, false, ""
+	ask, goal := false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
-		cfg.Redeploy, cfg.AllowUndo, cfg.AcceptMachines = redeploy, allowUndo, acceptMachines
+		cfg.Redeploy, cfg.Goal = redeploy, goal
 		cfg.Rollout, cfg.HealthCheck, cfg.HealthTimeout = rollout, healthCheck, healthTimeout
-		if err := setGoal(&cfg, goal); err != nil {
-			return err
+		if goal != "" && goal != "switch" && goal != "boot" {
+			return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(goal, cfg.On), fmt.Errorf("invalid goal %q: must be switch or boot", goal))
 		}
 		if ask || planning.whatRestarts {
 			cfg.Ask = p.ask(ctx)
@@ -44,8 +44,17 @@ func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 circuits, it runs the steps that have changed. It does not ask first, unless you
 use --ask.
 
-If the plan destroys or replaces one of your own OpenTofu resources, it asks on
-a terminal. Elsewhere, such a plan needs -auto-approve or a PLAN-FILE.
+Some changes need your consent. On a terminal, it asks once. Elsewhere, it lists
+them all and changes nothing, unless --allow has their kinds:
+  destroy          destroy or replace one of your own OpenTofu resources
+  destroy-machine  destroy or replace a machine
+  change-machine   copy a new address, host key or value of a machine
+  undo             change a host whose last deploy your checkout lacks
+  rename           deploy a system that changes the host name
+  replace-unknown  replace an unknown system although replace_unknown is false
+  empty            let DEPLOYMENT turn off all nodes
+Write KIND:HOST to allow it for only one host. -auto-approve covers destroy, and
+a PLAN-FILE covers the first three.
 
 If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. A node that fails does not stop the others. The next apply
@@ -56,8 +65,7 @@ first. A batch of circuits ends with a health check: the wait_for steps of its
 hosts, and --health-check. After a failure, the next batch does not begin.
 
 It also asks the hosts of unchanged nodes, unless you use -refresh=false. If one
-runs another system, the exit code is 2. It stops before it changes a host whose
-last deploy came from a commit that your checkout does not contain.
+runs another system, the exit code is 2.
 
 With --goal boot, the new systems start at the next boot, and the nodes count
 as deployed. To switch to one of them before that, use --redeploy.
@@ -69,8 +77,6 @@ PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().BoolVar(&ask, "ask", false, "show the plan and ask before anything is deployed")
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
 	c.Flags().StringSliceVar(&redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
-	c.Flags().BoolVar(&allowUndo, "allow-undo", false, "change hosts even if your checkout does not contain the commit of their last deploy")
-	c.Flags().BoolVar(&acceptMachines, "accept-machines", false, "replace, remove or change the machines in machines.json without asking")
 	c.Flags().StringVar((*string)(&rollout.BatchSize), "batch-size", "", "change only `N` hosts at a time, or a percentage such as 20%")
 	c.Flags().StringVar((*string)(&rollout.MaxFailures), "max-failures", "", "continue with the next batch or wave until more than `N` hosts have failed (default 0)")
 	c.Flags().StringVar(&rollout.Strategy, "strategy", "", "with the `NAME` per_host, the other hosts of a circuit finish when one fails; with lockstep, they stop")
@@ -79,19 +85,4 @@ PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	planning.addFlags(c, "then ask before anything is deployed")
 	addVerbose(c, &p.verbose)
 	return c
-}
-
-// setGoal applies --goal to all nodes.
-func setGoal(cfg *bootstrap.Config, goal string) error {
-	if goal == "" {
-		return nil
-	}
-	if goal != "switch" && goal != "boot" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(goal, cfg.On), fmt.Errorf("invalid goal %q: must be switch or boot", goal))
-	}
-	for name, node := range cfg.Setup.Nodes {
-		node.Runner.Goal = goal
-		cfg.Setup.Nodes[name] = node
-	}
-	return nil
 }

@@ -133,10 +133,10 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		switch {
 		case h.IsNode:
 			l.target, l.err = set[h.Name].Target()
-		case len(h.Logins) == 0:
+		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))
 		default:
-			l.pool, l.target = conns.steps.Reach(h.Logins)
+			l.pool, l.target = conns.steps.Reach(h.Logins())
 			l.target.Name = h.Name
 		}
 		logins[i] = l

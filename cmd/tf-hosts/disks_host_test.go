@@ -169,7 +169,7 @@ func TestSlowOlderHostIsNotTakenForANewMachine(t *testing.T) {
 			wantUntouched(c.tfHosts("apply", "saved"))
 
 			c.writeFile("infra/typo_override.tf", "")
-			c.want(0, "apply", "--accept-machines")
+			c.want(0, "apply", allowMachines)
 			c.wantInFile("a")
 			c.wantRuns(c.host("a"), system, "1")
 		})

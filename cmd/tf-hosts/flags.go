@@ -30,9 +30,9 @@ func variablesByCommand() map[string][]string {
 	hosts := slices.Concat(nodes, []string{"TF_HTTP_ADDRESS", "BOOTSTRAP_STATE_DIR"}) // these two choose the known_hosts
 	state := slices.Concat(hosts, backend, []string{"BOOTSTRAP_SELF_BACKEND"})
 	graph := slices.Concat(state, engine, []string{
-		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW_EMPTY",
+		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW",
 	})
-	deploy := []string{"TF_HOSTS_INSTALL_BOOTLOADER", "TF_HOSTS_ALLOW_RENAME", "TF_HOSTS_REPLACE_UNKNOWN", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"}
+	deploy := []string{"TF_HOSTS_INSTALL_BOOTLOADER", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"}
 	apply := slices.Concat(graph, deploy, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES"})
 	commands := map[string][]string{
 		"all":              apply, // they can stand before the verb
@@ -51,7 +51,7 @@ func variablesByCommand() map[string][]string {
 		"provider install": nil,
 		"reboot":           append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_NO_WAVES", "TF_HOSTS_UNGUARDED_REBOOT"),
 		"rollback":         append(slices.Clone(graph), "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"),
-		"run":              slices.Concat(hosts, deploy, []string{"TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS"}),
+		"run":              slices.Concat(hosts, deploy, []string{"TF_HOSTS_ALLOW", "TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS"}),
 		"schema":           nil,
 		"ssh":              slices.Concat(state, engine),
 		"state migrate":    graph,
@@ -88,7 +88,7 @@ func addVariableFlags(root *cobra.Command) {
 		case v.Secret:
 			to.Var(&textFlag{value: "FILE"}, v.Flag, "file with the "+flagDoc(v))
 		case v.List:
-			to.Var(&listFlag{}, v.Flag, flagDoc(v))
+			to.Var(&listFlag{value: cmp.Or(v.Value, "NODES")}, v.Flag, flagDoc(v))
 		default:
 			to.Var(&textFlag{value: cmp.Or(v.Value, "VALUE")}, v.Flag, flagDoc(v))
 		}
@@ -205,10 +205,10 @@ func commandsWith(c *cobra.Command, flag string) []string {
 // listFlag is a flag that may be repeated; its values are joined with commas. Like textFlag, it
 // refuses an empty value: in a script that is a variable that is not set, and the verb would run
 // on all nodes.
-type listFlag struct{ text string }
+type listFlag struct{ text, value string }
 
 func (l *listFlag) String() string { return l.text }
-func (l *listFlag) Type() string   { return "NODES" }
+func (l *listFlag) Type() string   { return l.value }
 
 func (l *listFlag) Set(value string) error {
 	if strings.TrimSpace(value) == "" {

@@ -57,10 +57,10 @@ output "machines" {
 	r.want(0, "ssh", "app", "true")
 
 	machineOn("one", 2)
-	r.want(0, "apply", "--accept-machines")
+	r.want(0, "apply", allowMachines)
 	wantRuns("one", "2")
 	machineOn("two", 3)
-	r.want(0, "apply", "--accept-machines")
+	r.want(0, "apply", allowMachines)
 	wantRuns("two", "1")
 	wantRuns("one", "2") // a stranger may have that address now
 	r.converged()

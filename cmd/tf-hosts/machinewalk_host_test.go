@@ -69,7 +69,7 @@ resource "terraform_data" "attachment" {
   input    = each.value.id
 }
 `)
-	c.want(tfhosts.ExitNodesFailed, "apply", "-auto-approve", "--accept-machines")
+	c.want(tfhosts.ExitNodesFailed, "apply", "-auto-approve", allowMachines)
 	c.wantErased(map[string]int{"created": 1})
 	c.wantVerdicts(map[string]tfhosts.Status{"created": tfhosts.Installed, "renamed": tfhosts.CheckRefused, "imported": tfhosts.CheckRefused})
 	c.wantRuns(c.host("created"), created, "1")
@@ -208,7 +208,7 @@ func TestSlowMachineWalk(t *testing.T) {
 		c.want(0, "apply")
 		c.machines["a"].revision++
 		c.writeGraph()
-		c.walk().finishMachine("a", system, "apply", "--accept-machines")
+		c.walk().finishMachine("a", system, "apply", allowMachines)
 	})
 	t.Run("bootstrap", func(t *testing.T) {
 		t.Parallel()

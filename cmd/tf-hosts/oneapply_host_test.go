@@ -208,7 +208,7 @@ func TestSlowReplacingMachines(t *testing.T) {
 	}
 
 	b = c.system("b", fleettest.ClosureSpec{Version: "3"})
-	c.want(0, "apply", "--accept-machines") // in two waves
+	c.want(0, "apply", allowMachines) // in two waves
 	wantReplaced("b")
 	c.wantRuns(c.host("b"), b, "3")
 
@@ -223,8 +223,7 @@ func TestSlowReplacingMachines(t *testing.T) {
 
 	outdate()
 	c.want(0, "plan", "-out=saved")
-	c.want(0, "apply", "saved") // the first round
-	c.want(0, "apply")
+	c.want(0, "apply", "saved")
 	wantReplaced()
 	c.want(0, "plan", "-detailed-exitcode")
 }
@@ -252,7 +251,7 @@ func TestSlowForgedStateRedirectsNoNode(t *testing.T) {
 		}
 		c.writeFile("forged", forged)
 		c.want(0, "state", "push", "forged")
-		if res := c.want(tfhosts.ExitFailed, "apply", "-auto-approve"); !strings.Contains(res.stderr, "--accept-machines") {
+		if res := c.want(tfhosts.ExitFailed, "apply", "-auto-approve"); !strings.Contains(res.stderr, "--allow ") {
 			t.Errorf("forged %s: the apply has failed for another reason:\n%s", name, res.stderr)
 		}
 	}

@@ -60,7 +60,7 @@ type planningOptions struct {
 
 func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
 	c.Flags().BoolVar(&o.whatRestarts, "what-restarts", false, "copy the new systems to their hosts, and list the units that would restart; "+afterList)
-	c.Flags().BoolVar(&o.skipUnreachable, "skip-unreachable", false, "run circuits without the hosts that do not answer; apply then exits with 6")
+	c.Flags().BoolVar(&o.skipUnreachable, "skip-unreachable", false, "leave out the hosts that do not answer; apply then exits with 6")
 	c.Flags().StringSliceVar(&o.install, "install", nil, "erase the disks of `NODE` and install NixOS, unless it is installed already")
 	c.Flags().BoolVar(&o.onFailed, "on-failed", false, "select the hosts whose last deploy failed")
 	c.Flags().BoolVar(&o.reboot, "reboot", false, "reboot all selected nodes, even unchanged ones; the default goal is then boot")
@@ -68,10 +68,5 @@ func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
 
 func (o *planningOptions) set(cfg *bootstrap.Config) {
 	cfg.WhatRestarts, cfg.SkipUnreachable, cfg.OnFailed, cfg.Install = o.whatRestarts, o.skipUnreachable, o.onFailed, o.install
-	for name, node := range cfg.Setup.Nodes {
-		if o.reboot { // as in colmena, the goal is boot unless --goal changes it
-			node.Runner.Reboot, node.Runner.Goal = true, "boot"
-			cfg.Setup.Nodes[name] = node
-		}
-	}
+	cfg.Reboot = o.reboot
 }

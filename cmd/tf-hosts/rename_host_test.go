@@ -26,17 +26,17 @@ nix-env -p /nix/var/nix/profiles/system --set "$(nix-store --add /tmp/by-hand)"`
 	db := named("db")
 	r.want(6, "apply")
 	r.wantVerdicts(refused)
-	r.want(0, "apply", "--replace-unknown")
+	r.want(0, "apply", "--allow=replace-unknown")
 
 	web := named("web")
 	r.want(6, "apply")
 	r.wantVerdicts(refused)
 	r.wantRuns(h, db, "1")
-	r.want(0, "apply", "--allow-rename")
+	r.want(0, "apply", "--allow=rename")
 	r.wantRuns(h, web, "1")
 
 	alone := r.with("nixos_conf="+db.Out, "username=root", "host="+h.Addr(), "key_file="+fleet.KeyFile(), "host_key="+h.HostKey())
 	alone.want(tfhosts.CheckRefused.ExitCode(), "run")
-	alone.want(0, "run", "--allow-rename")
+	alone.want(0, "run", "--allow=rename")
 	r.wantRuns(h, db, "1")
 }

@@ -186,6 +186,7 @@ const (
 
 // An app needs 12 seconds to start. In batches of one, three of four hosts always answer, even if a version never gets ready.
 func TestSlowRollingRestart(t *testing.T) {
+	t.Parallel()
 	for _, inModule := range []bool{false, true} {
 		t.Run(fmt.Sprint("in a module: ", inModule), func(t *testing.T) {
 			r := newRolloutRig(t, 12, "web1", "web2", "web3", "web10")

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -120,14 +121,12 @@ func colored(env setup.Environment, w io.Writer) bool {
 	return err == nil && !off && env.Getenv("TERM") != "dumb" && terminal.Is(w)
 }
 
-// setDeployFlags applies --reboot-if-needed, --unguarded-reboot, --allow-rename and --replace-unknown to all nodes.
+// setDeployFlags applies --reboot-if-needed, --unguarded-reboot, --install-bootloader and --allow to the nodes.
 func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
 	for variable, turnOn := range map[string]func(*tfhosts.NodeSettings){
 		"TF_HOSTS_REBOOT_IF_NEEDED":   func(n *tfhosts.NodeSettings) { n.RebootIfNeeded = new(true) },
 		"TF_HOSTS_UNGUARDED_REBOOT":   func(n *tfhosts.NodeSettings) { n.UnguardedReboot = new(true) },
 		"TF_HOSTS_INSTALL_BOOTLOADER": func(n *tfhosts.NodeSettings) { n.InstallBootloader = true },
-		"TF_HOSTS_ALLOW_RENAME":       func(n *tfhosts.NodeSettings) { n.AllowRename = new(true) },
-		"TF_HOSTS_REPLACE_UNKNOWN":    func(n *tfhosts.NodeSettings) { n.ReplaceUnknown = new(true) },
 	} {
 		set, err := isSet(env, variable)
 		if err != nil {
@@ -140,7 +139,12 @@ func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
 			}
 		}
 	}
-	return nil
+	allowed, err := proposal.ParseAllowed(env.Value("TF_HOSTS_ALLOW"))
+	for name, node := range s.Nodes {
+		allowed.AddTo(&node.Runner, name)
+		s.Nodes[name] = node
+	}
+	return err
 }
 
 // completeNodes completes the names of nodes in a shell.

@@ -18,6 +18,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Another user of the project writes a state with steps that no configuration has. Before an apply is
@@ -218,7 +219,7 @@ systemctl reload ssh`)
 	}
 	// The plans fail, because these hosts cannot be cleaned up. The other forged steps have no receipts.
 	r.want(0, "forget", "-auto-approve", evil.Addr(), "proxied")
-	r.want(0, "destroy")
+	r.want(tfhosts.ExitChanges, "destroy")
 	if ran := r.on("web1", "cd /srv; ls file unless ran removed waited validated 2>/dev/null || :"); ran != "file\n" {
 		t.Errorf("after the destroy the host has %q", ran)
 	}

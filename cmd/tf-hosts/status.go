@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -102,7 +103,7 @@ func runStatus(ctx context.Context, p *program, variables []string) error {
 	}
 	names := tfhosts.SortedNames(s.Nodes)
 	if on := p.env.Value("TF_HOSTS_ON"); on != "" && err == nil {
-		var hosts []bootstrap.Host
+		var hosts []*fleet.Host
 		hosts, err = bootstrap.SelectHosts(ctx, cfg, []string{on}, p.setupForState(ctx))
 		names = cfg.LimitStatus(hosts)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/history"
@@ -39,21 +40,7 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			if f := c.Flag("on-failed"); f != nil && f.Changed { // only the run knows which nodes it selects
 				need.IfBroken, need.Systems = setup.LeaveUnread, false
 			}
-			var earlier *bootstrap.NextRound
-			for readsAll := false; ; {
-				err := runGraph(c.Context(), p, verb, need, args, func(ctx context.Context, cfg bootstrap.Config) error {
-					cfg.Earlier = earlier
-					return run(ctx, cfg)
-				})
-				switch next, again := errors.AsType[*bootstrap.NextRound](err); {
-				case again && err.Error() == next.Error(): // nothing else has failed
-					earlier, p.nix = next, nil // the client remembers the sources of flakes
-				case errors.Is(err, bootstrap.ErrNeedsAllNodes) && !readsAll:
-					need, readsAll = setup.Need{On: []string{"*"}, IfBroken: setup.Fail}, true
-				default:
-					return err
-				}
-			}
+			return runGraph(c.Context(), p, verb, need, args, run)
 		},
 	}
 }
@@ -78,7 +65,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		return err
 	}
 	o := p.setupOptions(need)
-	o.TrackMachines, o.MayBeEmpty = verb.NeedsNodes, true
+	o.TrackMachines, o.MayBeEmpty, o.ReadOnce = verb.NeedsNodes, true, map[string][]byte{}
 	s, err := setup.Load(ctx, o)
 	created := false
 	if errors.Is(err, fs.ErrNotExist) && (verb.Name == "plan" || verb.Name == "apply") {
@@ -112,9 +99,32 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if verb.NeedsNodes || verb.Name == "rollback" || verb.Name == "reboot" {
 		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
 	}
-	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
-	cfg.Hosts, cfg.Steps = conns.hosts, conns.steps
-	return errors.Join(run(ctx, cfg), conns.close())
+	var all []*connections // the tunnel to the state server may use the first ones until the end
+	connect := func(s *tfhosts.Setup) bootstrap.Loaded {
+		conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
+		all = append(all, conns)
+		return bootstrap.Loaded{Setup: s, Hosts: conns.hosts, Steps: conns.steps}
+	}
+	first := connect(s)
+	cfg.Hosts, cfg.Steps = first.Hosts, first.Steps
+	cfg.Reload = func(ctx context.Context, allNodes bool) (bootstrap.Loaded, error) {
+		if p.nix = nil; allNodes { // the client remembers the sources of flakes
+			o.Need = setup.Need{On: []string{"*"}, IfBroken: setup.Fail}
+		}
+		s, err := setup.Load(ctx, o)
+		if err == nil {
+			err = setDeployFlags(p.env, s)
+		}
+		if err != nil {
+			return bootstrap.Loaded{}, err
+		}
+		return connect(s), nil
+	}
+	err = run(ctx, cfg)
+	for _, conns := range all {
+		err = errors.Join(err, conns.close())
+	}
+	return err
 }
 
 // baseConfig returns the settings that every run of OpenTofu needs.
@@ -149,12 +159,15 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 	for variable, set := range map[string]*bool{
 		"BOOTSTRAP":                  &cfg.Bootstrap,
 		"BOOTSTRAP_ALLOW_LOST_STATE": &cfg.AllowLost, "TF_RECLAIM_OWN_LOCK": &cfg.ReclaimOwnLock,
-		"TF_HOSTS_ALLOW_EMPTY": &cfg.AllowEmpty, "TF_HOSTS_NO_WAVES": &cfg.NoWaves,
+		"TF_HOSTS_NO_WAVES":  &cfg.NoWaves,
 		"TF_HOSTS_NEW_STATE": &cfg.NewState,
 	} {
 		if *set, err = isSet(p.env, variable); err != nil {
 			return cfg, err
 		}
+	}
+	if cfg.Allow, err = proposal.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")); err != nil {
+		return cfg, err
 	}
 	if cfg.Bootstrap && !cfg.SelfBackend {
 		return cfg, tfhosts.WithExit(tfhosts.ExitUsage, `set self_backend in the setup file to the node that serves the state, or "bootstrap": true`,

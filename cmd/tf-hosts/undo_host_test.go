@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -23,12 +22,6 @@ func (r *rig) historyFile(h *fleettest.Host) string {
 func TestHistoriesStopAnApply(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web", "app")
-	git := func(args ...string) {
-		t.Helper()
-		if out, err := exec.Command("git", append([]string{"-C", r.dir, "-c", "user.name=a", "-c", "user.email=a@example.org"}, args...)...).CombinedOutput(); err != nil {
-			t.Fatalf("git %q: %v\n%s", args, err, out)
-		}
-	}
 	write := func(step, text string) {
 		r.circuit("main.circuit.hcl", `circuit "main" {
   hosts = { web = "{web}" }
@@ -44,9 +37,9 @@ func TestHistoriesStopAnApply(t *testing.T) {
   }
 }`)
 	}
-	git("init", "-q")
-	git("commit", "--allow-empty", "-m", "older")
-	git("commit", "--allow-empty", "-m", "newer")
+	r.git("init", "-q")
+	r.git("commit", "--allow-empty", "-m", "older")
+	r.git("commit", "--allow-empty", "-m", "newer")
 	write("key", "new")
 	r.want(0, "apply")
 
@@ -58,11 +51,11 @@ func TestHistoriesStopAnApply(t *testing.T) {
 	system := r.system("app", fleettest.ClosureSpec{Version: "2"})
 	r.want(0, "apply")
 
-	git("reset", "-q", "HEAD~")
+	r.git("reset", "-q", "HEAD~")
 	write("key", "revoked")
 	r.want(tfhosts.ExitFailed, "apply")
 	write("renamed", "revoked")
-	if res := r.want(0, "plan", "-out=saved"); !strings.Contains(res.stderr, "--allow-undo") {
+	if res := r.want(0, "plan", "-out=saved"); !strings.Contains(res.stderr, "--allow undo:") {
 		t.Errorf("the plan does not warn:\n%s", res.stderr)
 	}
 	r.elsewhere("runner").want(tfhosts.ExitFailed, "apply", "saved")
@@ -74,7 +67,7 @@ func TestHistoriesStopAnApply(t *testing.T) {
 	older := r.system("app", fleettest.ClosureSpec{Version: "1"})
 	r.want(tfhosts.ExitFailed, "apply")
 	r.wantRuns(r.hosts["app"], system, "2")
-	r.want(0, "apply", "--allow-undo")
+	r.want(0, "apply", "--allow=undo")
 	r.wantRuns(r.hosts["app"], older, "1")
 
 	r.want(0, "rollback", "app")

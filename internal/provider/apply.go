@@ -166,11 +166,15 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		err = r.hosts.forRemoval(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
+	isDoomed := r.hosts.stage.get().Doomed[at.login.address()]
 	switch {
-	case err == nil:
+	case err == nil, isDoomed && (isUnreachable(err) || errors.Is(err, errNoLogin)): // it goes with its machine
 		return nil, nil
 	case errors.Is(err, steps.ErrNotOurs), errors.Is(err, errNoName): // no step of tf-hosts has such a name
 		r.hosts.left.Add(1)
+		if errors.Is(err, steps.ErrNoReceipt) {
+			r.hosts.unproven.Add(1)
+		}
 		diags.warn(title, "The host was not changed: "+err.Error()+"\n\nThe step leaves the state, and what it managed stays on the host. "+
 			`To remove that, use a step with state = "absent", or a command.`)
 		return nil, diags
@@ -184,13 +188,14 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	return state, diags
 }
 
-// LeftOnHosts returns how many removals have left their target on the host, because it is not the step's own.
-func (h *Hosts) LeftOnHosts() int { return int(h.left.Load()) }
+// LeftOnHosts returns how many removals have left their target on the host, because it is not the step's own. For some of them,
+// that is only assumed: the host has no receipt.
+func (h *Hosts) LeftOnHosts() (all, withoutReceipt int) {
+	return int(h.left.Load()), int(h.unproven.Load())
+}
 
 func (h *Hosts) isTakenOver(kind *steps.Type, id string) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.takenOver[steps.ResourcePrefix+kind.Name+" "+id]
+	return h.stage.get().TakenOver[steps.ResourcePrefix+kind.Name+" "+id]
 }
 
 // instance is a step on its host.
@@ -204,7 +209,7 @@ type instance struct {
 func (r *resource) instance(o object, args steps.Values) (instance, error) {
 	l, err := readLogin(o)
 	step := r.kind.New(args)
-	step.ConfirmLater = r.hosts.confirms.Load()
+	step.ConfirmLater = r.hosts.stage.get().ConfirmsLater
 	if r.kind.OnlyNew {
 		step.Triggers = o["triggers"].String()
 	}
@@ -258,8 +263,6 @@ type private struct {
 	receipt string
 	// unread is set if the last refresh could not compare the step, although its host answered: see planUnread.
 	unread bool
-	// machine is where the step has run: see Hosts.machineOf.
-	machine string
 	// hostKey is the key that the host has shown in the last apply.
 	hostKey string
 	// movedTo is set by a plan that replaces the step only because its machine has this new address: see moves.
@@ -270,7 +273,6 @@ type private struct {
 type storedPrivate struct {
 	Unread  []byte `json:"unread,omitempty"`
 	Receipt []byte `json:"receipt,omitempty"`
-	Machine []byte `json:"machine,omitempty"`
 	HostKey []byte `json:"host_key,omitempty"`
 	MovedTo []byte `json:"moved_to,omitempty"`
 }
@@ -281,8 +283,7 @@ func readPrivate(text []byte) (p private) {
 		p.receipt = ""
 	}
 	p.receipt, p.unread = onlyHex(p.receipt), stored.Unread != nil
-	_ = json.Unmarshal(stored.Machine, &p.machine) // these are optional
-	_ = json.Unmarshal(stored.HostKey, &p.hostKey)
+	_ = json.Unmarshal(stored.HostKey, &p.hostKey) // these are optional
 	_ = json.Unmarshal(stored.MovedTo, &p.movedTo)
 	return p
 }
@@ -292,7 +293,7 @@ func (p private) bytes() []byte {
 		return nil
 	}
 	var stored storedPrivate
-	for to, value := range map[*[]byte]string{&stored.Receipt: p.receipt, &stored.Machine: p.machine, &stored.HostKey: p.hostKey, &stored.MovedTo: p.movedTo} {
+	for to, value := range map[*[]byte]string{&stored.Receipt: p.receipt, &stored.HostKey: p.hostKey, &stored.MovedTo: p.movedTo} {
 		if value != "" {
 			*to, _ = json.Marshal(value) // never fails for a string
 		}

@@ -71,7 +71,7 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 		}
 		values = r.hosts.lastValues(at)
 		switch {
-		case r.hosts.skip.Load(), isLeftOut && hasNoAddress: // without a warning
+		case r.hosts.stage.get().SkipsUnreachable, isLeftOut && hasNoAddress: // without a warning
 		case values == nil && !isLeftOut:
 			diags.fail(fmt.Sprintf("host %s does not answer, and no earlier run has stored its data source conn3x_%s", l.address(), r.kind.Name), err.Error())
 			return nil, diags
@@ -134,7 +134,7 @@ func (h *Hosts) lastValues(at instance) steps.Values {
 	}
 	dir := h.factsDir()
 	facts := dir.last(dir.file(at.login.address()))
-	if facts == nil && (h.skip.Load() || h.isLeftOut(at.login)) {
+	if facts == nil && h.maySkip(at.login) {
 		facts = dir.other()
 	}
 	return facts
@@ -191,10 +191,6 @@ func (h *Hosts) loginOfSteps(own login) (shared login, stored string) {
 func (l login) keyWithoutBecome() string {
 	return l.with(login{}, "become", "become_method", "become_password_file", "guard", "confirm_after").key()
 }
-
-// SkipUnreachable leaves out the steps of hosts that do not answer. Their data sources then keep their last values
-// without a warning, and no further connection is tried.
-func (h *Hosts) SkipUnreachable() { h.skip.Store(true) }
 
 // factsDir is the directory with the last facts of each host, next to the known hosts.
 type factsDir string

@@ -23,19 +23,6 @@ type NewStep struct {
 	Replaces string
 }
 
-// SetPlan describes the plan that is applied next. Call Confirm after each apply from then on. Without SetPlan, as under
-// plain OpenTofu, nothing marks the end of an apply, so each step confirms its own trial.
-//
-// takenOver has the removed steps that other steps of the plan manage from now on, each as its resource type, a space and
-// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
-// new step from writing it again.
-func (h *Hosts) SetPlan(takenOver map[string]bool, created []NewStep) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.takenOver, h.created = takenOver, created
-	h.confirms.Store(true)
-}
-
 // Confirm logs in again on each host that an apply has changed; see steps.Guard. isComplete reports whether all steps and
 // handlers have run on a result of Machine. It returns a verdict for each host that has rolled back or refuses the login.
 func (h *Hosts) Confirm(ctx context.Context, isComplete func(machine string) bool) []tfhosts.Verdict {
@@ -117,10 +104,8 @@ func (h *Hosts) nextLogin(l login) *steps.Host {
 // successors returns the arguments of the step that replaces a removed one, or else of all new steps of its type on its
 // host.
 func (h *Hosts) successors(removed instance, id string) (all []steps.Values) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
 	kind := removed.step.Type
-	for _, s := range h.created {
+	for _, s := range h.stage.get().Created {
 		isUnknown := func(a steps.Attribute) bool { return !a.Computed && s.Unknown[a.Name] == true }
 		if s.Type != steps.ResourcePrefix+kind.Name || s.Attributes[attrSkipped] != false ||
 			jsonLogin(s.Attributes[attrSSH]).address() != removed.login.address() || slices.ContainsFunc(kind.Attributes, isUnknown) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -71,6 +72,46 @@ func (h *Hosts) ReadHistory(ctx context.Context, ssh any, stored bool) error {
 		return h.withLogin(ctx, jsonLogin(ssh), read)
 	}
 	return read(h.host(jsonLogin(ssh)))
+}
+
+// readAt returns the logins at an address with which this run has read steps.
+func (h *Hosts) readAt(address string) (hosts []*host) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, key := range tfhosts.SortedNames(h.hosts) {
+		if _, isRead := h.hosts[key].History(); isRead && h.hosts[key].login.address() == address {
+			hosts = append(hosts, h.hosts[key])
+		}
+	}
+	return hosts
+}
+
+// AddUnchanged adds this run to the history at an address of Histories, unless it has changed something there.
+func (h *Hosts) AddUnchanged(ctx context.Context, address string) error {
+	hosts := h.readAt(address)
+	if len(hosts) == 0 || slices.ContainsFunc(hosts, (*host).HasEntry) {
+		return nil
+	}
+	return hosts[0].AddUnchanged(ctx)
+}
+
+// UnknownSteps returns the sorted titles of the steps that have changed a host since a time of its clock, and that this run has not
+// read. After a run of all steps, they are in neither the configuration nor the state.
+func (h *Hosts) UnknownSteps(ctx context.Context, address string, since time.Time) (titles []string, err error) {
+	hosts := h.readAt(address)
+	for _, one := range hosts {
+		receipts, err := one.ReceiptsSince(ctx, since)
+		if err != nil {
+			return nil, err
+		}
+		for name, title := range receipts {
+			if !slices.ContainsFunc(hosts, func(other *host) bool { return other.HasRead(name) }) {
+				titles = append(titles, title)
+			}
+		}
+	}
+	slices.Sort(titles)
+	return slices.Compact(titles), nil
 }
 
 // endEntries writes the verdict of an apply to the hosts that it has changed. failures are the verdicts of Confirm or

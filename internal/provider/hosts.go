@@ -43,7 +43,7 @@ type HostsConfig struct {
 	Node func(host string, port int64, jumps []string) (Node, bool)
 	// Nodes are those of the setup. A removal can try their users and keys on a host that has left the configuration.
 	Nodes []tfhosts.Node
-	// Machines are those of the setup.
+	// Machines are those of the setup. A step without a host_key uses the one of the machine at its address.
 	Machines map[string]tfhosts.Machine
 	// Origin is that of steps.Config.
 	Origin tfhosts.Origin
@@ -61,25 +61,22 @@ type Node struct {
 // configuration contains about them, and stored what the states contain. It is safe for concurrent
 // use.
 type Hosts struct {
-	cfg        HostsConfig
-	configured configured
-	stored     stored
-	handlers   handlers
-	settled    settled
-	removals   removals
-	moves      moves
-	run        string   // for steps.Config
-	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
-	units      serialUnits
-	order      serialOrder
-	keys       hmacKeys
-	stage      stage
-	warned     sync.Map     // what was printed in this walk
-	imports    sync.Map     // the revisions of instances that this process has imported, until they are read
-	skip       atomic.Bool  // hosts that do not answer are left out
-	compares   atomic.Bool  // see OnlyCompare
-	confirms   atomic.Bool  // see SetPlan
-	left       atomic.Int64 // see LeftOnHosts
+	cfg            HostsConfig
+	configured     configured
+	stored         stored
+	handlers       handlers
+	settled        settled
+	removals       removals
+	moves          moves
+	run            string   // for steps.Config
+	written        sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""
+	units          serialUnits
+	order          serialOrder
+	keys           hmacKeys
+	stage          stage
+	warned         sync.Map     // what was printed in this walk
+	imports        sync.Map     // the revisions of instances that this process has imported, until they are read
+	left, unproven atomic.Int64 // see LeftOnHosts
 
 	checks func(address, machine, node string) bool // see OnlyCheck
 
@@ -88,8 +85,6 @@ type Hosts struct {
 	hosts      map[string]*host        // by login
 	tofuDir    string                  // see SetTofuDir
 	unrecorded map[string]instance     // see Adopt
-	takenOver  map[string]bool         // steps that are not removed from their hosts
-	created    []NewStep
 	guards     map[guardKey]*steps.Guard
 	warnings   diagnostics // see keepWarning
 
@@ -266,6 +261,7 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	}
 	node, ok := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
 	if !ok {
+		target.HostKey = cmp.Or(target.HostKey, h.pinnedKey(l))
 		return h.pool(""), target
 	}
 	if !l.values.Has("user") {
@@ -282,26 +278,18 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	return node.Pool, target
 }
 
-// machineOf returns the node on which a step is and the ID of its machine, or "" if it has no machine.
-func (h *Hosts) machineOf(step object) string {
-	if len(h.cfg.Machines) == 0 || step == nil {
-		return ""
-	}
-	if l, err := readLogin(step); err == nil {
-		node, _ := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
-		if m, ok := h.cfg.Machines[node.Target.Name]; ok {
-			return node.Target.Name + " " + m.ID
+// pinnedKey returns the host key that the file of the machines has for the address of a login, or "".
+func (h *Hosts) pinnedKey(l login) string {
+	for _, m := range h.cfg.Machines {
+		if MachineAddress(m) == l.address() {
+			return m.HostKey
 		}
 	}
 	return ""
 }
 
-// isReplaced reports whether the node in a result of machineOf has another machine now.
-func (h *Hosts) isReplaced(machine string) bool {
-	node, id, _ := strings.Cut(machine, " ")
-	m, ok := h.cfg.Machines[node]
-	return ok && m.ID != id
-}
+// MachineAddress returns the result of Address for the steps on a machine.
+func MachineAddress(m tfhosts.Machine) string { return address(m.Host, int64(m.Port)) }
 
 // mayBeSame reports whether a host that now has another port can be the same one. If one of the ports has no recorded
 // key, it can.
@@ -359,7 +347,7 @@ func (h *Hosts) Unreachable() []string {
 // Connections stay open.
 func (h *Hosts) beginWalk() {
 	h.warned.Clear()
-	if !h.stage.isContinued() { // only a refresh shows what the failed apply has written
+	if !h.stage.get().Continues { // only a refresh shows what the failed apply has written
 		h.written.Clear()
 	}
 	h.moves.found.Clear()
@@ -371,7 +359,7 @@ func (h *Hosts) beginWalk() {
 	defer h.mu.Unlock()
 	for key, one := range h.hosts {
 		if one.failed != nil {
-			if !h.skip.Load() && !h.isLeftOut(one.login) {
+			if !h.maySkip(one.login) {
 				delete(h.hosts, key) // it holds no connection
 			}
 			continue

@@ -51,7 +51,7 @@ func (r *resource) planHost(ctx context.Context, planned, state object, p *priva
 	}
 	h.noteHostKey(stored, *p)
 	keepsTarget := r.kind.Acts || !slices.ContainsFunc(replace, func(path *tftypes.AttributePath) bool { return len(path.Steps()) == 1 })
-	if now.unknown || sameSSH(planned, state, "host") || !keepsTarget || h.isReplaced(p.machine) || !h.isSameMachine(ctx, now, stored) {
+	if now.unknown || sameSSH(planned, state, "host") || !keepsTarget || !h.isSameMachine(ctx, now, stored) {
 		return h.planRemoval(ctx, state, *p)
 	}
 	p.movedTo = now.address()

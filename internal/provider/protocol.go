@@ -243,11 +243,6 @@ func (p *protocol) ReadResource(ctx context.Context, req *tfprotov6.ReadResource
 	defer done()
 	resp.Diagnostics = answer("reading a", p.resources, req.TypeName, func(r *resource, values []object) diagnostics {
 		stored, private := values[0], readPrivate(req.Private)
-		if p.hosts.isReplaced(private.machine) { // the step went with its machine, so it is applied again and not removed
-			resp.NewState = r.encode(nil)
-			return nil
-		}
-		private.machine = cmp.Or(private.machine, p.hosts.machineOf(stored))
 		if stored == nil || stored.is(attrSkipped, true) {
 			return nil // the step did nothing, so there is nothing to compare
 		}
@@ -255,7 +250,7 @@ func (p *protocol) ReadResource(ctx context.Context, req *tfprotov6.ReadResource
 		if !diags.failed() {
 			resp.NewState = r.encode(state)
 		}
-		if !p.hosts.compares.Load() {
+		if !p.hosts.stage.get().OnlyCompares {
 			resp.Private = private.bytes()
 		}
 		return diags
@@ -322,7 +317,7 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 		if !diags.failed() {
 			r.noteApplied(config, planned, prior, state, private)
 		}
-		private.unread, private.machine = private.unread && diags.failed(), p.hosts.machineOf(state)
+		private.unread = private.unread && diags.failed()
 		private.hostKey, private.movedTo = cmp.Or(p.hosts.hostKeyOf(state), private.hostKey), ""
 		resp.NewState, resp.Private = r.encode(state), private.bytes()
 		return diags

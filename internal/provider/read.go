@@ -147,7 +147,7 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 		if !r.hosts.isPlanning() { // the host may be leaving
 			diags = r.hosts.warnUnread(at.login)
 		}
-	case isSilent(err), isRefused(err) && (r.hosts.skip.Load() || r.hosts.isLeftOut(at.login)):
+	case isSilent(err), isRefused(err) && r.hosts.maySkip(at.login):
 		if r.hosts.firstWarning(host) {
 			diags.warn(fmt.Sprintf("host %s cannot be read, so its steps keep their stored state", host), "Drift on this host is not detected.\n\n"+err.Error())
 		}

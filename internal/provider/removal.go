@@ -18,9 +18,15 @@ import (
 type removals struct {
 	mu sync.Mutex
 	// checks are by login.machine. The map is nil unless EndPlan will be called.
-	checks map[string]map[string]func(context.Context) error
+	checks map[string]map[string]removalCheck
 	// shown has the host keys that stored steps have seen, by login.
 	shown sync.Map
+}
+
+// removalCheck returns an error if steps cannot be removed from the host at an address.
+type removalCheck struct {
+	address string
+	run     func(context.Context) error
 }
 
 // BeginPlan puts off the checks of removals until EndPlan. OpenTofu plans a removal at once, but can name the login for it
@@ -28,7 +34,7 @@ type removals struct {
 func (h *Hosts) BeginPlan() {
 	h.removals.mu.Lock()
 	defer h.removals.mu.Unlock()
-	h.removals.checks = map[string]map[string]func(context.Context) error{}
+	h.removals.checks = map[string]map[string]removalCheck{}
 }
 
 func (h *Hosts) isPlanning() bool {
@@ -38,8 +44,8 @@ func (h *Hosts) isPlanning() bool {
 }
 
 // EndPlan returns an error for each host on which the apply could not remove its steps. It checks nothing if the plan
-// has failed.
-func (h *Hosts) EndPlan(ctx context.Context, failed error) error {
+// has failed. doomed is as in Stage.
+func (h *Hosts) EndPlan(ctx context.Context, failed error, doomed map[string]bool) error {
 	h.removals.mu.Lock()
 	checks := h.removals.checks
 	h.removals.checks = nil
@@ -51,7 +57,10 @@ func (h *Hosts) EndPlan(ctx context.Context, failed error) error {
 	errs := make([]error, len(machines))
 	tfhosts.Each(len(machines), hostsAtOnce, func(i int) {
 		for _, check := range checks[machines[i]] {
-			if errs[i] = check(ctx); errs[i] != nil {
+			if doomed[check.address] {
+				return
+			}
+			if errs[i] = check.run(ctx); errs[i] != nil {
 				return
 			}
 		}
@@ -61,16 +70,16 @@ func (h *Hosts) EndPlan(ctx context.Context, failed error) error {
 
 // require fails the plan if a check of a login fails, with one error for each host.
 func (h *Hosts) require(ctx context.Context, l login, check func(context.Context) error) (diags diagnostics) {
-	if h.skip.Load() || h.isLeftOut(l) {
+	if h.maySkip(l) {
 		return nil
 	}
 	h.removals.mu.Lock()
 	checks := h.removals.checks
 	if checks != nil {
 		if checks[l.machine()] == nil {
-			checks[l.machine()] = map[string]func(context.Context) error{}
+			checks[l.machine()] = map[string]removalCheck{}
 		}
-		checks[l.machine()][l.key()] = check
+		checks[l.machine()][l.key()] = removalCheck{l.address(), check}
 	}
 	h.removals.mu.Unlock()
 	if checks != nil || h.configured.late.Load() || !h.firstWarning("check "+l.key()) {
@@ -92,7 +101,7 @@ func (o object) removes() bool {
 // that does not answer is reported by the refresh.
 func (h *Hosts) planRemoval(ctx context.Context, state object, p private) diagnostics {
 	stored, err := readLogin(state)
-	if err != nil || !state.removes() || h.isReplaced(p.machine) {
+	if err != nil || !state.removes() {
 		return nil
 	}
 	h.noteHostKey(stored, p)

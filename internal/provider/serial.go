@@ -81,11 +81,8 @@ type turn struct{ unit, machine string }
 // that it will never start an instance, for example because one of its arguments has failed to evaluate.
 const absentAfter = 15 * time.Second
 
-// SetOrder sets the order of the serial steps in the next apply. Each queue has the instances of one step, with their
-// attributes as in the JSON of the plan. An instance waits for the earlier ones, so the parallelism of OpenTofu must be at
-// least the number of all instances. To make up for that, at most limit steps run at once.
-func (h *Hosts) SetOrder(queues [][]map[string]any, limit int) {
-	o := &h.order
+// set takes Stage.Serial and Stage.AtOnce.
+func (o *serialOrder) set(queues [][]map[string]any, limit int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.queues, o.limit, o.waiting = make([][]turn, len(queues)), limit, map[turn]int{}

@@ -73,7 +73,7 @@ func testSerialOrder(t *testing.T) {
 	for _, host := range []string{"a", "b", "absent", "c", "d"} {
 		queue = append(queue, map[string]any{"name": "nginx", "serial": true, "ssh": map[string]any{"host": host}})
 	}
-	h.SetOrder([][]map[string]any{queue}, 1)
+	h.SetStage(Stage{Serial: [][]map[string]any{queue}, AtOnce: 1})
 	var ran []string // the limit of 1 protects it
 	var all sync.WaitGroup
 	for _, host := range []string{"d", "c", "b", "other", "a"} {

@@ -7,14 +7,67 @@ import (
 	"fediversity.eu/tf-hosts/internal/steps"
 )
 
-// stage is what is different while a plan covers only some hosts. The zero value changes nothing.
+// Stage is what the provider must know about the next command of OpenTofu, beyond the requests of that command. The zero value
+// is right for plain OpenTofu.
+type Stage struct {
+	// ListsOnly is for a plan that only lists the steps: all hosts are left out.
+	ListsOnly bool
+	// LeftOut has the hosts that the plan does not cover, by results of Machine. Steps on other hosts can use their data sources,
+	// so these are still read, but only once in a run, and a failure does not stop the plan.
+	LeftOut map[string]bool
+	// SkipsUnreachable leaves out the steps of hosts that do not answer. Their data sources then keep their last values
+	// without a warning, and no further connection is tried.
+	SkipsUnreachable bool
+	// OnlyCompares is for a refresh that no plan follows. It leaves the private data of steps as it is, because OpenTofu
+	// would count a change as drift.
+	OnlyCompares bool
+	// Continues is set if the plan continues a failed apply without a refresh.
+	Continues bool
+
+	// ConfirmsLater promises a call of Confirm after the apply. Without it, as under plain OpenTofu, nothing marks the end of an
+	// apply, so each step confirms its own trial.
+	ConfirmsLater bool
+	// TakenOver has the removed steps that other steps of the plan manage from now on, each as its resource type, a space and
+	// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
+	// new step from writing it again.
+	TakenOver map[string]bool
+	// Created are the steps that the plan creates or replaces.
+	Created []NewStep
+	// Doomed has the hosts whose machines the run destroys, by results of Address. A removal does not need a login there.
+	Doomed map[string]bool
+	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
+	GiveUp map[string]bool
+	// Postponed has the attributes of wait_for steps, as in the JSON of a plan. They succeed at once, and Verify waits instead.
+	// For those in Later, Verify does not wait.
+	Postponed, Later []map[string]any
+	// Serial is the order of the serial steps. Each queue has the attributes of the instances of one step. An instance waits for the
+	// earlier ones, so the parallelism of OpenTofu must be at least the number of all instances. To make up for that, at most
+	// AtOnce steps run at once.
+	Serial [][]map[string]any
+	AtOnce int
+}
+
+// stage is the current Stage.
 type stage struct {
 	data sync.Map // by dataKey: what data sources have read in this run
 
-	mu                   sync.Mutex
-	onlyLists, continues bool
-	leftOut, giveUp      map[string]bool // by machine
-	postponed, later     map[string]bool // by instance.condition
+	mu               sync.Mutex
+	current          Stage
+	postponed, later map[string]bool // by instance.condition
+}
+
+// SetStage replaces the last Stage. Call it while no command of OpenTofu runs.
+func (h *Hosts) SetStage(s Stage) {
+	h.order.set(s.Serial, s.AtOnce)
+	h.stage.mu.Lock()
+	defer h.stage.mu.Unlock()
+	h.stage.current, h.stage.postponed, h.stage.later = s, conditionsOf(s.Postponed), conditionsOf(s.Later)
+}
+
+func (s *stage) get() Stage {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current
 }
 
 // Machine identifies the host in the ssh block of a plan or a state in JSON. It returns "" if the address is not known yet.
@@ -36,45 +89,13 @@ func (h *Hosts) nodeOf(l login) string {
 	return node.Target.Name
 }
 
-// OnlyList is for a plan that only lists the steps: while on is set, all hosts are left out.
-func (h *Hosts) OnlyList(on bool) {
-	h.stage.mu.Lock()
-	defer h.stage.mu.Unlock()
-	h.stage.onlyLists = on
-}
-
-// LeaveOut names the hosts that the next plans do not cover, by results of Machine. Steps on other hosts can use their data sources,
-// so these are still read, but only once in a run, and a failure does not stop the plan.
-func (h *Hosts) LeaveOut(machines map[string]bool) {
-	h.stage.mu.Lock()
-	defer h.stage.mu.Unlock()
-	h.stage.leftOut = machines
-}
-
 func (h *Hosts) isLeftOut(l login) bool {
-	h.stage.mu.Lock()
-	defer h.stage.mu.Unlock()
-	return h.stage.onlyLists || len(h.stage.leftOut) > 0 && h.stage.leftOut[l.machine()]
+	s := h.stage.get()
+	return s.ListsOnly || len(s.LeftOut) > 0 && s.LeftOut[l.machine()]
 }
 
-// Stage describes the next applies.
-type Stage struct {
-	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
-	GiveUp map[string]bool
-	// Postponed has the attributes of wait_for steps, as in the JSON of a plan. They succeed at once, and Verify waits instead.
-	// For those in Later, Verify does not wait.
-	Postponed, Later []map[string]any
-	// Continues is set if the next plans continue a failed apply without a refresh.
-	Continues bool
-}
-
-// SetStage replaces the last Stage.
-func (h *Hosts) SetStage(s Stage) {
-	h.stage.mu.Lock()
-	defer h.stage.mu.Unlock()
-	h.stage.giveUp, h.stage.continues = s.GiveUp, s.Continues
-	h.stage.postponed, h.stage.later = conditionsOf(s.Postponed), conditionsOf(s.Later)
-}
+// maySkip reports whether a plan continues without a host that it cannot use.
+func (h *Hosts) maySkip(l login) bool { return h.stage.get().SkipsUnreachable || h.isLeftOut(l) }
 
 func conditionsOf(waits []map[string]any) map[string]bool {
 	all := map[string]bool{}
@@ -90,17 +111,7 @@ func (s *stage) comesLater(wait instance) bool {
 	return s.later[wait.condition()] && !s.postponed[wait.condition()]
 }
 
-func (s *stage) isContinued() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.continues
-}
-
-func (s *stage) givesUp(l login) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.giveUp[l.machine()] && !l.values.Has("timeout")
-}
+func (s *stage) givesUp(l login) bool { return s.get().GiveUp[l.machine()] && !l.values.Has("timeout") }
 
 // converge runs a step, unless it is a wait that is postponed.
 func (h *Hosts) converge(ctx context.Context, at instance) steps.Result {

@@ -65,10 +65,6 @@ func (h *Hosts) KnowsLogins(state []byte) bool {
 	})
 }
 
-// OnlyCompare prepares for a refresh that no plan follows. It leaves the private data of steps as it is, because OpenTofu
-// would count a change as drift.
-func (h *Hosts) OnlyCompare() { h.compares.Store(true) }
-
 // Unchecked returns an error for each host of the configuration, for a state whose steps are not known.
 func (h *Hosts) Unchecked(why string) (all []tfhosts.ObservedStep) {
 	h.configured.mu.Lock()

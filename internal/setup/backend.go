@@ -242,7 +242,7 @@ func (l *loader) secret(ctx context.Context, variable, inFile, key string) (valu
 	if file == "" || l.options.WithoutSecrets {
 		return "", file
 	}
-	data, err := ReadInput(ctx, file)
+	data, err := l.options.readOnce(ctx, file)
 	if err != nil {
 		l.found.addf(where, "reading %q: %v", file, tfhosts.WithoutPath(err))
 		return "", file

@@ -161,16 +161,21 @@ func WriteMachines(path string, machines map[string]tfhosts.Machine, fault durab
 
 var aliasForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
+// MachineAlias returns the HostKeyAlias of the node on the machine with this ID.
+func MachineAlias(id string) string {
+	if aliasForm.MatchString(id) {
+		return id
+	}
+	return fmt.Sprintf("id-%.12x", sha256.Sum256([]byte(id)))
+}
+
 // machineOptions returns the OpenSSH options for a machine. They are a trigger, so the alias deploys a node again if
 // its machine is replaced by one with the same address and host key.
 func machineOptions(m tfhosts.Machine) []string {
 	if m.ID == "" {
 		return nil
 	}
-	alias := m.ID
-	if !aliasForm.MatchString(alias) {
-		alias = fmt.Sprintf("id-%.12x", sha256.Sum256([]byte(alias)))
-	}
+	alias := MachineAlias(m.ID)
 	if m.Port == 0 {
 		return []string{"HostKeyAlias=" + alias}
 	}

@@ -33,6 +33,9 @@ type Options struct {
 	// Text is the content of the file, if it is not written yet.
 	Text []byte
 	Env  Environment
+	// ReadOnce keeps the setup file and the files with secrets, by their paths, so that a second Load gets the same. They may be pipes.
+	// It may be nil.
+	ReadOnce map[string][]byte
 	// CheckOptions returns an error for invalid or unsupported OpenSSH options. If it is nil, they are
 	// not checked.
 	CheckOptions func(options []string) error
@@ -108,7 +111,7 @@ func read(ctx context.Context, o Options) (path string, data []byte, err error) 
 	if o.Text != nil {
 		return path, o.Text, nil
 	}
-	data, err = ReadInput(ctx, path)
+	data, err = o.readOnce(ctx, path)
 	switch {
 	case ctx.Err() != nil:
 		return "", nil, context.Cause(ctx)
@@ -119,6 +122,18 @@ func read(ctx context.Context, o Options) (path string, data []byte, err error) 
 		return "", nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("reading setup %q: %w", name, tfhosts.WithoutPath(err)))
 	}
 	return path, data, nil
+}
+
+// readOnce is ReadInput with Options.ReadOnce.
+func (o Options) readOnce(ctx context.Context, path string) ([]byte, error) {
+	if data, ok := o.ReadOnce[path]; ok {
+		return data, nil
+	}
+	data, err := ReadInput(ctx, path)
+	if err == nil && o.ReadOnce != nil {
+		o.ReadOnce[path] = data
+	}
+	return data, err
 }
 
 // ReadInput reads a file that the user names, or a pipe, as in --setup <(COMMAND). When ctx ends, it stops waiting for

@@ -49,6 +49,21 @@ func (h *Host) EndEntry(ctx context.Context, verdict tfhosts.Status) {
 	}
 }
 
+// HasEntry reports whether this run has changed the host.
+func (h *Host) HasEntry() bool { return h.entered.Load() }
+
+// AddUnchanged adds an entry for a run that has found all steps as it wants them.
+func (h *Host) AddUnchanged(ctx context.Context) error {
+	if h.cfg.Fault != nil {
+		if err := h.cfg.Fault("history.write"); err != nil {
+			return err
+		}
+	}
+	_, err := h.runHistory(ctx, historyLimit, historyFunctions+`add_history "$history" "$@"`,
+		h.cfg.Run, string(tfhosts.Unchanged), "-", "-", history.Details(tfhosts.HistoryEntry{Origin: h.cfg.Origin}))
+	return err
+}
+
 // History returns the history as the first reading of steps has found it, or false if nothing was read.
 func (h *Host) History() ([]tfhosts.HistoryEntry, bool) {
 	if entries := h.history.Load(); entries != nil {

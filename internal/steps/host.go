@@ -49,11 +49,12 @@ type Host struct {
 	shell []string // runs scripts on this machine; tests replace it
 	login string   // who is logged in without a connection; only tests set it
 
-	dialing turn
-	reading turn // held by the call that reads for all waiting ones
-	trips   atomic.Int64
-	entered atomic.Bool                            // this run has an entry in the history
-	history atomic.Pointer[[]tfhosts.HistoryEntry] // nil until it is read
+	dialing      turn
+	reading      turn // held by the call that reads for all waiting ones
+	trips        atomic.Int64
+	entered      atomic.Bool                            // this run has an entry in the history
+	history      atomic.Pointer[[]tfhosts.HistoryEntry] // nil until it is read
+	readReceipts sync.Map                               // see HasRead
 
 	mu       sync.Mutex
 	conn     *remote.Conn

@@ -146,6 +146,9 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 		b.takeTurn(h, steps[0])
 	}
 	b.add(section{script: readTrials}) // first, because a rollback can follow at any moment
+	for _, s := range steps {
+		h.readReceipts.Store(s.receiptKey(), true)
+	}
 	queries := b.addQueries(steps)
 	_, hasHistory := h.History()
 	if !hasHistory {

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 )
 
 // stateDir is where root keeps receipts, and copies of what was there before a step. Other logins use a directory in their
@@ -66,7 +68,7 @@ func (s *Step) restores() bool { return s.Revision != "" && s.Args.Text("on_remo
 // receiptFunctions returns the shell functions and variables of receiptScript.
 func (s *Step) receiptFunctions() string {
 	variables := map[string]string{
-		"receipt": s.receiptKey(), "revision": s.Revision, "author": s.Key,
+		"receipt": s.receiptKey(), "revision": s.Revision, "author": s.Key, "receipt_title": flag(s.Target() != "", s.Title()),
 		"scopes": strings.Join(append([]string{s.Scope()}, s.Shared...), " "), "removal": s.Args.Text("on_remove") + flag(s.Args.IsAbsent(), " absent"),
 		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(), "trial": s.trial,
 	}
@@ -132,6 +134,28 @@ func (h *Host) editReceipt(ctx context.Context, s *Step, op, text string) error 
 // exists later, somebody else has made it, and a removal must not delete it.
 func (h *Host) forgetAbsence(ctx context.Context, s *Step) error {
 	return h.editReceipt(ctx, s, "receipt.write", `[ ! -e "$backup.none" ] || rm -f "$backup.none"`)
+}
+
+var receiptsSince = loadScript("receipt/since.sh")
+
+// ReceiptsSince returns the title of each step that has changed a target since a time of the host's clock, by the name of its receipt.
+// The titles are text from the host.
+func (h *Host) ReceiptsSince(ctx context.Context, since time.Time) (map[string]string, error) {
+	out, err := h.runHistory(ctx, historyLimit, receiptsSince, strconv.FormatInt(since.Unix(), 10))
+	titles := map[string]string{}
+	for line := range strings.Lines(out) {
+		name, title, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if title != "" && !strings.HasSuffix(name, ".new") {
+			titles[name] = title
+		}
+	}
+	return titles, err
+}
+
+// HasRead reports whether this run has read the step that has a receipt. Every change begins with a reading.
+func (h *Host) HasRead(receipt string) bool {
+	_, ok := h.readReceipts.Load(receipt)
+	return ok
 }
 
 // ErrNotOurs means that a removal has nothing to remove: the host has no receipt for it, the last change there was not made

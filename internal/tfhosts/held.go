@@ -19,6 +19,13 @@ func (o Observed) DeployOf(identity string) *HistoryEntry {
 	})
 }
 
+// Runs reports whether a deploy of the system with a config identity has succeeded, and the host is still as that has left it.
+func (o Observed) Runs(identity string) bool {
+	e := o.DeployOf(identity)
+	hasSucceeded := e != nil && (e.Verdict == Deployed || e.Verdict == Unchanged || e.Tolerated)
+	return hasSucceeded && e.System == o.Running && e.System == o.Profile && !o.OnTrial
+}
+
 // HeldRollback returns the manual rollback that has taken a node away from the system with a config identity, if the host is
 // still as that rollback has left it. Otherwise it returns nil.
 func (o Observed) HeldRollback(identity string) *HistoryEntry {

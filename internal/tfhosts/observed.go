@@ -39,6 +39,8 @@ type Observed struct {
 	Generation int    `json:"generation,omitempty"`
 	// Specialisation is the name of the specialisation of Running that the host runs, if it runs one.
 	Specialisation string `json:"specialisation,omitempty"`
+	// HostNames are the names that the systems of the host declare.
+	HostNames []string `json:"-"`
 	// Since is when the running system was activated, BootedAt when the host started. Both
 	// use the host's clock.
 	Since    time.Time `json:"since,omitzero"`

@@ -27,7 +27,7 @@ type NodeChange struct {
 	Reason string
 }
 
-// Change is a planned change of a resource, except for nodes.
+// Change is a planned change of a resource.
 type Change struct {
 	// Address is the address of the resource, and Was the one before a move.
 	Address, Was string
@@ -43,9 +43,18 @@ type Change struct {
 	// Before and After are the attributes. Unknown has those whose new value, or a part of it, is
 	// known only after the apply, and Secret those that must not be shown.
 	Before, After, Unknown, Secret map[string]any
+	// UnknownParts has the shape of After, with true for each part that is known only after the apply.
+	UnknownParts any
+	// Triggered is set if replace_triggered_by replaces it, and CreatesFirst if the old object is destroyed last.
+	Triggered, CreatesFirst bool
+	// Deposed is the key of an old object that an earlier replacement has left behind, or "".
+	Deposed string
 	// OnHost is what a new step would overwrite. It is not in OpenTofu's plan; callers add it before they show the plan.
 	OnHost tfhosts.Preview
 }
+
+// ResourceAddress returns the address of the resource of an instance, with the keys of its modules.
+func (c Change) ResourceAddress() string { return strings.TrimPrefix(c.Module+"."+c.Resource, ".") }
 
 // keys are the keys of the instances in the address of a module.
 var keys = regexp.MustCompile(`\[(\d+|"(\\.|[^"\\])*")\]`)
@@ -55,6 +64,12 @@ func WithoutKeys(module string) string { return keys.ReplaceAllString(module, ""
 
 // Planned is what a plan does.
 type Planned struct {
+	// File is the plan, or "" if it was not saved. HasChanges is set if it has anything to apply, even only an output. Callers set both.
+	File       string
+	HasChanges bool
+	// IsComplete is set if the file was read. Otherwise, the callers have filled in Nodes and Covers.
+	IsComplete bool
+
 	Nodes []NodeChange
 	// Covers are the names of the nodes that the plan has looked at and keeps, also those that do not change.
 	Covers []string
@@ -62,10 +77,16 @@ type Planned struct {
 	Systems map[string]string
 	// Others are in the order of OpenTofu, and include resources that do not change.
 	Others []Change
+	// NodeResources are the resources of the nodes, also those that do not change.
+	NodeResources []Change
+	// DataSources are the addresses of those that are read during the apply.
+	DataSources []string
 	// Drift is what the refresh found changed since the last apply.
 	Drift []Change
 	// Inputs has the values of the user's variables as "var.NAME". Callers add a hash for each file of the configuration.
 	Inputs map[string]any
+	// Files has a hash for each other file that the configuration may read, by its path. Callers set it.
+	Files map[string]string
 	// Texts has NAME=VALUE for each variable of the user that is not sensitive. Callers add the files of the configuration.
 	Texts []string
 
@@ -73,8 +94,6 @@ type Planned struct {
 	Machines Output
 	// ChangesOutputs is set if an output of the user changes.
 	ChangesOutputs bool
-
-	all map[string]*tfjson.ResourceChange // see byAddress
 }
 
 // Output is the value of an output after a plan.
@@ -96,17 +115,7 @@ func (o Output) UnknownKeys() map[string]any {
 }
 
 // Resources returns Others and the nodes, also those that do not change.
-func (p *Planned) Resources() []Change {
-	all := slices.Clone(p.Others)
-	for _, key := range tfhosts.SortedNames(p.all) {
-		if rc := p.all[key]; isNode(rc.ModuleAddress, rc.Type, rc.Name) {
-			all = append(all, Change{
-				Address: rc.Address, Resource: rc.Type + "." + rc.Name, Key: fmt.Sprint(rc.Index), Before: object(rc.Change.Before), After: object(rc.Change.After),
-			})
-		}
-	}
-	return all
-}
+func (p *Planned) Resources() []Change { return slices.Concat(p.Others, p.NodeResources) }
 
 // ChangesOthers reports whether the plan changes resources that are not nodes.
 func (p *Planned) ChangesOthers() bool {
@@ -151,10 +160,13 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 		return nil, err
 	}
 	p := &Planned{
-		Nodes: nodes, Others: otherChanges(plan.ResourceChanges), Drift: otherChanges(plan.ResourceDrift),
-		Inputs: map[string]any{}, Systems: map[string]string{}, all: byAddress(plan),
+		Nodes: nodes, Others: changesOf(plan.ResourceChanges, false), NodeResources: changesOf(plan.ResourceChanges, true),
+		Drift: changesOf(plan.ResourceDrift, false), Inputs: map[string]any{}, Systems: map[string]string{}, IsComplete: true,
 	}
 	for _, rc := range plan.ResourceChanges {
+		if rc.Mode == tfjson.DataResourceMode {
+			p.DataSources = append(p.DataSources, rc.Address)
+		}
 		if name, ok := rc.Index.(string); ok && isNode(rc.ModuleAddress, rc.Type, rc.Name) && rc.Change != nil && rc.Change.After != nil {
 			after, _ := tfhosts.FromTriggers(object(rc.Change.After)["triggers_replace"])
 			p.Covers, p.Systems[name] = append(p.Covers, name), after.ConfigIdentity
@@ -186,10 +198,11 @@ var reasons = map[tfjson.ActionReason]string{
 	tfjson.ActionReasonReplaceByRequest:      "requested",
 }
 
-func otherChanges(all []*tfjson.ResourceChange) []Change {
+// changesOf returns the managed resources that are nodes, or all others.
+func changesOf(all []*tfjson.ResourceChange, ofNodes bool) []Change {
 	var changes []Change
 	for _, rc := range all {
-		if rc.Mode != tfjson.ManagedResourceMode || rc.Change == nil || isNode(rc.ModuleAddress, rc.Type, rc.Name) {
+		if rc.Mode != tfjson.ManagedResourceMode || rc.Change == nil || isNode(rc.ModuleAddress, rc.Type, rc.Name) != ofNodes {
 			continue
 		}
 		c := Change{
@@ -197,6 +210,8 @@ func otherChanges(all []*tfjson.ResourceChange) []Change {
 			Action: actionOf(rc.Change.Actions), Reason: reasons[rc.ActionReason],
 			Before: object(rc.Change.Before), After: object(rc.Change.After),
 			Unknown: map[string]any{}, Secret: map[string]any{}, Imported: rc.Change.Importing != nil,
+			UnknownParts: rc.Change.AfterUnknown, Deposed: rc.DeposedKey,
+			Triggered: rc.ActionReason == tfjson.ActionReasonReplaceByTriggers, CreatesFirst: rc.Change.Actions.CreateBeforeDestroy(),
 		}
 		c.Key, _ = rc.Index.(string)
 		if rc.PreviousAddress != rc.Address {

@@ -13,7 +13,7 @@ receipt() {
 		fail "the change was not made, because the host has rolled back in the meantime"
 	[ -n "$receipt" ] && [ -n "$revision" ] && writable "$receipt" || return 0
 	[ "$1" = unchanged ] || untouched=
-	printf '%s\n' "$revision" "$untouched" "$author" "$scopes" "$removal" >"$receipt.new" && mv -fT "$receipt.new" "$receipt" ||
+	printf '%s\n' "$revision" "$untouched" "$author" "$scopes" "$removal" "$receipt_title" >"$receipt.new" && mv -fT "$receipt.new" "$receipt" ||
 		fail "the change was not made, because it could not be recorded in ${receipt%/*}; is the disk full?"
 	[ -z "$restores" ] || return 0
 	for one in "$backup" "$backup.link" "$backup.ours"; do [ ! -e "$one" ] || rm -f "$one"; done

@@ -1,0 +1,94 @@
+package proposal
+
+import (
+	"slices"
+
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+)
+
+// Note is the part of a proposal that OpenTofu's plan does not have. A saved plan carries it, without encryption.
+type Note struct {
+	Scope fleet.Scope `json:"scope"`
+	// State and Sources are as in Proposal.
+	State   string  `json:"state"`
+	Sources string  `json:"sources,omitempty"`
+	Changes []Noted `json:"changes,omitempty"`
+}
+
+// Noted is a change outside the graph.
+type Noted struct {
+	Kind    Kind   `json:"kind"`
+	Host    string `json:"host"`
+	Address string `json:"address"`
+	Action  string `json:"action,omitempty"`
+	Digest  string `json:"digest,omitempty"`
+}
+
+// The digests of reboots are how the settings of a node allow them, in the words of a plan.
+const (
+	RebootAlways   = "as requested"
+	RebootIfNeeded = "if needed"
+)
+
+// The actions of keys.
+const (
+	KeyDiffers   = "update"
+	KeyMissing   = "create"
+	KeyUnchecked = "check" // the host has not answered, or the last deploy of the key has failed
+)
+
+// Note returns the note for a saved plan.
+func (p *Proposal) Note() Note {
+	n := Note{Scope: p.Scope, State: p.State, Sources: p.Sources}
+	for _, c := range p.Changes {
+		if !c.InGraph() && c.Kind != Contact { // only one working directory knows which machines are new
+			n.Changes = append(n.Changes, Noted{Kind: c.Kind, Host: c.Host, Address: c.Address, Action: c.Action, Digest: c.Digest})
+		}
+	}
+	return n
+}
+
+// Digests returns the digest of each noted change of a kind, by host.
+func (n Note) Digests(kind Kind) map[string]string {
+	all := map[string]string{}
+	for _, c := range n.Changes {
+		if c.Kind == kind {
+			all[c.Host] = c.Digest
+		}
+	}
+	return all
+}
+
+// Check returns the changes outside the graph in which a proposal differs from the saved one. The state does not show that a colleague
+// has rotated a key, and the plan would undo it. A key that a host has only lost is brought back.
+func (n Note) Check(now *Proposal) (differing []Noted) {
+	shown := map[string]Noted{}
+	for _, c := range n.Changes {
+		shown[c.Address] = c
+	}
+	for _, c := range now.Note().Changes {
+		if was, wasShown := shown[c.Address]; !wasShown || !c.isWithin(was) {
+			differing = append(differing, c)
+		}
+		delete(shown, c.Address)
+	}
+	for _, was := range n.Changes {
+		_, isOmitted := shown[was.Address]
+		isPromised := was.Kind == Machine || was.Kind == Key && was.Action != "" && slices.Contains(now.Plan.Covers, was.Host)
+		if isOmitted && isPromised {
+			differing = append(differing, was)
+		}
+	}
+	return differing
+}
+
+func (c Noted) isWithin(shown Noted) bool {
+	switch c.Kind {
+	case Key: // the digest is "" if the source has failed
+		sameContent := c.Digest == shown.Digest || c.Digest == "" || shown.Digest == ""
+		return sameContent && (c.Action != KeyDiffers || shown.Action != "")
+	case Reboot:
+		return c.Digest == shown.Digest || shown.Digest == RebootAlways
+	}
+	return c.Digest == shown.Digest
+}

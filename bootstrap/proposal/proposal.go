@@ -1,0 +1,256 @@
+// Package proposal has the one value that says everything that a run will do. It is shown, approved once, and applied in the stages of
+// package schedule. Check compares each later plan with it. The package does no I/O.
+package proposal
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// Kind is what a change is about.
+type Kind string
+
+// The first three kinds are resources in the graph. OpenTofu does not know the others.
+const (
+	Resource Kind = "resource" // of the user
+	System   Kind = "system"   // the resource of a node
+	Step     Kind = "step"     // a step or a handler
+	Machine  Kind = "machine"  // an entry in the file of the machines
+	Contact  Kind = "contact"  // the first login to a machine
+	Install  Kind = "install"  // the permission to erase the disks of a node
+	Key      Kind = "key"
+	Reboot   Kind = "reboot"
+)
+
+// NodesUnit is the unit of all nodes.
+const NodesUnit = "terraform_data.nixos"
+
+// Change is one thing that a run does, or has found unchanged.
+type Change struct {
+	Kind Kind
+	// Host is "" for the user's resources. Unit is the address of its circuit or resource, without the keys of instances.
+	Host, Unit string
+	// Change has only Address and Action outside the graph. If Action is "", nothing changes.
+	tofu.Change
+	// Digest stands for the content of a change outside the graph.
+	Digest string
+	Role   Role
+	// Awaits are the machines whose new values may still alter it.
+	Awaits []string
+	// IsMachine is set for a resource that is a machine, and is destroyed.
+	IsMachine bool
+	// WithSystem is set for a key or a reboot that is a part of the deploy of its node.
+	WithSystem bool
+	// Unsure is set for a key or a reboot that may not be needed: its host did not answer.
+	Unsure bool
+}
+
+// Role is the role of a step in its circuit.
+type Role struct {
+	// Position counts the steps from 1. It is 0 for a handler and a removed step.
+	Position int
+	// AwaitsAll is the last position that must be done on all hosts before the step runs.
+	AwaitsAll int
+	// RunsHandler is set for a handler that is going to run. EndsCircuit is set for a wait_for that only other waits follow.
+	RunsHandler, RunsOnce, EndsCircuit bool
+}
+
+// IsPending reports whether there is something to apply.
+func (c Change) IsPending() bool { return c.Action != "" || c.Imported }
+
+// InGraph reports whether OpenTofu applies the change.
+func (c Change) InGraph() bool { return c.Kind == Resource || c.Kind == System || c.Kind == Step }
+
+// IsJob reports whether the change is a key or a reboot of a node that is not deployed.
+func (c Change) IsJob() bool { return (c.Kind == Key || c.Kind == Reboot) && !c.WithSystem }
+
+// Leaves reports whether the change removes a node from the state.
+func (c Change) Leaves() bool { return c.Kind == System && c.Action == "delete" }
+
+// Deploys reports whether the change is the deploy of a system.
+func (c Change) Deploys() bool {
+	return c.Kind == System && (c.Action == "create" || c.Action == "replace")
+}
+
+// Part names the changes that succeed or fail together: those of a circuit on one host, of a node, or of a resource.
+type Part struct{ Unit, Host string }
+
+// Part returns the part of the change.
+func (c Change) Part() Part { return Part{c.Unit, c.Host} }
+
+// HasSteps reports whether the part belongs to a host of a circuit.
+func (p Part) HasSteps() bool { return p.Host != "" && p.Unit != NodesUnit }
+
+// Circuit is a unit of steps. Steps that are in no circuit have one without a name.
+type Circuit struct {
+	Name    string
+	Rollout tfhosts.Rollout
+	// Hosts has those that do not only lose their steps.
+	Hosts map[string]bool
+}
+
+// Proposal is everything that a run will do.
+type Proposal struct {
+	Scope fleet.Scope
+	Plan  *tofu.Planned
+	Hosts fleet.Hosts
+	// Changes include the resources that stay as they are.
+	Changes  []Change
+	Circuits map[string]Circuit // by unit
+	Machines machines.Changes
+	// Needs are the changes that need consent.
+	Needs []Need
+	// State is the lineage and serial of the state of the plan.
+	State string
+	// Sources is a hash of the files that systems may be built from, without the file of the machines. It is set if a change awaits
+	// a machine.
+	Sources string
+	// Dependencies has the units that each unit depends on. It is nil until UseGraph.
+	Dependencies map[string]map[string]bool
+
+	machinesFile string
+}
+
+// New returns the changes of a plan. circuitOf returns a circuit of a module without keys, or nil. Steps that are on none of the hosts
+// count as resources of the user.
+func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf func(module, name string) *circuit.Circuit) *Proposal {
+	p := &Proposal{Scope: scope, Plan: plan, Hosts: hosts, Circuits: map[string]Circuit{}}
+	for _, c := range plan.NodeResources {
+		p.Changes = append(p.Changes, Change{Kind: System, Host: c.Key, Unit: NodesUnit, Change: c})
+	}
+	hostOf := map[string]string{}
+	for _, h := range hosts {
+		for _, c := range h.Steps {
+			hostOf[c.Address] = h.Name
+		}
+	}
+	roles := map[string]map[string]Role{} // by unit and resource
+	for _, c := range plan.Others {
+		change := Change{Kind: Resource, Unit: tofu.WithoutKeys(c.ResourceAddress()), Change: c}
+		if fleet.IsStep(c) {
+			change.Kind = Step
+		}
+		if host, ok := hostOf[c.Address]; ok {
+			module := tofu.WithoutKeys(c.Module)
+			name, _ := fleet.CircuitOf(c)
+			change.Host, change.Unit = host, strings.TrimPrefix(module+".circuit."+name, ".")
+			if roles[change.Unit] == nil {
+				p.Circuits[change.Unit], roles[change.Unit] = describe(circuitOf(module, name))
+			}
+			if c.After != nil {
+				change.Role = roles[change.Unit][c.Resource]
+				change.Role.RunsHandler = change.Role.RunsHandler && (c.Action == "create" || c.Action == "replace")
+				p.Circuits[change.Unit].Hosts[host] = true
+			}
+		}
+		p.Changes = append(p.Changes, change)
+	}
+	return p
+}
+
+// describe returns a circuit, which may be nil, and the roles of its resources.
+func describe(c *circuit.Circuit) (Circuit, map[string]Role) {
+	roles := map[string]Role{}
+	if c == nil {
+		return Circuit{Hosts: map[string]bool{}}, roles
+	}
+	endsCircuit := true
+	for i, step := range slices.Backward(c.Steps) {
+		endsCircuit = endsCircuit && step.Module.Name == "wait_for"
+		roles[c.Address(step)] = Role{Position: i + 1, AwaitsAll: c.AwaitsEverywhere(i), RunsOnce: step.RunOnce, EndsCircuit: endsCircuit}
+	}
+	for _, h := range c.Handlers {
+		roles[c.HandlerAddress(h)] = Role{RunsHandler: true}
+	}
+	return Circuit{Name: c.Name, Rollout: c.Rollout, Hosts: map[string]bool{}}, roles
+}
+
+// Outside returns a change of a host that is not in the graph. name tells it from others of its kind on the host, and may be "".
+func Outside(kind Kind, host, name, action, digest string) Change {
+	address := strings.TrimSuffix(string(kind)+" "+host+"/"+name, "/")
+	return Change{Kind: kind, Host: host, Unit: NodesUnit, Change: tofu.Change{Address: address, Action: action}, Digest: digest}
+}
+
+// Where returns the changes for which is returns true.
+func Where(changes []Change, is func(Change) bool) (found []Change) {
+	for _, c := range changes {
+		if is(c) {
+			found = append(found, c)
+		}
+	}
+	return found
+}
+
+// HostsOf returns the sorted hosts of some changes.
+func HostsOf(changes []Change) []string {
+	hosts := map[string]bool{}
+	for _, c := range changes {
+		hosts[c.Host] = true
+	}
+	delete(hosts, "")
+	return tfhosts.SortedNames(hosts)
+}
+
+// Pending returns the changes that have something to apply.
+func (p *Proposal) Pending() []Change { return Where(p.Changes, Change.IsPending) }
+
+// Of returns the pending changes of a kind.
+func (p *Proposal) Of(kind Kind) []Change {
+	return Where(p.Changes, func(c Change) bool { return c.Kind == kind && c.IsPending() })
+}
+
+// IsEmpty reports whether there is nothing to apply, not even an output.
+func (p *Proposal) IsEmpty() bool {
+	return !p.Plan.HasChanges && !slices.ContainsFunc(p.Changes, Change.IsPending)
+}
+
+// HasMoves reports whether a moved block renames a resource. Until that is stored, OpenTofu refuses to plan only some hosts.
+func (p *Proposal) HasMoves() bool {
+	return slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Was != "" })
+}
+
+// ScopeAfter returns the scope for a later plan, once these addresses were applied. It also replaces what replace_triggered_by
+// replaces now: when the trigger has been applied, OpenTofu no longer does that by itself.
+func (p *Proposal) ScopeAfter(applied map[string]bool) fleet.Scope {
+	scope := p.Scope
+	for _, c := range p.Changes {
+		if c.Triggered {
+			scope = scope.Replacing(c.Address)
+		}
+	}
+	return scope.After(applied)
+}
+
+// UseGraph sets Dependencies.
+func (p *Proposal) UseGraph(graph tofu.Graph) {
+	resources := map[string]map[string]bool{NodesUnit: {NodesUnit: true}} // by unit
+	for _, c := range p.Changes {
+		if c.Kind == Step || c.Kind == Resource && c.IsPending() {
+			if resources[c.Unit] == nil {
+				resources[c.Unit] = map[string]bool{}
+			}
+			resources[c.Unit][tofu.WithoutKeys(c.ResourceAddress())] = true
+		}
+	}
+	p.Dependencies = map[string]map[string]bool{}
+	for unit, own := range resources {
+		needed := graph.Needs(tfhosts.SortedNames(own)...)
+		p.Dependencies[unit] = map[string]bool{}
+		for other, theirs := range resources {
+			isNeeded := slices.ContainsFunc(slices.Collect(maps.Keys(theirs)), func(resource string) bool { return needed[resource] })
+			p.Dependencies[unit][other] = isNeeded && other != unit
+		}
+	}
+}
+
+// SameHosts reports whether two units are circuits with the same hosts.
+func (p *Proposal) SameHosts(a, b string) bool {
+	return len(p.Circuits[a].Hosts) > 0 && maps.Equal(p.Circuits[a].Hosts, p.Circuits[b].Hosts)
+}

@@ -1,0 +1,286 @@
+package schedule
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// Report is what has become of a run. The table of verdicts, verdict.json and the exit code all come from it. The zero value is
+// empty. AddNode and Nodes are safe for concurrent use.
+type Report struct {
+	// Begun are the changes whose apply has begun.
+	Begun []proposal.Change
+	// Hosts has the verdicts of the hosts of circuits. Settled are those that have nothing left to do.
+	Hosts   map[string]tfhosts.Verdict
+	Settled []string
+	// InLockstep is set if a step that fails has ended the whole apply.
+	InLockstep bool
+	// NotBegun are the nodes of the stages that did not begin. Skipped are the hosts that --skip-unreachable has left out, and Strayed
+	// the unchanged nodes that run another system.
+	NotBegun, Skipped, Strayed []string
+	// LeftOnHosts counts the removed steps whose targets had to stay, and WithoutReceipt those of them that should have gone.
+	LeftOnHosts, WithoutReceipt int
+
+	mu    sync.Mutex
+	nodes map[string]tfhosts.Verdict
+}
+
+// AddNode records the verdict of a node.
+func (r *Report) AddNode(v tfhosts.Verdict) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.nodes == nil {
+		r.nodes = map[string]tfhosts.Verdict{}
+	}
+	r.nodes[v.Node] = v
+}
+
+// Nodes returns a copy of the verdicts of the nodes.
+func (r *Report) Nodes() map[string]tfhosts.Verdict {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := map[string]tfhosts.Verdict{}
+	maps.Copy(all, r.nodes)
+	return all
+}
+
+// HasFailed reports whether the verdict of a node is a failure.
+func (r *Report) HasFailed(node string) bool {
+	v, ok := r.Nodes()[node]
+	return ok && v.Failed()
+}
+
+// AddHost records the verdict of the steps on a host, and returns it as the table shows it.
+func (r *Report) AddHost(name string, isNode bool, v tfhosts.Verdict) tfhosts.Verdict {
+	v.Node, v.Code, v.Steps = name, v.ExitCode(), cmp.Or(v.Steps, &tfhosts.StepCount{})
+	if isNode { // "deployed" must not look like a new system
+		v.Node += " (steps)"
+	}
+	if r.Hosts == nil {
+		r.Hosts = map[string]tfhosts.Verdict{}
+	}
+	r.Hosts[name] = v
+	return v
+}
+
+// Begin records that the apply of some changes begins.
+func (r *Report) Begin(changes []proposal.Change) {
+	has := map[string]bool{}
+	for _, c := range r.Begun {
+		has[c.Address] = true
+	}
+	r.Begun = append(r.Begun, proposal.Where(changes, func(c proposal.Change) bool { return c.Action != "" && !has[c.Address] })...)
+}
+
+// Table returns the rows of the table of verdicts.
+func (r *Report) Table() map[string]tfhosts.Verdict {
+	all := r.Nodes()
+	for _, v := range r.Hosts {
+		all[v.Node] = v
+	}
+	return all
+}
+
+// Err returns the error of the run, which has its exit code. failure is the error that has ended it, or nil. With detailed, a change
+// has the exit code 2.
+func (r *Report) Err(failure error, detailed bool) error {
+	nodes := r.Nodes()
+	changesOthers := slices.ContainsFunc(r.Begun, func(c proposal.Change) bool { return c.Unit != proposal.NodesUnit })
+	tried := maps.Clone(nodes)
+	for _, name := range r.Skipped {
+		delete(tried, name)
+	}
+	for _, c := range proposal.Where(r.Begun, proposal.Change.Deploys) {
+		if _, ok := tried[c.Host]; !ok {
+			tried[c.Host] = tfhosts.Verdict{Status: tfhosts.Deployed} // only its number counts
+		}
+	}
+	hosts := maps.Clone(r.Hosts)
+	maps.DeleteFunc(hosts, func(name string, _ tfhosts.Verdict) bool { return slices.Contains(r.Skipped, name) })
+
+	errs := []error{deployError(failure, CountFailed(tried), len(tried), len(r.NotBegun), changesOthers), hostsError(hosts, r.InLockstep)}
+	if len(r.Skipped) > 0 {
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, "when they answer again, run the same command to bring them up to date",
+			fmt.Errorf("skipped hosts that do not answer: %s", strings.Join(r.Skipped, ", "))))
+	}
+	if r.WithoutReceipt > 0 { // such as a revoked SSH key
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, `see the warnings above; to remove a target, use a step with state = "absent"`,
+			fmt.Errorf("%s left the state, but may still be on a host that has no receipt", english.Plural(r.WithoutReceipt, "step", ""))))
+	}
+	if detailed && len(r.Begun) > 0 {
+		errs = append(errs, tfhosts.Exit(tfhosts.ExitChanges))
+	}
+	return errors.Join(errs...)
+}
+
+// StrayedErr returns the error for Strayed, or nil.
+func (r *Report) StrayedErr() error {
+	if len(r.Strayed) == 0 {
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitChanges, RedeployHint(r.Strayed...),
+		fmt.Errorf("not deployed, because their setup has not changed, but these nodes run another system: %s", strings.Join(r.Strayed, ", ")))
+}
+
+// RedeployHint returns the command that deploys unchanged nodes.
+func RedeployHint(names ...string) tfhosts.Hint {
+	list := strings.Join(names, ",")
+	return tfhosts.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", list, "--redeploy", list))
+}
+
+// ErrNothingBuilds ends a run whose only changes are systems that do not build.
+var ErrNothingBuilds = errors.New("nothing was deployed: all builds failed")
+
+// deployError combines the failure of an apply with the nodes that failed. notBegun is the number
+// of nodes in waves that did not begin, and others is set if other resources may have failed, too.
+func deployError(failure error, failed, deploys, notBegun int, others bool) error {
+	if failed == 0 || errors.Is(failure, ErrNothingBuilds) {
+		return failure
+	}
+	if end, ok := errors.AsType[*tofu.ExitError](failure); ok && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
+		if failure = nil; others {
+			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
+		}
+	}
+	later, hint := "", "fix the errors above, then run the same command again"
+	if failed < deploys {
+		hint += "; the other nodes are done"
+	}
+	if notBegun > 0 {
+		later = fmt.Sprintf("; %s not started", english.Plural(notBegun, "node", ""))
+		hint = "fix the errors above, then run the same command again: it begins with the failed nodes"
+	}
+	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("%d of %s failed%s", failed, english.Plural(deploys, "node", ""), later)))
+}
+
+// CountFailed returns how many verdicts are failures.
+func CountFailed(verdicts map[string]tfhosts.Verdict) int {
+	failed := 0
+	for _, v := range verdicts {
+		if v.Failed() {
+			failed++
+		}
+	}
+	return failed
+}
+
+// hostsError returns an error with the hosts that are not done, or nil. In lockstep, a step that fails ends the whole apply.
+func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
+	var failed, incomplete, notStarted []string
+	code, hint := tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again: it does only the rest"
+	for _, name := range slices.SortedFunc(slices.Values(tfhosts.SortedNames(verdicts)), tfhosts.CompareNatural) {
+		switch status := verdicts[name].Status; status {
+		case tfhosts.Deployed:
+		case tfhosts.Incomplete:
+			incomplete = append(incomplete, name)
+		case tfhosts.NotStarted:
+			notStarted = append(notStarted, name)
+		default:
+			if failed = append(failed, name); inLockstep && status == tfhosts.Degraded {
+				code = tfhosts.ExitFailed
+			}
+		}
+	}
+	var parts []string
+	if len(failed) > 0 {
+		parts = append(parts, fmt.Sprintf("%d of %s failed: %s", len(failed), english.Plural(len(verdicts), "host", ""), proposal.List(failed)))
+	}
+	if len(incomplete) > 0 {
+		parts = append(parts, "stopped before all steps, handlers and checks were done: "+proposal.List(incomplete))
+	}
+	if len(notStarted) > 0 {
+		parts = append(parts, "not started: "+proposal.List(notStarted))
+	}
+	if len(parts) == 0 {
+		return nil
+	}
+	switch {
+	case len(failed) == 0:
+		hint = "run the same command again"
+	case len(parts) == 1:
+	case slices.ContainsFunc(failed, func(name string) bool { return verdicts[name].Status == tfhosts.Unreachable }):
+		hint += "; to continue without the hosts that do not answer, add --skip-unreachable"
+	case inLockstep:
+		hint += "; to let the other hosts finish now, add --strategy per_host"
+	}
+	return tfhosts.WithExit(code, hint, errors.New(strings.Join(parts, "; ")))
+}
+
+// Summary describes what was applied besides the nodes that have verdicts, or returns "".
+func (r *Report) Summary() string {
+	var left, steps, removed int
+	var resources []tofu.Change
+	for _, c := range r.Begun {
+		switch {
+		case c.Leaves():
+			left++
+		case c.Kind == proposal.Resource:
+			resources = append(resources, c.Change)
+		case c.Kind != proposal.Step || c.After["skipped"] == true:
+		case c.Action == "delete" || c.Action == "forget":
+			removed++
+		default:
+			steps++
+		}
+	}
+	var done []string
+	if left > 0 {
+		done = append(done, english.Plural(left, "node", "")+" removed from the state")
+	}
+	if steps > 0 {
+		done = append(done, english.Plural(steps, "step", "")+" applied")
+	}
+	if removed -= r.LeftOnHosts; removed > 0 {
+		done = append(done, english.Plural(removed, "step", "")+" removed")
+	}
+	if r.LeftOnHosts > 0 {
+		done = append(done, english.Plural(r.LeftOnHosts, "step", "")+" forgotten but not removed from the host (see the warnings)")
+	}
+	if others := CountResources(resources, true); others != "" {
+		done = append(done, "other resources: "+others)
+	}
+	if len(done) == 0 {
+		return ""
+	}
+	return "Done: " + strings.Join(done, "; ")
+}
+
+// CountResources describes the planned changes of the user's resources, as in "2 to create, 1 to
+// update", or after the apply "2 created, 1 updated".
+func CountResources(others []tofu.Change, applied bool) string {
+	counts := map[string]int{}
+	for _, c := range others {
+		if !fleet.IsStep(c) {
+			counts[c.Action]++
+		}
+	}
+	var parts []string
+	for _, w := range []struct{ action, planned, applied string }{
+		{"create", "to create", "created"},
+		{"update", "to update", "updated"},
+		{"replace", "to replace", "replaced"},
+		{"delete", "to delete", "deleted"},
+		{"forget", "to remove from the state", "removed from the state"},
+	} {
+		word := w.planned
+		if applied {
+			word = w.applied
+		}
+		if n := counts[w.action]; n > 0 {
+			parts = append(parts, fmt.Sprintf("%d %s", n, word))
+		}
+	}
+	return strings.Join(parts, ", ")
+}

@@ -1,0 +1,232 @@
+package schedule
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+const lastWave = "last wave"
+
+// settingsOf returns the settings for a unit. The flags override those of its circuit, and --batch-size makes hosts independent.
+func (policy Policy) settingsOf(p *proposal.Proposal, unit string) tfhosts.Rollout {
+	own, flags := p.Circuits[unit].Rollout, policy.Rollout
+	if flags.BatchSize != "" {
+		own = tfhosts.Rollout{Strategy: tfhosts.PerHost}
+	}
+	return tfhosts.Rollout{
+		Strategy: cmp.Or(flags.Strategy, own.Strategy), BatchSize: cmp.Or(flags.BatchSize, own.BatchSize), MaxFailures: cmp.Or(flags.MaxFailures, own.MaxFailures),
+	}
+}
+
+// hasOwnBatches reports whether the batches of a unit come from its circuit.
+func (policy Policy) hasOwnBatches(p *proposal.Proposal, unit string) bool {
+	return policy.Rollout.BatchSize == "" && p.Circuits[unit].Rollout.BatchSize != ""
+}
+
+func (policy Policy) isBatched(p *proposal.Proposal, changes []proposal.Change) bool {
+	return slices.ContainsFunc(changes, func(c proposal.Change) bool { return policy.settingsOf(p, c.Unit).BatchSize != "" })
+}
+
+// rollOut divides changes into stages: first by their dependencies, then by waves, then into batches. Circuits with batches of their
+// own come after the others, each in its own series. It returns at least one stage.
+func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (stages []Stage) {
+	type seriesKey struct {
+		level int
+		unit  string
+	}
+	rest, onHosts := split(changes, func(c proposal.Change) bool { return c.Host == "" || c.Leaves() })
+	series, levels := map[seriesKey][]proposal.Change{}, levelsOf(p, onHosts, policy)
+	for _, c := range onHosts {
+		key := seriesKey{level: levels[c.Unit]}
+		if policy.hasOwnBatches(p, c.Unit) {
+			key.unit = c.Unit
+		}
+		series[key] = append(series[key], c)
+	}
+	inOrder := func(a, b seriesKey) int { return cmp.Or(a.level-b.level, strings.Compare(a.unit, b.unit)) }
+	for i, key := range slices.SortedFunc(maps.Keys(series), inOrder) {
+		for _, st := range splitSeries(p, series[key], policy) {
+			isPlainWave := key == (seriesKey{}) && st.Title != ""
+			if len(series) > 1 && !isPlainWave {
+				st.Title = strings.TrimSuffix(describeUnits(p, series[key])+", "+st.Title, ", ")
+			}
+			st.Series = i
+			stages = append(stages, st)
+		}
+	}
+
+	stepsComeFirst := slices.ContainsFunc(stages[:max(len(stages)-1, 0)], func(st Stage) bool { return slices.ContainsFunc(st.Changes, hasSteps) })
+	checksHealth := policy.isBatched(p, changes) || policy.HasHealthCheck || stepsComeFirst
+	stages = withRest(stages, rest, checksHealth, policy)
+	if policy.HasHealthCheck && !slices.ContainsFunc(changes, hasSteps) { // the last host of an earlier rollout may still be down
+		last := &stages[len(stages)-1]
+		for _, h := range p.Hosts.WithSteps() {
+			last.Hosts = append(last.Hosts, h.Name)
+		}
+		slices.Sort(last.Hosts)
+		last.Hosts = slices.Compact(last.Hosts)
+	}
+	for i := range stages {
+		stages[i].ChecksHealth = checksHealth
+	}
+	if len(stages) == 1 {
+		stages[0].Title = ""
+	}
+	return stages
+}
+
+// withRest adds the user's resources and the nodes that leave to the last stage. They get a stage of their own if they should only
+// change after all hosts have proved to be well.
+func withRest(stages []Stage, rest []proposal.Change, checksHealth bool, policy Policy) []Stage {
+	n, hasWaves := len(stages), len(policy.Waves) > 0
+	leaving := proposal.HostsOf(rest)
+	switch {
+	case n == 0:
+		stages = []Stage{{MaxFailures: math.MaxInt}}
+	case len(rest) > 0 && checksHealth && n > 1, len(leaving) > 0 && hasWaves && stages[n-1].Title != lastWave:
+		title := "the rest"
+		if hasWaves && !checksHealth {
+			title = lastWave
+		}
+		stages = append(stages, Stage{Title: title, Series: stages[n-1].Series, MaxFailures: math.MaxInt})
+	}
+	last := &stages[len(stages)-1]
+	last.Changes = append(last.Changes, rest...)
+	for _, host := range leaving {
+		if !slices.Contains(last.Hosts, host) {
+			last.Hosts = append(last.Hosts, host)
+		}
+	}
+	return stages
+}
+
+// describeUnits returns a title for the stages of some changes.
+func describeUnits(p *proposal.Proposal, changes []proposal.Change) string {
+	steps, ofNodes := split(changes, hasSteps)
+	switch {
+	case len(steps) == 0:
+		return "nodes"
+	case len(ofNodes) > 0:
+		return "nodes and steps"
+	case HasSeveralUnits(steps) || p.Circuits[steps[0].Unit].Name == "":
+		return "steps"
+	}
+	return "circuit " + p.Circuits[steps[0].Unit].Name
+}
+
+// splitSeries divides changes with the same settings into waves, and these into batches. As in Conn3x, percentages count the hosts
+// that change: the size is rounded up, and the limit down.
+func splitSeries(p *proposal.Proposal, changes []proposal.Change, policy Policy) (stages []Stage) {
+	byHost, units := map[string][]proposal.Change{}, map[string]bool{}
+	for _, c := range changes {
+		byHost[c.Host], units[c.Unit] = append(byHost[c.Host], c), true
+	}
+	settings, changed := policy.settingsOf(p, changes[0].Unit), len(byHost)
+	for unit := range units {
+		for host := range p.Circuits[unit].Hosts { // a bad version must not reach one more host with each apply
+			if byHost[host] == nil && p.Hosts[host].Unhealthy {
+				byHost[host] = []proposal.Change{}
+			}
+		}
+	}
+	hosts := slices.SortedFunc(maps.Keys(byHost), func(a, b string) int {
+		return cmp.Or(rank(p, a, byHost[a])-rank(p, b, byHost[b]), tfhosts.CompareNatural(a, b))
+	})
+	size := cmp.Or(settings.BatchSize.Of(changed, math.Ceil), math.MaxInt/2)
+	for wave, members := range policy.inWaves(p, hosts) {
+		batches := slices.Collect(slices.Chunk(members, size))
+		for i, batch := range batches {
+			title := policy.waveTitle(wave)
+			if settings.BatchSize != "" {
+				title = strings.TrimPrefix(fmt.Sprintf("%s, batch %d/%d", title, i+1, len(batches)), ", ")
+			}
+			st := Stage{Title: title, Hosts: slices.Clone(batch), MaxFailures: settings.MaxFailures.Of(changed, math.Floor)}
+			for _, host := range batch {
+				st.Changes = append(st.Changes, byHost[host]...)
+			}
+			stages = append(stages, st)
+		}
+	}
+	return stages
+}
+
+// rank orders the hosts of a wave. Those that are down go first, so that no healthy host is restarted in the meantime.
+func rank(p *proposal.Proposal, host string, changes []proposal.Change) int {
+	switch h := p.Hosts[host]; {
+	case slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Role.RunsOnce }):
+		return 0
+	case h != nil && h.Unhealthy:
+		return 1
+	case h != nil && h.FailedBefore:
+		return 2
+	}
+	return 3
+}
+
+// inWaves divides hosts into the waves, and one more for those that are in none. A host that is in two waves belongs to the first.
+func (policy Policy) inWaves(p *proposal.Proposal, hosts []string) [][]string {
+	waveOf := map[string]int{}
+	for i, patterns := range slices.Backward(policy.Waves) {
+		for _, name := range p.Hosts.Matching(patterns) {
+			waveOf[name] = i
+		}
+	}
+	waves := make([][]string, len(policy.Waves)+1)
+	for _, host := range hosts {
+		wave, isInWave := waveOf[host]
+		if !isInWave {
+			wave = len(policy.Waves)
+		}
+		waves[wave] = append(waves[wave], host)
+	}
+	return waves
+}
+
+func (policy Policy) waveTitle(wave int) string {
+	switch {
+	case wave < len(policy.Waves):
+		return fmt.Sprintf("wave %d", wave+1)
+	case wave > 0:
+		return lastWave
+	}
+	return ""
+}
+
+// levelsOf returns for each unit how many series must be complete before it starts. A circuit waits for everything that it depends on,
+// but circuits with the same hosts go together, so that one can check the service that another restarts.
+//
+// Steps do not depend on nodes, but they wait for a new machine: an installation would erase what they have done, and they may need the
+// users and programs of its system.
+func levelsOf(p *proposal.Proposal, changes []proposal.Change, policy Policy) map[string]int {
+	afterNodes := slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Deploys() && slices.Contains(policy.Bare, c.Host) })
+	levels := map[string]int{}
+	for _, c := range changes {
+		levels[c.Unit] = 0
+		if afterNodes && hasSteps(c) {
+			levels[c.Unit] = 1
+		}
+	}
+	units := tfhosts.SortedNames(levels)
+	for range units {
+		for _, unit := range units {
+			for _, needed := range units {
+				if !p.Dependencies[unit][needed] || p.Dependencies[needed][unit] {
+					continue
+				}
+				after := levels[needed]
+				if !p.SameHosts(unit, needed) || policy.hasOwnBatches(p, unit) || policy.hasOwnBatches(p, needed) {
+					after++
+				}
+				levels[unit] = max(levels[unit], after)
+			}
+		}
+	}
+	return levels
+}

@@ -1,0 +1,58 @@
+package bootstrap
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/history"
+)
+
+// hashSources returns proposal.Proposal.Sources. It is the same in all checkouts of a commit.
+func hashSources(ctx context.Context, c *Config) string {
+	dir, names := sourceFiles(ctx, history.GitDir(c.Setup, c.CallerDir))
+	machines, _ := os.Stat(c.Setup.MachinesFile) // a missing file equals no other
+	hash := sha256.New()
+	for _, name := range names {
+		path := filepath.Join(dir, name)
+		info, err := os.Stat(path)
+		if err != nil || !info.Mode().IsRegular() || os.SameFile(info, machines) {
+			continue
+		}
+		hash.Write(fmt.Appendln(nil, name, info.Size()))
+		if file, err := os.Open(path); err == nil { // Nix cannot read it either
+			_, _ = io.Copy(hash, file)
+			_ = file.Close()
+		}
+	}
+	return fmt.Sprintf("%x", hash.Sum(nil))
+}
+
+// sourceFiles returns the sorted files that systems may be built from: those that Git tracks, and all files of Nix. The names start in top.
+func sourceFiles(ctx context.Context, dir string) (top string, names []string) {
+	if top, ok := (checkout{dir: dir}).git(ctx, "rev-parse", "--show-toplevel"); ok {
+		repository := checkout{dir: top}
+		tracked, _ := repository.git(ctx, "ls-files", "-z", "--recurse-submodules")
+		others, _ := repository.git(ctx, "ls-files", "-z", "--others", "--exclude-standard", "*.nix")
+		names = strings.Split(tracked+others, "\x00")
+		slices.Sort(names)
+		return top, names
+	}
+	_ = fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error { // what cannot be read is not a source
+		switch {
+		case err != nil:
+		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
+			return fs.SkipDir
+		case strings.HasSuffix(name, ".nix"), entry.Name() == "flake.lock":
+			names = append(names, name)
+		}
+		return nil
+	})
+	return dir, names
+}

@@ -1,0 +1,125 @@
+package bootstrap
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// An apply also learns something about the hosts that it does not change. If a host is as the checkout wants it, the checkout has
+// everything that was deployed, whatever Git says: the branch may have been squashed. And a host knows the steps of a run that was
+// killed before it had stored a state.
+
+// addUnchanged adds this run to the histories of the hosts that are as it wants them, if its checkout does not contain their last
+// deploys. Their next change then needs no consent.
+func (r *run) addUnchanged(ctx context.Context, p *proposal.Proposal) error {
+	if !r.survey.asksAll() || r.Origin.Commit == "" || r.Origin.Dirty || r.args.savedPlan != "" {
+		return nil
+	}
+	histories := r.survey.diverged(ctx, r.survey.unchangedHosts(p))
+	if len(histories) == 0 {
+		return nil
+	}
+	if isStale, err := r.hold(ctx, p); isStale || err != nil {
+		return err
+	}
+	tfhosts.Each(len(histories), connectsAtOnce, func(i int) {
+		host := histories[i].host
+		if !histories[i].isNode {
+			warn(r.Events, "history.write", r.Steps.AddUnchanged(ctx, host))
+		} else if req, err := r.nodes[host].Request(); err == nil { // it has answered
+			req.Origin, req.Built = r.Origin, r.survey.answers[host].Running
+			r.Hosts.AddUnchanged(ctx, req)
+		}
+	})
+	return nil
+}
+
+// unchangedHosts returns the histories of the nodes, and of the steps by address, that are as a proposal wants them.
+func (s *survey) unchangedHosts(p *proposal.Proposal) (histories []hostHistory) {
+	changing := proposal.HostsOf(proposal.Where(p.Pending(), func(c proposal.Change) bool { return c.Kind != proposal.Step }))
+	for _, name := range tfhosts.SortedNames(s.answers) {
+		seen := s.answers[name]
+		if seen.Runs(s.nodes[name].ConfigIdentity) && slices.Contains(p.Plan.Covers, name) && !slices.Contains(changing, name) {
+			histories = append(histories, hostHistory{host: name, entries: seen.History, isNode: true})
+		}
+	}
+	if !s.tofu.ServesSteps() || p.Scope.IsLimited() {
+		return histories
+	}
+	ofSteps := s.Steps.Histories()
+	for _, c := range p.Of(proposal.Step) {
+		delete(ofSteps, provider.Address(c.Before["ssh"]))
+		delete(ofSteps, provider.Address(c.After["ssh"]))
+	}
+	for _, address := range tfhosts.SortedNames(ofSteps) {
+		histories = append(histories, hostHistory{host: address, entries: ofSteps[address]})
+	}
+	return histories
+}
+
+// recentCommits is how many commits diverged lists at once. It asks Git about older ones one by one.
+const recentCommits = "5000"
+
+// diverged returns the histories whose last deploy was completed with this state, and came from another line of commits.
+func (s *survey) diverged(ctx context.Context, histories []hostHistory) []hostHistory {
+	git := checkout{dir: history.GitDir(s.Setup, s.CallerDir), head: s.Origin.Commit}
+	recent := sync.OnceValue(func() string {
+		commits, _ := git.git(ctx, "rev-list", "--max-count="+recentCommits, git.head, "--")
+		return commits
+	})
+	known := map[string]bool{git.head: false}
+	isForeign := func(e *tfhosts.HistoryEntry) bool {
+		if _, isKnown := known[e.Commit]; !isKnown {
+			known[e.Commit] = !strings.Contains(recent(), e.Commit) && !git.reaches(ctx, git.head, e.Commit) && git.relationTo(ctx, e) == missing
+		}
+		return known[e.Commit]
+	}
+	return slices.DeleteFunc(histories, func(h hostHistory) bool {
+		deploys := lastDeploys(h.entries, s.Origin.State)
+		if len(deploys) != 1 || deploys[0].State != s.Origin.State || deploys[0].Verdict != tfhosts.Deployed && deploys[0].Verdict != tfhosts.Unchanged {
+			return true
+		}
+		return slices.ContainsFunc(equalDeploys(h.entries, deploys[0]), func(e *tfhosts.HistoryEntry) bool { return !isForeign(e) })
+	})
+}
+
+// findCutOff notes the hosts whose last apply of steps has no end. Only an apply of everything knows all steps that should be there.
+func (s *survey) findCutOff(scope fleet.Scope) {
+	if !s.asksAll() || scope.IsLimited() || !s.tofu.ServesSteps() || s.args.savedPlan != "" {
+		return
+	}
+	for address, entries := range s.Steps.Histories() {
+		last := tfhosts.LastEntry(entries, func(e tfhosts.HistoryEntry) bool { return e.State == s.Origin.State })
+		if _, isNoted := s.cutOff[address]; !isNoted && last != nil && last.Verdict == "" {
+			s.cutOff[address] = *last
+		}
+	}
+}
+
+// warnOfLeftSteps names the steps that killed runs have applied, and that no state has. Call it after an apply that has succeeded. Each
+// is named once, because this run then is the last one in the history.
+func (s *survey) warnOfLeftSteps(ctx context.Context) {
+	addresses := tfhosts.SortedNames(s.cutOff)
+	tfhosts.Each(len(addresses), connectsAtOnce, func(i int) {
+		address, killed := addresses[i], s.cutOff[addresses[i]]
+		titles, err := s.Steps.UnknownSteps(ctx, address, killed.Time)
+		if err != nil {
+			warnAbout(s.Events, "", fmt.Sprintf("cannot check what a killed run has left on %s: %v", address, err), nil)
+			return
+		}
+		if len(titles) > 0 {
+			warnAbout(s.Events, "", fmt.Sprintf("the run of %s was cut off, and has left steps on %s that your configuration does not have: %s",
+				describeRun(&killed), address, strings.Join(titles, ", ")), tfhosts.Say("tf-hosts does not remove them; if you do not want them, undo them on the host"))
+		}
+		warn(s.Events, "history.write", s.Steps.AddUnchanged(ctx, address))
+	})
+}
