@@ -88,8 +88,6 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 type approval struct {
 	proposal *proposal.Proposal
 	due      proposal.Due
-	// isStale is set for a saved plan whose state has changed. Nothing of it was applied.
-	isStale bool
 }
 
 // beginApply connects OpenTofu, and returns the whole scope of the run.
@@ -100,6 +98,7 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 	if scope, err = beginCycles(ctx, r.graph, scope); err != nil {
 		return scope, err
 	}
+	r.report.Skipped = r.args.note.Skipped
 	if err := r.connect(ctx); err != nil || r.args.savedPlan != "" {
 		return scope, err
 	}
@@ -207,5 +206,5 @@ func (r *run) afterStale(ctx context.Context, p *proposal.Proposal) (*approval, 
 	if p.Plan.File != r.args.savedPlan {
 		return nil, fmt.Errorf("planning under the lock: %w", errStale)
 	}
-	return &approval{proposal: p, due: proposal.Due{Changes: p.Pending()}, isStale: true}, r.leaveSavedPlan(ctx, p)
+	return &approval{proposal: p, due: proposal.Due{Changes: p.Pending(), IsStale: true}}, r.leaveSavedPlan(ctx, p)
 }

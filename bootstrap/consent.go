@@ -23,7 +23,7 @@ var ErrDeclined = errors.New("not confirmed; nothing was changed")
 func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage, earlier *approval) error {
 	if earlier != nil {
 		d := earlier.proposal.Check(p, earlier.due)
-		if earlier.isStale && len(d.All()) > 0 {
+		if earlier.due.IsStale && len(d.All()) > 0 {
 			return errOutOfDate(r.graph, d.All())
 		}
 		if err := acceptDifferences(ctx, r.graph, "the rest", d); err != nil {
@@ -76,7 +76,7 @@ func (r *run) missingConsent(p *proposal.Proposal) []proposal.Need {
 
 // warnOfNeeds is for the verb plan. It names the needs that the plan itself does not show, and that a saved plan does not cover.
 func (r *run) warnOfNeeds(p *proposal.Proposal) {
-	needs := slices.DeleteFunc(r.missingConsent(p), func(n proposal.Need) bool { return n.Consent != proposal.Undo && n.Consent != proposal.Rename })
+	needs := slices.DeleteFunc(r.missingConsent(p), func(n proposal.Need) bool { return n.Consent != proposal.Undo && !n.Alone })
 	if len(needs) > 0 {
 		warnAbout(r.Events, "", "an apply would stop: "+strings.Join(reasonsOf(needs), "; "), allowHint(r.graph, needs))
 	}
@@ -94,6 +94,7 @@ func allowHint(g *graph, needs []proposal.Need) (hint tfhosts.Hint) {
 	advice := map[proposal.Consent]string{
 		proposal.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + g.Setup.MachinesFile,
 		proposal.Undo:           "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
+		proposal.ReplaceUnknown: "find out who deployed that system",
 		proposal.Rename:         "check whether the node has the address or the system of another host",
 	}
 	advice[proposal.ChangeMachine] = advice[proposal.DestroyMachine]
@@ -126,6 +127,9 @@ func acceptDifferences(ctx context.Context, g *graph, title string, d proposal.D
 		if err = cmp.Or(tfhosts.Interrupted(ctx, "before "+title), err); ok || err != nil {
 			return err
 		}
+	}
+	if g.args.savedPlan != "" {
+		return tfhosts.WithExit(tfhosts.ExitFailed, "check out the commit of the plan, or make and review a new plan", errors.New(difference))
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier stages are done; to plan the rest, run the same command again, without -replace; "+
 		"if a value differs in every plan, as plantimestamp() does, use ignore_changes, or no waves and batches", errors.New(difference))

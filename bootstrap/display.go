@@ -47,7 +47,7 @@ func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []s
 	if err != nil {
 		return err
 	}
-	p.Needs = append(p.Needs, r.survey.needsOfNames(p)...)
+	p.Needs = append(p.Needs, r.survey.needsOfSystems(p)...)
 	if err := r.Display.Plan(r.planOutput(), r.table(ctx, p)); err != nil {
 		return err
 	}
@@ -218,7 +218,8 @@ func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []t
 		m := p.Machines[name]
 		i := slices.IndexFunc(rows, func(n tfhosts.PlannedNode) bool { return n.Name == name })
 		if i < 0 {
-			i, rows = len(rows), append(rows, tfhosts.PlannedNode{Name: name, AfterMachines: true})
+			isLost := m.Action == machines.Removed && m.Loses != nil
+			i, rows = len(rows), append(rows, tfhosts.PlannedNode{Name: name, AfterMachines: !isLost, Leaves: isLost, LosesMachine: isLost})
 		} else if rows[i].OnlyKeys && (r.systems.unevaluated[name] != nil || m.Action == machines.Created) {
 			rows[i].AfterMachines, rows[i].OnlyKeys = true, false
 		}

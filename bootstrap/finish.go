@@ -34,6 +34,9 @@ func (r *run) finish(ctx context.Context, failure error) error {
 			r.survey.warnOfLeftSteps(ctx)
 		}
 	}
+	if r.Verb.Name == "apply" {
+		r.survey.warnOfLeftKeys(ctx, r.report.Nodes())
+	}
 	if failure == nil {
 		failure = r.state.CheckStored(ctx)
 	}
@@ -183,7 +186,6 @@ func (r *run) record(code int) error {
 		}
 		record.Nodes[name] = next
 	}
-	r.survey.recordKeys(record)
 	if err := record.Write(r.dir.Path, r.Fault); err != nil {
 		return err
 	}

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -133,30 +132,6 @@ func (s *survey) askForKeys(ctx context.Context, node nodes.Node, files []tfhost
 		changes = append(changes, tfhosts.KeyChange{Name: file.Name, Change: tfhosts.KeyUnchecked, Error: err.Error()})
 	}
 	return nodeKeys{files: files, changes: changes, isSilent: true}
-}
-
-// recordKeys records the paths of the keys, and warns once about those that have left the setup. They stay on their hosts,
-// because an earlier generation may need them.
-func (s *survey) recordKeys(r *workdir.Record) {
-	for _, name := range tfhosts.SortedNames(r.Nodes) {
-		last := r.Nodes[name]
-		node, ok := s.nodes[name]
-		if _, compared := s.keys[name]; !ok || node.Unread() != nil || !compared && len(node.Keys) > 0 {
-			continue
-		}
-		gone := last.Keys
-		last.Keys = nil
-		for _, key := range tfhosts.SortedNames(node.Keys) {
-			last.Keys = append(last.Keys, node.Keys[key].Path)
-		}
-		r.Nodes[name] = last
-		if gone = slices.DeleteFunc(gone, func(path string) bool { return slices.Contains(last.Keys, path) }); len(gone) > 0 {
-			s.Events.Send(tfhosts.Event{
-				Kind: tfhosts.EventWarning, Node: name, Message: "no longer in the setup, but still on the host: " + strings.Join(gone, ", "),
-				Hint: tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(gone))),
-			})
-		}
-	}
 }
 
 // describe returns a line for each key that a plan changes, or could not check.

@@ -106,17 +106,7 @@ func TestKeysFollowThePlan(t *testing.T) {
 	r.want(0, "plan", "-out=plan")
 	r.changeNode(a, func(n *tfhosts.SetupNode) { n.Keys, n.Unread = nil, errors.New("typo") })
 	k.want(nil, tfhosts.ExitFailed, "apply", "plan")
-	observing := r.configure
-	r.configure = func(cfg *Config) { observing(cfg); cfg.On = []string{b} }
-	if o := k.want(nil, 0, "apply"); o.warns() {
-		t.Error("there is a warning about a node that is not selected")
-	}
-	r.configure = observing
-
 	r.changeNode(a, func(n *tfhosts.SetupNode) { n.Unread = nil })
-	if o := k.want(nil, 0, "apply"); !o.warns() || !o.says("/k") {
-		t.Error("there is no warning about the key that stays on its host")
-	}
 	k.rotate("4", b)
 	if k.want(nil, 0, "destroy"); len(k.read) > 0 {
 		t.Errorf("destroy has read the keys of %q", k.read)

@@ -244,6 +244,7 @@ func TestSetupFileWasMoved(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
+	r.circuits(t, `resource "terraform_data" "own" {}`)
 	r.want(0, "apply")
 	before, _ := r.localStore(t)
 	old := r.setup.LocalAddress

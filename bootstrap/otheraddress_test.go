@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -22,15 +21,21 @@ func (r *rig) stored(address string) []byte {
 	return e.Body
 }
 
+// atAddress lets the runs of a rig use the state at an address, and write that into the histories.
+func (a *askedHosts) atAddress(address string) {
+	a.setup.Backend.Address, a.origin.State = address, address
+}
+
 // The state path has a typing error. Nothing is deployed or stored there, and a script
 // that plans does not get the exit code for changes.
 func TestMistypedStatePathDeploysNothing(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
+	r := withHistories(newRig(t, 2))
 	usual := r.setup.Backend.Address
+	r.atAddress(usual)
 	r.want(0, "apply")
 	typo := strings.Replace(usual, "fleet", "feelt", 1)
-	r.setup.Backend.Address = typo
+	r.atAddress(typo)
 
 	out := r.want(tfhosts.ExitLostState, "apply")
 	if len(out.deployed) > 0 || r.stored(typo) != nil {
@@ -41,20 +46,15 @@ func TestMistypedStatePathDeploysNothing(t *testing.T) {
 			t.Errorf("the error does not name %s: %v", address, out.err)
 		}
 	}
+	if strings.Contains(hintOf(out.err), usual) {
+		t.Errorf("a command would send the password to an address that a host has named: %s", hintOf(out.err))
+	}
 	r.want(tfhosts.ExitLostState, "plan", "-detailed-exitcode")
-	plan := r.want(0, "plan")
-	if !slices.ContainsFunc(plan.eventsOfTheRun, func(e tfhosts.Event) bool {
-		return e.Kind == tfhosts.EventWarning && strings.Contains(e.Message, usual)
-	}) {
+	if !r.want(0, "plan").says(usual) {
 		t.Error("the plan does not warn")
 	}
-	// The hint names the right address.
-	_, assignment, _ := strings.Cut(hintOf(out.err), "TF_HTTP_ADDRESS=http")
-	address, _, _ := strings.Cut("http"+assignment, " ")
-	r.setup.Backend.Address = address
-	r.want(0, "plan", "-detailed-exitcode")
-	// The other command in the hint works, too.
-	r.setup.Backend.Address, r.allowLost = typo, true
+
+	r.allowLost = true
 	if out := r.want(0, "apply"); len(out.deployed) != 2 {
 		t.Errorf("with BOOTSTRAP_ALLOW_LOST_STATE=1: deployed %q", out.deployed)
 	}
@@ -62,6 +62,23 @@ func TestMistypedStatePathDeploysNothing(t *testing.T) {
 	if out := r.want(0, "apply"); len(out.deployed) > 0 {
 		t.Errorf("after that: deployed %q", out.deployed)
 	}
+}
+
+func TestAddressOfAnotherFleetOrNone(t *testing.T) {
+	t.Parallel()
+	r := withHistories(newRig(t, 1))
+	staging := r.setup.Backend.Address
+	r.atAddress(staging)
+	r.want(0, "apply")
+
+	r.changeNode(app0, func(n *tfhosts.SetupNode) { n.Host = "production.test" })
+	r.activate(app0, tfhosts.HistoryEntry{Origin: tfhosts.Origin{State: staging + "-production"}, System: "/nix/store/other"})
+	r.deploys(tfhosts.ExitLostState, "")
+
+	fresh := r.onMachine("fresh")
+	fresh.withoutServer()
+	fresh.configure, r.origin.State = r.configure, ""
+	fresh.want(tfhosts.ExitLostState, "apply")
 }
 
 // The state is moved to another address with OpenTofu's own commands, and the fleet is

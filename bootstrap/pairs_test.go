@@ -101,3 +101,15 @@ func TestOneRefusalListsEverything(t *testing.T) {
 	r.configure = func(c *Config) { c.Allow = allowed }
 	r.expect(0, "a!", "apply", changes...)
 }
+
+func TestSlowStaleSavedPlanKeepsANewerOutput(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, 1)
+	r.inProject("main.tf", "variable \"v\" { default = \"first\" }\noutput \"v\" { value = var.v }")
+	r.want(0, "apply")
+	r.want(0, "plan", "-out=saved", "-var=v=old")
+	r.want(0, "apply", "-var=v=new")
+	if out := r.want(tfhosts.ExitFailed, "apply", "saved"); !strings.Contains(out.err.Error(), "output.v") {
+		t.Errorf("%v; want the output named", out.err)
+	}
+}

@@ -48,7 +48,7 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approval)
 		return nil, err
 	}
 	r.report.Strayed = tfhosts.SortedNames(r.survey.strayed)
-	if r.args.savedPlan != "" && (earlier == nil || earlier.isStale) {
+	if r.args.savedPlan != "" && (earlier == nil || earlier.due.IsStale) {
 		return p, checkSavedNote(r.graph, p)
 	}
 	return p, nil

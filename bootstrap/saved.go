@@ -28,7 +28,9 @@ const noteEntry = "tf-hosts-proposal"
 func (r *run) endPlan(p *proposal.Proposal) error {
 	r.warnOfNeeds(p)
 	if r.args.out != "" && workspace.IsFile(r.args.out) {
-		if err := r.tofu.AddNote(r.args.out, noteEntry, p.Note()); err != nil {
+		note := p.Note()
+		note.Skipped = r.report.Skipped
+		if err := r.tofu.AddNote(r.args.out, noteEntry, note); err != nil {
 			return err
 		}
 	}

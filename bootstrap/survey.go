@@ -39,9 +39,7 @@ type survey struct {
 	asking     sync.WaitGroup
 	stopAsking context.CancelFunc
 	askedAt    []byte
-	// isFirst is set if the run would start a shared state.
-	isFirst bool
-	keys    map[string]nodeKeys // see compareKeys
+	keys       map[string]nodeKeys // see compareKeys
 	// held are the nodes that stay as a rollback has left them, and strayed the unchanged nodes that run another system.
 	held, strayed map[string]bool
 	// cutOff has the entries that killed runs have left in the histories of steps, by address.
@@ -69,9 +67,8 @@ func (s *survey) begin(ctx context.Context, scope fleet.Scope) (err error) {
 		if s.askedAt, err = s.state.Known(); err != nil {
 			return err
 		}
-		s.isFirst = s.askedAt == nil && s.Origin.State != "" && !s.AllowLost
 	}
-	if s.args.savedPlan == "" && (s.asksAll() || s.isFirst && s.Verb.Name == "apply") {
+	if s.args.savedPlan == "" && (s.asksAll() || s.mayBeElsewhere() && s.Verb.Name == "apply") {
 		ctx, s.stopAsking = context.WithCancel(ctx)
 		covered, _ := scope.Nodes(tfhosts.SortedNames(s.nodes))
 		s.ask(ctx, covered)
@@ -167,7 +164,7 @@ func (s *survey) addTo(ctx context.Context, p *proposal.Proposal, done map[strin
 			histories = append(histories, hostHistory{host: name, entries: s.answers[name].History, isNode: true})
 		}
 	}
-	if err := s.checkFirstApply(histories); err != nil {
+	if err := s.checkAddress(histories); err != nil {
 		return err
 	}
 	p.Needs = append(p.Needs, s.needsOfHistories(ctx, histories)...)
@@ -199,7 +196,7 @@ func (s *survey) needsAnswer(name string, deploys map[string]tofu.NodeChange) bo
 	case s.rebootMode(name) != "":
 		return true
 	case s.Verb.Name == "plan":
-		return hasKeys || isDeployed && (c.Reason == "tainted" || !s.deployedLast(c))
+		return hasKeys || isDeployed && (c.Reason == "tainted" || s.mayBeElsewhere() || !s.deployedLast(c))
 	}
 	return isDeployed || len(keys.changes) > 0 || s.asksAll()
 }
@@ -280,7 +277,7 @@ func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts
 		return errors.New(describeHold(held))
 	}
 	histories := []hostHistory{{host: req.Name, entries: seen.History, isNode: true}}
-	if err := s.checkFirstApply(histories); err != nil {
+	if err := s.checkAddress(histories); err != nil {
 		return err
 	}
 	if missing := allowed.Missing(s.needsOfHistories(ctx, histories)); len(missing) > 0 {
@@ -328,14 +325,23 @@ func (s *survey) findStrayed(ctx context.Context, identities map[string]string) 
 	}
 }
 
-// needsOfNames returns the need of each node whose new system has another host name. Its systems must be built.
-func (s *survey) needsOfNames(p *proposal.Proposal) (needs []proposal.Need) {
+// needsOfSystems returns the need of each node whose new system has another host name, or replaces an unknown one. Its systems must be
+// built.
+func (s *survey) needsOfSystems(p *proposal.Proposal) (needs []proposal.Need) {
 	for _, c := range s.withoutHeld(p.Plan.Nodes) {
-		old, name := runner.Renames(s.answers[c.Name], s.systems.built[c.After.ConfigIdentity].Out)
-		isAllowed := s.nodes[c.Name].Settings.AllowRename
-		if c.Deploys && old != "" && !p.Machines[c.Name].IsNew() && (isAllowed == nil || !*isAllowed) {
+		if !c.Deploys || p.Machines[c.Name].IsNew() || slices.Contains(s.Install, c.Name) {
+			continue
+		}
+		seen, isAllowed := s.answers[c.Name], s.nodes[c.Name].Settings.AllowRename
+		built := s.systems.built[c.After.ConfigIdentity].Out
+		if old, name := runner.Renames(seen, built); old != "" && (isAllowed == nil || !*isAllowed) {
 			why := fmt.Sprintf("the host of %s is named %q, but the system has networking.hostName = %q", c.Name, old, name)
 			needs = append(needs, proposal.Need{Consent: proposal.Rename, Host: c.Name, Why: why, Alone: true})
+		}
+		// Without a local build, the unknown system may be the new one. The deploy then decides.
+		if unknown := runner.NotInStore(seen.Foreign...); len(unknown) > 0 && len(runner.NotInStore(built)) == 0 && built != "" {
+			why := fmt.Sprintf("the host of %s has %s, which tf-hosts did not deploy and this machine does not have", c.Name, strings.Join(unknown, " and "))
+			needs = append(needs, proposal.Need{Consent: proposal.ReplaceUnknown, Host: c.Name, Why: why, Alone: true})
 		}
 	}
 	return needs

@@ -82,7 +82,7 @@ func (g *graph) plan(ctx context.Context, how planning) (*tofu.Planned, error) {
 	return planned, nil
 }
 
-// fromSummary returns what is known about a plan that was not read.
+// fromSummary returns the result of a plan that was not read.
 func (g *graph) fromSummary(ctx context.Context, summary tofu.Summary, scope fleet.Scope) (*tofu.Planned, error) {
 	planned := &tofu.Planned{Nodes: summary.Nodes}
 	if scope.Updates() {

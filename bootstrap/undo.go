@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -24,23 +25,45 @@ type hostHistory struct {
 	isNode  bool
 }
 
-// checkFirstApply refuses to start a shared state for hosts that have another one. A fresh machine has no other way to notice a
-// mistyped address. For the verb plan, it only warns.
-func (s *survey) checkFirstApply(histories []hostHistory) error {
-	if !s.isFirst {
+// mayBeElsewhere reports whether the state of the hosts may be at another address.
+func (s *survey) mayBeElsewhere() bool {
+	return s.state.Acquaintance != state.KnowsHosts && !s.AllowLost
+}
+
+// startsSharedState reports whether the histories of steps count for checkAddress. Several projects can have steps on one host.
+func (s *survey) startsSharedState() bool {
+	return s.mayBeElsewhere() && s.state.Acquaintance == state.IsNew && s.Origin.State != ""
+}
+
+// checkAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address. The verb plan
+// only warns, unless a script reads its exit code. The other address comes from a host, so it is in no command.
+func (s *survey) checkAddress(histories []hostHistory) error {
+	if !s.mayBeElsewhere() {
 		return nil
+	}
+	here := "at " + s.Origin.State
+	if s.Origin.State == "" {
+		here = "on this machine"
+	}
+	found := "there is no state " + here
+	if s.state.Acquaintance == state.LacksNodes {
+		found = "the state " + here + " has none of your nodes"
+	}
+	if !s.startsSharedState() {
+		histories = slices.DeleteFunc(slices.Clone(histories), func(h hostHistory) bool { return !h.isNode })
 	}
 	for _, name := range tfhosts.SortedNames(s.answers) {
 		histories = append(slices.Clip(histories), hostHistory{host: name, entries: s.answers[name].History})
 	}
 	for _, h := range histories {
-		e := tfhosts.LastEntry(h.entries, func(e tfhosts.HistoryEntry) bool { return e.State != "" })
+		// If a state was moved to somebody's machine, or given up, later entries have no address.
+		e := tfhosts.LastEntry(h.entries, func(e tfhosts.HistoryEntry) bool { return e.State != "" || s.Origin.State == "" })
 		if e == nil || e.State == s.Origin.State {
 			continue
 		}
-		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to start a new state there`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
-		why := tfhosts.Printable(fmt.Sprintf("there is no state at %s, but %s changed %q with the state at %s", s.Origin.State, describeRun(e), h.host, e.State))
-		if s.Verb.Name == "plan" {
+		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to use this one anyway`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		why := tfhosts.Printable(fmt.Sprintf("%s, but %s changed %q with the state at %s", found, describeRun(e), h.host, e.State))
+		if s.Verb.Name == "plan" && !s.args.detailedExitcode {
 			warnAbout(s.Events, "", "an apply would stop: "+why, hint)
 			return nil
 		}
@@ -122,7 +145,7 @@ func describeRun(e *tfhosts.HistoryEntry) string {
 // stepHistories returns the histories of the hosts on which a proposal changes steps. The refresh has read most of them. A machine that
 // is going to change has no history to lose.
 func (s *survey) stepHistories(ctx context.Context, p *proposal.Proposal) (histories []hostHistory) {
-	if !s.tofu.ServesSteps() || !s.isFirst && (s.Origin.Commit == "" || s.Allow.Has(proposal.Undo, "")) {
+	if !s.tofu.ServesSteps() || !s.startsSharedState() && (s.Origin.Commit == "" || s.Allow.Has(proposal.Undo, "")) {
 		return nil
 	}
 	changes := map[string]proposal.Change{} // one for each address

@@ -50,7 +50,7 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 	return tfhosts.SortedNames(skipped), nil
 }
 
-// hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that are to be installed.
+// hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that the run installs.
 func (r *run) hostsOnChangingMachines(listed *proposal.Proposal, scope fleet.Scope) ([]string, error) {
 	changes := machines.Changes{}
 	if r.machines.mayChange(scope) {

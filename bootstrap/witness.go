@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/history"
@@ -35,12 +37,19 @@ func (r *run) addUnchanged(ctx context.Context, p *proposal.Proposal) error {
 		host := histories[i].host
 		if !histories[i].isNode {
 			warn(r.Events, "history.write", r.Steps.AddUnchanged(ctx, host))
-		} else if req, err := r.nodes[host].Request(); err == nil { // it has answered
-			req.Origin, req.Built = r.Origin, r.survey.answers[host].Running
-			r.Hosts.AddUnchanged(ctx, req)
+		} else {
+			r.survey.addUnchangedNode(ctx, host)
 		}
 	})
 	return nil
+}
+
+// addUnchangedNode adds this run to the history of a node that has answered.
+func (s *survey) addUnchangedNode(ctx context.Context, name string) {
+	if req, err := s.nodes[name].Request(); err == nil {
+		req.Origin, req.Built, req.Keys = s.Origin, s.answers[name].Running, s.keys[name].files
+		s.Hosts.AddUnchanged(ctx, req)
+	}
 }
 
 // unchangedHosts returns the histories of the nodes, and of the steps by address, that are as a proposal wants them.
@@ -122,4 +131,30 @@ func (s *survey) warnOfLeftSteps(ctx context.Context) {
 		}
 		warn(s.Events, "history.write", s.Steps.AddUnchanged(ctx, address))
 	})
+}
+
+// warnOfLeftKeys names the keys that hosts had in their last deploys, and that have left the setup. They stay, because an earlier
+// generation may need them. Each is named once, because this run then is the last one in the history. done has the verdicts of the run.
+func (s *survey) warnOfLeftKeys(ctx context.Context, done map[string]tfhosts.Verdict) {
+	s.asking.Wait()
+	var unchanged []string
+	for _, name := range tfhosts.SortedNames(s.answers) {
+		node, seen := s.nodes[name], s.answers[name]
+		last := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.OnlyReboot && !e.Undone() })
+		keys, isCompared := s.keys[name]
+		if last == nil || node.Unread() != nil || !isCompared && len(node.Keys) > 0 {
+			continue
+		}
+		wanted := tfhosts.PathsOf(keys.files)
+		left := slices.DeleteFunc(strings.Split(last.Keys, "\n"), func(path string) bool { return path == "" || slices.Contains(wanted, path) })
+		if len(left) == 0 {
+			continue
+		}
+		warnAbout(s.Events, name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
+			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(left))))
+		if _, hasEntry := done[name]; !hasEntry && seen.Runs(node.ConfigIdentity) && ctx.Err() == nil {
+			unchanged = append(unchanged, name)
+		}
+	}
+	tfhosts.Each(len(unchanged), connectsAtOnce, func(i int) { s.addUnchangedNode(ctx, unchanged[i]) })
 }

@@ -96,35 +96,56 @@ shift
 for system; do grep -qsxF "$system" "$DEPLOYED" || echo "$system"; done
 exit "${code:-0}"`
 
-// checkKnown refuses to replace a system that somebody else has made, if the settings of the node ask for that. A system is
-// known if this machine has it, or if tf-hosts has deployed it to the host.
+// refusesUnknown reports whether the settings of a node protect the systems that somebody else has made.
+func refusesUnknown(h *host.Host) bool {
+	return h.Settings.ReplaceUnknown != nil && !*h.Settings.ReplaceUnknown
+}
+
+// NotInStore returns the paths that this machine does not have.
+func NotInStore(paths ...string) []string {
+	return slices.DeleteFunc(slices.Compact(slices.Clone(paths)), func(path string) bool {
+		_, err := os.Stat(path)
+		return err == nil || path == ""
+	})
+}
+
+// unknownSystems returns the systems of a host that this machine does not have and tf-hosts did not deploy, if the settings of the node
+// protect those. It records the system deployed, unless that is "".
+func unknownSystems(ctx context.Context, h *host.Host, s system.State, deployed string) (unknown []string, err error) {
+	var asked []string
+	if refusesUnknown(h) {
+		asked = NotInStore(s.Running, s.Profile)
+	}
+	if len(asked) == 0 && deployed == "" {
+		return nil, nil
+	}
+	err = h.Step(ctx, "observe.known", h.Limits.Command, func(ctx context.Context) error {
+		res, err := h.Run(ctx, system.RecordFunctions+knownScript, nil, append([]string{deployed}, asked...)...)
+		if err == nil && res.Code != 0 {
+			h.Warn("observe.known", "cannot record the system on the host: "+host.Tail(res.Stderr, 1))
+		}
+		unknown = slices.DeleteFunc(asked, func(path string) bool { return !slices.Contains(strings.Fields(string(res.Stdout)), path) })
+		return err
+	})
+	return unknown, err
+}
+
+// checkKnown refuses to replace an unknown system with another one.
 func checkKnown(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
 	if h.Settings.ReplaceUnknown == nil {
 		return nil
 	}
-	args := []string{""}
+	deployed := ""
 	if before.Has(want) { // there may be no activation that records it
-		args[0] = want.Path
+		deployed = want.Path
 	}
-	for _, path := range slices.Compact([]string{before.Running, before.Profile}) {
-		if _, err := os.Stat(path); err != nil && path != "" && path != want.Path && !*h.Settings.ReplaceUnknown {
-			args = append(args, path)
-		}
+	unknown, err := unknownSystems(ctx, h, before, deployed)
+	if unknown = slices.DeleteFunc(unknown, func(path string) bool { return path == want.Path }); err != nil || len(unknown) == 0 {
+		return err
 	}
-	return h.Step(ctx, "observe.known", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+knownScript, nil, args...)
-		switch unknown := strings.Fields(string(res.Stdout)); {
-		case err != nil:
-			return err
-		case len(unknown) > 0:
-			return &failure{
-				status: tfhosts.CheckRefused,
-				err:    fmt.Errorf("the host has %s, which tf-hosts did not deploy and this machine does not have; nothing was changed", strings.Join(unknown, " and ")),
-				hint:   "find out who deployed it; replace_unknown is false, so to replace it anyway, run the command again with --allow replace-unknown:" + h.Name,
-			}
-		case res.Code != 0:
-			h.Warn("observe.known", "cannot record the system on the host: "+host.Tail(res.Stderr, 1))
-		}
-		return nil
-	})
+	return &failure{
+		status: tfhosts.CheckRefused,
+		err:    fmt.Errorf("the host has %s, which tf-hosts did not deploy and this machine does not have; nothing was changed", strings.Join(unknown, " and ")),
+		hint:   "find out who deployed it; replace_unknown is false, so to replace it anyway, run the command again with --allow replace-unknown:" + h.Name,
+	}
 }

@@ -16,6 +16,7 @@ package runner
 import (
 	"context"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -106,6 +107,7 @@ func (r *Runner) host(req Request) *host.Host {
 	if !entry.OnlyKeys && !entry.OnlyReboot && !entry.Test {
 		entry.Identity = req.Node.ConfigIdentity
 	}
+	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
 		Dial: r.cfg.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,

@@ -25,6 +25,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	if err == nil {
 		seen.Keys, err = keys.Compare(ctx, h)
 	}
+	if err == nil && req.Built == "" && !req.OnlyKeys { // a deploy may follow
+		seen.Foreign, err = unknownSystems(ctx, h, s, "")
+	}
 	if err != nil {
 		f := failureOf(h, err)
 		seen.Status, seen.Error, seen.Hint = f.status, f.Error(), f.hint

@@ -12,7 +12,7 @@ import (
 // OperationProbe is the operation of a lock that only shows whether the state is locked. It is released at once.
 const OperationProbe = "probe"
 
-// Hold takes the lock for all further commands of OpenTofu, until Release. The relay then answers their locks itself, so that no
+// Hold takes the lock for all further commands of OpenTofu, until EndHold. The relay then answers their locks itself, so that no
 // other run gets in between two of them. If another run has the lock, the error is an *api.LockedError.
 //
 // Hold also reads the state, so LastState is current afterwards.
@@ -27,6 +27,13 @@ func (r *Relay) Hold(ctx context.Context, info api.LockInfo) error {
 		return err
 	}
 	return nil
+}
+
+// EndHold releases the lock of Hold. It first waits for a write that is under way, whose OpenTofu may have been killed.
+func (r *Relay) EndHold(ctx context.Context) error {
+	r.writes.Lock()
+	defer r.writes.Unlock()
+	return r.Release(ctx)
 }
 
 // CheckLock returns an error if the lock of Hold is lost, and another run may have used the state. If the upstream has only

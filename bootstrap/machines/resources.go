@@ -142,10 +142,21 @@ func isAt(s *tfhosts.Setup, name, key, address string) bool {
 	return m.Host != "" && address == provider.MachineAddress(m)
 }
 
-// Doomed returns the addresses of the hosts with steps whose machines a plan destroys, as for provider.Stage.
+// vanished returns the entries of the file that neither the output nor the state has. A run that has destroyed their machines was cut
+// off before it wrote the file.
+func vanished(s *tfhosts.Setup, planned *tofu.Planned) []string {
+	entries, isKnown := planned.Machines.Value.(map[string]any)
+	return slices.DeleteFunc(tfhosts.SortedNames(s.Machines), func(name string) bool {
+		_, stays := entries[name]
+		was, _ := owners(planned, s.Machines[name].ID, false)
+		return !isKnown || stays || was != nil || planned.Machines.UnknownKeys()[name] != nil
+	})
+}
+
+// Doomed returns the addresses of the hosts with steps whose machines a plan destroys, or that have vanished, as for provider.Stage.
 func Doomed(s *tfhosts.Setup, planned *tofu.Planned) map[string]bool {
 	doomed := map[string]bool{}
-	for name := range Lost(s, planned) {
+	for _, name := range slices.Concat(tfhosts.SortedNames(Lost(s, planned)), vanished(s, planned)) {
 		for _, c := range planned.Others {
 			if _, key := fleet.CircuitOf(c); fleet.IsStep(c) && c.Before != nil && IsOn(s, name, key, c.Before["ssh"]) {
 				doomed[provider.Address(c.Before["ssh"])] = true

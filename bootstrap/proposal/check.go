@@ -31,6 +31,8 @@ type Due struct {
 	// AfterMachines is set if the machines have changed since the approval. Applied has the addresses that changed with them.
 	AfterMachines bool
 	Applied       map[string]bool
+	// IsStale is set if nothing was applied yet, but another run has changed the state.
+	IsStale bool
 }
 
 // Check compares the graph of a later proposal with the approved one. It is the only comparison of two plans.
@@ -64,6 +66,11 @@ func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
 		c, isPlanned := planned[shown.key()]
 		if shown.InGraph() && shown.IsPending() && omits(c, isPlanned, shown) && !mayFollowMachine(shown) {
 			d.Omitted = append(d.Omitted, shown.Address)
+		}
+	}
+	for name, old := range now.Plan.OldOutputs {
+		if shown, wasShown := p.Plan.OldOutputs[name]; due.IsStale && (!wasShown || !reflect.DeepEqual(old, shown)) {
+			d.Changed = append(d.Changed, "output."+name)
 		}
 	}
 	for _, list := range []*[]string{&d.Changed, &d.Omitted, &d.Foreign} {
@@ -168,7 +175,7 @@ func omits(c Change, isPlanned bool, shown Change) bool {
 	return !c.IsPending() && !c.Fits(shown.Change)
 }
 
-// importedRevisions returns the approved revision for each one that the import of a step has drawn anew.
+// importedRevisions returns the approved revision for each one that the import of a step has drawn again.
 func importedRevisions(approved map[string]Change, changes []Change) map[string]any {
 	revisions := map[string]any{}
 	for _, c := range changes {

@@ -13,6 +13,8 @@ type Note struct {
 	State   string  `json:"state"`
 	Sources string  `json:"sources,omitempty"`
 	Changes []Noted `json:"changes,omitempty"`
+	// Skipped are the hosts that --skip-unreachable has left out of the scope.
+	Skipped []string `json:"skipped,omitempty"`
 }
 
 // Noted is a change outside the graph.

@@ -172,7 +172,7 @@ func describe(c *circuit.Circuit) (Circuit, map[string]Role) {
 	return Circuit{Name: c.Name, Rollout: c.Rollout, Hosts: map[string]bool{}}, roles
 }
 
-// Outside returns a change of a host that is not in the graph. name tells it from others of its kind on the host, and may be "".
+// Outside returns a change of a host that is not in the graph. name distinguishes it from others of its kind on the host, and may be "".
 func Outside(kind Kind, host, name, action, digest string) Change {
 	address := strings.TrimSuffix(string(kind)+" "+host+"/"+name, "/")
 	return Change{Kind: kind, Host: host, Unit: NodesUnit, Change: tofu.Change{Address: address, Action: action}, Digest: digest}

@@ -205,7 +205,11 @@ func (r randomRun) apply(stages []Stage) string {
 // What is applied is what was shown, in the shown order.
 func TestRandomProposals(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(100_000) {
+	count := uint64(100_000)
+	if testing.Short() {
+		count /= 20
+	}
+	for seed := range count {
 		r := newRandomRun(seed)
 		stages, err := Of(r.p, r.policy)
 		if err != nil {

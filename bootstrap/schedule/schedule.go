@@ -48,7 +48,7 @@ func (st Stage) String() string {
 
 // RenewsProposal reports whether OpenTofu sees something else after the stage. The later stages then only show the order: the rest is
 // proposed and scheduled again, within what was approved.
-func (st Stage) RenewsProposal() bool { return st.Kind != Hosts }
+func (st Stage) RenewsProposal() bool { return st.Kind == Machines || st.Kind == Move }
 
 // Policy is how the user wants changes to be applied.
 type Policy struct {
@@ -78,6 +78,9 @@ func Of(p *proposal.Proposal, policy Policy) (stages []Stage, err error) {
 		return nil, err
 	}
 	ofMachines, rest := split(p.Pending(), isOfMachines)
+	rest = slices.DeleteFunc(rest, func(c proposal.Change) bool { // they go with their machine, and need no turn
+		return c.Kind == proposal.Step && c.After == nil && p.Machines[c.Host].Action == machines.Removed
+	})
 	if len(ofMachines) > 0 {
 		stages = append(stages, Stage{Kind: Machines, Hosts: proposal.HostsOf(ofMachines), Changes: ofMachines})
 	}

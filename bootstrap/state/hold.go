@@ -97,7 +97,7 @@ func (s *State) Release(ctx context.Context) error {
 	if err := s.Fault.At("run.unlock"); err != nil {
 		return err
 	}
-	if err := s.relay.Release(context.WithoutCancel(ctx)); err != nil {
+	if err := s.relay.EndHold(context.WithoutCancel(ctx)); err != nil {
 		return s.explain(fmt.Errorf("releasing the lock of the state: %w", err))
 	}
 	return nil

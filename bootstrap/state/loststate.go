@@ -72,6 +72,37 @@ func (sit situation) withNodes(body []byte, ours map[string]tfhosts.SetupNode) s
 	return sit
 }
 
+// Acquaintance is how well a state knows the hosts of a run when the verb begins. Where it does not know them, the address may be
+// mistyped, and only their histories can tell.
+type Acquaintance int
+
+// The degrees of acquaintance.
+const (
+	// KnowsHosts is also for a state that was destroyed, or cannot be read.
+	KnowsHosts Acquaintance = iota
+	// LacksNodes means that the state has resources, but none of the nodes at their addresses.
+	LacksNodes
+	// IsNew means that there is no state yet.
+	IsNew
+)
+
+func (sit situation) acquaintanceWith(ours map[string]tfhosts.Node) Acquaintance {
+	switch {
+	case sit.local != nil:
+		return KnowsHosts
+	case sit.backend == nil && !sit.ledger.known():
+		return IsNew
+	case sit.backend == nil, sit.nodes == nil, len(sit.nodes) == 0 && sit.backend.Resources == 0:
+		return KnowsHosts
+	}
+	for name, stored := range sit.nodes {
+		if n, ok := ours[name]; ok && Machine(n) == Machine(stored.Triggers) {
+			return KnowsHosts
+		}
+	}
+	return LacksNodes
+}
+
 // hasLineage reports whether a lineage is that of the state here.
 func (sit situation) hasLineage(lineage string) bool {
 	return lineage != "" && (lineage == sit.ledger.State.Lineage || sit.backend != nil && lineage == sit.backend.Lineage)

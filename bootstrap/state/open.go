@@ -73,14 +73,12 @@ func (s *State) prepare(ctx context.Context) error {
 	}
 	sit, d, err := s.decidePlace(ctx, sit)
 	if err == nil {
-		d, err = s.checkAddress(sit, s.beforeServer(sit, d))
-	}
-	if err == nil {
-		d, err = s.checkNewState(sit, d)
+		d, err = s.checkNewState(sit, s.beforeServer(sit, d))
 	}
 	if err != nil {
 		return err
 	}
+	s.Acquaintance = sit.acquaintanceWith(s.Nodes)
 	if s.Place, err = s.carryOut(sit, d); err != nil {
 		return err
 	}

@@ -171,8 +171,11 @@ func (p Project) isSetup(path string) bool {
 	return gone != nil || os.SameFile(old, now)
 }
 
-// CheckPlan does for steps and for the user's resources what checkAddress does for nodes. It needs a plan, because only
-// OpenTofu knows the resources of a configuration and the content of an encrypted state.
+// CheckPlan refuses a plan that would create the resources of another state on this machine again. Hosts name the shared state
+// that has changed them (see Acquaintance), but none knows the user's own resources, or whether two local states are one project. A
+// plan of only nodes creates nothing twice.
+//
+// It needs a plan, because only OpenTofu knows the resources of a configuration and the content of an encrypted state.
 func (s *State) CheckPlan(p *tofu.Planned) error {
 	var have, want []resource
 	for _, c := range p.Resources() {
@@ -186,7 +189,8 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 	for _, c := range p.Drift { // the plan creates again what the refresh did not find
 		have = append(have, identify(c, c.Before))
 	}
-	if s.isLost || s.AllowLost || len(want) == 0 || len(repeats(want, have, true, true)) > 0 {
+	isNoNode := func(r resource) bool { return tfhosts.NodeOf(r.Name) == r.Name }
+	if s.isLost || s.AllowLost || !slices.ContainsFunc(want, isNoNode) || len(repeats(want, have, true, true)) > 0 {
 		return nil
 	}
 	here, inputs := s.records.Project, inputsOf(p)
@@ -198,7 +202,7 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 	if isOurs && (len(here.Resources) > 0 && s.records.known() || sit.backend != nil && sit.backend.Resources > 0) {
 		return nil // -target selects only new resources
 	}
-	match := s.exceptOtherCheckouts(func(dir string, l *Ledger) ([]string, error) {
+	match := func(dir string, l *Ledger) ([]string, error) {
 		// The state here was destroyed. The other one is older, or is for other variables.
 		if isOurs && here.Run != "" && (here.Run > l.Project.Run || here.Inputs == inputs && l.Project.Inputs != inputs) {
 			return nil, nil
@@ -208,7 +212,7 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 			return []string{"encrypted resources"}, err
 		}
 		return repeats(want, theirs, l.Project.isSetup(s.Setup.LocalAddress), l.Project.Inputs == inputs), err
-	})
+	}
 	// If production and staging were moved together, both match. Prefer the one with the same files and variables.
 	other, names, err := s.stateElsewhere(sit, func(dir string, l *Ledger) ([]string, error) {
 		if l.Project.Inputs != inputs {
@@ -235,3 +239,76 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 
 // foundPath returns the file in which CheckPlan names the state that it has found. Migrate makes no plan.
 func foundPath(workDir string) string { return filepath.Join(workDir, "found") }
+
+// wrongAddress returns the refusal of an address whose resources are in another state.
+func (c Config) wrongAddress(other *Ledger, why string) decision {
+	d := decision{lost: why}
+	d.hint = tfhosts.Say("if the address is wrong, correct http_backend.address or TF_HTTP_ADDRESS")
+	if tfhosts.IsStore(c.Setup.Backend.Address) || tfhosts.IsStore(other.Address) {
+		d.hint = tfhosts.Say(`if the address is wrong, correct "state" in the setup file`)
+	} else if c.Setup.Group == "" {
+		d.hint = d.hint.Advise("to try the other one", tfhosts.Cmd("plan").With("TF_HTTP_ADDRESS", other.Address))
+	}
+	if d.elsewhere = filepath.IsAbs(other.Address); d.elsewhere { // kept on this machine for another setup file
+		d.hint = tfhosts.Advise("if the setup file was moved or copied, move the state", tfhosts.Cmd("state migrate"))
+	} else if c.Setup.Group == "" {
+		d.hint = d.hint.Advise("to move the other state here", tfhosts.Cmd("state migrate", "--from", other.Address))
+	}
+	d.hint = d.hint.Advise("to start a new state here", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+	return d
+}
+
+// matcher returns the names of the wanted resources that the state of a working directory has.
+type matcher func(workDir string, l *Ledger) ([]string, error)
+
+// stateElsewhere returns the state that this machine used last among those at other addresses that match. Copies of the
+// state here, and the states of the other groups of "tf-hosts all", do not count.
+func (c Config) stateElsewhere(sit situation, match matcher) (found *Ledger, names []string, err error) {
+	entries, err := os.ReadDir(c.StateDir)
+	if err != nil {
+		return nil, nil, fmt.Errorf("looking for states at other addresses: %w", err)
+	}
+	skip := map[string]bool{workdir.Path(c.StateDir, c.Setup.Backend.Address): true}
+	if c.Setup.Group != "" {
+		groups, err := groupAddresses(workdir.Path(c.StateDir, c.Setup.BaseAddress))
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, address := range groups {
+			skip[workdir.Path(c.StateDir, address)] = true
+		}
+	}
+	for _, e := range entries {
+		dir := filepath.Join(c.StateDir, e.Name())
+		if skip[dir] || !e.IsDir() {
+			continue
+		}
+		l, err := ReadLedger(dir)
+		if err != nil { // of another fleet: no reason to stop this one
+			c.Events.Warn("state", err.Error())
+			continue
+		}
+		if l == nil || l.MovedTo != "" || sit.hasLineage(l.State.Lineage) || found != nil && l.lastRun() < found.lastRun() {
+			continue
+		}
+		same, err := match(dir, l)
+		if err != nil {
+			c.Events.Warn("state", err.Error())
+			continue
+		}
+		if len(same) > 0 {
+			found, names = l, same
+		}
+	}
+	return found, names, nil
+}
+
+// holds describes another state. It names the first resources and counts the others.
+func holds(other *Ledger, names []string) string {
+	const shown = 3
+	list := strings.Join(names[:min(shown, len(names))], ", ")
+	if len(names) > shown {
+		list += fmt.Sprintf(" and %d more", len(names)-shown)
+	}
+	return fmt.Sprintf("the state %s, which this machine used before, contains %s", atAddress(other.Address), list)
+}

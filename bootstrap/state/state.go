@@ -20,7 +20,8 @@ import (
 // State is the state of one graph, as one run uses it.
 type State struct {
 	location
-	Place Place
+	Place        Place
+	Acquaintance Acquaintance
 
 	dir   *workdir.Dir
 	locks *locks

@@ -39,8 +39,6 @@ type NodeRecord struct {
 	Built    string `json:"built,omitempty"`
 	// System is the system that a run last found on the host.
 	System string `json:"system,omitempty"`
-	// Keys are the paths of the keys that the node had in the last apply.
-	Keys []string `json:"keys,omitempty"`
 	// Restarted is when a run restarted the host, if no run has reached it since.
 	Restarted time.Time `json:"restarted,omitzero"`
 	tfhosts.Verdict
@@ -54,7 +52,7 @@ func (n NodeRecord) RunningSystem() string {
 // Next returns the record that follows n after a new verdict. The caller adds what the run
 // deployed.
 func (n NodeRecord) Next(run string, v tfhosts.Verdict) NodeRecord {
-	next := NodeRecord{Run: run, Verdict: v, System: v.NewPath, Keys: n.Keys}
+	next := NodeRecord{Run: run, Verdict: v, System: v.NewPath}
 	seen := v.OldPath != "" || v.NewPath != ""
 	if !seen {
 		next.System, next.Restarted = n.RunningSystem(), n.Restarted

@@ -82,7 +82,7 @@ func TestSlowNoStateIsLost(t *testing.T) {
 		stderr := &watched{}
 		proxy := httputil.NewSingleHostReverseProxy(target)
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-			if req.Method == "LOCK" && strings.Contains(stderr.String(), "tf-hosts: applying") {
+			if req.Method == http.MethodGet && strings.Contains(stderr.String(), "tf-hosts: applying") {
 				once.Do(func() {
 					if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
 						t.Error(err)

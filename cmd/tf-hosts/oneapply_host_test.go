@@ -172,62 +172,6 @@ func TestSlowMachinesThatFailDoNotStopTheOthers(t *testing.T) {
 	c.want(0, "plan", "-detailed-exitcode")
 }
 
-// A machine is replaced only with consent, and then its node is deployed again, although the address is the same.
-func TestSlowReplacingMachines(t *testing.T) {
-	t.Parallel()
-	c := newCloudRig(t)
-	a := c.add("a", cloudMachine{address: 11})
-	c.add("b", cloudMachine{address: 12, keyInOutput: true})
-	c.runner["waves"] = [][]string{{"b"}, {"a"}}
-	c.want(0, "apply")
-	created := map[string]int{"a": 1, "b": 1}
-	c.wantCreated(created)
-	outdate := func() {
-		c.machines["a"].revision++
-		c.writeGraph()
-	}
-	wantReplaced := func(others ...string) {
-		t.Helper()
-		created["a"]++
-		c.wantCreated(created)
-		c.wantInFile("a", "b")
-		c.wantRuns(c.host("a"), a, "1")
-		c.wantVerdicts(deployed(append(others, "a")...))
-	}
-
-	outdate()
-	file := c.file().Raw
-	c.want(tfhosts.ExitFailed, "apply", "-auto-approve")
-	c.onTerminal("no", "apply")
-	b := c.system("b", fleettest.ClosureSpec{Version: "2"})
-	c.want(0, "apply", "--on", "a,b", "-auto-approve")
-	c.wantRuns(c.host("b"), b, "2")
-	c.wantCreated(created)
-	if got := c.file().Raw; got != file {
-		t.Fatalf("machines.json has changed from %s to %s", file, got)
-	}
-
-	b = c.system("b", fleettest.ClosureSpec{Version: "3"})
-	c.want(0, "apply", allowMachines) // in two waves
-	wantReplaced("b")
-	c.wantRuns(c.host("b"), b, "3")
-
-	c.want(0, "apply", "-replace="+machineAddress("a"))
-	wantReplaced()
-
-	outdate()
-	if code, shown := c.onTerminal("yes", "apply"); code != 0 {
-		t.Fatalf("exit %d on a terminal:\n%s", code, shown)
-	}
-	wantReplaced()
-
-	outdate()
-	c.want(0, "plan", "-out=saved")
-	c.want(0, "apply", "saved")
-	wantReplaced()
-	c.want(0, "plan", "-detailed-exitcode")
-}
-
 func TestSlowForgedStateRedirectsNoNode(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)

@@ -60,7 +60,7 @@ func TestSlowOwnResourcesAtAnotherAddress(t *testing.T) {
 			p.want(tfhosts.ExitLostState, "plan", "-detailed-exitcode")
 			p.want(0, "plan", "-out=mistyped")
 			p.want(tfhosts.ExitLostState, "apply", "mistyped")
-			p.want(tfhosts.ExitFailed, "apply", "usual")
+			p.want(tfhosts.ExitLostState, "apply", "usual")
 			p.more["http_backend"] = nil
 			p.want(tfhosts.ExitLostState, "apply", "-var=stage=edited")
 			p.wantCreated("prod")

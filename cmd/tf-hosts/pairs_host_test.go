@@ -29,7 +29,10 @@ func TestMachinesWithBatchesOfACircuit(t *testing.T) {
 	e.release("1")
 	e.setDead("a2", true)
 	e.removeHost("a2")
-	e.converge("apply", "--allow=destroy-machine:a2")
+	res = e.converge("apply", "--allow=destroy-machine:a2")
+	if strings.Contains(res.stderr, "(a2)") {
+		t.Errorf("the order has a batch for the machine that is removed:\n%s", res.stderr)
+	}
 }
 
 func TestSlowReplacedMachineGetsAllSteps(t *testing.T) {
@@ -59,7 +62,7 @@ func TestSlowReplacedMachineGetsAllSteps(t *testing.T) {
 
 func TestSlowDeadHostsStopNoOther(t *testing.T) {
 	t.Parallel()
-	e := newEstate(t, shape{waves: true, keys: true}, "n1", "n2", "a1")
+	e := newEstate(t, shape{waves: true, keys: true, keysInGraph: true}, "n1", "n2", "a1")
 	e.want(0, "apply")
 
 	e.setDead("n1", true) // the canary, which has no change
@@ -76,7 +79,7 @@ func TestSlowDeadHostsStopNoOther(t *testing.T) {
 // Machines take minutes, and people keep editing.
 func TestSlowEditDuringTheStageOfMachines(t *testing.T) {
 	t.Parallel()
-	e := newEstate(t, shape{}, "n1", "a1")
+	e := newEstate(t, shape{keysInGraph: true}, "n1", "a1")
 	e.want(0, "apply")
 	before := e.look()
 	e.addHost("n2")
@@ -97,4 +100,13 @@ func TestSlowEditDuringTheStageOfMachines(t *testing.T) {
 	if got := batches(e.converge("apply", "saved")); len(got) == 0 || !slices.Contains(strings.Split(got[0], ", "), "n2") {
 		t.Errorf("the stages are %q, want n2 first", got)
 	}
+}
+
+func TestSlowKilledAfterAMachineWasDestroyed(t *testing.T) {
+	t.Parallel()
+	e := newEstate(t, shape{keysInGraph: true}, "a1", "a2")
+	e.want(0, "apply")
+	e.removeHost("a2")
+	e.applyUntil(e.rig, "apply.done", []string{"apply", allowMachines})
+	e.converge("apply", allowMachines, "--reclaim-own-lock")
 }

@@ -254,7 +254,7 @@ func TestSlowConsentToDestroyOwnResources(t *testing.T) {
 		}
 	}
 	p.want(0, "apply")
-	p.names(1, "-auto-approve", "apply", "-var=v=unasked")
+	p.names(1, "--allow destroy", "apply", "-var=v=unasked")
 	p.names(1, "terraform_data.x", "destroy")
 	p.onTerminal("no", "apply", "-var=v=declined")
 	want("default")

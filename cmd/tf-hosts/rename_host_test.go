@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -24,7 +25,9 @@ nix-env -p /nix/var/nix/profiles/system --set "$(nix-store --add /tmp/by-hand)"`
 	}
 	r.runner["replace_unknown"] = false
 	db := named("db")
-	r.want(6, "apply")
+	if said := r.want(6, "apply").stderr; !strings.Contains(said, "will not be deployed") {
+		t.Errorf("the need is not named before the first change:\n%s", said)
+	}
 	r.wantVerdicts(refused)
 	r.want(0, "apply", "--allow=replace-unknown")
 

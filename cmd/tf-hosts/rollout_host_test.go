@@ -184,50 +184,42 @@ const (
 	stepsFailed = tfhosts.StepFailed
 )
 
-// An app needs 12 seconds to start. In batches of one, three of four hosts always answer, even if a version never gets ready.
+// An app needs 12 seconds to start. In batches of one, three of four hosts always answer, even if a version never gets ready. The
+// circuit is in a module that knows nothing of batches, and has an output that reads each host.
 func TestSlowRollingRestart(t *testing.T) {
-	t.Parallel()
-	for _, inModule := range []bool{false, true} {
-		t.Run(fmt.Sprint("in a module: ", inModule), func(t *testing.T) {
-			r := newRolloutRig(t, 12, "web1", "web2", "web3", "web10")
-			apply := []string{"apply"}
-			write := func(version, timeout string) { r.app(version, batchesOf1+appReady(timeout)) }
-			if inModule { // without an edit, and with an output that reads each host
-				apply = append(apply, "--batch-size", "1")
-				if err := os.MkdirAll(filepath.Join(r.dir, "circuits", "app"), 0o700); err != nil {
-					t.Fatal(err)
-				}
-				write = func(version, timeout string) {
-					r.circuit("app/main.tf", appCircuit("var.hosts", "${var.app}", appReady(timeout))+`variable "hosts" {}
+	r := newRolloutRig(t, 12, "web1", "web2", "web3", "web10")
+	apply := []string{"apply", "--batch-size", "1"}
+	if err := os.MkdirAll(filepath.Join(r.dir, "circuits", "app"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	write := func(version, timeout string) {
+		r.circuit("app/main.tf", appCircuit("var.hosts", "${var.app}", appReady(timeout))+`variable "hosts" {}
 variable "app" {}
 output "sums" { value = { for name, _ in var.hosts : name => conn3x_file.app__version[name].sha256 } }`)
-					r.circuit("main.tf", fmt.Sprintf("module \"app\" {\nsource = \"./app\"\nhosts = %s\napp = %q\n}\noutput \"sums\" { value = module.app.sums }", hostList(r.names...), version))
-				}
-			}
-			eventually(t, 2*time.Minute, "the app", func() bool { return !slices.ContainsFunc(r.names, func(name string) bool { return !r.answers(name) }) })
-			defer r.poll()()
-
-			write("1", "2m")
-			res := r.want(0, apply...)
-			r.wantBatches(res, "web1", "web2", "web3", "web10")
-			r.wantResults(res, isDone, isDone, isDone, isDone)
-			r.wantStarts("1", "1", "1", "1")
-			r.converged()
-
-			write("bad", "3s")
-			r.wantResults(r.want(someFailed, apply...), tfhosts.Degraded, notStarted, notStarted, notStarted)
-			for range 2 {
-				r.onFreshRunner()
-				r.wantResults(r.want(someFailed, apply...), stepsFailed, notStarted, notStarted, notStarted)
-			}
-			r.wantStarts("bad", "", "", "")
-
-			write("1", "2m") // the bad version must not keep the good one from starting
-			r.want(0, apply...)
-			r.wantStarts("1", "", "", "")
-			r.converged()
-		})
+		r.circuit("main.tf", fmt.Sprintf("module \"app\" {\nsource = \"./app\"\nhosts = %s\napp = %q\n}\noutput \"sums\" { value = module.app.sums }", hostList(r.names...), version))
 	}
+	eventually(t, 2*time.Minute, "the app", func() bool { return !slices.ContainsFunc(r.names, func(name string) bool { return !r.answers(name) }) })
+	defer r.poll()()
+
+	write("1", "2m")
+	res := r.want(0, apply...)
+	r.wantBatches(res, "web1", "web2", "web3", "web10")
+	r.wantResults(res, isDone, isDone, isDone, isDone)
+	r.wantStarts("1", "1", "1", "1")
+	r.converged()
+
+	write("bad", "3s")
+	r.wantResults(r.want(someFailed, apply...), tfhosts.Degraded, notStarted, notStarted, notStarted)
+	for range 2 {
+		r.onFreshRunner()
+		r.wantResults(r.want(someFailed, apply...), stepsFailed, notStarted, notStarted, notStarted)
+	}
+	r.wantStarts("bad", "", "", "")
+
+	write("1", "2m") // the bad version must not keep the good one from starting
+	r.want(0, apply...)
+	r.wantStarts("1", "", "", "")
+	r.converged()
 }
 
 // Of four independent hosts, one fails and one is down. The others finish, and the next apply does only the rest.

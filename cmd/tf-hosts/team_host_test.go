@@ -144,10 +144,7 @@ func (tm *team) on(h *fleettest.Host, script string) string {
 	return out
 }
 
-// Two people and runners that keep nothing share a state. Each gets the answers that the one who deployed would get.
-func TestSlowTeam(t *testing.T) {
-	t.Parallel()
-	for name, encryption := range map[string]string{"plain": "", "encrypted": `
+const teamEncryption = `
 key_provider "pbkdf2" "team" {
   passphrase    = "correct-horse-battery-staple"
   iterations    = 200000
@@ -155,15 +152,13 @@ key_provider "pbkdf2" "team" {
 }
 method "aes_gcm" "team" { keys = key_provider.pbkdf2.team }
 state { method = method.aes_gcm.team }
-plan { method = method.aes_gcm.team }`} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			workAsATeam(t, newTeam(t, "TF_ENCRYPTION="+encryption, "TF_HOSTS_TOFU="+tofutest.Engine(t).Path))
-		})
-	}
-}
+plan { method = method.aes_gcm.team }`
 
-func workAsATeam(t *testing.T, tm *team) {
+// Two people and runners that keep nothing share an encrypted state. Each gets the answers that the one who deployed would get.
+// TestSlowYear has a team with a plain state.
+func TestSlowTeam(t *testing.T) {
+	t.Parallel()
+	tm := newTeam(t, "TF_ENCRYPTION="+teamEncryption, "TF_HOSTS_TOFU="+tofutest.Engine(t).Path)
 	const leaver, newcomer = otherKey, "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPTO4bMvCmHxIWUeAqpRtBKzCbbSpbCmmZhqK4BO7nP1"
 	ann := tm.join("ann", "ann")
 	ann.writeFile("flake.nix", `{ outputs = _: { nixosConfigurations = { web = import ./systems/web; db = import ./systems/db; }; }; }`)

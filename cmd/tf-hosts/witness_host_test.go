@@ -71,12 +71,11 @@ func TestSlowStepsOfAKilledRunAreNamed(t *testing.T) {
 	r := newCircuitRig(t, "web")
 	r.circuit("main.circuit.hcl", filesCircuit("1", "stays"))
 	r.want(0, "apply")
-	r.writeFile("before.tfstate", r.want(0, "state", "pull").stdout)
 
-	// As after the end of a runner, the state has nothing of the run, and its entry in the history has no end.
+	// As after the end of a runner, the state lacks the new step of the run, and its entry in the history has no end.
 	r.circuit("main.circuit.hcl", filesCircuit("2", "stays", "left"))
 	r.want(0, "apply")
-	r.want(0, "state", "push", "-force", "before.tfstate")
+	r.want(0, "state", "rm", "conn3x_file.main__left")
 	r.on("web", "sed -i '$d' /var/lib/tf-hosts/history")
 
 	r.circuit("main.circuit.hcl", filesCircuit("1", "stays"))
@@ -91,8 +90,9 @@ func TestSlowStepsOfAKilledRunAreNamed(t *testing.T) {
 
 func TestSlowStatusDescribesTheHostAfterAFailedDeploy(t *testing.T) {
 	t.Parallel()
-	r := newCircuitRig(t, "app")
-	r.onHost("app", r.hosts["app"])
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "app"}}})
+	r := newRig(t, fleet)
+	r.onHost("app", fleet.Hosts[0])
 	r.system("app", fleettest.ClosureSpec{Version: "1"})
 	r.want(0, "apply")
 	r.system("app", fleettest.ClosureSpec{Version: "2", Behaviour: map[string]fleettest.Behaviour{"activate": {Exit: 1}}})
@@ -101,4 +101,43 @@ func TestSlowStatusDescribesTheHostAfterAFailedDeploy(t *testing.T) {
 
 	r.system("app", fleettest.ClosureSpec{Version: "1"})
 	r.want(0, "status")
+}
+
+func TestSlowRevokedStepWithoutAReceiptIsNoSuccess(t *testing.T) {
+	t.Parallel()
+	r := newCircuitRig(t, "web")
+	r.circuit("main.circuit.hcl", strings.ReplaceAll(filesCircuit("1", "stays", "revoked"), "file {", "file {\non_remove = \"delete\""))
+	r.want(0, "apply")
+	r.on("web", "rm -r /var/lib/tf-hosts/receipts")
+	r.circuit("main.circuit.hcl", filesCircuit("1", "stays"))
+	r.want(tfhosts.ExitChanges, "apply")
+}
+
+// The way out of a lockout is to remove its step. The rollback has removed the receipt, and that is no loss.
+func TestSlowStepThatWasRolledBackLeavesQuietly(t *testing.T) {
+	r := newGuardRig(t)
+	r.login += shortTrial
+	r.steps(motd, badDropIn+`; on_remove = "delete" => reload ssh`)
+	r.wantVerdict(tfhosts.RolledBack)
+	r.wantLogin()
+	r.steps(motd)
+	r.want(0, "apply")
+}
+
+func TestRemovedKeyIsNamedOnceOnAFreshRunner(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{})
+	r := newRig(t, fleet)
+	r.onHost("a", fleet.Hosts[0])
+	r.nodes["a"]["keys"] = map[string]any{"token": map[string]any{"env": "TOKEN"}}
+	r.system("a", fleettest.ClosureSpec{Version: "1"})
+	r.with("TOKEN=1").want(0, "apply")
+
+	delete(r.nodes["a"], "keys")
+	for _, want := range []bool{true, false} {
+		said := r.with("BOOTSTRAP_STATE_DIR="+t.TempDir()).want(0, "apply").stderr
+		if got := strings.Contains(said, "rm -f /var/lib/keys/token"); got != want {
+			t.Errorf("the key is named: %v, want %v\n%s", got, want, said)
+		}
+	}
 }

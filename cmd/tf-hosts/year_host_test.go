@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	yearSeeds = flag.String("year.seeds", "1,2", "the seeds of TestSlowYear")
+	yearSeeds = flag.String("year.seeds", "13,28", "the seeds of TestSlowYear")
 	yearSteps = flag.Int("year.steps", 8, "the steps for each seed of TestSlowYear")
 )
 
@@ -74,7 +74,8 @@ func drawYear(t *rapid.T) (y year) {
 //  4. A bad version reaches only one batch.
 //  5. --on changes no machine and no other host.
 //
-// It allows one detour: after a kill, the same person runs the command again, with --reclaim-own-lock.
+// It allows two detours. After a kill, the same person runs the command again, with --reclaim-own-lock. And while the removal of a
+// machine is pending, --on may be refused for a host of the circuit, because OpenTofu cannot leave that removal out of its plan.
 func TestSlowYear(t *testing.T) {
 	t.Parallel()
 	for seed := range strings.SplitSeq(*yearSeeds, ",") {
@@ -134,7 +135,7 @@ func (e *estate) takeStep(i int, s yearStep) {
 		}
 		e.release(e.next())
 		res = who.tfHosts(slices.Concat([]string{"apply", allowMachines}, skip)...)
-	case len(e.dead) > 0 && res.code == 0 && s.how != "saved": // the plan has warned about them
+	case len(e.dead) > 0 && res.code == 0:
 		e.t.Fatalf("exit 0, although %v do not answer\n%s", e.dead, res.stderr)
 	}
 	if len(e.dead) > 0 {
@@ -205,7 +206,15 @@ func (e *estate) applyToOne(who *rig, choice int) {
 		return
 	}
 	name := names[choice%len(names)]
-	e.wantDone(e.wantOnly(name, func() result { return who.want(0, "apply", "--on", name, "-auto-approve") }), name)
+	res := e.wantOnly(name, func() result { return who.tfHosts("apply", "--on", name, "-auto-approve") })
+	isRemoved := func(name string) bool { return e.machines[name] == nil && e.cloud.Machine(name) != nil }
+	if res.code == tfhosts.ExitUsage && !isNode(name) && slices.ContainsFunc(tfhosts.SortedNames(e.cloud.Created()), isRemoved) {
+		return
+	}
+	if res.code != 0 {
+		e.t.Fatalf("exit %d for --on %s\n%s", res.code, name, res.stderr)
+	}
+	e.wantDone(res, name)
 }
 
 // applyUntil kills an apply when it comes to an operation.

@@ -21,7 +21,7 @@ type estate struct {
 	systems      map[string]*fleettest.Closure
 	version, key string
 	dead         map[string]bool
-	// outgoing has the machines that were to be replaced.
+	// outgoing has the machines whose replacement was asked for.
 	outgoing map[string]*fleettest.Host
 	changes  int
 }

@@ -84,6 +84,8 @@ var (
 func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Who, e.State, e.Link, e.Commit = oneLine(e.Who, 80), oneLine(e.State, 300), linkForm.FindString(e.Link), commitForm.FindString(e.Commit)
 	e.Tree = commitForm.FindString(e.Tree)
+	paths := strings.Split(e.Keys, "\n")
+	e.Keys = strings.Join(slices.DeleteFunc(paths, func(p string) bool { return !strings.HasPrefix(p, "/") || p != oneLine(p, 300) }), "\n")
 	for _, path := range []*string{&e.System, &e.Before, &e.Identity} {
 		if !nix.IsStorePath(*path) {
 			*path = ""

@@ -72,6 +72,15 @@ func (h *Host) History() ([]tfhosts.HistoryEntry, bool) {
 	return nil, false
 }
 
+// hasRolledBack reports whether the host has undone the last run before this one.
+func (h *Host) hasRolledBack() bool {
+	entries, _ := h.History()
+	if len(entries) > 0 && entries[len(entries)-1].Verdict == tfhosts.RolledBack {
+		return true
+	}
+	return h.cfg.Guard != nil && len(h.cfg.Guard.state().unreported) > 0 // that run was killed
+}
+
 // ReadHistory is History, but asks the host if nothing was read yet.
 func (h *Host) ReadHistory(ctx context.Context) ([]tfhosts.HistoryEntry, error) {
 	if _, known := h.History(); !known {

@@ -206,6 +206,8 @@ func (h *Host) Remove(ctx context.Context, s *Step) error {
 	ctx = context.WithoutCancel(ctx)
 	if refused, ok := errors.AsType[*ScriptError](err); ok && refused.Code == codeNotOurs {
 		err = fmt.Errorf("%w: %s", ErrNotOurs, cmp.Or(refused.Output, "another step or somebody else has changed it since"))
+	} else if errors.Is(err, ErrNoReceipt) && h.hasRolledBack() { // which removes a step with its receipt
+		err = fmt.Errorf("%w: the host has rolled back, and has no receipt for this step", ErrNotOurs)
 	} else if errors.Is(err, ErrNoReceipt) {
 		err = fmt.Errorf("%w: %w", ErrNotOurs, err)
 	}

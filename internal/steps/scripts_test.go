@@ -154,6 +154,7 @@ func TestScriptsForShellcheck(t *testing.T) {
 		"preview":             {preamble + readTrials + publicFunction},
 		"passed as arguments": {limitTime, closeFiles, gitProgram, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
 		"guard":               {guardProgram, preamble + readTrials + runReload},
+		"receipts":            {preamble + receiptsSince},
 	}
 	for _, kind := range slices.Concat(Types(), DataTypes()) {
 		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)

@@ -17,7 +17,7 @@ const (
 	ExitFailed = 1
 	// ExitChanges: with -detailed-exitcode, there are changes. For drift and status: a
 	// host has drifted or has failed units, or a node is tainted. For apply: an unchanged node runs another
-	// system. Also: BOOTSTRAP=1 with a command other than apply, or a command
+	// system, or a removed step may still be on its host. Also: BOOTSTRAP=1 with a command other than apply, or a command
 	// other than the one in TF_VERB.
 	ExitChanges = 2
 	// ExitLostState: the backend has lost the state or has a different one, its address

@@ -35,6 +35,8 @@ type HistoryEntry struct {
 	System   string `json:"system,omitempty"`
 	Before   string `json:"before,omitempty"`
 	Identity string `json:"identity,omitempty"`
+	// Keys are the paths of the keys that the node had in this run, one on each line.
+	Keys string `json:"keys,omitempty"`
 	// Verdict is the result as far as the host knows it, or "incomplete" for steps whose apply failed.
 	// It is empty while the change is running, or if it was cut off.
 	Verdict Status `json:"verdict,omitempty"`

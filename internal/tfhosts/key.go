@@ -41,6 +41,14 @@ type KeyFile struct {
 	Err error `json:"-"`
 }
 
+// PathsOf returns the paths of keys on their host.
+func PathsOf(files []KeyFile) (paths []string) {
+	for _, f := range files {
+		paths = append(paths, f.Path)
+	}
+	return paths
+}
+
 // KeyChange describes how a key on a host differs from the setup.
 type KeyChange struct {
 	// Name is the name of the key.

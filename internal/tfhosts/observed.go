@@ -41,6 +41,8 @@ type Observed struct {
 	Specialisation string `json:"specialisation,omitempty"`
 	// HostNames are the names that the systems of the host declare.
 	HostNames []string `json:"-"`
+	// Foreign are the systems of the host that "replace_unknown": false protects.
+	Foreign []string `json:"-"`
 	// Since is when the running system was activated, BootedAt when the host started. Both
 	// use the host's clock.
 	Since    time.Time `json:"since,omitzero"`

@@ -94,6 +94,8 @@ type Planned struct {
 	Machines Output
 	// ChangesOutputs is set if an output of the user changes.
 	ChangesOutputs bool
+	// OldOutputs has the values that the plan replaces, by the names of these outputs. They may be sensitive.
+	OldOutputs map[string]any
 }
 
 // Output is the value of an output after a plan.
@@ -161,7 +163,7 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	}
 	p := &Planned{
 		Nodes: nodes, Others: changesOf(plan.ResourceChanges, false), NodeResources: changesOf(plan.ResourceChanges, true),
-		Drift: changesOf(plan.ResourceDrift, false), Inputs: map[string]any{}, Systems: map[string]string{}, IsComplete: true,
+		Drift: changesOf(plan.ResourceDrift, false), Inputs: map[string]any{}, OldOutputs: map[string]any{}, Systems: map[string]string{}, IsComplete: true,
 	}
 	for _, rc := range plan.ResourceChanges {
 		if rc.Mode == tfjson.DataResourceMode {
@@ -188,7 +190,9 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 		p.Machines = Output{Planned: !c.Actions.Delete(), Before: c.Before, Value: c.After, Unknown: c.AfterUnknown, Sensitive: marked(c.AfterSensitive)}
 	}
 	for name, c := range plan.OutputChanges {
-		p.ChangesOutputs = p.ChangesOutputs || name != "nodes" && !c.Actions.NoOp()
+		if name != "nodes" && !c.Actions.NoOp() {
+			p.ChangesOutputs, p.OldOutputs[name] = true, c.Before
+		}
 	}
 	return p, nil
 }

@@ -1,0 +1,98 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// ourNodes returns the nodes of the graph that the state of a working directory has.
+func (c Config) ourNodes(workDir string, l *Ledger) ([]string, error) {
+	theirs, _, err := lastResources(workDir, l)
+	return slices.DeleteFunc(tfhosts.SortedNames(c.Nodes), func(name string) bool {
+		return !slices.Contains(theirs, resource{Name: tfhosts.NodeAddress(name), Machine: Machine(c.Nodes[name])})
+	}), err
+}
+
+// kept returns the ledger of a state that this machine keeps for the setup at another address, or nil.
+func (c Config) kept(sit situation) (*Ledger, error) {
+	addresses := []string{sit.ledger.MovingFrom} // of an interrupted move
+	if !c.Setup.IsLocal() {
+		addresses = append(addresses, c.Setup.LocalAddress)
+	}
+	if c.Verb.Name == migrate {
+		addresses = append(addresses, sit.ledger.MovedTo)
+	}
+	for _, address := range addresses {
+		if !filepath.IsAbs(address) { // none, or on a state server
+			continue
+		}
+		path := workdir.Path(c.StateDir, address)
+		if used, err := inUse(path); err != nil {
+			return nil, err
+		} else if used {
+			return ReadLedger(path)
+		}
+	}
+	if c.Verb.Name != migrate || sit.backend != nil || sit.local != nil {
+		return nil, nil
+	}
+	// The folder of the setup may have another name now.
+	planned, err := os.ReadFile(foundPath(workdir.Path(c.StateDir, c.Setup.Backend.Address)))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("looking for the state to move: %w", err)
+	}
+	found, _, err := c.stateElsewhere(sit, func(dir string, l *Ledger) ([]string, error) {
+		if l.Address == string(planned) {
+			return []string{l.Address}, nil
+		}
+		return c.ourNodes(dir, l)
+	})
+	if err != nil || found == nil || !filepath.IsAbs(found.Address) {
+		return nil, err
+	}
+	return found, nil
+}
+
+// giveUp records that a kept state is no longer used, because the setup now uses another one.
+func (c Config) giveUp(ctx context.Context, kept *Ledger) error {
+	c.Events.Notice("the state " + atAddress(kept.Address) + " is no longer used")
+	path := workdir.Path(c.StateDir, kept.Address)
+	unlock, err := workdir.Lock(ctx, path, workdir.Options{Verb: c.Verb.Name, Notice: c.Events.Notice})
+	if err != nil {
+		return err
+	}
+	l, err := openLedger(path, kept.Address, c.Fault)
+	if err == nil {
+		err = l.moveTo(c.Setup.Backend.Address)
+	}
+	return errors.Join(err, unlock())
+}
+
+// keptElsewhere refuses a verb because the state was not moved to the state server of the setup. other is
+// set if that server has another state.
+func (c Config) keptElsewhere(sit situation, other bool) decision {
+	refused := decision{
+		elsewhere: true,
+		lost:      "the setup names a server, but the state is still on this machine",
+		hint:      tfhosts.Advise("move it there", tfhosts.Cmd("state migrate")),
+	}
+	switch {
+	case c.Setup.IsLocal():
+		refused.lost = "the state was not moved completely"
+		refused.hint = tfhosts.Advise("continue", tfhosts.Cmd("state migrate"))
+	case other:
+		refused.lost += ", and the server has another one"
+		refused.hint = tfhosts.Advise("to use the one on the server instead of the one on this machine", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+	case c.SelfServed && !sit.reachable:
+		refused.hint = tfhosts.Advise("deploy the state server and move the state there", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
+	}
+	return refused
+}
