@@ -28,11 +28,13 @@ func TestSlowApplyHasThePlannedEffect(t *testing.T) {
 	row := func(name string, run func(t *testing.T, r *circuitRig)) {
 		shared.row(t, name, func(t *testing.T, r *rig) { run(t, &circuitRig{r, shared.hosts}) })
 	}
-	row("a later step undoes an earlier one", func(_ *testing.T, r *circuitRig) {
+	row("a later step undoes an earlier one", func(t *testing.T, r *circuitRig) {
 		const file = `undone | file | path = "/srv/undone" | content = "ours"`
 		for _, command := range []string{"echo other >", "rm"} { // the file step is new at first, and then unchanged
 			r.stepsOnWeb1(file, `later | command | command = "`+command+` /srv/undone"`)
-			r.want(tfhosts.ExitFailed, "apply")
+			if _, said, _ := strings.Cut(r.want(tfhosts.ExitFailed, "apply").stderr, "at the end of the apply"); !strings.Contains(said, "by command") {
+				t.Errorf("the error does not name the other step: %s", said)
+			}
 			r.want(0, "apply")
 		}
 	})

@@ -51,3 +51,41 @@ printf '[Service]\nExecStart=sh -c "echo >>/srv/restarts; exec sleep infinity"\n
 		has(third, "3")
 	}
 }
+
+func TestSlowAppWithItsConfigurationInTheCheckout(t *testing.T) {
+	t.Parallel()
+	r := newGuardRigWith(t, fleettest.Tools)
+	const commit = "cd /srv/repo; git add .; git -c user.name=a -c user.email=a@example.org commit -qm a\n"
+	r.on("web1", "git init -q /srv/repo; cd /srv/repo; echo 1 | tee version conf lock\n"+commit+
+		`printf '[Service]\nExecStart=sh -c "cat /srv/app/built /srv/app/conf >>/srv/starts; exec sleep infinity"\n' >/etc/systemd/system/app.service; systemctl daemon-reload`)
+	r.steps(`app git repo = "/srv/repo"; dest = "/srv/app" => restart app`,
+		`conf file path = "/srv/app/conf"; content = "ours\n"`,
+		`build command command = "cd /srv/app && cp version built && echo built >>lock"; triggers = [conn3x_git.c__app[each.key].revision]`)
+	for _, want := range []string{"1 ours", "1 ours 2 ours"} {
+		r.want(0, "apply")
+		r.converged()
+		if got := strings.Join(strings.Fields(r.on("web1", "cat /srv/starts")), " "); got != want {
+			t.Fatalf("the app has started with %q, want %q", got, want)
+		}
+		r.on("web1", "echo $(($(cat /srv/repo/version) + 1)) >/srv/repo/version\n"+commit)
+	}
+}
+
+func TestSlowEnvironmentOfACronJob(t *testing.T) {
+	t.Parallel()
+	r := newGuardRigWith(t, fleettest.Tools)
+	for _, row := range []struct{ environment, edit, want string }{
+		{`{ MAILTO = "ops" }`, ":", "MAILTO=ops"},
+		{`{ MAILTO = "ops" }`, "sed -i /MAILTO/d", "MAILTO=ops"},
+		{`null`, ":", ""},
+		{`null`, "sed -i 3aMAILTO=x", ""},
+	} {
+		r.on("web1", row.edit+" /etc/cron.d/job")
+		r.steps(`job cron name = "job"; schedule = "@yearly"; command = "true"; environment = ` + row.environment)
+		r.want(0, "apply")
+		r.converged()
+		if got := strings.TrimSpace(r.on("web1", "grep MAILTO /etc/cron.d/job || :")); got != row.want {
+			t.Fatalf("%+v: the file has %q", row, got)
+		}
+	}
+}

@@ -113,7 +113,7 @@ func TestSlowRevokedStepWithoutAReceiptIsNoSuccess(t *testing.T) {
 	r.want(tfhosts.ExitChanges, "apply")
 }
 
-// The way out of a lockout is to remove its step. The rollback has removed the receipt, and that is no loss.
+// The way out of a lockout is to remove its step. The rollback has removed the receipt together with the file.
 func TestSlowStepThatWasRolledBackLeavesQuietly(t *testing.T) {
 	r := newGuardRig(t)
 	r.login += shortTrial

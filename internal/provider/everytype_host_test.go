@@ -255,6 +255,7 @@ resource "conn3x_timer" "every__bare" {
   {ssh:web1}
 }
 resource "conn3x_cron" "every__job" {
+  environment = { MAILTO = "" }
   name      = "every-job"
   schedule  = "30  2 29 feb mon-fri"
   command   = "date +%F >/dev/null"
@@ -263,6 +264,7 @@ resource "conn3x_cron" "every__job" {
   {ssh:web1}
 }
 resource "conn3x_git" "every__checkout" {
+  force      = true
   repo       = "root@127.0.0.1:/srv/every.git"
   dest       = "/srv/every-checkout"
   ref        = "main"

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/dustin/go-humanize/english"
+
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -18,6 +20,7 @@ type settled struct {
 	steps     sync.Map // by settledKey: an instance
 	waits     sync.Map // by machine and condition: the instance of a wait_for step
 	changed   sync.Map // by machine: a login of the configuration, if a step has changed it
+	applied   sync.Map // by settledKey: the instance of a step that has changed its host, until Verify
 	disturbed sync.Map // by the address of a host: a step may have changed the targets of later ones
 }
 
@@ -76,6 +79,9 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 	if planned != nil {
 		r.settle(config, result, p)
 		r.noteWait(config, result, result)
+		if at, err := r.configuredInstance(config, result, nil, p.receipt); err == nil && result.is(attrSkipped, false) {
+			r.hosts.settled.applied.Store(r.settledKey(result, p), at)
+		}
 	} else if result = prior; prior.isNull("on_remove") || prior.text("on_remove") == steps.ForgetTarget {
 		return
 	}
@@ -115,7 +121,8 @@ func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict
 	}
 	h.settled.changed.Clear()
 	maps.DeleteFunc(logins, func(machine string, _ login) bool { return c.Except[machine] })
-	waits, others := byMachine(&h.settled.waits), byMachine(&h.settled.steps)
+	waits, others, applied := byMachine(&h.settled.waits), byMachine(&h.settled.steps), byMachine(&h.settled.applied)
+	h.settled.applied.Clear()
 	maps.DeleteFunc(waits, func(machine string, _ []instance) bool { return !c.Waits[machine] && !c.Waits[""] })
 	failed := eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
 		all := slices.DeleteFunc(waits[machine], h.stage.comesLater)
@@ -127,7 +134,7 @@ func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict
 				return tfhosts.Verdict{Sentence: "the health check failed: " + err.Error()}
 			}
 		}
-		if err := h.verify(ctx, others[machine]); err != nil {
+		if err := h.verify(ctx, others[machine], applied[machine]); err != nil {
 			v.Sentence, v.Hint = err.Error(), "if a later step undoes an earlier one, change their order or let only one of them manage it; then apply again"
 		}
 		return v
@@ -192,8 +199,30 @@ func eachMachine(logins map[string]login, check func(machine string, l login) tf
 	return failed
 }
 
-// verify reads steps of one machine, and returns an error for each that is not as wanted.
-func (h *Hosts) verify(ctx context.Context, instances []instance) (failure error) {
+// blame returns a clause that names the applied steps that may have undone a step, or "". Those that manage its files come first,
+// because any program can change anything.
+func blame(undone *steps.Step, applied []instance) string {
+	var overlapping, programs []string
+	for _, at := range applied {
+		switch title := at.step.Title(); {
+		case title == undone.Title():
+		case at.step.Overlaps(undone) && at.step.Type.Name != "directory":
+			overlapping = append(overlapping, title)
+		case at.step.Type.ChangesOtherTargets():
+			programs = append(programs, title)
+		}
+	}
+	if len(overlapping) > 0 {
+		return "; it conflicts with " + english.WordSeries(slices.Sorted(slices.Values(overlapping)), "and")
+	}
+	if len(programs) > 0 {
+		return "; it may have been undone by " + english.WordSeries(slices.Sorted(slices.Values(programs)), "or")
+	}
+	return ""
+}
+
+// verify reads steps of one machine, and returns an error for each that is not as wanted. applied are the steps that have changed it.
+func (h *Hosts) verify(ctx context.Context, instances, applied []instance) (failure error) {
 	byLogin := map[*host][]*steps.Step{}
 	for _, at := range instances {
 		one := h.host(at.login)
@@ -205,7 +234,7 @@ func (h *Hosts) verify(ctx context.Context, instances []instance) (failure error
 		}
 		for _, s := range all {
 			if _, err := one.Verify(ctx, s); err != nil {
-				failure = errors.Join(failure, fmt.Errorf("checking %s at the end of the apply: %w", instance{one.login, s}.title(), err))
+				failure = errors.Join(failure, fmt.Errorf("checking %s at the end of the apply: %w%s", instance{one.login, s}.title(), err, blame(s, applied)))
 			}
 		}
 	}

@@ -116,6 +116,29 @@ func (t *Type) ChangesOtherTargets() bool {
 	return t.runsPrograms || t.Name == "archive" || t.Name == "git"
 }
 
+// Overlaps reports whether two steps manage the same file, or one of them a directory with a file of the other.
+func (s *Step) Overlaps(other *Step) bool {
+	for _, a := range s.files() {
+		for _, b := range other.files() {
+			if strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b+"/", a+"/") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// files returns the files and directories that a step manages, without the checks of Type.paths.
+func (s *Step) files() []string {
+	switch {
+	case s.Type.paths != nil:
+		return s.Type.paths(s.Args)
+	case s.Args.Has("dest"):
+		return []string{s.Args.Text("dest")}
+	}
+	return nil
+}
+
 // checkReviewed refuses an update of attributes that were as wanted when the user approved the plan (spec 003).
 func (s *Step) checkReviewed(plan Plan) error {
 	// A switch such as follow or exclusive changes what a reading contains.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func cronType() *Type {
@@ -19,6 +21,7 @@ func cronType() *Type {
 			{Name: "schedule", Type: String, Required: true, check: checkSchedule, same: canonical(singleSpaced), Doc: `Five fields as in crontab(5), such as "30 2 * * mon-fri", or one of ` + cronMacros + "."},
 			{Name: "command", Type: String, Required: true, check: checkJob, Doc: "One line for /bin/sh. Write it as in a shell: you do not need to escape %."},
 			{Name: "user", Type: String, Default: "root", check: matches(`^[A-Za-z_][A-Za-z0-9_.@-]*\$?$`, "%q is not a user name that cron accepts"), Doc: "The name of the user that runs the command. The user must exist."},
+			{Name: "environment", Type: StringMap, check: checkCronEnvironment, Doc: "Variables for the command and for cron itself, such as MAILTO. They can replace the default PATH. cron does not expand $ in them."},
 			deletedByDefault("removes the file"),
 			{Name: "in_sync", Type: Bool, Computed: true, Doc: "Whether the file has only what the step writes, the mode 0644, and the owner root."},
 		},
@@ -29,14 +32,17 @@ func cronType() *Type {
 			return nil
 		},
 
-		compared: []string{"schedule", "command", "user"},
+		compared: []string{"schedule", "command", "user", "environment"},
 		want: func(s *Step) (Wanted, error) {
-			return Wanted{Values: Values{"schedule": s.Args["schedule"], "command": s.Args["command"], "user": s.text("user"), "in_sync": true}}, nil
+			return Wanted{Values: Values{
+				"schedule": s.Args["schedule"], "command": s.Args["command"], "user": s.text("user"), "environment": s.Args["environment"], "in_sync": true,
+			}}, nil
 		},
-		reviewed: []string{"schedule", "command", "user", "in_sync"},
+		reviewed: []string{"schedule", "command", "user", "environment", "in_sync"},
 		observe:  each(readCron, func(s *Step) []string { return []string{cronFile(s.Args)} }, parseCron),
 		change: func(s *Step, _ Plan) change {
-			return change{script: changeCron, args: []string{cronFile(s.Args), s.text("user"), cronText(s.text("schedule"), s.text("user"), s.text("command"))}}
+			text := cronText(s.Args.Map("environment"), s.text("schedule"), s.text("user"), s.text("command"))
+			return change{script: changeCron, args: []string{cronFile(s.Args), s.text("user"), text}}
 		},
 		remove: func(s *Step, _ string) change {
 			return change{script: findFile + deleteFound, args: []string{cronFile(s.Args)}}
@@ -137,10 +143,55 @@ func unescapeJob(text string) string {
 	return strings.ReplaceAll(text, `\%`, "%")
 }
 
+func checkCronEnvironment(v any) string {
+	variables := v.(map[string]string)
+	for _, name := range tfhosts.SortedNames(variables) {
+		line, ok := cronVariable(name, variables[name])
+		switch {
+		case checkOneLine(line) != "":
+			return name + " must be one line"
+		case !ok:
+			return fmt.Sprintf("cron cannot read the value of %s: it needs quotes, but has both kinds of them", name)
+		case len(line) > maxJob:
+			return fmt.Sprintf("cron ignores %s, because it has more than %d bytes", name, maxJob)
+		}
+	}
+	return checkEnvironment(v)
+}
+
+// cronVariable returns the line of a variable. cron removes blanks and quotes around a value, and has no escapes (crontab(5)).
+func cronVariable(name, value string) (line string, ok bool) {
+	if value != "" && value == strings.TrimSpace(value) && !strings.ContainsAny(value[:1]+value[len(value)-1:], `"'`) {
+		return name + "=" + value, true
+	}
+	for _, quote := range []string{`"`, "'"} {
+		if !strings.Contains(value, quote) {
+			return name + "=" + quote + value + quote, true
+		}
+	}
+	return name + "=" + value, false
+}
+
+// cronHeader follows managedMark in each file.
+const cronHeader = "SHELL=/bin/sh\nPATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n"
+
 // cronText returns the content of the file, without the last line break.
-func cronText(schedule, user, command string) string {
-	return managedMark + "SHELL=/bin/sh\nPATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n" +
-		singleSpaced(schedule) + " " + user + " " + escapeJob(command)
+func cronText(variables map[string]string, schedule, user, command string) string {
+	lines := []string{}
+	for _, name := range tfhosts.SortedNames(variables) {
+		line, _ := cronVariable(name, variables[name])
+		lines = append(lines, line)
+	}
+	return managedMark + cronHeader + strings.Join(append(lines, singleSpaced(schedule)+" "+user+" "+escapeJob(command)), "\n")
+}
+
+// cronVariables returns the variables of a file, except those of its header.
+func cronVariables(text string) map[string]string {
+	variables := map[string]string{}
+	for _, m := range regexp.MustCompile(`(?m)^([A-Za-z_]\w*)=(?:"(.*)"|'(.*)'|(.*))$`).FindAllStringSubmatch(strings.TrimPrefix(text, managedMark+cronHeader), -1) {
+		variables[m[1]] = m[2] + m[3] + m[4]
+	}
+	return variables
 }
 
 func parseCron(s *Step, out string) Reading {
@@ -154,8 +205,16 @@ func parseCron(s *Step, out string) Reading {
 	if job := regexp.MustCompile(`(?m)^[ \t]*(@\w+|[\d*]\S*(?:[ \t]+\S+){4})[ \t]+(\S+)[ \t](.*)$`).FindStringSubmatch(text); job != nil {
 		schedule, user, command = job[1], job[2], unescapeJob(job[3])
 	}
-	return Reading{Exists: true, Foreign: flag(!strings.HasPrefix(text, managedMark+"SHELL="), cronFile(s.Args)), Values: Values{
-		"name": s.Target(), "schedule": schedule, "user": user, "command": command,
-		"in_sync": text == cronText(schedule, user, command)+"\n" && facts == "644/0",
+	variables := cronVariables(text)
+	if !s.Args.Has("environment") && !s.Prior.Has("environment") { // then only in_sync can show them
+		clear(variables)
+	}
+	r := Reading{Exists: true, Foreign: flag(!strings.HasPrefix(text, managedMark+"SHELL="), cronFile(s.Args)), Values: Values{
+		"name": s.Target(), "schedule": schedule, "user": user, "command": command, "environment": nil,
+		"in_sync": text == cronText(variables, schedule, user, command)+"\n" && facts == "644/0",
 	}}
+	if len(variables) > 0 || s.Args.Has("environment") {
+		r.Values["environment"] = variables
+	}
+	return r
 }

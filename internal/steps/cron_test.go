@@ -20,7 +20,16 @@ func TestCronOnEachHost(t *testing.T) {
 			s = newStep(t, "cron", Values{"name": "c-" + name, "schedule": "@reboot", "user": "daemon", "command": "exec >/tmp/c-" + name + "; " + command})
 			twice(t, b.Host, s)
 		}
+		variables := map[string]string{"A": "it's $HOME 100%", "B": `"quoted" text`, "MAILTO": "", "PATH": "/opt:/bin"}
+		withVariables := Values{"name": "c-env", "schedule": "@reboot", "command": `echo "[$A][$B][${MAILTO-unset}][$PATH]" >/tmp/c-env`, "environment": variables}
+		twice(t, b.Host, newStep(t, "cron", withVariables))
 		b.shell("rm -f /run/crond.reboot; systemctl restart cron")
+		b.until("[ -s /tmp/c-env ]")
+		if got, want := b.shell("cat /tmp/c-env"), `[it's $HOME 100%]["quoted" text][][/opt:/bin]`; got != want {
+			t.Errorf("the job has the variables %s, want %s", got, want)
+		}
+		withVariables["environment"] = map[string]string{}
+		twice(t, b.Host, newStep(t, "cron", withVariables))
 		b.until("[ -s /tmp/c-percent ] && [ -s /tmp/c-backslash ] && [ -s /tmp/c-longest ]")
 		if got := b.shell("cat /tmp/c-percent /tmp/c-backslash /tmp/c-longest; rm /etc/cron.d/c-*"); got != "100% daemon\n"+`a\%b\\c`+"\nlong" {
 			t.Errorf("the jobs printed %q", got)
@@ -31,6 +40,7 @@ func TestCronOnEachHost(t *testing.T) {
 		for edit, name := range map[string]string{
 			"sed -i s/feb/mar/": "schedule", "sed -i s/true/false/": "command", "sed -i s/root/daemon/": "user",
 			"chmod 664": "in_sync", "chown daemon": "in_sync", "truncate -s -1": "in_sync", "echo '@daily root id' >>": "in_sync",
+			"sed -i 3aMAILTO=x": "in_sync",
 		} {
 			b.shell(edit + " /etc/cron.d/c-job")
 			if res := b.Converge(t.Context(), s); res.Outcome() != Changed || strings.Join(res.Plan.Drift(), " ") != name {

@@ -14,18 +14,19 @@ func gitType() *Type {
 	return &Type{
 		Name: "git",
 		Doc: "A checkout of a Git repository at a branch, a tag or a commit. The host runs git, so it needs git and access to the repository. " +
-			"The step discards changes to tracked files, and leaves other files alone. When you remove the step, the checkout stays.",
+			"Edits and other files in the checkout stay, unless you set force. When you remove the step, the checkout stays.",
 		Attributes: []Attribute{
-			{Name: "repo", Type: String, Required: true, InCheck: "repo", check: checkRepo, Doc: "An https, ssh, git or file URL, USER@HOST:PATH, or an absolute path on the host. An http URL needs a commit as ref. It must not contain a password or a token."},
-			{Name: "dest", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path of the checkout. For a new step, it must be missing, empty, or a checkout of repo without edits. To take over another checkout, import it."},
+			{Name: "repo", Type: String, Required: true, InCheck: "repo", check: checkRepo, Doc: "An https, ssh, git or file URL, USER@HOST:PATH, or an absolute path on the host. An http or git URL needs a commit as ref. It must not contain a password or a token."},
+			{Name: "dest", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path of the checkout. For a new step, it must be missing, empty, or a checkout of repo; with force, one without edits. To take over another checkout, import it."},
 			{Name: "ref", Type: String, InCheck: "repo", check: checkRef, Doc: "A branch, a tag, or a commit in full. By default, it is the default branch of the repository."},
 			{Name: "depth", Type: Int, check: checkPositive, Doc: "Fetch only this many commits, and no tags. If you remove the argument, the step fetches the rest."},
 			{Name: "key_file", Type: String, InCheck: "repo", check: checkPath, Doc: "A private key on the host, for a repository that is reached with SSH."},
 			{Name: "submodules", Type: Bool, Default: false, Doc: "Also check out all submodules, at the commits that the repository records. depth and key_file apply to them, too."},
+			{Name: "force", Type: Bool, Default: false, Doc: "Discard edits of tracked files and commits that were made on the host, and overwrite untracked files that a new commit has."},
 			{Name: "commit", Type: String, Computed: true, Doc: "The commit that is checked out."},
 			{Name: "remote_commit", Type: String, Computed: true, Doc: "The commit that ref points to."},
-			{Name: "modified", Type: Bool, Computed: true, Doc: "Whether tracked files were changed on the host."},
-			{Name: "in_sync", Type: Bool, Computed: true, Doc: "Whether the checkout is complete, unchanged, and at the commit that ref points to."},
+			{Name: "modified", Type: Bool, Computed: true, Doc: "Whether force is set, and tracked files were changed on the host."},
+			{Name: "in_sync", Type: Bool, Computed: true, Doc: "Whether the checkout is complete, not modified, and at the commit that ref points to."},
 		},
 		named: "dest",
 		check: checkGit,
@@ -95,8 +96,8 @@ func checkRepo(v any) string {
 
 func checkGit(args Values, errs *ArgumentErrors) {
 	transport := transportOf(args.Text("repo"))
-	if transport == "http" && !args.IsUnknown("ref") && !isCommit(args.Text("ref")) {
-		errs.add("repo", "anybody on the network can change what an http URL sends; use https or SSH, or set ref to a commit in full")
+	if (transport == "http" || transport == "git") && !args.IsUnknown("ref") && !isCommit(args.Text("ref")) {
+		errs.add("repo", "anybody on the network can change what a URL with %s:// sends; use https or SSH, or set ref to a commit in full", transport)
 	}
 	if args.Has("key_file") && args.Has("repo") && transport != "ssh" {
 		errs.add("key_file", "needs a repo that is reached with SSH")
@@ -119,6 +120,7 @@ func gitArguments(s *Step) []string {
 	return []string{
 		s.Target(), s.Args.Text("repo"), ref, flag(s.Args.Has("depth"), valueText(s.Args["depth"])), flag(s.Args.Flag("submodules"), "y"),
 		s.Args.Text("key_file"), strings.ToLower(cmp.Or(flag(isCommit(ref), ref), s.Commit, flag(s.Args.IsUnknown("commit"), anyCommit))),
+		flag(s.Args.Flag("force"), "y"),
 	}
 }
 
@@ -136,9 +138,10 @@ func parseGit(s *Step, out string) Reading {
 	case wanted == anyCommit && s.Args.IsUnknown("commit"):
 		wanted = commit
 	}
-	foreign := flag(has("unmarked") && (has("other") || has("modified")), "the checkout in "+s.Target()+", which has edits or another origin")
+	modified := has("modified") && s.Args.Flag("force") // otherwise, edits belong to whoever has made them
+	foreign := flag(has("unmarked") && (has("other") || modified), "the checkout in "+s.Target()+", which has edits or another origin")
 	return Reading{Exists: true, Foreign: foreign, Values: Values{
-		"commit": commit, "remote_commit": wanted, "modified": has("modified"),
-		"in_sync": commit == wanted && !has("modified") && !has("other") && !has("incomplete"),
+		"commit": commit, "remote_commit": wanted, "modified": modified,
+		"in_sync": commit == wanted && !modified && !has("other") && !has("incomplete"),
 	}}
 }

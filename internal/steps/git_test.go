@@ -9,11 +9,11 @@ import (
 
 func TestGitArguments(t *testing.T) {
 	checkArguments(t, "git", Values{"repo": "https://example.org/a.git", "dest": "/a"}, map[string][]string{
-		"repo": {"git@example.org:a/b.git", "alias:/srv/a", "git@[::1]:a", "ssh://git@example.org:2222/a", "git://example.org/a", "/srv/a b", "file:///srv/a"},
+		"repo": {"git@example.org:a/b.git", "alias:/srv/a", "git@[::1]:a", "ssh://git@example.org:2222/a", "/srv/a b", "file:///srv/a"},
 		"ref":  {"main", "v1.0", "refs/pull/1/head", "HEAD", "20260101"},
 	}, map[string][]string{
 		"repo": {
-			"--upload-pack=id", "ext::sh -c id", "fd::3", "ssh://-oProxyCommand=id/a", "ssh://-o@a/a", "-oProxyCommand=id:a", "a:-b", "../a", "", "/a\n", "http://example.org/a",
+			"--upload-pack=id", "ext::sh -c id", "fd::3", "ssh://-oProxyCommand=id/a", "ssh://-o@a/a", "-oProxyCommand=id:a", "a:-b", "../a", "", "/a\n", "http://example.org/a", "git://example.org/a",
 			"https://s3cret@example.org/a", "https://a:s3cret@example.org/a", "ssh://a:s3cret@example.org/a", "https://example.org/a?token=s3cret", "https://a:s3cret/x@example.org/a",
 		},
 		"ref":      {"--upload-pack=id", "+main", "a:b", "a*", "main~1", "a b", ""},
@@ -87,7 +87,9 @@ func TestSlowGitRefs(t *testing.T) {
 		s := g.step("new/1", nil)
 		twice(t, b.Host, s)
 		g.expect("new/1", "git rev-list --count HEAD; echo edit >version; echo mine >untracked", "2")
+		s.Args["force"] = true
 		twice(t, b.Host, s)
+		s.Args["force"] = false
 		g.expect("new/1", "cat version untracked", "two mine")
 		fails(t, b.Host, g.step("new/1", Values{"ref": "both"}), "refs/tags/both")
 		fails(t, b.Host, g.step("new/1", Values{"ref": one[:7]}), one[:7])
@@ -113,7 +115,7 @@ func TestGitKeepsWhatIsNotItsOwnOnEachHost(t *testing.T) {
 		fails(t, b.Host, g.step("foreign", nil), ErrForeign.Error())
 		for dest, reason := range map[string]error{"files": ErrObstacle, "repo/below": ErrObstacle, "unborn": ErrObstacle, "edited": ErrForeign} {
 			g.in(dest, "echo precious >version")
-			fails(t, b.Host, g.step(dest, nil), reason.Error())
+			fails(t, b.Host, g.step(dest, Values{"force": true}), reason.Error())
 			g.expect(dest, "cat version", "precious")
 		}
 		g.in("", "mkdir -p mounted/lost+found")
@@ -127,6 +129,43 @@ func TestGitKeepsWhatIsNotItsOwnOnEachHost(t *testing.T) {
 		g.in("killed", "test -e .git/index.lock; git config --unset filter.kill.smudge")
 		twice(t, b.Host, g.step("killed", nil))
 		g.expect("killed", "cat version", "two")
+	})
+}
+
+func TestGitKeepsEditsOnEachHost(t *testing.T) {
+	t.Parallel()
+	onEachHost(t, func(t *testing.T, b *bed) {
+		g := newGitBed(b, "/srv/git-edits")
+		g.in("repo", "echo default >conf; echo old >gone; echo .env >.gitignore")
+		g.commit("two")
+		s := g.step("app", nil)
+		twice(t, b.Host, s)
+		g.in("app", "echo ours >conf; echo secret >.env")
+		run(t, b.Host, s, Converged)
+		g.commit("three")
+		twice(t, b.Host, s)
+		g.expect("app", "cat version conf .env", "three ours secret")
+
+		// git is killed after it has written some files.
+		g.in("repo", "git rm -q gone; echo new >added; echo 'version filter=kill' >.gitattributes")
+		g.commit("four")
+		g.in("app", `git config filter.kill.smudge 'kill -KILL $PPID'`)
+		fails(t, b.Host, s)
+		g.in("app", "test -e added; git config --unset filter.kill.smudge")
+		twice(t, b.Host, s)
+		g.expect("app", "cat version added conf; git status --porcelain", "four new ours M conf")
+
+		g.in("repo", "echo theirs >conf; echo theirs >.env; git add -f .env")
+		g.commit("five")
+		fails(t, b.Host, s, ".env conf", "force")
+		g.in("repo", "git revert --no-edit HEAD")
+		g.in("app", "git commit -qam 'on the host'")
+		fails(t, b.Host, s, g.in("app", "git rev-parse HEAD"))
+		g.expect("app", "cat version conf .env", "four ours secret")
+
+		s.Args["force"] = true
+		twice(t, b.Host, s)
+		g.expect("app", "cat conf .env", "default secret")
 	})
 }
 
@@ -145,6 +184,7 @@ for key in core.fsmonitor filter.a.clean filter.a.smudge; do git config -f .git/
 		g.in("home/app", trap+"chown -R git-ada .")
 		run(t, b.Host, s, Converged)
 		g.in("home/app", "echo edit >version")
+		s.Args["force"] = true
 		twice(t, b.Host, s)
 		g.in("roots", trap+"chown git-ada .git/config")
 		fails(t, b.Host, g.step("roots", nil), ".git/config")
@@ -169,6 +209,8 @@ ssh-keygen -q -t ed25519 -N '' -f 'the key'; useradd -m -p '*' git-server; insta
 		s.Args["submodules"] = true
 		twice(t, b.Host, s)
 		g.expect("app", "cat sub/version; echo edit >sub/version", "one")
+		run(t, b.Host, s, Converged)
+		s.Args["force"] = true
 		run(t, b.Host, s, Changed)
 		g.expect("app", "cat sub/version", "one")
 

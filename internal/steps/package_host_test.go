@@ -70,6 +70,7 @@ func TestPackageOnEachHost(t *testing.T) {
 		}
 		twice(t, b.Host, pkg(Values{"name": "p-app", "version": "2.0", "hold": false}))
 		fails(t, b.Host, pkg(Values{"name": "p-app", "version": "1.0", "allow_downgrade": false}), "allow-downgrades")
+		fails(t, b.Host, pkg(Values{"name": "p.epoch"}), "not found") // as a regular expression, it has a match
 		// salt 26340: an epoch.
 		twice(t, b.Host, pkg(Values{"name": "p-epoch", "version": "1.8.0-10"}))
 		run(t, b.Host, pkg(Values{"name": "p-epoch", "version": "1:1.8.0-10"}), Converged)

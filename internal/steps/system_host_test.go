@@ -36,6 +36,10 @@ func TestUserOnEachHost(t *testing.T) {
 		if got := b.shell("id -Gn u-app; ls -dn /home/u-app | awk '{ print $3 }'"); got != "u-one u-two u-three\n4321" && got != "u-one u-two u-three\n3321" {
 			t.Errorf("after another ID and home directory: %q", got)
 		}
+		// A group can be named by its ID, and can be the primary one.
+		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "groups": []string{"u-one", b.shell("getent group u-two | cut -d: -f3")}}))
+		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "group": "u-three", "groups": []string{"u-two"}}))
+		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "group": "u-one", "groups": []string{"u-two", "u-three"}}))
 		// Services have a home directory, too. A group of the same name can exist.
 		b.shell("groupadd -f -r u-service")
 		twice(t, b.Host, newStep(t, "user", Values{"name": "u-service", "system": true, "groups": []string{}, "home": "/var/lib/u-service/home", "shell": "/usr/sbin/nologin"}))

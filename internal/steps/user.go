@@ -20,7 +20,7 @@ func userType() *Type {
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkAccount, Doc: "The login name."},
 			{Name: "uid", Type: Int, Doc: "The user ID. If you change it, only the files in the home directory get the new one."},
 			{Name: "group", Type: String, check: checkAccount, Doc: "The primary group, which must exist. If it is not set, a new user gets a group with its own name."},
-			{Name: "groups", Type: StringList, unordered: true, check: checkAccount, Doc: "All other groups of the user, which must exist. With append, the user can also be in groups that are not listed."},
+			{Name: "groups", Type: StringList, unordered: true, check: checkAccount, Doc: "All other groups of the user, by name or ID. They must exist, and may include the primary group. With append, the user can also be in groups that are not listed."},
 			{Name: "append", Type: Bool, Default: false, Doc: "Keep other groups that the user is in."},
 			{Name: "home", Type: String, check: checkDirectory, Doc: "The home directory. If you change it, the files are not moved."},
 			{Name: "shell", Type: String, check: checkPath, Doc: "The login shell."},
@@ -129,8 +129,8 @@ func parseUser(s *Step, out string) Reading {
 	}
 	lines := append(strings.Split(out, "\n"), "", "")
 	passwd := strings.Split(lines[0], ":")
-	groups := strings.Split(lines[1], "|") // name and ID of the primary group, names of all
-	if len(passwd) != 7 || len(groups) != 3 {
+	groups := strings.Split(lines[1], "|") // name and ID of the primary group, names and IDs of all
+	if len(passwd) != 7 || len(groups) != 4 {
 		return Reading{Err: errAnswer}
 	}
 	uid, err := strconv.ParseInt(passwd[2], 10, 64)
@@ -138,10 +138,7 @@ func parseUser(s *Step, out string) Reading {
 		return Reading{Err: errAnswer}
 	}
 	args := s.Args
-	// With append, only the groups of the step count.
-	others := slices.DeleteFunc(strings.Split(groups[2], ":"), func(name string) bool {
-		return name == groups[0] || args.Flag("append") && !slices.Contains(args.List("groups"), name)
-	})
+	others := groupsAsWanted(args, account{groups[0], groups[1]}, strings.Split(groups[2], ":"), strings.Fields(groups[3]))
 	r := Reading{
 		Exists: true,
 		Values: Values{"uid": uid, "home": passwd[5], "shell": passwd[6], "group": groups[0], "groups": others},
@@ -166,6 +163,27 @@ func parseUser(s *Step, out string) Reading {
 		}
 	}
 	return r
+}
+
+// account is a group with both of its names.
+type account struct{ name, id string }
+
+// groupsAsWanted returns the groups of a user in the words of a step. The primary group only counts if the step lists it, and leaves
+// it the primary one. With append, only the groups of the step count.
+func groupsAsWanted(args Values, primary account, names, ids []string) []string {
+	groups := []string{}
+	stays := !args.Has("group") || args.Text("group") == primary.name || args.Text("group") == primary.id
+	for i, name := range names[:min(len(names), len(ids))] {
+		listed := slices.DeleteFunc(slices.Clone(args.List("groups")), func(word string) bool { return word != name && word != ids[i] })
+		switch isPrimary := name == primary.name; {
+		case isPrimary && !stays:
+		case len(listed) > 0:
+			groups = append(groups, listed...)
+		case !isPrimary && !args.Flag("append"):
+			groups = append(groups, name)
+		}
+	}
+	return groups
 }
 
 // Writing
@@ -193,6 +211,9 @@ func changeUser(s *Step, plan Plan) change {
 		case "password_wo":
 			setPassword = true
 		}
+	}
+	if plan.changes("group") && !plan.changes("groups") && args.Has("groups") && !args.Flag("append") { // the old one may list the user
+		options = append(options, "-G", strings.Join(args.List("groups"), ","))
 	}
 	if setPassword {
 		vars["hash"] = hashPassword(args.Text("password_wo"), rand.Text()[:16])

@@ -5,5 +5,6 @@ makedir "$1" 755
 shift
 choose "$4" || fail "$why"
 run 3600 fetch "$@" || fail "$why"
+run 3600 prepare "$@" || fail "$why"
 receipt
 run 3600 checkout "$@" || fail "$why"

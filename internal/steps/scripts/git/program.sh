@@ -2,11 +2,13 @@
 # remote decides it.
 #
 # The step uses init and fetch instead of clone, so that the next run can continue after any interruption. The file
-# .git/tf-hosts marks the checkouts that a step has changed, and .git/tf-hosts.running a change that has not ended.
+# .git/tf-hosts marks the checkouts that a step has changed, and has the last commit that it has checked out.
+# .git/tf-hosts.running marks a change that has not ended. It has "first" if the directory was empty, or the commit whose
+# files git is writing.
 
 set -e
 umask 022
-verb=$1 repo=$2 ref=${3:-HEAD} depth=$4 submodules=$5 key=$6 commit=$7 dir=.git
+verb=$1 repo=$2 ref=${3:-HEAD} depth=$4 submodules=$5 key=$6 commit=$7 force=$8 dir=.git
 stop() { printf '%s\n' "$1"; exit 1; }
 command -v git >/dev/null || stop "git is not installed on the host; install it in an earlier step"
 [ -z "$key" ] || [ -r "$key" ] || stop "key_file: $key does not exist, or cannot be read"
@@ -70,7 +72,7 @@ fetch() {
 	[ ! -e .git/tf-hosts.running ] || find .git -type f -name '*.lock' -exec rm -f {} +
 	touch .git/tf-hosts .git/tf-hosts.running
 	[ ${#commit} != 64 ] || export GIT_DEFAULT_HASH=sha256
-	git rev-parse -q --verify HEAD >/dev/null 2>&1 || git init -q
+	git rev-parse -q --verify HEAD >/dev/null 2>&1 || { git init -q && echo first >.git/tf-hosts.running; }
 	git config remote.origin.url "$repo"
 	git config remote.origin.fetch >/dev/null || git config remote.origin.fetch '+refs/heads/*:refs/remotes/origin/*'
 	set -- fetch -q --no-recurse-submodules
@@ -82,11 +84,58 @@ fetch() {
 	# The branch can have moved since the plan.
 	has || git "$@" --no-tags ${depth:+"--depth=$depth"} origin "$commit" || stop "$repo did not send the commit $commit"
 }
+changed() { git -c core.quotePath=off diff --name-only --no-renames --ignore-submodules "$@" --; }
+# switch checks out the commit $1, and keeps the edits of other files.
+switch() {
+	echo "$1" >.git/tf-hosts.running
+	git checkout -q --no-overwrite-ignore --detach "$1" -- || {
+		code=$?
+		[ "$code" != 1 ] || : >.git/tf-hosts.running # it has refused, so there is nothing to resume
+		exit "$code"
+	}
+	echo "$1" >.git/tf-hosts
+	: >.git/tf-hosts.running
+}
+# resume completes a switch to $1. The files that it changes had no edits, but may be half written.
+resume() {
+	changed -z HEAD "$1" | xargs -0 rm -f -- 2>/dev/null || : # a path can be a directory by now
+	git read-tree HEAD
+	git update-index -q --refresh || :
+	switch "$1"
+}
+# conflicts prints the files that $commit changes and that have edits, and the untracked ones that it adds.
+conflicts() {
+	{ changed HEAD "$commit" && changed --diff-filter=d HEAD; } | sort | uniq -d
+	changed --diff-filter=A HEAD "$commit" | while IFS= read -r name; do
+		[ ! -f "$name" ] && [ ! -L "$name" ] || printf '%s\n' "$name"
+	done
+}
+refuse() {
+	rm .git/tf-hosts.running
+	stop "$1; to discard that, set force = true"
+}
+# prepare refuses a checkout that would lose something.
+prepare() {
+	begun=$(cat .git/tf-hosts.running)
+	[ -z "$force" ] && [ "$begun" != first ] || return 0
+	[ -z "$begun" ] || resume "$begun"
+	# shellcheck disable=SC2046 # no commit, or one
+	own=$(git rev-list --ignore-missing --max-count=1 HEAD --not --remotes --tags --branches "$commit" $(cat .git/tf-hosts) --)
+	[ -z "$own" ] || refuse "the checkout has the commit $own, which was made on the host; push it, or put it on a branch"
+	names=$(conflicts | sort -u | head -n 10 | tr '\n' ' ')
+	[ -z "$names" ] || refuse "the commit $commit would overwrite what the host has in ${names% }; move it away, or let a step write to another path"
+}
 checkout() {
-	git checkout -q --force --detach "$commit" --
+	[ "$(cat .git/tf-hosts.running)" != first ] || force=y
+	if [ -n "$force" ]; then
+		git checkout -q --force --detach "$commit" --
+		echo "$commit" >.git/tf-hosts
+	else
+		switch "$commit"
+	fi
 	if [ -n "$submodules" ]; then
 		git submodule -q sync --recursive
-		git submodule -q update --init --recursive --force --checkout ${depth:+"--depth=$depth"}
+		git submodule -q update --init --recursive ${force:+--force} --checkout ${depth:+"--depth=$depth"}
 	fi
 	sync -f . 2>/dev/null || sync
 	rm .git/tf-hosts.running

@@ -4,7 +4,9 @@ set -e
 detect
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l NEEDRESTART_SUSPEND=1 APT_LISTCHANGES_FRONTEND=none UCF_FORCE_CONFFOLD=1
 [ -z "$installs" ] || record_absence
-aptget() { apt-get -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit $code; }; }
+# Without this option, apt takes an unknown name with a dot or a plus for a regular expression.
+exact=-oAPT::Cmd::Pattern-Only=true
+aptget() { apt-get "$exact" -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit $code; }; }
 # holder prints which process holds the lock of dpkg.
 holder() {
 	for f in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock; do
@@ -15,7 +17,7 @@ holder() {
 	done
 }
 # lists asks the package lists of apt, and known finds the package in them.
-lists() { apt-cache ${release:+"-oAPT::Default-Release=$release"} "$@" 2>/dev/null; }
+lists() { apt-cache "$exact" ${release:+"-oAPT::Default-Release=$release"} "$@" 2>/dev/null; }
 known() { [ -n "$(lists show "$name${version:+=$version}")" ]; }
 # pick replaces $version by the first argument that begins with it, as sameVersion compares them.
 pick() {
@@ -55,10 +57,10 @@ find_package() {
 	[ -z "$source" ] || return 0
 	complete_version
 	known && return
-	if [ -n "$version" ] && [ -n "$(apt-cache show "$name" 2>/dev/null)" ]; then
+	if [ -n "$version" ] && [ -n "$(apt-cache "$exact" show "$name" 2>/dev/null)" ]; then
 		fail "$name has no version $version; it has: $(apt-cache madison "$name" | cut -d'|' -f2 | tr -d ' ' | sort -u | tr '\n' ' ')"
 	fi
-	by=$(apt-cache showpkg "$name" 2>/dev/null | sed '1,/^Reverse Provides:/d' | cut -d' ' -f1 | sort -u | tr '\n' ' ')
+	by=$(apt-cache "$exact" showpkg "$name" 2>/dev/null | sed '1,/^Reverse Provides:/d' | cut -d' ' -f1 | sort -u | tr '\n' ' ')
 	[ -z "$by" ] || fail "$name is a virtual package; name one of the packages that provide it: $by"
 	fail "package \"$name\" not found"
 }

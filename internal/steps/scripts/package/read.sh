@@ -51,7 +51,7 @@ newest() {
 	# shellcheck disable=SC2046,SC2086 # one option for each repository
 	case $m in
 	apt)
-		list=$(apt-cache ${release:+"-oAPT::Default-Release=$release"} policy "$@" 2>/dev/null) || printf 'c\t%s\t?\n' "$@"
+		list=$(apt-cache -oAPT::Cmd::Pattern-Only=true ${release:+"-oAPT::Default-Release=$release"} policy "$@" 2>/dev/null) || printf 'c\t%s\t?\n' "$@"
 		printf '%s\n' "$list" | awk '/^[^ ].*:$/ { sub(":$", ""); name = $0 } $1 == "Candidate:" { print "c\t" name "\t" $2 }'
 		;;
 	dnf) dnf -q $(printf ' --enablerepo=%s' $repositories | grep '=.') repoquery --upgrades --qf 'c\t%{name}\t%{evr}\n' "$@" 2>/dev/null || printf 'c\t%s\t?\n' "$@" ;;

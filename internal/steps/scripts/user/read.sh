@@ -6,11 +6,12 @@ look() {
 	printf '%s\n' "$line" # not echo, because the user can change a part of the line
 	gid=$(id -g "$1") || unreadable "id failed for $1"
 	names= # id -Gn separates them with spaces, which a name can contain
-	for one in $(id -G "$1"); do
+	ids=$(id -G "$1")
+	for one in $ids; do
 		name=$(getent group "$one" 2>/dev/null || grep "^[^:]*:[^:]*:$one:" /etc/group) || name=$one
 		names=$names:${name%%:*}
 	done
-	printf '%s\n' "$(id -gn "$1")|$gid|${names#:}" # id also fails for a group without a name
+	printf '%s\n' "$(id -gn "$1")|$gid|${names#:}|$ids" # id also fails for a group without a name
 	noted=
 	[ ! -r "$state_dir/passwords/$1" ] || read -r noted _ <"$state_dir/passwords/$1" || :
 	if [ -r /etc/shadow ] && { line=$(entry shadow "$1") || [ $? = 1 ]; }; then
