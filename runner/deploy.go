@@ -68,6 +68,9 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if want.Goal == system.DryActivate {
 		return r.dryActivate(ctx, h, want, before, v)
 	}
+	if err := refuseInstaller(ctx, h, want, before); err != nil {
+		return err
+	}
 	if err := checkKnown(ctx, h, want, before); err != nil {
 		return err
 	}

@@ -83,6 +83,20 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 	return true, err
 }
 
+// refuseInstaller refuses to deploy to a running installer, whose next boot would lose the system. The goal "test" promises no more.
+func refuseInstaller(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+	if !before.CallsItselfInstaller || want.Goal == system.Test {
+		return nil
+	}
+	facts, err := install.Survey(ctx, h)
+	if err != nil || facts.Kind != install.Installer {
+		return err
+	}
+	return refuseInstall("the host runs the NixOS installer from memory, so its next boot would lose the system",
+		tfhosts.Advise(`boot its installed system; or give the node the setting "install", and to ERASE its disks and install NixOS`,
+			tfhosts.Cmd("apply", "--install", h.Name)).In(h.Scope).String())
+}
+
 const runAgain = "fix the error above, then run the same command again"
 
 func refuseInstall(why, hint string) error {
@@ -293,6 +307,8 @@ func firstBoot(ctx context.Context, h *host.Host, own remote.Target, bootID stri
 	}
 	if errors.Is(err, host.ErrInterrupted) {
 		return installFailed(err, nil, "run the same command again")
+	} else if errors.As(err, new(*remote.HostKeyError)) {
+		return installFailed(err, nil, "if the host is waiting for its disk password, unlock the disk, then apply again; otherwise "+console)
 	} else if err != nil {
 		return installFailed(err, nil, console)
 	}

@@ -145,6 +145,34 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 	}
 }
 
+// The ISO has a user with sudo, and no key for root.
+func TestInstallerWithItsOwnUser(t *testing.T) {
+	t.Parallel()
+	b := newInstallBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "nixos", Sudo: fleettest.SudoNoPassword}}})
+	b.shell("echo VARIANT_ID=installer >>/etc/os-release; rm -r /root/.ssh")
+	req := b.req
+	req.Node.Username, req.Settings.Install = "nixos", nil
+	if v := b.deploy(req); v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint, "--install") {
+		t.Errorf("a deploy to the running installer: %+v", v)
+	}
+
+	// Like nixos-anywhere without the phase kexec, this one logs in as root.
+	program, conf := filepath.Join(t.TempDir(), "nixos-anywhere"), filepath.Join(t.TempDir(), "conf.nix")
+	c := b.closure(fleettest.ClosureSpec{Name: "installed"})
+	for path, text := range map[string]string{
+		program: "#!/bin/sh\nssh -o BatchMode=yes root@node.invalid touch /root/$2\n",
+		conf: `{ config.system.build = { toplevel = import ` + c.PlainFile + `;
+			diskoScript = derivation { name = "disko"; system = builtins.currentSystem; builder = "/bin/sh"; args = [ "-c" "echo >$out" ]; }; }; }`,
+	} {
+		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	req.Node.Username, req.Node.NixosConf, req.Settings.Install = "root", conf, &tfhosts.Install{With: program, Username: "nixos"}
+	b.wantDeploy(req, tfhosts.InstallFailed, "") // it mounts nothing
+	b.shell("test -e /root/disko")
+}
+
 // The image has another user and port than the node. The host key and the other keys are there before the first boot.
 func TestInstallWithOwnCommand(t *testing.T) {
 	t.Parallel()

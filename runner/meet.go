@@ -105,42 +105,32 @@ func checkNew(h *host.Host, req Request, c contact) error {
 }
 
 // waitForLogin tries the users in turn until ctx ends. Until cloud-init has finished, a machine may refuse the login or
-// show the host key of its image. sshd adds a penalty of 5 seconds for each refusal, and locks a client out at 15, so
-// the pauses grow. The error is that of the last try.
-func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact, last error) {
+// show the host key of its image. The error is that of the last try.
+func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact, err error) {
 	target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
 	if err != nil {
 		return contact{}, err
 	}
 	target.RetryRefused, target.NewMachine = true, true
-	for refusals := 0; ; {
+	refusals := 0
+	mayPass := func(err error) bool { // without a pin, the machine has no key to change to
+		return remote.Starting(err) && (target.HostKey != "" || !errors.As(err, new(*remote.HostKeyError)))
+	}
+	err = remote.Redial{While: mayPass}.Do(ctx, func() (err error) {
 		target.User = users[refusals%len(users)]
 		c, err = tryLogin(ctx, h, target)
-		if image := target; host.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find
+		if image := target; remote.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find
 			image.OtherPort = install.Port
-			if there, other := tryLogin(ctx, h, image); other == nil || errors.Is(other, remote.ErrAuth) || errors.Is(other, remote.ErrShell) {
+			if there, other := tryLogin(ctx, h, image); other == nil || install.IsWrongUser(other) {
 				c, err = there, other
 			}
 		}
-		if err == nil {
-			return c, nil
-		}
-		if last == nil || ctx.Err() == nil { // the end of ctx is not the reason
-			last = err
-		}
-		pause := time.Second
-		switch key, wrongKey := errors.AsType[*remote.HostKeyError](err); {
-		case wrongKey && target.HostKey != "" && !key.Revoked,
-			errors.Is(err, remote.ErrAuth), errors.Is(err, remote.ErrShell), errors.Is(err, remote.ErrDropped):
+		if remote.Refused(err) {
 			refusals++
-			pause = min(time.Second<<min(refusals, 4), 10*time.Second)
-		case !host.Temporary(err):
-			return contact{}, last
 		}
-		if tfhosts.Sleep(ctx, pause) != nil {
-			return contact{}, last
-		}
-	}
+		return err
+	})
+	return c, err
 }
 
 // tryLogin logs in and reads the age of the host. A login alone proves little: cloud images accept the key of root only to

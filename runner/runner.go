@@ -93,6 +93,8 @@ type Request struct {
 	Origin tfhosts.Origin
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
 	Check func(tfhosts.Observed) error `json:"-"`
+	// PinFile is the file of the machines, if the host key of the node comes from there. It is for hints.
+	PinFile string
 }
 
 func (req Request) remember(m tfhosts.OwnMachine) error {
@@ -110,7 +112,7 @@ func (r *Runner) host(req Request) *host.Host {
 	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		Dial: r.cfg.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
+		PinFile: req.PinFile, Dial: r.cfg.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }
 

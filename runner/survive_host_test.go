@@ -125,6 +125,16 @@ func TestSlowGuardSurvivesTheSwitch(t *testing.T) {
 	}
 }
 
+// The switch ends the session, and the next login is refused once.
+func TestOneRefusedLoginDoesNotGiveUpASwitch(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	_, other := b.hookedSystems()
+	b.write("/root/admit", `until journalctl --boot | grep -q "authenticating user root"; do sleep 0.2; done; mv /root/.ssh/away /root/.ssh/authorized_keys`)
+	b.write("/root/test", `mv /root/.ssh/authorized_keys /root/.ssh/away; systemd-run --quiet sh /root/admit; kill $(pidof sshd-session)`)
+	b.want(b.deploy(runner.Request{Built: other}), tfhosts.Deployed, other)
+}
+
 // systemd refuses to reload if /run has less than 16 MiB free, so the switch back needs room there.
 func TestSlowGuardSurvivesAFullRun(t *testing.T) {
 	t.Parallel()

@@ -446,7 +446,11 @@ func hintFor(h *host.Host, s tfhosts.Status, err error) string {
 		}
 		return "correct username or key_file in the setup file, or add your public key to the host; to test the login: " + h.SSH("true")
 	case tfhosts.HostKeyChanged:
-		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to your setup file; to see it", tfhosts.Cmd("host-keys", h.Name)).In(h.Scope).String()
+		place := "your setup file"
+		if h.PinFile != "" {
+			place = h.PinFile + `, and to the output "machines" if that has a host_key`
+		}
+		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("host-keys", h.Name)).In(h.Scope).String()
 	case tfhosts.BuildFailed:
 		if h.Node.ConfigIdentity == "" {
 			return "fix the build, then run the same command again"

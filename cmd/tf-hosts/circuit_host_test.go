@@ -589,6 +589,11 @@ func TestCircuitOnANode(t *testing.T) {
 	r.want(0, "destroy", "--on", "other", "-auto-approve")
 	r.on("app1", "test ! -e /etc/motd")
 
+	r.circuit("app.circuit.hcl", "circuit \"app\" {\nhosts = { app1 = { node = \"prod.app1\" } }\nstep \"boot\" {\nreboot {}\n}\n}\n")
+	if res := r.want(tfhosts.ExitFailed, "plan"); !strings.Contains(res.stdout+res.stderr, "reboot_if_needed") {
+		t.Errorf("a step that reboots a node:\n%s%s", res.stdout, res.stderr)
+	}
+
 	r.circuit("app.circuit.hcl", `circuit "app" {
   hosts = { app1 = { node = "prod.app2" } }
 }

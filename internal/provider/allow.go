@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -47,14 +48,14 @@ func (h *Hosts) withLogin(ctx context.Context, stored login, do func(*host) erro
 	}
 	err = do(h.host(allowed))
 	named := h.configured.loginsOf(stored)
-	if !isRefused(err) || len(named) == 0 {
+	if !remote.Refused(err) || len(named) == 0 {
 		return err
 	}
 	switch best := closest(named, stored); {
 	case best.key() == allowed.key():
 		return err
 	case !samePort(best, stored): // that can be another machine
-		if err := h.host(best).Connect(ctx); isRefused(err) {
+		if err := h.host(best).Connect(ctx); remote.Refused(err) {
 			return err
 		}
 		return fmt.Errorf("%w, and the stored one does not work: %w", errNoLogin, err)

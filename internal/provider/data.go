@@ -64,7 +64,7 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 	values, err := r.hosts.readData(ctx, at)
 	if err != nil {
 		hasNoAddress := errors.Is(err, tfhosts.ErrNoMachine) // the settings of a node that is not selected were not read
-		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || isRefused(err) || hasNoAddress)
+		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || remote.Refused(err) || hasNoAddress)
 		if !isLeftOut && !r.hosts.mayKeepLast(l, err) {
 			diags.fail("reading "+at.title(), err.Error())
 			return nil, diags

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -59,7 +60,7 @@ func (h *Hosts) ReadHistories(ctx context.Context, wanted func(address string) b
 func (h *Hosts) ReadHistory(ctx context.Context, ssh any, stored bool) error {
 	read := func(one *host) error {
 		_, err := one.ReadHistory(ctx)
-		if isRefused(err) {
+		if remote.Refused(err) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			pool, _ := h.reach(one.login)

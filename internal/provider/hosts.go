@@ -148,30 +148,19 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 		return pool.Dial(ctx, target)
 	}
 	limit := one.login.timeout(changeTimeout)
-	end := time.Now().Add(limit)
-	for attempt := 0; ; attempt++ {
-		conn, err := pool.Dial(ctx, target)
-		var name *net.DNSError
-		if !isPatient || !one.changing.Load() || !errors.Is(err, remote.ErrUnreachable) || errors.As(err, &name) && name.IsNotFound || time.Until(end) < time.Second {
-			return conn, err
-		}
-		if retrying != nil {
-			retrying(limit, err)
-			retrying = nil
-		}
-		if err := tfhosts.Sleep(ctx, dialPause(attempt, time.Until(end))); err != nil {
-			return nil, err
-		}
+	mayStart := func(err error) bool {
+		name, ok := errors.AsType[*net.DNSError](err)
+		return isPatient && one.changing.Load() && errors.Is(err, remote.ErrUnreachable) && (!ok || !name.IsNotFound)
 	}
-}
-
-// dialPause returns how long to wait after a failed attempt, counted from 0, if this much time is left. A host that
-// boots is tried each second. After that, a firewall may be the cause, which more attempts would keep closed.
-func dialPause(attempt int, left time.Duration) time.Duration {
-	if attempt < 10 {
-		return min(time.Second, left)
+	var conn *remote.Conn
+	err := remote.Redial{While: mayStart, Until: time.Now().Add(limit), Notice: func(err error) { retrying(limit, err) }}.Do(ctx, func() (err error) {
+		conn, err = pool.Dial(ctx, target)
+		return err
+	})
+	if err != nil && ctx.Err() != nil {
+		return nil, context.Cause(ctx)
 	}
-	return min(steps.LoginPause, left)
+	return conn, err
 }
 
 // noteRetries prints one notice for each host that does not answer.
@@ -473,20 +462,10 @@ func (h *Hosts) fetch(ctx context.Context, storedLogin string, one *host) {
 
 // isUnreachable reports whether a host could not be read because of its connection or login.
 func isUnreachable(err error) bool {
-	return isSilent(err) || isRefused(err) || errors.Is(err, remote.ErrTimeout)
+	return isSilent(err) || remote.Refused(err) || errors.Is(err, remote.ErrTimeout)
 }
 
 // isSilent reports whether a host did not answer, or stopped answering.
 func isSilent(err error) bool {
 	return errors.Is(err, remote.ErrUnreachable) && !errors.Is(err, remote.ErrDropped) || errors.Is(err, remote.ErrLost)
-}
-
-// isRefused reports whether a host did answer, but the login does not work.
-func isRefused(err error) bool {
-	for _, e := range []error{remote.ErrAuth, remote.ErrDropped, remote.ErrBecome, remote.ErrShell, remote.ErrForward} {
-		if errors.Is(err, e) {
-			return true
-		}
-	}
-	return errors.As(err, new(*remote.HostKeyError))
 }

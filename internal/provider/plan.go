@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -79,6 +80,18 @@ func (r *resource) planUnread(ctx context.Context, config, planned, state object
 	}
 	if err != nil {
 		diags.fail("planning a "+r.kind.Name, err.Error())
+	}
+	return diags
+}
+
+// refuseRebootOfNode refuses a reboot step that is due on a node. It would bypass the boot guard, and lose the keys in /run.
+func (r *resource) refuseRebootOfNode(planned object) (diags diagnostics) {
+	if r.kind.Name != "reboot" || !planned.isUnknown(attrRevision) || planned.is(attrSkipped, true) {
+		return nil
+	}
+	if l, err := readLogin(planned); err == nil && r.hosts.nodeOf(l) != "" {
+		diags.fail(fmt.Sprintf("a step cannot reboot the node %q", r.hosts.nodeOf(l)), "The host could not roll back a boot that fails, and would lose its keys. "+
+			"Leave this host out of the step with when, and set reboot_if_needed in the runner of the node, or run tf-hosts reboot.")
 	}
 	return diags
 }

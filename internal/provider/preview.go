@@ -153,7 +153,7 @@ func whyUnread(err error) string {
 		return "the host is unreachable"
 	case errors.As(err, new(*remote.HostKeyError)):
 		return "the host key is unknown or has changed"
-	case isRefused(err):
+	case remote.Refused(err):
 		return "the host refuses the login"
 	}
 	return err.Error()

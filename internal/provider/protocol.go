@@ -278,6 +278,7 @@ func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanRe
 			r.noteWritten(planned)
 			r.notePlanned(config, planned, state, private)
 			resp.PlannedState = r.encode(planned)
+			diags = append(diags, r.refuseRebootOfNode(planned)...)
 			diags = append(diags, r.planHost(ctx, planned, state, &private, replace)...)
 		}
 		return diags

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -147,11 +148,11 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 		if !r.hosts.isPlanning() { // the host may be leaving
 			diags = r.hosts.warnUnread(at.login)
 		}
-	case isSilent(err), isRefused(err) && r.hosts.maySkip(at.login):
+	case isSilent(err), remote.Refused(err) && r.hosts.maySkip(at.login):
 		if r.hosts.firstWarning(host) {
 			diags.warn(fmt.Sprintf("host %s cannot be read, so its steps keep their stored state", host), "Drift on this host is not detected.\n\n"+err.Error())
 		}
-	case isRefused(err):
+	case remote.Refused(err):
 		if r.hosts.firstWarning(host + " refuses") {
 			diags.fail("cannot log in to host "+host, err.Error()+"\n\nCorrect the ssh block, or repair the login on the host. To leave this host out, use --skip-unreachable.")
 		}

@@ -126,7 +126,7 @@ func waysOut(stored login, err error) tfhosts.Hint {
 		hint = tfhosts.Say("a password is sent only to hosts of the configuration: " + putBack)
 	case errors.As(err, new(*remote.HostKeyError)):
 		hint = tfhosts.Say("if it is still the same machine, add its key to ~/.ssh/known_hosts, or " + putBack)
-	case isRefused(err):
+	case remote.Refused(err):
 		hint = tfhosts.Say("load its key with ssh-add, or name the key in ~/.ssh/config, or " + putBack)
 	}
 	// Without its jump host, the address can be silent, refuse the login, or belong to another machine.

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
@@ -297,21 +296,5 @@ func TestJumpHostsWithSpaces(t *testing.T) {
 	l := login{values: steps.Values{"host": "here", "jump_hosts": []string{"a", " me@b:2222"}}}
 	if err := remote.CheckOptions(l.target("", "").Options); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestDialPause(t *testing.T) {
-	for _, tt := range []struct {
-		attempt    int
-		left, want time.Duration
-	}{
-		{0, time.Minute, time.Second},
-		{9, time.Minute, time.Second},
-		{10, time.Minute, 16 * time.Second},
-		{10, 3 * time.Second, 3 * time.Second},
-	} {
-		if got := dialPause(tt.attempt, tt.left); got != tt.want {
-			t.Errorf("dialPause(%d, %v) = %v, want %v", tt.attempt, tt.left, got, tt.want)
-		}
 	}
 }

@@ -120,7 +120,7 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 		return nil, host.changed(nil)
 	case errors.Is(err, errHungUp) && hasReason && !keys.asked: // the policy of Tailscale SSH, for example
 		return nil, fmt.Errorf("%w: %w", ErrAuth, reason)
-	case errors.Is(err, errHungUp) && isRefusal(err):
+	case errors.Is(err, errHungUp) && acceptedNoKey(err):
 		return nil, fmt.Errorf("%w: %s", ErrAuth, keys.describe())
 	case errors.Is(err, errHungUp) && keys.asked:
 		return nil, fmt.Errorf("%w: %w (%s)", ErrUnreachable, ErrDropped, keys.describe())
@@ -128,8 +128,8 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 	return nil, err
 }
 
-// isRefusal reports whether the host accepted no key. x/crypto has no error type for this.
-func isRefusal(err error) bool {
+// acceptedNoKey reports whether the host accepted no key. x/crypto has no error type for this.
+func acceptedNoKey(err error) bool {
 	return strings.Contains(err.Error(), "unable to authenticate") || strings.Contains(err.Error(), "Too many authentication failures")
 }
 
@@ -243,7 +243,7 @@ func (p *Pool) openOnce(ctx context.Context, s Settings, through *Conn) (net.Con
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case errors.Is(err, context.DeadlineExceeded), os.IsTimeout(err):
-		return nil, fmt.Errorf("%w: no connection within %v", ErrUnreachable, limit)
+		return nil, fmt.Errorf("%w: %w within %v", ErrUnreachable, errNoAnswer, limit)
 	}
 	return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 }

@@ -38,9 +38,8 @@ PATH=$PATH:/run/current-system/sw/bin
 case $(systemctl is-system-running 2>/dev/null) in initializing | stopping) exit 0 ;; esac
 ` + BootIDScript
 
-// refusedPause is the pause after a refused login. A host that is starting may let in
-// nobody but root, and OpenSSH locks out clients that are refused too often.
-const refusedPause = 15 * time.Second
+// restartPoll is how often a host that is up is asked for its boot.
+const restartPoll = 500 * time.Millisecond
 
 var errNotRestarted = errors.New("the host did not go down, or has not finished starting")
 
@@ -73,8 +72,7 @@ func (c *Conn) Restart(ctx context.Context) error {
 // WaitForRestart waits until the host has rebooted since bootID, has started completely,
 // and lets the user log in. It closes c and returns a new connection.
 //
-// It keeps trying until ctx ends, even if the host refuses the login, as hosts do while
-// they start. Only a changed host key ends it early. The error is that of the last try.
+// It keeps trying until ctx ends, also through the refusals of a host that is Starting. The error is that of the last try.
 func (c *Conn) WaitForRestart(ctx context.Context, bootID string) (*Conn, error) {
 	return c.waitForBoot(ctx, c, c.target, bootID, startedScript)
 }
@@ -93,37 +91,32 @@ func (c *Conn) WaitForLoginAs(ctx context.Context, target Target, bootID string)
 // waitForBoot waits until a script prints another boot than bootID. It asks conn first, which may be nil.
 func (c *Conn) waitForBoot(ctx context.Context, conn *Conn, target Target, bootID, script string) (*Conn, error) {
 	target.RetryRefused = true
-	var last error
-	for {
-		var err error
+	// A host that goes down or comes up can break a session in any way.
+	mayPass := func(err error) bool { return Starting(err) || !Refused(err) }
+	err := Redial{While: mayPass}.Do(ctx, func() (err error) {
 		if conn == nil {
-			conn, err = c.pool.Dial(ctx, target)
+			if conn, err = c.pool.Dial(ctx, target); err != nil {
+				return err
+			}
 		}
-		if err == nil {
-			err = conn.checkRestarted(ctx, bootID, script)
-		}
-		if err == nil {
-			return conn, nil
-		}
-		if conn != nil && (ctx.Err() != nil || !errors.Is(err, errNotRestarted)) {
+		if err = conn.awaitRestart(ctx, bootID, script); err != nil {
 			_ = conn.Close() // it belongs to the old boot
 			conn = nil
 		}
-		if last == nil || ctx.Err() == nil { // the end of ctx is not the reason
-			last = err
+		return err
+	})
+	return conn, err
+}
+
+// awaitRestart repeats checkRestarted while the connection works.
+func (c *Conn) awaitRestart(ctx context.Context, bootID, script string) error {
+	for {
+		err := c.checkRestarted(ctx, bootID, script)
+		if ctx.Err() != nil && err != nil { // the end of ctx is not the reason
+			return errNotRestarted
 		}
-		pause := 500 * time.Millisecond
-		switch {
-		case errors.As(err, new(*HostKeyError)):
-			return nil, err
-		case errors.Is(err, ErrAuth), errors.Is(err, ErrShell), errors.Is(err, ErrBecome):
-			pause = refusedPause
-		}
-		if tfhosts.Sleep(ctx, pause) != nil {
-			if conn != nil {
-				_ = conn.Close()
-			}
-			return nil, last
+		if !errors.Is(err, errNotRestarted) || tfhosts.Sleep(ctx, restartPoll) != nil {
+			return err
 		}
 	}
 }

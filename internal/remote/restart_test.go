@@ -87,10 +87,10 @@ func TestHostComesBackWithAnotherKey(t *testing.T) {
 	}
 	conn.target.HostKey = genKey(t, filepath.Join(t.TempDir(), "other"), "ed25519")
 	f.hangUpAll()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // if the key is accepted, the host never restarts
+	ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
 	defer cancel()
 	var changed *HostKeyError
-	if _, err := conn.WaitForRestart(ctx, before); !errors.As(err, &changed) {
-		t.Errorf("WaitForRestart = %v, want a *HostKeyError", err)
+	if _, err := conn.WaitForRestart(ctx, before); !errors.As(err, &changed) || ctx.Err() == nil { // it may be the key of an initrd
+		t.Errorf("WaitForRestart = %v, want a *HostKeyError when the time is up", err)
 	}
 }

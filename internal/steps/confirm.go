@@ -135,33 +135,19 @@ func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string)
 	return r, err
 }
 
-// isRefusal reports whether a host has answered and refused a login, so that another attempt would fail too.
-func isRefusal(err error) bool {
-	return errors.Is(err, remote.ErrAuth) || errors.Is(err, remote.ErrBecome) || errors.Is(err, remote.ErrShell) ||
-		errors.As(err, new(*remote.HostKeyError))
-}
-
-// LoginPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client. It counts
-// a blocked one twice.
-const LoginPause = 16 * time.Second
-
-// retryPause returns how long to wait after a failed login. OpenSSH locks out clients that are refused too often.
-func (g *Guard) retryPause(err error, usual time.Duration) time.Duration {
-	if isRefusal(err) {
-		return g.loginPause
-	}
-	return min(usual, g.loginPause)
-}
+// isRefusal reports whether a host has refused a login, so that another attempt would fail too.
+func isRefusal(err error) bool { return remote.Refused(err) && !remote.Temporary(err) }
 
 // retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.
 func (g *Guard) retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
-	for wait := time.Second; err != nil && !isFinal(err) && time.Now().Before(end); wait = min(4*wait, g.loginPause) {
-		if tfhosts.Sleep(ctx, min(g.retryPause(err, wait), time.Until(end))) != nil {
-			break
+	isFirst := true
+	return remote.Redial{While: func(err error) bool { return !isFinal(err) }, Until: end, LongestPause: g.loginPause}.Do(ctx, func() error {
+		if isFirst {
+			isFirst = false
+			return err
 		}
-		err = attempt()
-	}
-	return err
+		return attempt()
+	})
 }
 
 // LockoutError means that changes were rolled back, or that the login does not work after them. Node is the name of the

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -24,7 +25,7 @@ import (
 type Guard struct {
 	// busy is held from saving to the end of a change, and during a confirmation, which must not cover half a change.
 	busy turn
-	// loginPause is LoginPause, unless a test shortens it.
+	// loginPause is remote.LoginPause, unless a test shortens it.
 	loginPause time.Duration
 
 	mu sync.Mutex
@@ -48,7 +49,7 @@ type guardState struct {
 }
 
 // NewGuard returns a Guard without a trial.
-func NewGuard() *Guard { return &Guard{busy: make(turn, 1), loginPause: LoginPause} }
+func NewGuard() *Guard { return &Guard{busy: make(turn, 1), loginPause: remote.LoginPause} }
 
 // state returns a copy of the state. Its maps are replaced, and never changed.
 func (g *Guard) state() guardState {
@@ -365,8 +366,10 @@ func (g *Guard) renew(ctx context.Context, h *Host, first time.Duration) {
 		limit := g.limitFor(h)
 		for wait := first; g.state().trial != "" && tfhosts.Sleep(ctx, wait) == nil; {
 			_, err := g.logIn(ctx, h, "renew", wholeSeconds(limit))
-			if wait = limit / 3; err != nil {
-				wait = g.retryPause(err, wait)
+			if wait = limit / 3; isRefusal(err) { // OpenSSH locks out clients that are refused too often
+				wait = g.loginPause
+			} else if err != nil {
+				wait = min(wait, g.loginPause)
 			}
 		}
 	})

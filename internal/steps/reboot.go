@@ -14,7 +14,8 @@ import (
 func rebootType() *Type {
 	return &Type{
 		Name: "reboot", runsPrograms: true, Acts: true,
-		Doc: "Reboots the host when the step is new or its triggers change, and waits until the host is back.",
+		Doc: "Reboots the host when the step is new or its triggers change, and waits until the host is back. " +
+			"It refuses a NixOS node of the setup, whose own reboots can roll back.",
 		Attributes: []Attribute{
 			triggersAttribute("When it changes, the host reboots again."),
 			{Name: "timeout", Type: String, Default: "10m", Inert: true, check: checkDuration, Doc: "How long the reboot can take."},

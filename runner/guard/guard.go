@@ -265,7 +265,7 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 // system or roll back.
 func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.Context) error) error {
 	o.LoginFailed = h.Step(ctx, "activate.reconnect", h.Limits.Guard, h.LogInAgain)
-	if host.Temporary(o.LoginFailed) {
+	if remote.Temporary(o.LoginFailed) {
 		return o.LoginFailed // the guard has expired, and the host cannot be reached
 	}
 	loggedIn, wrong := time.Now(), o.LoginFailed

@@ -3,7 +3,6 @@ package guard
 import (
 	"context"
 	_ "embed" // the script
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -64,7 +63,10 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 	for range settleTries {
 		err := h.Step(ctx, op, limit, func(ctx context.Context) error { return o.follow(ctx, h, phase) })
 		switch {
-		case err != nil && (o.boot == "" || host.Temporary(err) || ctx.Err() != nil):
+		case o.boot == "" && remote.Refused(err) && !remote.Temporary(err) && ctx.Err() == nil: // the switch has ended the session
+			until := time.Now().Add(h.Limits.Guard + h.Limits.Connect + remote.LoginPause) // by then, the host has rolled back
+			err = h.Step(ctx, op, limit, func(ctx context.Context) error { return h.AwaitLogin(ctx, until) })
+		case err != nil && (o.boot == "" || remote.Temporary(err) || ctx.Err() != nil):
 			return err
 		case err != nil, o.state == "leaving": // a host that starts may refuse logins
 			err = o.waitForBoot(ctx, h)
@@ -95,16 +97,10 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 	return fmt.Errorf("the trial boot does not get beyond the state %q", o.state)
 }
 
-// waitForBoot waits until somebody can log in to the next boot, or to the one after it if the next one fails. Another host key
-// does not end the wait: it may be that of an initrd that asks for a password, or of a system that is about to be rolled back.
+// waitForBoot waits until somebody can log in to the next boot, or to the one after it if the next one fails.
 func (o *Outcome) waitForBoot(ctx context.Context, h *host.Host) error {
 	return h.Step(ctx, "reboot.wait", h.Limits.BootGuard+2*h.Limits.Reboot, func(ctx context.Context) error {
-		for {
-			err := h.WaitForRestart(ctx, o.boot, (*remote.Conn).WaitForLogin)
-			if !errors.As(err, new(*remote.HostKeyError)) || !host.Pause(ctx, 5*time.Second) {
-				return err
-			}
-		}
+		return h.WaitForRestart(ctx, o.boot, (*remote.Conn).WaitForLogin)
 	})
 }
 

@@ -23,6 +23,8 @@ type Config struct {
 	Name     string
 	Node     tfhosts.Node
 	Settings tfhosts.NodeSettings
+	// PinFile is runner.Request.PinFile.
+	PinFile string
 	// Keys are the keys of the node.
 	Keys []tfhosts.KeyFile
 	// Entry is that of the deploy in the history of the host. Its verdict is the one that the host has written.
@@ -145,35 +147,40 @@ func (h *Host) LogInAgain(ctx context.Context) error {
 	old := h.Conn()
 	target := old.Target()
 	target.RetryRefused = true
-	return h.replace(ctx, old, target)
+	return h.replace(ctx, old, target, remote.Redial{While: remote.Temporary})
 }
 
-// Reconnect logs in again and closes the connection old, unless another caller has already
-// replaced it. It keeps trying until ctx ends, but only if the host cannot be reached: after
-// refused logins, sshd locks the deployer out.
+// Reconnect logs in again and closes the connection old, unless another caller has already replaced it. It keeps trying until ctx
+// ends, but only if the host cannot be reached.
 func (h *Host) Reconnect(ctx context.Context, old *remote.Conn) error {
-	return h.replace(ctx, old, old.Target())
+	return h.replace(ctx, old, old.Target(), remote.Redial{While: remote.Temporary})
 }
 
-func (h *Host) replace(ctx context.Context, old *remote.Conn, target remote.Target) error {
+// AwaitLogin replaces a lost connection to a host that changes its system. Such a host may refuse logins for a while, or until it
+// has rolled back, so AwaitLogin also waits that out, up to a time.
+func (h *Host) AwaitLogin(ctx context.Context, until time.Time) error {
+	old := h.Conn()
+	target := old.Target()
+	target.RetryRefused = true
+	return h.replace(ctx, old, target, remote.Redial{While: remote.Starting, Until: until})
+}
+
+func (h *Host) replace(ctx context.Context, old *remote.Conn, target remote.Target, wait remote.Redial) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.conn != old {
 		return nil
 	}
-	for {
-		dialCtx, cancel := remote.WithLimit(ctx, h.Limits.Connect, context.DeadlineExceeded)
-		conn, err := h.Dial(dialCtx, target)
-		cancel()
+	return wait.Do(ctx, func() error {
+		ctx, cancel := remote.WithLimit(ctx, h.Limits.Connect, context.DeadlineExceeded)
+		defer cancel()
+		conn, err := h.Dial(ctx, target)
 		if err == nil {
 			_ = old.Close() // it is lost, or has nothing under way
 			h.conn = conn
-			return nil
 		}
-		if !Temporary(err) || !Pause(ctx, time.Second) {
-			return err
-		}
-	}
+		return err
+	})
 }
 
 // WaitForRestart waits until the host has started again. wait is remote.Conn.WaitForRestart or WaitForLogin.
@@ -185,12 +192,6 @@ func (h *Host) WaitForRestart(ctx context.Context, bootID string, wait func(*rem
 		h.conn = conn
 	}
 	return err
-}
-
-// Temporary reports whether another login may succeed after err.
-func Temporary(err error) bool {
-	return errors.Is(err, remote.ErrUnreachable) || errors.Is(err, remote.ErrLost) ||
-		errors.Is(err, remote.ErrTimeout) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // Lost reports whether err means that conn has ended.

@@ -95,17 +95,16 @@ func Find(ctx context.Context, h *host.Host, own remote.Target, wait time.Durati
 			logins = append(logins, t)
 		}
 	}
-	for end := time.Now().Add(wait); ; {
-		f, first := tryLogins(ctx, h, logins, 0)
-		if host.Temporary(first) {
-			if f, err := tryLogins(ctx, h, logins, Port); err == nil && !f.Installed() {
-				return f, nil
+	var f Facts
+	err := remote.Redial{While: remote.Temporary, Until: time.Now().Add(wait)}.Do(ctx, func() (first error) {
+		if f, first = tryLogins(ctx, h, logins, 0); remote.Temporary(first) {
+			if there, err := tryLogins(ctx, h, logins, Port); err == nil && !there.Installed() {
+				f, first = there, nil
 			}
 		}
-		if !host.Temporary(first) || time.Now().After(end) || !host.Pause(ctx, 2*time.Second) {
-			return f, first
-		}
-	}
+		return first
+	})
+	return f, err
 }
 
 // tryLogins surveys the host with the first login that it accepts. The error is that of the first login.
@@ -122,13 +121,14 @@ func tryLogins(ctx context.Context, h *host.Host, logins []remote.Target, otherP
 		if first == nil {
 			first = err
 		}
-		if !isRefusal(err) {
+		if !IsWrongUser(err) {
 			break
 		}
 	}
 	return f, first
 }
 
-func isRefusal(err error) bool {
-	return errors.Is(err, remote.ErrAuth) || errors.Is(err, remote.ErrShell) || errors.Is(err, remote.ErrBecome)
+// IsWrongUser reports whether the right host has refused a login, so that another user may get in.
+func IsWrongUser(err error) bool {
+	return remote.Refused(err) && !remote.Temporary(err) && !errors.As(err, new(*remote.HostKeyError))
 }

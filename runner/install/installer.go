@@ -135,11 +135,27 @@ func (j *Job) run(ctx context.Context, script string, stdin []byte, args ...stri
 // leash runs a program, and ends all its processes when descriptor 3 is closed. Otherwise they would outlive a killed run.
 const leash = `(read -r _ <&3; kill 0) >/dev/null 2>&1 & exec "$@" 3<&-`
 
+// admitRoot lets root log in with the keys of the user $1, until the installer ends. nixos-anywhere logs in as root for all phases but
+// kexec, and copies these keys only in a call that includes that one.
+const admitRoot = `set -e
+home=$(getent passwd "$1" | cut -d: -f6)
+umask 077
+mkdir -p /root/.ssh
+for keys in "$home/.ssh/authorized_keys" "/etc/ssh/authorized_keys.d/$1"; do
+	[ ! -f "$keys" ] || { echo && cat "$keys"; } >>/root/.ssh/authorized_keys
+done`
+
 // call runs one phase of the installer.
 func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
 	h, conn := j.Host, j.Host.Conn()
 	in, user := h.Settings.Install, conn.Settings().User
 	argv := slices.Concat(in.Command, in.Args)
+	if in.With != "" && phase != "kexec" && user != "root" {
+		if err := j.run(ctx, admitRoot, nil, user); err != nil {
+			return fmt.Errorf("copying the login keys of %q to root: %w", user, err)
+		}
+		user = "root"
+	}
 	if in.With != "" { // only the wrapper can reach this name
 		argv = append([]string{in.With, "--phases", phase, "--store-paths", j.Config.Disko, j.System, "--build-on", "local", "--target-host", user + "@node.invalid"}, in.Args...)
 	}

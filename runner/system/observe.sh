@@ -59,6 +59,7 @@ fi
 case $2 in
 observe)
 	say machine "$(uname -m)"
+	! grep -qs '^VARIANT_ID=.\?installer' /etc/os-release || say installer yes
 	read -r boot </proc/sys/kernel/random/boot_id && say boot_id "$boot"
 	for system in $running $profile; do
 		name=

@@ -45,6 +45,8 @@ type State struct {
 	// Specialisation is the name of the specialisation of Running that the host runs, if it runs one.
 	// DefaultSpecialisation is the same for Default.
 	Specialisation, DefaultSpecialisation string
+	// CallsItselfInstaller is also set for a system on a disk, such as an image for SD cards.
+	CallsItselfInstaller bool
 	// HostNames are the names that Running and Profile declare. A name is empty if the network assigns it.
 	HostNames []string
 	// Unwrapped is the wanted system without the links that deploy-rs has put around it, if the host has it.
@@ -157,6 +159,8 @@ func parseState(text string) (State, error) {
 			s.Specialisation = value
 		case "default_specialisation":
 			s.DefaultSpecialisation = value
+		case "installer":
+			s.CallsItselfInstaller = true
 		case "hostname":
 			s.HostNames = append(s.HostNames, value)
 		case "unwrapped":
