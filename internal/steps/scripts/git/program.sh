@@ -9,6 +9,8 @@
 set -e
 umask 022
 verb=$1 repo=$2 ref=${3:-HEAD} depth=$4 submodules=$5 key=$6 commit=$7 force=$8 dir=.git
+ignore=all
+[ -z "$submodules" ] || ignore=untracked
 stop() { printf '%s\n' "$1"; exit 1; }
 command -v git >/dev/null || stop "git is not installed on the host; install it in an earlier step"
 [ -z "$key" ] || [ -r "$key" ] || stop "key_file: $key does not exist, or cannot be read"
@@ -57,9 +59,7 @@ look() {
 	[ -e .git/tf-hosts ] || words=unmarked
 	[ "$(git config remote.origin.url)" = "$repo" ] || words="$words other"
 	is_whole && [ ! -e .git/tf-hosts.running ] || words="$words incomplete"
-	ignore=all
 	if [ -n "$submodules" ]; then
-		ignore=untracked
 		states=$(git submodule status --recursive) && ! printf %s "$states" | grep -q '^[-+U]' || words="$words incomplete"
 	fi
 	changes=$(git status --porcelain --untracked-files=no --ignore-submodules=$ignore) || [ -e .git/tf-hosts.running ]
@@ -84,15 +84,25 @@ fetch() {
 	# The branch can have moved since the plan.
 	has || git "$@" --no-tags ${depth:+"--depth=$depth"} origin "$commit" || stop "$repo did not send the commit $commit"
 }
-changed() { git -c core.quotePath=off diff --name-only --no-renames --ignore-submodules "$@" --; }
+changed() { git -c core.quotePath=off diff --name-only --no-renames --ignore-submodules="$ignore" "$@" --; }
+# write is "git checkout", which can exit with 0 although the disk is full. It sets $said.
+write() {
+	said=$(LC_ALL=C git checkout -q --detach "$@" -- 2>&1) && ! printf '%s\n' "$said" | grep -q '^error: '
+}
 # switch checks out the commit $1, and keeps the edits of other files.
 switch() {
+	old=$(git rev-parse HEAD)
 	echo "$1" >.git/tf-hosts.running
-	git checkout -q --no-overwrite-ignore --detach "$1" -- || {
-		code=$?
-		[ "$code" != 1 ] || : >.git/tf-hosts.running # it has refused, so there is nothing to resume
-		exit "$code"
+	write --no-overwrite-ignore "$1" || {
+		case $said in
+		*Aborting*) : >.git/tf-hosts.running ;; # it has refused, so there is nothing to resume
+		*) git update-ref --no-deref HEAD "$old" || : ;;
+		esac
+		stop "${said:-git was killed}"
 	}
+	finish "$1"
+}
+finish() {
 	echo "$1" >.git/tf-hosts
 	: >.git/tf-hosts.running
 }
@@ -103,7 +113,8 @@ resume() {
 	git update-index -q --refresh || :
 	switch "$1"
 }
-# conflicts prints the files that $commit changes and that have edits, and the untracked ones that it adds.
+# conflicts prints the files that $commit changes and that have edits, and the untracked ones that it adds. A submodule
+# counts as one file.
 conflicts() {
 	{ changed HEAD "$commit" && changed --diff-filter=d HEAD; } | sort | uniq -d
 	changed --diff-filter=A HEAD "$commit" | while IFS= read -r name; do
@@ -128,8 +139,8 @@ prepare() {
 checkout() {
 	[ "$(cat .git/tf-hosts.running)" != first ] || force=y
 	if [ -n "$force" ]; then
-		git checkout -q --force --detach "$commit" --
-		echo "$commit" >.git/tf-hosts
+		write --force "$commit" || stop "${said:-git was killed}"
+		finish "$commit"
 	else
 		switch "$commit"
 	fi
