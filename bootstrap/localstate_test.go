@@ -180,7 +180,7 @@ func TestNothingToMigrate(t *testing.T) {
 	// The state is on another server, whose password only the user knows.
 	r.want(0, "apply")
 	r.setup.Backend.Address += "-new"
-	if out := r.migrate(tfhosts.ExitLostState); !strings.Contains(hintOf(out.err), "tf-hosts state migrate --from") {
+	if out := r.migrate(tfhosts.ExitFailed); !strings.Contains(hintOf(out.err), "tf-hosts state migrate --from") {
 		t.Errorf("hint %q", hintOf(out.err))
 	}
 }

@@ -33,6 +33,7 @@ resource "conn3x_git" "app" {
   repo  = "` + repo + `"
   dest  = "/srv/branch/app"
   depth = 1
+  force = true
   {ssh:web1}
 }
 resource "conn3x_file" "copy" {
