@@ -35,7 +35,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		}
 	}
 	if r.Verb.Name == "apply" {
-		r.survey.warnOfLeftKeys(ctx, r.report.Nodes())
+		r.survey.warnOfLeftKeys(ctx, r.report.Nodes(), failure == nil)
 	}
 	if failure == nil {
 		failure = r.state.CheckStored(ctx)

@@ -68,7 +68,8 @@ func (s *survey) begin(ctx context.Context, scope fleet.Scope) (err error) {
 			return err
 		}
 	}
-	if s.args.savedPlan == "" && (s.asksAll() || s.mayBeElsewhere() && s.Verb.Name == "apply") {
+	checksAddress := s.mayBeElsewhere() && s.Verb.Name == "apply"
+	if s.args.savedPlan == "" && (s.asksAll() || checksAddress) {
 		ctx, s.stopAsking = context.WithCancel(ctx)
 		covered, _ := scope.Nodes(tfhosts.SortedNames(s.nodes))
 		s.ask(ctx, covered)
@@ -196,7 +197,8 @@ func (s *survey) needsAnswer(name string, deploys map[string]tofu.NodeChange) bo
 	case s.rebootMode(name) != "":
 		return true
 	case s.Verb.Name == "plan":
-		return hasKeys || isDeployed && (c.Reason == "tainted" || s.mayBeElsewhere() || !s.deployedLast(c))
+		mayHaveNews := func() bool { return c.Reason == "tainted" || s.mayBeElsewhere() || !s.deployedLast(c) }
+		return hasKeys || isDeployed && mayHaveNews()
 	}
 	return isDeployed || len(keys.changes) > 0 || s.asksAll()
 }
@@ -339,7 +341,8 @@ func (s *survey) needsOfSystems(p *proposal.Proposal) (needs []proposal.Need) {
 			needs = append(needs, proposal.Need{Consent: proposal.Rename, Host: c.Name, Why: why, Alone: true})
 		}
 		// Without a local build, the unknown system may be the new one. The deploy then decides.
-		if unknown := runner.NotInStore(seen.Foreign...); len(unknown) > 0 && len(runner.NotInStore(built)) == 0 && built != "" {
+		isBuiltHere := built != "" && len(runner.NotInStore(built)) == 0
+		if unknown := runner.NotInStore(seen.Foreign...); len(unknown) > 0 && isBuiltHere {
 			why := fmt.Sprintf("the host of %s has %s, which tf-hosts did not deploy and this machine does not have", c.Name, strings.Join(unknown, " and "))
 			needs = append(needs, proposal.Need{Consent: proposal.ReplaceUnknown, Host: c.Name, Why: why, Alone: true})
 		}

@@ -112,10 +112,15 @@ func (s *survey) needsOfHistories(ctx context.Context, histories []hostHistory) 
 	return needs
 }
 
+// lastDeploy returns the newest entry that has put a configuration on its host, or nil.
+func lastDeploy(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
+	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.OnlyReboot && !e.Undone() })
+}
+
 // lastDeploys returns the last deploy in a history, if it has a commit. Several projects can have steps on one host, so for
 // steps it adds the last deploy with this state.
 func lastDeploys(history []tfhosts.HistoryEntry, state string) []*tfhosts.HistoryEntry {
-	all := []*tfhosts.HistoryEntry{tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.OnlyReboot && !e.Undone() })}
+	all := []*tfhosts.HistoryEntry{lastDeploy(history)}
 	if last := all[0]; last != nil && last.System == "" && last.State != state {
 		all = append(all, tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.System == "" && e.State == state }))
 	}
@@ -145,7 +150,8 @@ func describeRun(e *tfhosts.HistoryEntry) string {
 // stepHistories returns the histories of the hosts on which a proposal changes steps. The refresh has read most of them. A machine that
 // is going to change has no history to lose.
 func (s *survey) stepHistories(ctx context.Context, p *proposal.Proposal) (histories []hostHistory) {
-	if !s.tofu.ServesSteps() || !s.startsSharedState() && (s.Origin.Commit == "" || s.Allow.Has(proposal.Undo, "")) {
+	checksCommits := s.Origin.Commit != "" && !s.Allow.Has(proposal.Undo, "")
+	if isNeeded := checksCommits || s.startsSharedState(); !isNeeded || !s.tofu.ServesSteps() {
 		return nil
 	}
 	changes := map[string]proposal.Change{} // one for each address

@@ -135,24 +135,27 @@ func (s *survey) warnOfLeftSteps(ctx context.Context) {
 
 // warnOfLeftKeys names the keys that hosts had in their last deploys, and that have left the setup. They stay, because an earlier
 // generation may need them. Each is named once, because this run then is the last one in the history. done has the verdicts of the run.
-func (s *survey) warnOfLeftKeys(ctx context.Context, done map[string]tfhosts.Verdict) {
+// A run that has failed or was refused leaves the histories of the other nodes alone: its state may be the wrong one.
+func (s *survey) warnOfLeftKeys(ctx context.Context, done map[string]tfhosts.Verdict, hasSucceeded bool) {
 	s.asking.Wait()
 	var unchanged []string
 	for _, name := range tfhosts.SortedNames(s.answers) {
 		node, seen := s.nodes[name], s.answers[name]
-		last := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.OnlyReboot && !e.Undone() })
+		last := lastDeploy(seen.History)
 		keys, isCompared := s.keys[name]
-		if last == nil || node.Unread() != nil || !isCompared && len(node.Keys) > 0 {
+		knowsKeys := node.Unread() == nil && (isCompared || len(node.Keys) == 0)
+		_, hasEntry := done[name]
+		if last == nil || !knowsKeys {
 			continue
 		}
 		wanted := tfhosts.PathsOf(keys.files)
 		left := slices.DeleteFunc(strings.Split(last.Keys, "\n"), func(path string) bool { return path == "" || slices.Contains(wanted, path) })
-		if len(left) == 0 {
+		if len(left) == 0 || !hasEntry && !hasSucceeded {
 			continue
 		}
 		warnAbout(s.Events, name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
 			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(left))))
-		if _, hasEntry := done[name]; !hasEntry && seen.Runs(node.ConfigIdentity) && ctx.Err() == nil {
+		if !hasEntry && seen.Runs(node.ConfigIdentity) && ctx.Err() == nil {
 			unchanged = append(unchanged, name)
 		}
 	}

@@ -147,9 +147,10 @@ func isAt(s *tfhosts.Setup, name, key, address string) bool {
 func vanished(s *tfhosts.Setup, planned *tofu.Planned) []string {
 	entries, isKnown := planned.Machines.Value.(map[string]any)
 	return slices.DeleteFunc(tfhosts.SortedNames(s.Machines), func(name string) bool {
-		_, stays := entries[name]
-		was, _ := owners(planned, s.Machines[name].ID, false)
-		return !isKnown || stays || was != nil || planned.Machines.UnknownKeys()[name] != nil
+		_, isListed := entries[name]
+		mayStay := !isKnown || isListed || planned.Machines.UnknownKeys()[name] != nil
+		stored, _ := owners(planned, s.Machines[name].ID, false)
+		return mayStay || stored != nil
 	})
 }
 

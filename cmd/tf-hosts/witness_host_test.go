@@ -134,6 +134,9 @@ func TestRemovedKeyIsNamedOnceOnAFreshRunner(t *testing.T) {
 	r.with("TOKEN=1").want(0, "apply")
 
 	delete(r.nodes["a"], "keys")
+	for range 2 { // a refused run must not write its address into the history
+		r.with("TF_HTTP_ADDRESS="+r.address+"-typo").want(tfhosts.ExitLostState, "apply")
+	}
 	for _, want := range []bool{true, false} {
 		said := r.with("BOOTSTRAP_STATE_DIR="+t.TempDir()).want(0, "apply").stderr
 		if got := strings.Contains(said, "rm -f /var/lib/keys/token"); got != want {

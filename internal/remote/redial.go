@@ -25,6 +25,9 @@ func Refused(err error) bool {
 	return errors.As(err, new(*HostKeyError))
 }
 
+// Denied reports whether a host has refused a login for good, so that another attempt fails too unless the host changes.
+func Denied(err error) bool { return Refused(err) && !Temporary(err) }
+
 // Starting reports whether err can come from a host that has not finished starting. It may let nobody in yet, or only root, and its
 // login key may arrive late. It may also show another host key: that of its image, or of an initrd that asks for the password of a disk.
 // Waiting does not help with a key that is revoked, or if no key is known.

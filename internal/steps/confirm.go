@@ -74,9 +74,9 @@ func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error)
 			last.warn("applying a step ahead of its turn: " + failed.Error())
 		}
 	}
-	if err != nil && !isRefusal(err) && ctx.Err() == nil {
+	if err != nil && !remote.Denied(err) && ctx.Err() == nil {
 		last.cfg.Events.Notice(fmt.Sprintf("%s does not answer a new login; retrying for up to %s", last.cfg.Name, limit))
-		err = g.retry(ctx, end, err, isRefusal, attempt)
+		err = g.retry(ctx, end, err, remote.Denied, attempt)
 	}
 	switch {
 	case err != nil && ctx.Err() == nil:
@@ -134,9 +134,6 @@ func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string)
 	}
 	return r, err
 }
-
-// isRefusal reports whether a host has refused a login, so that another attempt would fail too.
-func isRefusal(err error) bool { return remote.Refused(err) && !remote.Temporary(err) }
 
 // retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.
 func (g *Guard) retry(ctx context.Context, end time.Time, err error, isFinal func(error) bool, attempt func() error) error {
@@ -207,7 +204,7 @@ func lockedOut(h *Host, err error) *LockoutError {
 	}
 	if errors.As(err, new(*remote.HostKeyError)) {
 		v.Status = tfhosts.HostKeyChanged
-	} else if isRefusal(err) {
+	} else if remote.Denied(err) {
 		v.Status = tfhosts.AuthFailed
 	}
 	return &LockoutError{v}

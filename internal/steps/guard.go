@@ -366,7 +366,7 @@ func (g *Guard) renew(ctx context.Context, h *Host, first time.Duration) {
 		limit := g.limitFor(h)
 		for wait := first; g.state().trial != "" && tfhosts.Sleep(ctx, wait) == nil; {
 			_, err := g.logIn(ctx, h, "renew", wholeSeconds(limit))
-			if wait = limit / 3; isRefusal(err) { // OpenSSH locks out clients that are refused too often
+			if wait = limit / 3; remote.Denied(err) { // OpenSSH locks out clients that are refused too often
 				wait = g.loginPause
 			} else if err != nil {
 				wait = min(wait, g.loginPause)

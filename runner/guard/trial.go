@@ -63,7 +63,7 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 	for range settleTries {
 		err := h.Step(ctx, op, limit, func(ctx context.Context) error { return o.follow(ctx, h, phase) })
 		switch {
-		case o.boot == "" && remote.Refused(err) && !remote.Temporary(err) && ctx.Err() == nil: // the switch has ended the session
+		case o.boot == "" && remote.Denied(err) && ctx.Err() == nil: // the switch has ended the session
 			until := time.Now().Add(h.Limits.Guard + h.Limits.Connect + remote.LoginPause) // by then, the host has rolled back
 			err = h.Step(ctx, op, limit, func(ctx context.Context) error { return h.AwaitLogin(ctx, until) })
 		case err != nil && (o.boot == "" || remote.Temporary(err) || ctx.Err() != nil):

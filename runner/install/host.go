@@ -130,5 +130,5 @@ func tryLogins(ctx context.Context, h *host.Host, logins []remote.Target, otherP
 
 // IsWrongUser reports whether the right host has refused a login, so that another user may get in.
 func IsWrongUser(err error) bool {
-	return remote.Refused(err) && !remote.Temporary(err) && !errors.As(err, new(*remote.HostKeyError))
+	return remote.Denied(err) && !errors.As(err, new(*remote.HostKeyError))
 }
