@@ -20,7 +20,7 @@ func TestVMOtherCasesOfTheBootGuard(t *testing.T) {
 		if m.loader == fleettest.GRUB {
 			m.row(t, "garbage kernel", func(*testing.T) { m.rollsBack(fleettest.GarbageKernel, 0, "invalid magic number") })
 			m.row(t, "dead network", func(*testing.T) { m.hasNoNetwork() })
-			m.row(t, "two bad systems", func(*testing.T) { m.survivesTwoBadSystems() })
+			m.row(t, "two systems that panic", func(*testing.T) { m.survivesTwoBadSystems() })
 		} else {
 			m.row(t, "initrd without a disk", func(*testing.T) { m.findsNoDisk() })
 			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })

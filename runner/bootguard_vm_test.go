@@ -86,28 +86,26 @@ func (m machine) wantBootsAgain(system string) {
 	}
 }
 
+// onEachLoader starts a machine for each loader at once. With t.Parallel, they would start after all other tests, and end alone.
 func onEachLoader(t *testing.T, run func(t *testing.T, m machine)) {
 	t.Parallel()
-	for _, loader := range []fleettest.Loader{fleettest.SystemdBoot, fleettest.GRUB} {
-		t.Run(string(loader), func(t *testing.T) {
-			t.Parallel()
-			run(t, newMachine(t, loader))
-		})
-	}
+	loaders := []fleettest.Loader{fleettest.SystemdBoot, fleettest.GRUB}
+	tfhosts.Each(len(loaders), len(loaders), func(i int) {
+		t.Run(string(loaders[i]), func(t *testing.T) { run(t, newMachine(t, loaders[i])) })
+	})
 }
 
+// Each loader meets a kernel that panics, and a good one. What the other rows test does not depend on the loader.
+// TestVMOtherCasesOfTheBootGuard runs them with the other one.
 func TestVMBootGuard(t *testing.T) {
 	onEachLoader(t, func(t *testing.T, m machine) {
-		m.row(t, "panic", func(*testing.T) {
-			m.rollsBack(fleettest.Panics, 0, "Kernel panic")
-		})
-		// What these rows test does not depend on the loader. TestVMOtherCasesOfTheBootGuard runs each with the other one.
 		if m.loader == fleettest.GRUB {
+			m.row(t, "panic", func(*testing.T) { m.rollsBack(fleettest.Panics, 0, "Kernel panic") })
 			m.row(t, "initrd without a disk", func(*testing.T) { m.findsNoDisk() })
 			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })
 		} else {
 			m.row(t, "dead network", func(*testing.T) { m.hasNoNetwork() })
-			m.row(t, "two bad systems", func(*testing.T) { m.survivesTwoBadSystems() })
+			m.row(t, "two systems that panic", func(*testing.T) { m.survivesTwoBadSystems() })
 		}
 		m.row(t, "good kernel", func(*testing.T) { m.keepsGoodKernel() })
 	})

@@ -74,6 +74,14 @@ func newLiarRig(t *testing.T) *liarRig {
 	r.runner = map[string]any{"parallelism": 48, "unguarded_reboot": true, "limits": map[string]any{"steady": 1, "connect": 60, "command": 120}}
 	r.old, r.new = r.build(fleettest.ClosureSpec{Version: "1"}), r.build(fleettest.ClosureSpec{Version: "2"})
 
+	// This ssh has no configuration, so it is not asked about each of hundreds of liars.
+	tools := t.TempDir()
+	const ssh = "#!/bin/sh\ncase $* in *tf-hosts.invalid) exit 1 ;; esac\nPATH=${PATH#*\"${0%/*}\":} exec ssh \"$@\"\n"
+	if err := os.WriteFile(filepath.Join(tools, "ssh"), []byte(ssh), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	r.environ = append(r.environ, "PATH="+tools+":"+os.Getenv("PATH"))
+
 	r.marker = filepath.Join(r.dir, "marker")
 	command := filepath.Join(r.dir, "command")
 	if err := os.WriteFile(command, []byte("#!/bin/sh\n: >"+r.marker+"\n"), 0o700); err != nil {

@@ -38,11 +38,12 @@ import (
 // OpenTofu, and what OpenTofu starts.
 func processes(dir string, stop <-chan struct{}) map[string]string {
 	seen, since := map[string]string{}, map[string]time.Time{}
-	self, _ := os.Executable() // "" matches no process
+	hasEnvironment := map[string]string{} // by process: the command line for which it was read
+	self, _ := os.Executable()            // "" matches no process
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		procs, err := filepath.Glob("/proc/[0-9]*")
+		procs, err := processDirs()
 		if err != nil {
 			return seen
 		}
@@ -62,13 +63,16 @@ func processes(dir string, stop <-chan struct{}) map[string]string {
 			}
 			argv := strings.ReplaceAll(string(b), "\x00", " ")
 			seen["argv "+argv] = argv
+			if hasEnvironment[proc] == argv {
+				continue
+			}
 			exe, err := os.Readlink(filepath.Join(proc, "exe"))
 			cwd, cerr := os.Readlink(filepath.Join(proc, "cwd"))
 			if err != nil || cerr != nil || exe == self || !strings.HasPrefix(cwd, filepath.Join(dir, "work")) && cwd != filepath.Join(dir, "circuits") {
 				continue
 			}
 			if environ, err := os.ReadFile(filepath.Join(proc, "environ")); err == nil {
-				seen["environment of "+argv] = string(environ)
+				seen["environment of "+argv], hasEnvironment[proc] = string(environ), argv
 			}
 		}
 		select {
@@ -77,6 +81,22 @@ func processes(dir string, stop <-chan struct{}) map[string]string {
 		case <-tick.C:
 		}
 	}
+}
+
+// processDirs returns the directory of each process. It is much cheaper than filepath.Glob.
+func processDirs() (dirs []string, err error) {
+	proc, err := os.Open("/proc")
+	if err != nil {
+		return nil, err
+	}
+	defer proc.Close()
+	names, err := proc.Readdirnames(0)
+	for _, name := range names {
+		if '0' <= name[0] && name[0] <= '9' {
+			dirs = append(dirs, "/proc/"+name)
+		}
+	}
+	return dirs, err
 }
 
 // marks has the secrets of the circuit below, by their names in it.
