@@ -74,8 +74,14 @@ func fakeSwitches() []fakeSwitch {
 			settings: tfhosts.NodeSettings{Health: []tfhosts.HealthCheck{{Name: "web", TCP: "127.0.0.1:9", Retries: new(int)}}},
 		},
 		{
-			name: "the health check is good when the guard is over", want: tfhosts.RolledBack, hint: "runner.limits.guard",
-			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 2}, Health: []tfhosts.HealthCheck{{Name: "slow", Command: []string{"sleep", "4"}}}},
+			name: "the health check takes longer than the guard", want: tfhosts.Deployed,
+			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 15}, Health: []tfhosts.HealthCheck{{Name: "slow", Command: []string{"sleep", "17"}, Timeout: 50}}},
+		},
+		{
+			name: "no renewal arrives during a slow health check", want: tfhosts.RolledBack, hint: "runner.limits.guard",
+			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 2}, Health: []tfhosts.HealthCheck{{
+				Name: "slow", Command: []string{"sh", "-c", "for d in /run/tf-hosts-run.*; do ln -sfn /dev/null $d/renewed; done; sleep 6"},
+			}}},
 		},
 		{
 			name: "the deployer's key is refused", behaviour: activate(fleettest.Behaviour{Shell: "mv /root/.ssh/authorized_keys /root/.ssh/away"}),

@@ -275,7 +275,7 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 	} else if o.TrialBoot != "" {
 		f.hint = "fix the system and apply again; to see the journal of the failed boot: " + h.SSHRoot("journalctl --boot="+o.TrialBoot)
 	}
-	if o.Rejected != nil && !strings.Contains(o.Reason, strings.Join(strings.Fields(o.Rejected.Error()), " ")) {
+	if o.Rejected != nil && o.Kind != guard.Rejected {
 		f.err = fmt.Errorf("%w: %w", f.err, o.Rejected)
 	}
 	if len(h.Keys) > 0 {

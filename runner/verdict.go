@@ -273,11 +273,11 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 			break
 		}
 		explainRollback(h, o, f)
-		if a.OnlyKeys || strings.HasPrefix(o.Reason, "a key ") {
+		if a.OnlyKeys || o.Kind == guard.KeyFailed {
 			f.hint = "correct the key and apply again; to see what the host has logged: " + h.SSHRoot("journalctl --boot --lines=200")
-		} else if v.Rollback && len(o.Cause) > 0 && strings.HasPrefix(o.Reason, "the activation script") {
+		} else if v.Rollback && len(o.Cause) > 0 && o.Kind == guard.ScriptFailed {
 			f.hint = "fix the error above; if the host has lost a key, bring it back with an apply first, because a rollback sends none"
-		} else if late := lateKeys(a.Keys); len(late) > 0 && strings.Contains(o.Reason, "did not end within") {
+		} else if late := lateKeys(a.Keys); len(late) > 0 && o.Kind == guard.TimedOut {
 			f.hint = "these keys arrive only after the switch: " + strings.Join(late, " ") +
 				`; if a service waits for one, set its "when" to "before", or its uploadAt to "pre-activation"`
 		}
@@ -322,7 +322,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	case "not_started":
 		f.err = fmt.Errorf("the activation could not be started; nothing was changed: %s", o.Reason)
 		f.hint = "see the log on the host: " + h.SSHRoot("cat "+guard.SavedLog)
-		if o.Record == "" || strings.HasSuffix(o.Reason, "could not be written") {
+		if o.Kind == guard.Unwritable {
 			f.hint = "check whether the disk of the host is full: " + h.SSHRoot("df --output=file,avail,iavail /nix/var /run")
 		}
 	case "unread":
@@ -356,9 +356,9 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	journal := h.SSHRoot("journalctl --boot --priority=warning --lines=50")
 	unhealthy, isUnhealthy := errors.AsType[*health.Error](o.Rejected)
 	switch {
-	case strings.Contains(o.Reason, "did not activate the system"):
+	case o.Kind == guard.Hollow:
 		f.hint = "the host has the system as it was built, so the build is wrong; look for damaged inputs on the machine that built it: nix-store --verify --check-contents"
-	case strings.HasPrefix(o.Reason, "the host restarted"):
+	case o.Kind == guard.Restarted:
 		f.hint = "apply again; if it was not a power cut or somebody's reboot, see the end of the last boot: " + h.SSHRoot("journalctl --boot=-1 --lines=50")
 	case loaderFailed(o) && !h.Settings.InstallBootloader:
 		f.hint = "fix the error of the boot loader above; if the loader is missing or damaged, apply with --install-bootloader"
@@ -369,11 +369,11 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 		}
 	case o.Late:
 		f.err = fmt.Errorf("%w; the health checks passed, but too late", f.err)
-		f.hint = fmt.Sprintf("the new login and the health checks took longer than %s; to allow more time, raise runner.limits.guard", h.Limits.Guard)
+		f.hint = fmt.Sprintf("the host has heard nothing from tf-hosts for %s; if your link has such gaps, raise runner.limits.guard", h.Limits.Guard)
 	case errors.Is(o.LoginFailed, remote.ErrAuth):
 		user := h.Node.Username
 		f.hint = "the new system refuses the login of " + user + ": add your public key to users.users." + user + ".openssh.authorizedKeys.keys"
-	case strings.HasPrefix(o.Reason, "no confirmation"):
+	case o.Kind == guard.Unconfirmed:
 		if o.LoginFailed != nil {
 			f.err = fmt.Errorf("%w; tf-hosts could not log in to the new system: %w", f.err, o.LoginFailed)
 		}

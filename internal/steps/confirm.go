@@ -53,7 +53,7 @@ func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error)
 		return
 	}
 	last := hosts[len(hosts)-1]
-	limit := g.limitFor(last)
+	limit := g.deadlineFor(last).Limit
 	var r report
 	attempt := func() (err error) {
 		for _, h := range hosts[:len(hosts)-1] {
@@ -93,7 +93,7 @@ const rollbackLimit = 2 * time.Minute
 func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 	g.pause()
 	h := hosts[len(hosts)-1]
-	limit := g.limitFor(h)
+	limit := g.deadlineFor(h).Limit
 	if g.state().trial == "" && g.state().lockout == nil {
 		g.update(func() { g.lockout = lockedOut(h, reason) })
 		return

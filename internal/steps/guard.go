@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Guard keeps steps from locking tf-hosts out of one machine. Before a change that the login depends on (guarded.go), the
@@ -64,11 +63,8 @@ func (g *Guard) update(change func()) {
 	change()
 }
 
-// defaultConfirmAfter is also the default of runner.limits.guard.
-const defaultConfirmAfter = 90 * time.Second
-
-func (g *Guard) limitFor(h *Host) time.Duration {
-	return cmp.Or(g.state().limit, h.cfg.ConfirmAfter, defaultConfirmAfter)
+func (g *Guard) deadlineFor(h *Host) remote.Deadline {
+	return remote.Deadline{Limit: cmp.Or(g.state().limit, h.cfg.ConfirmAfter, remote.DefaultDeadline), LoginPause: g.loginPause}
 }
 
 // guarded runs the change or the removal of a step, on trial if the login may depend on it.
@@ -222,9 +218,9 @@ func (g *Guard) save(ctx context.Context, h *Host, s *Step, title string, items 
 	if own := s.Args.Text(attrConfirmAfter); CheckConfirmAfter(own) == "" {
 		g.update(func() { g.limit = max(g.limit, time.Duration(s.seconds(attrConfirmAfter))*time.Second) })
 	}
-	limit := g.limitFor(h)
-	r, err := g.ask(ctx, h, "save", rand.Text(), wholeSeconds(limit), strings.Join(lines, "\n"), title, flag(later, s.mark()))
-	g.renew(ctx, h, limit/3)
+	deadline := g.deadlineFor(h)
+	r, err := g.ask(ctx, h, "save", rand.Text(), wholeSeconds(deadline.Limit), strings.Join(lines, "\n"), title, flag(later, s.mark()))
+	g.renew(ctx, h, deadline.Interval())
 	if errors.As(err, new(*ScriptError)) {
 		return fmt.Errorf("%w; nothing was changed. Make room on the disk, or turn the guard off", err)
 	} else if err != nil {
@@ -360,25 +356,18 @@ func wholeSeconds(d time.Duration) string { return strconv.Itoa(int(d / time.Sec
 // renew logs in after first, and then regularly, to give the trial more time. It goes on in the background until pause.
 func (g *Guard) renew(ctx context.Context, h *Host, first time.Duration) {
 	g.pause()
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var running sync.WaitGroup
-	running.Go(func() {
-		limit := g.limitFor(h)
-		for wait := first; g.state().trial != "" && tfhosts.Sleep(ctx, wait) == nil; {
-			_, err := g.logIn(ctx, h, "renew", wholeSeconds(limit))
-			if wait = limit / 3; remote.Denied(err) { // OpenSSH locks out clients that are refused too often
-				wait = g.loginPause
-			} else if err != nil {
-				wait = min(wait, g.loginPause)
-			}
+	if g.state().trial == "" {
+		return
+	}
+	deadline := g.deadlineFor(h)
+	stop := deadline.Renew(ctx, first, func(ctx context.Context) error {
+		_, err := g.logIn(ctx, h, "renew", wholeSeconds(deadline.Limit))
+		if g.state().trial == "" {
+			return remote.ErrDecided
 		}
+		return err
 	})
-	g.update(func() {
-		g.stopRenewing = func() {
-			cancel()
-			running.Wait()
-		}
-	})
+	g.update(func() { g.stopRenewing = stop })
 }
 
 // pause stops renewing the trial.

@@ -1,6 +1,59 @@
-# Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection
-# ends. systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, deployer.sh, launch.sh, keys.sh, entries.sh and
-# boot.sh come before this text.
+# Activates a NixOS system. This runs on the host in a systemd unit of its own, so it goes on if the deployer's connection ends.
+#
+# An activation goes through phases. Except for confirm and committed, each is on the disk before its change begins, so "settle" knows
+# after a kill or a power cut what there is to complete or to undo. TestTransitions has a case for each row.
+#
+#   FROM       TO         WHEN
+#   start      end        the host is locked, the checks fail, or another run has activated the system meanwhile
+#   start      test       the system gets a trial by a switch
+#   start      arm        the system gets a trial by a boot
+#   start      profile    there is no guard, or the action is boot
+#   start      set        the checks allow only a boot
+#   start      back       the same, but a key cannot be written
+#
+#   test       confirm    the system runs, and its units are well enough
+#   test       set        nobody has to confirm it, or only a boot can start it
+#   test       committed  nobody has to confirm it, and the action is test or keys
+#   test       end        nothing was activated
+#   test       back       the switch or units have failed, or the activation was killed
+#
+#   arm        trial      both boot entries are written
+#   arm        end        they cannot be written
+#   arm        back       the host has restarted
+#   trial      booted     the deployer has logged in to the new boot
+#   trial      end        nobody has rebooted the host
+#   trial      back       the new system did not boot, or nobody has logged in
+#   booted     confirm    the boot has ended, and its units are well enough
+#   booted     back       the activation script or units have failed
+#
+#   confirm    set        the deployer has confirmed the system
+#   confirm    committed  the same, and the action is test or keys
+#   confirm    back       the deployer has rejected it, the deadline has passed, or the activation was killed
+#   set        boot       the profile is set
+#   set        back       it cannot be set
+#   boot       committed  the boot default is set
+#   boot       set        the activation was killed, and the new system still runs
+#   boot       back-boot  it cannot be set, or the host has restarted into the old system
+#   committed  end        always
+#
+#   profile    switch     the profile is set
+#   profile    back       it cannot be set
+#   switch     end        the switch has succeeded, or has activated nothing
+#   switch     set        only a boot can start the system
+#   switch     back-boot  the switch or units have failed, or the activation was killed
+#
+#   back       end        the running system and the profile are restored, or cannot be
+#   back       back-boot  the host has left a trial boot; see below
+#   back-boot  end        the boot default is restored too, or cannot be
+#
+# Three rules apply to every phase:
+#
+#   - If the host has restarted into the new system, and that is its profile, the activation ends as deployed.
+#   - With keys, each success passes through committed, from which on the new keys stay.
+#   - After a failed trial boot, back-boot replaces back if the system that the host returns to is not its profile and boot default.
+#
+# systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, deployer.sh, launch.sh, keys.sh, entries.sh and boot.sh come
+# before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD
 #
@@ -19,7 +72,7 @@
 #   install                                     1 if the boot loader is installed again, also by a rollback
 #   who deployer                                the run, and how to recognise its process
 #   details                                     the JSON for the history
-#   guard limit check units steady wait         times in seconds
+#   guard limit check units steady wait checks  times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
 #   failed_before                               profile, the boot default, the boot, and the failed units that stay as they are
 #   runs boots                                  what to run and to boot: the new system, or its specialisation with the
@@ -27,7 +80,7 @@
 #   oldbase                                     the old system, or its parent if it is a specialisation
 #   phase                                       how far the activation has come
 #   code failed_new                             exit code of the switch, and units that failed with it
-#   verdict                                     the result: WORD REASON
+#   verdict kind                                the result: WORD REASON; the kind of the reason
 #
 # The other files of the directory:
 #
@@ -35,12 +88,22 @@
 #   log journal                                 the output of the activation, and of the units that failed
 #   cause                                       the part of the log that led to a rollback, or with a failed script
 #   decision decided                            confirmed or expired, set once; the uptime when the host decided
+#   renewed                                     the uptime when the deployer last renewed the deadline
 #   why                                         why the deployer wants the host to roll back
 #   keyless                                     asks the deployer for the keys after a failed trial boot
 #   reader.* pipe.* read                        who waits for the result, and whether somebody has read it
 #
-# The phases with a guard are test, confirm, set, boot and committed. Without a guard they are profile and switch. A rollback
-# has the phase back, or back-boot if it has to restore the boot default, too.
+# A reason may begin with a kind in brackets, such as "[timeout]". The deployer chooses its hint by that, and never by the words. Kind in
+# guard.go lists them.
+#
+# Besides the keys, functions share only the variables that their comments name, and these:
+#
+#   began, status, logged, busy   of the last switch: its start, its exit code, where its output begins, and what has kept it waiting
+#   unchecked, patience           for the next switch: skip its checks, and the seconds to wait for another one
+#   locked, waited, entered       this process has the lock, the seconds until it got it, and the history has its entry
+#   default, invoked              before the switch: the boot default, and the last starts of the units
+#   placed, key_error, retried, returned   see keys.sh
+#   reason                        why commit has failed, or why the activation is settled
 #
 # The file BEFORE has the running system, and the units that had failed before that system was
 # activated. It stays until a deploy finds that no unit of the system has failed; see succeed.
@@ -70,6 +133,7 @@ unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' retur
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
 reserve() {
+	local room piece
 	room=$(stat -f -c '%a %S' /run) && [ $((${room% *} * ${room#* } >> 20)) -ge 64 ] && fallocate -l 20M "$RUN_SPARE" 2>/dev/null
 	for piece in 1 2 3 4 5 6 7 8 9 a b c d e f; do true >"$SPARE.$piece" || return; done
 	head -c 524288 /dev/urandom >"$SPARE.0"
@@ -94,6 +158,7 @@ $1 $2"
 
 # put is like note, but first saves the record on disk, and fails if it cannot.
 put() {
+	local saved
 	save "$@" || { spare && save "$@"; }
 	saved=$?
 	note "$@"
@@ -117,12 +182,17 @@ end_entry() { # $1 = the first word of the result
 }
 
 # finish ends the activation with a result.
-finish() {
+finish() { # $1 = WORD REASON
+	local word="${1%% *}" text="${1#* \[}"
+	if [ "$1" = "$word [$text" ]; then
+		note kind "${text%%\] *}"
+		set -- "$word ${text#*\] }"
+	fi
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
 	uncover
 	end_keys "$1"
-	[ -z "$fallback" ] || end_trial "${1%% *}"
-	[ -z "$oldboot" ] || end_entry "${1%% *}"
+	[ -z "$fallback" ] || end_trial "$word"
+	[ -z "$oldboot" ] || end_entry "$word"
 	put verdict "$1"
 	notify
 }
@@ -135,6 +205,7 @@ before_end() { clock && [ "$now" -lt "$end" ]; }
 
 # switching prints which process holds the lock of NixOS. A switch that finds the lock taken fails at once.
 switching() {
+	local pid unit command
 	pid=$(find /proc/[0-9]*/fd -lname /run/nixos/switch-to-configuration.lock 2>/dev/null | sed -n '1s|^/proc/\([0-9]*\)/.*|\1|p')
 	[ -n "$pid" ] || return
 	unit=$(sed -n 's|.*/\([^/]*[.][a-z]*\)$|\1|p' "/proc/$pid/cgroup" 2>/dev/null | head -n 1)
@@ -162,6 +233,7 @@ save_cause() { story | tail -n 20 | cut -b 1-4000 >"$D/cause"; }
 # drop_loader_leftover removes the file that an interrupted installer of systemd-boot has left, if the last switch has failed
 # because of it. Otherwise, all later ones would fail too.
 drop_loader_leftover() {
+	local leftover
 	leftover=$(output | sed -n "s|^FileExistsError: .* '\(/.*/loader/loader[.]tmp\)'\$|\1|p")
 	[ -f "$leftover" ] && rm -f "$leftover" && echo "removed $leftover, which an interrupted installation has left"
 }
@@ -173,6 +245,7 @@ drop_loader_leftover() {
 #
 # The switch does not inherit our lock, because a service that it leaves behind would keep holding it.
 stc() { # $1 = system, $2 = action, $3 = limit in seconds
+	local end other
 	clock
 	busy='' end=$((now + patience))
 	while :; do
@@ -202,17 +275,18 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 
 # ended describes how a switch failed. BusyBox's timeout uses 143.
 ended() { # $1 = what failed, $2 = its exit code
+	local jobs unit state
 	case $2 in
 	124 | 137 | 143)
 		jobs=$(systemctl list-jobs --no-legend --no-pager --full 2>/dev/null |
 			while read -r _ unit _ state; do [ "$state" != running ] || echo "$unit"; done | paste -sd' ')
-		echo "$1 did not end within $limit s${jobs:+; systemd is still busy with $jobs}"
+		echo "[timeout] $1 did not end within $limit s${jobs:+; systemd is still busy with $jobs}"
 		;;
 	*)
 		if printed 'Pre-switch checks failed'; then
 			echo "$1 was refused by the system's pre-switch checks"
 		elif script_failed; then
-			echo "the activation script failed$(story | sed -n "s/.*Activation script snippet \('.*'\) failed.*/ in its snippet \1/p")"
+			echo "[script] the activation script failed$(story | sed -n "s/.*Activation script snippet \('.*'\) failed.*/ in its snippet \1/p")"
 		else
 			echo "$1 failed with exit code $2"
 		fi
@@ -220,16 +294,16 @@ ended() { # $1 = what failed, $2 = its exit code
 	esac
 }
 
-# lock waits for other activations of the host. i is how many seconds it waited.
+# lock waits for other activations of the host, and sets waited to the seconds that this took.
 lock() { # $1 = seconds to wait at most
 	# Anyone who can open the lock file can hold the lock, so only root may.
 	[ -e "$LOCK" ] || (umask 077 && true >>"$LOCK")
 	command exec 9>>"$LOCK" || return 2 # exec alone would end the script
-	i=0
+	waited=0
 	until flock -n 9; do
-		[ "$i" -ge "$1" ] && return 1
+		[ "$waited" -ge "$1" ] && return 1
 		sleep 1
-		i=$((i + 1))
+		waited=$((waited + 1))
 	done
 	locked=yes
 }
@@ -237,6 +311,7 @@ lock() { # $1 = seconds to wait at most
 set_profile() { nix-env -p "$P" --set "$new" || { spare && nix-env -p "$P" --set "$new"; }; }
 
 restore_profile() {
+	local g
 	g=$oldgen
 	[ "$(readlink "$P")" = "$g" ] && return
 	case $g in
@@ -252,6 +327,7 @@ restore_profile() {
 # drop_rejected deletes the generation of the new system. lanzaboote and Limine boot the newest generation, whichever system
 # installs them, and for the other loaders it would take the place of a good system in the menu.
 drop_rejected() {
+	local g link number
 	find_system "$olddefault" "$new"
 	[ "$base" != "$new" ] || return 0
 	g=${oldgen#system-} g=${g%-link}
@@ -279,6 +355,7 @@ restore_default() {
 # drop_unknown_units cleans up the lists of units that a killed switch had not started yet. Otherwise the old system would
 # try to start units of the new one.
 drop_unknown_units() { # $1 = system
+	local list unit template
 	for list in /run/nixos/start-list /run/nixos/restart-list /run/nixos/reload-list; do
 		[ -s "$list" ] || continue
 		while read -r unit; do
@@ -295,6 +372,7 @@ drop_unknown_units() { # $1 = system
 # revive_bus starts D-Bus and logind as the system $1 configures them, because no switch works without them. It then returns
 # to the files of the system that runs, so that the switch can see which units differ.
 revive_bus() {
+	local running
 	running=$(cur)
 	echo "starting D-Bus and logind with the configuration of $1"
 	timeout -k 5 "$limit" "$1/activate" </dev/null 7>&- 9>&-
@@ -327,6 +405,7 @@ restore_running() { # $1 = system
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
 # checks of the old system: a check that needs the network would fail exactly when the new system has cut the network.
 back() { # $1 = reason
+	local last ok
 	unchecked=1 patience=$limit
 	ln -s expired "$D/decision" 2>/dev/null
 	spare
@@ -341,7 +420,7 @@ back() { # $1 = reason
 		return
 	fi
 	ok=yes
-	echo "rolling back: $1"
+	echo "rolling back: ${1#\[*\] }"
 	if in_trial "$record"; then
 		leave_trial "$1"
 		return
@@ -378,10 +457,10 @@ commit() {
 	fi
 	[ "$(cur)" != "$runs" ] || unchecked=1 # its checks have passed
 	! waits_for_boot || place_keys pending || { reason=$key_error; return 1; }
-	put phase set || { reason="the record could not be written"; return 1; }
+	put phase set || { reason="[unwritable] the record could not be written"; return 1; }
 	[ -z "$fallback" ] || keep_trial || { reason="its boot entry could not be written"; return 1; }
 	set_profile || { reason="the profile could not be set"; return 1; }
-	put phase boot || { reason="the record could not be written"; return 1; }
+	put phase boot || { reason="[unwritable] the record could not be written"; return 1; }
 	stc "$boots" boot "$limit" || { reason=$(ended "making it the boot default" "$?"); return 1; }
 	note phase committed
 	return 0
@@ -405,6 +484,7 @@ remember() {
 # the next deploy of the same system reports the same units as new failures. Entries that start with "!" are managers of
 # users whose activation failed, because systemd does not list those as failed.
 succeed() {
+	local unit
 	if [ "$action" != boot ] && ! waits_for_boot && [ -e "$BEFORE.new" ]; then
 		for unit in $failed_new; do
 			case $unit in user@*) echo "!$unit" ;; esac
@@ -428,7 +508,7 @@ reload() {
 # settle ends an activation whose process is gone. The caller holds the lock.
 settle() { # $1 = reason
 	reload || return 0
-	[ -z "$oldboot" ] || [ -n "$fallback" ] || same_boot || set -- "the host restarted during the activation"
+	[ -z "$oldboot" ] || [ -n "$fallback" ] || same_boot || set -- "[restarted] the host restarted during the activation"
 	if [ -z "$phase" ]; then
 		finish "not_started $1"
 		return
@@ -456,6 +536,7 @@ settle() { # $1 = reason
 # complaints prints the units that the switch could not start, and the managers of users whose activation failed. systemd
 # does not list these as failed.
 complaints() {
+	local what name
 	output |
 		sed -n -e '/ user unit /d' -e 's/^Failed to \(start\|restart\) \([^ :]*\).*/unit \2/p' \
 			-e 's/^warning: user activation for \(.*\) failed$/user \1/p' |
@@ -473,6 +554,7 @@ invocations() { ls -l /run/systemd/units 2>/dev/null; }
 # uneventful reports whether there is clearly nothing to wait for. It asks only about the services that have started since
 # observe, which is much cheaper than asking about all. The deployer asks about all of them afterwards.
 uneventful() {
+	local unit word
 	[ "$code" = 0 ] && [ "$policy" != rollback ] || return
 	case $invoked in *invocation:*) ;; *) return 1 ;; esac
 	unit=
@@ -492,6 +574,7 @@ uneventful() {
 
 # new_failures records the units that failed with the new system, and fails if there are none.
 new_failures() {
+	local bad unit
 	bad=
 	for unit in $failed $(complaints); do
 		among "$unit" "$failed_before $bad" || bad="$bad${bad:+ }$unit"
@@ -504,6 +587,7 @@ new_failures() {
 
 # choose_variants keeps the specialisations that the host runs and boots. A rollback returns to those that it has left.
 choose_variants() {
+	local left ran booted
 	find_system /run/current-system "$new"
 	note oldbase "$base"
 	[ "$action" != keys ] || note new "$base"
@@ -600,6 +684,7 @@ checked() {
 # deployer_survives fails with a result if the switch would stop the unit that runs tf-hosts. The switch and tf-hosts would
 # wait for each other until systemd kills tf-hosts, and nobody would confirm the system.
 deployer_survives() {
+	local vital stops unit
 	[ "$action" != boot ] || return 0
 	vital=$(deployer_units "$deployer") || { finish "not_started systemd does not answer"; return 1; }
 	[ -n "$vital" ] || return 0
@@ -625,7 +710,7 @@ deployer_survives() {
 # system does not run or because its units failed.
 activated() { # $1 = exit code
 	if [ "$(cur)" != "$runs" ]; then
-		back "the switch exited with code $1, but did not activate the system"
+		back "[hollow] the switch exited with code $1, but did not activate the system"
 	elif ! uneventful && ! watch_units; then
 		back "systemd does not answer"
 	elif new_failures && [ "$policy" = rollback ]; then
@@ -638,9 +723,9 @@ activated() { # $1 = exit code
 
 # plain activates the system without a guard.
 plain() {
-	put phase profile || { finish "not_started the record could not be written"; return; }
+	put phase profile || { finish "not_started [unwritable] the record could not be written"; return; }
 	set_profile || { back "the profile could not be set"; return; }
-	put phase switch || { back "the record could not be written"; return; }
+	put phase switch || { back "[unwritable] the record could not be written"; return; }
 	switch_with_keys "$action"
 	note code "$?"
 	case $code in
@@ -664,7 +749,7 @@ plain() {
 
 # guarded runs the new system on trial, and makes it the profile and the boot default only after the confirmation.
 guarded() {
-	put phase test || { finish "not_started the record could not be written"; return; }
+	put phase test || { finish "not_started [unwritable] the record could not be written"; return; }
 	switch_with_keys test
 	note code "$?"
 	case $code in
@@ -693,19 +778,26 @@ guarded() {
 	fi
 }
 
+# follow_renewal moves end, so that the deployer has $guard seconds from its last renewal.
+follow_renewal() {
+	local at
+	if { read -r at <"$D/renewed" && [ "$at" -gt $((end - guard)) ]; } 2>/dev/null; then end=$((at + guard)); fi
+}
+
 # await_decision commits the system on trial if the deployer confirms it in time, and otherwise rolls back.
 await_decision() {
-	note phase confirm || { back "the record could not be written"; return; }
+	local end
+	note phase confirm || { back "[unwritable] the record could not be written"; return; }
 	notify
 	listen host
 	clock
 	end=$((now + guard))
-	while uncover && [ ! -h "$D/decision" ] && before_end; do await $((end - now < 3 ? end - now : 3)); done
+	while uncover && [ ! -h "$D/decision" ] && follow_renewal && before_end; do await $((end - now < 3 ? end - now : 3)); done
 	# The first link counts, whether the host or the deployer made it.
 	[ -h "$D/decision" ] || { ln -s expired "$D/decision" 2>/dev/null && echo "$now" >"$D/decided"; }
 	if [ "$(readlink "$D/decision")" != confirmed ]; then
 		reason=$(cat "$D/why" 2>/dev/null)
-		back "${reason:-no confirmation within $guard s}"
+		if [ -n "$reason" ]; then back "[rejected] $reason"; else back "[unconfirmed] no confirmation within $guard s"; fi
 	elif commit; then
 		succeed
 	else
@@ -716,7 +808,7 @@ await_decision() {
 # done_meanwhile reports whether another activation has already activated the same system while this one waited for the
 # lock. A second switch would restart the services again.
 done_meanwhile() {
-	[ "$i" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ -z "$failed" ] && [ "$keys" != true ] && [ -z "$install" ] &&
+	[ "$waited" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ -z "$failed" ] && [ "$keys" != true ] && [ -z "$install" ] &&
 		find_system /run/current-system "$new" && [ "$base" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 
@@ -728,7 +820,7 @@ run)
 	lock "$wait"
 	case $? in
 	1) finish "locked $(cat "$LOCK" 2>/dev/null)"; exit 0 ;;
-	2) finish "not_started the host's lock could not be written"; exit 0 ;;
+	2) finish "not_started [unwritable] the host's lock could not be written"; exit 0 ;;
 	esac
 	printf '%s\n' "$who" >"$LOCK"
 	for other in "$COPIES"*; do
@@ -741,9 +833,9 @@ run)
 	if ! scan_units '*.service'; then
 		finish "not_started systemd does not answer"
 	elif done_meanwhile; then
-		finish "deployed by another run"
+		finish "deployed [meanwhile] by another run"
 	elif ! observe; then
-		finish "not_started the record could not be written"
+		finish "not_started [unwritable] the record could not be written"
 	elif may_try; then
 		arm
 	elif ! checked || ! deployer_survives; then

@@ -68,6 +68,7 @@ choose_home() {
 }
 
 was_installed() {
+	local link
 	for link in "$P"-*-link; do unwrap "$link" && [ "$base" = "$1" ] && return; done
 	return 1
 }
@@ -81,7 +82,7 @@ arm() {
 	note action switch && note runs "$boots" && note code 0 && note trialloader "$loader|$loader_file|$loader_entries"
 	note fallback "$(readlink -f /run/booted-system)" && note home "$(choose_home)"
 	if ! { ln -sfn "$fallback" "$ROOTS/fallback" && replace "$PROGRAM" <"$0" && put phase arm; }; then
-		finish "not_started the record could not be written"
+		finish "not_started [unwritable] the record could not be written"
 	elif ! write_fallback "$fallback" "$(fallback_parameters)" || [ "$(boot_default)" != "$fallback" ]; then
 		finish "not_started the boot entry of $fallback could not be made the default"
 	elif ! place_keys pending; then # the boot may need them, and so may the secrets of the initrd
@@ -106,7 +107,7 @@ resume() {
 	[ "$phase" = trial ] && in_trial "$record" || return 0
 	mkdir -p "${BOOTED%/*}" && true >"$BOOTED" && note trialboot "$boot" || return
 	[ ! -d "$D/keys" ] || note keys true
-	put phase booted || { back "the record could not be written"; return; }
+	put phase booted || { back "[unwritable] the record could not be written"; return; }
 	invoked='' unchecked=1
 	if ! place_keys pending; then # first, because units may be waiting for them
 		back "$key_error"
@@ -133,6 +134,7 @@ complete_activation() {
 # keep_trial makes the confirmed system the default before NixOS installs it, because the installer may first remove the
 # kernel of the fallback. If there is no room for both copies of the new kernel, the installer needs it more.
 keep_trial() {
+	local hash
 	find_entries && cancel_trial || return
 	if [ "$(room)" -gt "$(size_of "$boots")" ]; then
 		write_fallback "$boots" "$(fallback_parameters)"
@@ -161,14 +163,15 @@ leave_trial() { # $1 = reason
 # return_home changes the record, so that back restores the system home. Only the system of the newest generation is sure to
 # get a boot entry, whatever configurationLimit is.
 return_home() {
+	local previous
 	if [ -z "$trialboot" ]; then
 		previous=$(journalctl --boot=-1 --lines=1 --output=export --output-fields=_BOOT_ID 2>/dev/null | sed -n 's/^_BOOT_ID=//p')
 		[ "$previous" = "$(echo "$oldboot" | tr -d -)" ] || note trialboot "$previous"
 	fi
 	case $why:$phase in
-	:arm) note why "the host restarted before the trial" ;;
+	:arm) note why "[restarted] the host restarted before the trial" ;;
 	:trial) note why "the new system did not boot, or nobody could log in to it in time" ;;
-	:*) note why "the host restarted during the trial" ;;
+	:*) note why "[restarted] the host restarted during the trial" ;;
 	esac
 	trial_journal >"$D/journal" 2>/dev/null
 	restore_profile
@@ -183,6 +186,7 @@ return_home() {
 # prepare_home waits for what the way from the fallback to home needs: the keys that the reboot has removed, and the end of the
 # boot. A service that waits for its key would block the switch, and the installer reads the secrets of the initrd.
 prepare_home() {
+	local end
 	if [ "$haskeys" = true ] && run_keys back && run_keys end; then
 		true >"$D/keyless" && notify
 		clock
@@ -196,6 +200,7 @@ prepare_home() {
 # trial_journal prints the warnings of the trial, or else its last lines. Then follow the cause of its rollback and the last
 # lines of its failed units.
 trial_journal() {
+	local unit
 	[ -n "$trialboot" ] || return 0
 	set -- --boot="$(echo "$trialboot" | tr -d -)" --quiet --no-pager --no-hostname --output=short-monotonic
 	journalctl "$@" --priority=warning --lines=15 | grep . || journalctl "$@" --lines=10

@@ -22,6 +22,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
@@ -67,8 +68,10 @@ type Outcome struct {
 	//	no_result                                    the activation ended without a result
 	//	unread                                       somebody else has removed the result
 	Result string
-	// Reason is the rest of the result.
+	// Reason is the rest of the result. It is for people, except with stops_deployer (two units) and check_failed (an exit code).
 	Reason string
+	// Kind classifies Reason. It is empty if the reason needs no treatment of its own.
+	Kind Kind
 	// Old is the system that ran before, if it is known.
 	Old string
 	// FailedBefore are units that had failed before the activation, FailedNew those that failed
@@ -102,6 +105,22 @@ type Outcome struct {
 	phase  string // the last one in the record; see activate.sh
 	logged int    // the lines of the log that were read
 }
+
+// Kind is a code with which activate.sh classifies the reason for a result.
+type Kind string
+
+// The kinds of reasons.
+const (
+	KeyFailed    Kind = "key"         // a key could not be written
+	ScriptFailed Kind = "script"      // the activation script has failed
+	TimedOut     Kind = "timeout"     // a switch, a boot or a restart of units did not end
+	Hollow       Kind = "hollow"      // the switch has succeeded, but has not activated the system
+	Restarted    Kind = "restarted"   // the host has restarted in the middle
+	Unconfirmed  Kind = "unconfirmed" // the deadline has passed
+	Rejected     Kind = "rejected"    // a deployer has asked for the rollback, and the reason is its own
+	Unwritable   Kind = "unwritable"  // the record or the lock could not be written
+	Meanwhile    Kind = "meanwhile"   // another run has activated the system
+)
 
 // Succeeded reports whether the new system stays.
 func (o Outcome) Succeeded() bool {
@@ -157,7 +176,7 @@ func Activate(ctx context.Context, h *host.Host, a Activation, check func(contex
 		a.Begun()
 	}
 	o, err := wait(ctx, h, h.ID, a, check)
-	if o.Reason != "by another run" && (a.Goal != system.Boot || o.Rebooted) { // the first has no entry, and the second another verdict
+	if o.Kind != Meanwhile && (a.Goal != system.Boot || o.Rebooted) { // the first has no entry, and the second another verdict
 		h.Entry.Verdict = tfhosts.Status(o.Result)
 	}
 	return o, err
@@ -182,11 +201,16 @@ var (
 	waitBody string
 	//go:embed confirm.sh
 	confirmBody string
+	//go:embed renew.sh
+	renewBody string
 )
+
+// shebang allows "local", because the /bin/sh of NixOS is bash.
+const shebang = "#!/bin/sh\n# shellcheck disable=SC3043\n"
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte("#!/bin/sh\n" + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + system.DeployerFunctions +
+	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + system.DeployerFunctions +
 		launchFunction + keyFunctions + entryFunctions + bootFunctions + activateBody)
 }
 
@@ -211,10 +235,10 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
-			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0),
+			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0), "checks "+host.Seconds(health.Limit(h, tfhosts.HealthAfter)),
 			"install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
 		if err == nil && res.Code != 0 {
-			o = Outcome{Result: "not_started", Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
+			o = Outcome{Result: "not_started", Kind: Unwritable, Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
 		}
 		return err
 	})
@@ -248,7 +272,7 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	case o.state == "none":
 		o.Result = "unread"
 	case o.Result == "" && o.phase == "": // it writes the first phase before it changes anything
-		o.Result, o.Reason = "not_started", "its record could not be written"
+		o.Result, o.Kind, o.Reason = "not_started", Unwritable, "its record could not be written"
 	case o.Result == "":
 		o.Result = "no_result"
 	default:
@@ -261,17 +285,20 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	return o, nil
 }
 
-// confirm logs in over a new connection and runs the checks. Then it makes the host keep the new
+// confirm logs in over a new connection and runs the checks, for which it renews the deadline. Then it makes the host keep the new
 // system or roll back.
 func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.Context) error) error {
+	deadline := remote.Deadline{Limit: h.Limits.Guard}
+	renewal := time.Now().Add(deadline.Interval())
 	o.LoginFailed = h.Step(ctx, "activate.reconnect", h.Limits.Guard, h.LogInAgain)
 	if remote.Temporary(o.LoginFailed) {
 		return o.LoginFailed // the guard has expired, and the host cannot be reached
 	}
 	loggedIn, wrong := time.Now(), o.LoginFailed
 	if wrong == nil {
-		o.Checked = true
-		o.Rejected = check(ctx)
+		stop := deadline.Renew(ctx, time.Until(renewal), func(ctx context.Context) error { return renew(ctx, h, o.Record) })
+		o.Checked, o.Rejected = true, check(ctx)
+		stop()
 		wrong = o.Rejected
 	}
 	if wrong != nil {
@@ -280,6 +307,15 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 	}
 	refused, err := sendDecision(ctx, h, o.Record, "confirmed", "")
 	o.Late = refused.After(loggedIn)
+	return err
+}
+
+// renew makes the deadline of an activation begin again. It has a session of its own, because the end of ctx would close the shell that
+// the other steps share.
+func renew(ctx context.Context, h *host.Host, record string) error {
+	cmd := host.Command(system.RecordFunctions+renewBody, record)
+	cmd.Timeout = h.Limits.Command
+	_, err := h.Conn().Run(ctx, cmd) // the checks replace a lost connection
 	return err
 }
 
@@ -400,6 +436,8 @@ func (o Outcome) with(answer string) (Outcome, bool) {
 			o.Rebooted = true
 		case "verdict":
 			o.Result, o.Reason, _ = strings.Cut(value, " ")
+		case "kind":
+			o.Kind = Kind(value)
 		case "before":
 			o.FailedBefore = append(o.FailedBefore, value)
 		case "new":

@@ -3,6 +3,7 @@
 
 # run_keys runs a verb of keys.sh. After a reboot, the program exists only if a key has changed.
 run_keys() {
+	local program
 	[ "$keys" = true ] || return 0
 	for program in "$D/keys/keys.sh" "$TRIALS$record/keys.sh"; do
 		[ -e "$program" ] || continue
@@ -13,6 +14,7 @@ run_keys() {
 
 # place_keys writes the keys that are due, and sets placed to those that have changed. If it fails, key_error is the reason.
 place_keys() { # $1 = before, pending or after
+	local change
 	placed=
 	[ -d "$D/keys" ] || return 0
 	placed=$(run_keys "$1" 2>"$D/keys/errors")
@@ -24,7 +26,7 @@ place_keys() { # $1 = before, pending or after
 	done <<-END
 		$placed
 	END
-	[ "$1" = 0 ] || key_error="a key could not be written: $(tail -n 1 "$D/keys/errors")"
+	[ "$1" = 0 ] || key_error="[key] a key could not be written: $(tail -n 1 "$D/keys/errors")"
 	return "$1"
 }
 
@@ -35,6 +37,7 @@ switches() { [ "$action" != keys ] || [ "$(profile)" = "$new" ] || was_failing; 
 
 # switch_with_keys runs an action of the new system between its keys, and returns the exit code of the switch.
 switch_with_keys() { # $1 = test, switch or boot
+	local switched
 	clock
 	began=$now switched=0
 	if switches; then
@@ -79,6 +82,7 @@ revive_running() {
 
 # keys_after_switch writes the remaining keys, and restarts their units.
 keys_after_switch() {
+	local unit
 	if [ "$keys" != true ]; then
 		# shellcheck disable=SC2086 # one argument for each unit of await_users; activated finds out which have failed
 		[ -z "$retried" ] || timeout "$limit" systemctl restart -- $retried </dev/null 7>&- 9>&-

@@ -4,7 +4,7 @@ install_program() {
 }
 
 # launch runs "activate.sh $2" for the record $1 in a systemd unit whose input and output are not ours. The limits of the
-# unit are a last resort: they leave time for the switch, the guard, "boot", and a rollback with two more switches.
+# unit are a last resort: they leave time for the switch, the checks, "boot", and a rollback with two more switches.
 #
 # The unit is not ordered after any target. If somebody stops it, it rolls back, and that switch starts the targets. They would
 # wait for the end of the stop.
@@ -18,7 +18,7 @@ launch() {
 		-p DefaultDependencies=no -p Conflicts=shutdown.target -p Before=shutdown.target \
 		-p StandardInput=null -p "StandardOutput=append:$D/log" -p StandardError=inherit \
 		-p KillSignal=SIGKILL -p TimeoutStopSec=$((3 * limit + 120)) \
-		-p RuntimeMaxSec=$((5 * limit + guard + units + steady + 2 * wait + 600)) \
+		-p RuntimeMaxSec=$((5 * limit + guard + checks + units + steady + 2 * wait + 600)) \
 		-p "ExecStopPost=/bin/sh $D/activate.sh settle $1" \
 		/bin/sh "$D/activate.sh" "$2" "$1"
 }

@@ -353,11 +353,8 @@ func TestDeployerLearnsTheCauseOfARollback(t *testing.T) {
 	s := newStand(t)
 	s.behaviour("new", "[ $1 != test ] || { echo what went wrong; exit 3; }", "")
 	s.must(s.command("run").Run())
-	s.write("wait", system.RecordFunctions+"boot_id() { echo boot; }\n"+waitBody)
-	answer, err := sh(s.root+"/wait", "r", "0", "0", "", "test").Output()
-	s.must(err)
-	if o, complete := (Outcome{}).with(string(answer)); !complete || !slices.Contains(o.Cause, "what went wrong") {
-		t.Errorf("the cause is %q in the answer\n%s", o.Cause, answer)
+	if o := s.outcome(); !slices.Contains(o.Cause, "what went wrong") {
+		t.Errorf("the cause is %q", o.Cause)
 	}
 }
 

@@ -44,6 +44,7 @@ fi
 [ -z "$old" ] || say old "$oldbase"
 if [ "$state" = ended ]; then
 	say verdict "$verdict"
+	say kind "$kind"
 	for unit in $failed_new; do say new "$unit"; done
 	for unit in $failed_before; do say before "$unit"; done
 	[ ! -e "$D/cause" ] || sed 's/^/cause /' "$D/cause"

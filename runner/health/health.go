@@ -33,20 +33,13 @@ func (e *Error) Error() string { return strings.Join(e.Failed, "; ") }
 // Check runs all health checks of the node that are due before or after the activation, in
 // parallel, and returns their results. If some failed, the error is an *Error.
 func Check(ctx context.Context, h *host.Host, when string) ([]tfhosts.HealthResult, error) {
-	var due []tfhosts.HealthCheck
-	limit := time.Duration(0)
-	for _, c := range h.Settings.Health {
-		if w := cmp.Or(c.When, tfhosts.HealthAfter); w == when || w == tfhosts.HealthBoth {
-			due = append(due, c)
-			limit = max(limit, boundsOf(c).total+10*time.Second) // the commands on the host need time to end
-		}
-	}
+	due := dueAt(h, when)
 	if len(due) == 0 {
 		return nil, nil
 	}
 	results := make([]tfhosts.HealthResult, len(due))
 	errs := make([]error, len(due))
-	err := h.Step(ctx, "health."+when, limit, func(ctx context.Context) error {
+	err := h.Step(ctx, "health."+when, Limit(h, when), func(ctx context.Context) error {
 		var wg sync.WaitGroup
 		for i, c := range due {
 			wg.Go(func() {
@@ -65,6 +58,23 @@ func Check(ctx context.Context, h *host.Host, when string) ([]tfhosts.HealthResu
 		return results, err
 	}
 	return results, failureOf(ctx, h, due, results, errs)
+}
+
+func dueAt(h *host.Host, when string) (due []tfhosts.HealthCheck) {
+	for _, c := range h.Settings.Health {
+		if w := cmp.Or(c.When, tfhosts.HealthAfter); w == when || w == tfhosts.HealthBoth {
+			due = append(due, c)
+		}
+	}
+	return due
+}
+
+// Limit returns how long Check may take.
+func Limit(h *host.Host, when string) (limit time.Duration) {
+	for _, c := range dueAt(h, when) {
+		limit = max(limit, boundsOf(c).total+10*time.Second) // the commands on the host need time to end
+	}
+	return limit
 }
 
 // failureOf returns an *Error about the checks that have failed, or nil.

@@ -4,6 +4,7 @@ import (
 	"strconv"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -24,7 +25,7 @@ func limitsOf(l tfhosts.Limits) Limits {
 		Activate:     limit(l.Activate, 900),
 		Command:      limit(l.Command, 60),
 		Build:        limit(l.Build, 7200),
-		Guard:        limit(l.Guard, 90),
+		Guard:        limit(l.Guard, int(remote.DefaultDeadline.Seconds())),
 		BootGuard:    limit(l.BootGuard, 300),
 		Reboot:       limit(l.Reboot, 600),
 		Units:        limit(l.Units, 30),

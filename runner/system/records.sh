@@ -13,9 +13,9 @@ TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
 	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
-	guard=90 limit=900 check=60 units=30 steady=15 wait=600 # for a copy that a power cut has emptied
+	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
-	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' kind='' verdict=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
 	[ -e "$1" ] || return
 	while read -r key value; do
