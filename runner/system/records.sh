@@ -15,7 +15,9 @@ load_record() {
 	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
-	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' kind='' verdict=''
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
+	# shellcheck disable=SC2034 # for wait.sh
+	kind=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
 	[ -e "$1" ] || return
 	while read -r key value; do
