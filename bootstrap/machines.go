@@ -108,6 +108,13 @@ func (m *machineFile) mayDiffer(ctx context.Context, scope fleet.Scope) bool {
 	return err != nil || !m.known().MatchesState(body)
 }
 
+// gone returns the machines of the file that an earlier run has replaced. That run was killed before it wrote the file, or its file was
+// not committed.
+func (m *machineFile) gone(planned *tofu.Planned) []string {
+	changes, _ := m.known().Compare(planned) // addTo reports the error
+	return changes.Gone()
+}
+
 // addTo adds the changes of machines to a proposal, and what needs consent in its graph.
 func (m *machineFile) addTo(ctx context.Context, p *proposal.Proposal, s *systems) error {
 	changes, err := m.compare(ctx, p)

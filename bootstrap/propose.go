@@ -72,6 +72,9 @@ func (r *run) proposeGraph(ctx context.Context, scope fleet.Scope, earlier *appr
 		showsChanges := hasChanges && (hasFiles || r.Verb.Name != "plan")
 		return showsChanges || lacksNodes || earlier != nil && len(earlier.due.Changes) > 0 || r.HealthCheck != "" || r.machines.mayDiffer(ctx, scope)
 	}
+	if r.machines.mayChange(scope) {
+		how.goneMachines = r.machines.gone
+	}
 	if r.Verb.Name == "plan" {
 		how.text, how.unsaved = r.Stdout, !hasFiles && !lacksNodes
 	}

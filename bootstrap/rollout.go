@@ -181,7 +181,11 @@ func (o *rollout) scopeOf(ctx context.Context, todo []proposal.Change) (fleet.Sc
 // planStage plans a scope, and checks that this does the changes that are due.
 func (o *rollout) planStage(ctx context.Context, title string, scope fleet.Scope, due []proposal.Change, steps provider.Stage) (*proposal.Proposal, error) {
 	var text bytes.Buffer
-	planned, err := o.plan(ctx, planning{scope: scope, stage: steps, text: &text, needsDetails: func(hasChanges bool) bool { return hasChanges || len(due) > 0 }})
+	planned, err := o.plan(ctx, planning{
+		scope: scope, stage: steps, text: &text,
+		needsDetails: func(hasChanges bool) bool { return hasChanges || len(due) > 0 },
+		goneMachines: func(*tofu.Planned) []string { return o.approved.Machines.Gone() },
+	})
 	if err != nil {
 		_, unprinted := text.WriteTo(o.Stderr)
 		return nil, errors.Join(err, unprinted)

@@ -33,6 +33,8 @@ type planning struct {
 	unsaved bool
 	// needsDetails reports whether to read the plan, which takes seconds for 3000 steps. Nil always reads it.
 	needsDetails func(hasChanges bool) bool
+	// goneMachines returns the machines of the file that no longer exist, and whose steps the run is going to forget. It can be nil.
+	goneMachines func(*tofu.Planned) []string
 }
 
 func noDetails(bool) bool { return false }
@@ -68,7 +70,11 @@ func (g *graph) plan(ctx context.Context, how planning) (*tofu.Planned, error) {
 	if checksRemovals {
 		var doomed map[string]bool
 		if err == nil {
-			doomed = machines.Doomed(g.Setup, planned)
+			var gone []string
+			if how.goneMachines != nil {
+				gone = how.goneMachines(planned)
+			}
+			doomed = machines.Doomed(g.Setup, planned, gone...)
 		}
 		failed := err
 		if err = g.Steps.EndPlan(ctx, failed, doomed); err != nil && failed == nil && workspace.IsFile(o.Out) {

@@ -35,6 +35,8 @@ type Change struct {
 	Action, Detail string
 	// Loses are the addresses of the resources that are the old machine, if the plan destroys them.
 	Loses []string
+	// IsGone is set if an earlier run has replaced the machine of the file, or may have.
+	IsGone bool
 	// IsOurs is set for a machine that an earlier apply of this working directory has created.
 	IsOurs bool
 	// Host is the new address, or "" if it is not known yet.
@@ -53,6 +55,11 @@ func (c Change) EndsOld() bool {
 
 // Changes has changes by the name of their entry.
 type Changes map[string]Change
+
+// Gone returns the sorted names of the changes with IsGone.
+func (c Changes) Gone() []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(c), func(name string) bool { return !c[name].IsGone })
+}
 
 // Known is what a run knows about the machines before it plans.
 type Known struct {
@@ -121,7 +128,7 @@ func (k Known) compareEntry(planned *tofu.Planned, name string, entry outputEntr
 	case lost != nil:
 		return Change{Action: Replaced, Loses: lost}
 	case inFile && isNew && was == nil:
-		return Change{Action: Replaced, Detail: "the state lacks the old one; if that still exists, find the right state first"}
+		return Change{Action: Replaced, Detail: "the state lacks the old one; if that still exists, find the right state first", IsGone: true}
 	case !inFile && (isNew || mayBeNew && is == nil):
 		return Change{Action: Created}
 	case !inFile:
@@ -131,9 +138,9 @@ func (k Known) compareEntry(planned *tofu.Planned, name string, entry outputEntr
 		file.Port, file.Values, entry.ID, entry.Host = entry.Port, nil, cmp.Or(entry.ID, later), cmp.Or(entry.Host, later)
 		return Change{Action: Changed, Detail: strings.Join(append(differences(file, entry.Machine), "parts are known only after the apply"), ", ")}
 	case differences(file, entry.Machine) != nil:
-		return Change{Action: Changed, Detail: strings.Join(differences(file, entry.Machine), ", ")}
+		return Change{Action: Changed, Detail: strings.Join(differences(file, entry.Machine), ", "), IsGone: file.ID != entry.ID || wasInterrupted}
 	case wasInterrupted: // and the new machine has the same ID
-		return Change{Action: Changed, Detail: "it may have been replaced"}
+		return Change{Action: Changed, Detail: "it may have been replaced", IsGone: true}
 	}
 	return Change{}
 }

@@ -154,10 +154,14 @@ func vanished(s *tfhosts.Setup, planned *tofu.Planned) []string {
 	})
 }
 
-// Doomed returns the addresses of the hosts with steps whose machines a plan destroys, or that have vanished, as for provider.Stage.
-func Doomed(s *tfhosts.Setup, planned *tofu.Planned) map[string]bool {
+// Doomed returns the addresses of the hosts whose machines a plan destroys, or that have vanished, as for provider.Stage.
+// gone names further machines of the file.
+func Doomed(s *tfhosts.Setup, planned *tofu.Planned, gone ...string) map[string]bool {
 	doomed := map[string]bool{}
-	for _, name := range slices.Concat(tfhosts.SortedNames(Lost(s, planned)), vanished(s, planned)) {
+	for _, name := range slices.Concat(tfhosts.SortedNames(Lost(s, planned)), vanished(s, planned), gone) {
+		if m, inFile := s.Machines[name]; inFile {
+			doomed[provider.MachineAddress(m)] = true
+		}
 		for _, c := range planned.Others {
 			if _, key := fleet.CircuitOf(c); fleet.IsStep(c) && c.Before != nil && IsOn(s, name, key, c.Before["ssh"]) {
 				doomed[provider.Address(c.Before["ssh"])] = true

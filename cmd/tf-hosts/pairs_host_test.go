@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -108,5 +109,24 @@ func TestSlowKilledAfterAMachineWasDestroyed(t *testing.T) {
 	e.want(0, "apply")
 	e.removeHost("a2")
 	e.applyUntil(e.rig, "apply.done", []string{"apply", allowMachines})
+	e.converge("apply", allowMachines, "--reclaim-own-lock")
+}
+
+// The file has the key of the old machine, and the state has its steps. The new one answers at the same address.
+func TestSlowRefusedLoginOnAMachineThatIsReplaced(t *testing.T) {
+	t.Parallel()
+	e := newEstate(t, shape{fixedAddresses: true}, "a1")
+	e.want(0, "apply")
+	e.writeFile("infra/facts.tf", fmt.Sprintf("data \"conn3x_host\" \"a1\" {\nssh {\nhost = %q\nuser = \"root\"\nprivate_key_file = %q\n}\n}\n", e.host("a1").Addr(), e.fleet.KeyFile()))
+	e.want(0, "apply")
+	if _, err := e.host("a1").Shell(t.Context(), "rm /root/.ssh/authorized_keys"); err != nil {
+		t.Fatal(err)
+	}
+	if said := e.want(tfhosts.ExitFailed, "apply").stderr; !strings.Contains(said, "cannot log in") {
+		t.Errorf("a machine that stays must accept its login:\n%s", said)
+	}
+
+	e.replaceHost("a1")
+	e.applyUntil(e.rig, "machines.read", []string{"apply", allowMachines})
 	e.converge("apply", allowMachines, "--reclaim-own-lock")
 }

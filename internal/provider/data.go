@@ -65,11 +65,11 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 	if err != nil {
 		hasNoAddress := errors.Is(err, tfhosts.ErrNoMachine) // the settings of a node that is not selected were not read
 		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || remote.Refused(err) || hasNoAddress)
-		if !isLeftOut && !r.hosts.mayKeepLast(l, err) {
+		values = r.hosts.lastValues(at)
+		if !isLeftOut && !r.hosts.mayKeepLast(l, err) && (values == nil || !r.hosts.putsOffRefusal(l, err)) {
 			diags.fail("reading "+at.title(), err.Error())
 			return nil, diags
 		}
-		values = r.hosts.lastValues(at)
 		switch {
 		case r.hosts.stage.get().SkipsUnreachable, isLeftOut && hasNoAddress: // without a warning
 		case values == nil && !isLeftOut:

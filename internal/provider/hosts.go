@@ -250,7 +250,7 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	}
 	node, ok := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
 	if !ok {
-		target.HostKey = cmp.Or(target.HostKey, h.pinnedKey(l))
+		target.HostKey = cmp.Or(target.HostKey, h.cfg.Machines[h.machineAt(l)].HostKey)
 		return h.pool(""), target
 	}
 	if !l.values.Has("user") {
@@ -267,11 +267,11 @@ func (h *Hosts) reach(l login) (*remote.Pool, remote.Target) {
 	return node.Pool, target
 }
 
-// pinnedKey returns the host key that the file of the machines has for the address of a login, or "".
-func (h *Hosts) pinnedKey(l login) string {
-	for _, m := range h.cfg.Machines {
+// machineAt returns the name of the machine at the address of a login, or "".
+func (h *Hosts) machineAt(l login) string {
+	for name, m := range h.cfg.Machines {
 		if MachineAddress(m) == l.address() {
-			return m.HostKey
+			return name
 		}
 	}
 	return ""

@@ -68,21 +68,39 @@ func (h *Hosts) EndPlan(ctx context.Context, failed error, doomed map[string]boo
 	return cmp.Or(tfhosts.Interrupted(ctx, "while connecting to removed hosts"), errors.Join(errs...))
 }
 
+// putOff leaves a check to EndPlan, in place of an earlier one with the same name. It returns false if nobody is going to call that.
+func (r *removals) putOff(l login, name string, check func(context.Context) error) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.checks == nil {
+		return false
+	}
+	if r.checks[l.machine()] == nil {
+		r.checks[l.machine()] = map[string]removalCheck{}
+	}
+	r.checks[l.machine()][name] = removalCheck{l.address(), check}
+	return true
+}
+
+// putsOffRefusal reports whether err is a refused login to a machine of the setup, and EndPlan is going to report it. Only the whole plan
+// shows whether that machine is replaced, so that its login no longer matters.
+func (h *Hosts) putsOffRefusal(l login, err error) bool {
+	name := h.machineAt(l)
+	return remote.Refused(err) && name != "" && h.removals.putOff(l, "refusal", func(context.Context) error {
+		hint := tfhosts.Say("correct the ssh block, repair the login on the host, or leave it out with --skip-unreachable")
+		if errors.As(err, new(*remote.HostKeyError)) {
+			hint = tfhosts.Say(fmt.Sprintf(`if it was reinstalled, correct the host_key of %q in the file of the machines, and in the output "machines" if that has one`, name))
+		}
+		return tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("cannot log in to host %s: %w", l.address(), err))
+	})
+}
+
 // require fails the plan if a check of a login fails, with one error for each host.
 func (h *Hosts) require(ctx context.Context, l login, check func(context.Context) error) (diags diagnostics) {
 	if h.maySkip(l) {
 		return nil
 	}
-	h.removals.mu.Lock()
-	checks := h.removals.checks
-	if checks != nil {
-		if checks[l.machine()] == nil {
-			checks[l.machine()] = map[string]removalCheck{}
-		}
-		checks[l.machine()][l.key()] = removalCheck{l.address(), check}
-	}
-	h.removals.mu.Unlock()
-	if checks != nil || h.configured.late.Load() || !h.firstWarning("check "+l.key()) {
+	if h.removals.putOff(l, l.key(), check) || h.configured.late.Load() || !h.firstWarning("check "+l.key()) {
 		return nil
 	}
 	if err := check(ctx); err != nil && h.firstWarning("failed "+l.machine()) {
