@@ -134,14 +134,14 @@ func (y story) wholePath() []string { return strings.Fields("start " + y.path + 
 
 func TestTransitions(t *testing.T) {
 	t.Parallel()
-	var listed, told []string
+	var listed, tested []string
 	for _, row := range regexp.MustCompile(`(?m)^#   ([a-z-]+) +([a-z-]+)  +\w`).FindAllStringSubmatch(strings.Split(activateBody, "# usage:")[0], -1) {
 		listed = append(listed, row[1]+" → "+row[2])
 	}
 	for name, y := range stories() {
 		path := y.wholePath()
 		for i := range path[1:] {
-			told = append(told, path[i]+" → "+path[i+1])
+			tested = append(tested, path[i]+" → "+path[i+1])
 		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -157,8 +157,8 @@ func TestTransitions(t *testing.T) {
 		})
 	}
 	slices.Sort(listed)
-	slices.Sort(told)
-	if diff := cmp.Diff(listed, slices.Compact(told)); diff != "" {
+	slices.Sort(tested)
+	if diff := cmp.Diff(listed, slices.Compact(tested)); diff != "" {
 		t.Errorf("transitions (-in the table +with a test):\n%s", diff)
 	}
 }
