@@ -70,6 +70,8 @@ test-vm: ## Run the tests in virtual machines, with a real kernel and boot loade
 	@TF_HOSTS_REQUIRE_HOSTS=1 $(TEST) -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $(CORES) $(TESTFLAGS) \
 		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -ru | sed 's|^|./|')
 
+# The quick tests of these packages run scripts for hosts, in which the race detector sees nothing.
+test-race: PACKAGES = $(shell go list ./... | grep -Ev '/runner/(guard|install|system)$$')
 test-race: ## Run the quick tests with the race detector
 	@tools/deps race
 	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
