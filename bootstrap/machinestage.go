@@ -85,7 +85,14 @@ func (o *rollout) applyMachines(ctx context.Context, st schedule.Stage) (fleet.H
 	if err != nil {
 		return nil, err
 	}
-	return after.Hosts, m.follow(ctx, p.Machines, after)
+	if err := m.follow(ctx, p.Machines, after); err != nil || len(p.Machines.Gone()) == 0 {
+		return after.Hosts, err
+	}
+	// No note of this working directory may call these machines new. Without their old steps, they are met like any other.
+	if after, err = o.list(ctx, fleet.Scope{}); err != nil {
+		return nil, err
+	}
+	return after.Hosts, nil
 }
 
 // reloadSetup reads the setup again, with new connections. What the hosts have answered before may be about other machines.

@@ -130,3 +130,15 @@ func TestSlowRefusedLoginOnAMachineThatIsReplaced(t *testing.T) {
 	e.applyUntil(e.rig, "machines.read", []string{"apply", allowMachines})
 	e.converge("apply", allowMachines, "--reclaim-own-lock")
 }
+
+func TestSlowFreshRunnerMeetsAMachineOfAKilledRun(t *testing.T) {
+	t.Parallel()
+	e := newEstate(t, shape{fixedAddresses: true}, "a1", "a2")
+	e.want(0, "apply")
+	e.replaceHost("a1")
+	e.applyUntil(e.rig, "machines.read", []string{"apply", allowMachines})
+	e.want(0, "apply", "--on", "a2", "--reclaim-own-lock")
+	runner := e.with("BOOTSTRAP_STATE_DIR=" + t.TempDir())
+	e.wantDone(runner.want(0, "apply", allowMachines), "a1", "a2")
+	runner.want(0, "plan", "-detailed-exitcode")
+}

@@ -66,7 +66,11 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 		hasNoAddress := errors.Is(err, tfhosts.ErrNoMachine) // the settings of a node that is not selected were not read
 		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || remote.Refused(err) || hasNoAddress)
 		values = r.hosts.lastValues(at)
-		if !isLeftOut && !r.hosts.mayKeepLast(l, err) && (values == nil || !r.hosts.putsOffRefusal(l, err)) {
+		mayGoOn := isLeftOut || r.hosts.mayKeepLast(l, err)
+		if !mayGoOn && values != nil { // the plan may replace the machine
+			mayGoOn = r.hosts.removals.putOffRefusal(l, r.hosts.machineAt(l), err)
+		}
+		if !mayGoOn {
 			diags.fail("reading "+at.title(), err.Error())
 			return nil, diags
 		}

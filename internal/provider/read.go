@@ -152,7 +152,7 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 		if r.hosts.firstWarning(host) {
 			diags.warn(fmt.Sprintf("host %s cannot be read, so its steps keep their stored state", host), "Drift on this host is not detected.\n\n"+err.Error())
 		}
-	case r.hosts.putsOffRefusal(at.login, err):
+	case r.hosts.removals.putOffRefusal(at.login, r.hosts.machineAt(at.login), err):
 	case remote.Refused(err):
 		if r.hosts.firstWarning(host + " refuses") {
 			diags.fail("cannot log in to host "+host, err.Error()+"\n\nCorrect the ssh block, or repair the login on the host. To leave this host out, use --skip-unreachable.")

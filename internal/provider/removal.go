@@ -82,11 +82,10 @@ func (r *removals) putOff(l login, name string, check func(context.Context) erro
 	return true
 }
 
-// putsOffRefusal reports whether err is a refused login to a machine of the setup, and EndPlan is going to report it. Only the whole plan
-// shows whether that machine is replaced, so that its login no longer matters.
-func (h *Hosts) putsOffRefusal(l login, err error) bool {
-	name := h.machineAt(l)
-	return remote.Refused(err) && name != "" && h.removals.putOff(l, "refusal", func(context.Context) error {
+// putOffRefusal leaves a refused login to EndPlan if the host is the machine with this name, and reports whether it has done so. Only
+// the whole plan shows whether that machine is replaced, so that its login no longer matters.
+func (r *removals) putOffRefusal(l login, name string, err error) bool {
+	return remote.Refused(err) && name != "" && r.putOff(l, "refusal", func(context.Context) error {
 		hint := tfhosts.Say("correct the ssh block, repair the login on the host, or leave it out with --skip-unreachable")
 		if errors.As(err, new(*remote.HostKeyError)) {
 			hint = tfhosts.Say(fmt.Sprintf(`if it was reinstalled, correct the host_key of %q in the file of the machines, and in the output "machines" if that has one`, name))

@@ -29,9 +29,9 @@ func TestRenewalOfADeadline(t *testing.T) {
 					return row.answers[min(len(got), len(row.answers))-1]
 				})
 				interrupt()
-				time.Sleep(100 * time.Second)
+				time.Sleep(100 * time.Second) // the clock of synctest does not wait
 				stop()
-				time.Sleep(time.Hour)
+				time.Sleep(time.Hour) // no renewal may follow
 				if !slices.Equal(got, row.want) {
 					t.Errorf("renewed after %v seconds, want %v", got, row.want)
 				}

@@ -13,6 +13,7 @@ import (
 	"cmp"
 	"context"
 	_ "embed" // the scripts
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -315,7 +316,10 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 func renew(ctx context.Context, h *host.Host, record string) error {
 	cmd := host.Command(system.RecordFunctions+renewBody, record)
 	cmd.Timeout = h.Limits.Command
-	_, err := h.Conn().Run(ctx, cmd) // the checks replace a lost connection
+	res, err := h.Conn().Run(ctx, cmd) // the checks replace a lost connection
+	if err == nil && res.Code != 0 {
+		err = errors.New(host.Tail(res.Stderr, 3))
+	}
 	return err
 }
 

@@ -68,6 +68,15 @@ func (s *stand) keyFails() {
 	s.write("run/tf-hosts-run.r/keys/keys.sh", `case $2 in before | pending) exit 1 ;; esac`)
 }
 
+// activatedMeanwhile gives the stand the new system, and a lock that is taken at the first try.
+func (s *stand) activatedMeanwhile() {
+	for _, link := range []string{"/run/current-system", "/nix/var/nix/profiles/system-5-link"} {
+		s.must(os.Remove(s.root + link))
+		s.must(os.Symlink(s.store("new"), s.root+link))
+	}
+	s.write("nix/store/new/sw/bin/flock", "#!/bin/sh\n! mkdir @root@/tried 2>/dev/null\n")
+}
+
 // story is a way through the table at the top of activate.sh.
 type story struct {
 	path    string
@@ -104,6 +113,7 @@ func stories() map[string]story {
 		"killed in the commit": {path: "test confirm set boot set boot committed", word: "confirmed", before: killedOnce, verbs: "run settle", result: "deployed"},
 
 		"no lock":                   {prepare: func(s *stand) { s.must(os.Mkdir(s.root+"/run/tf-hosts.lock", 0o700)) }, result: "not_started", kind: Unwritable},
+		"another run was quicker":   {prepare: (*stand).activatedMeanwhile, result: "deployed", kind: Meanwhile},
 		"only a boot":               {path: "set boot committed", record: "inhibitor=boot", before: refuses, result: "reboot_pending"},
 		"only a boot, without keys": {path: "back", record: "inhibitor=boot", before: refuses, prepare: (*stand).keyFails, result: "rolled_back", kind: KeyFailed},
 
