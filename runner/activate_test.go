@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -99,8 +100,11 @@ func TestAnotherActivationHoldsTheHost(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "locked"})
-	b.shell("echo run-of-alice >/run/tf-hosts.lock; setsid flock /run/tf-hosts.lock sleep 600 >/dev/null 2>&1 </dev/null &")
-	b.shell("while flock --nonblock /run/tf-hosts.lock true; do sleep 0.1; done")
+	if err := b.host.WriteFile(t.Context(), "/run/hold", remote.LockFunctions+`lock_dir=/run/tf-hosts.lock
+try_lock other system && echo run-of-alice >"$lock_file" && sleep 600`, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b.shell("setsid sh /run/hold >/dev/null 2>&1 </dev/null & until grep -qs . /run/tf-hosts.lock/*; do sleep 0.1; done")
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 10, Guard: 1}}})
 	b.want(v, tfhosts.Locked, old)
 	if !strings.Contains(v.Sentence, "run-of-alice") {

@@ -148,14 +148,11 @@ var rootScript string
 // rootSystem protects the system on the host, and returns the paths of the closure that the host
 // does not have.
 func rootSystem(ctx context.Context, h *host.Host, path string, closure []nix.Path) ([]nix.Path, error) {
-	res, err := h.Run(ctx, rootScript, pathList(closure), path)
+	answer, err := h.Ask(ctx, rootScript, pathList(closure), path)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("adding a garbage collector root on the host: %w", err)
 	}
-	if res.Code != 0 {
-		return nil, fmt.Errorf("adding a garbage collector root on the host: %s", host.Tail(res.Stderr, 3))
-	}
-	missing, _ := choose(closure, strings.Fields(string(res.Stdout)))
+	missing, _ := choose(closure, answer.Words())
 	return missing, nil
 }
 
@@ -191,9 +188,10 @@ func pathList(paths []nix.Path) []byte {
 // download is copied afterwards.
 func substitute(ctx context.Context, h *host.Host, missing []nix.Path) error {
 	const script = `xargs -r -n 500 nix-store --realise --ignore-unknown --keep-going >/dev/null`
-	res, err := h.Run(ctx, script, pathList(missing))
-	if err == nil && res.Code != 0 {
-		h.Warn("substitute", "the host could not download all packages from its binary caches; copying the rest: "+host.Tail(res.Stderr, 1))
+	_, err := h.Ask(ctx, script, pathList(missing))
+	if host.ExitCode(err) != 0 {
+		h.Warn("substitute", "the host could not download all packages from its binary caches; copying the rest: "+err.Error())
+		return nil
 	}
 	return err
 }
@@ -262,7 +260,7 @@ func (r *Runner) send(ctx context.Context, h *host.Host, path string, missing []
 			continue
 		}
 		// Nix may fail after a complete copy.
-		if res, askErr := h.Run(ctx, `nix-store --check-validity "$1"`, nil, path); askErr == nil && res.Code == 0 {
+		if _, invalid := h.Ask(ctx, `nix-store --check-validity "$1"`, nil, path); invalid == nil {
 			return sent, nil
 		}
 		return sent, copyFailure(ctx, h, err, missing)
@@ -328,11 +326,7 @@ func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Pat
 		free = " (" + free + " free)"
 	}
 	f := &failure{status: tfhosts.CopyFailed, err: fmt.Errorf("the host's disk is full%s: %w", free, err), hint: freeSpace(h)}
-	res, err := h.Run(ctx, deletePartialScript, pathList(missing))
-	if err == nil && res.Code != 0 {
-		err = errors.New(host.Tail(res.Stderr, 3))
-	}
-	if err != nil {
+	if _, err := h.Ask(ctx, deletePartialScript, pathList(missing)); err != nil {
 		f.err = fmt.Errorf("%w; the incomplete copy could not be removed: %w", f.err, err)
 	}
 	return f
@@ -359,11 +353,12 @@ func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
 			return nil
 		})
 	}
-	res, err := h.RunCommand(ctx, cmd)
-	if err != nil || res.Code == 0 {
+	_, err = h.AskCommand(ctx, cmd)
+	failed, ok := errors.AsType[*host.ScriptError](err)
+	if !ok {
 		return err
 	}
-	log := nix.WithoutColours(string(res.Stderr))
+	log := nix.WithoutColours(string(failed.Stderr))
 	return &failure{
 		status: tfhosts.BuildFailed, err: fmt.Errorf("building %q on the host: %s", drv, cmp.Or(nix.FirstError(log), host.Tail([]byte(log), 1), "see the log above")),
 		log: tfhosts.LastLines(log, 20),
@@ -415,14 +410,14 @@ func checkSystem(ctx context.Context, h *host.Host, want system.Wanted, before s
 	if want.Goal != system.Test {
 		script += bootSpaceScript
 	}
-	res, err := h.Run(ctx, script, nil, want.Path, before.Specialisation, before.DefaultSpecialisation)
-	if err != nil {
-		return err
+	answer, err := h.Ask(ctx, script, nil, want.Path, before.Specialisation, before.DefaultSpecialisation)
+	if err == nil {
+		return checkFit(h, before, string(answer))
 	}
-	reason := host.Tail(res.Stdout, 1)
-	switch res.Code {
+	reason := host.Tail([]byte(answer), 1)
+	switch host.ExitCode(err) {
 	case 0:
-		return checkFit(h, before, string(res.Stdout))
+		return err
 	case 4:
 		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason), hint: "correct nixos_conf"}
 	case 5:

@@ -65,7 +65,7 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 		if err != nil {
 			return err
 		}
-		res, err := h.Run(ctx, `xargs -r nix-store --repair-path "$@" 2>&1 | tail -n 3`, []byte(strings.Join(others, "\n")), options...)
+		output, err := h.Ask(ctx, `xargs -r nix-store --repair-path "$@" 2>&1 | tail -n 3`, []byte(strings.Join(others, "\n")), options...)
 		if err == nil {
 			damaged, err = findDamaged(ctx, h, paths, drv) // Nix may report a repair that it has not made
 		}
@@ -78,7 +78,7 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 				tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String()
 		}
 		return &failure{
-			status: tfhosts.CopyFailed, hint: hint, log: tfhosts.LastLines(string(res.Stdout), 3),
+			status: tfhosts.CopyFailed, hint: hint, log: tfhosts.LastLines(string(output), 3),
 			err: fmt.Errorf("the host cannot download or build these damaged paths of its Nix store: %s; nothing was activated", someOf(damaged)),
 		}
 	})
@@ -104,18 +104,14 @@ func someOf(paths []string) string {
 
 // findDamaged returns the store paths that the host claims to be damaged. They can be any paths.
 func findDamaged(ctx context.Context, h *host.Host, paths []nix.Path, drv string) ([]string, error) {
-	res, err := h.Run(ctx, damagedScript, pathList(paths), drv)
+	answer, err := h.Ask(ctx, damagedScript, pathList(paths), drv)
+	if err == nil {
+		err = nix.CheckStorePaths(answer.Words()...)
+	}
 	if err != nil {
-		return nil, err
-	}
-	if res.Code != 0 {
-		return nil, fmt.Errorf("verifying the host's Nix store: %s", host.Tail(res.Stderr, 3))
-	}
-	damaged := strings.Fields(string(res.Stdout))
-	if err := nix.CheckStorePaths(damaged...); err != nil {
 		return nil, fmt.Errorf("verifying the host's Nix store: %w", err)
 	}
-	return damaged, nil
+	return answer.Words(), nil
 }
 
 // sendAgain replaces paths on the host with those of this machine.
@@ -130,10 +126,10 @@ func (r *Runner) sendAgain(ctx context.Context, h *host.Host, chosen []nix.Path)
 	}()
 	cmd := host.Command(repairScript, paths...)
 	cmd.Input, cmd.Timeout = in, host.Remaining(ctx)
-	res, err := h.Conn().Run(ctx, cmd)
+	_, err := host.AnswerOf(h.Conn().Run(ctx, cmd))
 	_ = in.Close()
-	if err == nil && res.Code != 0 {
-		err = fmt.Errorf("sending damaged paths again: %s", host.Tail(res.Stderr, 3))
+	if err != nil {
+		err = fmt.Errorf("sending damaged paths again: %w", err)
 	}
 	if writeErr := <-written; err != nil && writeErr != nil {
 		err = fmt.Errorf("%w; %w", err, writeErr)
@@ -148,17 +144,15 @@ func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before sys
 		boots = want.Path
 	}
 	err = h.Step(ctx, "copy.sync", h.Limits.Copy, func(ctx context.Context) error {
-		res, err := h.Run(ctx, syncScript, nil, before.BootID, boots)
-		switch {
-		case err != nil:
-			return err
-		case res.Code == 3:
+		files, err := h.Ask(ctx, syncScript, nil, before.BootID, boots)
+		if host.ExitCode(err) == 3 {
 			return errors.New("the host restarted during the copy, which may have damaged it; nothing was activated")
-		case res.Code != 0:
-			return fmt.Errorf("writing the system to the host's disk: %s", host.Tail(res.Stderr, 3))
 		}
-		if repaired = len(res.Stdout) > 0; repaired {
-			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+someOf(strings.Fields(string(res.Stdout))))
+		if err != nil {
+			return fmt.Errorf("writing the system to the host's disk: %w", err)
+		}
+		if repaired = files != ""; repaired {
+			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+someOf(files.Words()))
 		}
 		return nil
 	})

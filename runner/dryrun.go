@@ -20,25 +20,24 @@ func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Want
 	}
 	return h.Step(ctx, "activate.dry", h.Limits.Activate, func(ctx context.Context) error {
 		const script = `special=$3; specialise "$1"; timeout -k 5 "$2" "$variant/bin/switch-to-configuration" dry-activate </dev/null 2>&1`
-		res, err := h.Run(ctx, system.Systems+script, nil, want.Path, strconv.Itoa(host.TimeoutSeconds(ctx)), before.Specialisation)
-		if err != nil {
-			return err
-		}
-		output := strings.TrimSpace(string(res.Stdout))
+		answer, err := h.Ask(ctx, system.Systems+script, nil, want.Path, strconv.Itoa(host.TimeoutSeconds(ctx)), before.Specialisation)
+		output, code := strings.TrimSpace(string(answer)), host.ExitCode(err)
 		switch {
-		case host.TimedOut(res.Code):
+		case host.TimedOut(code):
 			return fmt.Errorf("dry-activate took too long, and the host stopped it: %w", context.DeadlineExceeded)
-		case res.Code != 0 && strings.Contains(output, "Could not acquire lock"):
+		case code != 0 && strings.Contains(output, "Could not acquire lock"):
 			return &failure{
 				status: tfhosts.Locked, log: tfhosts.LastLines(output, 20), err: errors.New("another switch-to-configuration is running on the host"),
 				hint: "wait until it has ended, then run the command again",
 			}
-		case res.Code != 0:
+		case code != 0:
 			return &failure{
 				status: tfhosts.CheckRefused, log: tfhosts.LastLines(output, 20),
-				err:  fmt.Errorf("dry-activate of the new system failed with exit code %d; nothing was changed", res.Code),
+				err:  fmt.Errorf("dry-activate of the new system failed with exit code %d; nothing was changed", code),
 				hint: "see why: " + h.SSHRoot(want.Path+"/bin/switch-to-configuration dry-activate"),
 			}
+		case err != nil:
+			return err
 		}
 		v.Status, v.Sentence = tfhosts.DryRun, "nothing was changed; the system is on the host"
 		v.Log = tfhosts.LastLines(output, len(output))

@@ -120,11 +120,12 @@ func unknownSystems(ctx context.Context, h *host.Host, s system.State, deployed 
 		return nil, nil
 	}
 	err = h.Step(ctx, "observe.known", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+knownScript, nil, append([]string{deployed}, asked...)...)
-		if err == nil && res.Code != 0 {
-			h.Warn("observe.known", "cannot record the system on the host: "+host.Tail(res.Stderr, 1))
+		answer, err := h.Ask(ctx, system.RecordFunctions+knownScript, nil, append([]string{deployed}, asked...)...)
+		unknown = slices.DeleteFunc(asked, func(path string) bool { return !slices.Contains(answer.Words(), path) })
+		if host.ExitCode(err) != 0 {
+			h.Warn("observe.known", "cannot record the system on the host: "+err.Error())
+			return nil
 		}
-		unknown = slices.DeleteFunc(asked, func(path string) bool { return !slices.Contains(strings.Fields(string(res.Stdout)), path) })
 		return err
 	})
 	return unknown, err

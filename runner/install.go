@@ -130,7 +130,7 @@ func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) e
 		}
 		return refuseInstall(olderHost(req, f.Age), request)
 	}
-	own, err := system.RunsDeployer(ctx, h)
+	own, err := h.RunsDeployer(ctx)
 	if own {
 		return refuseInstall("tf-hosts runs on this host", "install it from another machine")
 	}

@@ -113,10 +113,7 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact,
 	}
 	target.RetryRefused, target.NewMachine = true, true
 	refusals := 0
-	mayPass := func(err error) bool { // without a pin, the machine has no key to change to
-		return remote.Starting(err) && (target.HostKey != "" || !errors.As(err, new(*remote.HostKeyError)))
-	}
-	err = remote.Redial{While: mayPass}.Do(ctx, func() (err error) {
+	err = remote.Redial{While: target.MayBeNew}.Do(ctx, func() (err error) {
 		target.User = users[refusals%len(users)]
 		c, err = tryLogin(ctx, h, target)
 		if image := target; remote.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find

@@ -77,7 +77,7 @@ func canTry(ctx context.Context, h *host.Host, boot guard.Boot) (bool, error) {
 	}
 	own := false
 	if err := h.Step(ctx, "reboot.check", h.Limits.Command, func(ctx context.Context) (err error) {
-		own, err = system.RunsDeployer(ctx, h)
+		own, err = h.RunsDeployer(ctx)
 		return err
 	}); err != nil || own { // reboot refuses such a host
 		return false, err
@@ -216,14 +216,11 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 // reboot restarts the host, and returns the boot that it ends.
 func reboot(ctx context.Context, h *host.Host) (bootID string, _ error) {
 	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) error {
-		own, err := system.RunsDeployer(ctx, h)
-		if err != nil {
+		err := h.WithConn(ctx, func(conn *remote.Conn) (err error) {
+			bootID, err = conn.PrepareRestart(ctx, true)
 			return err
-		}
-		if own {
-			return errors.New("tf-hosts runs on this host, and would end before it has saved the state")
-		}
-		if bootID, err = h.Conn().BootID(ctx); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		return h.Conn().Restart(ctx)

@@ -15,6 +15,7 @@ package runner
 
 import (
 	"context"
+	"crypto/rand"
 	"runtime"
 	"strings"
 	"sync"
@@ -42,7 +43,7 @@ type Config struct {
 	Events tfhosts.Events
 	// Fault is called before each step, and its error fails the step. It is for tests.
 	Fault func(op string) error
-	// RunID names the run in units and records on the hosts. The default is the time.
+	// RunID names the run in units, records and locks on the hosts. It is the result of NewRunID, which is also the default.
 	RunID string
 	// Scope is for the commands in hints.
 	Scope tfhosts.Scope
@@ -58,7 +59,7 @@ type Runner struct {
 // New returns a Runner.
 func New(cfg Config) *Runner {
 	if cfg.RunID == "" {
-		cfg.RunID = time.Now().UTC().Format("20060102T150405")
+		cfg.RunID = NewRunID()
 	}
 	if cfg.Nix == nil {
 		cfg.Nix = nix.New(nix.Config{})
@@ -144,3 +145,6 @@ func (r *Runner) waitForTurn(ctx context.Context) (endTurn func(), err error) {
 		free()
 	}, nil
 }
+
+// NewRunID returns a unique word that begins with the time.
+func NewRunID() string { return time.Now().UTC().Format("20060102T150405") + rand.Text()[:6] }

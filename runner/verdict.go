@@ -314,7 +314,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		}
 	case "locked":
 		f.status = tfhosts.Locked
-		f.err = errors.New("another activation is running on the host")
+		f.err = errors.New("another run is changing the host")
 		if o.Reason != "" {
 			f.err = fmt.Errorf("%w: %s", f.err, o.Reason)
 		}

@@ -33,6 +33,18 @@ func Details(e tfhosts.HistoryEntry) string {
 	return string(text)
 }
 
+// OfSystem returns the entries of a node in the output of print_history. Its steps write to the same file.
+func OfSystem(output string) []tfhosts.HistoryEntry {
+	return slices.DeleteFunc(Parse(output), isOfSteps)
+}
+
+// OfSteps returns the other entries.
+func OfSteps(output string) []tfhosts.HistoryEntry {
+	return slices.DeleteFunc(Parse(output), func(e tfhosts.HistoryEntry) bool { return !isOfSteps(e) })
+}
+
+func isOfSteps(e tfhosts.HistoryEntry) bool { return e.System == "" }
+
 // Parse returns the entries in the output of print_history, oldest first. It ignores all other lines, and leaves out
 // lines and values that are not valid.
 func Parse(output string) []tfhosts.HistoryEntry {
@@ -50,7 +62,7 @@ func Parse(output string) []tfhosts.HistoryEntry {
 		} else if complete && !known {
 			if e.Rollback && e.Identity == "" {
 				e.Identity = identity
-			} else if !e.OnlyKeys && !e.Test && !e.OnlyReboot {
+			} else if !isOfSteps(e) && !e.OnlyKeys && !e.Test && !e.OnlyReboot {
 				identity = e.Identity
 			}
 			index[words[1]], all = len(all), append(all, e)

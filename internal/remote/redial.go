@@ -38,6 +38,11 @@ func Starting(err error) bool {
 	return Temporary(err) || Refused(err)
 }
 
+// MayBeNew is Starting for the first login to a new machine. Unless its host key is pinned, the machine has no key to change to.
+func (t Target) MayBeNew(err error) bool {
+	return Starting(err) && (t.HostKey != "" || !errors.As(err, new(*HostKeyError)))
+}
+
 // LoginPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client. It counts a blocked one twice.
 const LoginPause = 16 * time.Second
 

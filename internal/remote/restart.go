@@ -18,12 +18,10 @@ import (
 //go:embed bootid.sh
 var BootIDScript string
 
-// restartScript restarts the host through its boot loader. It returns before the host goes down.
-const restartScript = `
-PATH=$PATH:/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin
-export SYSTEMCTL_SKIP_AUTO_KEXEC=1 SYSTEMCTL_SKIP_AUTO_SOFT_REBOOT=1
-if [ -d /run/systemd/system ]; then systemctl --no-block reboot; else reboot; fi
-`
+// RestartScript restarts a host; its optional argument is a command line that does so. Call PrepareRestart first.
+//
+//go:embed restart.sh
+var RestartScript string
 
 // startedScript prints the identifier of the boot once the host has started completely.
 var startedScript = `
@@ -55,9 +53,22 @@ func (c *Conn) BootID(ctx context.Context) (string, error) {
 	return strings.TrimSpace(string(res.Stdout)), nil
 }
 
-// Restart restarts the host. It returns before the host goes down; see WaitForRestart.
+// PrepareRestart returns the boot that a restart is going to end, for WaitForRestart. The error is ErrOwnHost if this process runs on
+// the host.
+func (c *Conn) PrepareRestart(ctx context.Context, become bool) (bootID string, _ error) {
+	own, err := c.RunsDeployer(ctx, become)
+	if err != nil {
+		return "", err
+	}
+	if own {
+		return "", ErrOwnHost
+	}
+	return c.BootID(ctx) // as the login, who may see less of /proc than root
+}
+
+// Restart runs RestartScript as root.
 func (c *Conn) Restart(ctx context.Context) error {
-	res, err := c.Run(ctx, Command{Script: restartScript, Become: true})
+	res, err := c.Run(ctx, Command{Script: RestartScript, Become: true})
 	switch {
 	case errors.Is(err, ErrLost): // the host went down before it could reply
 		return nil

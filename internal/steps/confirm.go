@@ -19,8 +19,8 @@ import (
 // It returns nil if the changes stay and the logins work. A trial is ended even if ctx is cancelled.
 func (g *Guard) Confirm(ctx context.Context, complete bool, others ...*Host) *LockoutError {
 	started := time.Now()
-	_ = g.busy.take(context.WithoutCancel(ctx)) // only fails if the context is cancelled
-	defer g.busy.release()
+	_ = take(context.WithoutCancel(ctx), g.busy) // only fails if the context is cancelled
+	defer g.busy.Release(1)
 	known := g.state()
 	if known.trial != "" {
 		ctx = context.WithoutCancel(ctx)

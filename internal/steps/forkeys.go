@@ -18,3 +18,6 @@ func ReadFiles(paths []string) (script string, parse func(out string) ([]Reading
 	return preamble + lookAt(paths) + "set -- " + quoteAll(paths) + "\n" + readFiles,
 		func(out string) ([]Reading, error) { return parseFiles(out, len(paths)) }
 }
+
+// BootUnitFunctions are the shell functions add_boot_unit and remove_boot_unit.
+var BootUnitFunctions = loadScript("bootunit.sh")

@@ -48,7 +48,7 @@ type guardState struct {
 }
 
 // NewGuard returns a Guard without a trial.
-func NewGuard() *Guard { return &Guard{busy: make(turn, 1), loginPause: remote.LoginPause} }
+func NewGuard() *Guard { return &Guard{busy: newTurn(), loginPause: remote.LoginPause} }
 
 // state returns a copy of the state. Its maps are replaced, and never changed.
 func (g *Guard) state() guardState {
@@ -93,10 +93,10 @@ func (h *Host) guarded(ctx context.Context, s *Step, before Reading, removal boo
 		return change()
 	}
 
-	if err := g.busy.take(ctx); err != nil {
+	if err := take(ctx, g.busy); err != nil {
 		return err
 	}
-	defer g.busy.release()
+	defer g.busy.Release(1)
 	atOnce := !s.ConfirmLater || items != nil && (removal || s.formerKey() != "" || s.Type.OnlyNew && !g.isTrigger(s))
 	if err := g.save(ctx, h, s, flag(removal, "removal of ")+s.Title(), items, later); err != nil {
 		return err
@@ -175,10 +175,10 @@ func (g *Guard) begin(ctx context.Context, h *Host) (loginFacts, error) {
 	if facts := g.state().facts[h]; facts != nil {
 		return facts, g.failure(nil)
 	}
-	if err := g.busy.take(ctx); err != nil {
+	if err := take(ctx, g.busy); err != nil {
 		return nil, err
 	}
-	defer g.busy.release()
+	defer g.busy.Release(1)
 	if facts := g.state().facts[h]; facts != nil {
 		return facts, g.failure(nil)
 	}
@@ -310,7 +310,7 @@ func parseReport(out string) report {
 func (r report) one(word string) string { return cmp.Or(r[word]...) }
 
 var (
-	guardProgram = preamble + keyFilesFunction + loadScript("guard/items.sh") + loadScript("guard/login.sh") + loadScript("guard/trial.sh")
+	guardProgram = preamble + keyFilesFunction + BootUnitFunctions + loadScript("guard/items.sh") + loadScript("guard/login.sh") + loadScript("guard/trial.sh")
 	readTrials   = loadScript("guard/read.sh")
 	runReload    = loadScript("guard/reload.sh")
 )

@@ -9,11 +9,11 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// A login keeps its history next to its receipts. The first change of a run begins the entry, and the first reading brings
+// scripts/preamble.sh chooses the file of the history. The first change of a run begins the entry, and the first reading brings
 // the history along, so neither needs a round trip.
 
 var (
-	historyFunctions = withoutComments(history.Functions) + `history=$state_dir/history` + "\n"
+	historyFunctions = withoutComments(history.Functions)
 	readHistory      = historyFunctions + `print_history "$history"`
 )
 
@@ -91,7 +91,7 @@ func (h *Host) ReadHistory(ctx context.Context) ([]tfhosts.HistoryEntry, error) 
 		if err != nil {
 			return nil, err
 		}
-		h.history.CompareAndSwap(nil, new(history.Parse(out)))
+		h.history.CompareAndSwap(nil, new(history.OfSteps(out)))
 	}
 	return *h.history.Load(), nil
 }

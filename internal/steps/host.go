@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -67,7 +69,7 @@ type Host struct {
 // NewHost returns a Host. It does not connect yet.
 func NewHost(cfg Config) *Host {
 	cfg.Name, cfg.Run = cmp.Or(cfg.Name, "this machine"), cmp.Or(cfg.Run, rand.Text())
-	return &Host{cfg: cfg, shell: []string{"/bin/sh"}, dialing: make(turn, 1), reading: make(turn, 1), targets: make(map[string]turn)}
+	return &Host{cfg: cfg, shell: []string{"/bin/sh"}, dialing: newTurn(), reading: newTurn(), targets: make(map[string]turn)}
 }
 
 // Name returns the host's name in messages.
@@ -111,22 +113,18 @@ func (h *Host) Close() error {
 	return conn.Close()
 }
 
-// turn is a lock. If the context is cancelled, it ends the wait for the lock.
-type turn chan struct{}
+// turn is a lock for which the end of a context ends the wait.
+type turn = *semaphore.Weighted
 
-func (t turn) take(ctx context.Context) error {
-	if ctx.Err() != nil {
+func newTurn() turn { return semaphore.NewWeighted(1) }
+
+// take waits for a turn. Unlike Acquire, it returns why ctx has ended.
+func take(ctx context.Context, t turn) error {
+	if t.Acquire(ctx, 1) != nil {
 		return context.Cause(ctx)
 	}
-	select {
-	case t <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
+	return nil
 }
-
-func (t turn) release() { <-t }
 
 // lock waits until no other step changes the same target.
 func (h *Host) lock(ctx context.Context, s *Step) (unlock func(), err error) {
@@ -139,11 +137,11 @@ func (h *Host) lock(ctx context.Context, s *Step) (unlock func(), err error) {
 	h.mu.Lock()
 	t, ok := h.targets[what]
 	if !ok {
-		t = make(turn, 1)
+		t = newTurn()
 		h.targets[what] = t
 	}
 	h.mu.Unlock()
-	return t.release, t.take(ctx)
+	return func() { t.Release(1) }, take(ctx, t)
 }
 
 // Connect connects to the host, unless it is connected.
@@ -162,10 +160,10 @@ func (h *Host) CheckLogin(ctx context.Context) error {
 }
 
 func (h *Host) connection(ctx context.Context) (*remote.Conn, error) {
-	if err := h.dialing.take(ctx); err != nil {
+	if err := take(ctx, h.dialing); err != nil {
 		return nil, err
 	}
-	defer h.dialing.release()
+	defer h.dialing.Release(1)
 	h.mu.Lock()
 	conn, dialErr := h.conn, h.dialErr
 	h.mu.Unlock()

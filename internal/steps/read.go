@@ -73,21 +73,23 @@ type readRequest struct {
 	reading Reading
 	err     error
 	alone   bool
+
+	stopWaiting func()
 }
 
 // readTogether reads one step. All calls that arrive during a round trip share the next one: an
 // OpenTofu that runs the provider as a plugin does not announce what it will read.
 func (h *Host) readTogether(ctx context.Context, s *Step) (Reading, error) {
-	mine := &readRequest{step: s, done: make(chan struct{})}
+	waiting, stop := context.WithCancel(ctx)
+	defer stop()
+	mine := &readRequest{step: s, done: make(chan struct{}), stopWaiting: stop}
 	h.mu.Lock()
 	h.requests = append(h.requests, mine)
 	h.mu.Unlock()
-	select {
-	case h.reading <- struct{}{}:
+	if take(waiting, h.reading) == nil {
 		h.answer(ctx)
-		h.reading.release()
-	case <-mine.done:
-	case <-ctx.Done():
+		h.reading.Release(1)
+	} else if ctx.Err() != nil {
 		return Reading{}, context.Cause(ctx)
 	}
 	<-mine.done // by this call, or by an earlier one
@@ -114,6 +116,7 @@ func (h *Host) answer(ctx context.Context) {
 			r.reading = readings[i]
 		}
 		close(r.done)
+		r.stopWaiting()
 	}
 }
 
@@ -163,7 +166,7 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 		return nil, err
 	}
 	if !hasHistory {
-		h.history.CompareAndSwap(nil, new(history.Parse(answers[len(answers)-1].out)))
+		h.history.CompareAndSwap(nil, new(history.OfSteps(answers[len(answers)-1].out)))
 	}
 	if h.cfg.Guard != nil {
 		h.cfg.Guard.notice(h, answers[0].out)

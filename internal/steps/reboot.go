@@ -20,7 +20,7 @@ func rebootType() *Type {
 			triggersAttribute("When it changes, the host reboots again."),
 			{Name: "timeout", Type: String, Default: "10m", Inert: true, check: checkDuration, Doc: "How long the reboot can take."},
 			{Name: "only_if_required", Type: Bool, Default: false, Doc: "Reboot the host only if it reports that an upgrade needs a reboot."},
-			{Name: "command", Type: String, Inert: true, Doc: "A command line for /bin/sh that reboots the host. Default systemctl reboot, or shutdown -r now without systemd."},
+			{Name: "command", Type: String, Inert: true, Doc: "A command line for /bin/sh that reboots the host. Default systemctl reboot, or reboot without systemd."},
 			{Name: "settle_command", Type: String, Inert: true, Doc: "A check for /bin/sh. The step waits until it exits with 0 after the reboot."},
 			{Name: "boot_id", Type: String, Computed: true, Doc: "Identifies the current boot."},
 		},
@@ -51,16 +51,11 @@ func rebootType() *Type {
 
 var readBoot = "(" + remote.BootIDScript + ") || exit\n" + loadScript("reboot/read.sh")
 
-var errOwnHost = errors.New("tf-hosts runs on this machine; reboot it by hand")
+var startReboot = "receipt\n" + withoutComments(remote.RestartScript)
 
-var startReboot = loadScript("reboot/start.sh")
-
-func applyReboot(ctx context.Context, h *Host, s *Step, before Reading, _ Plan) (*Reading, error) {
+func applyReboot(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
 	if h.cfg.Dial == nil {
-		return nil, errOwnHost
-	}
-	if own, err := runHere(ctx, script{text: remote.BootIDScript, limit: time.Minute}, []string{"/bin/sh"}); err == nil && strings.TrimSpace(string(own.Stdout)) == before.Values.Text("boot_id") {
-		return nil, errOwnHost
+		return nil, fmt.Errorf("%w; reboot it by hand", remote.ErrOwnHost)
 	}
 	limit := time.Duration(s.seconds("timeout")) * time.Second
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -69,11 +64,12 @@ func applyReboot(ctx context.Context, h *Host, s *Step, before Reading, _ Plan) 
 	if err != nil {
 		return nil, err
 	}
-	boot, err := conn.BootID(ctx) // before.Values was read as root, who may see more of /proc
+	boot, err := conn.PrepareRestart(ctx, h.cfg.Become)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("rebooting %q: %w", h.cfg.Name, err)
 	}
-	if _, err := h.change(ctx, s, "start", change{script: startReboot, args: []string{s.Args.Text("command")}}); err != nil && !errors.Is(err, remote.ErrLost) {
+	_, err = h.change(ctx, s, "start", change{script: startReboot, args: []string{s.Args.Text("command")}})
+	if wentDown := errors.Is(err, remote.ErrLost) || errors.Is(err, errAnswer); err != nil && !wentDown {
 		return nil, err
 	}
 	conn, err = conn.WaitForRestart(ctx, boot)

@@ -7,16 +7,17 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// A script goes on if tf-hosts is killed or the connection is lost. So a step with a queue waits on its host until the steps
-// of other runs in that queue have ended, and is only read after that. Within a run, Host.lock orders the steps.
+// A script goes on if tf-hosts is killed or the connection is lost. So a step with a queue takes the lock of its host, and is only
+// read after that. It waits for the steps of other runs in that queue, and for an activation. Within a run, Host.lock orders the steps.
 
-var turnScript = loadScript("turn.sh")
+var turnScript = withoutComments(remote.LockFunctions) + loadScript("turn.sh")
 
 // errBusy means that a batch did nothing, because it has to wait for another run.
-var errBusy = errors.New("a step of another run is still running")
+var errBusy = errors.New("another run is still changing the host")
 
 // errDone means that a change did nothing, because another run has made it since the reading.
 var errDone = errors.New("nothing is left to do")

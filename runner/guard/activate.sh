@@ -52,8 +52,8 @@
 #   - With keys, each success passes through committed, from which on the new keys stay.
 #   - After a failed trial boot, back-boot replaces back if the system that the host returns to is not its profile and boot default.
 #
-# systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, deployer.sh, launch.sh, keys.sh, entries.sh and boot.sh come
-# before this text.
+# systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh and
+# boot.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD
 #
@@ -70,7 +70,7 @@
 #   lacked replaced                             yes if one of these keys was missing; yes if one was different
 #   last_activation                             how the last activation script before this one has ended; see records.sh
 #   install                                     1 if the boot loader is installed again, also by a rollback
-#   who deployer                                the run, and how to recognise its process
+#   run who deployer                            the run, for the lock and for people, and how to recognise its process
 #   details                                     the JSON for the history
 #   guard limit check units steady wait checks  times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
@@ -112,7 +112,7 @@
 set -u
 verb=$1 record=$2 reason=${3-the unit ended: ${SERVICE_RESULT:-it was gone}}
 P=/nix/var/nix/profiles/system
-LOCK=/run/tf-hosts.lock
+lock_dir=/run/tf-hosts.lock
 ROOTS=/nix/var/nix/gcroots/tf-hosts
 LEFT=/nix/var/tf-hosts-left-specialisation
 SPARE=/nix/var/tf-hosts-spare RUN_SPARE=/run/tf-hosts-spare
@@ -242,8 +242,6 @@ drop_loader_leftover() {
 # this takes too long, busy names the other switch. With unchecked=1, the system skips its pre-switch checks.
 #
 # The exit code is 2 if the activation script has failed. The switch itself overwrites that with 4 if any unit has failed.
-#
-# The switch does not inherit our lock, because a service that it leaves behind would keep holding it.
 stc() { # $1 = system, $2 = action, $3 = limit in seconds
 	local end other
 	clock
@@ -251,7 +249,7 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 	while :; do
 		began=$now
 		[ -s "$D/log" ] && logged=$(wc -c <"$D/log") || logged=0
-		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&- 9>&-
+		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&-
 		status=$?
 		uncover
 		if [ "$status" = 4 ] && script_failed; then status=2; fi
@@ -294,18 +292,28 @@ ended() { # $1 = what failed, $2 = its exit code
 	esac
 }
 
-# lock waits for other activations of the host, and sets waited to the seconds that this took.
-lock() { # $1 = seconds to wait at most
-	# Anyone who can open the lock file can hold the lock, so only root may.
-	[ -e "$LOCK" ] || (umask 077 && true >>"$LOCK")
-	command exec 9>>"$LOCK" || return 2 # exec alone would end the script
+# lock waits for the lock of the host, and sets waited to the seconds that this took. It returns what try_lock does.
+lock() { # $1 = seconds to wait at most, $2 = the queues to wait for
+	local result
 	waited=0
-	until flock -n 9; do
-		[ "$waited" -ge "$1" ] && return 1
+	while try_lock "${run:-none}" system "$2"; result=$?; [ "$result" = 1 ]; do
+		[ "$waited" -lt "$1" ] || return 1
 		sleep 1
 		waited=$((waited + 1))
 	done
 	locked=yes
+	[ "$result" != 0 ] || printf '%s\n' "$who" >"$lock_file"
+	return "$result"
+}
+
+# relock is lock for an activation that has begun. Neither a step nor a full /run may keep it from its end.
+relock() { lock "$1" system || [ $? = 2 ]; }
+
+# holder describes who has kept the lock.
+holder() {
+	local name
+	{ read -r name <"$held"; } 2>/dev/null
+	echo "${name:-a step of a circuit (process IDs:$holders)}"
 }
 
 set_profile() { nix-env -p "$P" --set "$new" || { spare && nix-env -p "$P" --set "$new"; }; }
@@ -375,13 +383,13 @@ revive_bus() {
 	local running
 	running=$(cur)
 	echo "starting D-Bus and logind with the configuration of $1"
-	timeout -k 5 "$limit" "$1/activate" </dev/null 7>&- 9>&-
+	timeout -k 5 "$limit" "$1/activate" </dev/null 7>&-
 	systemctl daemon-reload
 	systemctl reset-failed dbus.socket dbus.service systemd-logind.service
 	timeout "$limit" systemctl start dbus.socket dbus.service
 	timeout "$limit" systemctl restart systemd-logind.service # it does not find a new bus by itself
 	[ "$running" != "$1" ] || return 0
-	timeout -k 5 "$limit" "$running/activate" </dev/null 7>&- 9>&-
+	timeout -k 5 "$limit" "$running/activate" </dev/null 7>&-
 	systemctl daemon-reload
 }
 
@@ -816,13 +824,11 @@ patience=$wait
 case $verb in
 run)
 	claim_record || exit 0
-	command -v flock >/dev/null || { finish "not_started the host has no flock"; exit 0; }
-	lock "$wait"
+	lock "$wait" '*'
 	case $? in
-	1) finish "locked $(cat "$LOCK" 2>/dev/null)"; exit 0 ;;
+	1) finish "locked $(holder)"; exit 0 ;;
 	2) finish "not_started [unwritable] the host's lock could not be written"; exit 0 ;;
 	esac
-	printf '%s\n' "$who" >"$LOCK"
 	for other in "$COPIES"*; do
 		[ "$other" = "$COPY" ] || (
 			other=${other#"$COPIES"}
@@ -848,9 +854,9 @@ run)
 	;;
 settle)
 	stopping && exit 0
-	lock 600 && settle "$reason"
+	relock 600 && settle "$reason"
 	;;
-resume) lock "$wait" && reload && resume ;;
+resume) relock "$wait" && reload && resume ;;
 wake) alive "$record" || { install_program <"$0" && launch "$record" settle; } ;; # each switch starts its unit again
 settle-held)
 	locked=yes

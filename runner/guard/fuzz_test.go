@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/runner/host"
 )
 
 func FuzzOutcome(f *testing.F) {
@@ -11,12 +12,12 @@ func FuzzOutcome(f *testing.F) {
 	f.Add("state alive\nold -oProxyCommand=id\nend yes\n") // a hint would pass it to ssh
 	f.Add("name alive confirm switch /nix/store/new")
 	f.Fuzz(func(t *testing.T, answer string) {
-		once, _ := Outcome{}.with(answer)
+		once, _ := Outcome{}.with(host.Answer(answer))
 		if once.Old != "" && !nix.IsStorePath(once.Old) {
 			t.Errorf("%q counts as a system", once.Old)
 		}
 		size := func(o Outcome) int { return len(o.FailedBefore) + len(o.FailedNew) + len(o.Journal) + len(o.Cause) }
-		if twice, _ := once.with(answer); size(twice) > size(once) {
+		if twice, _ := once.with(host.Answer(answer)); size(twice) > size(once) {
 			t.Errorf("the outcome grows with each answer: %+v", twice)
 		}
 		underWay(Activation{Earlier: []string{answer}})

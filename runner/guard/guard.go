@@ -192,6 +192,8 @@ var (
 	entryFunctions string
 	//go:embed boot.sh
 	bootFunctions string
+	//go:embed deployer.sh
+	deployerFunction string
 	//go:embed launch.sh
 	launchFunction string
 	//go:embed start.sh
@@ -211,8 +213,8 @@ const shebang = "#!/bin/sh\n# shellcheck disable=SC3043\n"
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + system.DeployerFunctions +
-		launchFunction + keyFunctions + entryFunctions + bootFunctions + activateBody)
+	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + remote.LockFunctions +
+		remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions + activateBody)
 }
 
 // start starts the activation on the host.
@@ -230,16 +232,17 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	}
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
-		res, err := h.Run(ctx, system.RecordFunctions+launchFunction+startBody, activateScript(), h.ID,
+		_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+startBody, activateScript(), h.ID,
 			"new "+a.Path, "action "+a.Goal, "policy "+a.OnDegraded, "inhibitor "+a.OnInhibitor,
-			"who "+strings.ReplaceAll(h.RunID, "\n", " ")+" since "+time.Now().UTC().Format(time.RFC3339),
+			"run "+h.RunID, "who "+h.RunID+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
-			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+system.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
+			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+remote.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
 			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0), "checks "+host.Seconds(health.Limit(h, tfhosts.HealthAfter)),
 			"install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
-		if err == nil && res.Code != 0 {
-			o = Outcome{Result: "not_started", Kind: Unwritable, Reason: host.Tail(res.Stderr, 3), Log: tfhosts.LastLines(string(res.Stderr), 20)}
+		if failed, ok := errors.AsType[*host.ScriptError](err); ok {
+			o = Outcome{Result: "not_started", Kind: Unwritable, Reason: failed.Error(), Log: tfhosts.LastLines(string(failed.Stderr), 20)}
+			return nil
 		}
 		return err
 	})
@@ -316,26 +319,23 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 func renew(ctx context.Context, h *host.Host, record string) error {
 	cmd := host.Command(system.RecordFunctions+renewBody, record)
 	cmd.Timeout = h.Limits.Command
-	res, err := h.Conn().Run(ctx, cmd) // the checks replace a lost connection
-	if err == nil && res.Code != 0 {
-		err = errors.New(host.Tail(res.Stderr, 3))
-	}
+	_, err := host.AnswerOf(h.Conn().Run(ctx, cmd)) // the checks replace a lost connection
 	return err
 }
 
 // neededPrograms are those that every deploy and rollback needs, and that a NixOS configuration can leave out.
-const neededPrograms = "nix-store nix-env nix-daemon systemd-run flock timeout xargs find grep sed"
+const neededPrograms = "nix-store nix-env nix-daemon systemd-run timeout xargs find grep sed"
 
 // sendDecision makes the host keep the new system ("confirmed") or roll back ("expired"). If the host
 // has already decided otherwise, sendDecision returns when that was.
 func sendDecision(ctx context.Context, h *host.Host, record, decision, reason string) (refused time.Time, err error) {
 	err = h.Step(ctx, "activate.confirm", h.Limits.Command, func(ctx context.Context) error {
 		args := append([]string{record, decision, reason}, strings.Fields(neededPrograms)...)
-		res, err := h.Run(ctx, system.RecordFunctions+confirmBody, nil, args...)
+		answer, err := h.Ask(ctx, system.RecordFunctions+confirmBody, nil, args...)
 		if err != nil {
 			return err
 		}
-		got, ago, _ := strings.Cut(strings.TrimSpace(string(res.Stdout)), "\n")
+		got, ago, _ := strings.Cut(strings.TrimSpace(string(answer)), "\n")
 		if got == decision {
 			return nil
 		}
@@ -371,11 +371,11 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 			if tries == settleTries {
 				return nil
 			}
-			res, err := o.launch(ctx, h, "settle")
+			stopping, err := o.launch(ctx, h, "settle")
 			if err != nil {
 				return err
 			}
-			if res.Code != 75 { // it is not shutting down
+			if !stopping {
 				tries++
 			}
 			if !host.Pause(ctx, time.Second) {
@@ -387,22 +387,26 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 	}
 }
 
-// launch runs a verb of activate.sh in a new unit.
-func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (remote.Result, error) {
-	return h.Run(ctx, system.RecordFunctions+launchFunction+settleBody, activateScript(), o.Record, verb)
+// launch runs a verb of activate.sh in a new unit, unless the host is shutting down. If the unit cannot start, the next poll shows that.
+func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (stopping bool, _ error) {
+	_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+settleBody, activateScript(), o.Record, verb)
+	if code := host.ExitCode(err); code != 0 {
+		return code == 75, nil
+	}
+	return false, err
 }
 
 // poll reads the progress of the activation from the host. If nothing has changed, it waits a few
 // seconds.
 func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
-	res, err := h.Run(ctx, system.RecordFunctions+"boot_id() (\n"+remote.BootIDScript+")\n"+waitBody, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID)
+	answer, err := h.Ask(ctx, system.RecordFunctions+"boot_id() (\n"+remote.BootIDScript+")\n"+waitBody, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID)
 	if err != nil {
 		return err
 	}
 	o.forgetOldLog()
-	news, ok := o.with(string(res.Stdout))
-	if !ok {
-		return fmt.Errorf("reading the progress of the activation: the output of the host is incomplete: %s", host.Tail(res.Stderr, 3))
+	news, err := o.with(answer)
+	if err != nil {
+		return fmt.Errorf("reading the progress of the activation: %w", err)
 	}
 	for _, line := range news.Log[len(o.Log):] {
 		h.Notice("activate.wait", line)
@@ -416,12 +420,12 @@ func (o *Outcome) forgetOldLog() {
 	o.Log = tfhosts.LastLines(strings.Join(o.Log, "\n"), 2000)
 }
 
-// with returns the outcome together with an answer of wait.sh, or false if the answer is cut off.
-func (o Outcome) with(answer string) (Outcome, bool) {
+// with returns the outcome together with an answer of wait.sh.
+func (o Outcome) with(answer host.Answer) (Outcome, error) {
 	o.FailedBefore, o.FailedNew, o.Journal, o.Cause = nil, nil, nil, nil // an answer has these lists completely
-	for line := range strings.Lines(answer) {
-		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
-		switch key {
+	facts, err := answer.Facts()
+	for _, fact := range facts {
+		switch value := fact.Value; fact.Key {
 		case "state":
 			o.state = value
 		case "phase":
@@ -454,9 +458,7 @@ func (o Outcome) with(answer string) (Outcome, bool) {
 			o.Log = append(o.Log, value)
 		case "logged":
 			o.logged, _ = strconv.Atoi(value)
-		case "end":
-			return o, true
 		}
 	}
-	return o, false
+	return o, err
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -15,8 +16,8 @@ func TestOutcomeIsReadInPieces(t *testing.T) {
 		"state alive\nphase switch\nlog one\nlogged 1\nend yes\n",
 		"state ended\nverdict rolled_back units failed\nnew a.service\nlog two words\nlogged 9\nend yes\n",
 	} {
-		var complete bool
-		if o, complete = o.with(answer); !complete {
+		var err error
+		if o, err = o.with(host.Answer(answer)); err != nil {
 			t.Fatalf("the answer %q counts as incomplete", answer)
 		}
 	}
@@ -27,13 +28,13 @@ func TestOutcomeIsReadInPieces(t *testing.T) {
 	if diff := cmp.Diff(want, o, cmp.AllowUnexported(Outcome{})); diff != "" {
 		t.Errorf("outcome (-want +got):\n%s", diff)
 	}
-	if _, complete := o.with("state alive\nlog three\n"); complete || len(o.Log) != 2 {
-		t.Errorf("an answer that is cut off counts as complete: %v, log %q", complete, o.Log)
+	if _, err := o.with("state alive\nlog three\n"); err == nil || len(o.Log) != 2 {
+		t.Errorf("an answer that is cut off counts as complete: %v, log %q", err, o.Log)
 	}
 }
 
 func TestLogOfAnActivationIsLimited(t *testing.T) {
-	o, _ := Outcome{}.with(strings.Repeat("log more\n", 100_000) + "log " + strings.Repeat("long", 1<<20) + "\nlog last\nend yes\n")
+	o, _ := Outcome{}.with(host.Answer(strings.Repeat("log more\n", 100_000) + "log " + strings.Repeat("long", 1<<20) + "\nlog last\nend yes\n"))
 	o.forgetOldLog()
 	if log := strings.Join(o.Log, "\n"); len(log) > 100_000 || !strings.HasSuffix(log, "\nlast") {
 		t.Errorf("%d bytes are kept, with the last line %q", len(log), o.Log[len(o.Log)-1])

@@ -2,7 +2,6 @@ package guard
 
 import (
 	"context"
-	"errors"
 
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -24,11 +23,8 @@ func AddToHistory(ctx context.Context, h *host.Host, v tfhosts.Verdict) {
 	}
 	e.Tolerated = v.Tolerated
 	err := h.Step(context.WithoutCancel(ctx), "history.write", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+history.Functions+`add_history "$HISTORY" "$@"`, nil,
+		_, err := h.Ask(ctx, system.RecordFunctions+history.Functions+`add_history "$HISTORY" "$@"`, nil,
 			h.ID, string(v.Status), v.OldPath, e.System, history.Details(e))
-		if err == nil && res.Code != 0 {
-			err = errors.New(host.Tail(res.Stderr, 3))
-		}
 		return err
 	})
 	if err != nil {

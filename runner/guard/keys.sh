@@ -7,7 +7,7 @@ run_keys() {
 	[ "$keys" = true ] || return 0
 	for program in "$D/keys/keys.sh" "$TRIALS$record/keys.sh"; do
 		[ -e "$program" ] || continue
-		timeout -k 5 "$limit" /bin/sh "$program" "$record" "$@" </dev/null 7>&- 9>&-
+		timeout -k 5 "$limit" /bin/sh "$program" "$record" "$@" </dev/null 7>&-
 		return
 	done
 }
@@ -85,7 +85,7 @@ keys_after_switch() {
 	local unit
 	if [ "$keys" != true ]; then
 		# shellcheck disable=SC2086 # one argument for each unit of await_users; activated finds out which have failed
-		[ -z "$retried" ] || timeout "$limit" systemctl restart -- $retried </dev/null 7>&- 9>&-
+		[ -z "$retried" ] || timeout "$limit" systemctl restart -- $retried </dev/null 7>&-
 		return 0
 	fi
 	if [ -n "$returned" ] || [ "$action $rollback" = 'keys true' ]; then # an old system may lack the owner of a new key

@@ -9,10 +9,6 @@ install_program() {
 # The unit is not ordered after any target. If somebody stops it, it rolls back, and that switch starts the targets. They would
 # wait for the end of the stop.
 launch() {
-	if [ ! -d /run/systemd/system ]; then
-		setsid /bin/sh "$D/activate.sh" "$2" "$1" >>"$D/log" 2>&1 </dev/null &
-		return
-	fi
 	systemd-run --quiet --collect --unit="tf-hosts-$1.service" --service-type=exec \
 		--description="tf-hosts: activation $1" \
 		-p DefaultDependencies=no -p Conflicts=shutdown.target -p Before=shutdown.target \

@@ -3,7 +3,6 @@ package guard
 import (
 	"context"
 	_ "embed" // the script
-	"errors"
 	"slices"
 	"strings"
 
@@ -119,19 +118,20 @@ func Release(ctx context.Context, h *host.Host, record string, s Settled) {
 // release removes the record and all others that nobody reads, and reports what the others say.
 func release(ctx context.Context, h *host.Host, record string, s Settled) error {
 	word := map[bool]string{true: "yes", false: "no"}
-	res, err := h.Run(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], word[s.Healthy])
+	answer, err := h.Ask(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], word[s.Healthy])
 	if err != nil {
 		return err
 	}
-	for line := range strings.Lines(string(res.Stdout)) {
-		switch key, text, _ := strings.Cut(strings.TrimSpace(line), " "); key {
+	facts, err := answer.Facts()
+	for _, fact := range facts {
+		switch fact.Key {
 		case "unsaved":
-			h.Warn("root.release", "the log of the activation could not be saved in "+text+": "+host.Tail(res.Stderr, 1))
+			h.Warn("root.release", "the log of the activation could not be saved in "+fact.Value)
 		case "left":
-			h.Notice("record.read", "the result of an earlier activation, which no run has read yet: "+text)
+			h.Notice("record.read", "the result of an earlier activation, which no run has read yet: "+fact.Value)
 		}
 	}
-	return nil
+	return err
 }
 
 // rememberScript writes the file that activate.sh writes after a switch.
@@ -141,10 +141,7 @@ const rememberScript = `printf '%s\n' "$@" >"$BEFORE.tmp" && mv "$BEFORE.tmp" "$
 // next deploy of the same system reads this, and reports all other failed units as its failures.
 func RememberFailures(ctx context.Context, h *host.Host, path string, failedBefore []string) {
 	updateFailures(ctx, h, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+rememberScript, nil, append([]string{path}, failedBefore...)...)
-		if err == nil && res.Code != 0 {
-			err = errors.New(host.Tail(res.Stderr, 3))
-		}
+		_, err := h.Ask(ctx, system.RecordFunctions+rememberScript, nil, append([]string{path}, failedBefore...)...)
 		return err
 	})
 }

@@ -26,7 +26,7 @@ if [ -n "$1" ] && load_record "$1"; then
 	if has_reader "$2"; then
 		true >"$D/read"
 	else
-		if [ -e "$D/log" ] && ! save_log && [ -e "$D/log" ]; then echo "unsaved $L"; fi
+		if [ -e "$D/log" ] && ! error=$(save_log 2>&1) && [ -e "$D/log" ]; then echo "unsaved $L: ${error##*: }"; fi
 		remove
 	fi
 fi
@@ -37,3 +37,4 @@ for other in "$COPIES"*; do
 done
 [ "$4" != yes ] || rm -f "$BEFORE"
 [ "$3" != yes ] || rm -f /nix/var/nix/gcroots/tf-hosts/new
+echo end yes

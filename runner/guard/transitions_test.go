@@ -9,6 +9,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -32,8 +34,8 @@ func (s *stand) outcome() Outcome {
 	s.write("wait", system.RecordFunctions+"boot_id() { echo boot; }\n"+waitBody)
 	answer, err := sh(s.root+"/wait", "r", "0", "0", "", "test").Output()
 	s.must(err)
-	o, complete := Outcome{}.with(string(answer))
-	if !complete {
+	o, err := Outcome{}.with(host.Answer(answer))
+	if err != nil {
 		s.t.Fatalf("the answer is incomplete:\n%s", answer)
 	}
 	return o
@@ -74,7 +76,22 @@ func (s *stand) activatedMeanwhile() {
 		s.must(os.Remove(s.root + link))
 		s.must(os.Symlink(s.store("new"), s.root+link))
 	}
-	s.write("nix/store/new/sw/bin/flock", "#!/bin/sh\n! mkdir @root@/tried 2>/dev/null\n")
+	s.holdLock("system")
+	s.write("nix/store/new/sw/bin/sleep", "#!/bin/sh\nrm -f @root@/run/tf-hosts.lock/*\n")
+}
+
+// holdLock lets a process of another run hold the lock of the host in a queue, until the test ends.
+func (s *stand) holdLock(queue string) {
+	s.write("hold", remote.LockFunctions+`lock_dir=/run/tf-hosts.lock; try_lock other "$1" && echo && read -r _`)
+	cmd := sh(s.root+"/hold", queue)
+	in, err := cmd.StdinPipe()
+	s.must(err)
+	out, err := cmd.StdoutPipe()
+	s.must(err)
+	s.must(cmd.Start())
+	s.t.Cleanup(func() { _, _ = in.Close(), cmd.Wait() })
+	_, err = out.Read(make([]byte, 1))
+	s.must(err)
 }
 
 // story is a way through the table at the top of activate.sh.
@@ -112,7 +129,11 @@ func stories() map[string]story {
 		"no boot default":      {path: "test confirm set boot back-boot", word: "confirmed", before: "[ $1 != boot ] || exit 1", result: "rolled_back"},
 		"killed in the commit": {path: "test confirm set boot set boot committed", word: "confirmed", before: killedOnce, verbs: "run settle", result: "deployed"},
 
-		"no lock":                   {prepare: func(s *stand) { s.must(os.Mkdir(s.root+"/run/tf-hosts.lock", 0o700)) }, result: "not_started", kind: Unwritable},
+		"no lock":                   {prepare: func(s *stand) { s.write("run/tf-hosts.lock", "") }, result: "not_started", kind: Unwritable},
+		"a step runs":               {record: "wait=0", prepare: func(s *stand) { s.holdLock("package") }, result: "locked"},
+		"a step of this run runs":   {path: "test committed", record: "action=test guard=0 run=other", prepare: func(s *stand) { s.holdLock("package") }, result: "deployed"},
+		"this run activates":        {record: "wait=0 run=other", prepare: func(s *stand) { s.holdLock("system") }, result: "locked"},
+		"killed, and a step runs":   {path: "arm trial back", prepare: func(s *stand) { s.inFallback("ran", "arm", "trial"); s.holdLock("package") }, verbs: "settle", result: "rolled_back"},
 		"another run was quicker":   {prepare: (*stand).activatedMeanwhile, result: "deployed", kind: Meanwhile},
 		"only a boot":               {path: "set boot committed", record: "inhibitor=boot", before: refuses, result: "reboot_pending"},
 		"only a boot, without keys": {path: "back", record: "inhibitor=boot", before: refuses, prepare: (*stand).keyFails, result: "rolled_back", kind: KeyFailed},

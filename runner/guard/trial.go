@@ -5,7 +5,6 @@ import (
 	_ "embed" // the script
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -34,12 +33,13 @@ var checkBootBody string
 func CheckBoot(ctx context.Context, h *host.Host, path string) (Boot, error) {
 	var b Boot
 	err := h.Step(ctx, "reboot.check", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.Systems+system.BootDefault+entryFunctions+checkBootBody, nil, path)
+		answer, err := h.Ask(ctx, system.Systems+system.BootDefault+entryFunctions+checkBootBody, nil, path)
 		if err != nil {
 			return err
 		}
-		for line := range strings.Lines(string(res.Stdout)) {
-			switch key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key {
+		facts, err := answer.Facts()
+		for _, fact := range facts {
+			switch value := fact.Value; fact.Key {
 			case "pending":
 				b.Pending = append(b.Pending, value)
 			case "booted":
@@ -48,11 +48,9 @@ func CheckBoot(ctx context.Context, h *host.Host, path string) (Boot, error) {
 				b.Proven = true
 			case "obstacle":
 				b.Obstacle = value
-			case "end":
-				return nil
 			}
 		}
-		return fmt.Errorf("the output of the host is incomplete: %s", host.Tail(res.Stderr, 3))
+		return err
 	})
 	return b, err
 }
@@ -118,7 +116,7 @@ func (o *Outcome) resume(ctx context.Context, h *host.Host, a *Activation) (err 
 		o.Rejected, verb = fmt.Errorf("the host did not get its keys: %w", err), "settle"
 	}
 	return h.Step(ctx, "reboot.resume", h.Limits.Command, func(ctx context.Context) error {
-		_, err := o.launch(ctx, h, verb) // if it has not worked, the next poll shows that
+		_, err := o.launch(ctx, h, verb)
 		return err
 	})
 }

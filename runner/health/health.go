@@ -117,8 +117,8 @@ func unitOf(c tfhosts.HealthCheck) string { return cmp.Or(c.Unit, c.ServedBy) }
 
 // hasFailed reports whether a unit has failed for good. While systemd is going to restart it, it has not.
 func hasFailed(ctx context.Context, h *host.Host, unit string) bool {
-	res, err := h.Run(ctx, `systemctl is-failed --quiet -- "$1"`, nil, unit)
-	return err == nil && res.Code == 0
+	_, err := h.Ask(ctx, `systemctl is-failed --quiet -- "$1"`, nil, unit)
+	return err == nil
 }
 
 // connectionError is a lost connection that could not be replaced.

@@ -214,22 +214,33 @@ func Command(script string, args ...string) remote.Command {
 func (h *Host) Run(ctx context.Context, script string, stdin []byte, args ...string) (remote.Result, error) {
 	cmd := Command(script, args...)
 	cmd.Stdin = stdin
-	return h.RunCommand(ctx, cmd)
+	a, err := h.AskCommand(ctx, cmd)
+	if f, ok := errors.AsType[*ScriptError](err); ok {
+		return remote.Result{Stdout: []byte(a), Stderr: f.Stderr, Code: f.Code}, nil
+	}
+	return remote.Result{Stdout: []byte(a)}, err
 }
 
-// RunCommand is Run for the result of Command.
-func (h *Host) RunCommand(ctx context.Context, cmd remote.Command) (remote.Result, error) {
+// WithConn calls do with the connection, and again with a new one if that is lost.
+func (h *Host) WithConn(ctx context.Context, do func(*remote.Conn) error) error {
 	for {
 		conn := h.Conn()
-		cmd.Timeout = Remaining(ctx)
-		res, err := conn.RunInPersistentShell(ctx, cmd)
-		if err == nil || !Lost(conn, err) || ctx.Err() != nil {
-			return res, err
+		if err := do(conn); err == nil || ExitCode(err) != 0 || !Lost(conn, err) || ctx.Err() != nil {
+			return err
 		}
 		if err := h.Reconnect(ctx, conn); err != nil {
-			return res, err
+			return err
 		}
 	}
+}
+
+// RunsDeployer reports whether this process runs on the host, or in one of its containers.
+func (h *Host) RunsDeployer(ctx context.Context) (own bool, err error) {
+	err = h.WithConn(ctx, func(conn *remote.Conn) (err error) {
+		own, err = conn.RunsDeployer(ctx, true)
+		return err
+	})
+	return own, err
 }
 
 // Remaining returns the time until ctx ends, or 0 if it has no deadline.

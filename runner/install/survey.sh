@@ -14,7 +14,7 @@ case $store in overlay | squashfs | tmpfs | ramfs | rootfs) in_memory=yes ;; *) 
 
 if exists /etc/initrd-release; then
 	: # an initrd can have any system below it
-elif [ -n "$in_memory" ] && release VARIANT_ID=installer && ! exists /nix/var/tf-hosts-history; then
+elif [ -n "$in_memory" ] && release VARIANT_ID=installer && ! grep -qs /nix/store/ /nix/var/tf-hosts-history; then
 	say kind installer
 elif release 'ID(_LIKE)?=nixos' || exists /etc/NIXOS /run/current-system /run/booted-system /nix/var/nix/profiles/system; then
 	say kind nixos

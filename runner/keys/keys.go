@@ -9,7 +9,6 @@ import (
 	"context"
 	"crypto/sha256"
 	_ "embed" // the scripts
-	"errors"
 	"fmt"
 	"strings"
 
@@ -47,14 +46,14 @@ func Compare(ctx context.Context, h *host.Host) (changes []tfhosts.KeyChange, er
 	}
 	script, parse := steps.ReadFiles(paths)
 	err = h.Step(ctx, "keys.compare", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+listTrials+script, nil)
+		answer, err := h.Ask(ctx, system.RecordFunctions+listTrials+script, nil)
 		if err != nil {
 			return err
 		}
-		onTrial, out, _ := strings.Cut(string(res.Stdout), "\n")
+		onTrial, out, _ := strings.Cut(string(answer), "\n")
 		readings, err := parse(out)
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, host.Tail(res.Stderr, 3))
+			return err
 		}
 		for i, f := range h.Keys {
 			c := tfhosts.KeyChange{Name: f.Name}
@@ -112,12 +111,9 @@ func Stage(ctx context.Context, h *host.Host, record string, files []tfhosts.Key
 			f.Mode, f.Owner, f.Group, strings.Join(f.Restart, " "), f.Path)
 		contents = append(contents, f.Content...)
 	}
-	program := steps.FileFunctions() + system.RecordFunctions + programBody
+	program := steps.FileFunctions() + steps.BootUnitFunctions + system.RecordFunctions + programBody
 	return h.Step(ctx, "keys.stage", h.Limits.Copy, func(ctx context.Context) error {
-		res, err := h.Run(ctx, system.RecordFunctions+stageBody, contents, record, list.String(), program)
-		if err == nil && res.Code != 0 {
-			err = errors.New(host.Tail(res.Stderr, 3))
-		}
+		_, err := h.Ask(ctx, system.RecordFunctions+stageBody, contents, record, list.String(), program)
 		return err
 	})
 }

@@ -1,5 +1,5 @@
-# Puts the keys of an activation in place, and restores the old ones. activate.sh runs this on the host. The file functions of
-# the steps and records.sh come before this text.
+# Puts the keys of an activation in place, and restores the old ones. activate.sh runs this on the host. The functions of the
+# steps for files and boot units, and records.sh, come before this text.
 #
 # usage: keys.sh RECORD VERB [UNIT...]
 #
@@ -75,14 +75,10 @@ begin() {
 	cp "$0" "$T/new"
 	flush "$T/new"
 	mv "$T/new" "$T/keys.sh"
-	(
-		umask 022
-		mkdir -p "$UNITS/sysinit.target.wants" &&
-			printf '%s\n' '[Unit]' 'Description=tf-hosts: restore the keys of an interrupted deploy' DefaultDependencies=no \
-				"ConditionPathExists=!$D" After=local-fs.target Before=sysinit.target '[Service]' Type=oneshot TimeoutStartSec=60 \
-				"ExecStart=/bin/sh $T/keys.sh $name boot" >"$UNITS/$UNIT" &&
-			ln -sfn "../$UNIT" "$UNITS/sysinit.target.wants/$UNIT" && flush "$UNITS/$UNIT" "$UNITS" "$UNITS/sysinit.target.wants"
-	) || echo "warning: after a power cut, the old keys would return only with the next deploy" >&2
+	add_boot_unit "$UNITS" "$UNIT" 'restore the keys of an interrupted deploy' \
+		"ConditionPathExists=!$D" After=local-fs.target Before=sysinit.target \
+		'[Service]' Type=oneshot TimeoutStartSec=60 "ExecStart=/bin/sh $T/keys.sh $name boot" ||
+		echo "warning: after a power cut, the old keys would return only with the next deploy" >&2
 }
 
 # save records how to undo the next change of $path.
@@ -209,7 +205,7 @@ forget() {
 }
 
 end() {
-	rm -f "$UNITS/sysinit.target.wants/$UNIT" "$UNITS/$UNIT" || :
+	remove_boot_unit "$UNITS" "$UNIT" || :
 	for entry in "$T"/after.* "$T"/before.*; do
 		[ ! -e "$entry" ] || { entry=${entry##*/} && forget; }
 	done

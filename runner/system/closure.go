@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/runner/host"
@@ -27,26 +26,22 @@ type Closure struct {
 func Closures(ctx context.Context, h *host.Host, systems ...string) ([]Closure, error) {
 	var all []Closure
 	err := h.Step(ctx, "diff.closure", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, Systems+closureScript, nil, systems...)
+		answer, err := h.Ask(ctx, Systems+closureScript, nil, systems...)
 		if err != nil {
-			return err
+			return fmt.Errorf("reading the closure on the host: %w", err)
 		}
-		if res.Code != 0 {
-			return fmt.Errorf("reading the closure on the host: %s", host.Tail(res.Stderr, 3))
-		}
-		if all, err = parseClosures(string(res.Stdout)); err == nil && len(all) != 1+len(systems) {
-			err = errIncomplete
+		if all, err = parseClosures(answer); err == nil && len(all) != 1+len(systems) {
+			err = host.ErrIncomplete
 		}
 		return err
 	})
 	return all, err
 }
 
-func parseClosures(text string) ([]Closure, error) {
-	var all []Closure
-	complete := false
-	for line := range strings.Lines(text) {
-		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
+func parseClosures(answer host.Answer) (all []Closure, _ error) {
+	facts, err := answer.Facts()
+	for _, fact := range facts {
+		key, value := fact.Key, fact.Value
 		if key == "system" || key == "path" {
 			if err := nix.CheckStorePaths(value); err != nil {
 				return nil, fmt.Errorf("reading the closure on the host: %w", err)
@@ -57,7 +52,7 @@ func parseClosures(text string) ([]Closure, error) {
 			continue
 		}
 		if len(all) == 0 {
-			return nil, errIncomplete
+			return nil, host.ErrIncomplete
 		}
 		c := &all[len(all)-1]
 		switch key {
@@ -66,16 +61,14 @@ func parseClosures(text string) ([]Closure, error) {
 		case "size":
 			size, err := strconv.ParseInt(value, 10, 64)
 			if err != nil || size < 0 || c.sizes >= len(c.Paths) {
-				return nil, errIncomplete
+				return nil, host.ErrIncomplete
 			}
 			c.Paths[c.sizes].NarSize = size
 			c.sizes++
-		case "end":
-			complete = true
 		}
 	}
-	if !complete || slices.ContainsFunc(all, func(c Closure) bool { return c.sizes != len(c.Paths) }) {
-		return nil, errIncomplete
+	if err != nil || slices.ContainsFunc(all, func(c Closure) bool { return c.sizes != len(c.Paths) }) {
+		return nil, host.ErrIncomplete
 	}
 	return all, nil
 }

@@ -153,7 +153,6 @@ judge_units() {
 # This costs the host several milliseconds for each service, more than anything else in our scripts.
 scan_units() {
 	failed='' judged='' tries=0
-	[ -d /run/systemd/system ] || return 0
 	until judged=$(judge_units "$@" </dev/null); do # systemd does not answer while it replaces itself
 		[ $((tries += 1)) -lt 5 ] || return
 		sleep 1

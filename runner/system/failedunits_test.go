@@ -45,7 +45,7 @@ func TestWatchOfUnits(t *testing.T) {
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
-			script := strings.ReplaceAll(FailedUnits, "/run/systemd/system", "/") + fakeSystemd + `watch_units && echo "$uptime" $failed`
+			script := FailedUnits + fakeSystemd + `watch_units && echo "$uptime" $failed`
 			out, err := exec.Command("sh", "-c", script, "sh", row.properties, strings.TrimSpace(row.messages), row.failsAt).CombinedOutput()
 			if got := strings.TrimSpace(string(out)); err != nil || got != row.want {
 				t.Errorf("the watch has ended with %q, %v, want %q", got, err, row.want)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/runner/host"
 )
 
 var somePath = "/nix/store/" + strings.Repeat("a", 32) + "-system"
@@ -19,7 +20,7 @@ func FuzzParseState(f *testing.F) {
 		f.Add(line + "\nend yes\n")
 	}
 	f.Fuzz(func(t *testing.T, answer string) {
-		s, err := parseState(answer)
+		s, err := parseState(host.Answer(answer))
 		if err != nil {
 			return
 		}
@@ -41,7 +42,7 @@ func FuzzParseClosures(f *testing.F) {
 		f.Add("system " + somePath + "\n" + lines + "\nend yes\n")
 	}
 	f.Fuzz(func(t *testing.T, answer string) {
-		closures, _ := parseClosures(answer)
+		closures, _ := parseClosures(host.Answer(answer))
 		for _, c := range closures {
 			for _, p := range append(c.Paths, nix.Path{Path: c.System}) {
 				if !nix.IsStorePath(p.Path) || p.NarSize < 0 {

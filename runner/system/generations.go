@@ -19,14 +19,11 @@ var listGenerations string
 // not empty, the second one is the system of that generation.
 func Generations(ctx context.Context, h *host.Host, number string) (running, earlier string, err error) {
 	err = h.Step(ctx, "rollback.generations", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, Systems+listGenerations, nil, number)
-		if err == nil && res.Code != 0 {
-			err = fmt.Errorf("listing the systems of the host: %s", host.Tail(res.Stderr, 3))
-		}
+		answer, err := h.Ask(ctx, Systems+listGenerations, nil, number)
 		if err != nil {
-			return err
+			return fmt.Errorf("listing the systems of the host: %w", err)
 		}
-		running, earlier, _ = strings.Cut(strings.TrimSpace(string(res.Stdout)), "\n")
+		running, earlier, _ = strings.Cut(strings.TrimSpace(string(answer)), "\n")
 		return checkSystems(running, earlier)
 	})
 	return running, earlier, err

@@ -12,7 +12,7 @@ TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 # line of a key counts. It fails if there is no such record.
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
-	new='' action='' policy='' inhibitor='' rollback='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
+	new='' action='' policy='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
@@ -49,7 +49,7 @@ listen() {
 
 # await waits for notify, for at most $1 seconds. It may return earlier.
 await() {
-	{ [ -n "$listening" ] && timeout "$1" head -n 1 <&7 9>&-; } >/dev/null 2>&1
+	{ [ -n "$listening" ] && timeout "$1" head -n 1 <&7; } >/dev/null 2>&1
 	case $? in 0 | 124 | 143) ;; *) sleep 0.2 ;; esac
 }
 
@@ -77,12 +77,6 @@ has_reader() {
 alive() {
 	# If the cgroup of the unit has a process, there is no need to ask systemd.
 	{ read -r _ <"/sys/fs/cgroup/system.slice/tf-hosts-$1.service/cgroup.procs"; } 2>/dev/null && return
-	if [ -d /run/systemd/system ]; then
-		# systemctl prints nothing while systemd replaces itself.
-		case $(systemctl is-active "tf-hosts-$1.service" 2>/dev/null) in inactive | failed | unknown) return 1 ;; esac
-	elif [ -s "$D/used" ]; then
-		kill -0 "$(cat "$D/used")" 2>/dev/null
-	else
-		[ -e "$D/record" ] && [ -z "$phase" ] # it is about to begin
-	fi
+	# systemctl prints nothing while systemd replaces itself.
+	case $(systemctl is-active "tf-hosts-$1.service" 2>/dev/null) in inactive | failed | unknown) return 1 ;; esac
 }

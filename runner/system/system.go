@@ -5,7 +5,6 @@ package system
 import (
 	"context"
 	_ "embed" // the scripts
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -132,25 +131,23 @@ var observeScript string
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
 	var s State
 	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+history.Functions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
-		if err != nil {
-			return err
+		answer, err := h.Ask(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+history.Functions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
+		if err == nil {
+			s, err = parseState(answer)
 		}
-		if s, err = parseState(string(res.Stdout)); err != nil {
-			return fmt.Errorf("%w: %s", err, host.Tail(res.Stderr, 3))
-		}
-		return nil
+		return err
 	})
 	return s, err
 }
 
-var errIncomplete = errors.New("the output of the host is incomplete")
-
-func parseState(text string) (State, error) {
-	s := State{FreeBytes: -1, FreeInodes: -1, History: history.Parse(text)}
-	complete := false
-	for line := range strings.Lines(text) {
-		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
+func parseState(answer host.Answer) (State, error) {
+	facts, err := answer.Facts()
+	if err != nil {
+		return State{}, err
+	}
+	s := State{FreeBytes: -1, FreeInodes: -1, History: history.OfSystem(string(answer))}
+	for _, fact := range facts {
+		key, value := fact.Key, fact.Value
 		number, numberErr := strconv.ParseInt(value, 10, 64)
 		switch key {
 		case "running":
@@ -221,12 +218,7 @@ func parseState(text string) (State, error) {
 			s.ProfileSince = timeOf(number)
 		case "trial":
 			s.OnTrial = true
-		case "end":
-			complete = true
 		}
-	}
-	if !complete {
-		return State{}, errIncomplete
 	}
 	if err := checkSystems(s.Running, s.Booted, s.Profile, s.Unwrapped); err != nil {
 		return State{}, err
@@ -307,7 +299,7 @@ func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error 
 	l := h.Limits
 	ctx, cancel := context.WithTimeout(ctx, l.Units+l.Steady+l.Command)
 	defer cancel()
-	_, err := h.Run(ctx, FailedUnits+"began=0 units=$1 steady=$2 failed_before=$3; watch_units\n", nil,
+	_, err := h.Ask(ctx, FailedUnits+"began=0 units=$1 steady=$2 failed_before=$3; watch_units || :\n", nil,
 		host.Seconds(l.Units), host.Seconds(l.Steady), strings.Join(failedBefore, " "))
 	return err
 }
@@ -315,8 +307,8 @@ func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error 
 // FailedAtBoot reports whether the activation script has failed during the host's boot, which goes on nevertheless.
 func FailedAtBoot(ctx context.Context, h *host.Host) (failed bool, err error) {
 	err = h.Step(ctx, "verify", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, FailedUnits+"boot_errors\n", nil)
-		failed = err == nil && res.Code == 0
+		answer, err := h.Ask(ctx, FailedUnits+"! boot_errors >/dev/null || echo failed\n", nil)
+		failed = answer != ""
 		return err
 	})
 	return failed, err
@@ -327,6 +319,6 @@ func FailedAtBoot(ctx context.Context, h *host.Host) (failed bool, err error) {
 func Journal(ctx context.Context, h *host.Host, units []string) string {
 	ctx, cancel := context.WithTimeout(ctx, h.Limits.Command)
 	defer cancel()
-	res, _ := h.Run(ctx, FailedUnits+"for unit; do unit_log \"$unit\"; done\n", nil, units...)
-	return string(res.Stdout)
+	lines, _ := h.Ask(ctx, FailedUnits+"for unit; do unit_log \"$unit\"; done\n", nil, units...)
+	return string(lines)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
 )
 
 func TestParseState(t *testing.T) {
@@ -27,13 +28,13 @@ func TestParseState(t *testing.T) {
 		},
 		{"a host without stat and /proc", "since \nbooted_at 0\nend yes\n", State{FreeBytes: -1, FreeInodes: -1}},
 	} {
-		got, err := parseState(row.answer)
+		got, err := parseState(host.Answer(row.answer))
 		if diff := cmp.Diff(row.want, got); diff != "" || err != nil {
 			t.Errorf("%s: error %v (-want +got):\n%s", row.name, err, diff)
 		}
 	}
-	if _, err := parseState("machine x86_64\nrunning /nix/store/a\n"); !errors.Is(err, errIncomplete) {
-		t.Errorf("an answer that is cut off gives %v, want errIncomplete", err)
+	if _, err := parseState("machine x86_64\nrunning /nix/store/a\n"); !errors.Is(err, host.ErrIncomplete) {
+		t.Errorf("an answer that is cut off gives %v, want host.ErrIncomplete", err)
 	}
 }
 

@@ -3,8 +3,8 @@
 [ -z "$2$3$4" ] || [ "$(look "$2" "$3" "$4")" != 1 ] || { echo met; exit; }
 receipt
 (
-# The command keeps the turn even if the shells above it are killed.
-join_queue || exit 93
+# The command keeps the lock even if the shells above it are killed.
+share_lock || exit 93
 eval "$1"
 ) >"$tmp/out" 2>"$tmp/err"
 captured 'head -c 4096' 'tail -c 4096'

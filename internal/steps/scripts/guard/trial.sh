@@ -55,26 +55,20 @@ launch() {
 }
 # NixOS has a read-only /etc/systemd/system.
 unit_dirs='/etc/systemd/system /etc/systemd/system.attached'
-# watch_after_boot makes the next boot start the watcher, even if that boot gets no further than mounting the disks.
+# watch_after_boot makes the next boot start the watcher.
 watch_after_boot() {
 	has_systemd && is_root || return
 	for dir in $unit_dirs; do
-		(
-			umask 022
-			mkdir -p "$dir/sysinit.target.wants" &&
-				printf '%s\n' '[Unit]' 'Description=tf-hosts: guard of the login' DefaultDependencies=no \
-					"RequiresMountsFor=$guard" After=systemd-remount-fs.service Conflicts=shutdown.target Before=shutdown.target \
-					'[Service]' "ExecStart=/bin/sh $guard/guard.sh boot -" Restart=on-abnormal KillMode=process >"$dir/$boot_unit" &&
-				ln -sf "../$boot_unit" "$dir/sysinit.target.wants/" &&
-				{ sync "$dir/$boot_unit" "$dir" "$dir/sysinit.target.wants" || sync; }
-		) 2>/dev/null && return
+		add_boot_unit "$dir" "$boot_unit" 'guard of the login' \
+			"RequiresMountsFor=$guard" After=systemd-remount-fs.service Conflicts=shutdown.target Before=shutdown.target \
+			'[Service]' "ExecStart=/bin/sh $guard/guard.sh boot -" Restart=on-abnormal KillMode=process 2>/dev/null && return
 	done
 	return 1
 }
 # disarm removes what only a trial needs.
 disarm() {
 	for dir in $unit_dirs; do
-		[ ! -e "$dir/$boot_unit" ] || ! is_root || rm -f "$dir/sysinit.target.wants/$boot_unit" "$dir/$boot_unit"
+		[ ! -e "$dir/$boot_unit" ] || ! is_root || remove_boot_unit "$dir" "$boot_unit"
 	done
 	rm -f "$guard/spare" "$guard/guard.sh" "$guard"/*.pid
 }

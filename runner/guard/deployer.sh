@@ -1,14 +1,5 @@
-# Whether tf-hosts runs on the host that it deploys. $1 is always the pattern that the Go function Deployer returns.
-
-# deployer_process prints the directory of tf-hosts in /proc, or fails if it runs on another machine.
-deployer_process() {
-	[ -n "$1" ] || return
-	found=$(grep -ls -e "$1" /proc/[0-9]*/stat)
-	[ -n "$found" ] && echo "${found%%/stat*}"
-}
-
 # deployer_units prints the service that runs tf-hosts, and then all units that take this service with them when they stop.
-# It prints nothing for a login session, which outlives a switch.
+# It prints nothing for a login session, which outlives a switch. $1 is the result of remote.Deployer.
 deployer_units() {
 	process=$(deployer_process "$1") || return 0
 	unit=$(sed -En 's,^[0-9]+:(name=systemd)?:(/[^/]+[.]slice)*/([^/]+[.]service)(/.*)?$,\3,p' "$process/cgroup" | head -n 1)

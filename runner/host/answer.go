@@ -1,0 +1,81 @@
+package host
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// Answer is what a script has printed on stdout. It is data: the host can put anything there.
+type Answer string
+
+// ScriptError is a script that has ended with another exit code than 0.
+type ScriptError struct {
+	Code   int
+	Stderr []byte
+}
+
+func (e *ScriptError) Error() string {
+	return cmp.Or(tfhosts.Printable(Tail(e.Stderr, 3)), fmt.Sprint("exit code ", e.Code))
+}
+
+// ExitCode returns the exit code in an error of Ask. It is 0 without an error, and also if the script has not come to its end.
+func ExitCode(err error) int {
+	if failed, ok := errors.AsType[*ScriptError](err); ok {
+		return failed.Code
+	}
+	return 0
+}
+
+// Ask runs a script as root until ctx ends. If the script fails, Ask returns its answer together with a *ScriptError. If the
+// connection is lost, it runs the script again over a new one, so the script must allow that.
+func (h *Host) Ask(ctx context.Context, script string, stdin []byte, args ...string) (Answer, error) {
+	cmd := Command(script, args...)
+	cmd.Stdin = stdin
+	return h.AskCommand(ctx, cmd)
+}
+
+// AskCommand is Ask for the result of Command.
+func (h *Host) AskCommand(ctx context.Context, cmd remote.Command) (answer Answer, err error) {
+	err = h.WithConn(ctx, func(conn *remote.Conn) (err error) {
+		cmd.Timeout = Remaining(ctx)
+		answer, err = AnswerOf(conn.RunInPersistentShell(ctx, cmd))
+		return err
+	})
+	return answer, err
+}
+
+// AnswerOf returns what Ask does, for a Command that has run in a session of its own.
+func AnswerOf(res remote.Result, err error) (Answer, error) {
+	if err == nil && res.Code != 0 {
+		err = &ScriptError{Code: res.Code, Stderr: res.Stderr}
+	}
+	return Answer(res.Stdout), err
+}
+
+// Words returns the words of an answer.
+func (a Answer) Words() []string { return strings.Fields(string(a)) }
+
+// Fact is a line of the form "KEY VALUE".
+type Fact struct{ Key, Value string }
+
+// ErrIncomplete means that an answer is cut off.
+var ErrIncomplete = errors.New("the output of the host is incomplete")
+
+// Facts returns the lines before the line "end yes". Without that line, the error is ErrIncomplete.
+func (a Answer) Facts() ([]Fact, error) {
+	var facts []Fact
+	for line := range strings.Lines(string(a)) {
+		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), " ")
+		if key == "end" {
+			return facts, nil
+		}
+		facts = append(facts, Fact{key, value})
+	}
+	return nil, ErrIncomplete
+}
