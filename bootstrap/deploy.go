@@ -74,9 +74,6 @@ func (d *deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 		return droppedVerdict(node.Name)
 	}
 	req.Origin, req.OnlyKeys, req.OnlyReboot = d.Origin, what == proposal.Key, what == proposal.Reboot
-	if d.Setup.Machines[node.Name].HostKey != "" {
-		req.PinFile = d.Setup.MachinesFile
-	}
 	if len(node.Keys) > 0 {
 		req.Keys = d.Hosts.ReadKeys(ctx, node)
 	}

@@ -27,7 +27,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		failure = errors.Join(cause, failure)
 	}
 	if failure == nil && r.Verb.Name == "apply" && r.Steps != nil {
-		if err := r.Steps.Adopt(ctx); err != nil {
+		if err := r.Steps.Verifier.Adopt(ctx); err != nil {
 			r.Events.Warn("steps", "drift cannot check some steps, because their receipts could not be written: "+err.Error())
 		}
 		if schedule.CountFailed(r.report.Hosts) == 0 {
@@ -54,7 +54,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		}
 	}
 	if r.Steps != nil {
-		r.report.LeftOnHosts, r.report.WithoutReceipt = r.Steps.LeftOnHosts()
+		r.report.LeftOnHosts, r.report.WithoutReceipt = r.Steps.Removals.LeftOnHosts()
 	}
 
 	err, failed := r.report.Err(failure, r.args.detailedExitcode), schedule.CountFailed(r.report.Nodes())

@@ -278,7 +278,7 @@ func (g *graph) skipHint() tfhosts.Hint {
 func (g *graph) silentHosts() map[string]bool {
 	all := map[string]bool{}
 	if g.tofu.ServesSteps() {
-		for _, address := range g.Steps.Unreachable() {
+		for _, address := range g.Steps.Conns.Unreachable() {
 			all[address] = true
 		}
 	}

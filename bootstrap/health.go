@@ -79,7 +79,7 @@ func (s *survey) findFailed(ctx context.Context, p *proposal.Proposal) error {
 		return nil
 	}
 	s.Events.Step("health", "checking the health of the hosts")
-	failures := s.Steps.CheckOnce(ctx, checked, s.healthCheck())
+	failures := s.Steps.Verifier.CheckOnce(ctx, checked, s.healthCheck())
 	for _, h := range p.Hosts.WithSteps() {
 		h.Unhealthy = h.Unhealthy || failures[h.Machine].Sentence != ""
 	}
@@ -140,7 +140,7 @@ func (o *rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 	}
 	o.progress.EndTurn(st, started, time.Now(), false)
 	isComplete := func(machine string) bool { return failure == nil && !unfinished[machine] && !unfinished[""] }
-	for _, v := range o.Steps.Confirm(ctx, isComplete) {
+	for _, v := range o.Steps.Conns.Confirm(ctx, isComplete) {
 		o.failHost(st, func(h *fleet.Host) bool { return h.Address == v.Node }, v)
 	}
 	if failure != nil {
@@ -167,7 +167,7 @@ func (o *rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 		}
 		o.Events.Step("health", "checking the health of the hosts")
 	}
-	failures := o.Steps.Verify(ctx, checks)
+	failures := o.Steps.Verifier.Verify(ctx, checks)
 	if err := tfhosts.Interrupted(ctx, "while checking the hosts"); err != nil && len(failures) > 0 {
 		return err
 	}

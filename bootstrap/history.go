@@ -41,8 +41,8 @@ func History(ctx context.Context, cfg Config, only string, forState LoadSetup) (
 		}
 	})
 	wanted := func(address string) bool { return only == "" || byAddress[address] != "" }
-	failures := cfg.Steps.ReadHistories(ctx, wanted)
-	histories := cfg.Steps.Histories()
+	failures := cfg.Steps.History.ReadAll(ctx, wanted)
+	histories := cfg.Steps.History.All()
 	for address := range failures {
 		histories[address] = nil
 	}

@@ -63,6 +63,8 @@ type Hosts interface {
 
 // HostsConfig configures NewHosts. Pool and Nix are required.
 type HostsConfig struct {
+	// RunID is that of runner.Config.
+	RunID string
 	// Dir is the directory of relative paths in nixos_conf.
 	Dir string
 	// RootModule is the setup's, or "".
@@ -88,8 +90,8 @@ func NewHosts(cfg HostsConfig) Hosts {
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshHosts{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
+		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
+		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
 	}
 }
 

@@ -202,7 +202,7 @@ func (m *machineFile) unmet(scope fleet.Scope, hosts fleet.Hosts) []string {
 		if h == nil || isDeferred {
 			return true
 		}
-		_, target := m.Steps.Reach(h.Logins())
+		_, target := m.Steps.Conns.Reach(h.Logins())
 		hasRun := slices.ContainsFunc(h.Steps, func(c tofu.Change) bool { return c.Before != nil }) // with a key of known_hosts
 		return !isSilent && (target.HostKey != "" || hasRun)
 	})
@@ -223,7 +223,7 @@ func (m *machineFile) request(name string, hosts fleet.Hosts) (runner.Request, e
 	if node, isNode := m.nodes[name]; isNode {
 		return node.Request()
 	}
-	_, target := m.Steps.Reach(hostOn(m.Setup.Machines[name], hosts).Logins())
+	_, target := m.Steps.Conns.Reach(hostOn(m.Setup.Machines[name], hosts).Logins())
 	return runner.Request{Name: name, Settings: tfhosts.NodeSettings{Limits: m.Setup.Runner.Limits}, Node: tfhosts.Node{
 		Host: target.Host, Username: target.User, KeyFile: target.KeyFile, HostKey: target.HostKey, SSHOpts: tfhosts.EncodeOptions(target.Options),
 	}}, nil

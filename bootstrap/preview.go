@@ -29,7 +29,7 @@ func showCircuits(ctx context.Context, g *graph, proposed *proposal.Proposal, st
 	if proposed.Scope.SkipRefresh {
 		previews = slices.Repeat([]tfhosts.Preview{{Finding: tfhosts.HostNotRead, Detail: "-refresh=false"}}, len(created))
 	} else if len(created) > 0 {
-		previews = g.Steps.Preview(ctx, created, startsAfresh)
+		previews = g.Steps.Previews.Of(ctx, created, startsAfresh)
 	}
 	if err := tfhosts.Interrupted(ctx, "while reading the hosts"); err != nil {
 		return err

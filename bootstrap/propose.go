@@ -170,7 +170,7 @@ func (r *run) confirmSteps(ctx context.Context, complete bool) {
 	if !r.tofu.ServesSteps() {
 		return
 	}
-	for _, v := range r.Steps.Confirm(ctx, func(string) bool { return complete }) {
+	for _, v := range r.Steps.Conns.Confirm(ctx, func(string) bool { return complete }) {
 		r.addHostVerdict(v.Node, v)
 	}
 }

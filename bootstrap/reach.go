@@ -86,7 +86,7 @@ func (c Config) findHosts(ctx context.Context, patterns []string, forState LoadS
 // planHosts lists the hosts in a run of its own. It leaves out the steps that only the state has.
 func (c Config) planHosts(ctx context.Context, withState bool) (_ fleet.Hosts, err error) {
 	// The run saves the logins again, and without the state it may not find all of them.
-	if err := c.Steps.LoadLogins(workdir.StepLogins(workdir.Path(c.StateDir, c.Setup.Backend.Address)), ""); err != nil {
+	if err := c.Steps.Logins.Load(workdir.StepLogins(workdir.Path(c.StateDir, c.Setup.Backend.Address)), ""); err != nil {
 		return nil, err
 	}
 	c.Verb, _ = tfhosts.LookupVerb("plan")
@@ -155,7 +155,7 @@ func (c *Config) LimitStatus(hosts []*fleet.Host) (nodes []string) {
 			selected[step.Address] = true
 		}
 	}
-	c.Steps.OnlyCheck(func(address, machine, node string) bool {
+	c.Steps.Status.OnlyCheck(func(address, machine, node string) bool {
 		return address != "" && selected[address] || selected[machine] || slices.Contains(nodes, node)
 	})
 	return nodes

@@ -42,7 +42,8 @@ func checkNotInCircuit(s *tfhosts.Setup, name string) error {
 		return nil
 	}
 	if in, ok := WrittenHosts(s)[name]; ok {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%q is a host of the circuit %q; this command works only with nodes", name, in))
+		return tfhosts.WithExit(tfhosts.ExitUsage, "such a host has no generations: a reboot step restarts it, and an apply of an earlier commit rolls it back",
+			fmt.Errorf("%q is a host of the circuit %q; this command works only with nodes", name, in))
 	}
 	return nil
 }

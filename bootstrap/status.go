@@ -74,10 +74,10 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	}
 	cfg.addPending(ctx, seen.Nodes, all, identities)
 	if cfg.Steps != nil && !gjson.GetBytes(body, "resources").Exists() {
-		seen.Steps = cfg.Steps.Unchecked("the state is missing; try tf-hosts drift")
+		seen.Steps = cfg.Steps.Status.Unchecked("the state is missing; try tf-hosts drift")
 		return seen, nil
 	}
-	if cfg.Steps != nil && len(cfg.Setup.Circuits) > 0 && !cfg.Steps.KnowsLogins(body) {
+	if cfg.Steps != nil && len(cfg.Setup.Circuits) > 0 && !cfg.Steps.Status.KnowsLogins(body) {
 		if _, err := cfg.planHosts(ctx, true); err != nil {
 			cfg.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
 		}
@@ -299,7 +299,7 @@ func (c *Config) observeSteps(ctx context.Context, body []byte) ([]tfhosts.Obser
 	if c.Steps == nil || !bytes.Contains(body, []byte(provider.Source)) {
 		return nil, nil
 	}
-	return c.Steps.FindDrift(ctx, body)
+	return c.Steps.Status.FindDrift(ctx, body)
 }
 
 // lastApplies returns the last entry of each host whose steps this run has read.
@@ -308,7 +308,7 @@ func (c *Config) lastApplies() map[string]tfhosts.HistoryEntry {
 		return nil
 	}
 	all := map[string]tfhosts.HistoryEntry{}
-	for address, history := range c.Steps.Histories() {
+	for address, history := range c.Steps.History.All() {
 		if len(history) > 0 {
 			all[address] = tfhosts.LastChange(history)
 		}

@@ -56,7 +56,7 @@ func (g *graph) plan(ctx context.Context, how planning) (*tofu.Planned, error) {
 	g.setStage(how.scope, how.stage)
 	checksRemovals := g.tofu.ServesSteps() && !how.scope.RefreshOnly
 	if checksRemovals {
-		g.Steps.BeginPlan()
+		g.Steps.Removals.BeginPlan()
 	}
 	var planned *tofu.Planned
 	summary, err := g.tofu.Plan(ctx, o, how.text)
@@ -77,7 +77,7 @@ func (g *graph) plan(ctx context.Context, how planning) (*tofu.Planned, error) {
 			doomed = machines.Doomed(g.Setup, planned, gone...)
 		}
 		failed := err
-		if err = g.Steps.EndPlan(ctx, failed, doomed); err != nil && failed == nil && workspace.IsFile(o.Out) {
+		if err = g.Steps.Removals.EndPlan(ctx, failed, doomed); err != nil && failed == nil && workspace.IsFile(o.Out) {
 			err = errors.Join(err, os.Remove(o.Out))
 		}
 	}

@@ -165,7 +165,7 @@ func (s *survey) stepHistories(ctx context.Context, p *proposal.Proposal) (histo
 			changes[address] = c
 		}
 	}
-	known := s.Steps.Histories()
+	known := s.Steps.History.All()
 	unread := slices.DeleteFunc(tfhosts.SortedNames(changes), func(address string) bool {
 		_, read := known[address]
 		return read || s.Verb.Name == "plan"
@@ -175,11 +175,11 @@ func (s *survey) stepHistories(ctx context.Context, p *proposal.Proposal) (histo
 		_, ssh := loginOf(c.Change)
 		if c.Unknown["ssh"] == true {
 			warnAbout(s.Events, "", fmt.Sprintf("cannot check who changed %s last: its login is not known yet", unread[i]), nil)
-		} else if err := s.Steps.ReadHistory(ctx, ssh, c.After == nil); err != nil && ctx.Err() == nil && !errors.Is(err, tfhosts.ErrNoMachine) {
+		} else if err := s.Steps.History.Read(ctx, ssh, c.After == nil); err != nil && ctx.Err() == nil && !errors.Is(err, tfhosts.ErrNoMachine) {
 			warnAbout(s.Events, "", fmt.Sprintf("cannot check who changed %s last: %v", unread[i], err), nil)
 		}
 	})
-	known = s.Steps.Histories()
+	known = s.Steps.History.All()
 	for _, address := range tfhosts.SortedNames(changes) {
 		histories = append(histories, hostHistory{host: cmp.Or(changes[address].Host, address), entries: known[address]})
 	}

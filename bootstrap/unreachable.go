@@ -87,7 +87,7 @@ func connectAll(ctx context.Context, g *graph, hosts fleet.Hosts, names []string
 	keys := tfhosts.SortedNames(logins)
 	errs := make([]error, len(keys))
 	tfhosts.Each(len(keys), connectsAtOnce, func(i int) {
-		if address, err := g.Steps.Connect(ctx, logins[keys[i]]); err != nil {
+		if address, err := g.Steps.Removals.Connect(ctx, logins[keys[i]]); err != nil {
 			errs[i] = fmt.Errorf("(%s): %w", address, err)
 		}
 	})

@@ -36,7 +36,7 @@ func (r *run) addUnchanged(ctx context.Context, p *proposal.Proposal) error {
 	tfhosts.Each(len(histories), connectsAtOnce, func(i int) {
 		host := histories[i].host
 		if !histories[i].isNode {
-			warn(r.Events, "history.write", r.Steps.AddUnchanged(ctx, host))
+			warn(r.Events, "history.write", r.Steps.History.AddUnchanged(ctx, host))
 		} else {
 			r.survey.addUnchangedNode(ctx, host)
 		}
@@ -64,7 +64,7 @@ func (s *survey) unchangedHosts(p *proposal.Proposal) (histories []hostHistory) 
 	if !s.tofu.ServesSteps() || p.Scope.IsLimited() {
 		return histories
 	}
-	ofSteps := s.Steps.Histories()
+	ofSteps := s.Steps.History.All()
 	for _, c := range p.Of(proposal.Step) {
 		delete(ofSteps, provider.Address(c.Before["ssh"]))
 		delete(ofSteps, provider.Address(c.After["ssh"]))
@@ -106,7 +106,7 @@ func (s *survey) findCutOff(scope fleet.Scope) {
 	if !s.asksAll() || scope.IsLimited() || !s.tofu.ServesSteps() || s.args.savedPlan != "" {
 		return
 	}
-	for address, entries := range s.Steps.Histories() {
+	for address, entries := range s.Steps.History.All() {
 		last := tfhosts.LastEntry(entries, func(e tfhosts.HistoryEntry) bool { return e.State == s.Origin.State })
 		if _, isNoted := s.cutOff[address]; !isNoted && last != nil && last.Verdict == "" {
 			s.cutOff[address] = *last
@@ -120,7 +120,7 @@ func (s *survey) warnOfLeftSteps(ctx context.Context) {
 	addresses := tfhosts.SortedNames(s.cutOff)
 	tfhosts.Each(len(addresses), connectsAtOnce, func(i int) {
 		address, killed := addresses[i], s.cutOff[addresses[i]]
-		titles, err := s.Steps.UnknownSteps(ctx, address, killed.Time)
+		titles, err := s.Steps.History.UnknownSteps(ctx, address, killed.Time)
 		if err != nil {
 			warnAbout(s.Events, "", fmt.Sprintf("cannot check what a killed run has left on %s: %v", address, err), nil)
 			return
@@ -129,7 +129,7 @@ func (s *survey) warnOfLeftSteps(ctx context.Context) {
 			warnAbout(s.Events, "", fmt.Sprintf("the run of %s was cut off, and has left steps on %s that your configuration does not have: %s",
 				describeRun(&killed), address, strings.Join(titles, ", ")), tfhosts.Say("tf-hosts does not remove them; if you do not want them, undo them on the host"))
 		}
-		warn(s.Events, "history.write", s.Steps.AddUnchanged(ctx, address))
+		warn(s.Events, "history.write", s.Steps.History.AddUnchanged(ctx, address))
 	})
 }
 

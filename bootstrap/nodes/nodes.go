@@ -30,6 +30,7 @@ type Node struct {
 	Keys                      map[string]tfhosts.Key
 
 	username, keyFile string
+	pinFile           string   // see runner.Request
 	address           *address // nil if it is not known yet
 	unread            error    // see tfhosts.SetupNode
 	awaitsMachine     bool     // its address in a plan is a placeholder
@@ -53,7 +54,11 @@ type Set map[string]Node
 func Of(s *tfhosts.Setup) Set {
 	set := make(Set, len(s.Nodes))
 	for name, n := range s.Nodes {
-		set[name] = Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys, unread: n.Unread, awaitsMachine: n.AwaitsMachine}.With(n.Node)
+		node := Node{Name: name, ConfigIdentity: n.ConfigIdentity, Settings: s.DeploySettings(name), Keys: n.Keys, unread: n.Unread, awaitsMachine: n.AwaitsMachine}
+		if s.Machines[name].HostKey != "" {
+			node.pinFile = s.MachinesFile
+		}
+		set[name] = node.With(n.Node)
 	}
 	return set
 }
@@ -124,7 +129,7 @@ func (n Node) Target() (remote.Target, error) {
 // Request returns a request for the runner to work on the node.
 func (n Node) Request() (runner.Request, error) {
 	entry, err := n.Entry()
-	return runner.Request{Name: n.Name, Node: entry, Settings: n.Settings}, err
+	return runner.Request{Name: n.Name, Node: entry, Settings: n.Settings, PinFile: n.pinFile}, err
 }
 
 // KnownEntries returns the entries of the nodes whose addresses are known.

@@ -223,7 +223,7 @@ func (w *Workspace) RecallLogins() error {
 	if w.steps == nil {
 		return nil
 	}
-	return w.cfg.Steps.LoadLogins(workdir.StepLogins(w.cfg.Dir.Path), "")
+	return w.cfg.Steps.Logins.Load(workdir.StepLogins(w.cfg.Dir.Path), "")
 }
 
 // Disconnect undoes Connect.
@@ -241,8 +241,8 @@ func (w *Workspace) Close() error {
 	if w.steps == nil {
 		return nil
 	}
-	if w.cfg.Steps.Configured() {
-		if err := w.cfg.Steps.SaveLogins(workdir.StepLogins(w.cfg.Dir.Path), ""); err != nil {
+	if w.cfg.Steps.Logins.AreComplete() {
+		if err := w.cfg.Steps.Logins.Save(workdir.StepLogins(w.cfg.Dir.Path), ""); err != nil {
 			w.cfg.Events.Warn("steps", "the command status may not be able to check the circuits, because their SSH settings could not be saved: "+err.Error())
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -15,6 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // connections are those of a verb: to the nodes, and for the host steps. close must be called.
@@ -34,6 +36,7 @@ func (c *connections) close() error {
 func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhosts.Origin) *connections {
 	known := workdir.KnownHosts(workDir)
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person})
+	run := runner.NewRunID() // with the same one, its steps and its deploys do not wait for each other
 	var all []tfhosts.Node
 	for _, name := range tfhosts.SortedNames(s.Nodes) {
 		all = append(all, s.Nodes[name].Node)
@@ -41,11 +44,12 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 	return &connections{
 		pool: pool,
 		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
-			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Events: p.log.Event, Fault: p.fault, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
+			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
+			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
 		}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
-			Nodes: all,
+			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
 	}
 }
@@ -136,7 +140,7 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))
 		default:
-			l.pool, l.target = conns.steps.Reach(h.Logins())
+			l.pool, l.target = conns.steps.Conns.Reach(h.Logins())
 			l.target.Name = h.Name
 		}
 		logins[i] = l

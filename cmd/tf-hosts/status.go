@@ -99,7 +99,7 @@ func runStatus(ctx context.Context, p *program, variables []string) error {
 	}
 	cfg, err := p.lookConfig(s, conns, variables)
 	if err == nil { // those of the last plan on this machine, which saves another plan
-		err = conns.steps.LoadLogins(workdir.StepLogins(workdir.Path(cfg.StateDir, s.Backend.Address)), "")
+		err = conns.steps.Logins.Load(workdir.StepLogins(workdir.Path(cfg.StateDir, s.Backend.Address)), "")
 	}
 	names := tfhosts.SortedNames(s.Nodes)
 	if on := p.env.Value("TF_HOSTS_ON"); on != "" && err == nil {

@@ -163,7 +163,7 @@ func (p *stepPeers) ours(code int, args ...string) counted {
 	cmd.Stdout, cmd.Stderr = &out, &out
 	err = cmd.Run()
 	serving.Stop()
-	c := counted{trips: hosts.Trips()}
+	c := counted{trips: hosts.Conns.Trips()}
 	if cerr := server.Close(); cerr != nil {
 		p.t.Fatal(cerr)
 	}

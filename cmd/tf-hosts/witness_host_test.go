@@ -76,7 +76,7 @@ func TestSlowStepsOfAKilledRunAreNamed(t *testing.T) {
 	r.circuit("main.circuit.hcl", filesCircuit("2", "stays", "left"))
 	r.want(0, "apply")
 	r.want(0, "state", "rm", "conn3x_file.main__left")
-	r.on("web", "sed -i '$d' /var/lib/tf-hosts/history")
+	r.on("web", "sed -i '$d' /nix/var/tf-hosts-history")
 
 	r.circuit("main.circuit.hcl", filesCircuit("1", "stays"))
 	_, warning, _ := strings.Cut(r.want(0, "apply").stderr, "was cut off")

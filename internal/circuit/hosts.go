@@ -1,12 +1,15 @@
 package circuit
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/hashicorp/hcl/v2/hclsyntax"
 	"github.com/zclconf/go-cty/cty"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func (p *parser) hosts(f *File, c *Circuit, e hclsyntax.Expression) {
@@ -107,7 +110,7 @@ func (p *parser) ssh(f *File, b *hclsyntax.Block) []Argument {
 			continue
 		}
 		if !slices.Contains(SSHSettings(), a.Name) {
-			p.problem(a.NameRange, near(a.Name, SSHSettings()), "unknown setting %q in an ssh block", a.Name)
+			p.problem(a.NameRange, cmp.Or(tfhosts.CircuitWay(a.Name), near(a.Name, SSHSettings())), "unknown setting %q in an ssh block", a.Name)
 		}
 		arg := Argument{Name: a.Name, Range: rangeOf(a.NameRange), Value: f.expr(a.Expr)}
 		p.refuseNames(arg.Value, "an ssh block", "item")

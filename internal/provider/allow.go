@@ -41,13 +41,13 @@ func (c *configured) permit(l login, stored *steps.Step) (*steps.Step, error) {
 
 // withLogin calls do with the host of a stored login. If the host refuses that login, it calls do again with the configured
 // one, so that a user or a host key can change.
-func (h *Hosts) withLogin(ctx context.Context, stored login, do func(*host) error) error {
-	allowed, err := h.configured.allow(stored)
+func (c *Connections) withLogin(ctx context.Context, stored login, do func(*host) error) error {
+	allowed, err := c.configured.allow(stored)
 	if err != nil {
 		return err
 	}
-	err = do(h.host(allowed))
-	named := h.configured.loginsOf(stored)
+	err = do(c.host(allowed))
+	named := c.configured.loginsOf(stored)
 	if !remote.Refused(err) || len(named) == 0 {
 		return err
 	}
@@ -55,12 +55,12 @@ func (h *Hosts) withLogin(ctx context.Context, stored login, do func(*host) erro
 	case best.key() == allowed.key():
 		return err
 	case !samePort(best, stored): // that can be another machine
-		if err := h.host(best).Connect(ctx); remote.Refused(err) {
+		if err := c.host(best).Connect(ctx); remote.Refused(err) {
 			return err
 		}
 		return fmt.Errorf("%w, and the stored one does not work: %w", errNoLogin, err)
 	default:
-		return do(h.host(best))
+		return do(c.host(best))
 	}
 }
 

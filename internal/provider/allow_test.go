@@ -56,7 +56,7 @@ func TestStateChoosesNoFileAndNoPassword(t *testing.T) {
 	} {
 		hosts := NewHosts(HostsConfig{Node: node})
 		for _, l := range row.named {
-			hosts.nameLogin(login{values: l})
+			hosts.Logins.nameLogin(login{values: l})
 		}
 		got, err := hosts.configured.allow(login{values: row.stored})
 		if row.want == nil {
@@ -69,7 +69,7 @@ func TestStateChoosesNoFileAndNoPassword(t *testing.T) {
 			t.Errorf("%s: %v (-want +got)\n%s", row.what, err, diff)
 		}
 		isNamed := slices.ContainsFunc(row.named, func(l steps.Values) bool { return cmp.Equal(l, row.want) }) || row.want["host"] == "n"
-		if _, target := hosts.reach(got); target.Untrusted == isNamed {
+		if _, target := hosts.Conns.reach(got); target.Untrusted == isNamed {
 			t.Errorf("%s: Untrusted = %v, but only a login of the configuration may get a typed password", row.what, target.Untrusted)
 		}
 	}
@@ -87,8 +87,8 @@ func TestStateChoosesNoCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	hosts := NewHosts(HostsConfig{})
-	hosts.nameLogin(here)
-	hosts.nameLogin(there)
+	hosts.Logins.nameLogin(here)
+	hosts.Logins.nameLogin(there)
 	environment := map[string]string{"A": "a", "B": "b"}
 	hosts.configured.addStep(here, command, steps.Values{"command": "make", "unless": "test -e /made", "environment": environment})
 	hosts.configured.addStep(here, wait, steps.Values{"command": "true"})
@@ -126,7 +126,7 @@ func TestStateChoosesNoCommand(t *testing.T) {
 func TestStoredLoginPassesForAnother(t *testing.T) {
 	configured := login{values: steps.Values{"host": "h", "host_key": "ssh-ed25519 AAAA", "port": int64(2222)}}
 	stored := login{values: steps.Values{"host": "h", "host_key": "ssh-ed25519 AAAA port:2222"}}
-	if hosts := NewHosts(HostsConfig{}); hosts.host(stored) == hosts.host(configured) {
+	if hosts := NewHosts(HostsConfig{}); hosts.Conns.host(stored) == hosts.Conns.host(configured) {
 		t.Error("both have the same connection")
 	}
 }
@@ -137,8 +137,8 @@ func TestStateChoosesNothingForARemovedHost(t *testing.T) {
 		return Node{Target: remote.Target{Become: remote.Become{PasswordFile: "/password"}}}, host == "n" && len(jumps) == 0
 	}
 	hosts := NewHosts(HostsConfig{Node: node})
-	hosts.nameLogin(login{values: steps.Values{"host": "a", "user": "deploy", "private_key_file": "/a", "become_password_file": "/password"}})
-	hosts.nameLogin(login{values: steps.Values{"host": "b", "user": "deploy", "private_key_file": "/b", "jump_hosts": []string{"bastion"}}})
+	hosts.Logins.nameLogin(login{values: steps.Values{"host": "a", "user": "deploy", "private_key_file": "/a", "become_password_file": "/password"}})
+	hosts.Logins.nameLogin(login{values: steps.Values{"host": "b", "user": "deploy", "private_key_file": "/b", "jump_hosts": []string{"bastion"}}})
 	for _, row := range []struct{ stored, want steps.Values }{
 		{steps.Values{"host": "was-a-node"}, steps.Values{"host": "was-a-node", "user": "admin", "private_key_file": "/nodes"}},
 		{
@@ -163,7 +163,7 @@ func TestStateChoosesNothingForARemovedHost(t *testing.T) {
 			t.Errorf("%v (-want +got)\n%s", row.stored, diff)
 		}
 		for _, l := range all {
-			if _, target := hosts.reach(l); !target.Untrusted || target.Become.PasswordFile != "" {
+			if _, target := hosts.Conns.reach(l); !target.Untrusted || target.Become.PasswordFile != "" {
 				t.Errorf("%v can get a password or the agent: %+v", row.stored, target)
 			}
 		}

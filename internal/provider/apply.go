@@ -55,7 +55,7 @@ func (r *resource) record(ctx context.Context, config, planned, state object, re
 	if r.kind.OnlyNew || how == state.text("on_remove") && at.login.account() == was.account() {
 		return planned, nil
 	}
-	switch err := r.hosts.host(at.login).Record(ctx, at.step); {
+	switch err := r.hosts.Conns.host(at.login).Record(ctx, at.step); {
 	case err == nil:
 	case isUnreachable(err) && (how == "" || how == steps.ForgetTarget): // this is how you give up a host
 		diags.warn(at.title()+": its receipt on the host was not updated", err.Error())
@@ -76,12 +76,15 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	}
 	revision := newRevision()
 	at.step.Revision, at.step.Triggered = revision, triggered(r.kind, planned, state)
-	_, disturbed := r.hosts.settled.disturbed.Load(at.login.address())
+	_, disturbed := r.hosts.Verifier.disturbed.Load(at.login.address())
 	at.step.Reviewed = state != nil && !p.unread && !disturbed && sameHost(planned, state) && sameSSH(planned, state, "ssh_config_file")
-	r.hosts.host(at.login).changing.Store(true)
+	r.hosts.Conns.host(at.login).changing.Store(true)
+	if state == nil && r.hosts.stage.isNewHost(at.login) {
+		r.hosts.Conns.expectNew(at.login)
+	}
 	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.converge(ctx, at) })
 	if res.Began && r.kind.ChangesOtherTargets() {
-		r.hosts.settled.disturbed.Store(at.login.address(), true)
+		r.hosts.Verifier.disturbed.Store(at.login.address(), true)
 	}
 	if err = res.Err; errors.Is(err, steps.ErrUnplanned) {
 		r.updateFrom(state, res.After, nil) // so that the next plan has the change even without a refresh
@@ -150,7 +153,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		r.hosts.moves.noteDeleted(&movedStep{r.kind, state, p})
 		return nil, nil
 	}
-	if !state.removes() || r.hosts.isTakenOver(r.kind, state.text(attrID)) {
+	if !state.removes() || r.hosts.stage.isTakenOver(r.kind, state.text(attrID)) {
 		return nil, nil // without a connection
 	}
 	at, err := r.storedInstance(state, p)
@@ -161,9 +164,9 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	if err = r.kind.CheckStored(at.step.Args); err != nil {
 		err = fmt.Errorf("%w: %w", errNoName, err)
 	} else {
-		at.step.Successors = r.hosts.successors(at, state.text(attrID))
-		r.hosts.noteHostKey(at.login, p)
-		err = r.hosts.forRemoval(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
+		at.step.Successors = r.hosts.stage.successors(at, state.text(attrID))
+		r.hosts.Removals.noteHostKey(at.login, p)
+		err = r.hosts.Removals.forRemoval(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
 	isDoomed := r.hosts.stage.get().Doomed[at.login.address()]
@@ -171,9 +174,9 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	case err == nil, isDoomed && (isUnreachable(err) || errors.Is(err, errNoLogin)): // it goes with its machine
 		return nil, nil
 	case errors.Is(err, steps.ErrNotOurs), errors.Is(err, errNoName): // no step of tf-hosts has such a name
-		r.hosts.left.Add(1)
+		r.hosts.Removals.left.Add(1)
 		if errors.Is(err, steps.ErrNoReceipt) {
-			r.hosts.unproven.Add(1)
+			r.hosts.Removals.unproven.Add(1)
 		}
 		diags.warn(title, "The host was not changed: "+err.Error()+"\n\nThe step leaves the state, and what it managed stays on the host. "+
 			`To remove that, use a step with state = "absent", or a command.`)
@@ -186,16 +189,6 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		diags.fail(title, err.Error()+"\n\nFix the problem on the host, then apply again. To leave the host as it is instead, remove the step from the state with state rm.")
 	}
 	return state, diags
-}
-
-// LeftOnHosts returns how many removals have left their target on the host, because it is not the step's own. For some of them,
-// that is only assumed: the host has no receipt.
-func (h *Hosts) LeftOnHosts() (all, withoutReceipt int) {
-	return int(h.left.Load()), int(h.unproven.Load())
-}
-
-func (h *Hosts) isTakenOver(kind *steps.Type, id string) bool {
-	return h.stage.get().TakenOver[steps.ResourcePrefix+kind.Name+" "+id]
 }
 
 // instance is a step on its host.
@@ -211,7 +204,7 @@ func (r *resource) instance(o object, args steps.Values) (instance, error) {
 	step := r.kind.New(args)
 	step.ConfirmLater = r.hosts.stage.get().ConfirmsLater
 	if r.kind.OnlyNew {
-		step.Triggers = o["triggers"].String()
+		step.Triggers = o["triggers"].GoString()
 	}
 	return instance{login: l, step: step}, err
 }

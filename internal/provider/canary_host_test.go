@@ -70,7 +70,7 @@ func (d *deployer) stepErrors() (n int, report string) {
 	if err != nil {
 		d.t.Fatal(err)
 	}
-	seen, err := d.hosts.FindDrift(d.t.Context(), state)
+	seen, err := d.hosts.Status.FindDrift(d.t.Context(), state)
 	if err != nil {
 		d.t.Fatal(err)
 	}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
@@ -30,17 +30,21 @@ func (i instant) ReadResource(_ context.Context, req *tfprotov6.ReadResourceRequ
 func (i instant) PlanResourceChange(_ context.Context, req *tfprotov6.PlanResourceChangeRequest) (*tfprotov6.PlanResourceChangeResponse, error) {
 	resp := &tfprotov6.PlanResourceChangeResponse{PlannedState: req.ProposedNewState, PlannedPrivate: req.PriorPrivate}
 	r := i.resources[req.TypeName]
-	values, err := r.decode(req.ProposedNewState, req.PriorState)
+	proposed, err := decode(req.ProposedNewState, r.wire)
 	if err != nil {
 		return nil, err
 	}
-	if proposed := values[0]; proposed != nil && values[1] == nil {
+	prior, err := decode(req.PriorState, r.wire)
+	if err != nil {
+		return nil, err
+	}
+	if proposed != nil && prior == nil {
 		for _, a := range r.schema.Block.Attributes {
 			if a.Computed && proposed.isNull(a.Name) {
-				proposed[a.Name] = tftypes.NewValue(a.Type, tftypes.UnknownValue)
+				proposed[a.Name] = cty.UnknownVal(r.wire.AttributeType(a.Name))
 			}
 			if a.WriteOnly {
-				proposed[a.Name] = tftypes.NewValue(a.Type, nil)
+				proposed[a.Name] = cty.NullVal(r.wire.AttributeType(a.Name))
 			}
 		}
 		resp.PlannedState = r.encode(proposed)
@@ -50,16 +54,16 @@ func (i instant) PlanResourceChange(_ context.Context, req *tfprotov6.PlanResour
 
 func (i instant) ApplyResourceChange(_ context.Context, req *tfprotov6.ApplyResourceChangeRequest) (*tfprotov6.ApplyResourceChangeResponse, error) {
 	r := i.resources[req.TypeName]
-	values, err := r.decode(req.PlannedState)
+	decoded, err := decode(req.PlannedState, r.wire)
 	if err != nil {
 		return nil, err
 	}
-	for name, v := range values[0] {
-		if !v.IsFullyKnown() {
-			values[0][name] = tftypes.NewValue(v.Type(), nil)
+	for name, v := range decoded {
+		if !v.IsWhollyKnown() {
+			decoded[name] = cty.NullVal(v.Type())
 		}
 	}
-	return &tfprotov6.ApplyResourceChangeResponse{NewState: r.encode(values[0])}, nil
+	return &tfprotov6.ApplyResourceChangeResponse{NewState: r.encode(decoded)}, nil
 }
 
 // BenchmarkCircuit applies a circuit of 30 steps to 100 logins on 10 real hosts. The metrics are

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -140,13 +140,27 @@ func (c *configured) isSecret(path string) bool {
 	return c.secrets[path] || c.secretPaths && c.declared["file "+path] == nil
 }
 
+// nodeAt returns the node of the setup that has the address of a login.
+func (c *configured) nodeAt(l login) (Node, bool) {
+	if c.node == nil {
+		return Node{}, false
+	}
+	return c.node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
+}
+
 // isNode reports whether a login is for a node of the setup.
 func (c *configured) isNode(l login) bool {
-	if c.node == nil {
-		return false
-	}
-	_, is := c.node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
+	_, is := c.nodeAt(l)
 	return is
+}
+
+// nodeOf returns the name of the node whose settings a login gets, or "".
+func (c *configured) nodeOf(l login) string {
+	if l.values.Has("ssh_config_file") {
+		return ""
+	}
+	node, _ := c.nodeAt(l)
+	return node.Target.Name
 }
 
 // checkLogin returns the problems of a login. Many steps have the same one.
@@ -162,41 +176,43 @@ func (c *configured) checkLogin(l login) []problem {
 	return found.([]problem)
 }
 
+// Logins learns the logins of the configuration: from OpenTofu, or from the file of an earlier process.
+type Logins struct {
+	conns      *Connections
+	configured *configured
+	stored     *stored
+}
+
 // nameLogins records the logins and checks in the configuration of the provider.
-func (h *Hosts) nameLogins(configured *tfprotov6.DynamicValue) (diags diagnostics) {
-	raw, err := configured.Unmarshal(providerSchema().ValueType())
-	var config object
-	if err == nil {
-		config, err = fields(raw)
-	}
+func (ls *Logins) nameLogins(configured *tfprotov6.DynamicValue) (diags diagnostics) {
+	config, err := decode(configured, valueType(providerSchema().Block))
 	if err != nil {
 		diags.fail("reading the provider's configuration", err.Error())
 		return diags
 	}
-	return append(h.nameList(config, attrLogins), h.nameList(config, attrCircuits)...)
+	return append(ls.nameList(config, attrLogins), ls.nameList(config, attrCircuits)...)
 }
 
 // nameLate records logins and checks that depend on data sources. Steps that were refused without
 // them are then read in another round trip.
-func (h *Hosts) nameLate(config object) diagnostics {
-	diags := h.nameList(config, attrLogins)
-	h.configured.late.Store(true)
-	h.stored.fetchRefused()
+func (ls *Logins) nameLate(config object) diagnostics {
+	diags := ls.nameList(config, attrLogins)
+	ls.configured.late.Store(true)
+	ls.stored.fetchRefused()
 	return diags
 }
 
 // nameList records the logins and checks in one attribute.
-func (h *Hosts) nameList(config object, attribute string) (diags diagnostics) {
+func (ls *Logins) nameList(config object, attribute string) (diags diagnostics) {
 	if config.isNull(attribute) || config.isUnknown(attribute) {
 		return nil
 	}
-	var logins []tftypes.Value
-	if err := config[attribute].As(&logins); err != nil {
+	if !isSequence(config[attribute]) {
 		diags.fail(attribute, "must be a list of objects", attribute)
 		return diags
 	}
-	for _, one := range logins {
-		if err := h.nameEntry(one); err != nil {
+	for _, one := range config[attribute].AsValueSlice() {
+		if err := ls.nameEntry(one); err != nil {
 			diags.fail(attribute, err.Error(), attribute)
 		}
 	}
@@ -204,21 +220,20 @@ func (h *Hosts) nameList(config object, attribute string) (diags diagnostics) {
 }
 
 // nameEntry records one login, with its checks.
-func (h *Hosts) nameEntry(entry tftypes.Value) error {
+func (ls *Logins) nameEntry(entry cty.Value) error {
 	l, err := readLogin(object{attrSSH: entry})
 	if err != nil {
 		return err
 	}
-	h.nameLogin(l)
+	ls.nameLogin(l)
 	block, err := fields(entry)
 	if err != nil || l.unknown || block.isNull(attrChecks) || block.isUnknown(attrChecks) {
 		return err
 	}
-	var checks []tftypes.Value
-	if err := block[attrChecks].As(&checks); err != nil {
+	if !isSequence(block[attrChecks]) {
 		return fmt.Errorf("reading %s: must be a list of objects", attrChecks)
 	}
-	for _, check := range checks {
+	for _, check := range block[attrChecks].AsValueSlice() {
 		o, err := fields(check)
 		if err != nil {
 			return fmt.Errorf("reading %s: %w", attrChecks, err)
@@ -228,8 +243,20 @@ func (h *Hosts) nameEntry(entry tftypes.Value) error {
 			if err != nil {
 				return fmt.Errorf("reading %s: %w", attrChecks, err)
 			}
-			h.configured.addCheck(checkOf(l, t, args))
+			ls.configured.addCheck(checkOf(l, t, args))
 		}
 	}
 	return nil
+}
+
+// nameLogin records a login that the configuration has. If the state has steps with exactly
+// this login, it connects to their host at once, while tofu still checks the configuration.
+func (ls *Logins) nameLogin(l login) {
+	if l.unknown || l.values.Text("host") == "" {
+		return
+	}
+	ls.configured.addLogin(l)
+	if expected, ahead := ls.stored.takeAhead(l.key()); ahead {
+		ls.conns.connectAhead(expected)
+	}
 }

@@ -52,6 +52,6 @@ func TestOneAuthenticationForEachHost(t *testing.T) {
 	d.expectState()
 	before := d.accepted()
 	d.must(0, "validate")
-	d.hosts.dials.Wait()
+	d.hosts.Conns.dials.Wait()
 	d.loggedInOnce(before)
 }

@@ -41,7 +41,7 @@ func (p *protocol) ReadDataSource(ctx context.Context, req *tfprotov6.ReadDataSo
 	resp.Diagnostics = answer("reading a data source", p.data, req.TypeName, func(r *resource, values []object) (diags diagnostics) {
 		state := object{}
 		if req.TypeName == lateLogins {
-			diags = p.hosts.nameLate(values[0])
+			diags = p.hosts.Logins.nameLate(values[0])
 		} else {
 			state, diags = r.readData(ctx, values[0])
 		}
@@ -61,14 +61,14 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 		return nil, diags
 	}
 	at := instance{login: l, step: r.kind.New(args)}
-	values, err := r.hosts.readData(ctx, at)
+	values, err := r.hosts.reader.readData(ctx, at)
 	if err != nil {
 		hasNoAddress := errors.Is(err, tfhosts.ErrNoMachine) // the settings of a node that is not selected were not read
-		isLeftOut := r.hosts.isLeftOut(l) && (isSilent(err) || remote.Refused(err) || hasNoAddress)
-		values = r.hosts.lastValues(at)
-		mayGoOn := isLeftOut || r.hosts.mayKeepLast(l, err)
+		isLeftOut := r.hosts.stage.isLeftOut(l) && (isSilent(err) || remote.Refused(err) || hasNoAddress)
+		values = r.hosts.reader.lastValues(at)
+		mayGoOn := isLeftOut || r.hosts.reader.mayKeepLast(l, err)
 		if !mayGoOn && values != nil { // the plan may replace the machine
-			mayGoOn = r.hosts.removals.putOffRefusal(l, r.hosts.machineAt(l), err)
+			mayGoOn = r.hosts.Removals.putOffRefusal(l, r.hosts.Conns.machineAt(l), err)
 		}
 		if !mayGoOn {
 			diags.fail("reading "+at.title(), err.Error())
@@ -95,10 +95,8 @@ func (r *resource) readData(ctx context.Context, config object) (object, diagnos
 // mayKeepLast reports whether a data source may keep its last values after an error. It may do so
 // only if its host does not answer, and not after a command that took too long. If a step has
 // started to change the host, the last values are outdated.
-func (h *Hosts) mayKeepLast(l login, err error) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, one := range h.hosts {
+func (r *reader) mayKeepLast(l login, err error) bool {
+	for _, one := range r.conns.all() {
 		if one.login.address() == l.address() && one.changing.Load() {
 			return false
 		}
@@ -107,38 +105,43 @@ func (h *Hosts) mayKeepLast(l login, err error) bool {
 }
 
 // readData reads a data source on its host. For a host that is left out, it does so only once.
-func (h *Hosts) readData(ctx context.Context, at instance) (values steps.Values, err error) {
+func (r *reader) readData(ctx context.Context, at instance) (values steps.Values, err error) {
 	key := dataKey(at.login, at.step.Type, at.step.Args)
-	if known, ok := h.stage.data.Load(key); ok && h.isLeftOut(at.login) {
+	if known, ok := r.known.Load(key); ok && r.stage.isLeftOut(at.login) {
 		return known.(steps.Values), nil
 	}
 	defer func() {
 		if err == nil {
-			h.stage.data.Store(key, values)
+			r.known.Store(key, values)
 		}
 	}()
+	if r.stage.isNewHost(at.login) {
+		if _, stored := r.loginOfSteps(at.login); len(r.stored.with(stored)) == 0 {
+			r.conns.expectNew(at.login)
+		}
+	}
 	if at.step.Type.Name != "host" {
-		reading, err := h.host(at.login).Read(ctx, at.step)
+		reading, err := r.conns.host(at.login).Read(ctx, at.step)
 		return reading.Values, errors.Join(err, reading.Err)
 	}
-	reading, err := h.readFacts(ctx, at.login, at.step)
+	reading, err := r.readFacts(ctx, at.login, at.step)
 	if err = errors.Join(err, reading.Err); err != nil {
 		return nil, err
 	}
-	return reading.Values, h.factsDir().keep(at.login.address(), reading.Values)
+	return reading.Values, r.factsDir().keep(at.login.address(), reading.Values)
 }
 
 // lastValues returns what was read last for a data source, or nil. If hosts that do not answer are left out, these can be
 // the facts of another host.
-func (h *Hosts) lastValues(at instance) steps.Values {
+func (r *reader) lastValues(at instance) steps.Values {
 	if at.step.Type.Name != "host" {
-		h.stored.mu.Lock()
-		defer h.stored.mu.Unlock()
-		return h.stored.data[dataKey(at.login, at.step.Type, at.step.Args)]
+		r.stored.mu.Lock()
+		defer r.stored.mu.Unlock()
+		return r.stored.data[dataKey(at.login, at.step.Type, at.step.Args)]
 	}
-	dir := h.factsDir()
+	dir := r.factsDir()
 	facts := dir.last(dir.file(at.login.address()))
-	if facts == nil && h.maySkip(at.login) {
+	if facts == nil && r.stage.maySkip(at.login) {
 		facts = dir.other()
 	}
 	return facts
@@ -158,29 +161,29 @@ func dataKey(l login, t *steps.Type, values steps.Values) string {
 // readFacts reads the facts of a host. If the configuration has steps on the host, it uses their connection, and
 // reads those that the state has in the same round trip. The login of the steps may have become set when the login
 // for the facts does not.
-func (h *Hosts) readFacts(ctx context.Context, own login, s *steps.Step) (steps.Reading, error) {
-	shared, stored := h.loginOfSteps(own)
-	one := h.host(shared)
-	if !h.isLeftOut(own) {
-		h.fetch(ctx, stored, one)
+func (r *reader) readFacts(ctx context.Context, own login, s *steps.Step) (steps.Reading, error) {
+	shared, stored := r.loginOfSteps(own)
+	one := r.conns.host(shared)
+	if !r.stage.isLeftOut(own) {
+		r.fetch(ctx, stored, one)
 	}
 	reading, err := one.Read(ctx, s)
 	if errors.Is(err, remote.ErrBecome) && shared.key() != own.key() {
-		return h.host(own).Read(ctx, s)
+		return r.conns.host(own).Read(ctx, s)
 	}
 	return reading, err
 }
 
 // loginOfSteps returns the login of the steps on a host, and the key of their stored login. They can differ from a
 // given login only in how they become root, and in their guard.
-func (h *Hosts) loginOfSteps(own login) (shared login, stored string) {
+func (r *reader) loginOfSteps(own login) (shared login, stored string) {
 	shared = own
-	for _, named := range h.configured.loginsOf(own) {
+	for _, named := range r.configured.loginsOf(own) {
 		if named.keyWithoutBecome() != own.keyWithoutBecome() {
 			continue
 		}
-		if expected := h.stored.with(named.key()); len(expected) > 0 {
-			if allowed, err := h.configured.allow(expected[0].login); err == nil {
+		if expected := r.stored.with(named.key()); len(expected) > 0 {
+			if allowed, err := r.configured.allow(expected[0].login); err == nil {
 				return allowed, named.key()
 			}
 		}
@@ -199,8 +202,8 @@ func (l login) keyWithoutBecome() string {
 // factsDir is the directory with the last facts of each host, next to the known hosts.
 type factsDir string
 
-func (h *Hosts) factsDir() factsDir {
-	return factsDir(filepath.Join(filepath.Dir(h.cfg.KnownHosts), "facts"))
+func (r *reader) factsDir() factsDir {
+	return factsDir(filepath.Join(filepath.Dir(r.conns.cfg.KnownHosts), "facts"))
 }
 
 func (d factsDir) file(address string) string {

@@ -446,11 +446,11 @@ func TestSecondPlanIsEmptyForEveryType(t *testing.T) {
 	}
 	d, h := applyEveryType(t)
 	d.expectState()
-	trips := d.hosts.Trips()
+	trips := d.hosts.Conns.Trips()
 	if out := d.plan(false); strings.Contains(out, "Warning") {
 		t.Errorf("the second plan:\n%s", out)
 	}
-	if n := d.hosts.Trips() - trips; n != 2 { // one more for the secret, which is compared by its content
+	if n := d.hosts.Conns.Trips() - trips; n != 2 { // one more for the secret, which is compared by its content
 		t.Errorf("a plan of every type took %d round trips, want 2", n)
 	}
 	if out := d.apply(); !strings.Contains(out, "0 added, 0 changed, 0 destroyed") {

@@ -62,7 +62,7 @@ resource "conn3x_command" "build" {
 	}
 	three := commit("three")
 	d.must(0, "apply", "saved.plan")
-	if failed := d.hosts.Verify(t.Context(), Checks{}); len(failed) > 0 {
+	if failed := d.hosts.Verifier.Verify(t.Context(), Checks{}); len(failed) > 0 {
 		t.Error(failed)
 	}
 	has("two two 2")

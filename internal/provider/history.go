@@ -2,7 +2,6 @@ package provider
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"time"
 
@@ -10,16 +9,19 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Histories returns the histories of the hosts whose steps this run has read, by address, as they were before the run changed
+// History has the histories of the hosts of steps.
+type History struct {
+	conns      *Connections
+	configured *configured
+}
+
+// All returns the histories of the hosts whose steps this run has read, by address, as they were before the run changed
 // anything. It asks no host.
-func (h *Hosts) Histories() map[string][]tfhosts.HistoryEntry {
-	h.mu.Lock()
-	defer h.mu.Unlock()
+func (h *History) All() map[string][]tfhosts.HistoryEntry {
 	all := map[string][]tfhosts.HistoryEntry{}
-	for _, key := range tfhosts.SortedNames(h.hosts) {
-		entries, known := h.hosts[key].History()
-		if address := h.hosts[key].login.address(); known {
-			all[address] = merge(all[address], entries)
+	for _, one := range h.conns.all() {
+		if entries, known := one.History(); known {
+			all[one.login.address()] = merge(all[one.login.address()], entries)
 		}
 	}
 	return all
@@ -37,15 +39,12 @@ func merge(have, more []tfhosts.HistoryEntry) []tfhosts.HistoryEntry {
 	return all
 }
 
-// ReadHistories asks for the histories that Histories does not have yet, such as those of hosts whose steps are all new. It
+// ReadAll asks for the histories that Histories does not have yet, such as those of hosts whose steps are all new. It
 // uses the logins of the configuration whose address is wanted, and returns the errors by address.
-func (h *Hosts) ReadHistories(ctx context.Context, wanted func(address string) bool) map[string]error {
-	h.configured.mu.Lock()
-	logins := slices.Concat(slices.Collect(maps.Values(h.configured.logins))...)
-	h.configured.mu.Unlock()
-	logins = slices.DeleteFunc(logins, func(l login) bool { return !wanted(l.address()) })
+func (h *History) ReadAll(ctx context.Context, wanted func(address string) bool) map[string]error {
+	logins := slices.DeleteFunc(h.configured.allLogins(), func(l login) bool { return !wanted(l.address()) })
 	errs := make([]error, len(logins))
-	tfhosts.Each(len(logins), hostsAtOnce, func(i int) { _, errs[i] = h.host(logins[i]).ReadHistory(ctx) })
+	tfhosts.Each(len(logins), hostsAtOnce, func(i int) { _, errs[i] = h.conns.host(logins[i]).ReadHistory(ctx) })
 	failures := map[string]error{}
 	for i, err := range errs {
 		if err != nil {
@@ -55,40 +54,36 @@ func (h *Hosts) ReadHistories(ctx context.Context, wanted func(address string) b
 	return failures
 }
 
-// ReadHistory adds the history of a login in a plan to Histories. stored means that the ssh block comes from the state. The
+// Read adds the history of a login in a plan to Histories. stored means that the ssh block comes from the state. The
 // apply may use a login that is refused now, because it may create the user first.
-func (h *Hosts) ReadHistory(ctx context.Context, ssh any, stored bool) error {
+func (h *History) Read(ctx context.Context, ssh any, stored bool) error {
 	read := func(one *host) error {
 		_, err := one.ReadHistory(ctx)
 		if remote.Refused(err) {
-			h.mu.Lock()
-			defer h.mu.Unlock()
-			pool, _ := h.reach(one.login)
+			pool, _ := h.conns.reach(one.login)
 			pool.ForgetRefusals()
-			delete(h.hosts, one.login.key())
+			h.conns.drop(one)
 		}
 		return err
 	}
 	if stored {
-		return h.withLogin(ctx, jsonLogin(ssh), read)
+		return h.conns.withLogin(ctx, jsonLogin(ssh), read)
 	}
-	return read(h.host(jsonLogin(ssh)))
+	return read(h.conns.host(jsonLogin(ssh)))
 }
 
 // readAt returns the logins at an address with which this run has read steps.
-func (h *Hosts) readAt(address string) (hosts []*host) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for _, key := range tfhosts.SortedNames(h.hosts) {
-		if _, isRead := h.hosts[key].History(); isRead && h.hosts[key].login.address() == address {
-			hosts = append(hosts, h.hosts[key])
+func (h *History) readAt(address string) (hosts []*host) {
+	for _, one := range h.conns.all() {
+		if _, isRead := one.History(); isRead && one.login.address() == address {
+			hosts = append(hosts, one)
 		}
 	}
 	return hosts
 }
 
 // AddUnchanged adds this run to the history at an address of Histories, unless it has changed something there.
-func (h *Hosts) AddUnchanged(ctx context.Context, address string) error {
+func (h *History) AddUnchanged(ctx context.Context, address string) error {
 	hosts := h.readAt(address)
 	if len(hosts) == 0 || slices.ContainsFunc(hosts, (*host).HasEntry) {
 		return nil
@@ -98,7 +93,7 @@ func (h *Hosts) AddUnchanged(ctx context.Context, address string) error {
 
 // UnknownSteps returns the sorted titles of the steps that have changed a host since a time of its clock, and that this run has not
 // read. After a run of all steps, they are in neither the configuration nor the state.
-func (h *Hosts) UnknownSteps(ctx context.Context, address string, since time.Time) (titles []string, err error) {
+func (h *History) UnknownSteps(ctx context.Context, address string, since time.Time) (titles []string, err error) {
 	hosts := h.readAt(address)
 	for _, one := range hosts {
 		receipts, err := one.ReceiptsSince(ctx, since)

@@ -50,7 +50,7 @@ func (r *resource) importState(id string) (object, error) {
 	if p.user != "" {
 		l.values["user"] = p.user
 	}
-	r.hosts.nameLogin(l) // the id comes from the user
+	r.hosts.Logins.nameLogin(l) // the id comes from the user
 	ssh := object{}
 	for _, a := range sshBlock().Attributes {
 		ssh[a.Name] = wireValue(l.values[a.Name], a.Type)

@@ -59,7 +59,7 @@ func TestSlowThreeThousandInstances(t *testing.T) {
 	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil {
 		t.Fatal(err)
 	}
-	before, trips := peak(t), d.hosts.Trips()
+	before, trips := peak(t), d.hosts.Conns.Trips()
 	for range 2 {
 		d.plan(false)
 	}
@@ -68,7 +68,7 @@ func TestSlowThreeThousandInstances(t *testing.T) {
 	if got >= limit {
 		t.Errorf("the peak is %d MB, want less than %d", got/1e6, limit/1_000_000)
 	}
-	if n := d.hosts.Trips() - trips; n != 4 {
+	if n := d.hosts.Conns.Trips() - trips; n != 4 {
 		t.Errorf("two plans took %d round trips to two hosts, want 4", n)
 	}
 }

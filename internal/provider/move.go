@@ -10,8 +10,8 @@ import (
 	"sync"
 
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
-	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -22,8 +22,6 @@ import (
 
 // moves are the steps of hosts that have a new address.
 type moves struct {
-	found     sync.Map // by stored login, in this walk: see newAddresses
-	same      sync.Map // by stored and planned login, in this walk: see isSameMachine
 	announced sync.Map // by old address
 	proven    sync.Map // by new address: the host has the receipt of an old instance
 	revisions sync.Map // by old revision: the new one of a step that has changed nothing
@@ -47,48 +45,25 @@ func (r *resource) planHost(ctx context.Context, planned, state object, p *priva
 	case state == nil, errNow != nil, errStored != nil:
 		return nil
 	case len(replace) == 0:
-		return h.warnUnread(stored)
+		return h.warnings.ofUnread(stored)
 	}
-	h.noteHostKey(stored, *p)
+	h.Removals.noteHostKey(stored, *p)
 	keepsTarget := r.kind.Acts || !slices.ContainsFunc(replace, func(path *tftypes.AttributePath) bool { return len(path.Steps()) == 1 })
-	if now.unknown || sameSSH(planned, state, "host") || !keepsTarget || !h.isSameMachine(ctx, now, stored) {
-		return h.planRemoval(ctx, state, *p)
+	if now.unknown || sameSSH(planned, state, "host") || !keepsTarget || !h.Removals.isSameMachine(ctx, now, stored) {
+		return h.Removals.planRemoval(ctx, state, *p)
 	}
 	p.movedTo = now.address()
 	if _, again := h.moves.announced.LoadOrStore(stored.address(), true); !again {
-		tfhosts.Events(h.cfg.Events).Notice(fmt.Sprintf("%s has the host key of %s, so it is the same machine: its steps are replaced in the state, "+
+		tfhosts.Events(h.Conns.cfg.Events).Notice(fmt.Sprintf("%s has the host key of %s, so it is the same machine: its steps are replaced in the state, "+
 			"but nothing is removed, and commands and handlers run only if something else has changed", now.address(), stored.address()))
 	}
-	return h.require(ctx, now, func(ctx context.Context) error { // otherwise the apply would only drop the old instances
-		if err := h.host(now).CheckLogin(ctx); err != nil {
+	return h.Removals.require(ctx, now, func(ctx context.Context) error { // otherwise the apply would only drop the old instances
+		if err := h.Conns.host(now).CheckLogin(ctx); err != nil {
 			return tfhosts.WithExit(tfhosts.ExitFailed, "correct the address, or try again when the host answers there",
 				fmt.Errorf("host %s does not work at its new address %s: %w", stored.address(), now.address(), err))
 		}
 		return nil
 	})
-}
-
-// isSameMachine reports whether a planned login leads to the host key of a stored one. It connects only if no key is
-// recorded, as for a host with a certificate.
-func (h *Hosts) isSameMachine(ctx context.Context, planned, stored login) bool {
-	compare := func() bool {
-		old, keys := h.storedKeys(ctx, stored), h.recordedKeys(ctx, planned)
-		if one := h.host(planned); len(old) > 0 && len(keys) == 0 && !h.isLeftOut(planned) && one.Connect(ctx) == nil {
-			keys = remote.Fingerprints(one.HostKey())
-		}
-		return shareAny(old, keys)
-	}
-	once, _ := h.moves.same.LoadOrStore(stored.key()+planned.key(), sync.OnceValue(compare))
-	return once.(func() bool)()
-}
-
-// hostKeyOf returns the key that the host of a step has shown, or "" if there is no connection.
-func (h *Hosts) hostKeyOf(step object) string {
-	l, err := readLogin(step)
-	if step == nil || err != nil {
-		return ""
-	}
-	return h.host(l).HostKey()
 }
 
 func (m *moves) noteDeleted(s *movedStep) {
@@ -111,8 +86,8 @@ func (r *resource) createMoved(ctx context.Context, config, planned object, p *p
 	}
 	isCurrent := true
 	if !r.kind.OnlyNew { // a handler has no receipt
-		r.hosts.host(at.login).changing.Store(true)
-		reading, err := r.hosts.host(at.login).Read(ctx, at.step)
+		r.hosts.Conns.host(at.login).changing.Store(true)
+		reading, err := r.hosts.Conns.host(at.login).Read(ctx, at.step)
 		if err != nil {
 			diags.fail(at.title(), err.Error())
 			return nil, diags, true
@@ -187,22 +162,17 @@ func (r *resource) isOtherAction(planned, state object) bool {
 var revisionText = regexp.MustCompile(`[0-9a-f]{16}`)
 
 // renewed returns stored triggers with the new revisions of the steps that have only moved.
-func (m *moves) renewed(triggers tftypes.Value) tftypes.Value {
-	result, err := tftypes.Transform(triggers, func(_ *tftypes.AttributePath, v tftypes.Value) (tftypes.Value, error) {
-		var s string
-		if v.IsNull() || !v.Type().Is(tftypes.String) {
+func (m *moves) renewed(triggers cty.Value) cty.Value {
+	result, _ := cty.Transform(triggers, func(_ cty.Path, v cty.Value) (cty.Value, error) { // it returns only our errors
+		if v.IsNull() || !v.IsKnown() || v.Type() != cty.String {
 			return v, nil
 		}
-		err := v.As(&s)
-		return text(revisionText.ReplaceAllStringFunc(s, func(old string) string {
+		return text(revisionText.ReplaceAllStringFunc(v.AsString(), func(old string) string {
 			if now, ok := m.revisions.Load(old); ok {
 				return now.(string)
 			}
 			return old
-		})), err
+		})), nil
 	})
-	if err != nil {
-		return triggers // the step then runs
-	}
 	return result
 }

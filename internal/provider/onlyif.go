@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -20,8 +20,7 @@ const (
 
 // is reports whether an attribute is known and has this value.
 func (o object) is(name string, value bool) bool {
-	v, ok := o[name]
-	return ok && v.Equal(tftypes.NewValue(tftypes.Bool, value))
+	return o[name].RawEquals(cty.BoolVal(value))
 }
 
 // planOnlyIf sets only_if and skipped in a plan. OpenTofu plans again in the apply, when all values are known, and
@@ -31,7 +30,7 @@ func (r *resource) planOnlyIf(config, state, planned object) {
 	switch {
 	case !planned.isUnknown(attrRevision), config.isNull(attrOnlyIf), config.is(attrOnlyIf, true):
 		planned[attrSkipped] = wireValue(false, steps.Bool)
-	case !config.value(r.wire).IsFullyKnown():
+	case !config.value(r.wire).IsWhollyKnown():
 		planned[attrSkipped] = wireValue(steps.Unknown{}, steps.Bool)
 		for _, a := range r.kind.Attributes {
 			if a.Computed {
@@ -99,14 +98,14 @@ func (h *handlers) unchanged(planned object, kind *steps.Type) object {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	i := slices.IndexFunc(h.deleted, func(old object) bool { // several handlers can have the same unit
-		return old.text(attrID) == planned.text(attrID) && !slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !old[a.Name].Equal(planned[a.Name]) })
+		return old.text(attrID) == planned.text(attrID) && !slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !old[a.Name].RawEquals(planned[a.Name]) })
 	})
 	if i < 0 {
 		return nil
 	}
 	result := maps.Clone(planned)
 	for name, v := range result {
-		if !v.IsFullyKnown() {
+		if !v.IsWhollyKnown() {
 			result[name] = h.deleted[i][name]
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -68,7 +69,7 @@ func (r *resource) planUnread(ctx context.Context, config, planned, state object
 	at, err := r.configuredInstance(config, planned, state, p.receipt)
 	if err == nil {
 		why := errors.New("its arguments are not known yet")
-		if config.value(r.wire).IsFullyKnown() {
+		if config.value(r.wire).IsWhollyKnown() {
 			why = r.recheck(ctx, at)
 		}
 		if why == nil {
@@ -89,8 +90,8 @@ func (r *resource) refuseRebootOfNode(planned object) (diags diagnostics) {
 	if r.kind.Name != "reboot" || !planned.isUnknown(attrRevision) || planned.is(attrSkipped, true) {
 		return nil
 	}
-	if l, err := readLogin(planned); err == nil && r.hosts.nodeOf(l) != "" {
-		diags.fail(fmt.Sprintf("a step cannot reboot the node %q", r.hosts.nodeOf(l)), "The host could not roll back a boot that fails, and would lose its keys. "+
+	if l, err := readLogin(planned); err == nil && r.hosts.configured.nodeOf(l) != "" {
+		diags.fail(fmt.Sprintf("a step cannot reboot the node %q", r.hosts.configured.nodeOf(l)), "The host could not roll back a boot that fails, and would lose its keys. "+
 			"Leave this host out of the step with when, and set reboot_if_needed in the runner of the node, or run tf-hosts reboot.")
 	}
 	return diags
@@ -108,7 +109,7 @@ func (r *resource) wanted(config object) (steps.Values, error) {
 		case a.Computed:
 			delete(args, a.Name)
 		case a.Local && args.Has(a.Name):
-			args[a.Name] = r.hosts.inTofuDir(args.Text(a.Name))
+			args[a.Name] = r.hosts.stage.inTofuDir(args.Text(a.Name))
 		}
 	}
 	return args, nil
@@ -182,7 +183,7 @@ func triggered(t *steps.Type, planned, state object) bool {
 
 // planHMAC returns the HMAC of a write-only argument. If it differs from the stored one, it is unknown: OpenTofu
 // reads an ephemeral value again for the apply, and the secret can be another one by then.
-func (r *resource) planHMAC(a steps.Attribute, config, state object, args steps.Values) (tftypes.Value, error) {
+func (r *resource) planHMAC(a steps.Attribute, config, state object, args steps.Values) (cty.Value, error) {
 	unknown := wireValue(steps.Unknown{}, steps.String)
 	switch {
 	case config.isNull(a.HMACOf):
@@ -202,7 +203,7 @@ func (r *resource) planHMAC(a steps.Attribute, config, state object, args steps.
 }
 
 // planID returns the id. The stored one stays as long as it means the same target, whatever its form.
-func (r *resource) planID(planned, state object, args steps.Values) tftypes.Value {
+func (r *resource) planID(planned, state object, args steps.Values) cty.Value {
 	l, err := readLogin(planned)
 	if err != nil || l.values.IsUnknown("host") || l.values.IsUnknown("port") || hasUnknown(r.kind, args) {
 		return wireValue(steps.Unknown{}, steps.String)
@@ -237,7 +238,7 @@ func (r *resource) replacedBy(planned, state object) (paths []*tftypes.Attribute
 	}
 	a, errA := readLogin(planned)
 	b, errB := readLogin(state)
-	if errA == nil && errB == nil && (a.values.IsUnknown("port") || !samePort(a, b) && !r.hosts.mayBeSame(a, b)) {
+	if errA == nil && errB == nil && (a.values.IsUnknown("port") || !samePort(a, b) && !r.hosts.Conns.mayBeSame(a, b)) {
 		paths = append(paths, pathTo(attrSSH, "port"))
 	}
 	return paths
@@ -288,18 +289,18 @@ func changesHost(t *steps.Type, planned, state object) bool {
 			return true
 		}
 	}
-	return !sameHost(planned, state) || !sameSSH(planned, state, "ssh_config_file") || !planned[attrID].Equal(state[attrID])
+	return !sameHost(planned, state) || !sameSSH(planned, state, "ssh_config_file") || !planned[attrID].RawEquals(state[attrID])
 }
 
 // attrUnobservable lists what could not be read. That depends on the login, and does not count as a change of the host.
 const attrUnobservable = "unobservable"
 
 // sameValue reports whether the stored value of an attribute is what the plan wants. An unknown value equals nothing.
-func sameValue(a steps.Attribute, planned, stored tftypes.Value) bool {
-	if !planned.IsFullyKnown() || !stored.IsFullyKnown() {
+func sameValue(a steps.Attribute, planned, stored cty.Value) bool {
+	if !planned.IsWhollyKnown() || !stored.IsWhollyKnown() {
 		return false
 	}
-	if planned.Equal(stored) {
+	if planned.RawEquals(stored) {
 		return true
 	}
 	if a.Type == steps.Any {
@@ -315,16 +316,16 @@ func sameValue(a steps.Attribute, planned, stored tftypes.Value) bool {
 
 // sameAny compares values of any type by what they contain. A list and a tuple can be the same, and so can a map
 // and an object.
-func sameAny(x, y tftypes.Value) bool {
-	var a, b []tftypes.Value
-	if x.As(&a) == nil && y.As(&b) == nil && !x.IsNull() && !y.IsNull() {
-		return slices.EqualFunc(a, b, sameAny)
+func sameAny(x, y cty.Value) bool {
+	switch {
+	case x.IsNull(), y.IsNull():
+		return x.IsNull() && y.IsNull()
+	case isSequence(x) && isSequence(y):
+		return slices.EqualFunc(x.AsValueSlice(), y.AsValueSlice(), sameAny)
+	case isMapping(x) && isMapping(y):
+		return maps.EqualFunc(x.AsValueMap(), y.AsValueMap(), sameAny)
 	}
-	var m, n map[string]tftypes.Value
-	if x.As(&m) == nil && y.As(&n) == nil && !x.IsNull() && !y.IsNull() {
-		return maps.EqualFunc(m, n, sameAny)
-	}
-	return x.IsNull() && y.IsNull() || x.Equal(y)
+	return x.RawEquals(y)
 }
 
 // sameHost reports whether two resources are on one host. Unknown addresses and ports differ.
@@ -347,5 +348,5 @@ func samePort(a, b login) bool {
 func sameSSH(x, y object, name string) bool {
 	a, errA := fields(x[attrSSH])
 	b, errB := fields(y[attrSSH])
-	return errA == nil && errB == nil && a[name].Equal(b[name])
+	return errA == nil && errB == nil && a[name].RawEquals(b[name])
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -34,7 +34,7 @@ func newPlanner(t *testing.T, kind string) *planner {
 func (p *planner) config(host string, args steps.Values) object {
 	o := object{attrSSH: object{"host": text(host)}.value(sshType())}
 	for _, a := range p.r.kind.Attributes {
-		if v, ok := args[a.Name].(tftypes.Value); ok {
+		if v, ok := args[a.Name].(cty.Value); ok {
 			o[a.Name] = v
 		} else {
 			o[a.Name] = wireValue(args[a.Name], a.Type)
@@ -59,7 +59,7 @@ func (p *planner) plan(config, state object) (object, []string, diagnostics) {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	values, err := p.r.decode(resp.PlannedState)
+	decoded, err := decode(resp.PlannedState, p.r.wire)
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func (p *planner) plan(config, state object) (object, []string, diagnostics) {
 	for _, path := range resp.RequiresReplace {
 		replace = append(replace, path.String())
 	}
-	return values[0], replace, resp.Diagnostics
+	return decoded, replace, resp.Diagnostics
 }
 
 // apply returns what an apply stores if it does not need the host.
@@ -82,11 +82,11 @@ func (p *planner) apply(config, planned, state object) object {
 	if err != nil || diagnostics(resp.Diagnostics).failed() {
 		p.t.Fatal(err, resp.Diagnostics)
 	}
-	values, err := p.r.decode(resp.NewState)
+	decoded, err := decode(resp.NewState, p.r.wire)
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	return values[0]
+	return decoded
 }
 
 // applied returns the instance that an apply stores, with any value for attributes that come from the host.
@@ -98,7 +98,7 @@ func (p *planner) applied(config object) object {
 	}
 	for name, v := range planned {
 		if !v.IsKnown() {
-			planned[name] = tftypes.NewValue(v.Type(), nil)
+			planned[name] = cty.NullVal(v.Type())
 		}
 	}
 	planned[attrRevision] = text("0123456789abcdef")
@@ -108,10 +108,10 @@ func (p *planner) applied(config object) object {
 func TestPlans(t *testing.T) {
 	motd := steps.Values{"path": "/etc/motd", "content": "one\n"}
 	triggers := func(value string) steps.Values {
-		return steps.Values{"name": "x", "action": "restart", "triggers": tftypes.NewValue(tftypes.List{ElementType: tftypes.String}, []tftypes.Value{text(value)})}
+		return steps.Values{"name": "x", "action": "restart", "triggers": cty.ListVal([]cty.Value{text(value)})}
 	}
-	entry := map[string]tftypes.Value{"a": text("1")}
-	obj := tftypes.NewValue(tftypes.Object{AttributeTypes: map[string]tftypes.Type{"a": tftypes.String}}, entry)
+	entry := map[string]cty.Value{"a": text("1")}
+	obj := cty.ObjectVal(entry)
 	watch := func(value any) steps.Values { return steps.Values{"command": "true", "triggers": value} }
 	for _, row := range []struct {
 		what, kind string
@@ -130,7 +130,7 @@ func TestPlans(t *testing.T) {
 		{what: "a secret", kind: "file", is: steps.Values{"path": "/etc/token", "content_wo": "secret"}, changes: true},
 		{what: "a list", kind: "command", is: steps.Values{"argv": []string{"a", "b"}, "exit_codes": []int64{1}}, changes: true},
 		{what: "another trigger", kind: "service_action", was: triggers("a"), is: triggers("b"), replace: []string{`AttributeName("triggers")`}},
-		{what: "a trigger in another form", kind: "command", was: watch(tftypes.NewValue(tftypes.Map{ElementType: tftypes.String}, entry)), is: watch(obj)},
+		{what: "a trigger in another form", kind: "command", was: watch(cty.MapVal(entry)), is: watch(obj)},
 		{what: "a trigger of another type", kind: "command", was: watch(obj), is: watch(text("1")), changes: true},
 		{what: "no trigger any more", kind: "command", was: watch(obj), is: watch(nil), changes: true},
 		{what: "another action", kind: "service_action", was: triggers("a"), is: steps.Values{"name": "y", "triggers": triggers("a")["triggers"], "serial": true}},
@@ -220,7 +220,7 @@ func TestSecretThatChangesAfterThePlan(t *testing.T) {
 	}
 	then := plan("longer")
 	for name, v := range plan("short") {
-		if v.IsFullyKnown() && !v.Equal(then[name]) {
+		if v.IsWhollyKnown() && !v.RawEquals(then[name]) {
 			t.Errorf("%s was %v, and is %v in the apply", name, v, then[name])
 		}
 	}
@@ -302,13 +302,13 @@ func TestPlanWithOnlyIf(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Another on_remove is recorded on the host, which does not answer.
-	p.r.hosts.hosts[l.key()] = &host{login: l, Host: steps.NewHost(steps.Config{Fault: func(string) error { return remote.ErrUnreachable }})}
+	p.r.hosts.Conns.hosts[l.key()] = &host{login: l, Host: steps.NewHost(steps.Config{Fault: func(string) error { return remote.ErrUnreachable }})}
 	newHost := with(false, "two", steps.DeleteTarget)
 	newHost[attrSSH] = object{"host": wireValue(steps.Unknown{}, steps.String)}.value(sshType())
 	applied := p.applied(with(true, "one", steps.DeleteTarget))
 	skipped, _, _ := p.plan(with(false, "two", steps.DeleteTarget), applied)
 	neverRan, _, _ := p.plan(with(false, "two", steps.DeleteTarget), nil)
-	if !neverRan.neverRan() || skipped.neverRan() || !skipped[attrSHA256].Equal(applied[attrSHA256]) {
+	if !neverRan.neverRan() || skipped.neverRan() || !skipped[attrSHA256].RawEquals(applied[attrSHA256]) {
 		t.Errorf("the skipped steps are %v and %v", neverRan, skipped)
 	}
 	for _, row := range []struct {
@@ -329,10 +329,10 @@ func TestPlanWithOnlyIf(t *testing.T) {
 		{"a step that runs for the first time", with(nil, "two", steps.DeleteTarget), neverRan, false, true},
 	} {
 		planned, _, diags := p.plan(row.config, row.state)
-		if len(diags) > 0 || !planned[attrSkipped].Equal(wireValue(row.skipped, steps.Bool)) || planned.isUnknown(attrRevision) != row.changes {
+		if len(diags) > 0 || !planned[attrSkipped].RawEquals(wireValue(row.skipped, steps.Bool)) || planned.isUnknown(attrRevision) != row.changes {
 			t.Errorf("%s: skipped %v, revision %v, %v", row.what, planned[attrSkipped], planned[attrRevision], diags)
 		}
-		if got := p.apply(row.config, planned, row.state); !row.changes && !got.value(p.r.wire).Equal(planned.value(p.r.wire)) {
+		if got := p.apply(row.config, planned, row.state); !row.changes && !got.value(p.r.wire).RawEquals(planned.value(p.r.wire)) {
 			t.Errorf("%s: the apply stores %v, and the plan was %v", row.what, got, planned)
 		}
 		for _, onlyIf := range []bool{false, true} {
@@ -343,13 +343,13 @@ func TestPlanWithOnlyIf(t *testing.T) {
 			config[attrOnlyIf], config[attrSSH] = wireValue(onlyIf, steps.Bool), applied[attrSSH]
 			final, _, _ := p.plan(config, row.state)
 			for name, v := range planned {
-				if name != attrSSH && v.IsFullyKnown() && !v.Equal(final[name]) {
+				if name != attrSSH && v.IsWhollyKnown() && !v.RawEquals(final[name]) {
 					t.Errorf("%s: %s is %v, and %v in the apply with only_if = %v", row.what, name, v, final[name], onlyIf)
 				}
 			}
 		}
 	}
-	if planned, _, _ := p.plan(with(false, "two", steps.DeleteTarget), skipped); !planned.value(p.r.wire).Equal(skipped.value(p.r.wire)) {
+	if planned, _, _ := p.plan(with(false, "two", steps.DeleteTarget), skipped); !planned.value(p.r.wire).RawEquals(skipped.value(p.r.wire)) {
 		t.Errorf("the second plan of a skipped step changes it from %v to %v", skipped, planned)
 	}
 }

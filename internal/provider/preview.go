@@ -12,6 +12,13 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
+// Previews shows what new steps would overwrite.
+type Previews struct {
+	conns      *Connections
+	configured *configured
+	stage      *stage
+}
+
 // previewed are new steps with one login, and the places for their previews.
 type previewed struct {
 	login login
@@ -19,9 +26,9 @@ type previewed struct {
 	into  []*tfhosts.Preview
 }
 
-// Preview reads new steps on their hosts, in one round trip for each login, and returns what each would overwrite. A host
+// Of reads new steps on their hosts, in one round trip for each login, and returns what each would overwrite. A host
 // or a login may not exist before the apply, so nothing is an error. isNew reports whether a node gets another machine or system disk.
-func (h *Hosts) Preview(ctx context.Context, created []NewStep, isNew func(node string) bool) []tfhosts.Preview {
+func (ps *Previews) Of(ctx context.Context, created []NewStep, isNew func(node string) bool) []tfhosts.Preview {
 	previews := make([]tfhosts.Preview, len(created))
 	kinds, byLogin := map[string]*steps.Type{}, map[string]*previewed{}
 	for _, t := range steps.Types() {
@@ -32,8 +39,8 @@ func (h *Hosts) Preview(ctx context.Context, created []NewStep, isNew func(node 
 		if kind == nil || kind.Acts {
 			continue
 		}
-		s, why := h.toPreview(kind, c)
-		switch hostWhy := h.whyNotPreview(l, c, isNew); {
+		s, why := ps.toPreview(kind, c)
+		switch hostWhy := ps.whyNotPreview(l, c, isNew); {
 		case hostWhy != "":
 			previews[i] = tfhosts.Preview{Finding: tfhosts.HostNotRead, Detail: hostWhy}
 		case why != "":
@@ -49,32 +56,30 @@ func (h *Hosts) Preview(ctx context.Context, created []NewStep, isNew func(node 
 		byMachine[p.login.machine()] = append(byMachine[p.login.machine()], p)
 	}
 	machines := tfhosts.SortedNames(byMachine)
-	tfhosts.Each(len(machines), hostsAtOnce, func(i int) { h.previewMachine(ctx, byMachine[machines[i]]) })
+	tfhosts.Each(len(machines), hostsAtOnce, func(i int) { ps.previewMachine(ctx, byMachine[machines[i]]) })
 	return previews
 }
 
 // whyNotPreview returns why a plan must not connect to the host of a new step, or "".
-func (h *Hosts) whyNotPreview(l login, c NewStep, isNew func(node string) bool) string {
+func (ps *Previews) whyNotPreview(l login, c NewStep, isNew func(node string) bool) string {
 	if c.Unknown[attrSSH] == true {
 		return "the address or the login is known after the apply"
 	}
-	if h.isLeftOut(l) {
+	if ps.stage.isLeftOut(l) {
 		return "the host is left out"
 	}
-	if h.cfg.Node != nil {
-		if node, ok := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts")); ok && (node.Target.Absent || isNew(node.Target.Name)) {
-			return "its machine is created or installed first"
-		}
+	if node, ok := ps.configured.nodeAt(l); ok && (node.Target.Absent || isNew(node.Target.Name)) {
+		return "its machine is created or installed first"
 	}
 	return ""
 }
 
 // toPreview returns a planned step as it can be read, or why it cannot.
-func (h *Hosts) toPreview(kind *steps.Type, c NewStep) (_ *steps.Step, whyNot string) {
+func (ps *Previews) toPreview(kind *steps.Type, c NewStep) (_ *steps.Step, whyNot string) {
 	args := jsonValues(c.Attributes, kind)
 	// A plan has no write-only values, only signs of them. Any text makes the step report them as not compared.
 	secret := newRevision()
-	declared := h.configured.declaredArgs(kind, kind.Subject(args))
+	declared := ps.configured.declaredArgs(kind, kind.Subject(args))
 	for _, a := range kind.Attributes {
 		switch unknown := c.Unknown[a.Name] == true; {
 		case a.Computed:
@@ -90,7 +95,7 @@ func (h *Hosts) toPreview(kind *steps.Type, c NewStep) (_ *steps.Step, whyNot st
 		case unknown:
 			args[a.Name] = steps.Unknown{}
 		case a.Local && args.Has(a.Name):
-			args[a.Name] = h.inTofuDir(args.Text(a.Name))
+			args[a.Name] = ps.stage.inTofuDir(args.Text(a.Name))
 		}
 	}
 	if kind.Name == "git" {
@@ -103,14 +108,14 @@ func (h *Hosts) toPreview(kind *steps.Type, c NewStep) (_ *steps.Step, whyNot st
 
 // previewMachine reads one login after the other, and tries no more after one has failed. Each would wait for a silent host,
 // and sshd blocks an address after a few refused logins, which would also block the apply.
-func (h *Hosts) previewMachine(ctx context.Context, logins []*previewed) {
+func (ps *Previews) previewMachine(ctx context.Context, logins []*previewed) {
 	slices.SortStableFunc(logins, func(a, b *previewed) int { return strings.Compare(a.login.actsAs(), b.login.actsAs()) }) // root creates the others
 	var failed error
 	for _, p := range logins {
 		var previews []tfhosts.Preview
 		err := failed
 		if err == nil {
-			previews, err = h.previewLogin(ctx, p, len(logins) > 1 && p.login.actsAs() != "")
+			previews, err = ps.previewLogin(ctx, p, len(logins) > 1 && p.login.actsAs() != "")
 		}
 		why := "an earlier login on this host has failed"
 		if err != nil && (failed == nil || isSilent(failed)) {
@@ -129,18 +134,14 @@ func (h *Hosts) previewMachine(ctx context.Context, logins []*previewed) {
 
 // previewLogin reads the steps of one login. The apply uses the same connection, unless it has failed, or unless another
 // login may change the groups of this user first.
-func (h *Hosts) previewLogin(ctx context.Context, p *previewed, mayChange bool) ([]tfhosts.Preview, error) {
-	h.mu.Lock()
-	_, wasUsed := h.hosts[p.login.key()]
-	h.mu.Unlock()
-	one := h.host(p.login)
+func (ps *Previews) previewLogin(ctx context.Context, p *previewed, mayChange bool) ([]tfhosts.Preview, error) {
+	wasUsed := slices.ContainsFunc(ps.conns.all(), func(one *host) bool { return one.login.key() == p.login.key() })
+	one := ps.conns.host(p.login)
 	one.previewing.Store(true)
 	previews, err := one.Preview(ctx, p.steps)
 	one.previewing.Store(false)
 	if isDown := isSilent(err) && errors.Is(err, remote.ErrUnreachable); !wasUsed && !isDown && (err != nil || mayChange) { // the next walk tries that again
-		h.mu.Lock()
-		delete(h.hosts, p.login.key())
-		h.mu.Unlock()
+		ps.conns.drop(one)
 		_ = one.Close() // it has only read
 	}
 	return previews, err

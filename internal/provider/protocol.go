@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -33,14 +34,14 @@ func newProtocol(hosts *Hosts) *protocol {
 	p := &protocol{hosts: hosts, resources: make(map[string]*resource), data: make(map[string]*resource)}
 	for _, t := range steps.Types() {
 		schema := schemaOf(t)
-		p.resources[steps.ResourcePrefix+t.Name] = &resource{kind: t, hosts: hosts, schema: schema, wire: schema.ValueType()}
+		p.resources[steps.ResourcePrefix+t.Name] = &resource{kind: t, hosts: hosts, schema: schema, wire: valueType(schema.Block)}
 	}
 	for _, t := range steps.DataTypes() {
 		schema := schemaWithSSH(t, nil)
-		p.data[steps.ResourcePrefix+t.Name] = &resource{kind: t, hosts: hosts, schema: schema, wire: schema.ValueType()}
+		p.data[steps.ResourcePrefix+t.Name] = &resource{kind: t, hosts: hosts, schema: schema, wire: valueType(schema.Block)}
 	}
 	late := lateSchema()
-	p.data[lateLogins] = &resource{kind: &steps.Type{Name: "logins"}, hosts: hosts, schema: late, wire: late.ValueType()}
+	p.data[lateLogins] = &resource{kind: &steps.Type{Name: "logins"}, hosts: hosts, schema: late, wire: valueType(late.Block)}
 	return p
 }
 
@@ -52,7 +53,7 @@ type resource struct {
 	kind   *steps.Type
 	hosts  *Hosts
 	schema *tfprotov6.Schema
-	wire   tftypes.Type
+	wire   cty.Type
 }
 
 // diagnostics are errors and warnings for OpenTofu.
@@ -97,44 +98,18 @@ func answer(doing string, all map[string]*resource, typeName string, do func(r *
 		diags.fail("unknown resource type", typeName)
 		return diags
 	}
-	values, err := r.decode(encoded...)
-	if err != nil {
-		diags.fail("reading a "+typeName, err.Error())
-		return diags
-	}
-	return append(do(r, values), r.hosts.takeWarnings()...)
-}
-
-// decode returns values of the protocol as objects. Null is nil.
-func (r *resource) decode(encoded ...*tfprotov6.DynamicValue) ([]object, error) {
 	values := make([]object, len(encoded))
 	for i, v := range encoded {
-		if v == nil {
-			continue
-		}
-		raw, err := v.Unmarshal(r.wire)
-		if err == nil {
-			values[i], err = fields(raw)
-		}
-		if err != nil {
-			return nil, err
+		var err error
+		if values[i], err = decode(v, r.wire); err != nil {
+			diags.fail("reading a "+typeName, err.Error())
+			return diags
 		}
 	}
-	return values, nil
+	return append(do(r, values), r.hosts.warnings.take()...)
 }
 
-// encode is the reverse of decode.
-func (r *resource) encode(o object) *tfprotov6.DynamicValue {
-	raw := tftypes.NewValue(r.wire, nil)
-	if o != nil {
-		raw = o.value(r.wire)
-	}
-	v, err := tfprotov6.NewDynamicValue(r.wire, raw)
-	if err != nil {
-		panic(err) // the object does not fit the schema
-	}
-	return &v
-}
+func (r *resource) encode(o object) *tfprotov6.DynamicValue { return o.encode(r.wire) }
 
 func (p *protocol) GetProviderSchema(context.Context, *tfprotov6.GetProviderSchemaRequest) (*tfprotov6.GetProviderSchemaResponse, error) {
 	if p.loaded != nil {
@@ -172,7 +147,7 @@ func (p *protocol) UpgradeResourceIdentity(_ context.Context, req *tfprotov6.Upg
 // ValidateProviderConfig records the logins that are known while OpenTofu still checks the
 // configuration, so that the connections are open when the refresh begins.
 func (p *protocol) ValidateProviderConfig(_ context.Context, req *tfprotov6.ValidateProviderConfigRequest) (*tfprotov6.ValidateProviderConfigResponse, error) {
-	return &tfprotov6.ValidateProviderConfigResponse{PreparedConfig: req.Config, Diagnostics: p.hosts.nameLogins(req.Config)}, nil
+	return &tfprotov6.ValidateProviderConfigResponse{PreparedConfig: req.Config, Diagnostics: p.hosts.Logins.nameLogins(req.Config)}, nil
 }
 
 // ConfigureProvider is called once for each walk through the configuration, so what was read before may be
@@ -187,7 +162,7 @@ func (p *protocol) ConfigureProvider(_ context.Context, req *tfprotov6.Configure
 			return &tfprotov6.ConfigureProviderResponse{Diagnostics: diags}, nil
 		}
 	}
-	return &tfprotov6.ConfigureProviderResponse{Diagnostics: p.hosts.nameLogins(req.Config)}, nil
+	return &tfprotov6.ConfigureProviderResponse{Diagnostics: p.hosts.Logins.nameLogins(req.Config)}, nil
 }
 
 // StopProvider is called when OpenTofu is interrupted. The plugin SDK then cancels the contexts of all calls: steps that
@@ -269,7 +244,7 @@ func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanRe
 		defer func() { resp.PlannedPrivate = private.bytes() }()
 		if proposed == nil {
 			resp.PlannedState = r.encode(nil)
-			return p.hosts.planRemoval(ctx, state, private)
+			return p.hosts.Removals.planRemoval(ctx, state, private)
 		}
 		planned, replace, diags := r.plan(config, proposed, state)
 		if resp.RequiresReplace = replace; !diags.failed() {
@@ -319,7 +294,7 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 			r.noteApplied(config, planned, prior, state, private)
 		}
 		private.unread = private.unread && diags.failed()
-		private.hostKey, private.movedTo = cmp.Or(p.hosts.hostKeyOf(state), private.hostKey), ""
+		private.hostKey, private.movedTo = cmp.Or(p.hosts.Conns.hostKeyOf(state), private.hostKey), ""
 		resp.NewState, resp.Private = r.encode(state), private.bytes()
 		return diags
 	}, req.Config, req.PlannedState, req.PriorState)

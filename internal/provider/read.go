@@ -1,17 +1,14 @@
 package provider
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Attributes of a file that depend on its content.
@@ -48,9 +45,9 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 		if _, ok := r.kind.Attribute(attrContent); ok {
 			at.step.Args[attrContent], at.step.Args[attrSHA256] = "", "imported" // so that the content is read
 		}
-		reading, err = r.hosts.host(at.login).Read(ctx, at.step)
+		reading, err = r.hosts.Conns.host(at.login).Read(ctx, at.step)
 	} else {
-		reading, err = r.hosts.read(ctx, at.login, at.step)
+		reading, err = r.hosts.reader.read(ctx, at.login, at.step)
 	}
 	if reading.Obstacle != "" && at.step.Args.IsAbsent() {
 		reading.Err = fmt.Errorf("%w: %s", steps.ErrObstacle, reading.Obstacle)
@@ -88,7 +85,7 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 		_, read := reading.Values[a.Name]
 		return read && r.kind.Covers(a) && !state.isNull(a.Name) && !r.isAsStored(a, state, reading)
 	})
-	r.hosts.settled.refreshed.Store(r.settledKey(state, *p), true)
+	r.hosts.Verifier.refreshed.Store(r.settledKey(state, *p), true)
 	// If a run was killed, the receipt on the host is newer than the state. With its revision, the handlers of
 	// that run's changes still run. Another step with the same target, such as a package, has its own revision.
 	if reading.Revision != "" && !reading.ByAnother {
@@ -106,7 +103,7 @@ func (r *resource) recheck(ctx context.Context, at instance) error {
 	if err != nil {
 		return err
 	}
-	reading, err := r.hosts.host(at.login).Read(ctx, at.step)
+	reading, err := r.hosts.Conns.host(at.login).Read(ctx, at.step)
 	if err != nil {
 		return err
 	}
@@ -117,26 +114,8 @@ func (r *resource) recheck(ctx context.Context, at instance) error {
 	if plan.Action != steps.None {
 		return fmt.Errorf("the host differs from the configuration in: %s", strings.Join(plan.Drift(), ", "))
 	}
-	r.hosts.mu.Lock()
-	defer r.hosts.mu.Unlock()
-	r.hosts.unrecorded[targetOf(at.login, at.step)+at.step.Key] = at
+	r.hosts.Verifier.unrecorded.Store(targetOf(at.login, at.step)+at.step.Key, at)
 	return nil
-}
-
-// Adopt writes the missing receipts of configured steps that a plan has found as wanted: after an import, or if the host
-// has lost them. Call it after an apply, because a plan changes nothing on a host.
-func (h *Hosts) Adopt(ctx context.Context) error {
-	h.mu.Lock()
-	all := slices.Collect(maps.Values(h.unrecorded))
-	clear(h.unrecorded)
-	h.mu.Unlock()
-	errs := make([]error, len(all))
-	tfhosts.Each(len(all), hostsAtOnce, func(i int) {
-		at := all[i]
-		at.step.Shared = h.configured.sharing(at.login, at.step)
-		errs[i] = h.host(at.login).Adopt(ctx, at.step)
-	})
-	return cmp.Or(errs...)
 }
 
 // unreadable returns what to report if the host of a stored step could not be read.
@@ -144,30 +123,21 @@ func (r *resource) unreadable(at instance, err error) (diags diagnostics) {
 	host := at.login.address()
 	switch {
 	case errors.Is(err, errNoLogin):
-		r.hosts.warned.Store(host+" unread", true)
-		if !r.hosts.isPlanning() { // the host may be leaving
-			diags = r.hosts.warnUnread(at.login)
+		r.hosts.warnings.said.Store(host+" unread", true)
+		if !r.hosts.Removals.isPlanning() { // the host may be leaving
+			diags = r.hosts.warnings.ofUnread(at.login)
 		}
-	case isSilent(err), remote.Refused(err) && r.hosts.maySkip(at.login):
-		if r.hosts.firstWarning(host) {
+	case isSilent(err), remote.Refused(err) && r.hosts.stage.maySkip(at.login):
+		if r.hosts.warnings.isFirst(host) {
 			diags.warn(fmt.Sprintf("host %s cannot be read, so its steps keep their stored state", host), "Drift on this host is not detected.\n\n"+err.Error())
 		}
-	case r.hosts.removals.putOffRefusal(at.login, r.hosts.machineAt(at.login), err):
+	case r.hosts.Removals.putOffRefusal(at.login, r.hosts.Conns.machineAt(at.login), err):
 	case remote.Refused(err):
-		if r.hosts.firstWarning(host + " refuses") {
+		if r.hosts.warnings.isFirst(host + " refuses") {
 			diags.fail("cannot log in to host "+host, err.Error()+"\n\nCorrect the ssh block, or repair the login on the host. To leave this host out, use --skip-unreachable.")
 		}
 	default:
 		diags.fail("reading "+at.title(), err.Error())
-	}
-	return diags
-}
-
-// warnUnread warns once about a host that the refresh has not read, because it had no login.
-func (h *Hosts) warnUnread(l login) (diags diagnostics) {
-	if _, unread := h.warned.Load(l.address() + " unread"); unread && h.firstWarning(l.address()) {
-		diags.warn(fmt.Sprintf("host %s: the configuration has no login for it, so its steps keep their stored state", l.address()),
-			"Drift on this host is not detected. If the host stays, and its login is only known later, add it to logins of the provider.")
 	}
 	return diags
 }
@@ -227,7 +197,7 @@ func (o object) unread(reading steps.Reading) []string {
 // isAsStored reports whether the host has the stored value, in whatever form: the owner "0" is "root".
 func (r *resource) isAsStored(a steps.Attribute, o object, reading steps.Reading) bool {
 	v, ok := o[a.Name]
-	if !ok || !v.IsFullyKnown() || v.IsNull() {
+	if !ok || !v.IsWhollyKnown() || v.IsNull() {
 		return false
 	}
 	stored, err := stepValue(v, a.Type)

@@ -36,9 +36,9 @@ func refreshedBeside(t *testing.T, kind string, stored, configured steps.Values)
 	if err != nil {
 		t.Fatal(err)
 	}
-	hosts.nameLogin(l)
+	hosts.Logins.nameLogin(l)
 	hosts.configured.addStep(l, r.kind, configured)
-	hosts.hosts[l.key()] = &host{Host: steps.NewHost(steps.Config{}), login: l}
+	hosts.Conns.hosts[l.key()] = &host{Host: steps.NewHost(steps.Config{}), login: l}
 	is, diags = r.refresh(t.Context(), instance(), &private{})
 	return r, was, is, diags
 }
@@ -193,7 +193,7 @@ func TestStateReadsAFileThatNoStepWrites(t *testing.T) {
 		if got := strings.Contains(text, "s3cr3t"); got != row.shown {
 			t.Errorf("%s: shown: %v, want %v\n%s", row.what, got, row.shown, text)
 		}
-		if same := is.value(r.wire).Equal(was.value(r.wire)); same == row.shown {
+		if same := is.value(r.wire).RawEquals(was.value(r.wire)); same == row.shown {
 			t.Errorf("%s: keeps its stored state: %v, want %v", row.what, same, !row.shown)
 		}
 	}

@@ -8,14 +8,24 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// removals has what a plan needs from hosts that have left the configuration or have a new address.
-type removals struct {
+// Removals reaches the hosts that have left the configuration or have a new address.
+type Removals struct {
+	conns      *Connections
+	configured *configured
+	stage      *stage
+	warnings   *warnings
+
+	found          sync.Map     // by stored login, in this walk: see newAddresses
+	same           sync.Map     // by stored and planned login, in this walk: see isSameMachine
+	left, unproven atomic.Int64 // see LeftOnHosts
+
 	mu sync.Mutex
 	// checks are by login.machine. The map is nil unless EndPlan will be called.
 	checks map[string]map[string]removalCheck
@@ -31,25 +41,25 @@ type removalCheck struct {
 
 // BeginPlan puts off the checks of removals until EndPlan. OpenTofu plans a removal at once, but can name the login for it
 // later, when it reads a data source.
-func (h *Hosts) BeginPlan() {
-	h.removals.mu.Lock()
-	defer h.removals.mu.Unlock()
-	h.removals.checks = map[string]map[string]removalCheck{}
+func (r *Removals) BeginPlan() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.checks = map[string]map[string]removalCheck{}
 }
 
-func (h *Hosts) isPlanning() bool {
-	h.removals.mu.Lock()
-	defer h.removals.mu.Unlock()
-	return h.removals.checks != nil
+func (r *Removals) isPlanning() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.checks != nil
 }
 
 // EndPlan returns an error for each host on which the apply could not remove its steps. It checks nothing if the plan
 // has failed. doomed is as in Stage.
-func (h *Hosts) EndPlan(ctx context.Context, failed error, doomed map[string]bool) error {
-	h.removals.mu.Lock()
-	checks := h.removals.checks
-	h.removals.checks = nil
-	h.removals.mu.Unlock()
+func (r *Removals) EndPlan(ctx context.Context, failed error, doomed map[string]bool) error {
+	r.mu.Lock()
+	checks := r.checks
+	r.checks = nil
+	r.mu.Unlock()
 	if failed != nil {
 		return failed
 	}
@@ -69,7 +79,7 @@ func (h *Hosts) EndPlan(ctx context.Context, failed error, doomed map[string]boo
 }
 
 // putOff leaves a check to EndPlan, in place of an earlier one with the same name. It returns false if nobody is going to call that.
-func (r *removals) putOff(l login, name string, check func(context.Context) error) bool {
+func (r *Removals) putOff(l login, name string, check func(context.Context) error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.checks == nil {
@@ -84,7 +94,7 @@ func (r *removals) putOff(l login, name string, check func(context.Context) erro
 
 // putOffRefusal leaves a refused login to EndPlan if the host is the machine with this name, and reports whether it has done so. Only
 // the whole plan shows whether that machine is replaced, so that its login no longer matters.
-func (r *removals) putOffRefusal(l login, name string, err error) bool {
+func (r *Removals) putOffRefusal(l login, name string, err error) bool {
 	return remote.Refused(err) && name != "" && r.putOff(l, "refusal", func(context.Context) error {
 		hint := tfhosts.Say("correct the ssh block, repair the login on the host, or leave it out with --skip-unreachable")
 		if errors.As(err, new(*remote.HostKeyError)) {
@@ -95,14 +105,14 @@ func (r *removals) putOffRefusal(l login, name string, err error) bool {
 }
 
 // require fails the plan if a check of a login fails, with one error for each host.
-func (h *Hosts) require(ctx context.Context, l login, check func(context.Context) error) (diags diagnostics) {
-	if h.maySkip(l) {
+func (r *Removals) require(ctx context.Context, l login, check func(context.Context) error) (diags diagnostics) {
+	if r.stage.maySkip(l) {
 		return nil
 	}
-	if h.removals.putOff(l, l.key(), check) || h.configured.late.Load() || !h.firstWarning("check "+l.key()) {
+	if r.putOff(l, l.key(), check) || r.configured.late.Load() || !r.warnings.isFirst("check "+l.key()) {
 		return nil
 	}
-	if err := check(ctx); err != nil && h.firstWarning("failed "+l.machine()) {
+	if err := check(ctx); err != nil && r.warnings.isFirst("failed "+l.machine()) {
 		diags.fail(err.Error(), "Without tf-hosts, add the host to logins of the provider, or remove its steps from the state with tofu state rm.")
 	}
 	return diags
@@ -116,17 +126,17 @@ func (o object) removes() bool {
 
 // planRemoval checks that a stored step can be removed, if the configuration no longer has its host. A configured host
 // that does not answer is reported by the refresh.
-func (h *Hosts) planRemoval(ctx context.Context, state object, p private) diagnostics {
+func (r *Removals) planRemoval(ctx context.Context, state object, p private) diagnostics {
 	stored, err := readLogin(state)
 	if err != nil || !state.removes() {
 		return nil
 	}
-	h.noteHostKey(stored, p)
-	return h.require(ctx, stored, func(ctx context.Context) error {
-		if h.configured.hasAddress(stored) {
+	r.noteHostKey(stored, p)
+	return r.require(ctx, stored, func(ctx context.Context) error {
+		if r.configured.hasAddress(stored) {
 			return nil
 		}
-		if err := h.forRemoval(ctx, stored, func(one *host) error { return one.CheckLogin(ctx) }); err != nil {
+		if err := r.forRemoval(ctx, stored, func(one *host) error { return one.CheckLogin(ctx) }); err != nil {
 			return tfhosts.WithExit(tfhosts.ExitFailed, waysOut(stored, err),
 				fmt.Errorf("host %s is no longer in the configuration, and its steps cannot be removed from it: %w", stored.address(), err))
 		}
@@ -156,21 +166,21 @@ func waysOut(stored login, err error) tfhosts.Hint {
 // forRemoval calls do with the logins that can reach the host of a stored step, until one works. do must not read or
 // change anything without a receipt that has the stored revision. Only this state and the host know that revision, so a
 // forged state cannot reach the steps of other projects.
-func (h *Hosts) forRemoval(ctx context.Context, stored login, do func(*host) error) error {
-	err := h.withLogin(ctx, stored, do)
-	if !errors.Is(err, errNoLogin) && (!isUnreachable(err) || h.configured.hasAddress(stored)) {
+func (r *Removals) forRemoval(ctx context.Context, stored login, do func(*host) error) error {
+	err := r.conns.withLogin(ctx, stored, do)
+	if !errors.Is(err, errNoLogin) && (!isUnreachable(err) || r.configured.hasAddress(stored)) {
 		return err
 	}
-	candidates := h.newAddresses(ctx, stored)
+	candidates := r.newAddresses(ctx, stored)
 	moved := len(candidates)
-	if len(h.configured.loginsOf(stored)) == 0 {
-		candidates = append(candidates, h.configured.departed(stored, h.cfg.Nodes)...)
+	if len(r.configured.loginsOf(stored)) == 0 {
+		candidates = append(candidates, r.configured.departed(stored, r.conns.cfg.Nodes)...)
 	}
 	for i, l := range candidates {
-		if shown, ok := h.removals.shown.Load(stored.key()); ok && i >= moved && len(h.recordedKeys(ctx, l)) == 0 {
+		if shown, ok := r.shown.Load(stored.key()); ok && i >= moved && len(r.conns.recordedKeys(ctx, l)) == 0 {
 			l.values["host_key"] = shown // a fresh machine has no known_hosts
 		}
-		next := do(h.host(l))
+		next := do(r.conns.host(l))
 		isElsewhere := i < moved && errors.Is(next, steps.ErrNotOurs) // machines from one image can share a host key
 		if !isUnreachable(next) && !isElsewhere {
 			return next
@@ -185,18 +195,18 @@ func (h *Hosts) forRemoval(ctx context.Context, stored login, do func(*host) err
 	return err
 }
 
-func (h *Hosts) noteHostKey(stored login, p private) {
+func (r *Removals) noteHostKey(stored login, p private) {
 	if p.hostKey != "" {
-		h.removals.shown.Store(stored.key(), p.hostKey)
+		r.shown.Store(stored.key(), p.hostKey)
 	}
 }
 
 // newAddresses returns the configured login at another address that has the host key of a stored one, if there is any.
-func (h *Hosts) newAddresses(ctx context.Context, stored login) []login {
-	found, _ := h.moves.found.LoadOrStore(stored.key(), sync.OnceValue(func() []login {
-		old := h.storedKeys(ctx, stored)
-		return slices.DeleteFunc(h.configured.allLogins(), func(l login) bool {
-			return l.address() == stored.address() || l.actsAs() != stored.actsAs() || !shareAny(old, h.recordedKeys(ctx, l))
+func (r *Removals) newAddresses(ctx context.Context, stored login) []login {
+	found, _ := r.found.LoadOrStore(stored.key(), sync.OnceValue(func() []login {
+		old := r.storedKeys(ctx, stored)
+		return slices.DeleteFunc(r.configured.allLogins(), func(l login) bool {
+			return l.address() == stored.address() || l.actsAs() != stored.actsAs() || !shareAny(old, r.conns.recordedKeys(ctx, l))
 		})
 	}))
 	if all := found.(func() []login)(); len(all) > 0 {
@@ -206,27 +216,12 @@ func (h *Hosts) newAddresses(ctx context.Context, stored login) []login {
 }
 
 // storedKeys returns the fingerprints of the host of a stored login: the one that it has shown, and the recorded ones.
-func (h *Hosts) storedKeys(ctx context.Context, stored login) []string {
-	keys := h.recordedKeys(ctx, h.configured.departed(stored, nil)[0])
-	if shown, ok := h.removals.shown.Load(stored.key()); ok {
+func (r *Removals) storedKeys(ctx context.Context, stored login) []string {
+	keys := r.conns.recordedKeys(ctx, r.configured.departed(stored, nil)[0])
+	if shown, ok := r.shown.Load(stored.key()); ok {
 		keys = append(keys, remote.Fingerprints(shown.(string))...)
 	}
 	return keys
-}
-
-// recordedKeys returns the fingerprints that are pinned or known for a login. An invalid login has none, and fails when it
-// is used.
-func (h *Hosts) recordedKeys(ctx context.Context, l login) []string {
-	keys, _ := h.lookUpKeys(ctx, l)
-	return keys
-}
-
-// lookUpKeys is recordedKeys for callers that conclude something from a login without keys.
-func (h *Hosts) lookUpKeys(ctx context.Context, l login) ([]string, error) {
-	h.mu.Lock()
-	pool, target := h.reach(l)
-	h.mu.Unlock()
-	return pool.RecordedKeys(ctx, target)
 }
 
 func shareAny(a, b []string) bool {
@@ -246,4 +241,31 @@ func (c *configured) allLogins() (all []login) {
 		all = append(all, c.logins[host]...)
 	}
 	return all
+}
+
+// Connect connects to a host by the ssh block of a plan or a state in JSON, and
+// returns its address.
+func (r *Removals) Connect(ctx context.Context, ssh any) (address string, err error) {
+	l := jsonLogin(ssh)
+	return l.address(), r.forRemoval(ctx, l, func(one *host) error { return one.CheckLogin(ctx) })
+}
+
+// LeftOnHosts returns how many removals have left their target on the host, because it is not the step's own. For some of them,
+// that is only assumed: the host has no receipt.
+func (r *Removals) LeftOnHosts() (all, withoutReceipt int) {
+	return int(r.left.Load()), int(r.unproven.Load())
+}
+
+// isSameMachine reports whether a planned login leads to the host key of a stored one. It connects only if no key is
+// recorded, as for a host with a certificate.
+func (r *Removals) isSameMachine(ctx context.Context, planned, stored login) bool {
+	compare := func() bool {
+		old, keys := r.storedKeys(ctx, stored), r.conns.recordedKeys(ctx, planned)
+		if one := r.conns.host(planned); len(old) > 0 && len(keys) == 0 && !r.stage.isLeftOut(planned) && one.Connect(ctx) == nil {
+			keys = remote.Fingerprints(one.HostKey())
+		}
+		return shareAny(old, keys)
+	}
+	once, _ := r.same.LoadOrStore(stored.key()+planned.key(), sync.OnceValue(compare))
+	return once.(func() bool)()
 }

@@ -78,7 +78,7 @@ func (d *deployer) serve(cfg HostsConfig) {
 // renew serves the provider with new connections, like another process of tf-hosts.
 func (d *deployer) renew() {
 	d.t.Helper()
-	d.serve(d.hosts.cfg)
+	d.serve(d.hosts.Conns.cfg)
 }
 
 // expectState passes the state to the provider, as tf-hosts does before a plan. Before the first apply, there is none.
@@ -104,7 +104,7 @@ func (d *deployer) costs(trips int, args ...string) {
 	d.expectState()
 	before := d.accepted()
 	d.must(0, args...)
-	if got, want := d.hosts.Trips(), trips*len(d.fleet.Hosts); got != want {
+	if got, want := d.hosts.Conns.Trips(), trips*len(d.fleet.Hosts); got != want {
 		d.t.Errorf("%s took %d round trips, want %d", args[0], got, want)
 	}
 	d.loggedInOnce(before)

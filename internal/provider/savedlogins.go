@@ -28,9 +28,9 @@ type savedLogins struct {
 	Late bool `json:"late,omitempty"`
 }
 
-// SaveLogins writes the logins, checks and secret files of the configuration to a file that only this user can read.
-func (h *Hosts) SaveLogins(file, run string) error {
-	text, err := json.Marshal(h.configured.saved(run))
+// Save writes the logins, checks and secret files of the configuration to a file that only this user can read.
+func (ls *Logins) Save(file, run string) error {
+	text, err := json.Marshal(ls.configured.saved(run))
 	if err != nil {
 		return fmt.Errorf("recording the logins of the configuration: %w", err)
 	}
@@ -52,11 +52,11 @@ func (c *configured) saved(run string) savedLogins {
 	return r
 }
 
-// Configured reports whether OpenTofu has configured the provider. OpenTofu checks the whole configuration before that.
-func (h *Hosts) Configured() bool { return h.configured.complete.Load() }
+// AreComplete reports whether OpenTofu has configured the provider. OpenTofu checks the whole configuration before that.
+func (ls *Logins) AreComplete() bool { return ls.configured.complete.Load() }
 
-// LoadLogins reads what SaveLogins wrote for the same run. It ignores a missing file, and that of another run.
-func (h *Hosts) LoadLogins(file, run string) error {
+// Load reads what SaveLogins wrote for the same run. It ignores a missing file, and that of another run.
+func (ls *Logins) Load(file, run string) error {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -72,9 +72,9 @@ func (h *Hosts) LoadLogins(file, run string) error {
 		return nil
 	}
 	for _, values := range r.Logins {
-		h.nameLogin(jsonLogin(values))
+		ls.nameLogin(jsonLogin(values))
 	}
-	c := &h.configured
+	c := ls.configured
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, check := range r.Checks {

@@ -39,9 +39,10 @@ func schemaWithSSH(t *steps.Type, attributes []*tfprotov6.SchemaAttribute) *tfpr
 func blockOf(t *steps.Type) *tfprotov6.SchemaBlock {
 	block := &tfprotov6.SchemaBlock{Description: t.Doc}
 	for _, a := range t.Attributes {
+		_, wire := typesOf(a.Type)
 		optional := !a.Required && !a.Computed
 		block.Attributes = append(block.Attributes, &tfprotov6.SchemaAttribute{
-			Name: a.Name, Type: wireType(a.Type), Description: a.Doc, WriteOnly: a.WriteOnly, Sensitive: a.Sensitive,
+			Name: a.Name, Type: wire, Description: a.Doc, WriteOnly: a.WriteOnly, Sensitive: a.Sensitive,
 			Required: a.Required, Optional: optional, Computed: a.Computed || optional && a.Default != nil,
 		})
 	}
@@ -87,7 +88,7 @@ func providerSchema() *tfprotov6.Schema {
 func (r *resource) validate(config object) diagnostics {
 	l, args, diags := r.check(config)
 	if !diags.failed() {
-		r.hosts.nameLogin(l)
+		r.hosts.Logins.nameLogin(l)
 		r.hosts.configured.addStep(l, r.kind, args)
 	}
 	return diags

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"fediversity.eu/tf-hosts/internal/steps"
 )
 
@@ -15,8 +17,8 @@ import (
 // use.
 type serialUnits struct {
 	mu     sync.Mutex
-	turns  map[string]chan struct{} // by unit
-	failed map[string]string        // by unit: the host where the change failed in this walk
+	turns  map[string]*semaphore.Weighted // by unit
+	failed map[string]string              // by unit: the host where the change failed in this walk
 }
 
 func (u *serialUnits) beginWalk() {
@@ -34,20 +36,18 @@ func (u *serialUnits) inTurn(ctx context.Context, at instance, change func() ste
 	}
 	u.mu.Lock()
 	if u.turns == nil {
-		u.turns, u.failed = make(map[string]chan struct{}), make(map[string]string)
+		u.turns, u.failed = make(map[string]*semaphore.Weighted), make(map[string]string)
 	}
 	turn := u.turns[name]
 	if turn == nil {
-		turn = make(chan struct{}, 1)
+		turn = semaphore.NewWeighted(1)
 		u.turns[name] = turn
 	}
 	u.mu.Unlock()
-	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
-	case <-ctx.Done():
+	if turn.Acquire(ctx, 1) != nil {
 		return steps.Result{Err: context.Cause(ctx)}
 	}
+	defer turn.Release(1)
 	u.mu.Lock()
 	failed := u.failed[name]
 	u.mu.Unlock()

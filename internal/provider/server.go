@@ -140,10 +140,10 @@ func ServePlugin(hosts *Hosts) error {
 	// OpenTofu checks the configuration with one process of the plugin, plans with the next, and applies with another.
 	file, run := recordOfTofu(hosts)
 	served := newProtocol(hosts)
-	served.loadLogins = func() error { return hosts.LoadLogins(file, run) }
+	served.loadLogins = func() error { return hosts.Logins.Load(file, run) }
 	err := tf6server.Serve(Source, func() tfprotov6.ProviderServer { return served }, tf6server.WithGoPluginLogger(hclog.NewNullLogger()))
-	if hosts.configured.seen.Load() && !hosts.Configured() || hosts.configured.late.Load() {
-		err = errors.Join(err, hosts.SaveLogins(file, run))
+	if hosts.configured.seen.Load() && !hosts.Logins.AreComplete() || hosts.configured.late.Load() {
+		err = errors.Join(err, hosts.Logins.Save(file, run))
 	}
 	return errors.Join(err, hosts.Close())
 }
@@ -163,7 +163,7 @@ func recordOfTofu(hosts *Hosts) (file, run string) {
 			run += " " + fields[startTime]
 		}
 	}
-	return filepath.Join(filepath.Dir(hosts.cfg.KnownHosts), "configured", hex.EncodeToString(sum[:8])+".json"), run
+	return filepath.Join(filepath.Dir(hosts.Conns.cfg.KnownHosts), "configured", hex.EncodeToString(sum[:8])+".json"), run
 }
 
 // startTime is the index of the start time among the fields that follow the process

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"al.essio.dev/pkg/shellescape"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -39,7 +39,7 @@ func sshBlock() *steps.Type {
 		{Name: "legacy_algorithms", Type: steps.Bool, Doc: "Whether to also accept old, insecure algorithms."},
 		{Name: "agent", Type: steps.Bool, Doc: "Whether to use the SSH agent. Default true."},
 		{Name: "guard", Type: steps.Bool, Doc: "Whether to log in again after changes, and to let the host undo them if that fails. Default true."},
-		{Name: "confirm_after", Type: steps.String, Doc: `How long the host waits for that login before it rolls back: "10s" to "1h". Default "90s".`},
+		{Name: "confirm_after", Type: steps.String, Doc: `How long the host waits for that login before it rolls back: "10s" to "1h". The default is runner.limits.guard of the setup, or "90s".`},
 	}}
 }
 
@@ -59,7 +59,7 @@ func settingOf(option string) string {
 	}[option]
 }
 
-func sshType() tftypes.Type { return blockOf(sshBlock()).ValueType() }
+func sshType() cty.Type { return valueType(blockOf(sshBlock())) }
 
 // login is an ssh block.
 type login struct {

@@ -2,7 +2,10 @@ package provider
 
 import (
 	"context"
+	"path/filepath"
+	"slices"
 	"sync"
+	"sync/atomic"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
@@ -49,11 +52,12 @@ type Stage struct {
 
 // stage is the current Stage.
 type stage struct {
-	data sync.Map // by dataKey: what data sources have read in this run
+	tofuDir atomic.Pointer[string]
 
 	mu               sync.Mutex
 	current          Stage
 	postponed, later map[string]bool // by instance.condition
+	planned          map[string]bool // see machinesOf
 }
 
 // SetStage replaces the last Stage. Call it while no command of OpenTofu runs.
@@ -62,6 +66,7 @@ func (h *Hosts) SetStage(s Stage) {
 	h.stage.mu.Lock()
 	defer h.stage.mu.Unlock()
 	h.stage.current, h.stage.postponed, h.stage.later = s, conditionsOf(s.Postponed), conditionsOf(s.Later)
+	h.stage.planned = machinesOf(s.Created)
 }
 
 func (s *stage) get() Stage {
@@ -79,23 +84,15 @@ func Machine(ssh any) string {
 }
 
 // NodeOf returns the node of the setup that an ssh block in JSON leads to, or "".
-func (h *Hosts) NodeOf(ssh any) string { return h.nodeOf(jsonLogin(ssh)) }
+func (h *Hosts) NodeOf(ssh any) string { return h.configured.nodeOf(jsonLogin(ssh)) }
 
-func (h *Hosts) nodeOf(l login) string {
-	if h.cfg.Node == nil || l.values.Has("ssh_config_file") {
-		return ""
-	}
-	node, _ := h.cfg.Node(l.values.Text("host"), l.port(), l.values.List("jump_hosts"))
-	return node.Target.Name
-}
-
-func (h *Hosts) isLeftOut(l login) bool {
-	s := h.stage.get()
-	return s.ListsOnly || len(s.LeftOut) > 0 && s.LeftOut[l.machine()]
+func (s *stage) isLeftOut(l login) bool {
+	now := s.get()
+	return now.ListsOnly || len(now.LeftOut) > 0 && now.LeftOut[l.machine()]
 }
 
 // maySkip reports whether a plan continues without a host that it cannot use.
-func (h *Hosts) maySkip(l login) bool { return h.stage.get().SkipsUnreachable || h.isLeftOut(l) }
+func (s *stage) maySkip(l login) bool { return s.get().SkipsUnreachable || s.isLeftOut(l) }
 
 func conditionsOf(waits []map[string]any) map[string]bool {
 	all := map[string]bool{}
@@ -113,13 +110,70 @@ func (s *stage) comesLater(wait instance) bool {
 
 func (s *stage) givesUp(l login) bool { return s.get().GiveUp[l.machine()] && !l.values.Has("timeout") }
 
+func (s *stage) isPostponed(at instance) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return at.step.Type.Name == "wait_for" && s.postponed[at.condition()]
+}
+
 // converge runs a step, unless it is a wait that is postponed.
 func (h *Hosts) converge(ctx context.Context, at instance) steps.Result {
-	h.stage.mu.Lock()
-	postponed := at.step.Type.Name == "wait_for" && h.stage.postponed[at.condition()]
-	h.stage.mu.Unlock()
-	if postponed {
-		return steps.Result{Err: h.host(at.login).Record(ctx, at.step), After: steps.Reading{Exists: true, Values: steps.Values{"satisfied": true}}}
+	if h.stage.isPostponed(at) {
+		return steps.Result{Err: h.Conns.host(at.login).Record(ctx, at.step), After: steps.Reading{Exists: true, Values: steps.Values{"satisfied": true}}}
 	}
-	return h.host(at.login).Converge(ctx, at.step)
+	return h.Conns.host(at.login).Converge(ctx, at.step)
+}
+
+func (s *stage) isTakenOver(kind *steps.Type, id string) bool {
+	return s.get().TakenOver[steps.ResourcePrefix+kind.Name+" "+id]
+}
+
+// successors returns the arguments of the step that replaces a removed one, or else of all new steps of its type on its
+// host.
+func (s *stage) successors(removed instance, id string) (all []steps.Values) {
+	kind := removed.step.Type
+	for _, s := range s.get().Created {
+		isUnknown := func(a steps.Attribute) bool { return !a.Computed && s.Unknown[a.Name] == true }
+		if s.Type != steps.ResourcePrefix+kind.Name || s.Attributes[attrSkipped] != false ||
+			jsonLogin(s.Attributes[attrSSH]).address() != removed.login.address() || slices.ContainsFunc(kind.Attributes, isUnknown) {
+			continue
+		}
+		if all = append(all, jsonValues(s.Attributes, kind)); s.Replaces == id {
+			return all[len(all)-1:]
+		}
+	}
+	return all
+}
+
+// SetTofuDir sets the working directory of the OpenTofu process that is served next, where the relative paths of local
+// files start. The default is the working directory of this process.
+func (h *Hosts) SetTofuDir(dir string) { h.stage.tofuDir.Store(&dir) }
+
+// inTofuDir returns the path of a local file as this process can open it.
+func (s *stage) inTofuDir(path string) string {
+	dir := s.tofuDir.Load()
+	if path == "" || dir == nil || *dir == "" || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(*dir, path)
+}
+
+// isNewHost reports whether the host of a new step was unknown in the plan, as a machine is that the apply creates.
+func (s *stage) isNewHost(l login) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.planned[""] && !s.planned[l.machine()]
+}
+
+// machinesOf returns the hosts of new steps. "" stands for those with an unknown login.
+func machinesOf(created []NewStep) map[string]bool {
+	all := map[string]bool{}
+	for _, c := range created {
+		if c.Unknown[attrSSH] == true {
+			all[""] = true
+		} else {
+			all[Machine(c.Attributes[attrSSH])] = true
+		}
+	}
+	return all
 }

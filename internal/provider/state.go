@@ -173,16 +173,17 @@ type fetch struct {
 // host in one round trip. OpenTofu itself reads one step after the other, because they depend on each other.
 // If OpenTofu will refresh all of them, connections to their hosts are opened as soon as the configuration
 // has named the logins.
-func (h *Hosts) PrepareRefresh(state []byte, all bool) error {
+func (h *Hosts) PrepareRefresh(state []byte, all bool) error { return h.stored.expect(state, all) }
+
+func (s *stored) expect(state []byte, all bool) error {
 	file, err := readState(state)
 	if err != nil {
 		return err
 	}
 	expected := make(map[string][]storedStep)
-	for _, s := range file.steps() {
-		expected[s.login.key()] = append(expected[s.login.key()], s)
+	for _, one := range file.steps() {
+		expected[one.login.key()] = append(expected[one.login.key()], one)
 	}
-	s := &h.stored
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.Copy(s.steps, expected)

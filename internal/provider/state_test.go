@@ -14,11 +14,11 @@ func TestStateWithMissingAndExtraAttributes(t *testing.T) {
 	resp, err := p.p.UpgradeResourceState(t.Context(), &tfprotov6.UpgradeResourceStateRequest{
 		TypeName: "conn3x_file", RawState: &tfprotov6.RawState{JSON: []byte(`{"path": "/a", "content_wo": "x", "gone": 1}`)},
 	})
-	values, err2 := p.r.decode(resp.UpgradedState)
+	got, err2 := decode(resp.UpgradedState, p.r.wire)
 	if err != nil || err2 != nil || len(resp.Diagnostics) > 0 {
 		t.Fatal(err, err2, resp.Diagnostics)
 	}
-	if got := values[0]; got.text("path") != "/a" || got.text("on_remove") != steps.ForgetTarget || !got.is("follow", false) || !got.isNull("content_wo") {
+	if got.text("path") != "/a" || got.text("on_remove") != steps.ForgetTarget || !got.is("follow", false) || !got.isNull("content_wo") {
 		t.Errorf("got %v, want the path, the defaults and no secret", got)
 	}
 }

@@ -16,61 +16,70 @@ import (
 // hostsAtOnce is how many hosts are read at once.
 const hostsAtOnce = 32
 
+// Status compares hosts with a state, without OpenTofu.
+type Status struct {
+	reader     *reader
+	configured *configured
+	stored     *stored
+	keys       *hmacKeys
+	checks     func(address, machine, node string) bool // see OnlyCheck
+}
+
 // FindDrift reads the steps of a state on their hosts, and compares each with what the last apply left there.
 // It changes nothing. If a step cannot be read, the reason is in its Error.
-func (h *Hosts) FindDrift(ctx context.Context, state []byte) ([]tfhosts.ObservedStep, error) {
+func (st *Status) FindDrift(ctx context.Context, state []byte) ([]tfhosts.ObservedStep, error) {
 	file, err := readState(state)
 	if err != nil {
 		return nil, err
 	}
-	stored := h.toCheck(file)
+	stored := st.toCheck(file)
 	seen := make([]tfhosts.ObservedStep, len(stored))
 	indexes := make(map[string][]int) // by login
 	for i, s := range stored {
 		indexes[s.login.key()] = append(indexes[s.login.key()], i)
 	}
-	if err := h.PrepareRefresh(state, false); err != nil {
+	if err := st.stored.expect(state, false); err != nil {
 		return nil, err
 	}
-	h.stored.beginWalk()
+	st.stored.beginWalk()
 	keys := tfhosts.SortedNames(indexes)
 	tfhosts.Each(len(keys), hostsAtOnce, func(n int) {
 		for _, i := range indexes[keys[n]] {
-			seen[i] = h.compare(ctx, stored[i])
+			seen[i] = st.compare(ctx, stored[i])
 		}
 	})
 	return seen, context.Cause(ctx)
 }
 
 // OnlyCheck limits FindDrift to some steps. selected gets the address of a step, and the results of Machine and NodeOf for its host.
-func (h *Hosts) OnlyCheck(selected func(address, machine, node string) bool) { h.checks = selected }
+func (st *Status) OnlyCheck(selected func(address, machine, node string) bool) { st.checks = selected }
 
-func (h *Hosts) isChecked(address string, l login) bool {
-	return h.checks == nil || h.checks(address, l.machine(), h.nodeOf(l))
+func (st *Status) isChecked(address string, l login) bool {
+	return st.checks == nil || st.checks(address, l.machine(), st.configured.nodeOf(l))
 }
 
-func (h *Hosts) toCheck(file stateFile) []storedStep {
-	return slices.DeleteFunc(file.steps(), func(s storedStep) bool { return !h.isChecked(s.address, s.login) })
+func (st *Status) toCheck(file stateFile) []storedStep {
+	return slices.DeleteFunc(file.steps(), func(s storedStep) bool { return !st.isChecked(s.address, s.login) })
 }
 
 // KnowsLogins reports whether FindDrift has the logins and checks for the steps of a state. A plan passes them on.
-func (h *Hosts) KnowsLogins(state []byte) bool {
+func (st *Status) KnowsLogins(state []byte) bool {
 	file, err := readState(state)
-	return err != nil || !slices.ContainsFunc(h.toCheck(file), func(s storedStep) bool { // FindDrift reports the error
-		l, err := h.configured.allow(s.login)
+	return err != nil || !slices.ContainsFunc(st.toCheck(file), func(s storedStep) bool { // FindDrift reports the error
+		l, err := st.configured.allow(s.login)
 		if err == nil {
-			_, err = h.configured.permit(l, s.step)
+			_, err = st.configured.permit(l, s.step)
 		}
 		return errors.Is(err, errNoLogin) || errors.Is(err, errNoCheck)
 	})
 }
 
 // Unchecked returns an error for each host of the configuration, for a state whose steps are not known.
-func (h *Hosts) Unchecked(why string) (all []tfhosts.ObservedStep) {
-	h.configured.mu.Lock()
-	defer h.configured.mu.Unlock()
-	for _, host := range tfhosts.SortedNames(h.configured.logins) {
-		if slices.ContainsFunc(h.configured.logins[host], func(l login) bool { return h.isChecked("", l) }) {
+func (st *Status) Unchecked(why string) (all []tfhosts.ObservedStep) {
+	st.configured.mu.Lock()
+	defer st.configured.mu.Unlock()
+	for _, host := range tfhosts.SortedNames(st.configured.logins) {
+		if slices.ContainsFunc(st.configured.logins[host], func(l login) bool { return st.isChecked("", l) }) {
 			all = append(all, tfhosts.ObservedStep{Address: "all steps", Host: host, Error: why})
 		}
 	}
@@ -78,12 +87,12 @@ func (h *Hosts) Unchecked(why string) (all []tfhosts.ObservedStep) {
 }
 
 // compare reads one step, and compares it with the state.
-func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep {
+func (st *Status) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep {
 	o := tfhosts.ObservedStep{Address: s.address, Host: s.login.address()}
 	wanted, err := wantedByState(s.step)
 	var reading steps.Reading
 	if err == nil {
-		reading, err = h.read(ctx, s.login, s.step)
+		reading, err = st.reader.read(ctx, s.login, s.step)
 	}
 	if err = cmp.Or(err, reading.Err); err != nil {
 		o.Error = err.Error()
@@ -96,7 +105,7 @@ func (h *Hosts) compare(ctx context.Context, s storedStep) tfhosts.ObservedStep 
 		return o
 	}
 	if hmac := s.step.Args.Text(attrHMAC); hmac != "" && reading.Exists {
-		switch key, err := h.keys.load(); {
+		switch key, err := st.keys.load(); {
 		case err != nil:
 			o.Error = "the secret content was not compared: " + err.Error()
 		case !key.made(hmac):

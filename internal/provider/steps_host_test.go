@@ -194,9 +194,9 @@ resource "conn3x_command" "web__guards" {
 	d.write(config)
 	d.apply()
 	d.expectState()
-	before := d.hosts.Trips()
+	before := d.hosts.Conns.Trips()
 	d.plan(false)
-	if n := d.hosts.Trips() - before; n != 1 {
+	if n := d.hosts.Conns.Trips() - before; n != 1 {
 		t.Errorf("a plan of 12 guarded commands took %d round trips, want 1", n)
 	}
 	// A new process does not run the old check, but its command is planned anyway.
@@ -236,18 +236,18 @@ resource "conn3x_service" "web__ssh" {
 `)
 	d.apply()
 	d.expectState()
-	before := d.hosts.Trips()
+	before := d.hosts.Conns.Trips()
 	d.plan(false)
-	if n := d.hosts.Trips() - before; n != 1 {
+	if n := d.hosts.Conns.Trips() - before; n != 1 {
 		t.Errorf("a plan of 53 converged steps took %d round trips, want 1", n)
 	}
 	// A new walk reads again, and needs one more round trip for what has changed.
 	on(t, h, "echo edited >/srv/reads/7; rm /srv/reads/made")
-	before = d.hosts.Trips()
+	before = d.hosts.Conns.Trips()
 	if out := d.plan(true); !strings.Contains(out, "0 to add, 3 to change") {
 		t.Errorf("the plan after an edit and a removal:\n%s", out)
 	}
-	if n := d.hosts.Trips() - before; n != 2 {
+	if n := d.hosts.Conns.Trips() - before; n != 2 {
 		t.Errorf("a plan that shows an edited file took %d round trips, want 2", n)
 	}
 	// The change discards what was read.
@@ -259,7 +259,7 @@ resource "conn3x_service" "web__ssh" {
 	for try := 0; try < 3 && least > 30; try++ {
 		d.renew()
 		d.plan(false)
-		least = min(least, d.hosts.Trips())
+		least = min(least, d.hosts.Conns.Trips())
 	}
 	if least > 30 {
 		t.Errorf("a plan without the state took %d round trips for 53 steps", least)

@@ -140,7 +140,7 @@ func lostReceipts(t *testing.T, d *deployer, h *fleettest.Host) {
 	on(t, h, "rm -r /var/lib/tf-hosts")
 	d.circuit(all...)
 	d.plan(false)
-	if err := d.hosts.Adopt(t.Context()); err != nil {
+	if err := d.hosts.Verifier.Adopt(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	d.costs(1, "plan", "-detailed-exitcode")

@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/steps"
@@ -200,8 +200,8 @@ func TestNullInAMapOfAState(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := object{
-		"environment": tftypes.NewValue(wireType(steps.StringMap), map[string]tftypes.Value{"A": wireValue(nil, steps.String), "B": wireValue("b", steps.String)}),
-		"argv":        tftypes.NewValue(wireType(steps.StringList), []tftypes.Value{wireValue("a", steps.String), wireValue(nil, steps.String)}),
+		"environment": cty.MapVal(map[string]cty.Value{"A": wireValue(nil, steps.String), "B": wireValue("b", steps.String)}),
+		"argv":        cty.ListVal([]cty.Value{wireValue("a", steps.String), wireValue(nil, steps.String)}),
 	}
 	want, err := o.values(command)
 	if err != nil {
@@ -227,12 +227,12 @@ func TestAHostThatIsNotLoggedInToIsNotUnreachable(t *testing.T) {
 		"127.0.0.1": {"host": "127.0.0.1", "port": port, "agent": false, "private_key_file": "/no/such/key"},
 		"127.0.0.2": {"host": "127.0.0.2", "port": port},
 	} {
-		hosts.nameLogin(jsonLogin(ssh))
-		if _, err := hosts.Connect(t.Context(), ssh); err == nil {
+		hosts.Logins.nameLogin(jsonLogin(ssh))
+		if _, err := hosts.Removals.Connect(t.Context(), ssh); err == nil {
 			t.Fatalf("connected to %s", address)
 		}
 	}
-	if got := hosts.Unreachable(); len(got) != 1 || !strings.HasPrefix(got[0], "127.0.0.2") {
+	if got := hosts.Conns.Unreachable(); len(got) != 1 || !strings.HasPrefix(got[0], "127.0.0.2") {
 		t.Errorf("Unreachable() = %q, want the one where nobody listens", got)
 	}
 }
@@ -259,32 +259,30 @@ func TestWhenADataSourceKeepsItsLastValues(t *testing.T) {
 	l := login{values: steps.Values{"host": "web1", "user": "deploy"}}
 	root := login{values: steps.Values{"host": "web1", "user": "deploy", "become": true}}
 	for _, err := range []error{remote.ErrTimeout, remote.ErrLost, remote.ErrAuth} {
-		if hosts.mayKeepLast(l, err) {
+		if hosts.reader.mayKeepLast(l, err) {
 			t.Errorf("after %q, the last values are used", err)
 		}
 	}
-	if !hosts.mayKeepLast(l, remote.ErrUnreachable) {
+	if !hosts.reader.mayKeepLast(l, remote.ErrUnreachable) {
 		t.Error("a host that does not answer stops the plan")
 	}
-	hosts.host(root).changing.Store(true)
-	if hosts.mayKeepLast(l, remote.ErrUnreachable) {
+	hosts.Conns.host(root).changing.Store(true)
+	if hosts.reader.mayKeepLast(l, remote.ErrUnreachable) {
 		t.Error("the last values are used after a change")
 	}
 }
 
 // A login in the configuration of the provider is not converted by OpenTofu: a variable from the environment is a string.
 func TestLoginWithValuesOfOtherTypes(t *testing.T) {
-	block := func(port, become, user tftypes.Value) object {
+	block := func(port, become, user cty.Value) object {
 		o := object{"host": text("here"), "port": port, "become": become, "user": user}
-		return object{attrSSH: o.value(tftypes.Object{AttributeTypes: map[string]tftypes.Type{
-			"host": tftypes.String, "port": port.Type(), "become": become.Type(), "user": user.Type(),
-		}})}
+		return object{attrSSH: cty.ObjectVal(o)}
 	}
-	typed, err := readLogin(block(tftypes.NewValue(tftypes.Number, 2222), tftypes.NewValue(tftypes.Bool, true), text("1000")))
+	typed, err := readLogin(block(cty.NumberIntVal(2222), cty.BoolVal(true), text("1000")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if l, err := readLogin(block(text("2222"), text("true"), tftypes.NewValue(tftypes.Number, 1000))); err != nil || l.key() != typed.key() {
+	if l, err := readLogin(block(text("2222"), text("true"), cty.NumberIntVal(1000))); err != nil || l.key() != typed.key() {
 		t.Errorf("%v, %v, want %v", l, err, typed)
 	}
 	if _, err := readLogin(block(text("ssh"), text("true"), text("a"))); err == nil || err.Error() != "reading ssh.port: must be a whole number" {

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
 )
 
 // upgraded checks the types in the JSON of an instance, and returns it with the defaults of missing arguments. Attributes
@@ -24,11 +25,11 @@ func (r *resource) upgraded(state []byte) ([]byte, error) {
 	if attributes[attrSkipped] == nil {
 		attributes[attrSkipped] = false
 	}
-	known := r.wire.(tftypes.Object).AttributeTypes
-	maps.DeleteFunc(attributes, func(name string, _ any) bool { return known[name] == nil })
+	known := r.wire.AttributeTypes()
+	maps.DeleteFunc(attributes, func(name string, _ any) bool { return known[name].Equals(cty.NilType) })
 	if ssh, ok := attributes[attrSSH].(map[string]any); ok {
-		known := known[attrSSH].(tftypes.Object).AttributeTypes
-		maps.DeleteFunc(ssh, func(name string, _ any) bool { return known[name] == nil })
+		known := known[attrSSH].AttributeTypes()
+		maps.DeleteFunc(ssh, func(name string, _ any) bool { return known[name].Equals(cty.NilType) })
 	}
 	var wrong []string
 	for name, value := range attributes {
@@ -46,43 +47,38 @@ const restoreHint = "restore a state that tf-hosts has written: tf-hosts state p
 
 // hasType reports whether a value in the JSON of a state has a type. The errors of OpenTofu do not name the resource, and
 // some values crash it or keep it busy for hours.
-func hasType(value any, t tftypes.Type) bool {
-	if value == nil {
-		return true
-	}
-	switch t := t.(type) {
-	case tftypes.Object:
-		object, ok := value.(map[string]any)
-		for name, v := range object {
-			ok = ok && hasType(v, t.AttributeTypes[name])
-		}
-		return ok
-	case tftypes.Map:
-		elements, ok := value.(map[string]any)
-		return ok && every(elements, func(v any) bool { return hasType(v, t.ElementType) })
-	case tftypes.List:
-		elements, ok := value.([]any)
-		return ok && every(elements, func(v any) bool { return hasType(v, t.ElementType) })
-	}
-	switch {
-	case t.Is(tftypes.DynamicPseudoType):
+func hasType(value any, t cty.Type) bool {
+	isElement := func(v any) bool { return hasType(v, t.ElementType()) }
+	if t.Equals(cty.DynamicPseudoType) && value != nil {
 		typed, _ := value.(map[string]any)
 		text, err := json.Marshal(value)
-		if err == nil && isPlainType(typed["type"]) && hasSmallNumbers(typed["value"]) {
-			_, err = tftypes.ValueFromJSON(text, t) //nolint:staticcheck // there is no other way
-			return err == nil
+		if err != nil || !isPlainType(typed["type"]) || !hasSmallNumbers(typed["value"]) {
+			return false
 		}
-		return false
-	case t.Is(tftypes.Number):
-		n, _ := value.(json.Number)
-		_, err := n.Int64()
+		_, err = tftypes.ValueFromJSON(text, tftypes.DynamicPseudoType) //nolint:staticcheck // cty panics at some of these values
 		return err == nil
-	case t.Is(tftypes.Bool):
-		_, ok := value.(bool)
-		return ok
 	}
-	_, ok := value.(string)
-	return ok
+	switch v := value.(type) {
+	case map[string]any:
+		if !t.IsObjectType() {
+			return t.IsMapType() && every(v, isElement)
+		}
+		for name, attribute := range v {
+			if !hasType(attribute, t.AttributeType(name)) {
+				return false
+			}
+		}
+	case []any:
+		return t.IsListType() && every(v, isElement)
+	case json.Number:
+		_, err := v.Int64()
+		return t.Equals(cty.Number) && err == nil
+	case bool:
+		return t.Equals(cty.Bool)
+	case string:
+		return t.Equals(cty.String)
+	}
+	return true
 }
 
 // every reports whether value is a list or a map whose elements all meet a condition.

@@ -1,95 +1,141 @@
 package provider
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
-	"math/big"
-	"strconv"
 
+	"github.com/hashicorp/terraform-plugin-go/tfprotov6"
 	"github.com/hashicorp/terraform-plugin-go/tftypes"
+	"github.com/zclconf/go-cty/cty"
+	"github.com/zclconf/go-cty/cty/convert"
+	"github.com/zclconf/go-cty/cty/gocty"
+	ctyjson "github.com/zclconf/go-cty/cty/json"
+	"github.com/zclconf/go-cty/cty/msgpack"
 
 	"fediversity.eu/tf-hosts/internal/steps"
 )
 
-// object has the attributes of a resource: its configuration, plan or state.
-type object map[string]tftypes.Value
+// Values are those of cty, as in OpenTofu and in circuits. Only schemas and paths use the types of the plugin protocol.
 
-// fields returns the attributes of a resource, or nil if it is null.
-func fields(v tftypes.Value) (object, error) {
-	if v.IsNull() || !v.IsKnown() {
+// object has the attributes of a resource: its configuration, plan or state.
+type object map[string]cty.Value
+
+// decode returns a value of the protocol, or nil if it is null.
+func decode(encoded *tfprotov6.DynamicValue, t cty.Type) (object, error) {
+	if encoded == nil {
 		return nil, nil
 	}
-	var o object
-	if err := v.As((*map[string]tftypes.Value)(&o)); err != nil {
-		return nil, fmt.Errorf("reading a resource: %w", err)
+	unmarshal, data := msgpack.Unmarshal, encoded.MsgPack
+	if encoded.JSON != nil {
+		unmarshal, data = ctyjson.Unmarshal, encoded.JSON
 	}
-	return o, nil
+	v, err := unmarshal(data, t)
+	if err != nil {
+		return nil, err
+	}
+	return fields(v)
 }
 
+// encode is the reverse of decode.
+func (o object) encode(t cty.Type) *tfprotov6.DynamicValue {
+	v := cty.NullVal(t)
+	if o != nil {
+		v = o.value(t)
+	}
+	encoded, err := msgpack.Marshal(v, t)
+	if err != nil {
+		panic(err) // the object does not fit the schema
+	}
+	return &tfprotov6.DynamicValue{MsgPack: encoded}
+}
+
+// fields returns the attributes of a resource, or nil if it is null.
+func fields(v cty.Value) (object, error) {
+	switch {
+	case v.IsNull(), !v.IsKnown():
+		return nil, nil
+	case !isMapping(v):
+		return nil, fmt.Errorf("reading a resource: got a %s, but need an object", v.Type().FriendlyName())
+	case v.LengthInt() == 0:
+		return object{}, nil
+	}
+	return v.AsValueMap(), nil
+}
+
+func isMapping(v cty.Value) bool { return v.Type().IsObjectType() || v.Type().IsMapType() }
+
+// isSequence reports whether a value is a list, a set or a tuple.
+func isSequence(v cty.Value) bool { return !v.IsNull() && v.CanIterateElements() && !isMapping(v) }
+
 // value is the reverse of fields. Attributes that o lacks are null.
-func (o object) value(t tftypes.Type) tftypes.Value {
-	types := t.(tftypes.Object).AttributeTypes
-	all := make(map[string]tftypes.Value, len(types))
-	for name, at := range types {
+func (o object) value(t cty.Type) cty.Value {
+	all := object{}
+	for name, at := range t.AttributeTypes() {
 		v, ok := o[name]
 		if !ok {
-			v = tftypes.NewValue(at, nil)
+			v = cty.NullVal(at)
 		}
 		all[name] = v
 	}
-	return tftypes.NewValue(t, all)
+	return cty.ObjectVal(all)
 }
 
 // text returns a string attribute, or "" if it is null or unknown.
 func (o object) text(name string) string {
-	var s string
-	if v, ok := o[name]; ok && v.IsKnown() && !v.IsNull() && v.Type().Is(tftypes.String) {
-		_ = v.As(&s) // never fails for a known string
+	if v := o[name]; v.IsKnown() && !v.IsNull() && v.Type() == cty.String {
+		return v.AsString()
 	}
-	return s
+	return ""
 }
 
 // isNull reports whether an attribute is null. An unknown one is not.
-func (o object) isNull(name string) bool {
-	v, ok := o[name]
-	return !ok || v.IsKnown() && v.IsNull()
-}
+func (o object) isNull(name string) bool { return o[name].IsNull() }
 
-func (o object) isUnknown(name string) bool {
-	v, ok := o[name]
-	return ok && !v.IsKnown()
-}
+func (o object) isUnknown(name string) bool { return !o[name].IsKnown() }
 
-func text(s string) tftypes.Value { return tftypes.NewValue(tftypes.String, s) }
+func text(s string) cty.Value { return cty.StringVal(s) }
 
-// wireType returns the type of an attribute in the protocol.
-func wireType(t steps.AttributeType) tftypes.Type {
+// typesOf returns the type of an attribute, for values and for schemas.
+func typesOf(t steps.AttributeType) (cty.Type, tftypes.Type) {
 	switch t {
 	case steps.Bool:
-		return tftypes.Bool
+		return cty.Bool, tftypes.Bool
 	case steps.Int:
-		return tftypes.Number
+		return cty.Number, tftypes.Number
 	case steps.StringList:
-		return tftypes.List{ElementType: tftypes.String}
+		return cty.List(cty.String), tftypes.List{ElementType: tftypes.String}
 	case steps.IntList:
-		return tftypes.List{ElementType: tftypes.Number}
+		return cty.List(cty.Number), tftypes.List{ElementType: tftypes.Number}
 	case steps.StringMap:
-		return tftypes.Map{ElementType: tftypes.String}
+		return cty.Map(cty.String), tftypes.Map{ElementType: tftypes.String}
 	case steps.Any:
-		return tftypes.DynamicPseudoType
+		return cty.DynamicPseudoType, tftypes.DynamicPseudoType
 	}
-	return tftypes.String
+	return cty.String, tftypes.String
+}
+
+// valueType returns the type of the values of a block.
+func valueType(block *tfprotov6.SchemaBlock) (t cty.Type) {
+	text, err := json.Marshal(block.ValueType()) // both libraries have this form of a type
+	if err == nil {
+		err = t.UnmarshalJSON(text)
+	}
+	if err != nil {
+		panic(err) // the schema is not valid
+	}
+	return t
 }
 
 // values returns the attributes of a step. Null attributes are missing. A list with an unknown element is Unknown.
 func (o object) values(t *steps.Type) (steps.Values, error) {
 	values := steps.Values{}
 	for _, a := range t.Attributes {
-		v, ok := o[a.Name]
-		if !ok || v.IsKnown() && v.IsNull() || a.Type == steps.Any {
+		v := o[a.Name]
+		if v.IsNull() || a.Type == steps.Any {
 			continue
 		}
-		if !v.IsFullyKnown() {
+		if !v.IsWhollyKnown() {
 			values[a.Name] = steps.Unknown{}
 			continue
 		}
@@ -102,119 +148,61 @@ func (o object) values(t *steps.Type) (steps.Values, error) {
 	return values, nil
 }
 
-func stepValue(v tftypes.Value, t steps.AttributeType) (any, error) {
+// stepValue returns a known value for package steps. OpenTofu converts the arguments of a step, but not the logins in the
+// configuration of the provider, which have no schema: there, a port can be "22". A null text in a list or map is empty.
+func stepValue(v cty.Value, t steps.AttributeType) (any, error) {
+	want, _ := typesOf(t)
+	v, err := convert.Convert(v, want)
+	if t == steps.Int && (err != nil || !v.AsBigFloat().IsInt()) {
+		return nil, errors.New("must be a whole number")
+	}
+	if err != nil {
+		return nil, err
+	}
+	v, _ = cty.Transform(v, func(_ cty.Path, v cty.Value) (cty.Value, error) { // it returns only our errors
+		if v.IsNull() && v.Type() == cty.String {
+			return text(""), nil
+		}
+		return v, nil
+	})
 	switch t {
 	case steps.Bool:
-		s, err := primitive(v)
-		if err != nil {
-			return nil, err
-		}
-		b, err := strconv.ParseBool(s)
-		if err != nil {
-			return nil, errors.New("must be true or false")
-		}
-		return b, nil
+		return as[bool](v)
 	case steps.Int:
-		return whole(v)
+		return as[int64](v)
 	case steps.IntList:
-		return listOf(v, whole)
+		return as[[]int64](v)
 	case steps.StringList:
-		return listOf(v, primitive)
+		return as[[]string](v)
 	case steps.StringMap:
-		var vs map[string]tftypes.Value
-		if err := v.As(&vs); err != nil {
-			return nil, err
-		}
-		m := make(map[string]string, len(vs))
-		for k, e := range vs {
-			var err error
-			if m[k], err = primitive(e); err != nil {
-				return nil, err
-			}
-		}
-		return m, nil
+		return as[map[string]string](v)
 	}
-	return primitive(v)
+	return as[string](v)
 }
 
-func listOf[T any](v tftypes.Value, convert func(tftypes.Value) (T, error)) (any, error) {
-	var vs []tftypes.Value
-	err := v.As(&vs)
-	list := make([]T, len(vs))
-	for i, e := range vs {
-		if err == nil {
-			list[i], err = convert(e)
-		}
-	}
-	return list, err
+func as[T any](v cty.Value) (any, error) {
+	var x T
+	err := gocty.FromCtyValue(v, &x)
+	return x, err
 }
 
-func whole(v tftypes.Value) (int64, error) {
-	if v.Type().Is(tftypes.Number) { // as text, 1e999999999 would need a gigabyte
-		var f big.Float
-		if err := v.As(&f); err != nil {
-			return 0, err
-		}
-		if n, exact := f.Int64(); exact == big.Exact {
-			return n, nil
-		}
-		return 0, errors.New("must be a whole number")
-	}
-	s, err := primitive(v)
-	if err != nil {
-		return 0, err
-	}
-	n, err := strconv.ParseInt(s, 10, 64)
-	if err != nil {
-		return 0, errors.New("must be a whole number")
-	}
-	return n, nil
-}
-
-// primitive returns a string, a number or a bool as text. OpenTofu converts the arguments of a step, but not the logins in
-// the configuration of the provider, which have no schema: there, a port can be "22".
-func primitive(v tftypes.Value) (string, error) {
-	switch {
-	case v.Type().Is(tftypes.Bool):
-		var b bool
-		err := v.As(&b)
-		return strconv.FormatBool(b), err
-	case v.Type().Is(tftypes.Number):
-		var f big.Float
-		err := v.As(&f)
-		return f.Text('f', -1), err
-	}
-	var s string
-	err := v.As(&s)
-	return s, err
-}
-
-// wireValue is the reverse of stepValue. Nil is null.
-func wireValue(x any, t steps.AttributeType) tftypes.Value {
-	wire := wireType(t)
-	switch v := x.(type) {
+// wireValue is the reverse of stepValue. Nil is null, but a nil list or map is empty.
+func wireValue(x any, t steps.AttributeType) cty.Value {
+	want, _ := typesOf(t)
+	switch x.(type) {
 	case nil:
-		return tftypes.NewValue(wire, nil)
+		return cty.NullVal(want)
 	case steps.Unknown:
-		return tftypes.NewValue(wire, tftypes.UnknownValue)
-	case []string:
-		list := make([]tftypes.Value, len(v))
-		for i, s := range v {
-			list[i] = text(s)
-		}
-		return tftypes.NewValue(wire, list)
-	case []int64:
-		list := make([]tftypes.Value, len(v))
-		for i, n := range v {
-			list[i] = tftypes.NewValue(tftypes.Number, n)
-		}
-		return tftypes.NewValue(wire, list)
-	case map[string]string:
-		m := make(map[string]tftypes.Value, len(v))
-		for k, s := range v {
-			m[k] = text(s)
-		}
-		return tftypes.NewValue(wire, m)
+		return cty.UnknownVal(want)
 	}
-	return tftypes.NewValue(wire, x)
+	v, err := gocty.ToCtyValue(x, want)
+	switch {
+	case err != nil:
+		panic(err) // the step does not fit its type
+	case v.IsNull() && want.IsListType():
+		return cty.ListValEmpty(want.ElementType())
+	case v.IsNull():
+		return cty.MapValEmpty(want.ElementType())
+	}
+	return v
 }

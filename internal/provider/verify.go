@@ -1,6 +1,7 @@
 package provider
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,14 +15,19 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// settled has the steps that this process has seen as configured on their hosts, in a plan or in an apply.
-type settled struct {
-	refreshed sync.Map // by settledKey: the refresh has read the step
-	steps     sync.Map // by settledKey: an instance
-	waits     sync.Map // by machine and condition: the instance of a wait_for step
-	changed   sync.Map // by machine: a login of the configuration, if a step has changed it
-	applied   sync.Map // by settledKey: the instance of a step that has changed its host, until Verify
-	disturbed sync.Map // by the address of a host: a step may have changed the targets of later ones
+// Verifier checks the steps that this process has seen as configured on their hosts, in a plan or in an apply.
+type Verifier struct {
+	conns      *Connections
+	configured *configured
+	stage      *stage
+
+	unrecorded sync.Map // by target and key: an instance without a receipt; see Adopt
+	refreshed  sync.Map // by settledKey: the refresh has read the step
+	steps      sync.Map // by settledKey: an instance
+	waits      sync.Map // by machine and condition: the instance of a wait_for step
+	changed    sync.Map // by machine: a login of the configuration, if a step has changed it
+	applied    sync.Map // by settledKey: the instance of a step that has changed its host, until Verify
+	disturbed  sync.Map // by the address of a host: a step may have changed the targets of later ones
 }
 
 func (r *resource) settledKey(o object, p private) string {
@@ -30,7 +36,7 @@ func (r *resource) settledKey(o object, p private) string {
 
 // settle records a step for Verify, unless it will change, or leaves nothing that must last.
 func (r *resource) settle(config, o object, p private) {
-	if r.kind.Acts || o.isUnknown(attrRevision) || !o.is(attrSkipped, false) || !config.value(r.wire).IsFullyKnown() {
+	if r.kind.Acts || o.isUnknown(attrRevision) || !o.is(attrSkipped, false) || !config.value(r.wire).IsWhollyKnown() {
 		return
 	}
 	at, err := r.configuredInstance(config, o, nil, p.receipt)
@@ -42,7 +48,7 @@ func (r *resource) settle(config, o object, p private) {
 		a, _ := r.kind.Attribute(name)
 		return a.WriteOnly && name != attrSecret || name == "state" && value == "latest"
 	})
-	r.hosts.settled.steps.Store(r.settledKey(o, p), at)
+	r.hosts.Verifier.steps.Store(r.settledKey(o, p), at)
 }
 
 // noteWait records a wait_for step whose condition has been met before, and so must be met after a change of its host. before is
@@ -53,7 +59,7 @@ func (r *resource) noteWait(config, o, before object) {
 	}
 	at, err := r.configuredInstance(config, o, before, "")
 	if err == nil && !at.login.unknown && at.step.Prior != nil && at.step.Condition() == r.kind.New(at.step.Prior).Condition() {
-		r.hosts.settled.waits.Store(at.condition(), at)
+		r.hosts.Verifier.waits.Store(at.condition(), at)
 	}
 }
 
@@ -65,7 +71,7 @@ func (r *resource) notePlanned(config, planned, state object, p private) {
 	if state != nil && sameHost(planned, state) {
 		r.noteWait(config, planned, state)
 	}
-	if _, ok := r.hosts.settled.refreshed.LoadAndDelete(r.settledKey(planned, p)); ok {
+	if _, ok := r.hosts.Verifier.refreshed.LoadAndDelete(r.settledKey(planned, p)); ok {
 		r.settle(config, planned, p)
 	}
 }
@@ -75,12 +81,12 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 	if planned != nil && !planned.isUnknown(attrRevision) {
 		return
 	}
-	r.hosts.settled.steps.Delete(r.settledKey(prior, p))
+	r.hosts.Verifier.steps.Delete(r.settledKey(prior, p))
 	if planned != nil {
 		r.settle(config, result, p)
 		r.noteWait(config, result, result)
 		if at, err := r.configuredInstance(config, result, nil, p.receipt); err == nil && result.is(attrSkipped, false) {
-			r.hosts.settled.applied.Store(r.settledKey(result, p), at)
+			r.hosts.Verifier.applied.Store(r.settledKey(result, p), at)
 		}
 	} else if result = prior; prior.isNull("on_remove") || prior.text("on_remove") == steps.ForgetTarget {
 		return
@@ -91,11 +97,11 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 	}
 	for _, named := range r.hosts.configured.loginsOf(l) { // the login of a removed step comes from the state
 		if named.machine() == l.machine() {
-			r.hosts.settled.changed.Store(l.machine(), named)
+			r.hosts.Verifier.changed.Store(l.machine(), named)
 		}
 	}
 	if planned != nil {
-		r.hosts.settled.changed.Store(l.machine(), l)
+		r.hosts.Verifier.changed.Store(l.machine(), l)
 	}
 }
 
@@ -112,44 +118,42 @@ type Checks struct {
 
 // Verify reads the steps of all changed hosts once more, in one round trip for each login, because a later step can undo
 // an earlier one. It returns a verdict for each machine that fails. Call it after an apply.
-func (h *Hosts) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict {
-	logins := h.loginsOn(c.Waits)
-	for machine, l := range h.settled.changed.Range {
+func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Verdict {
+	logins := vf.loginsOn(c.Waits)
+	for machine, l := range vf.changed.Range {
 		if _, has := logins[machine.(string)]; !has {
 			logins[machine.(string)] = l.(login)
 		}
 	}
-	h.settled.changed.Clear()
+	vf.changed.Clear()
 	maps.DeleteFunc(logins, func(machine string, _ login) bool { return c.Except[machine] })
-	waits, others, applied := byMachine(&h.settled.waits), byMachine(&h.settled.steps), byMachine(&h.settled.applied)
-	h.settled.applied.Clear()
+	waits, others, applied := byMachine(&vf.waits), byMachine(&vf.steps), byMachine(&vf.applied)
+	vf.applied.Clear()
 	maps.DeleteFunc(waits, func(machine string, _ []instance) bool { return !c.Waits[machine] && !c.Waits[""] })
 	failed := eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
-		all := slices.DeleteFunc(waits[machine], h.stage.comesLater)
+		all := slices.DeleteFunc(waits[machine], vf.stage.comesLater)
 		if c.Extra != nil {
 			all = append(slices.Clip(all), instance{l, waitFor().New(c.Extra)})
 		}
 		for _, at := range all {
-			if err := h.host(at.login).WaitFor(ctx, at.step); err != nil {
+			if err := vf.conns.host(at.login).WaitFor(ctx, at.step); err != nil {
 				return tfhosts.Verdict{Sentence: "the health check failed: " + err.Error()}
 			}
 		}
-		if err := h.verify(ctx, others[machine], applied[machine]); err != nil {
+		if err := vf.verify(ctx, others[machine], applied[machine]); err != nil {
 			v.Sentence, v.Hint = err.Error(), "if a later step undoes an earlier one, change their order or let only one of them manage it; then apply again"
 		}
 		return v
 	})
-	h.mu.Lock()
-	hosts := slices.DeleteFunc(slices.Collect(maps.Values(h.hosts)), func(one *host) bool { return failed[one.login.machine()].Status == "" })
-	h.mu.Unlock()
+	hosts := slices.DeleteFunc(vf.conns.all(), func(one *host) bool { return failed[one.login.machine()].Status == "" })
 	endEntries(ctx, hosts, nil, slices.Collect(maps.Values(failed)))
 	return failed
 }
 
 // CheckOnce returns a verdict for each of the machines on which the condition of a wait_for step is not met now.
-func (h *Hosts) CheckOnce(ctx context.Context, machines map[string]bool, args steps.Values) map[string]tfhosts.Verdict {
-	return eachMachine(h.loginsOn(machines), func(_ string, l login) (v tfhosts.Verdict) {
-		if _, err := h.host(l).Verify(ctx, waitFor().New(args)); err != nil {
+func (vf *Verifier) CheckOnce(ctx context.Context, machines map[string]bool, args steps.Values) map[string]tfhosts.Verdict {
+	return eachMachine(vf.loginsOn(machines), func(_ string, l login) (v tfhosts.Verdict) {
+		if _, err := vf.conns.host(l).Verify(ctx, waitFor().New(args)); err != nil {
 			v.Sentence = err.Error()
 		}
 		return v
@@ -162,11 +166,11 @@ func waitFor() *steps.Type {
 }
 
 // loginsOn returns a login of the configuration for each of the machines that has one.
-func (h *Hosts) loginsOn(machines map[string]bool) map[string]login {
-	h.configured.mu.Lock()
-	defer h.configured.mu.Unlock()
+func (vf *Verifier) loginsOn(machines map[string]bool) map[string]login {
+	vf.configured.mu.Lock()
+	defer vf.configured.mu.Unlock()
 	logins := map[string]login{}
-	for _, named := range h.configured.logins {
+	for _, named := range vf.configured.logins {
 		for _, l := range named {
 			if old, has := logins[l.machine()]; machines[l.machine()] && (!has || old.actsAs() != "") { // root can run any check
 				logins[l.machine()] = l
@@ -222,10 +226,10 @@ func blame(undone *steps.Step, applied []instance) string {
 }
 
 // verify reads steps of one machine, and returns an error for each that is not as wanted. applied are the steps that have changed it.
-func (h *Hosts) verify(ctx context.Context, instances, applied []instance) (failure error) {
+func (vf *Verifier) verify(ctx context.Context, instances, applied []instance) (failure error) {
 	byLogin := map[*host][]*steps.Step{}
 	for _, at := range instances {
-		one := h.host(at.login)
+		one := vf.conns.host(at.login)
 		byLogin[one] = append(byLogin[one], at.step)
 	}
 	for one, all := range byLogin {
@@ -239,4 +243,21 @@ func (h *Hosts) verify(ctx context.Context, instances, applied []instance) (fail
 		}
 	}
 	return failure
+}
+
+// Adopt writes the missing receipts of configured steps that a plan has found as wanted: after an import, or if the host
+// has lost them. Call it after an apply, because a plan changes nothing on a host.
+func (vf *Verifier) Adopt(ctx context.Context) error {
+	var all []instance
+	for key, at := range vf.unrecorded.Range {
+		all = append(all, at.(instance))
+		vf.unrecorded.Delete(key)
+	}
+	errs := make([]error, len(all))
+	tfhosts.Each(len(all), hostsAtOnce, func(i int) {
+		at := all[i]
+		at.step.Shared = vf.configured.sharing(at.login, at.step)
+		errs[i] = vf.conns.host(at.login).Adopt(ctx, at.step)
+	})
+	return cmp.Or(errs...)
 }

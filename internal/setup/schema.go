@@ -1,10 +1,12 @@
 package setup
 
 import (
+	"cmp"
 	_ "embed"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
@@ -62,7 +64,12 @@ func (c *checker) report(e *jsonschema.ValidationError, root string, value any, 
 	switch k := e.ErrorKind.(type) {
 	case *kind.AdditionalProperties:
 		for _, name := range k.Properties {
-			found.add(member(path, name), "unknown key", tfhosts.Suggest(name, c.properties(e.SchemaURL)))
+			known := c.properties(e.SchemaURL)
+			hint := tfhosts.Suggest(name, known)
+			if slices.Contains(known, "ssh_opts") { // it describes a login
+				hint = cmp.Or(tfhosts.NodeWay(name), hint)
+			}
+			found.add(member(path, name), "unknown key", hint)
 		}
 	case *kind.PropertyNames:
 		// The loader checks the names of nodes. The location of this error would be wrong,
