@@ -18,7 +18,7 @@ func waitForType() *Type {
 			{Name: "port", Type: Int, Doc: "A TCP port. The step waits until a program on the host listens on it, over IPv4 or IPv6."},
 			{Name: "path", Type: String, check: checkPath, Doc: "The path to wait for."},
 			stateAttribute("absent waits until the path is gone."),
-			{Name: "contains", Type: String, Doc: "Text that the file at path must contain."},
+			{Name: "contains", Type: String, check: checkOneLine, Doc: "Text that a line of the file at path must contain."},
 			{Name: "url", Type: String, InCheck: "url", check: checkURL("a command that reads it from a file"), Doc: "An http or https URL without a user name or password. The host requests it with curl or wget, follows redirects, and uses no proxy."},
 			{Name: "status_codes", Type: IntList, check: checkStatusCodes, Doc: "The accepted status codes of the URL. Default [200]."},
 			{Name: "body_contains", Type: String, check: checkOneLine, Doc: "Text that the response of the URL must contain."},
@@ -49,6 +49,9 @@ func checkWaitFor(args Values, errs *ArgumentErrors) {
 	}
 	if args.Has("contains") && (args["path"] == nil || args.IsAbsent()) {
 		errs.add("contains", `needs a path, and cannot be used with state = "absent"`)
+	}
+	if args.IsAbsent() && args["path"] == nil {
+		errs.add("state", `"absent" needs a path`)
 	}
 	for _, name := range []string{"status_codes", "body_contains", "skip_tls_verify"} {
 		if args[name] != nil && args["url"] == nil {

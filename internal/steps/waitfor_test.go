@@ -21,6 +21,9 @@ func TestWaitForRefusesArguments(t *testing.T) {
 		{Values{"url": url, "status_codes": []int64{}}, "status_codes"},
 		{Values{"url": url, "status_codes": []int64{20}}, "status_codes"},
 		{Values{"url": url, "body_contains": "a\nb"}, "body_contains"},
+		{Values{"path": "/a", "contains": "ready\n"}, "contains"}, // grep would also look for the empty line, and find it anywhere
+		{Values{"port": int64(80), "state": "absent"}, "state"},
+		{Values{"path": "/a", "state": "absent"}, "-"},
 		{Values{"port": int64(80), "status_codes": []int64{200}}, "status_codes"},
 		{Values{"path": "/a", "body_contains": "a"}, "body_contains"},
 		{Values{"port": int64(80), "skip_tls_verify": true}, "skip_tls_verify"},
