@@ -137,7 +137,7 @@ func (s *Step) shellScript(command string) string {
 	return b.String()
 }
 
-var becomeUser = loadScript("command/user.sh")
+var becomeUser = entryFunction + loadScript("command/user.sh")
 
 // limited returns a command that runs argv for at most some seconds.
 func limited(seconds int, argv ...string) string {

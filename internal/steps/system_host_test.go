@@ -40,6 +40,9 @@ func TestUserOnEachHost(t *testing.T) {
 		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "groups": []string{"u-one", b.shell("getent group u-two | cut -d: -f3")}}))
 		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "group": "u-three", "groups": []string{"u-two"}}))
 		twice(t, b.Host, newStep(t, "user", Values{"name": "u-app", "group": "u-one", "groups": []string{"u-two", "u-three"}}))
+		// A dot in a name is not a wildcard.
+		fails(t, b.Host, newStep(t, "command", Values{"command": "true", "run_as": "u.app"}), "u.app")
+		twice(t, b.Host, newStep(t, "user", Values{"name": "u.app", "system": true}))
 		// Services have a home directory, too. A group of the same name can exist.
 		b.shell("groupadd -f -r u-service")
 		twice(t, b.Host, newStep(t, "user", Values{"name": "u-service", "system": true, "groups": []string{}, "home": "/var/lib/u-service/home", "shell": "/usr/sbin/nologin"}))
@@ -105,6 +108,17 @@ func TestPasswordOnEachHost(t *testing.T) {
 		twice(t, b.Host, s)
 		if got := b.shell(shadow); !strings.HasPrefix(got, "!$6$") {
 			t.Errorf("the hash of a locked user is %q", got)
+		}
+		twice(t, b.Host, newStep(t, "user", Values{"name": "p-ada", "password_wo": "a third"}))
+		if got := b.shell(shadow); !strings.HasPrefix(got, "!$6$") {
+			t.Errorf("a new password took the lock away, which is not declared: %q", got)
+		}
+		// A user without a password can be locked and unlocked.
+		twice(t, b.Host, newStep(t, "user", Values{"name": "p-keys", "locked": false}))
+		twice(t, b.Host, newStep(t, "user", Values{"name": "p-keys", "password_hash_wo": "!"}))
+		twice(t, b.Host, newStep(t, "user", Values{"name": "p-keys", "locked": false}))
+		if got := b.shell("getent shadow p-keys | cut -d: -f2"); got != "*" {
+			t.Errorf("the hash of an unlocked user without a password is %q", got)
 		}
 		if got := b.shell("stat -c %a " + passwordsDir); got != "700" {
 			t.Errorf("the mode of %s is %s", passwordsDir, got)
@@ -186,7 +200,8 @@ func TestHostnameAndTimezoneOnEachHost(t *testing.T) {
 		fails(t, b.Host, newStep(t, "timezone", Values{"name": "No/where"}), "tzdata")
 		b.shell("rm /etc/localtime /etc/timezone; cp /usr/share/zoneinfo/T/est /etc/localtime")
 		twice(t, b.Host, newStep(t, "timezone", Values{"name": "T/est"}))
-		b.shell("ln -sfn /usr/share/zoneinfo/Etc/UTC /etc/localtime")
+		b.shell("ln -sfn /usr/share/zoneinfo/Etc/UTC /etc/localtime") // as tzdata writes it
+		run(t, b.Host, newStep(t, "timezone", Values{"name": "UTC"}), Converged)
 	})
 }
 

@@ -10,6 +10,7 @@ func timezoneType() *Type {
 			{
 				Name: "name", Type: String, Required: true, Doc: `The name in the IANA database, such as "Europe/Brussels" or "UTC".`,
 				check: matches(`^[A-Za-z0-9+_-]+(/[A-Za-z0-9+_-]+)*$`, `%q is not a time zone; use a name such as "Europe/Brussels" or "UTC"`),
+				same:  canonical(func(name string) string { return strings.TrimPrefix(name, "Etc/") }), // tzdata of Debian turns UTC into Etc/UTC
 			},
 		},
 		paths: func(Values) []string { return []string{"/etc/localtime"} },

@@ -25,7 +25,7 @@ func userType() *Type {
 			{Name: "home", Type: String, check: checkDirectory, Doc: "The home directory. If you change it, the files are not moved."},
 			{Name: "shell", Type: String, check: checkPath, Doc: "The login shell."},
 			{Name: "system", Type: Bool, Default: false, Inert: true, Doc: "Create a system user, with an ID from the range for services."},
-			{Name: "locked", Type: Bool, Doc: "Whether the password is locked."},
+			{Name: "locked", Type: Bool, Doc: "Whether the password is locked. If it is not set, a locked password stays locked when it changes. A user without a password is locked at first; with false, its hash becomes *, which no password matches."},
 			{Name: "password_wo", Type: String, WriteOnly: true, check: checkNonEmptyLine, same: isPasswordOf, Doc: "The password. The host only gets its hash, and the state only an HMAC. If somebody changes the password on the host, the next apply sets it again. Reading and setting it needs root. After an import, the next apply sets the password if it is different."},
 			{Name: "password_on_create", Type: Bool, Default: false, Doc: "Set password_wo only if the step creates the user. Later, the password on the host stays as it is."},
 			{Name: "password_hmac", Type: String, Computed: true, HMACOf: "password_wo", same: samePassword, Doc: "An HMAC of password_wo, to detect changes."},
@@ -154,6 +154,9 @@ func parseUser(s *Step, out string) Reading {
 	}
 	hash, noted, _ := strings.Cut(shadow, " ")
 	r.Values["locked"] = strings.HasPrefix(hash, "!")
+	if hash == "!" { // a valid password_hash_wo, and not only a lock
+		r.Also["password_hash_wo"] = hash
+	}
 	hash = strings.TrimPrefix(hash, "!")
 	r.Values["password_wo"], r.Values["password_hash_wo"] = hash, hash
 	if args.Has("password_hmac") { // the host has no HMAC: the password is unchanged if its hash is the noted one
@@ -221,13 +224,8 @@ func changeUser(s *Step, plan Plan) change {
 	if vars["hash"] != "" && args.Flag("locked") {
 		vars["lock"] = "true" // chpasswd unlocks it
 	}
-	if plan.Action == Create {
-		if args.Flag("system") {
-			options = append(options, "-r")
-		}
-		if vars["hash"] == "" {
-			vars["lock"] = "" // a new user without a password is locked, and has to be
-		}
+	if plan.Action == Create && args.Flag("system") {
+		options = append(options, "-r")
 	}
 	c := change{script: declare(vars) + userScript, args: options}
 	if s.Revision != "" && args.Has("password_wo") {

@@ -12,5 +12,11 @@ create)
 	;;
 update) [ $# = 0 ] || usermod "$@" -- "$name" ;;
 esac
+old=
+[ -z "$hash$lock" ] || old=$(entry shadow "$name" | cut -d: -f2)
+case $lock,$hash,$old in
+,*,'!$'*) lock=true ;; # chpasswd would unlock the user
+false,,'!' | false,,'!!') hash='*' lock= ;; # no password matches it; usermod refuses to unlock a user without a password
+esac
 [ -z "$hash" ] || printf '%s:%s\n' "$name" "$hash" | chpasswd -e
 case $lock in true) usermod -L -- "$name" ;; false) usermod -U -- "$name" ;; esac

@@ -1,11 +1,11 @@
 # Defines how scripts look up users and groups.
 
 # entry prints the line of $2 in passwd, group or shadow ($1). It returns 1 if there is none, and 2 if that is not known.
-# Not every host has getent.
+# Not every host has getent. For grep, a dot in a name has to be escaped.
 entry() {
 	getent "$1" "$2" 2>/dev/null && return
 	case $? in
-	2 | 127) grep "^$2:" "/etc/$1" && return || [ $? != 1 ] || return 1 ;;
+	2 | 127) grep "^$(printf %s "$2" | sed 's/\./\\./g'):" "/etc/$1" && return || [ $? != 1 ] || return 1 ;;
 	esac
 	return 2
 }
