@@ -117,6 +117,8 @@ func TestSysctlOnEachHost(t *testing.T) {
 		if got := b.shell("cat /proc/sys/net/ipv4/ip_default_ttl; ls /etc/sysctl.d | grep default_ttl || echo none"); got != "62\nnone" {
 			t.Errorf("after the removal: %q", got)
 		}
+		twice(t, b.Host, newStep(t, "sysctl", Values{"name": "net.ipv4.tcp_fastopen", "value": "0x403"}))
+		twice(t, b.Host, newStep(t, "sysctl", Values{"name": "net.ipv4.ip_local_reserved_ports", "value": "30000-32767,8081,8080"}))
 		for _, value := range []string{"4096 131072 6291456", " 4096\t131072  6291456 "} {
 			s := newStep(t, "sysctl", Values{"name": "net.ipv4.tcp_rmem", "value": value})
 			res := b.Converge(t.Context(), s)

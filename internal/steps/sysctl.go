@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"path"
 	"regexp"
+	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -14,13 +16,13 @@ func sysctlType() *Type {
 		Doc:  "A kernel parameter: its current value, and its value after a reboot, which is kept in a separate file. The step writes and loads no other file.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkSysctl, Doc: `The parameter, for example "net.ipv4.ip_forward". If you write it with slashes, dots are part of a name: "net/ipv4/conf/eth0.1/rp_filter".`},
-			{Name: "value", Type: String, Required: true, check: checkOneLine, same: canonical(singleSpaces), Doc: `The value as a string. The amount of white space between numbers does not matter.`},
+			{Name: "value", Type: String, Required: true, check: checkOneLine, same: canonical(sysctlValue), Doc: `The value as a string. The amount of white space between numbers does not matter, nor the order of a list of ports. As in the kernel, 0x10 and 020 are 16.`},
 			{Name: "persist", Type: Bool, Default: true, Doc: "Whether to keep the value after a reboot."},
 			{Name: "file", Type: String, check: checkPath, Doc: "The file that keeps the value. Default /etc/sysctl.d/90-conn3x-NAME.conf, with _ instead of slashes. The file must contain nothing else."},
 			{Name: "ignore_missing", Type: Bool, Default: false, Inert: true, Doc: "Accept a kernel that does not have the parameter, for example because a module is not loaded."},
 			onRemoveOrRestore("removes the file with the value"),
-			{Name: "running", Type: String, Computed: true, same: canonical(singleSpaces), Doc: "The current value."},
-			{Name: "persisted", Type: String, Computed: true, same: canonical(singleSpaces), Doc: "The value in the file."},
+			{Name: "running", Type: String, Computed: true, same: canonical(sysctlValue), Doc: "The current value."},
+			{Name: "persisted", Type: String, Computed: true, same: canonical(sysctlValue), Doc: "The value in the file."},
 			{Name: "overridden_by", Type: String, Computed: true, Doc: "A file that is loaded later during the boot and sets another value."},
 		},
 		named:    "name",
@@ -59,6 +61,41 @@ func checkSysctl(v any) string {
 
 func singleSpaces(s string) string { return strings.Join(strings.Fields(s), " ") }
 
+// sysctlValue returns a value in a form that can be compared. The kernel prints 0x403 as 1027, and 81,80 as 80-81.
+func sysctlValue(s string) string {
+	words := strings.Fields(s)
+	for i, word := range words {
+		if n, err := strconv.ParseUint(word, 0, 64); err == nil {
+			words[i] = strconv.FormatUint(n, 10)
+		}
+	}
+	return portRanges(strings.Join(words, " "))
+}
+
+// portRanges sorts a list of ports such as "6000-6010,80", and joins adjacent ones. It returns other texts as they are.
+func portRanges(list string) string {
+	var ranges [][2]uint64
+	for part := range strings.SplitSeq(list, ",") {
+		low, high, _ := strings.Cut(part, "-")
+		from, err := strconv.ParseUint(low, 10, 16)
+		to, err2 := strconv.ParseUint(cmp.Or(high, low), 10, 16)
+		if err != nil || err2 != nil {
+			return list
+		}
+		ranges = append(ranges, [2]uint64{from, to})
+	}
+	slices.SortFunc(ranges, func(a, b [2]uint64) int { return cmp.Compare(a[0], b[0]) })
+	joined := ranges[:1]
+	for _, r := range ranges[1:] {
+		if last := &joined[len(joined)-1]; r[0] <= last[1]+1 {
+			last[1] = max(last[1], r[1])
+		} else {
+			joined = append(joined, r)
+		}
+	}
+	return fmt.Sprint(joined)
+}
+
 // sysctlPath returns the path of a parameter in /proc/sys. As in sysctl.d(5), the first dot or slash
 // decides which of them separates names.
 func sysctlPath(key string) string {
@@ -82,7 +119,7 @@ func predictSysctl(s *Step, computed Values) error {
 		switch {
 		case !kept:
 			delete(computed, name)
-		case s.Prior == nil || s.Args.IsUnknown("value") || singleSpaces(s.Prior.Text(name)) != singleSpaces(s.Args.Text("value")):
+		case s.Prior == nil || s.Args.IsUnknown("value") || sysctlValue(s.Prior.Text(name)) != sysctlValue(s.Args.Text("value")):
 			computed[name] = s.Args["value"]
 		}
 	}
@@ -121,7 +158,7 @@ func parseSysctl(s *Step, out string) Reading {
 			r.Unobservable = append(r.Unobservable, "running")
 		case "o":
 			file, v, _ := strings.Cut(value, " ")
-			if isLater(file, sysctlFile(s.Args)) && singleSpaces(v) != singleSpaces(s.Args.Text("value")) {
+			if isLater(file, sysctlFile(s.Args)) && sysctlValue(v) != sysctlValue(s.Args.Text("value")) {
 				r.Values["overridden_by"] = file
 			}
 		}

@@ -44,3 +44,28 @@ func TestSysctlThatCannotBeRestored(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The kernel prints a value in its own form.
+func TestSysctlValueInAnotherForm(t *testing.T) {
+	for _, row := range []struct {
+		want, printed string
+		same          bool
+	}{
+		{"0x403", "1027", true},
+		{"010", "8", true},
+		{"010", "10", false},
+		{"4096  0x10", "4096\t16", true},
+		{"30000-32767,8081,8080", "8080-8081,30000-32767", true},
+		{"8080,8082", "8080-8082", false},
+		{"18446744073709551615", "18446744073709551614", false},
+		{"core-%e", "core-%p", false},
+	} {
+		s := newStep(t, "sysctl", Values{"name": "net.a", "value": row.want})
+		want, _ := s.Wanted()
+		r := parseSysctl(s, "-\nv "+row.printed+"\no /etc/sysctl.conf "+row.printed)
+		plan, err := s.Plan(want, r)
+		if err != nil || plan.changes("running") == row.same || r.Values.Has("overridden_by") == row.same {
+			t.Errorf("%+v: %+v, %v, %v", row, plan, r.Values, err)
+		}
+	}
+}
