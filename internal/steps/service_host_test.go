@@ -62,7 +62,11 @@ func TestAliasAndStaticUnitsConvergeOnEachHost(t *testing.T) {
 		unit(b, "s-real.service", sleeper+"Alias=s-alias.service\n")
 		b.shell("systemctl enable --quiet s-real")
 		run(t, b.Host, newStep(t, "service", Values{"name": "s-alias", "enabled": true}), Converged)
+		// Without the alias, nothing could find the unit again. And a masked alias does not keep the unit from starting.
+		fails(t, b.Host, newStep(t, "service", Values{"name": "s-alias", "enabled": false}), "s-real")
+		b.shell("ln -s /etc/systemd/system/s-real.service /usr/lib/systemd/system/s-packaged.service")
 		unit(b, "s-static.service", "[Service]\nExecStart=/bin/sleep infinity\n")
+		fails(t, b.Host, newStep(t, "service", Values{"name": "s-packaged", "masked": true}), "s-real")
 		fails(t, b.Host, newStep(t, "service", Values{"name": "s-static", "enabled": true}), "enabled: static instead of true")
 		r := twice(t, b.Host, newStep(t, "service", Values{"name": "s-static", "state": "started", "settle": "0s"}))
 		if len(r.Unobservable) != 1 || r.Unobservable[0] != "enabled" {

@@ -1,6 +1,11 @@
 # Changes the unit. $3 is true or false for enabled, $4 the state, and $5 true or false for masked; each can be empty.
 
 enabled=$3 state=$4 masked=$5
+# Masking an alias does not keep its unit from starting, and disabling a unit removes its aliases in /etc.
+if [ -n "$masked" ] || { [ "$enabled" = false ] && [ -L "/etc/systemd/system/$unit" ]; }; then
+	real=$(property Id)
+	[ "$real" = "$unit" ] || fail "$unit is an alias; to disable, mask or unmask the unit, use its name $real"
+fi
 if saves; then printf '%s %s\n' "$(property ActiveState)" "$(property UnitFileState)" >"$backup"; fi
 receipt
 [ "$masked" != false ] || ctl unmask -- "$unit"
