@@ -372,7 +372,7 @@ func (h ufwHost) reading(s *Step) Reading {
 	switch {
 	case strings.Contains(rule.from+rule.to, ":"):
 		r.Exists, comment = in6, comment6
-	case rule.from != "any" || rule.to != "any" || !h.ipv6:
+	case rule.from != "any" || rule.to != "any" || !h.ipv6, rule.proto == "igmp" || rule.proto == "ipv6": // protocols of IPv4
 		r.Exists = in4
 	default:
 		r.Exists = in4 && in6

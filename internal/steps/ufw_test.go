@@ -27,6 +27,7 @@ func ufwShapes() map[string]Values {
 		"log":              {"action": "deny", "port": "23/tcp", "log": "log"},
 		"log all, comment": {"action": "allow", "port": "24", "log": "log-all", "comment": `a "b" $(c) ü`},
 		"protocol":         {"action": "allow", "proto": "esp"},
+		"only for IPv4":    {"action": "allow", "proto": "igmp"},
 		"routed":           {"action": "allow", "route": true, "interface": "eth0", "out_interface": "eth1", "from": "10.0.0.0/8", "port": "443/tcp"},
 		"routed, bare":     {"action": "reject", "route": true, "proto": "udp"},
 		"routed, out":      {"action": "deny", "route": true, "out_interface": "eth1"},
@@ -154,6 +155,8 @@ func TestSlowUFWRuleIsChangedForEver(t *testing.T) {
 	if got := b.shell("grep tuple /etc/ufw/user.rules | head -n 1"); !strings.Contains(got, " 82 ") {
 		t.Errorf("the first rule is %s", got)
 	}
+	twice(t, b.Host, newStep(t, "ufw_rule", Values{"action": "deny", "port": "82", "prepend": true}))
+	twice(t, b.Host, newStep(t, "ufw_rule", Values{"action": "allow", "port": "82"}))
 	// on_remove only removes a rule of the step itself.
 	own := newStep(t, "ufw_rule", Values{"action": "allow", "port": "82", "on_remove": "delete"})
 	own.Revision = "00000000000000fa"
