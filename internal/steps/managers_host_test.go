@@ -55,11 +55,11 @@ cat >/srv/nixpkgs/flake.nix <<'N'
 {
   outputs = _: {
     packages.x86_64-linux = builtins.mapAttrs (name: version: derivation {
-      name = "${name}-${version}";
+      name = "${builtins.replaceStrings [ "_3" ] [ "" ] name}-${version}";
       system = "x86_64-linux";
       builder = "/bin/sh";
       args = [ "-c" "/bin/mkdir -p $out/share; echo ${version} >$out/share/${name}" ];
-    }) { n-app = "1.2"; n-app-extra = "3"; };
+    }) { n-app = "1.2"; n-app-extra_3 = "3"; };
   };
 }
 N
@@ -147,13 +147,14 @@ rpm -e r-app 2>/dev/null || :`)
 	}
 	for _, h := range []*bed{b, realHost(t, "h1")} { // two generations of nix
 		h.shell(nixRegistry)
-		twice(t, h.Host, pkg("nix", "n-app-extra", nil))
+		twice(t, h.Host, pkg("nix", "n-app-extra_3", nil)) // its store path has another name
 		if r := twice(t, h.Host, pkg("nix", "n-app", nil)); r.Values["installed_version"] != "1.2" {
 			t.Errorf("%s: nix: reading = %v", h.real.Name, r.Values)
 		}
 		fails(t, h.Host, pkg("nix", "n-none", nil), "n-none")
 		fails(t, h.Host, pkg("nix", "n-app", Values{"version": "9"}), "nixpkgs")
 		twice(t, h.Host, absent(pkg("nix", "n-app", nil)))
-		run(t, h.Host, pkg("nix", "n-app-extra", nil), Converged)
+		run(t, h.Host, pkg("nix", "n-app-extra_3", nil), Converged)
+		twice(t, h.Host, absent(pkg("nix", "n-app-extra_3", nil)))
 	}
 }

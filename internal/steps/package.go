@@ -19,7 +19,7 @@ func packageType() *Type {
 		Doc: "A package of the host's package manager.",
 		Attributes: []Attribute{
 			{Name: "name", Type: String, Required: true, Identity: true, check: checkPackage, Doc: "The name of the package in its package manager."},
-			{Name: "state", Type: String, Default: "present", OneOf: []string{"present", "latest", "absent"}, same: sameState, Doc: "present accepts any version. latest is the newest version in the package lists of the host (apt and dnf), which a plan does not update. absent removes the package."},
+			{Name: "state", Type: String, Default: "present", OneOf: []string{"present", "latest", "absent"}, same: sameState, Doc: "present accepts any version. latest is the newest version in the package lists of the host (apt and dnf), which a plan does not update. absent removes the package; apt, dnf and zypper also remove the packages that depend on it."},
 			{Name: "version", Type: String, check: checkVersion, same: sameVersion, Doc: `The beginning of the version: "1.26" accepts 1.26.3-2, but not 1.260. You can leave out the epoch. If version is not set, any version is accepted.`},
 			{Name: "source", Type: String, check: checkPath, Doc: "A .deb or .rpm file on the host to install the package from. If the file no longer exists, any installed version is accepted. In a directory where anybody can create files, such as /tmp, the file must belong to root, or have source_sha256."},
 			{Name: "source_sha256", Type: String, check: checkSHA256, same: canonical(strings.ToLower), Doc: "The SHA-256 that source must have when it is installed."},
@@ -31,7 +31,7 @@ func packageType() *Type {
 			{Name: "enable_repositories", Type: StringList, Inert: true, check: checkRepository, Doc: "Repositories to enable for this installation (dnf)."},
 			{Name: "update_cache", Type: String, Default: "auto", Inert: true, OneOf: []string{"auto", "always", "never"}, Doc: "When to update the package lists before the package is installed or upgraded. auto updates them if the package or the version is unknown, or if they are older than a day."},
 			{Name: "lock_timeout", Type: String, Default: "5m", Inert: true, check: checkDuration, Doc: "How long to wait for another run of the package manager."},
-			onRemove("uninstalls the package, if the step installed it"),
+			onRemove("uninstalls the package, if the step installed it. With apt, it stays if a package that was installed on request depends on it"),
 			{Name: "installed_version", Type: String, Computed: true, Doc: "The installed version."},
 			{Name: "latest_version", Type: String, Computed: true, Inert: true, Doc: "With state latest, the newest version in the package lists of the host."},
 			{Name: "manager_used", Type: String, Computed: true, Doc: "The package manager that the host has."},
@@ -299,6 +299,11 @@ func versionIn(id, name string) string {
 
 // parseNix finds a package in the output of "nix profile list --json", whose form depends on the version of nix.
 func parseNix(output, name string) []installed {
+	// The store path of an attribute can have another name: nodejs_20 is nodejs-20.1.
+	attribute := regexp.MustCompile(`"attrPath":"\w+\.[\w-]+\.` + regexp.QuoteMeta(name) + `"[^}]*?"/nix/store/[^"]+?(?:-(\d[^"]*))?"`)
+	if found := attribute.FindStringSubmatch(output); found != nil {
+		return []installed{{name: name, version: found[1]}}
+	}
 	for _, path := range regexp.MustCompile(`"/nix/store/[^-"/]+-([^"/]+)"`).FindAllStringSubmatch(output, -1) {
 		if version := versionIn(path[1], name); version != "" {
 			return []installed{{name: name, version: version}}
@@ -348,7 +353,7 @@ func (s *Step) packageScript(manager, do, hold, installs string) string {
 	allow, set := args["allow_downgrade"].(bool)
 	return declare(map[string]string{
 		"m": manager, "do": do, "hold": hold, "installs": installs, "name": args.Text("name"), "version": args.Text("version"),
-		"latest":     flag(args.Text("state") == "latest", "l"),
+		"latest": flag(args.Text("state") == "latest", "l"), "absent": flag(args.IsAbsent(), "a"),
 		"down":       flag((args.Has("version") || args.Has("source")) && (!set || allow), "d"),
 		"recommends": recommends, "source": args.Text("source"), "sum": strings.ToLower(args.Text("source_sha256")), "file": "",
 		"release": args.Text("target_release"), "repositories": strings.Join(args.List("enable_repositories"), " "),

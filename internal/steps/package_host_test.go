@@ -22,6 +22,7 @@ for v in 1.0 2.0; do mk p-app $v </dev/null; build; done
 mk p-epoch 1:1.8.0-10 </dev/null; build
 echo 'Provides: p-virtual' | mk p-real 1; build
 echo 'Recommends: p-epoch' | mk p-recommends 1; build
+echo 'Depends: p-real' | mk p-needs 1; build
 for v in 1 2; do
 	mk p-conf $v </dev/null
 	mkdir -p d/etc; echo "shipped $v" >d/etc/p-conf.conf; echo /etc/p-conf.conf >d/DEBIAN/conffiles
@@ -119,6 +120,11 @@ func TestPackageOnEachHost(t *testing.T) {
 		s := pkg(Values{"name": "p-real", "hold": true, "on_remove": "delete"})
 		s.Revision = "00000000000000dd"
 		run(t, b.Host, s, Changed)
+		b.shell("dpkg -i /srv/repo/p-needs_1_all.deb")
+		if err := b.Remove(t.Context(), s); !errors.Is(err, ErrNotOurs) || !strings.Contains(err.Error(), "p-needs") {
+			t.Errorf("Remove() of what another package needs = %v", err)
+		}
+		b.shell("apt-mark auto p-needs") // like a plugin that came with the package
 		if err := b.Remove(t.Context(), s); err != nil {
 			t.Error(err)
 		}
@@ -214,6 +220,7 @@ func TestPackageCommands(t *testing.T) {
 		{name: "it fails", manager: "zypper", do: "install", codes: "4", want: "wait=300 zypper -n --quiet install nginx \n", code: 4},
 		{name: "a version", manager: "apk", do: "install", args: Values{"version": "1.26.2-r0"}, want: "apk add --wait 300 nginx=~1.26.2-r0 \n"},
 		{name: "it fails", manager: "apk", do: "install", codes: "99", want: "apk add --wait 300 nginx \n", code: 99},
+		{manager: "dnf", do: "remove", want: "dnf -y -q --setopt=clean_requirements_on_remove=False remove nginx \n"},
 		{manager: "apk", do: "remove", want: "apk del --wait 300 nginx \n"},
 	}
 	for _, tt := range tests {
@@ -247,6 +254,8 @@ func TestPackageReadings(t *testing.T) {
 		{"pacman", "q nginx 1.26.2-1\n", "nginx", "1.26.2-1"},
 		{"nix", `{"elements":{"hello":{"storePaths":["/nix/store/00000000000000000000000000000000-hello-2.12.1"]}},"version":3}`, "hello", "2.12.1"},
 		{"nix", `{"elements":[{"storePaths":["/nix/store/00000000000000000000000000000000-hello-2.12.1"]}],"version":2}`, "hello", "2.12.1"},
+		{"nix", `{"elements":{"nodejs_20":{"attrPath":"legacyPackages.x86_64-linux.nodejs_20","storePaths":["/nix/store/0-nodejs-20.1"]}}}`, "nodejs_20", "20.1"},
+		{"nix", `{"elements":[{"attrPath":"legacyPackages.x86_64-linux.a.dig","storePaths":["/nix/store/0-bind-9"]}]}`, "dig", ""},
 		{"nix", `{"elements":{}}`, "hello", ""},
 		{"apt", "a amd64\np\tlibc6\ti386\t1\tinstalled\tinstall\np\tlibc6\tamd64\t2\tinstalled\tinstall\n", "libc6", "2"},
 		{"apt", "a amd64\np\tlibc6\ti386\t1\tinstalled\tinstall\np\tlibc6\tamd64\t2\tinstalled\tinstall\n", "libc6:i386", "1"},

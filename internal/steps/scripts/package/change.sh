@@ -64,6 +64,13 @@ find_package() {
 	[ -z "$by" ] || fail "$name is a virtual package; name one of the packages that provide it: $by"
 	fail "package \"$name\" not found"
 }
+# spare_others ends the removal of a step if apt would also remove packages that somebody has asked for.
+spare_others() {
+	others=$(apt-get "$exact" -s remove "$name" | awk -v name="$name" '$1 == "Remv" && $2 != name && index(name, $2 ":") != 1 { print $2 }')
+	# shellcheck disable=SC2086 # one argument for each package
+	[ -z "$others" ] || others=$(apt-mark showmanual $others | tr '\n' ' ')
+	[ -z "$others" ] || leave "other packages depend on it: ${others% }"
+}
 # copy_source copies $source to a directory that only root can change, so that the file stays as it was checked.
 copy_source() {
 	locate "$source" f || fail "$why"
@@ -103,7 +110,11 @@ apt.install)
 	[ -n "$hold" ] || [ "$was" != hold ] || hold=true # apt removes the hold, which nobody asked for
 	;;
 apt.hold) receipt ;;
-apt.remove) receipt; aptget remove --allow-change-held-packages "$name" ;;
+apt.remove)
+	[ -n "$absent" ] || spare_others
+	receipt
+	aptget remove --allow-change-held-packages "$name"
+	;;
 dnf.install)
 	receipt
 	set --
@@ -116,7 +127,7 @@ dnf.install)
 	fi
 	[ -z "$latest" ] || dnf -y -q "$@" upgrade "$name"
 	;;
-dnf.remove) receipt; dnf -y -q remove "$name" ;;
+dnf.remove) receipt; dnf -y -q --setopt=clean_requirements_on_remove=False remove "$name" ;; # other steps may want them
 zypper.install)
 	receipt
 	set -- -n --quiet install
@@ -144,8 +155,14 @@ nix.install)
 	;;
 nix.remove)
 	receipt
-	# By store path: the meaning of a name depends on the version of nix.
+	# By store path: the meaning of a name depends on the version of nix. Each attrPath comes before its store paths.
+	attribute=
 	at=$(nixlist | tr '"' '\n' | while read -r path; do
+		case $path in
+		legacyPackages.*.* | packages.*.*) attribute=${path#*.*.} ;;
+		*'}'*) attribute= ;;
+		/nix/store/*) [ "$attribute" != "$name" ] || { echo "$path"; continue; } ;;
+		esac
 		case ${path#/nix/store/????????????????????????????????-} in "$name" | "$name"-[0-9]*) echo "$path" ;; esac
 	done)
 	# shellcheck disable=SC2086 # one argument for each store path
