@@ -133,3 +133,18 @@ func TestNameOfTheState(t *testing.T) {
 		}
 	}
 }
+
+func TestStepsDoNotPushOutTheLastDeploy(t *testing.T) {
+	t.Parallel()
+	const system = "/nix/store/aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa-system"
+	out, err := exec.Command("sh", "-c", Functions+`add_history "$1" web-1 - - "$2" '{}'; add_history "$1" web-1 rolled_back
+for i in $(seq 120); do add_history "$1" "run$i" deployed - - "{\"link\":\"$3\"}"; done
+print_history "$1"`, "sh", t.TempDir()+"/history", system, strings.Repeat("x", 1000)).Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	deploys, steps := OfSystem(string(out)), OfSteps(string(out))
+	if len(deploys) != 1 || deploys[0].Verdict != tfhosts.RolledBack || len(steps) < 30 || len(steps) > 70 {
+		t.Errorf("the history has the deploys %+v, and %d runs of steps", deploys, len(steps))
+	}
+}

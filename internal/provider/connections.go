@@ -83,7 +83,10 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 		return pool.Dial(ctx, target)
 	}
 	limit := one.login.timeout(changeTimeout)
-	target.RetryRefused = one.isNew()
+	if one.isNew() { // RetryRefused would not reach its jump hosts, and would forbid the question for a sudo password
+		target.Tentative = true
+		pool.ForgetRefusals()
+	}
 	mayStart := func(err error) bool {
 		if one.isNew() {
 			return target.MayBeNew(err)

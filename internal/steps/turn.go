@@ -28,7 +28,8 @@ const turnLimit = 30 * time.Minute
 // takeTurn makes the batch end with errBusy, unless it is the turn of the step.
 func (b *batch) takeTurn(h *Host, s *Step) {
 	if s.Type.queue != "" {
-		b.text.WriteString(declare(map[string]string{"queue": s.Type.queue, "run": h.cfg.Run, "busy": b.mark}) + turnScript)
+		also := flag(h.cfg.Dial != nil, "system") // on this machine, the activation may be waiting for a unit that runs "tf-hosts pass"
+		b.text.WriteString(declare(map[string]string{"queue": s.Type.queue, "also": also, "run": h.cfg.Run, "busy": b.mark}) + turnScript)
 	}
 }
 

@@ -824,7 +824,8 @@ patience=$wait
 case $verb in
 run)
 	claim_record || exit 0
-	lock "$wait" '*'
+	# A step that hangs must not keep anybody from a rollback.
+	if [ "$rollback" = true ]; then lock "$wait" system; else lock "$wait" '*'; fi
 	case $? in
 	1) finish "locked $(holder)"; exit 0 ;;
 	2) finish "not_started [unwritable] the host's lock could not be written"; exit 0 ;;

@@ -132,6 +132,7 @@ func stories() map[string]story {
 		"no lock":                   {prepare: func(s *stand) { s.write("run/tf-hosts.lock", "") }, result: "not_started", kind: Unwritable},
 		"a step runs":               {record: "wait=0", prepare: func(s *stand) { s.holdLock("package") }, result: "locked"},
 		"a step of this run runs":   {path: "test committed", record: "action=test guard=0 run=other", prepare: func(s *stand) { s.holdLock("package") }, result: "deployed"},
+		"a rollback, a step runs":   {path: "test committed", record: "action=test guard=0 rollback=true", prepare: func(s *stand) { s.holdLock("package") }, result: "deployed"},
 		"this run activates":        {record: "wait=0 run=other", prepare: func(s *stand) { s.holdLock("system") }, result: "locked"},
 		"killed, and a step runs":   {path: "arm trial back", prepare: func(s *stand) { s.inFallback("ran", "arm", "trial"); s.holdLock("package") }, verbs: "settle", result: "rolled_back"},
 		"another run was quicker":   {prepare: (*stand).activatedMeanwhile, result: "deployed", kind: Meanwhile},
