@@ -161,6 +161,9 @@ func flagError(c *cobra.Command, err error) error {
 		on, _ := flagOf(c.Root(), "on")
 		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(name, []string{on}), err)
 	}
+	if hint := rebuildHint(name); hint != "" && (c.Name() == "apply" || c.Name() == "plan" || c.Name() == "run") {
+		return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("%s has no flag --%s", c.CommandPath(), name))
+	}
 	if others := commandsWith(c, name); len(others) > 0 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, fmt.Sprintf("--%s works with %s", name, strings.Join(others, ", ")),
 			fmt.Errorf("%s has no flag --%s", c.CommandPath(), name))
@@ -176,6 +179,35 @@ func flagError(c *cobra.Command, err error) error {
 		hint = "did you mean --on?"
 	}
 	return tfhosts.WithExit(tfhosts.ExitUsage, hint, err)
+}
+
+// rebuildHint returns what replaces a flag of nixos-rebuild or nixos-anywhere, or "" for another flag.
+func rebuildHint(flag string) string {
+	switch flag {
+	case "build-host", "build-on", "build-on-remote":
+		return `to build on another machine, use --builders ssh://HOST --max-jobs 0; to build on the host itself, set "build_on": "target" in the runner settings`
+	case "target-host":
+		return `set "host" and "username" of the node in the setup, and select the node with --on`
+	case "flake", "file", "attr", "store-path":
+		return `set "nixos_conf" of the node in the setup, and select the node with --on`
+	case "sudo", "use-remote-sudo", "ask-sudo-password":
+		return `remove the flag: tf-hosts uses sudo if "username" is not root, and asks for its password`
+	case "use-substitutes", "substitute-on-destination":
+		return `set "substitute": true in the runner settings`
+	case "rollback":
+		return `use "tf-hosts rollback NODE"`
+	case "upgrade", "upgrade-all":
+		return `run "nix flake update" or "nix-channel --update" first`
+	case "specialisation":
+		return "a deploy keeps the specialisation that the host runs; to enter one, run its switch-to-configuration on the host"
+	case "profile-name":
+		return "remove the flag: tf-hosts deploys only to the profile of the system"
+	case "fast", "no-reexec", "no-build-nix", "no-flake", "no-ssh-tty":
+		return "remove the flag: tf-hosts does not need it"
+	case "extra-files", "chown", "disk-encryption-keys", "kexec", "kexec-extra-flags", "no-disko-deps", "copy-host-keys":
+		return `add the flag to "args" in the setting "install" of the node`
+	}
+	return ""
 }
 
 // commandsWith returns the commands that have a flag, up to five: those beside c, or else those
