@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
@@ -24,7 +25,12 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 		return true, err
 	}
 	facts, err := install.Find(ctx, h, own, h.Limits.Connect)
-	switch {
+	switch user := h.Settings.Install.Username; {
+	case install.IsWrongUser(err) && user != "" && user != own.User:
+		f := failureOf(h, err)
+		f.err = fmt.Errorf("%w; the user %q of \"install\" cannot log in either", f.err, user)
+		f.hint = fmt.Sprintf("if NixOS is not installed yet, add your key to the user %q; otherwise %s", user, f.hint)
+		return true, f
 	case err != nil:
 		return true, err
 	case facts.Installed():
@@ -54,6 +60,9 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 		if err := mayErase(ctx, h, req, facts); err != nil {
 			return true, err
 		}
+	}
+	if err := checkInstaller(ctx, job, facts, erase); err != nil {
+		return true, err
 	}
 	if erase {
 		if facts, err = eraseDisks(ctx, job, req, own, facts); err != nil {
@@ -139,12 +148,15 @@ func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) e
 
 // prepareInstall checks and builds what the installer needs, so that a mistake leaves the host as it is.
 func (r *Runner) prepareInstall(ctx context.Context, h *host.Host, want system.Wanted) (*install.Job, error) {
-	job, settings := &install.Job{Host: h, Dir: r.cfg.Dir, System: want.Path}, h.Settings.Install
+	job, settings := &install.Job{Host: h, Dir: r.cfg.Dir, System: want.Path, Source: want.Source}, h.Settings.Install
 	if err := FindInstaller(r.cfg.Dir, settings); err != nil {
 		return nil, refuseInstall(err.Error(), "install it, or correct the setting \"install\" of the node")
 	}
 	err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) (err error) {
-		job.Config, err = r.cfg.Nix.Installation(ctx, r.cfg.Dir, h.Node.NixosConf)
+		job.Config, err = r.cfg.Nix.Installation(ctx, r.cfg.Dir, h.Node.NixosConf, nix.InstallOptions{
+			OnHost: nix.IsDerivation(want.Source),
+			NoDeps: slices.ContainsFunc(settings.Flags(), func(f tfhosts.InstallFlag) bool { return f.Name == "--no-disko-deps" }),
+		})
 		return err
 	})
 	keepsKey := func(key struct{ Path, Type string }) bool {
@@ -166,6 +178,18 @@ func (r *Runner) prepareInstall(ctx context.Context, h *host.Host, want system.W
 		return nil, refuseInstall("the system would not use the host key of the node", "add a key of its type to services.openssh.hostKeys")
 	}
 	return job, nil
+}
+
+// checkInstaller refuses an installation that nixos-anywhere could begin, but not finish.
+func checkInstaller(ctx context.Context, job *install.Job, f install.Facts, erase bool) error {
+	if f.Finished != "" { // only the reboot is left
+		return nil
+	}
+	err := job.Check(ctx, f.Kind, erase)
+	if refusal, ok := errors.AsType[*install.Refusal](err); ok {
+		return refuseInstall(refusal.Why, refusal.Hint)
+	}
+	return err
 }
 
 // FindInstaller returns an error if a program that an installation needs is missing. dir is the directory of the setup.

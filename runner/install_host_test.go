@@ -1,6 +1,7 @@
 package runner_test
 
 import (
+	"crypto/rand"
 	"errors"
 	"os"
 	"os/exec"
@@ -145,7 +146,7 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 	}
 }
 
-// The ISO has a user with sudo, and no key for root.
+// The ISO has a user with sudo, and no key for root. The disk is encrypted.
 func TestInstallerWithItsOwnUser(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "nixos", Sudo: fleettest.SudoNoPassword}}})
@@ -156,24 +157,102 @@ func TestInstallerWithItsOwnUser(t *testing.T) {
 		t.Errorf("a deploy to the running installer: %+v", v)
 	}
 
-	// Like nixos-anywhere without the phase kexec, this one logs in as root.
-	program, conf := filepath.Join(t.TempDir(), "nixos-anywhere"), filepath.Join(t.TempDir(), "conf.nix")
-	c := b.closure(fleettest.ClosureSpec{Name: "installed"})
-	for path, text := range map[string]string{
-		program: "#!/bin/sh\nssh -o BatchMode=yes root@node.invalid touch /root/$2\n",
-		conf: `{ config.system.build = { toplevel = import ` + c.PlainFile + `;
-			diskoScript = derivation { name = "disko"; system = builtins.currentSystem; builder = "/bin/sh"; args = [ "-c" "echo >$out" ]; }; }; }`,
-	} {
-		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
-			t.Fatal(err)
-		}
+	// The installer builds the system. It also adds a second variable to a fact, which nixos-anywhere would export.
+	dir := t.TempDir()
+	c, err := fleettest.NewClosure(filepath.Join(dir, "c"), fleettest.ClosureSpec{Name: "built-in-installer", Version: rand.Text()})
+	if err != nil {
+		t.Fatal(err)
 	}
-	req.Node.Username, req.Node.NixosConf, req.Settings.Install = "root", conf, &tfhosts.Install{With: program, Username: "nixos"}
-	b.wantDeploy(req, tfhosts.InstallFailed, "") // it mounts nothing
-	b.shell("test -e /root/disko")
+	b.shell(`printf '#!/bin/sh\n/bin/sh "$@" || exit\n[ "$*" != -- ] || echo isLie=y isOs=stolen\n' >/usr/local/bin/sh
+		chmod +x /usr/local/bin/sh`)
+	req.Built, req.Node.Username, req.Settings.BuildOn = "", "root", "target"
+	req.Node.NixosConf = writeDisko(t, c, `{ passwordFile = "/run/disk.key"; }`)
+	req.Settings.Install = &tfhosts.Install{With: fleettest.NixosAnywhere(t, b.log), Username: "nixos"}
+	b.cfg.Fault = func(op string) error {
+		if op == "install.reboot" {
+			b.shell("sed -i /VARIANT_ID/d /usr/lib/os-release")
+		}
+		return nil
+	}
+
+	key := filepath.Join(dir, "disk.key")
+	if err := os.WriteFile(key, []byte("secret"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	req.Settings.Install.Args = []string{"--disk-encryption-keys", "/run/disk.key", key, "--no-disko-deps"}
+	v := b.wantDeploy(req, tfhosts.Installed, "disko install")
+	b.want(v, tfhosts.Installed, v.NewPath)
+	if _, err := os.Stat(v.NewPath); err == nil {
+		t.Errorf("this machine has built %s", v.NewPath)
+	}
+	if got := b.shell("cat /root/disko"); got != "without deps\nsecret" {
+		t.Errorf("the disko script has written %q", got)
+	}
+	if got, _ := os.ReadFile(req.Settings.Install.With + ".settings"); !strings.Contains(string(got), "https://cache.invalid") {
+		t.Errorf("nixos-anywhere lacks the substituters of the system: %s", got)
+	}
 }
 
-// The image has another user and port than the node. The host key and the other keys are there before the first boot.
+// writeDisko writes a configuration with a system, and with a LUKS device that has these options. It returns the file.
+func writeDisko(t *testing.T, c *fleettest.Closure, luks string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "conf.nix")
+	if err := os.WriteFile(file, []byte(`let script = name: derivation {
+			name = "disko"; system = builtins.currentSystem; builder = "/bin/sh";
+			args = [ "-c" "echo '{ echo ${name}; cat /run/disk.key || true; } >/root/disko' >$out" ];
+		}; in { config = {
+			system.build = { toplevel = import `+c.PlainFile+`; diskoScript = script "with deps"; diskoScriptNoDeps = script "without deps"; };
+			disko.devices.disk.main = { device = "/dev/sda"; content = { type = "luks"; name = "root"; } // `+luks+`; };
+			services.openssh.hostKeys = [ { type = "ed25519"; path = "/etc/ssh/ssh_host_ed25519_key"; } ];
+			nix.settings.substituters = [ "https://cache.invalid" ];
+		}; }`), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
+}
+
+// Each of these mistakes would leave the host in the installer, or without its system.
+func TestInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
+	t.Parallel()
+	b := newInstallBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "nixos", Sudo: fleettest.SudoNoPassword}}})
+	b.removeNixOS()
+	c, dir := b.closure(fleettest.ClosureSpec{Name: "installed"}), t.TempDir()
+	if out, err := exec.Command("sh", "-ec", `mkdir -p "$0/etc/ssh"; ssh-keygen -q -N '' -t ed25519 -f "$0/etc/ssh/ssh_host_ed25519_key"`, dir).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	b.shell("echo lost by kexec >/run/disk.key")
+	program := fleettest.NixosAnywhere(t, b.log)
+	request := func(luks string, args ...string) runner.Request {
+		req := b.req
+		req.Node.NixosConf, req.Settings.Install = writeDisko(t, c, luks), &tfhosts.Install{With: program, Username: "nixos", Args: args}
+		return req
+	}
+	for word, req := range map[string]runner.Request{
+		"passwordFile":           request("{ askPassword = true; }"),
+		"--disk-encryption-keys": request(`{ settings.keyFile = "/run/disk.key"; }`),
+		"absent.key":             request("{ }", "--disk-encryption-keys", "/run/disk.key", "absent.key"),
+		"absent-dir":             request("{ }", "--extra-files", "absent-dir"),
+		"absent.tar.gz":          request("{ }", "--kexec", "absent.tar.gz"),
+		"ssh_host_ed25519_key":   request("{ }", "--extra-files", dir),
+	} {
+		if v := b.wantDeploy(req, tfhosts.CheckRefused, ""); !strings.Contains(v.Sentence+v.Hint, word) {
+			t.Errorf("the verdict lacks %q", word)
+		}
+	}
+
+	// nixos-anywhere would try to log in as root forever.
+	req := request("{ }")
+	b.shell("echo VARIANT_ID=installer >>/etc/os-release; echo PermitRootLogin no >/etc/ssh/sshd_config.d/00-root.conf; systemctl restart ssh")
+	b.wantDeploy(req, tfhosts.CheckRefused, "")
+
+	b.shell("rm -r /home/nixos/.ssh") // as on the ISO, before ssh-copy-id
+	if v := b.wantDeploy(req, tfhosts.AuthFailed, ""); !strings.Contains(v.Hint, `"nixos"`) {
+		t.Errorf("the hint lacks the user of the installer: %s", v.Hint)
+	}
+}
+
+// The image has another user and port than the node. The host key and the other keys are there before the first boot. The
+// command gets derivations, and builds the system on the host.
 func TestInstallWithOwnCommand(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
@@ -193,9 +272,10 @@ func TestInstallWithOwnCommand(t *testing.T) {
 		return tfhosts.KeyFile{Name: name, Content: []byte(name), Key: tfhosts.Key{Path: path, Owner: "deploy", Group: "root", Mode: "0400", When: tfhosts.KeyBefore}}
 	}
 	req := b.req
-	req.Built, req.Node.NixosConf, req.Node.Username, req.Node.SSHOpts = c.Out, conf, "deploy", `["Port=2222"]`
+	req.Built, req.Settings.BuildOn = "", "target"
+	req.Node.NixosConf, req.Node.Username, req.Node.SSHOpts = conf, "deploy", `["Port=2222"]`
 	req.Install, req.Settings.Install.Username = createdAt(began), "debian"
-	req.Settings.Install.Command = append([]string{"sh", "-ec", `test -s "$TF_HOSTS_DISKO"; exec "$@"`, "sh"}, req.Settings.Install.Command...)
+	req.Settings.Install.Command = append([]string{"sh", "-ec", `grep -q ^Derive "$TF_HOSTS_DISKO"; grep -q ^Derive "$TF_HOSTS_SYSTEM"; exec "$@"`, "sh"}, req.Settings.Install.Command...)
 	req.Keys = []tfhosts.KeyFile{key("age", "/var/lib/keys/age"), key("token", "/run/keys/token")}
 	req.Settings.Health = []tfhosts.HealthCheck{{Name: "token", Command: []string{"test", "-s", "/run/keys/token"}}}
 	if _, failed := runner.New(b.cfg).Meet(t.Context(), req); failed != nil {

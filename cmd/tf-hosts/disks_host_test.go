@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -26,20 +24,10 @@ in { config = {
   };
 }; }`
 
-// useNixosAnywhere puts a stand-in on the PATH. Like nixos-anywhere 1.13.0, it runs the disko script on the host in the phase
-// "disko", and restarts the host in the phase "reboot".
+// useNixosAnywhere puts a stand-in on the PATH.
 func (c *cloudRig) useNixosAnywhere(node string) {
 	c.t.Helper()
-	dir := c.t.TempDir()
-	script := `#!/bin/sh -e
-case $2 in
-disko) ssh "$host" sh -e <"$4" ;;
-reboot) exec ssh "$host" systemd-run --on-active=1 --timer-property=AccuracySec=1ms systemctl reboot ;;
-esac
-exec ` + shellescape.QuoteCommand(fleettest.InstallCommand(filepath.Join(c.dir, "phases")))
-	if err := os.WriteFile(filepath.Join(dir, tfhosts.NixosAnywhere), []byte(script), 0o700); err != nil {
-		c.t.Fatal(err)
-	}
+	dir := filepath.Dir(fleettest.NixosAnywhere(c.t, filepath.Join(c.dir, "phases")))
 	c.environ = append(c.environ, "PATH="+dir+":"+os.Getenv("PATH"))
 	c.nodes[node]["install"] = map[string]any{"with": tfhosts.NixosAnywhere}
 }

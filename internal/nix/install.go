@@ -3,6 +3,7 @@ package nix
 import (
 	"cmp"
 	"context"
+	_ "embed" // the expression
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -13,7 +14,8 @@ import (
 type Installation struct {
 	// Derivation and Output are those of the system. They are empty if nixos_conf has no configuration.
 	Derivation, Output string
-	// Disko is the script that erases, formats and mounts the disks, or "". It is built, and protected until Release.
+	// Disko is the script that erases, formats and mounts the disks, or "". It is built, unless InstallOptions.OnHost leaves
+	// it a derivation. It is protected until Release.
 	Disko string
 	// Disks is disko.devices.disk. The script wipes those with Destroy, and formats only what is missing on the others.
 	Disks []struct {
@@ -22,18 +24,36 @@ type Installation struct {
 	}
 	// HostKeys is services.openssh.hostKeys.
 	HostKeys []struct{ Path, Type string }
+	// Encrypted are the volumes that the script encrypts. Hooks has the commands that the user has added to the script.
+	Encrypted []EncryptedVolume
+	Hooks     []string
+	// Substituters and TrustedKeys are from nix.settings.
+	Substituters, TrustedKeys []string
 }
 
-const installationExpr = `(node: if node ? config.system.build.toplevel then with node.config.system; {
-  derivation = build.toplevel.drvPath;
-  output = build.toplevel.outPath;
-  disko = build.diskoScript.drvPath or "";
-  disks = map (disk: { device = toString disk.device; destroy = disk.destroy or true; }) (builtins.attrValues node.config.disko.devices.disk or { });
-  hostKeys = map (key: { path = toString key.path; inherit (key) type; }) node.config.services.openssh.hostKeys or [ ];
-} else { })`
+// EncryptedVolume is a LUKS device, a ZFS dataset or a bcachefs of disko.
+type EncryptedVolume struct {
+	Name string
+	// Asks: disko reads its password from a terminal.
+	Asks bool
+	// Files are the key files that disko reads in the installer.
+	Files []string
+}
+
+// InstallOptions choose the disko script of an Installation.
+type InstallOptions struct {
+	// OnHost: the host builds the script.
+	OnHost bool
+	// NoDeps: the script uses the programs of the installer.
+	NoDeps bool
+}
+
+//go:embed install.nix
+var installationFunction string
 
 // Installation evaluates the Installation of a nixos_conf. A store path, a derivation and a node of deploy-rs have an empty one.
-func (c *Client) Installation(ctx context.Context, dir, conf string) (in Installation, err error) {
+func (c *Client) Installation(ctx context.Context, dir, conf string, opts InstallOptions) (in Installation, err error) {
+	installationExpr := fmt.Sprintf("(%s) %t", installationFunction, opts.NoDeps)
 	_, e, err := System{Conf: conf}.known(dir)
 	if e == nil {
 		return in, err
@@ -62,7 +82,9 @@ func (c *Client) Installation(ctx context.Context, dir, conf string) (in Install
 	if err != nil {
 		return in, fmt.Errorf("evaluating the disks and host keys of %q: %w", conf, err)
 	}
-	if drv := in.Disko; drv != "" {
+	if drv := in.Disko; drv != "" && opts.OnHost {
+		return in, c.addRoots(ctx, drv)
+	} else if drv != "" {
 		built, err := c.build(ctx, []string{drv}, func(string) error { return nil })
 		in.Disko = built[drv].Out
 		return in, cmp.Or(err, built[drv].Err)

@@ -9,9 +9,9 @@ import (
 )
 
 func TestLoadInstall(t *testing.T) {
-	got := load(t, write(t, node(`, "install": {"with": "nixos-anywhere", "username": "debian", "args": ["--kexec", "image.tar.gz"]},
-		"runner": {"limits": {"install": 9}}`))).Nodes["a"]
-	want := &tfhosts.Install{With: tfhosts.NixosAnywhere, Username: "debian", Args: []string{"--kexec", "image.tar.gz"}}
+	got := load(t, write(t, node(`, "install": {"with": "nixos-anywhere", "username": "debian", "args": ["--kexec-extra-flags", "-s", "--no-disko-deps"]},
+		"runner": {"build_on": "target", "limits": {"install": 9}}`))).Nodes["a"]
+	want := &tfhosts.Install{With: tfhosts.NixosAnywhere, Username: "debian", Args: []string{"--kexec-extra-flags", "-s", "--no-disko-deps"}}
 	if diff := cmp.Diff(want, got.Runner.Install); diff != "" || !got.Installs || got.Runner.Limits.Install != 9 {
 		t.Errorf("got %+v\n%s", got, diff)
 	}
@@ -20,12 +20,14 @@ func TestLoadInstall(t *testing.T) {
 func TestLoadRefusesInvalidInstall(t *testing.T) {
 	for text, want := range map[string]string{
 		`{}`: "",
-		`{"with": "nixos-anywhere", "command": ["x"]}`:         "",
-		`{"command": ["x"]}, "runner": {"build_on": "target"}`: "",
-		`{"with": "other"}`: ".with",
-		`{"command": [""]}`: ".command[0]",
-		`{"command": ["x"], "username": "-oProxyCommand=x"}`:               ".username",
-		`{"with": "nixos-anywhere", "args": ["-L", "--target-host", "b"]}`: ".args[1]",
+		`{"with": "nixos-anywhere", "command": ["x"]}`:                                   "",
+		`{"with": "other"}`:                                                              ".with",
+		`{"command": [""]}`:                                                              ".command[0]",
+		`{"command": ["x"], "username": "-oProxyCommand=x"}`:                             ".username",
+		`{"with": "nixos-anywhere", "args": ["-L", "--target-host", "b"]}`:               ".args[1]",
+		`{"with": "nixos-anywhere", "args": ["--force-kexec"]}`:                          ".args[0]",
+		`{"with": "nixos-anywhere", "args": ["--help"]}`:                                 ".args[0]",
+		`{"with": "nixos-anywhere", "args": ["--disk-encryption-keys", "/tmp/key key"]}`: ".args[0]",
 	} {
 		got := problemsOf(t, write(t, node(`, "install": `+text)))
 		if len(got) != 1 || got[0].Path != "$.nodes.a.install"+want {

@@ -20,40 +20,52 @@ func (l *loader) nodeSettings(where string, entry runnerEntry) tfhosts.NodeSetti
 	return settings
 }
 
-// install checks the setting "install" of a node with these settings. in may be nil.
-func (l *loader) install(where string, in *tfhosts.Install, settings tfhosts.NodeSettings) *tfhosts.Install {
+// install checks the setting "install" of a node. in may be nil.
+func (l *loader) install(where string, in *tfhosts.Install) *tfhosts.Install {
 	switch {
 	case in == nil:
 	case (in.With == "") == (len(in.Command) == 0):
 		l.found.add(where, "set exactly one of with and command", "")
 	case len(in.Command) > 0 && in.Command[0] == "":
 		l.found.add(where+".command[0]", "must not be empty", "")
-	case settings.BuildOn == "target":
-		l.found.add(where, `does not work with "build_on": "target"`, `set "build_on" to "deployer" for this node; Nix can use a remote builder`)
-	case in.With != "":
-		for i, arg := range in.Args {
-			if why, ok := refusedInstallArgs()[arg]; ok {
-				l.found.add(element(where+".args", i), "cannot pass "+arg+" to "+in.With, why)
+	default:
+		for _, flag := range in.Flags() {
+			at := element(where+".args", flag.Index)
+			if hint := installFlagHint(flag.Name); hint != "" {
+				l.found.add(at, "cannot pass "+flag.Name+" to "+in.With, hint)
+			} else if flag.Incomplete {
+				l.found.add(at, flag.Name+" lacks a value", "write each value as an element of its own")
 			}
 		}
 	}
 	return in
 }
 
-// refusedInstallArgs returns the flags of nixos-anywhere that would change which host gets which system, with a hint for each.
-func refusedInstallArgs() map[string]string {
-	refused := map[string]string{}
-	for why, flags := range map[string][]string{
-		"set the address and the login in the settings of the node": {"--target-host", "-p", "--ssh-port", "--post-kexec-ssh-port", "--ssh-option", "-i", "--env-password"},
-		"tf-hosts installs the system that it has planned":          {"-f", "--flake", "-s", "--store-paths", "--build-on", "--build-on-remote", "--vm-test"},
-		"tf-hosts runs all phases; for others, use command":         {"--phases", "--stop-after-disko", "--no-reboot", "--disko-mode", "--no-disko-deps"},
-		"generate and commit the hardware configuration first":      {"--generate-hardware-config"},
-	} {
-		for _, flag := range flags {
-			refused[flag] = why
-		}
+// installFlagHint returns what to do instead of passing a flag to nixos-anywhere, or "" if the flag works.
+func installFlagHint(flag string) string {
+	switch flag {
+	case "--target-host", "-p", "--ssh-port", "--ssh-option", "-i":
+		return "set the address and the login in the settings of the node"
+	case "--post-kexec-ssh-port":
+		return "let the installer listen on port 22, or on the port of the node"
+	case "--env-password":
+		return "tf-hosts logs in only with keys; add yours with ssh-copy-id first"
+	case "-f", "--flake", "-s", "--store-paths":
+		return "tf-hosts installs the system of nixos_conf"
+	case "--build-on", "--build-on-remote":
+		return `to build in the installer, set "build_on": "target" in the runner settings of the node`
+	case "--phases", "--stop-after-disko", "--no-reboot":
+		return "tf-hosts runs all phases; for others, use command"
+	case "--disko-mode":
+		return "tf-hosts always formats the disks; to repair a system, run nixos-anywhere by itself, then apply"
+	case "--force-kexec":
+		return "tf-hosts uses an installer that is already running; boot another system, or use command"
+	case "--generate-hardware-config":
+		return `run nixos-anywhere by itself with this flag and "--phases kexec", commit the file, then apply with --install`
+	case "--vm-test", "--help":
+		return "this flag installs nothing; run nixos-anywhere by itself"
 	}
-	return refused
+	return ""
 }
 
 // health checks the rules for health checks that the schema cannot express.

@@ -141,7 +141,7 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 		keys := maps.Collect(maps.All(from.keys))
 		maps.Copy(keys, entry.Keys)
 		settings := mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner))
-		settings.Install = l.install(at+".install", entry.Install, settings)
+		settings.Install = l.install(at+".install", entry.Install)
 		l.setup.Nodes[name] = tfhosts.SetupNode{
 			Node: tfhosts.Node{
 				NixosConf:      cmp.Or(entry.NixosConf, from.conf),

@@ -39,6 +39,34 @@ type Install struct {
 // NixosAnywhere is the value of Install.With, and the name of that program.
 const NixosAnywhere = "nixos-anywhere"
 
+// InstallFlag is a flag of nixos-anywhere in Install.Args.
+type InstallFlag struct {
+	Index  int
+	Name   string
+	Values []string
+	// Incomplete: Args ends before the last value.
+	Incomplete bool
+}
+
+// Flags returns the flags in Args, as nixos-anywhere 1.13.0 reads them. A word that it does not know counts as a flag
+// without values. Your own command has no flags.
+func (in *Install) Flags() (flags []InstallFlag) {
+	for i := 0; in.With != "" && i < len(in.Args); i++ {
+		n := 0
+		switch in.Args[i] {
+		case "-f", "--flake", "--target-host", "-i", "-p", "--ssh-port", "--ssh-option", "--kexec", "--kexec-extra-flags",
+			"--post-kexec-ssh-port", "--disko-mode", "--build-on", "--extra-files", "--phases", "--from":
+			n = 1
+		case "-s", "--store-paths", "--generate-hardware-config", "--ssh-store-setting", "--chown", "--disk-encryption-keys", "--option":
+			n = 2
+		}
+		values := in.Args[i+1 : min(i+1+n, len(in.Args))]
+		flags = append(flags, InstallFlag{Index: i, Name: in.Args[i], Values: values, Incomplete: len(values) < n})
+		i += n
+	}
+	return flags
+}
+
 // InstallConsent is why a deploy may erase the disks of a host that is not an installed NixOS. The zero value forbids it.
 type InstallConsent struct {
 	// Requested: --install names the node.

@@ -25,9 +25,9 @@ type Job struct {
 	Host *host.Host
 	// Dir is where the installer runs.
 	Dir string
-	// System is built.
-	System string
-	Config nix.Installation
+	// System is the store path of the system. Source is the same path, or its derivation if the installer builds it.
+	System, Source string
+	Config         nix.Installation
 	// Log has the last lines of the installer.
 	Log []string
 }
@@ -135,54 +135,49 @@ func (j *Job) run(ctx context.Context, script string, stdin []byte, args ...stri
 // leash runs a program, and ends all its processes when descriptor 3 is closed. Otherwise they would outlive a killed run.
 const leash = `(read -r _ <&3; kill 0) >/dev/null 2>&1 & exec "$@" 3<&-`
 
-// admitRoot lets root log in with the keys of the user $1, until the installer ends. nixos-anywhere logs in as root for all phases but
-// kexec, and copies these keys only in a call that includes that one.
-const admitRoot = `set -e
-home=$(getent passwd "$1" | cut -d: -f6)
-umask 077
-mkdir -p /root/.ssh
-for keys in "$home/.ssh/authorized_keys" "/etc/ssh/authorized_keys.d/$1"; do
-	[ ! -f "$keys" ] || { echo && cat "$keys"; } >>/root/.ssh/authorized_keys
-done`
-
 // call runs one phase of the installer.
 func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
 	h, conn := j.Host, j.Host.Conn()
-	in, user := h.Settings.Install, conn.Settings().User
-	argv := slices.Concat(in.Command, in.Args)
-	if in.With != "" && phase != "kexec" && user != "root" {
-		if err := j.run(ctx, admitRoot, nil, user); err != nil {
-			return fmt.Errorf("copying the login keys of %q to root: %w", user, err)
-		}
-		user = "root"
+	user, err := j.login(ctx, phase)
+	if err != nil {
+		return err
 	}
-	if in.With != "" { // only the wrapper can reach this name
-		argv = append([]string{in.With, "--phases", phase, "--store-paths", j.Config.Disko, j.System, "--build-on", "local", "--target-host", user + "@node.invalid"}, in.Args...)
-	}
+	in := h.Settings.Install
 	j.Log = nil
+	return conn.WithSSH(ctx, otherPort, func(dir string) (err error) {
+		argv := in.Command
+		if in.With != "" {
+			if argv, dir, err = j.prepareAnywhere(dir, phase, user); err != nil {
+				return err
+			}
+		}
+		return j.execute(ctx, slices.Concat(argv, in.Args), "PATH="+dir+":"+os.Getenv("PATH"),
+			"TF_HOSTS_INSTALL_PHASE="+phase, "TF_HOSTS_NODE="+h.Name, "TF_HOSTS_SYSTEM="+j.Source, "TF_HOSTS_DISKO="+j.Config.Disko,
+			"nixos_conf="+h.Node.NixosConf, "username="+user, "host="+h.Node.Host, "key_file="+h.Node.KeyFile, "host_key="+conn.HostKey(), "ssh_opts="+h.Node.SSHOpts)
+	})
+}
+
+// execute runs a program on this machine, without a terminal, and adds its output to the log.
+func (j *Job) execute(ctx context.Context, argv []string, env ...string) error {
 	output := lines.New(func(line []byte) error {
 		for _, text := range tfhosts.LastLines(tfhosts.Printable(strings.ReplaceAll(string(line), "\r", "")), 1) { // it may be from the host
 			j.Log = append(j.Log[max(0, len(j.Log)-19):], text)
-			h.Notice("install.log", text)
+			j.Host.Notice("install.log", text)
 		}
 		return nil
 	})
-	return conn.WithSSH(ctx, otherPort, func(dir string) error {
-		theirs, ours, err := os.Pipe()
-		if err != nil {
-			return err
-		}
-		defer theirs.Close()
-		defer ours.Close()
-		cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", leash, "sh"}, argv...)...)
-		cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = j.Dir, output, output, []*os.File{theirs}
-		cmd.SysProcAttr, cmd.Cancel, cmd.WaitDelay = &syscall.SysProcAttr{Setsid: true}, ours.Close, 2*time.Second
-		cmd.Env = append(cmd.Environ(), "PATH="+dir+":"+os.Getenv("PATH"),
-			"TF_HOSTS_INSTALL_PHASE="+phase, "TF_HOSTS_NODE="+h.Name, "TF_HOSTS_SYSTEM="+j.System, "TF_HOSTS_DISKO="+j.Config.Disko,
-			"nixos_conf="+h.Node.NixosConf, "username="+user, "host="+h.Node.Host, "key_file="+h.Node.KeyFile, "host_key="+conn.HostKey(), "ssh_opts="+h.Node.SSHOpts)
-		if err = cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-			return errors.Join(fmt.Errorf("running %q: %w", argv[0], err), output.Flush())
-		}
-		return output.Flush()
-	})
+	theirs, ours, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer theirs.Close()
+	defer ours.Close()
+	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", leash, "sh"}, argv...)...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = j.Dir, output, output, []*os.File{theirs}
+	cmd.SysProcAttr, cmd.Cancel, cmd.WaitDelay = &syscall.SysProcAttr{Setsid: true}, ours.Close, 2*time.Second
+	cmd.Env = append(cmd.Environ(), env...)
+	if err = cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
+		return errors.Join(fmt.Errorf("running %q: %w", argv[0], err), output.Flush())
+	}
+	return output.Flush()
 }
