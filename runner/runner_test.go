@@ -45,7 +45,7 @@ func TestScriptsForShellcheck(t *testing.T) {
 	for name, text := range scripts {
 		options := lenient
 		if filepath.Dir(name) == "install" { // these are complete scripts
-			options = "# shellcheck shell=sh\n"
+			options, text = "# shellcheck shell=sh\n", strings.TrimPrefix(text, "#!/bin/sh\n")
 		}
 		file := filepath.Join(t.ArtifactDir(), strings.ReplaceAll(name, "/", "-"))
 		if err := os.WriteFile(file, []byte(options+text), 0o600); err != nil {

@@ -46,12 +46,14 @@ try_lock() { # $1 = the run, $2 = its queue, then the patterns of the queues to 
 	trap '[ -z "$lock_file" ] || rm -f "$lock_file"' EXIT
 	holders='' held=''
 	for queue; do
+		# shellcheck disable=SC2231 # a queue is a pattern
 		for file in "$lock_dir/$boot".$queue.* "${spare_lock_dir:-$lock_dir.none}/$boot".$queue.*; do
-			[ ! -L "$file" ] && [ -O "$file" ] || continue
+			if [ -L "$file" ] || [ ! -O "$file" ]; then continue; fi
 			holder=${file%.*}
 			holder=${holder##*.}
 			if ! process "$holder" || [ "$started" != "${file##*.}" ]; then rm -f "$file"
 			elif [ "$file" != "$lock_file" ] && ! may_share "$file" "$run" && ! is_ancestor "$holder"; then
+				# shellcheck disable=SC2034 # for the caller
 				holders="$holders $holder" held=$file
 			fi
 		done

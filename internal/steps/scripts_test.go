@@ -12,6 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"mvdan.cc/sh/v3/syntax"
+
+	"fediversity.eu/tf-hosts/internal/remote"
 )
 
 // scriptSources returns the files of the directory scripts, with their comments.
@@ -160,6 +162,7 @@ func TestScriptsForShellcheck(t *testing.T) {
 		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)
 	}
 	comments := []string{quote(gitProgram), "program", quote(limitTime), "limit"} // these are checked on their own
+	comments = append(comments, withoutComments(remote.LockFunctions), remote.LockFunctions)
 	everything := fmt.Sprint(scripts)
 	for name, source := range scriptSources(t) {
 		if !strings.Contains(everything, loadScript(name)) {

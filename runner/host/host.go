@@ -209,18 +209,6 @@ func Command(script string, args ...string) remote.Command {
 	return remote.Command{Script: findTools + script, Args: args, Become: true}
 }
 
-// Run runs a script as root until ctx ends. If the connection is lost, it runs the script
-// again over a new one, so the script must allow that.
-func (h *Host) Run(ctx context.Context, script string, stdin []byte, args ...string) (remote.Result, error) {
-	cmd := Command(script, args...)
-	cmd.Stdin = stdin
-	a, err := h.AskCommand(ctx, cmd)
-	if f, ok := errors.AsType[*ScriptError](err); ok {
-		return remote.Result{Stdout: []byte(a), Stderr: f.Stderr, Code: f.Code}, nil
-	}
-	return remote.Result{Stdout: []byte(a)}, err
-}
-
 // WithConn calls do with the connection, and again with a new one if that is lost.
 func (h *Host) WithConn(ctx context.Context, do func(*remote.Conn) error) error {
 	for {

@@ -1,7 +1,7 @@
 package install
 
 import (
-	"errors"
+	"bytes"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/runner/host"
 )
 
 // This file parses what a host answers. The host may lie, so each value has a pattern with a maximum length.
@@ -22,21 +23,18 @@ var word = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9!+=?:._-]*$`)
 // isWord checks the length apart from the expression. With {0,255}, compiling it would slow down each start of the program.
 func isWord(text string) bool { return len(text) <= 256 && word.MatchString(text) }
 
-var errIncomplete = errors.New("the output of the host is incomplete")
-
 // eachLine calls parse with the first word and the rest of each line. The last line must be "end yes".
 func eachLine(answer []byte, parse func(key, value string) (valid bool)) error {
 	if len(answer) > longestAnswer {
 		return fmt.Errorf("the output of the host is longer than %d bytes", longestAnswer)
 	}
-	text, complete := strings.CutSuffix(string(answer), "end yes\n")
-	if !complete {
-		return errIncomplete
+	facts, err := host.Answer(answer).Facts()
+	if err != nil || len(facts)+1 != bytes.Count(answer, []byte("\n")) { // nothing may follow the end
+		return host.ErrIncomplete
 	}
-	for line := range strings.Lines(text) {
-		line = strings.TrimSpace(line)
-		if key, value, _ := strings.Cut(line, " "); !parse(key, value) {
-			return fmt.Errorf("the output of the host has an invalid line: %.80q", line)
+	for _, fact := range facts {
+		if !parse(fact.Key, strings.TrimSpace(fact.Value)) {
+			return fmt.Errorf("the output of the host has an invalid line: %.80q", fact.Key+" "+fact.Value)
 		}
 	}
 	return nil
@@ -71,7 +69,7 @@ func parseFacts(answer []byte) (Facts, error) {
 		return true
 	})
 	if err == nil && f.BootID == "" {
-		err = errIncomplete
+		err = host.ErrIncomplete
 	}
 	if err != nil {
 		return Facts{Age: UnknownAge}, err

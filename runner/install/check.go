@@ -134,11 +134,12 @@ func (j *Job) checkEncryption(ctx context.Context, kind string) error {
 				continue
 			}
 			if kind == Installer { // otherwise, kexec loses the file
-				res, err := j.Host.Run(ctx, `test -s "$1"`, nil, file)
-				if err != nil {
-					return err
-				} else if res.Code == 0 {
+				_, err := j.Host.Ask(ctx, `test -s "$1"`, nil, file)
+				if err == nil {
 					continue
+				}
+				if host.ExitCode(err) == 0 {
+					return err
 				}
 			}
 			return &Refusal{fmt.Sprintf("disko reads the key of %q from %s, which the installer would not have", volume.Name, file), sendKey(file)}

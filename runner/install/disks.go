@@ -53,12 +53,12 @@ func (j *Job) Disks(ctx context.Context) (disks Disks, err error) {
 		}
 	}
 	err = j.Host.Step(ctx, "install.disks", j.Host.Limits.Command, func(ctx context.Context) error {
-		res, err := j.Host.Run(ctx, disksScript, nil, append([]string{progressFile}, devices...)...)
+		answer, err := j.Host.Ask(ctx, disksScript, nil, append([]string{progressFile}, devices...)...)
 		if err != nil {
 			return err
 		}
-		disks, err = parseDisks(res.Stdout, devices, wipesAll)
-		return withStderr(err, res)
+		disks, err = parseDisks([]byte(answer), devices, wipesAll)
+		return err
 	})
 	return disks, err
 }

@@ -6,14 +6,12 @@ import (
 	"context"
 	_ "embed" // the script
 	"errors"
-	"fmt"
 	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
@@ -59,12 +57,12 @@ var ageScript string
 // Survey returns the facts of a host that is connected.
 func Survey(ctx context.Context, h *host.Host) (f Facts, err error) {
 	err = h.Step(ctx, "install.survey", h.Limits.Command, func(ctx context.Context) error {
-		res, err := h.Run(ctx, "echo boot \"$(\n"+remote.BootIDScript+")\"\n"+ageScript+surveyScript, nil, progressFile)
+		answer, err := h.Ask(ctx, "echo boot \"$(\n"+remote.BootIDScript+")\"\n"+ageScript+surveyScript, nil, progressFile)
 		if err != nil {
 			return err
 		}
-		f, err = parseFacts(res.Stdout)
-		return withStderr(err, res)
+		f, err = parseFacts([]byte(answer))
+		return err
 	})
 	return f, err
 }
@@ -73,14 +71,6 @@ func Survey(ctx context.Context, h *host.Host) (f Facts, err error) {
 func Age(ctx context.Context, conn *remote.Conn) (time.Duration, error) {
 	res, err := conn.Run(ctx, remote.Command{Script: ageScript})
 	return parseAge(strings.TrimPrefix(strings.TrimSpace(string(res.Stdout)), "age ")), err
-}
-
-// withStderr adds the messages of a script to the error about its output.
-func withStderr(err error, res remote.Result) error {
-	if text := host.Tail(res.Stderr, 3); err != nil && text != "" {
-		return fmt.Errorf("%w: %s", err, tfhosts.Printable(text))
-	}
-	return err
 }
 
 // Find logs in to a host and surveys it. Before the installation, the host may have other users than the node, and listen

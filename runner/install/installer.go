@@ -125,10 +125,7 @@ func (j *Job) Reboot(ctx context.Context) error {
 }
 
 func (j *Job) run(ctx context.Context, script string, stdin []byte, args ...string) error {
-	res, err := j.Host.Run(ctx, script, stdin, args...)
-	if err == nil && res.Code != 0 {
-		err = withStderr(fmt.Errorf("exit code %d", res.Code), res)
-	}
+	_, err := j.Host.Ask(ctx, script, stdin, args...)
 	return err
 }
 

@@ -11,4 +11,5 @@ case $(id -u) in
 '') fail "the host has no working id program; install coreutils" ;;
 *) state_dir=${HOME:-/nonexistent}/.local/state/tf-hosts history= ;;
 esac
+# shellcheck disable=SC2034 # for turn.sh
 [ -n "$history" ] && [ -e /nix/var/nix/profiles/system ] || lock_dir=$state_dir/running history=$state_dir/history
