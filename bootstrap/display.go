@@ -235,7 +235,7 @@ func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []t
 func describeEmpty(g *graph, p *proposal.Proposal) tfhosts.Hint {
 	switch {
 	case g.Verb.Name == "reboot":
-		return tfhosts.Say("No host needs a reboot.")
+		return tfhosts.Say("No node needs a reboot.")
 	case g.Verb.Name == "destroy" && p.Scope.IsLimited():
 		return tfhosts.Say("There is nothing to remove.")
 	case g.Verb.Name == "destroy":

@@ -223,8 +223,8 @@ func (m *machineFile) request(name string, hosts fleet.Hosts) (runner.Request, e
 	if node, isNode := m.nodes[name]; isNode {
 		return node.Request()
 	}
-	_, target := m.Steps.Conns.Reach(hostOn(m.Setup.Machines[name], hosts).Logins())
-	return runner.Request{Name: name, Settings: tfhosts.NodeSettings{Limits: m.Setup.Runner.Limits}, Node: tfhosts.Node{
+	pool, target := m.Steps.Conns.Reach(hostOn(m.Setup.Machines[name], hosts).Logins())
+	return runner.Request{Name: name, Dial: pool.Dial, Settings: tfhosts.NodeSettings{Limits: m.Setup.Runner.Limits}, Node: tfhosts.Node{
 		Host: target.Host, Username: target.User, KeyFile: target.KeyFile, HostKey: target.HostKey, SSHOpts: tfhosts.EncodeOptions(target.Options),
 	}}, nil
 }

@@ -42,7 +42,7 @@ func checkNotInCircuit(s *tfhosts.Setup, name string) error {
 		return nil
 	}
 	if in, ok := WrittenHosts(s)[name]; ok {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "such a host has no generations: a reboot step restarts it, and an apply of an earlier commit rolls it back",
+		return tfhosts.WithExit(tfhosts.ExitUsage, "for such a host, use a reboot step to restart it, a plan to compare it, and the address of a step or of its machine to replace that",
 			fmt.Errorf("%q is a host of the circuit %q; this command works only with nodes", name, in))
 	}
 	return nil

@@ -63,7 +63,7 @@ func meet(ctx context.Context, h *host.Host, req Request) (hostKey string, _ err
 	f := failureOf(h, err)
 	switch f.status {
 	case tfhosts.HostKeyChanged:
-		f.hint = `check on the machine's console that it has the host_key of the output "machines", then apply again`
+		f.hint = `check on the machine's console that it has the pinned key; if a circuit has the host_key of an earlier machine, remove that; then apply again`
 	case tfhosts.Unreachable, tfhosts.Timeout:
 		f.status, f.hint = tfhosts.Unreachable, "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
 	}
@@ -113,7 +113,8 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact,
 	}
 	target.RetryRefused, target.NewMachine = true, true
 	refusals := 0
-	err = remote.Redial{While: target.MayBeNew}.Do(ctx, func() (err error) {
+	notice := func(err error) { h.Notice("contact", "waiting for a login to the new machine: "+err.Error()) }
+	err = remote.Redial{While: target.MayBeNew, Notice: notice}.Do(ctx, func() (err error) {
 		target.User = users[refusals%len(users)]
 		c, err = tryLogin(ctx, h, target)
 		if image := target; remote.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find

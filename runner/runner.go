@@ -94,6 +94,8 @@ type Request struct {
 	Origin tfhosts.Origin
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
 	Check func(tfhosts.Observed) error `json:"-"`
+	// Dial replaces Config.Dial, for a machine that only circuits use. It can be nil.
+	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
 	// PinFile is the file of the machines, if the host key of the node comes from there. It is for hints.
 	PinFile string
 }
@@ -106,6 +108,9 @@ func (req Request) remember(m tfhosts.OwnMachine) error {
 }
 
 func (r *Runner) host(req Request) *host.Host {
+	if req.Dial == nil {
+		req.Dial = r.cfg.Dial
+	}
 	entry := tfhosts.HistoryEntry{Origin: req.Origin, OnlyKeys: req.OnlyKeys, OnlyReboot: req.OnlyReboot, Test: req.Settings.Goal == system.Test}
 	if !entry.OnlyKeys && !entry.OnlyReboot && !entry.Test {
 		entry.Identity = req.Node.ConfigIdentity
@@ -113,7 +118,7 @@ func (r *Runner) host(req Request) *host.Host {
 	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		PinFile: req.PinFile, Dial: r.cfg.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
+		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }
 

@@ -146,11 +146,11 @@ func TestOneApplyCreatesAndConfiguresADebianMachine(t *testing.T) {
 	c := newCloudRig(t)
 	c.machines["web"] = &cloudMachine{address: 11, image: "debian"}
 	c.writeGraph()
-	c.writeFile("infra/web.circuit.hcl", fmt.Sprintf(`circuit "web" {
+	c.writeFile("infra/ssh_config", "User root\nIdentityFile "+c.fleet.KeyFile()+"\n")
+	c.writeFile("infra/web.circuit.hcl", `circuit "web" {
   hosts = { web = { address = module.server["web"].host } }
   ssh {
-    user             = "root"
-    private_key_file = %q
+    ssh_config_file = "ssh_config"
   }
   step "hello" {
     file {
@@ -159,7 +159,7 @@ func TestOneApplyCreatesAndConfiguresADebianMachine(t *testing.T) {
     }
   }
 }
-`, c.fleet.KeyFile()))
+`)
 	c.cloud.OnCreate = func(name string) {
 		c.shell(name, `mv /root/.ssh /root/later
 systemd-run --quiet sh -c 'until journalctl -u ssh | grep -q preauth; do sleep 0.2; done; mv /root/later /root/.ssh'`)

@@ -80,6 +80,8 @@ func (p *parser) host(h *HostKey, e hclsyntax.Expression) {
 		if name == NodeSetting {
 			h.Node, _ = literalText(item.ValueExpr)
 			h.NodeRange = rangeOf(item.ValueExpr.Range())
+		} else if name == "ssh_opts" {
+			p.problem(item.KeyExpr.Range(), tfhosts.CircuitWay(name), "host %q: %s is a setting of nodes", h.Key, name)
 		} else if !slices.Contains(HostSettings(), name) && slices.Contains(SSHSettings(), name) {
 			p.problem(item.KeyExpr.Range(), "set it there; it can depend on host.key", "host %q: %s is a setting of the ssh block", h.Key, name)
 			continue

@@ -111,7 +111,8 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 	return conn, err
 }
 
-const pinHint = `If your graph creates this machine, add it to the output "machines", and set "machines" in the setup: tf-hosts then pins the key of the first login`
+const pinHint = `If your graph creates this machine, add it to the output "machines" as NAME = { id = …, host = … }, ` +
+	`and add "machines": "machines.json" to the setup: tf-hosts then pins the key of the first login`
 
 // noteRetries prints one notice for each host that does not answer.
 func (c *Connections) noteRetries(address string, limit time.Duration, err error) {
@@ -203,13 +204,10 @@ func (c *Connections) reach(l login) (*remote.Pool, remote.Target) {
 func (c *Connections) reachLocked(l login) (*remote.Pool, remote.Target) {
 	target := l.target(c.cfg.Home, c.cfg.Dir)
 	target.Untrusted = l.fromState
-	if c.cfg.Node == nil || l.values.Has("ssh_config_file") {
-		return c.pool(l.values.Text("ssh_config_file")), target
-	}
 	node, ok := c.configured.nodeAt(l)
-	if !ok {
+	if !ok || l.values.Has("ssh_config_file") {
 		target.HostKey = cmp.Or(target.HostKey, c.cfg.Machines[c.machineAt(l)].HostKey)
-		return c.pool(""), target
+		return c.pool(l.values.Text("ssh_config_file")), target
 	}
 	if !l.values.Has("user") {
 		target.User = node.Target.User

@@ -84,7 +84,7 @@ func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 		}
 		return k, nil
 	}
-	if k.anyKey = r.target.NewMachine && !k.strict; k.anyKey {
+	if k.anyKey = r.target.NewMachine && !s.StrictHostKeyChecking; k.anyKey {
 		configured, remembered = nil, nil
 	}
 	for _, text := range [][]byte{configured, remembered} {

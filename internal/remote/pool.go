@@ -16,7 +16,8 @@ type Config struct {
 	// KnownHosts is the file in which the pool remembers the keys of hosts that no other
 	// known_hosts file contains. If it is empty, only this pool remembers them.
 	KnownHosts string
-	// OnlyKnownHosts refuses hosts whose key is unknown, as StrictHostKeyChecking=yes does, and jump hosts too.
+	// OnlyKnownHosts refuses hosts whose key is unknown, as StrictHostKeyChecking=yes does, and jump hosts too. Only
+	// Target.NewMachine is accepted.
 	OnlyKnownHosts bool
 	// HostKeyFlag is the flag for the key of an unknown host, for errors. Without one, they name the setting host_key.
 	HostKeyFlag string

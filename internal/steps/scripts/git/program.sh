@@ -123,7 +123,7 @@ conflicts() {
 }
 refuse() {
 	rm .git/tf-hosts.running
-	stop "$1; to discard that, set force = true"
+	stop "$1; unless another step writes it, force = true discards that"
 }
 # prepare refuses a checkout that would lose something.
 prepare() {
