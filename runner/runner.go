@@ -95,7 +95,7 @@ type Request struct {
 	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
 	Check func(tfhosts.Observed) error `json:"-"`
 	// Dial replaces Config.Dial, for a machine that only circuits use. It can be nil.
-	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
+	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error) `json:"-"`
 	// PinFile is the file of the machines, if the host key of the node comes from there. It is for hints.
 	PinFile string
 }

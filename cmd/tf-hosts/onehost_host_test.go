@@ -33,6 +33,7 @@ func TestSlowNodeAndCircuitShareTheLockAndTheHistory(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
+		t.Cleanup(func() { _ = cmd.Process.Kill() }) // after a failure, it would wait forever
 		return said, func() {
 			t.Helper()
 			if err := cmd.Wait(); err != nil {

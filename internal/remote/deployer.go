@@ -10,7 +10,7 @@ import (
 )
 
 // ErrOwnHost means that a host was not rebooted, because this process would end with it.
-var ErrOwnHost = errors.New("tf-hosts runs on this host, and would end before it has saved the state")
+var ErrOwnHost = errors.New("tf-hosts runs on this machine, and would end with it")
 
 // DeployerFunction defines deployer_process, which gets the result of Deployer. It prints the directory of this process in /proc, and
 // fails on another machine. Only root and the user of this process can find it.
