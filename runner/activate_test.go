@@ -100,11 +100,11 @@ func TestAnotherActivationHoldsTheHost(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "locked"})
-	if err := b.host.WriteFile(t.Context(), "/run/hold", remote.LockFunctions+`lock_dir=/run/tf-hosts.lock
+	if err := b.host.WriteFile(t.Context(), "/run/hold", remote.LockFunctions+`lock_dir=/run
 try_lock other system && echo run-of-alice >"$lock_file" && sleep 600`, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	b.shell("setsid sh /run/hold >/dev/null 2>&1 </dev/null & until grep -qs . /run/tf-hosts.lock/*; do sleep 0.1; done")
+	b.shell("setsid sh /run/hold >/dev/null 2>&1 </dev/null & until grep -qs . /run/tf-hosts.lock.*; do sleep 0.1; done")
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 10, Guard: 1}}})
 	b.want(v, tfhosts.Locked, old)
 	if !strings.Contains(v.Sentence, "run-of-alice") {
@@ -160,16 +160,14 @@ func TestSlowHostWithoutSystemd(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
-	c := b.custom("plain", `[ "$1" = check ] && exit 0; ln -sfn @toplevel@ /run/current-system; ln -sfn @toplevel@ /boot/default`)
-	bad := b.custom("bad", `[ "$1" = check ] && exit 0; ln -sfn @toplevel@ /run/current-system; exit 1`)
+	c := b.closure(fleettest.ClosureSpec{Name: "plain"})
 	b.shell("mount -t tmpfs none /run/systemd")
-	good := b.deploy(runner.Request{Built: c.Out})
-	failed := b.deploy(runner.Request{Built: bad.Out})
+	v := b.deploy(runner.Request{Built: c.Out})
 	b.shell("umount /run/systemd")
-	if good.Status != tfhosts.Deployed || good.OldPath != old {
-		t.Errorf("verdict = %+v, want deployed", good)
+	b.want(v, tfhosts.CheckRefused, old)
+	if v.BytesCopied != 0 {
+		t.Errorf("%d bytes were copied before the refusal", v.BytesCopied)
 	}
-	b.want(failed, tfhosts.RolledBack, c.Out)
 }
 
 // The host went back, but sshd stays down. The connection that reports this is an old one.

@@ -240,6 +240,12 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			hint: "install Nix on the host; tf-hosts deploys NixOS systems",
 		}
 	}
+	if err == nil && s.LacksSystemd {
+		err = &failure{
+			status: tfhosts.CheckRefused, err: errors.New("the host does not run systemd, which the activation needs; nothing was changed"),
+			hint: "check the address of the node; tf-hosts deploys NixOS systems",
+		}
+	}
 	v.OldPath, v.NewPath, v.Generation, v.Specialisation = s.Running, s.Running, s.Generation, s.Specialisation
 	return s, err
 }

@@ -43,7 +43,7 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 
 	// A user of the host who could write to the lock of the activations could hold it forever.
 	b.row(t, "a user of the host blocks deploys", func(t *testing.T) {
-		if got := b.shell("setpriv --reuid 65534 --regid 65534 --clear-groups touch /run/tf-hosts.lock/mine || echo refused"); got != "refused" {
+		if got := b.shell("setpriv --reuid 65534 --regid 65534 --clear-groups touch /run/tf-hosts.lock.mine || echo refused"); got != "refused" {
 			t.Errorf("after the deploy, a user of the host can still take the lock: %q", got)
 		}
 		if got := b.shell("stat -c '%a %U %F' /run/tf-hosts /var/log/tf-hosts"); got != "700 root directory\n700 root directory" {

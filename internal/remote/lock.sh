@@ -1,8 +1,8 @@
 # The lock of a host. Activations and steps take it, so that no run changes a host while another one does.
 #
-# The lock is the directory $lock_dir, or $spare_lock_dir if that one cannot be written. Each holder has a file there, with the name
-# BOOT.QUEUE.RUN.PID.START. It creates the file before it looks for others, so two runs never both go on. A file counts only while its
-# process lives. With flock, which some hosts lack, a daemon that a command leaves behind would inherit the lock.
+# Each holder has a file in $lock_dir, or in $spare_lock_dir if that one cannot be written. Its name is
+# tf-hosts.lock.BOOT.QUEUE.RUN.PID.START. A holder creates the file before it looks for others, so two runs never both go on. A file
+# counts only while its process lives. With flock, which some hosts lack, a daemon that a command leaves behind would inherit the lock.
 #
 # The queue says what the holder changes: "system" for an activation, and for example "package" for a step.
 
@@ -35,11 +35,12 @@ may_share() {
 # try_lock takes the lock until the script ends. It returns 1 if other runs hold it, and sets $holders to their process IDs, and $held
 # to the file of one of them. It returns 2 if nobody holds the lock, but it cannot be written.
 try_lock() { # $1 = the run, $2 = its queue, then the patterns of the queues to wait for
-	local run="$1" queue="$2" boot dir file holder pid parent started
+	local run="$1" queue="$2" boot stem dir file holder pid parent started
 	shift 2
 	read -r boot </proc/sys/kernel/random/boot_id
+	stem=tf-hosts.lock.$boot
 	for dir in "$lock_dir" ${spare_lock_dir:+"$spare_lock_dir"}; do
-		lock_prefix=$dir/$boot.$queue.$run
+		lock_prefix=$dir/$stem.$queue.$run
 		if { [ -d "$dir" ] || (umask 077 && mkdir -p "$dir"); } && [ ! -L "$dir" ] && [ -O "$dir" ] && share_lock; then break; fi 2>/dev/null
 		lock_file=
 	done
@@ -47,7 +48,7 @@ try_lock() { # $1 = the run, $2 = its queue, then the patterns of the queues to 
 	holders='' held=''
 	for queue; do
 		# shellcheck disable=SC2231 # a queue is a pattern
-		for file in "$lock_dir/$boot".$queue.* "${spare_lock_dir:-$lock_dir.none}/$boot".$queue.*; do
+		for file in "$lock_dir/$stem".$queue.* "${spare_lock_dir:-$lock_dir.none}/$stem".$queue.*; do
 			if [ -L "$file" ] || [ ! -O "$file" ]; then continue; fi
 			holder=${file%.*}
 			holder=${holder##*.}

@@ -112,7 +112,7 @@
 set -u
 verb=$1 record=$2 reason=${3-the unit ended: ${SERVICE_RESULT:-it was gone}}
 P=/nix/var/nix/profiles/system
-lock_dir=/run/tf-hosts.lock
+lock_dir=/run/ # a switch may mount over any directory below it
 ROOTS=/nix/var/nix/gcroots/tf-hosts
 LEFT=/nix/var/tf-hosts-left-specialisation
 SPARE=/nix/var/tf-hosts-spare RUN_SPARE=/run/tf-hosts-spare

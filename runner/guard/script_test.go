@@ -250,7 +250,7 @@ func TestActivateScript(t *testing.T) {
 		},
 		{name: "boot fails", word: "confirmed", after: "[ $1 != boot ] || exit 1", verdict: "rolled_back making it the boot default failed with exit code 1", has: asBefore},
 		{name: "the profile cannot be set", word: "confirmed", prepare: func(s *stand) { s.write("set-fails", "") }, verdict: "rolled_back the profile could not be set", has: asBefore},
-		{name: "the lock cannot be written", prepare: func(s *stand) { s.write("run/tf-hosts.lock", "") }, verdict: "not_started the host's lock could not be written", has: asBefore},
+		{name: "the lock cannot be written", prepare: func(s *stand) { s.record("run", "no/such/directory") }, verdict: "not_started the host's lock could not be written", has: asBefore},
 		{name: "an inhibitor stops it", before: "[ $1 != test ] || exit 100", verdict: "init_changed", has: asBefore},
 		{name: "an inhibitor, then boot", before: "[ $1 != test ] || exit 100", record: map[string]string{"inhibitor": "boot"}, verdict: "reboot_pending the init interface changed (exit 100)", has: "ran system-7-link new"},
 		{name: "the old system does not come back", prepare: func(s *stand) { s.behaviour("ran", "[ $1 != test ] || exit 5", "") }, verdict: "rollback_failed no confirmation within 1 s", has: "new system-5-link default"},

@@ -77,12 +77,12 @@ func (s *stand) activatedMeanwhile() {
 		s.must(os.Symlink(s.store("new"), s.root+link))
 	}
 	s.holdLock("system")
-	s.write("nix/store/new/sw/bin/sleep", "#!/bin/sh\nrm -f @root@/run/tf-hosts.lock/*\n")
+	s.write("nix/store/new/sw/bin/sleep", "#!/bin/sh\nrm -f @root@/run/tf-hosts.lock.*\n")
 }
 
 // holdLock lets a process of another run hold the lock of the host in a queue, until the test ends.
 func (s *stand) holdLock(queue string) {
-	s.write("hold", remote.LockFunctions+`lock_dir=/run/tf-hosts.lock; try_lock other "$1" && echo && read -r _`)
+	s.write("hold", remote.LockFunctions+`lock_dir=/run/; try_lock other "$1" && echo && read -r _`)
 	cmd := sh(s.root+"/hold", queue)
 	in, err := cmd.StdinPipe()
 	s.must(err)
@@ -129,7 +129,7 @@ func stories() map[string]story {
 		"no boot default":      {path: "test confirm set boot back-boot", word: "confirmed", before: "[ $1 != boot ] || exit 1", result: "rolled_back"},
 		"killed in the commit": {path: "test confirm set boot set boot committed", word: "confirmed", before: killedOnce, verbs: "run settle", result: "deployed"},
 
-		"no lock":                   {prepare: func(s *stand) { s.write("run/tf-hosts.lock", "") }, result: "not_started", kind: Unwritable},
+		"no lock":                   {record: "run=no/such/directory", result: "not_started", kind: Unwritable},
 		"a step runs":               {record: "wait=0", prepare: func(s *stand) { s.holdLock("package") }, result: "locked"},
 		"a step of this run runs":   {path: "test committed", record: "action=test guard=0 run=other", prepare: func(s *stand) { s.holdLock("package") }, result: "deployed"},
 		"a rollback, a step runs":   {path: "test committed", record: "action=test guard=0 rollback=true", prepare: func(s *stand) { s.holdLock("package") }, result: "deployed"},

@@ -66,6 +66,7 @@ observe)
 		[ ! -e "$system/etc/hostname" ] || read -r name <"$system/etc/hostname"
 		say hostname "$name"
 	done
+	[ -d /run/systemd/system ] || say lacks_systemd yes
 	command -v nix-store >/dev/null && say nix yes
 	[ -e "$1" ] && nix-store --check-validity "$1" 2>/dev/null && say complete yes
 	stat -f -c '%a %S %c %d' /nix/store 2>/dev/null | {

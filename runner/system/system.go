@@ -82,6 +82,8 @@ type State struct {
 	// Machine is the processor, as uname prints it.
 	Machine string
 	HasNix  bool
+	// LacksSystemd is set if the host was not booted with systemd.
+	LacksSystemd bool
 	// Activations are the records of earlier activations, for package guard.
 	Activations []string
 
@@ -204,6 +206,8 @@ func parseState(answer host.Answer) (State, error) {
 			s.BootID = value
 		case "machine":
 			s.Machine = value
+		case "lacks_systemd":
+			s.LacksSystemd = true
 		case "nix":
 			s.HasNix = true
 		case "activation":

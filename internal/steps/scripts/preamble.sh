@@ -7,7 +7,7 @@ umask 077
 fail() { printf '%s\n' "$1" >&2; exit 93; }
 # Root never uses the receipts of another login, who could forge them.
 case $(id -u) in
-0) lock_dir=/run/tf-hosts.lock history=/nix/var/tf-hosts-history ;; # those of activations, if the host is a NixOS
+0) lock_dir=/run history=/nix/var/tf-hosts-history ;; # those of activations, if the host is a NixOS
 '') fail "the host has no working id program; install coreutils" ;;
 *) state_dir=${HOME:-/nonexistent}/.local/state/tf-hosts history= ;;
 esac
