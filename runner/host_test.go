@@ -138,7 +138,7 @@ func (b *bed) beginDeploy(system string) <-chan tfhosts.Verdict {
 	cfg := b.cfg
 	cfg.Fault = func(op string) error {
 		if op == "activate.wait" {
-			b.shell("until grep -qs . /run/tf-hosts.lock.*; do sleep 0.1; done")
+			b.shell("until grep -qs . /run/tf-hosts.lock.* || grep -qs ^verdict /run/tf-hosts-run.*/record; do sleep 0.1; done")
 			close(began)
 		}
 		return nil
