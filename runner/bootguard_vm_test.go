@@ -4,6 +4,7 @@ package runner_test
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -166,7 +167,12 @@ func (m machine) survivesTwoBadSystems() {
 }
 
 func (m machine) keepsGoodKernel() {
-	const deadline = 60 // five times as long as the boot takes on an idle machine; the test waits until it has passed
+	// The test waits until the deadline has passed, so it follows the last boot. On an idle machine, that takes 12 seconds.
+	microseconds, err := strconv.Atoi(m.shell("systemctl is-system-running --wait >/dev/null || :; systemctl show --property=FinishTimestampMonotonic --value"))
+	if err != nil {
+		m.t.Fatal(err)
+	}
+	deadline := max(60, 3*microseconds/1e6)
 	m.shell(`echo secret >/root/secret
 		mkdir -p /run/further/extra && cd /run/further && echo further >extra/further
 		find extra | busybox cpio -o -H newc >/boot/further.cpio`)
