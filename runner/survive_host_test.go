@@ -131,7 +131,7 @@ func TestOneRefusedLoginDoesNotGiveUpASwitch(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	_, other := b.hookedSystems()
 	b.write("/root/admit", `until journalctl --boot | grep -q "authenticating user root"; do sleep 0.2; done; mv /root/.ssh/away /root/.ssh/authorized_keys`)
-	b.write("/root/test", `mv /root/.ssh/authorized_keys /root/.ssh/away; systemd-run --quiet sh /root/admit; kill $(pidof sshd-session)`)
+	b.write("/root/test", `mv /root/.ssh/authorized_keys /root/.ssh/away; systemd-run --quiet sh /root/admit; kill $(pidof sshd-session) || :`) // a session may end with its parent
 	b.want(b.deploy(runner.Request{Built: other}), tfhosts.Deployed, other)
 }
 
