@@ -27,8 +27,12 @@ var obstacles = map[string]string{
 	"a late login key": `other_sshd -o AuthorizedKeysFile=none`,
 	"an initrd with another key": `ssh-keygen -q -t ed25519 -N '' -f /run/initrd_key
 other_sshd -f /dev/null -h /run/initrd_key`,
+	// A client that already pauses for long would never reach the limit, so the script adds connections to its account.
 	"a rate limit": `ufw limit 22/tcp && ufw --force enable
-until iptables -L ufw-user-limit -nvx | grep -Eq '^ *[1-9].* REJECT'; do sleep 0.5; done`,
+until iptables -L ufw-user-limit -nvx | grep -Eq '^ *[1-9].* REJECT'; do
+	echo "+$deployer" >/proc/net/xt_recent/DEFAULT || exit
+	sleep 0.5
+done`,
 }
 
 // obstacleRig has the host h, and an obstacle for the next start of its sshd.
@@ -131,7 +135,7 @@ func newObstacleRig(t *testing.T, script string) obstacleRig {
 	r.knowHosts()
 	r.more = map[string]any{"circuits": []string{"circuits"}}
 	r.on("h", `cat >/etc/obstacle <<'END'
-`+obstacleFunctions+script+`
+deployer=`+fleet.Gateway()+"\n"+obstacleFunctions+script+`
 touch /run/obstacle.met
 END
 mkdir -p /etc/systemd/system/ssh.service.d
