@@ -26,6 +26,8 @@ func TestLoadRefusesInvalidInstall(t *testing.T) {
 		`{"command": ["x"], "username": "-oProxyCommand=x"}`:                             ".username",
 		`{"with": "nixos-anywhere", "args": ["-L", "--target-host", "b"]}`:               ".args[1]",
 		`{"with": "nixos-anywhere", "args": ["--force-kexec"]}`:                          ".args[0]",
+		`{"with": "nixos-anywhere", "args": ["--disko-mode", "mount"]}`:                  ".args[0]",
+		`{"with": "nixos-anywhere", "args": ["--env-password"]}`:                         ".args[0]",
 		`{"with": "nixos-anywhere", "args": ["--help"]}`:                                 ".args[0]",
 		`{"with": "nixos-anywhere", "args": ["--disk-encryption-keys", "/tmp/key key"]}`: ".args[0]",
 	} {
