@@ -76,11 +76,11 @@ test-race: ## Run the quick tests with the race detector
 	@tools/deps race
 	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
 
-test-nix: ## Run the tests of internal/nix with the Nix of Debian unstable; needs root
+test-nix: ## Run the tests of internal/nix and runner/transfer with the Nix of Debian unstable; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
 	@# The default build hook is /proc/self/exe, which is the dynamic loader here.
 	bin=$$(tools/nix-unstable) && export PATH="$$bin:$$PATH" NIX_CONFIG='build-hook =' && nix --version && \
-		go test -count=1 -skip '$(SLOW)' $(TESTFLAGS) ./internal/nix
+		go test -count=1 -skip '$(SLOW)' $(TESTFLAGS) ./internal/nix ./runner/transfer
 
 test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in TF_HOSTS_NIXPKGS
 	@tools/deps tests

@@ -56,6 +56,7 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 			continue
 		}
 
+		r.deployer.copyApproved(ctx, stages) // in the background
 		out := r.newRollout(p, stages)
 		for i, stage := range stages {
 			err := out.begin(ctx, i)

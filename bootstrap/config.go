@@ -97,8 +97,8 @@ type Config struct {
 	// Verdicts receives the verdicts of the nodes; nil prints them as a table.
 	Verdicts func(map[string]tfhosts.Verdict)
 	// DeploySlots limits how many deploys run at once, together with other runs that have the same
-	// channel: a deploy sends before it begins, and receives when it has ended. If it is nil, only
-	// -parallelism limits them.
+	// channel: a deploy sends before it begins, and receives when it has ended or only watches its services. If it is nil,
+	// the run has a channel of its own.
 	DeploySlots chan struct{}
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault

@@ -18,6 +18,9 @@ type deployer struct {
 	survey   *survey
 	machines *machineFile
 	report   *schedule.Report
+	copies   *copies
+	// slots has an entry for each host that is being changed.
+	slots chan struct{}
 	// allowed is --allow, and what the user has agreed to since. refused has the verdicts of the nodes that lack consent.
 	allowed proposal.Allowed
 	refused map[string]tfhosts.Verdict
@@ -26,8 +29,13 @@ type deployer struct {
 }
 
 func newDeployer(r *run) *deployer {
+	slots := r.DeploySlots
+	if slots == nil {
+		slots = make(chan struct{}, r.args.parallelism)
+	}
 	return &deployer{
 		graph: r.graph, systems: r.systems, survey: r.survey, machines: r.machines, report: r.report,
+		copies: newCopies(r.args.parallelism), slots: slots,
 		allowed: r.Allow, refused: map[string]tfhosts.Verdict{},
 	}
 }
@@ -63,12 +71,14 @@ func (d *deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	if err != nil {
 		return tfhosts.Verdict{Node: node.Name, Status: tfhosts.Unreachable, Code: tfhosts.Unreachable.ExitCode(), Sentence: err.Error()}
 	}
-	if d.DeploySlots != nil {
-		select {
-		case d.DeploySlots <- struct{}{}:
-			defer func() { <-d.DeploySlots }()
-		case <-ctx.Done():
+	select {
+	case d.slots <- struct{}{}:
+		free := sync.OnceFunc(func() { <-d.slots })
+		defer free()
+		if d.watchesWithoutSlot() {
+			req.Watching = free
 		}
+	case <-ctx.Done():
 	}
 	if ctx.Err() != nil {
 		return droppedVerdict(node.Name)
@@ -84,10 +94,17 @@ func (d *deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	req.Built, req.BuildErr, req.Restored = built.Out, built.Err, d.survey.held[node.Name]
 	d.allowed.AddTo(&req.Settings, node.Name)
 	d.machines.addConsent(&req)
+	req.Copied = d.copies.await(ctx, req)
 	if seen, asked := d.survey.answers[node.Name]; d.Verb.Name == "apply" && (!asked || seen.Status != "") {
 		req.Check = func(seen tfhosts.Observed) error { return d.survey.checkLate(ctx, req, seen, d.allowed) }
 	}
 	return d.Hosts.Deploy(ctx, req)
+}
+
+// watchesWithoutSlot reports whether a host that only watches its services lets the next one begin. Whoever sets a parallelism may count on
+// it for a rolling restart.
+func (g *graph) watchesWithoutSlot() bool {
+	return !g.args.hasParallelism && g.Setup.Runner.Parallelism == 0
 }
 
 // deployKeys deploys only the keys of some nodes.

@@ -218,6 +218,7 @@ func (d *deployer) showRestarts(ctx context.Context, changes []tofu.NodeChange) 
 	if err := d.Fault.At("plan.restarts"); err != nil {
 		return err
 	}
+	d.copyShown(ctx, changes)
 	tfhosts.Each(len(changes), d.Setup.Runner.AtOnce(), func(i int) {
 		c := changes[i]
 		if !c.Deploys || d.systems.built[c.After.ConfigIdentity].Err != nil {

@@ -62,7 +62,7 @@ func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool)
 		_, isBuilt := r.systems.built[identity]
 		isChanged := slices.Contains(covered, name) && deployed[name].Triggers.ConfigIdentity != identity
 		if isChanged && !isBuilt && r.nodes[name].Settings.BuildOn != "target" {
-			r.systems.early.add(identity)
+			r.systems.early.add(identity, r.copyEarly(ctx, name, deployed[name].Triggers.ConfigIdentity))
 		}
 	})
 }
@@ -79,13 +79,15 @@ func (r *run) readAllNodes(ctx context.Context, scope fleet.Scope) error {
 // earlyBuilds builds changed systems while others are evaluated and while OpenTofu plans. It runs one Nix at a time, so
 // that the limit of --max-jobs holds.
 type earlyBuilds struct {
-	add     func(identity string)
+	// add asks for a build. then gets the system if that succeeds. It may be nil, and must not wait.
+	add     func(identity string, then func(system string))
 	cancel  context.CancelFunc
 	working sync.WaitGroup
 
 	mu               sync.Mutex
 	waiting, running []string
 	built            map[string]nix.BuildResult
+	then             map[string][]func(system string)
 }
 
 func newEarlyBuilds(ctx context.Context, hosts Hosts, events tfhosts.Events) *earlyBuilds {
@@ -95,10 +97,13 @@ func newEarlyBuilds(ctx context.Context, hosts Hosts, events tfhosts.Events) *ea
 		}
 	})
 	ctx, cancel := context.WithCancel(ctx)
-	b := &earlyBuilds{cancel: cancel, built: map[string]nix.BuildResult{}}
-	b.add = func(identity string) {
+	b := &earlyBuilds{cancel: cancel, built: map[string]nix.BuildResult{}, then: map[string][]func(string){}}
+	b.add = func(identity string, then func(string)) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
+		if then != nil {
+			b.then[identity] = append(b.then[identity], then)
+		}
 		if b.waiting = append(b.waiting, identity); b.running == nil {
 			b.running, b.waiting = b.waiting, nil
 			first := b.running
@@ -114,6 +119,14 @@ func (b *earlyBuilds) work(ctx context.Context, hosts Hosts, identities []string
 		built, _ := hosts.Build(ctx, identities) // systems.build tries again, and reports the error
 		b.mu.Lock()
 		maps.Copy(b.built, built)
+		for id, result := range b.built {
+			for _, then := range b.then[id] {
+				if result.Err == nil {
+					then(result.Out)
+				}
+			}
+			delete(b.then, id)
+		}
 		b.running, b.waiting = slices.DeleteFunc(b.waiting, func(id string) bool { _, done := b.built[id]; return done }), nil
 		if len(b.running) == 0 || ctx.Err() != nil {
 			b.running = nil

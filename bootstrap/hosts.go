@@ -15,6 +15,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 	"fediversity.eu/tf-hosts/runner/keys"
+	"fediversity.eu/tf-hosts/runner/transfer"
 )
 
 // Hosts does the work on the nodes. NewHosts returns the real one.
@@ -38,6 +39,8 @@ type Hosts interface {
 	ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile
 	// Meet waits until a login to a new machine works, and returns its host key, or the verdict of the node.
 	Meet(ctx context.Context, req runner.Request) (hostKey string, failed *tfhosts.Verdict)
+	// CopyAhead copies a system to its host, for a later Deploy.
+	CopyAhead(ctx context.Context, req runner.Request) runner.Copied
 	// Deploy activates a system. The end of ctx interrupts it, but not an activation that has begun.
 	Deploy(ctx context.Context, req runner.Request) tfhosts.Verdict
 	// Rollback activates a system that is on the host. It calls changing before it changes
@@ -78,20 +81,21 @@ type HostsConfig struct {
 	// Fault is for tests: its error fails the named operation on a node.
 	Fault func(op string) error
 
-	sources *keys.Sources // all groups share them
-	kept    *sync.Map     // and the connections, see host.Config
+	sources *keys.Sources    // all groups share them
+	kept    *sync.Map        // and the connections, see host.Config
+	sender  *transfer.Sender // and what was packed
 }
 
 // NewHosts returns Hosts that builds with Nix and reaches the nodes over SSH.
 func NewHosts(cfg HostsConfig) Hosts {
 	if cfg.sources == nil {
-		cfg.sources, cfg.kept = keys.NewSources(cfg.Dir), &sync.Map{}
+		cfg.sources, cfg.kept, cfg.sender = keys.NewSources(cfg.Dir), &sync.Map{}, transfer.NewSender()
 	}
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshHosts{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
+		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
+		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
 	}
 }
 

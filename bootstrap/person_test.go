@@ -142,7 +142,7 @@ func newPersonRig(t *testing.T, nodes int) *rig {
 		for _, e := range []tfhosts.Event{
 			{Kind: tfhosts.EventStep, Op: "connect"},
 			{Kind: tfhosts.EventStep, Op: "copy"},
-			{Kind: tfhosts.EventBytes, Op: "copy", Done: 12 << 20, Total: 40 << 20},
+			{Kind: tfhosts.EventBytes, Op: "copy", Done: 12 << 20, Total: 40 << 20, Sent: 2 << 20},
 			{Kind: tfhosts.EventStep, Op: "activate.wait"},
 			{Kind: tfhosts.EventNotice, Op: "activate.wait", Message: "starting the following units: nginx.service"},
 			{Kind: tfhosts.EventStep, Op: "activate.confirm"},
@@ -152,7 +152,7 @@ func newPersonRig(t *testing.T, nodes int) *rig {
 		}
 		v := tfhosts.Verdict{
 			Node: req.Name, Status: tfhosts.Deployed, Sentence: "runs the new system", NewPath: req.Built,
-			BytesCopied: 40 << 20, Started: ended.Add(-4 * time.Second), Ended: ended,
+			BytesCopied: 6 << 20, BytesArrived: 40 << 20, Started: ended.Add(-4 * time.Second), Ended: ended,
 		}
 		r.onEvent(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: req.Name, Verdict: &v})
 		return v

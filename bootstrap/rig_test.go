@@ -291,16 +291,17 @@ type modelHosts struct {
 	// identities replaces the default, which returns the config_identity of each node.
 	identities func(set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error)
 
-	names    func(ctx context.Context, expr, submission string) ([]string, error)
-	build    func(ctx context.Context, ids []string) (map[string]nix.BuildResult, error)
-	outputs  func(ids []string) map[string]string
-	closures func(systems []string) (map[string][]nix.Path, error)
-	release  func(paths []string) error
-	deploy   func(ctx context.Context, req runner.Request) tfhosts.Verdict
-	rollback func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict
-	reboot   func(req runner.Request) tfhosts.Verdict
-	observe  func(req runner.Request) tfhosts.Observed
-	forward  func(name string) (state.Forward, error)
+	names     func(ctx context.Context, expr, submission string) ([]string, error)
+	build     func(ctx context.Context, ids []string) (map[string]nix.BuildResult, error)
+	outputs   func(ids []string) map[string]string
+	closures  func(systems []string) (map[string][]nix.Path, error)
+	release   func(paths []string) error
+	copyAhead func(ctx context.Context, req runner.Request) runner.Copied
+	deploy    func(ctx context.Context, req runner.Request) tfhosts.Verdict
+	rollback  func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict
+	reboot    func(req runner.Request) tfhosts.Verdict
+	observe   func(req runner.Request) tfhosts.Observed
+	forward   func(name string) (state.Forward, error)
 	// running has the systems of the hosts that answer, and earlier the ones from before.
 	running, earlier map[string]string
 }
@@ -378,6 +379,13 @@ func (m *modelHosts) Observe(_ context.Context, req runner.Request) tfhosts.Obse
 		return tfhosts.Observed{Node: req.Name}
 	}
 	return m.observe(req)
+}
+
+func (m *modelHosts) CopyAhead(ctx context.Context, req runner.Request) runner.Copied {
+	if m.copyAhead == nil {
+		return runner.Copied{}
+	}
+	return m.copyAhead(ctx, req)
 }
 
 func (*modelHosts) AddUnchanged(context.Context, runner.Request) {}

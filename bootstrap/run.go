@@ -54,6 +54,7 @@ func newRun(g *graph, report *schedule.Report) *run {
 func (r *run) close() error {
 	r.survey.stop()
 	r.systems.stopEarlyBuilds()
+	r.deployer.copies.close()
 	return r.graph.close()
 }
 

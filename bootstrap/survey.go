@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -39,7 +40,9 @@ type survey struct {
 	asking     sync.WaitGroup
 	stopAsking context.CancelFunc
 	askedAt    []byte
-	keys       map[string]nodeKeys // see compareKeys
+	// first has the questions of begin, whose answers can be read while others are still missing.
+	first map[string]*question
+	keys  map[string]nodeKeys // see compareKeys
 	// held are the nodes that stay as a rollback has left them, and strayed the unchanged nodes that run another system.
 	held, strayed map[string]bool
 	// cutOff has the entries that killed runs have left in the histories of steps, by address.
@@ -48,11 +51,17 @@ type survey struct {
 	scope fleet.Scope
 }
 
+// question has the answer of a host when done is closed.
+type question struct {
+	done   chan struct{}
+	answer tfhosts.Observed
+}
+
 func newSurvey(g *graph, s *systems) *survey {
 	return &survey{
 		graph: g, systems: s, stopAsking: func() {},
 		answers: map[string]tfhosts.Observed{}, keys: map[string]nodeKeys{}, held: map[string]bool{}, strayed: map[string]bool{},
-		cutOff: map[string]tfhosts.HistoryEntry{},
+		cutOff: map[string]tfhosts.HistoryEntry{}, first: map[string]*question{},
 	}
 }
 
@@ -72,7 +81,7 @@ func (s *survey) begin(ctx context.Context, scope fleet.Scope) (err error) {
 	if s.args.savedPlan == "" && (s.asksAll() || checksAddress) {
 		ctx, s.stopAsking = context.WithCancel(ctx)
 		covered, _ := scope.Nodes(tfhosts.SortedNames(s.nodes))
-		s.ask(ctx, covered)
+		maps.Copy(s.first, s.ask(ctx, covered))
 	}
 	return nil
 }
@@ -88,12 +97,14 @@ func (s *survey) forget() {
 	s.stop()
 	clear(s.answers)
 	clear(s.keys)
+	clear(s.first)
 }
 
 // ask begins to ask the hosts of these nodes, unless they were asked before.
-func (s *survey) ask(ctx context.Context, names []string) {
+func (s *survey) ask(ctx context.Context, names []string) map[string]*question {
 	s.asking.Wait()
 	var all []runner.Request
+	questions := map[string]*question{}
 	hosts := s.Hosts
 	for _, name := range names {
 		if _, asked := s.answers[name]; asked {
@@ -102,16 +113,20 @@ func (s *survey) ask(ctx context.Context, names []string) {
 		if req, err := s.nodes[name].Request(); err == nil { // a host without an address is checked when it is deployed
 			limits := &req.Settings.Limits
 			limits.Connect, limits.Command = cmp.Or(limits.Connect, askConnectLimit), cmp.Or(limits.Command, askCommandLimit)
-			all = append(all, req)
+			all, questions[name] = append(all, req), &question{done: make(chan struct{})}
 		}
 	}
 	s.asking.Go(func() {
-		seen := make([]tfhosts.Observed, len(all))
-		tfhosts.Each(len(all), s.Setup.Runner.AtOnce(), func(i int) { seen[i] = hosts.Observe(ctx, all[i]) })
-		for i, req := range all {
-			s.answers[req.Name] = seen[i]
+		tfhosts.Each(len(all), s.Setup.Runner.AtOnce(), func(i int) {
+			q := questions[all[i].Name]
+			q.answer = hosts.Observe(ctx, all[i])
+			close(q.done)
+		})
+		for name, q := range questions {
+			s.answers[name] = q.answer
 		}
 	})
+	return questions
 }
 
 // askHosts waits until the hosts of these nodes have answered.

@@ -171,7 +171,7 @@ func (g *graph) applyPlan(ctx context.Context, p *proposal.Proposal, stage provi
 	var stream bytes.Buffer
 	failure := g.tofu.Apply(ctx, workspace.ApplyOptions{
 		Plan: p.Plan.File, Lineage: gjson.GetBytes(g.state.Served(), "lineage").Str, Socket: deploys.path,
-		Flags: g.args.flags, Parallelism: max(g.args.parallelism, len(slices.Concat(stage.Serial...))),
+		Flags: g.args.flags, Parallelism: max(g.args.parallelism, len(slices.Concat(stage.Serial...)), g.provisioners(p)),
 		JSONInto: io.MultiWriter(&stream, cmp.Or[io.Writer](g.jsonInto, io.Discard)),
 	})
 	err = errors.Join(deploys.Close(), g.Fault.At("apply.done")) // waits for deploys that OpenTofu left running
@@ -187,6 +187,19 @@ func (g *graph) applyPlan(ctx context.Context, p *proposal.Proposal, stage provi
 		return progress, tfhosts.WithExit(tfhosts.ExitFailed, staleHint, errStale)
 	}
 	return progress, errors.Join(err, g.explain(ctx, failure))
+}
+
+// maxProvisioners limits the hosts that are changed or watched at once. Each has a process and a connection.
+const maxProvisioners = 128
+
+// provisioners returns how many provisioners OpenTofu has to run at once, so that the next deploy can begin while a host watches its
+// services. The slots limit the deploys, and the provider its steps. Nothing could limit other resources, so many of those rule it out.
+func (g *graph) provisioners(p *proposal.Proposal) int {
+	others := proposal.Where(p.Of(proposal.Resource), func(c proposal.Change) bool { return c.Action != "" })
+	if !g.watchesWithoutSlot() || len(others) > g.args.parallelism {
+		return 0
+	}
+	return min(len(proposal.Where(p.Changes, proposal.Change.Deploys)), maxProvisioners)
 }
 
 // serialSteps returns provider.Stage.Serial: the hosts of steps with serial = true take their turns in the natural order of their keys.

@@ -174,7 +174,8 @@ type arguments struct {
 	// variables are the flags -var and -var-file, which are not in flags.
 	variables []string
 
-	parallelism      int // of an apply
+	parallelism      int  // of an apply
+	hasParallelism   bool // -parallelism was given
 	planParallelism  int
 	rebootsAtOnce    int // 1 without -parallelism: runner.parallelism would take ten hosts down
 	wait             time.Duration
@@ -235,7 +236,7 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 			if err != nil || n < 1 {
 				errs = append(errs, fmt.Errorf("invalid -parallelism %q: must be at least 1", arg.Value))
 			}
-			a.parallelism, a.planParallelism, a.rebootsAtOnce = n, n, n
+			a.parallelism, a.planParallelism, a.rebootsAtOnce, a.hasParallelism = n, n, n, true
 		case arg.Flag == "lock-timeout":
 			wait, err := time.ParseDuration(arg.Value)
 			if err != nil {

@@ -1,10 +1,12 @@
 package runner_test
 
 import (
+	"crypto/rand"
 	"fmt"
 	"os"
 	"os/exec"
 	"sort"
+	"strconv"
 	"testing"
 	"time"
 
@@ -68,4 +70,44 @@ func BenchmarkCopy(b *testing.B) {
 func median(x []float64) float64 {
 	sort.Float64s(x)
 	return x[len(x)/2]
+}
+
+// BenchmarkLargePath copies a path of 1 GB, and then its next version as deltas. The metrics are the most memory that all programs of the copy
+// have had on the host at one time.
+func BenchmarkLargePath(b *testing.B) {
+	bed := newBed(b, fleettest.HostConfig{Delay: 10 * time.Millisecond})
+	program := make([]byte, 1<<30)
+	for i := 0; i < len(program); i += 1 << 20 {
+		_, _ = rand.Read(program[i : i+100_000]) // it never fails
+	}
+	bed.shell(`cat >/tmp/peak <<'END'
+most=0
+while sleep 0.1; do
+	now=$(grep -lsE '^Name:.(nix-store|zstd|dd|cat)$' /proc/[0-9]*/status | xargs -r grep -hs ^VmRSS | awk '{ n += $2 } END { print n + 0 }')
+	[ "$now" -le "$most" ] || echo "$((most = now))" >/tmp/most
+done
+END`)
+	for b.Loop() {
+		for version, metric := range []string{"whole", "delta"} {
+			c := bed.release(fmt.Sprint(version+1), program)
+			bed.shell("systemd-run --unit=peak sh /tmp/peak")
+			v := bed.deploy(runner.Request{Built: c.Out})
+			bed.want(v, tfhosts.Deployed, c.Out)
+			kib, err := strconv.ParseFloat(bed.shell("systemctl stop peak; cat /tmp/most"), 64)
+			if err != nil {
+				b.Fatal(err)
+			}
+			b.ReportMetric(kib/1000, metric+"-host-MB")
+			b.ReportMetric(float64(v.BytesCopied)/1e6, metric+"-sent-MB")
+			b.Cleanup(func() { deleteFromStore(b, c) })
+		}
+	}
+}
+
+// deleteFromStore removes a system of release from this machine, because it is large.
+func deleteFromStore(b *testing.B, c *fleettest.Closure) {
+	const script = `nix-store --delete $(nix-store --query --referrers-closure $(cat "$1/payload"))`
+	if out, err := exec.Command("sh", "-c", script, "sh", c.Out).CombinedOutput(); err != nil {
+		b.Logf("%s stays in the store: %v\n%s", c.Out, err, out)
+	}
 }

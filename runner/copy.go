@@ -3,16 +3,11 @@ package runner
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	_ "embed" // the scripts
 	"errors"
 	"fmt"
-	"io"
-	"slices"
+	"math"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"time"
 
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -20,43 +15,156 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
+	"fediversity.eu/tf-hosts/runner/transfer"
 )
 
-// copySystem makes sure that the host has all of the system, undamaged and on its disk, and returns how many bytes it sent.
-func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State) (sent int64, err error) {
-	if err := cmp.Or(checkProcessor(h, want.Path, before.Machine), checkLocalName(h, before, want.Path)); err != nil {
-		return 0, err
-	}
-	if before.Complete {
-		return 0, r.prepareExisting(ctx, h, want, before)
-	}
-	missing, err := r.findMissing(ctx, h, want)
-	if err != nil {
-		return 0, err
-	}
-	if len(missing) > 0 {
-		if err := h.Step(ctx, "space.check", h.Limits.Command, func(context.Context) error {
-			return checkSpace(h, missing, before)
-		}); err != nil {
-			return 0, err
-		}
-		if err := h.Step(ctx, "copy", h.Limits.Copy, func(ctx context.Context) (err error) {
-			sent, err = r.send(ctx, h, want.Source, missing)
-			return err
-		}); err != nil {
-			return sent, err
-		}
-	}
-	if nix.IsDerivation(want.Source) {
-		if err := r.buildOnHost(ctx, h, want); err != nil {
-			return sent, err
-		}
-	}
-	return sent, syncAndCheck(ctx, h, want, before)
+// Copied is the result of CopyAhead.
+type Copied struct {
+	// Sent and Arrived are for tfhosts.Verdict.BytesCopied and BytesArrived.
+	Sent, Arrived int64
+
+	seconds float64
+	// system is in the store of the host, and cannot be damaged as long as the host has this boot.
+	system, bootID string
+	// timeout is the error of a copy that has used up its time.
+	timeout error
 }
 
-// prepareExisting protects, repairs and checks a system that is in the store of the host. This machine may not have it.
-func (r *Runner) prepareExisting(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+// CopyAhead brings req.Built into the store of the host, and changes nothing that runs or boots there. Pass the result to Deploy, which
+// continues a copy that has failed, and reports why.
+func (r *Runner) CopyAhead(ctx context.Context, req Request) Copied {
+	h := r.host(req)
+	defer h.Keep()
+	defer h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "copy.done"})
+	if h.Connect(ctx) != nil {
+		return Copied{}
+	}
+	want := system.Wanted{Path: req.Built, Source: req.Built}
+	before, err := system.Observe(ctx, h, "observe", want.Path)
+	if err != nil || before.Complete || !before.HasNix || before.CallsItselfInstaller || checkHost(h, want, before) != nil {
+		return Copied{}
+	}
+	var v tfhosts.Verdict
+	err = r.fillStore(ctx, h, want, before, &v)
+	copied := Copied{Sent: v.BytesCopied, Arrived: v.BytesArrived, seconds: h.Seconds["copy"]}
+	if step, ok := errors.AsType[*host.StepError](err); ok && step.Op == "copy" && step.Limit > 0 {
+		copied.timeout = err
+	} else if err == nil {
+		copied.system, copied.bootID = want.Path, before.BootID
+	}
+	return copied
+}
+
+// copySystem makes sure that the host has all of the system, undamaged and on its disk. It adds the bytes to the verdict.
+func (r *Runner) copySystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State, ahead Copied, v *tfhosts.Verdict) error {
+	if err := cmp.Or(checkHost(h, want, before), ahead.timeout); err != nil {
+		return err
+	}
+	isThere := before.Complete && ahead.system == want.Path && ahead.bootID == before.BootID
+	if !isThere {
+		if err := r.fillStore(ctx, h, want, before, v); err != nil {
+			return err
+		}
+	}
+	return syncAndCheck(ctx, h, want, before)
+}
+
+// checkHost refuses a system that is for another host, before anything is sent.
+func checkHost(h *host.Host, want system.Wanted, before system.State) error {
+	return cmp.Or(checkProcessor(h, want.Path, before.Machine), checkLocalName(h, before, want.Path))
+}
+
+// fillStore protects the system on the host, repairs what the host has of it, and adds the rest: the host downloads what its own binary
+// caches have, and gets the other paths from this machine.
+func (r *Runner) fillStore(ctx context.Context, h *host.Host, want system.Wanted, before system.State, v *tfhosts.Verdict) error {
+	if before.Complete {
+		return r.repairExisting(ctx, h, want, before)
+	}
+	var closure []nix.Path
+	var missing []nix.Info
+	ask := func(ctx context.Context) error {
+		paths, err := rootSystem(ctx, h, want.Path, closure)
+		if err == nil {
+			missing, err = r.infosOf(ctx, paths)
+		}
+		return err
+	}
+	if err := h.Step(ctx, "root.link", h.Limits.Command, func(ctx context.Context) (err error) {
+		if closure, err = r.cfg.Nix.Closure(ctx, want.Source); err != nil {
+			return err
+		}
+		return ask(ctx)
+	}); err != nil {
+		return err
+	}
+	// Repair first: Nix cannot import a derivation that needs a damaged one.
+	if _, err := r.repairStore(ctx, h, want, before, neededBy(missing, want.Source), ""); err != nil {
+		return err
+	}
+	wanted := transfer.Size(missing)
+	if len(missing) > 0 {
+		if err := h.Step(ctx, "space.check", h.Limits.Command, func(context.Context) error { return checkSpace(h, missing, before) }); err != nil {
+			return err
+		}
+	}
+	if _, isSilent := r.silentCaches.Load(h.Name); wanted > transfer.Small && h.Settings.Substitutes() && !isSilent {
+		if err := h.Step(ctx, "substitute", h.Limits.Copy, func(ctx context.Context) error {
+			if err := r.substitute(ctx, h, missing); err != nil {
+				return err
+			}
+			return ask(ctx)
+		}); err != nil {
+			return err
+		}
+	}
+	if len(missing) > 0 {
+		c := transfer.Copy{Paths: missing, Unpackers: before.Unpackers, Room: room(before, wanted)}
+		askAgain := func(ctx context.Context) ([]nix.Info, error) {
+			err := ask(ctx)
+			return missing, err
+		}
+		if err := h.Step(ctx, "copy", h.Limits.Copy, func(ctx context.Context) error { return r.send(ctx, h, c, askAgain, v) }); err != nil {
+			return err
+		}
+	}
+	v.BytesArrived += wanted
+	if nix.IsDerivation(want.Source) {
+		return r.buildOnHost(ctx, h, want, before)
+	}
+	return nil
+}
+
+// neededBy returns the other paths that the missing paths of a closure refer to. Together with what they need, those are the rest of it.
+func neededBy(missing []nix.Info, top string) (present []nix.Path) {
+	isMissing, needed := map[string]bool{}, map[string]bool{top: true}
+	for _, p := range missing {
+		isMissing[p.Path.Path] = true
+		for _, ref := range p.References {
+			needed[ref] = true
+		}
+	}
+	for _, path := range tfhosts.SortedNames(needed) {
+		if !isMissing[path] {
+			present = append(present, nix.Path{Path: path})
+		}
+	}
+	return present
+}
+
+// infosOf returns the records of paths that this machine should have.
+func (r *Runner) infosOf(ctx context.Context, paths []nix.Path) ([]nix.Info, error) {
+	if len(paths) == 0 {
+		return nil, nil
+	}
+	infos, err := r.cfg.Nix.Infos(ctx, strings.Fields(string(pathList(paths))))
+	if err == nil && len(infos) != len(paths) {
+		err = errors.New("parts of the system are no longer in the Nix store of this machine")
+	}
+	return infos, err
+}
+
+// repairExisting protects and repairs a system that is in the store of the host. This machine may not have it.
+func (r *Runner) repairExisting(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
 	if err := h.Step(ctx, "root.link", h.Limits.Command, func(ctx context.Context) error {
 		_, err := rootSystem(ctx, h, want.Path, nil)
 		return err
@@ -67,10 +175,8 @@ func (r *Runner) prepareExisting(ctx context.Context, h *host.Host, want system.
 	if nix.IsDerivation(want.Source) {
 		drv = want.Source
 	}
-	if _, err := r.repairStore(ctx, h, want, []nix.Path{{Path: want.Path}}, drv); err != nil {
-		return err
-	}
-	return syncAndCheck(ctx, h, want, before)
+	_, err := r.repairStore(ctx, h, want, before, []nix.Path{{Path: want.Path}}, drv)
+	return err
 }
 
 // syncAndCheck waits until the system is on the disk of the host, and checks it there.
@@ -81,40 +187,6 @@ func syncAndCheck(ctx context.Context, h *host.Host, want system.Wanted, before 
 	return h.Step(ctx, "copy.check", h.Limits.Command, func(ctx context.Context) error {
 		return checkSystem(ctx, h, want, before)
 	})
-}
-
-// findMissing protects the system on the host, repairs what the host has of the closure of want.Source, and returns
-// the other paths. If the settings allow that, the host downloads what its own substituters have.
-func (r *Runner) findMissing(ctx context.Context, h *host.Host, want system.Wanted) (missing []nix.Path, err error) {
-	var closure []nix.Path
-	err = h.Step(ctx, "root.link", h.Limits.Command, func(ctx context.Context) (err error) {
-		if closure, err = r.cfg.Nix.Closure(ctx, want.Source); err != nil {
-			return err
-		}
-		missing, err = rootSystem(ctx, h, want.Path, closure)
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	// Repair first: Nix cannot import a derivation that needs a damaged one.
-	absent := make(map[nix.Path]bool, len(missing))
-	for _, p := range missing {
-		absent[p] = true
-	}
-	present := slices.DeleteFunc(slices.Clone(closure), func(p nix.Path) bool { return absent[p] })
-	_, err = r.repairStore(ctx, h, want, present, "")
-	if s := h.Settings.Substitute; err != nil || len(missing) == 0 || s == nil || !*s {
-		return missing, err
-	}
-	err = h.Step(ctx, "substitute", h.Limits.Copy, func(ctx context.Context) (err error) {
-		if err := substitute(ctx, h, missing); err != nil {
-			return err
-		}
-		missing, err = rootSystem(ctx, h, want.Path, closure)
-		return err
-	})
-	return missing, err
 }
 
 // checkProcessor refuses a system for another kind of processor than the host's, before it is
@@ -138,9 +210,9 @@ func checkProcessor(h *host.Host, path, machine string) error {
 	}
 }
 
-// rootScript protects the system $1 and the running system from the garbage collector, and prints
-// which of the paths on stdin the host does not have. It makes plain links: "nix-store --add-root"
-// would need the system to be there already.
+// rootScript protects the system $1 from the garbage collector, and prints which of the paths on stdin the host does not have. It makes a
+// plain link: "nix-store --add-root" would need the system to be there already. It leaves the roots of an activation alone, because
+// another run may have the lock; see checkScript.
 //
 //go:embed gcroots.sh
 var rootScript string
@@ -183,33 +255,38 @@ func pathList(paths []nix.Path) []byte {
 	return []byte(list.String())
 }
 
-// substitute has the host download what its own substituters have. The Nix of the host does that
-// with its own settings; during a copy, those of this machine would apply. What it cannot
+//go:embed substitute.sh
+var substituteScript string
+
+// substitute has the host download what its own substituters have. The Nix of the host does that with its own settings. What it cannot
 // download is copied afterwards.
-func substitute(ctx context.Context, h *host.Host, missing []nix.Path) error {
-	const script = `xargs -r -n 500 nix-store --realise --ignore-unknown --keep-going >/dev/null`
-	_, err := h.Ask(ctx, script, pathList(missing))
-	if host.ExitCode(err) != 0 {
+func (r *Runner) substitute(ctx context.Context, h *host.Host, missing []nix.Info) error {
+	_, err := h.Ask(ctx, substituteScript, pathList(pathsOf(missing)), missing[0].Path.Path)
+	switch code := host.ExitCode(err); {
+	case code == 3:
+		r.silentCaches.Store(h.Name, true)
+		h.Notice("substitute.skip", `a binary cache of the host does not answer, so all paths come from this machine; "substitute": false skips the attempt`)
+	case code != 0:
 		h.Warn("substitute", "the host could not download all packages from its binary caches; copying the rest: "+err.Error())
-		return nil
+	default:
+		return err
 	}
-	return err
+	return nil
 }
 
-func size(paths []nix.Path) int64 {
-	var n int64
-	for _, p := range paths {
-		n += p.NarSize
+func pathsOf(infos []nix.Info) (paths []nix.Path) {
+	for _, p := range infos {
+		paths = append(paths, p.Path)
 	}
-	return n
+	return paths
 }
 
 func mib(n int64) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
 // checkSpace compares the missing paths with the free space. A file system needs a little more
 // than the bytes: 2 % and 4 KiB for each path are added. Each path has at least one file.
-func checkSpace(h *host.Host, missing []nix.Path, before system.State) error {
-	need := size(missing)*51/50 + 4096*int64(len(missing))
+func checkSpace(h *host.Host, missing []nix.Info, before system.State) error {
+	need := transfer.Size(missing)*51/50 + 4096*int64(len(missing))
 	var err error
 	switch {
 	case before.FreeBytes >= 0 && need > before.FreeBytes:
@@ -226,85 +303,52 @@ func freeSpace(h *host.Host) string {
 	return "free some space: " + h.SSHRoot("nix-collect-garbage --delete-older-than 14d")
 }
 
-// receiveScript serves the host's store on its input and output. It records its process ID and the
-// name of the copy, $1, for stalecopy.sh. The copy also works if that cannot be written.
-//
-//go:embed receive.sh
-var receiveScript string
+// room returns transfer.Copy.Room: half of what is free after a copy of some bytes.
+func room(before system.State, wanted int64) int64 {
+	if before.FreeBytes < 0 {
+		return math.MaxInt64
+	}
+	return (before.FreeBytes - wanted) / 2
+}
 
-//go:embed stalecopy.sh
-var staleCopyScript string
-
-// send copies the closure of a path and returns the number of bytes. It tries again after a lost
-// connection, and once if the garbage collector of the host removed a path in the meantime.
-func (r *Runner) send(ctx context.Context, h *host.Host, path string, missing []nix.Path) (sent int64, err error) {
-	total := size(missing)
-	for retried := false; ; {
-		conn := h.Conn()
-		n, err := r.sendOver(ctx, h, conn, path, func(done int64) {
-			h.Event(tfhosts.Event{Kind: tfhosts.EventBytes, Op: "copy", Done: min(sent+done, total), Total: total})
+// send sends paths until the host has all of them, and adds the bytes to the verdict. It continues with those that are still missing after
+// a lost connection, without deltas if a base is damaged, and once if the garbage collector of the host has removed a path.
+func (r *Runner) send(ctx context.Context, h *host.Host, c transfer.Copy, missing func(context.Context) ([]nix.Info, error), v *tfhosts.Verdict) (err error) {
+	total, sentBefore := transfer.Size(c.Paths), v.BytesCopied
+	if total > transfer.Small && !c.Repair && r.cfg.Sender.CanSendDeltas(c.Unpackers) {
+		if c.Bases, err = transfer.FindBases(ctx, h, r.cfg.Nix, c.Paths); err != nil {
+			return err
+		}
+	}
+	for wasCollected := false; len(c.Paths) > 0; {
+		conn, done := h.Conn(), max(0, total-transfer.Size(c.Paths))
+		sent, failed := r.cfg.Sender.Send(ctx, h, r.cfg.Nix, c, func(p transfer.Progress) {
+			h.Event(tfhosts.Event{Kind: tfhosts.EventBytes, Op: "copy", Done: min(done+p.Done, total), Total: total, Sent: v.BytesCopied - sentBefore + p.Sent})
 		})
-		sent += n
+		v.BytesCopied += sent.Sent
 		switch {
-		case err == nil, ctx.Err() != nil:
-			return sent, err
-		case host.Lost(conn, err):
+		case failed == nil, ctx.Err() != nil:
+			return failed
+		case host.Lost(conn, failed):
 			h.Notice("copy", "the connection was lost; the copy continues when the host can be reached again")
-			if err := h.Reconnect(ctx, conn); err != nil {
-				return sent, err
-			}
-			continue
-		case !retried && errors.Is(err, nix.ErrPathLost):
-			retried = true
+			err = h.Reconnect(ctx, conn)
+		case errors.Is(failed, transfer.ErrBase) && c.Bases != nil:
+			c.Bases = nil
+			h.Warn("copy", failed.Error()+"; sending the rest without them; to look for damage: "+h.SSHRoot("nix-store --verify --check-contents"))
+		case !wasCollected && strings.Contains(failed.Error(), "is not valid"):
+			wasCollected = true
 			h.Notice("copy", "the host removed a path during the copy; copying again")
-			continue
+		default:
+			return copyFailure(ctx, h, failed, c.Paths)
 		}
-		// Nix may fail after a complete copy.
-		if _, invalid := h.Ask(ctx, `nix-store --check-validity "$1"`, nil, path); invalid == nil {
-			return sent, nil
+		if err == nil {
+			c.Paths, err = missing(ctx)
 		}
-		return sent, copyFailure(ctx, h, err, missing)
-	}
-}
-
-// sendOver copies the closure of a path over one connection, and stops an older copy that blocks this one.
-func (r *Runner) sendOver(ctx context.Context, h *host.Host, conn *remote.Conn, path string, progress func(done int64)) (int64, error) {
-	name := rand.Text()
-	var sent atomic.Int64
-	var watch sync.WaitGroup
-	defer watch.Wait()
-	watchCtx, stop := context.WithCancel(ctx)
-	defer stop()
-	watch.Go(func() { endStaleCopy(watchCtx, h, conn, name, &sent) })
-	return r.cfg.Nix.Copy(ctx, nix.CopyRequest{
-		Path: path,
-		Dial: func(ctx context.Context) (io.ReadWriteCloser, error) {
-			return conn.Stream(ctx, host.Command(receiveScript, name))
-		},
-		Progress: func(done int64) {
-			sent.Store(done)
-			progress(done)
-		},
-	})
-}
-
-// endStaleCopy waits until the copy has not moved for 10 to 15 s. Then it stops a copy of an
-// earlier deployer that is still running on the host and may block this one.
-func endStaleCopy(ctx context.Context, h *host.Host, conn *remote.Conn, name string, sent *atomic.Int64) {
-	last := int64(0)
-	for still := 0; still < 3; still++ {
-		if !host.Pause(ctx, 5*time.Second) {
-			return
-		}
-		if now := sent.Load(); now != last {
-			last, still = now, 0
+		if err != nil {
+			return err
 		}
 	}
-	cmd := host.Command(staleCopyScript, name)
-	cmd.Timeout = 2 * time.Minute
-	if res, err := conn.Run(ctx, cmd); err == nil && len(res.Stdout) > 0 {
-		h.Warn("copy", "stopped a leftover copy from an earlier deploy that was blocking this one")
-	}
+	return nil
 }
 
 // deletePartialScript deletes those of the paths on stdin that a failed copy left incomplete.
@@ -313,7 +357,15 @@ func endStaleCopy(ctx context.Context, h *host.Host, conn *remote.Conn, name str
 //go:embed deletepartial.sh
 var deletePartialScript string
 
-func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Path) error {
+func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Info) error {
+	if failed, ok := errors.AsType[*host.ScriptError](err); ok {
+		log := nix.WithoutColours(string(failed.Stderr))
+		_, reason, _ := strings.Cut(log, "error:")
+		err = fmt.Errorf("the host refuses the copy: %s", tfhosts.Printable(host.Tail([]byte(cmp.Or(strings.TrimSpace(reason), err.Error())), 4)))
+	}
+	if errors.Is(err, nix.ErrDamaged) || strings.Contains(err.Error(), "hash mismatch") {
+		return &failure{status: tfhosts.CopyFailed, err: err, hint: "repair the store of this machine: nix-store --verify --check-contents --repair"}
+	}
 	if errors.Is(err, remote.ErrBecome) || !strings.Contains(err.Error(), "No space left on device") {
 		return err
 	}
@@ -326,7 +378,7 @@ func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Pat
 		free = " (" + free + " free)"
 	}
 	f := &failure{status: tfhosts.CopyFailed, err: fmt.Errorf("the host's disk is full%s: %w", free, err), hint: freeSpace(h)}
-	if _, err := h.Ask(ctx, deletePartialScript, pathList(missing)); err != nil {
+	if _, err := h.Ask(ctx, deletePartialScript, pathList(pathsOf(missing))); err != nil {
 		f.err = fmt.Errorf("%w; the incomplete copy could not be removed: %w", f.err, err)
 	}
 	return f
@@ -367,8 +419,8 @@ func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
 
 // buildOnHost builds the system on the host, and reports which packages it changes there. They
 // cannot be compared earlier, because no other machine has the new system.
-func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Wanted) error {
-	if _, err := r.repairStore(ctx, h, want, nil, want.Source); err != nil {
+func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+	if _, err := r.repairStore(ctx, h, want, before, nil, want.Source); err != nil {
 		return err
 	}
 	if err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) error { return r.realise(ctx, h, want.Source) }); err != nil {
@@ -387,8 +439,13 @@ func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Want
 	return nil
 }
 
-// checkScript exits with 0 if the store has all of $1 and it is a NixOS system.
+// checkScript gives the system $1 and the running one the roots of an activation. It exits with 0 if the store has all of $1 and it is a
+// NixOS system.
 const checkScript = `
+roots=/nix/var/nix/gcroots/tf-hosts
+ln -sfn "$1" "$roots/new" || exit 6
+[ ! -e /run/current-system ] || ln -sfn "$(cd -P /run/current-system && pwd -P)" "$roots/old" || exit 6
+[ ! "$roots/copied" -ef "$1" ] || rm -f "$roots/copied"
 nix-store --check-validity "$1" || exit 3
 [ -x "$1/bin/switch-to-configuration" ] || { echo "it has no bin/switch-to-configuration"; exit 4; }
 [ -e "$1/nixos-version" ] || { echo "it has no nixos-version"; exit 4; }
@@ -420,6 +477,8 @@ func checkSystem(ctx context.Context, h *host.Host, want system.Wanted, before s
 		return err
 	case 4:
 		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason), hint: "correct nixos_conf"}
+	case 6:
+		return fmt.Errorf("adding a garbage collector root on the host: %w", err)
 	case 5:
 		return &failure{
 			status: tfhosts.CheckRefused, err: fmt.Errorf("%s; nothing was changed", reason),

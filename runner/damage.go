@@ -5,20 +5,18 @@ import (
 	_ "embed" // the scripts
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
+	"fediversity.eu/tf-hosts/runner/transfer"
 )
 
 var (
 	//go:embed damaged.sh
 	damagedScript string
-	//go:embed repair.sh
-	repairScript string
 	//go:embed sync.sh
 	syncScript string
 )
@@ -29,7 +27,7 @@ func (r *Runner) repairUnbooted(ctx context.Context, h *host.Host, want system.W
 	if !before.Has(want) || before.Running == want.Path && len(before.Pending) == 0 {
 		return false, nil
 	}
-	inStore, err := r.repairStore(ctx, h, want, []nix.Path{{Path: want.Path}}, "")
+	inStore, err := r.repairStore(ctx, h, want, before, []nix.Path{{Path: want.Path}}, "")
 	if err != nil {
 		return false, err
 	}
@@ -40,7 +38,7 @@ func (r *Runner) repairUnbooted(ctx context.Context, h *host.Host, want system.W
 // repairStore repairs the paths that the host has, and what it has for the build of drv, which may be empty. It reports
 // whether any of them were damaged. This machine sends those in the closure of want.Source, and the host downloads or builds
 // the others.
-func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Wanted, paths []nix.Path, drv string) (bool, error) {
+func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Wanted, before system.State, paths []nix.Path, drv string) (bool, error) {
 	var damaged []string
 	err := h.Step(ctx, "copy.verify", h.Limits.Copy, func(ctx context.Context) (err error) {
 		damaged, err = findDamaged(ctx, h, paths, drv)
@@ -49,7 +47,7 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 	if err != nil || len(damaged) == 0 {
 		return false, err
 	}
-	h.Warn("copy.repair", "repairing damaged paths in the host's Nix store, as a power cut leaves them: "+someOf(damaged))
+	h.Warn("copy.repair", "repairing damaged paths in the host's Nix store, as a power cut leaves them: "+tfhosts.SomeOf(damaged))
 	return true, h.Step(ctx, "copy.repair", h.Limits.Copy, func(ctx context.Context) error {
 		offered, err := r.sendable(ctx, want)
 		if err != nil {
@@ -57,7 +55,7 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 		}
 		here, others := choose(offered, damaged)
 		if len(here) > 0 {
-			if err := r.sendAgain(ctx, h, here); err != nil {
+			if err := r.sendAgain(ctx, h, here, before); err != nil {
 				return err
 			}
 		}
@@ -79,7 +77,7 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 		}
 		return &failure{
 			status: tfhosts.CopyFailed, hint: hint, log: tfhosts.LastLines(string(output), 3),
-			err: fmt.Errorf("the host cannot download or build these damaged paths of its Nix store: %s; nothing was activated", someOf(damaged)),
+			err: fmt.Errorf("the host cannot download or build these damaged paths of its Nix store: %s; nothing was activated", tfhosts.SomeOf(damaged)),
 		}
 	})
 }
@@ -95,13 +93,6 @@ func (r *Runner) sendable(ctx context.Context, want system.Wanted) ([]nix.Path, 
 	return r.cfg.Nix.Closure(ctx, want.Source)
 }
 
-func someOf(paths []string) string {
-	if len(paths) > 3 {
-		return fmt.Sprintf("%s and %d more", strings.Join(paths[:3], ", "), len(paths)-3)
-	}
-	return strings.Join(paths, ", ")
-}
-
 // findDamaged returns the store paths that the host claims to be damaged. They can be any paths.
 func findDamaged(ctx context.Context, h *host.Host, paths []nix.Path, drv string) ([]string, error) {
 	answer, err := h.Ask(ctx, damagedScript, pathList(paths), drv)
@@ -115,26 +106,16 @@ func findDamaged(ctx context.Context, h *host.Host, paths []nix.Path, drv string
 }
 
 // sendAgain replaces paths on the host with those of this machine.
-func (r *Runner) sendAgain(ctx context.Context, h *host.Host, chosen []nix.Path) error {
-	paths := strings.Fields(string(pathList(chosen)))
-	in, out := io.Pipe()
-	written := make(chan error, 1)
-	go func() {
-		err := r.cfg.Nix.WriteCache(ctx, out, paths)
-		_ = out.Close() // the host refuses an incomplete path
-		written <- err
-	}()
-	cmd := host.Command(repairScript, paths...)
-	cmd.Input, cmd.Timeout = in, host.Remaining(ctx)
-	_, err := host.AnswerOf(h.Conn().Run(ctx, cmd))
-	_ = in.Close()
+func (r *Runner) sendAgain(ctx context.Context, h *host.Host, chosen []nix.Path, before system.State) error {
+	paths, err := r.infosOf(ctx, chosen)
+	if err == nil {
+		all := func(context.Context) ([]nix.Info, error) { return paths, nil }
+		err = r.send(ctx, h, transfer.Copy{Paths: paths, Unpackers: before.Unpackers, Repair: true}, all, new(tfhosts.Verdict))
+	}
 	if err != nil {
-		err = fmt.Errorf("sending damaged paths again: %w", err)
+		return fmt.Errorf("sending damaged paths again: %w", err)
 	}
-	if writeErr := <-written; err != nil && writeErr != nil {
-		err = fmt.Errorf("%w; %w", err, writeErr)
-	}
-	return err
+	return nil
 }
 
 // syncStore waits until the host's store is on its disk, and reports whether it had to repair a file on the boot partition.
@@ -152,7 +133,7 @@ func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before sys
 			return fmt.Errorf("writing the system to the host's disk: %w", err)
 		}
 		if repaired = files != ""; repaired {
-			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+someOf(files.Words()))
+			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+tfhosts.SomeOf(files.Words()))
 		}
 		return nil
 	})

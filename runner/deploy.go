@@ -26,7 +26,10 @@ import (
 func (r *Runner) Deploy(ctx context.Context, req Request) tfhosts.Verdict {
 	h := r.host(req)
 	defer h.Close()
-	v := tfhosts.Verdict{Node: req.Name, Started: time.Now()}
+	v := tfhosts.Verdict{Node: req.Name, Started: time.Now(), BytesCopied: req.Copied.Sent, BytesArrived: req.Copied.Arrived}
+	if req.Copied.seconds > 0 {
+		h.Seconds["copy"] = req.Copied.seconds
+	}
 	err := r.deploy(ctx, h, req, &v)
 	return finish(ctx, h, v, err)
 }
@@ -66,7 +69,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		return err
 	}
 	if want.Goal == system.DryActivate {
-		return r.dryActivate(ctx, h, want, before, v)
+		return r.dryActivate(ctx, h, want, before, req.Copied, v)
 	}
 	if err := refuseInstaller(ctx, h, want, before); err != nil {
 		return err
@@ -101,11 +104,14 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	} else if err := checkHealth(ctx, h, tfhosts.HealthBefore, v); err != nil {
 		return err
 	}
-	if v.BytesCopied, err = r.copySystem(ctx, h, want, before); err != nil {
+	if err := r.copySystem(ctx, h, want, before, req.Copied, v); err != nil {
 		return err
 	}
 	a := activationOf(h, want, before, len(newKeys) > 0)
 	a.Begun, a.Keys = endTurn, h.Keys
+	if !mayReboot(h, want.Goal) { // otherwise it may go down after the watch
+		a.Watching = req.Watching
+	}
 	return activateOrBoot(ctx, h, a, before, v)
 }
 

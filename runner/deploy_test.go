@@ -24,8 +24,8 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 	if v.OldPath != old || v.NewPath != c.Out || v.Generation != 2 || v.Failed() {
 		t.Errorf("verdict = %+v, want from %s to %s as generation 2", v, old, c.Out)
 	}
-	if v.BytesCopied < 300000 {
-		t.Errorf("BytesCopied = %d, want over 300000", v.BytesCopied)
+	if v.BytesArrived < 300000 || v.BytesCopied == 0 || v.BytesCopied > 30000 {
+		t.Errorf("%d bytes were sent for %d, want a few for over 300000", v.BytesCopied, v.BytesArrived)
 	}
 	if n := b.accepted(); n != 2 {
 		t.Errorf("sshd accepted %d logins, want one for the deploy and one to confirm it", n)

@@ -13,9 +13,9 @@ import (
 )
 
 // dryActivate copies the system to the host, and has it print what an activation would do.
-func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Wanted, before system.State, v *tfhosts.Verdict) (err error) {
+func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Wanted, before system.State, ahead Copied, v *tfhosts.Verdict) error {
 	h.Settings.AllowRename = new(true) // nothing changes, so a warning is enough
-	if v.BytesCopied, err = r.copySystem(ctx, h, want, before); err != nil {
+	if err := r.copySystem(ctx, h, want, before, ahead, v); err != nil {
 		return err
 	}
 	return h.Step(ctx, "activate.dry", h.Limits.Activate, func(ctx context.Context) error {

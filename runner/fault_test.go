@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -181,9 +180,9 @@ func TestSlowVanishedDeployerHoldsAPath(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "vanished"})
-	// This looks like a daemon that waits for data from a deployer that is gone.
+	// This looks like a Nix that waits for data from a deployer that is gone.
 	b.shell(`mkdir -p /run/tf-hosts/copy
-		setsid perl -e 'use Fcntl ":flock"; $0 = "nix-daemon"; open F, ">>", shift; flock F, LOCK_EX; sleep 600' ` + c.Out + `.lock >/dev/null 2>&1 </dev/null &
+		setsid perl -e 'use Fcntl ":flock"; $0 = "nix-store"; open F, ">>", shift; flock F, LOCK_EX; sleep 600' ` + c.Out + `.lock >/dev/null 2>&1 </dev/null &
 		echo gone-deployer >/run/tf-hosts/copy/$!`)
 	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
 }
@@ -220,7 +219,7 @@ func (b *bed) whileCopying(act func() error) (acted func() error) {
 func TestSlowGarbageCollectionDuringTheCopy(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	c := b.closure(fleettest.ClosureSpec{Name: "collected", PayloadPaths: 12, PayloadBytes: 1 << 20})
+	c := b.closure(fleettest.ClosureSpec{Name: "collected", PayloadPaths: 12, PayloadBytes: 1 << 20, PayloadIsRandom: true})
 	payload, err := os.ReadFile(filepath.Join(c.Out, "payload"))
 	if err != nil {
 		t.Fatal(err)
@@ -238,26 +237,6 @@ func TestSlowGarbageCollectionDuringTheCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.want(v, tfhosts.Deployed, c.Out)
-}
-
-// The result depends on what the host has, not on the exit code of nix.
-func TestSlowNixFailsAfterACompleteCopy(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	bin := t.TempDir()
-	for _, name := range []string{"nix", "nix-store", "nix-instantiate"} {
-		path, err := exec.LookPath(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		script := "#!/bin/sh\n" + path + ` "$@" || exit; case " $* " in *" copy "*) echo "error: aborted" >&2; exit 1 ;; esac` + "\n"
-		if err := os.WriteFile(filepath.Join(bin, name), []byte(script), 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	b.cfg.Nix = nix.New(nix.Config{BinDir: bin})
-	c := b.closure(fleettest.ClosureSpec{Name: "aborted"})
-	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
 }
 
 // cutUntilNoticed returns a function for the next deploy. It cuts the network of the host until the deployer has noticed
@@ -287,7 +266,7 @@ func (b *bed) cutUntilNoticed() (cut func() error) {
 func TestConnectionCutDuringTheCopy(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	c := b.closure(fleettest.ClosureSpec{Name: "cutcopy", PayloadPaths: 20, PayloadBytes: 1 << 20})
+	c := b.closure(fleettest.ClosureSpec{Name: "cutcopy", PayloadPaths: 20, PayloadBytes: 1 << 20, PayloadIsRandom: true})
 	cut := b.whileCopying(b.cutUntilNoticed())
 	v := b.deploy(runner.Request{Built: c.Out})
 	if err := cut(); err != nil {

@@ -1,5 +1,4 @@
 roots=/nix/var/nix/gcroots/tf-hosts
 [ -d "$roots" ] || mkdir -p "$roots" || exit 1
-ln -sfn "$1" "$roots/new" || exit 1
-[ ! -e /run/current-system ] || ln -sfn "$(cd -P /run/current-system && pwd -P)" "$roots/old" || exit 1
+ln -sfn "$1" "$roots/copied" || exit 1
 xargs -r -n 500 nix-store --check-validity --print-invalid

@@ -82,7 +82,10 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 			hint:   "list the systems on the host: " + h.SSH("ls -l /nix/var/nix/profiles") + "; or undo the change in your setup, then apply",
 		}
 	}
-	if err := r.prepareExisting(ctx, h, want, before); err != nil {
+	if err := r.repairExisting(ctx, h, want, before); err != nil {
+		return err
+	}
+	if err := syncAndCheck(ctx, h, want, before); err != nil {
 		return err
 	}
 	if err := announceChange(ctx, h, announce); err != nil {

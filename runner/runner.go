@@ -26,6 +26,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
+	"fediversity.eu/tf-hosts/runner/transfer"
 )
 
 // Config configures a Runner. Only Dial is required.
@@ -35,8 +36,10 @@ type Config struct {
 	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
 	// Kept has the connections that Observe and Closure leave open for the next method; see host.Config. It may be nil.
 	Kept *sync.Map
-	// Nix builds and copies. The default runs the programs on PATH.
+	// Nix builds, and reads the store. The default runs the programs on PATH.
 	Nix *nix.Client
+	// Sender packs and sends store paths. Runners that share one pack each path only once. The default is a new one.
+	Sender *transfer.Sender
 	// Dir is the directory of relative paths in nixos_conf.
 	Dir string
 	// Events is called from several goroutines.
@@ -54,6 +57,8 @@ type Runner struct {
 	cfg Config
 	// preparing has one entry for each host that waitForTurn has let in.
 	preparing chan struct{}
+	// silentCaches has the names of the nodes whose binary caches have not answered.
+	silentCaches sync.Map
 }
 
 // New returns a Runner.
@@ -63,6 +68,9 @@ func New(cfg Config) *Runner {
 	}
 	if cfg.Nix == nil {
 		cfg.Nix = nix.New(nix.Config{})
+	}
+	if cfg.Sender == nil {
+		cfg.Sender = transfer.NewSender()
 	}
 	return &Runner{cfg: cfg, preparing: make(chan struct{}, 2*runtime.GOMAXPROCS(0))}
 }
@@ -76,6 +84,10 @@ type Request struct {
 	// Built is the store path of the system. If it is empty, Deploy builds the system, and
 	// Observe compares nothing.
 	Built string
+	// Copied is the result of CopyAhead, if the caller has called that.
+	Copied Copied `json:"-"`
+	// Watching is called when the host runs the new system, and only waits whether its services stay up. It may be nil.
+	Watching func() `json:"-"`
 	// BuildErr is why the caller could not build the system. Deploy then only reports it.
 	BuildErr error
 	// Keys are the keys of the node. Rollback needs them only to bring back those that a reboot removes.

@@ -13,12 +13,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"mvdan.cc/sh/v3/syntax"
+
+	"fediversity.eu/tf-hosts/runner/host"
+
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/health"
-	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
@@ -38,6 +41,11 @@ func TestScriptsForShellcheck(t *testing.T) {
 			t.Fatal(err)
 		}
 		scripts[file] = string(text)
+	}
+	for name, text := range scripts {
+		if got, want := commandsOf(t, host.WithoutComments(text)), commandsOf(t, text); got != want {
+			t.Errorf("%s has a line that begins with # and is not a comment, so hosts would not get it", name)
+		}
 	}
 	// SC2015: A && B || C where C may run after A. SC2034, SC2154, SC2317, SC2329: what another part of a script sets or
 	// uses. SC2153: names that only look misspelt.
@@ -261,4 +269,18 @@ func TestLongLogOfABuildOnTheHost(t *testing.T) {
 			t.Errorf("exit code %d, want %d; %d bytes of output, %d of the log", got, code, stdout.Len(), stderr.Len())
 		}
 	}
+}
+
+// commandsOf returns a script as a shell understands it.
+func commandsOf(t *testing.T, script string) string {
+	t.Helper()
+	var text strings.Builder
+	file, err := syntax.NewParser().Parse(strings.NewReader(script), "")
+	if err == nil {
+		err = syntax.NewPrinter(syntax.Minify(true)).Print(&text, file)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return text.String()
 }

@@ -1,6 +1,8 @@
 package runner_test
 
 import (
+	"net"
+	"slices"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -8,12 +10,12 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-// With substitute = true, paths that the host's own substituter has are not copied.
+// By default, paths that the host's own substituter has are not copied.
 func TestSubstitute(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
-	c := b.closure(fleettest.ClosureSpec{Name: "substitute", PayloadPaths: 3, PayloadBytes: 200_000})
+	c := b.closure(fleettest.ClosureSpec{Name: "substitute", PayloadPaths: 3, PayloadBytes: 200_000, PayloadIsRandom: true})
 	if err := b.host.CopyClosure(t.Context(), c.Out); err != nil {
 		t.Fatal(err)
 	}
@@ -23,18 +25,35 @@ func TestSubstitute(t *testing.T) {
 		printf "substitute = true\nsubstituters = file:///cache?trusted=true\n" >>/etc/nix/nix.conf
 		systemctl stop nix-daemon.service`)
 
-	yes, no := true, false
-	sent := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Substitute: &yes}})
+	sent := b.deploy(runner.Request{Built: c.Out})
 	b.want(sent, tfhosts.Deployed, c.Out)
-	if sent.BytesCopied > 100_000 {
+	if sent.BytesCopied > 100_000 || sent.BytesArrived < 600_000 {
 		t.Errorf("with the host's own cache %d bytes were sent, want hardly any", sent.BytesCopied)
 	}
 
 	// Remove the system, so that everything is missing again.
 	b.forget(old, c.Out)
-	sent = b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Substitute: &no}})
+	sent = b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Substitute: new(false)}})
 	b.want(sent, tfhosts.Deployed, c.Out)
 	if sent.BytesCopied < 600_000 {
 		t.Errorf("without substitution %d bytes were sent, want the whole closure of 600,000", sent.BytesCopied)
+	}
+
+	// This cache takes a connection and never answers, so Nix would wait for 5 minutes.
+	silent, err := net.Listen("tcp", b.fleet.Gateway()+":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	b.shell("echo 'substituters = http://" + silent.Addr().String() + "' >>/etc/nix/nix.conf")
+	once := runner.New(b.cfg)
+	for _, asks := range []bool{true, false} {
+		b.forget(old, c.Out)
+		b.ops()
+		req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Copy: 60}}}
+		b.want(once.Deploy(t.Context(), req), tfhosts.Deployed, c.Out)
+		if ops := b.ops(); slices.Contains(ops, "substitute") != asks {
+			t.Errorf("operations = %v; should ask the caches: %v", ops, asks)
+		}
 	}
 }

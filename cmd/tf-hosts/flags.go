@@ -193,7 +193,7 @@ func rebuildHint(flag string) string {
 	case "sudo", "use-remote-sudo", "ask-sudo-password":
 		return `remove the flag: tf-hosts uses sudo if "username" is not root, and asks for its password`
 	case "use-substitutes", "substitute-on-destination":
-		return `set "substitute": true in the runner settings`
+		return `hosts download from their binary caches unless the runner settings have "substitute": false`
 	case "rollback":
 		return `use "tf-hosts rollback NODE"`
 	case "upgrade", "upgrade-all":

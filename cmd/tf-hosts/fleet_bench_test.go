@@ -25,12 +25,18 @@ type peers struct {
 
 func newPeers(b *testing.B, hosts int) *peers {
 	b.Helper()
+	return newPeersOn(b, fleettest.Hosts(hosts))
+}
+
+func newPeersOn(b *testing.B, configs []fleettest.HostConfig) *peers {
+	b.Helper()
+	hosts := len(configs)
 	fleettest.Require(b)
 	for _, kv := range fleettest.NixEnv() {
 		k, v, _ := strings.Cut(kv, "=")
 		b.Setenv(k, v)
 	}
-	fleet := fleettest.New(b, fleettest.Config{Hosts: fleettest.Hosts(hosts)})
+	fleet := fleettest.New(b, fleettest.Config{Hosts: configs})
 	p := &peers{rig: newRig(b, fleet), binary: buildProgram(b), systems: map[string]*fleettest.Closure{}}
 	p.runner = map[string]any{"parallelism": hosts}
 	for i := range hosts {

@@ -2,11 +2,14 @@ package main
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"crypto/rand"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -229,11 +232,6 @@ func (r *liarRig) record(v *recording) *recording {
 			}
 			return res, err
 		},
-		daemon: func(cmd remote.Command) error {
-			add(cmd, remote.Result{})
-			_, err := r.host.run(ctx, cmd)
-			return err
-		},
 	}
 	server.start(r.t)
 	if res := r.run(v, map[string]*scriptServer{"honest": server}); res.code != 0 {
@@ -242,7 +240,7 @@ func (r *liarRig) record(v *recording) *recording {
 	return v
 }
 
-// realHost answers during a recording, and takes the copies that liars get.
+// realHost answers during a recording.
 type realHost struct {
 	*fleettest.Host
 	pool    *remote.Pool
@@ -394,14 +392,9 @@ func (r *liarRig) walk(t *testing.T, v *recording, liars []*liar) {
 		left := append(liars, honest)
 		for _, l := range left {
 			l.rewind()
-			l.server.answer = func(cmd remote.Command) (remote.Result, error) { return l.answer(v, cmd), nil }
-			l.server.daemon = func(cmd remote.Command) (err error) {
-				if res := l.answer(v, cmd); len(res.Stdout) > 0 {
-					_, err = cmd.Stdout.Write(res.Stdout)
-				} else {
-					_, err = r.host.run(t.Context(), cmd)
-				}
-				return err
+			l.server.answer = func(cmd remote.Command) (remote.Result, error) {
+				_, _ = l.server.received.Write(unpacked(t, cmd)) // it never fails
+				return l.answer(v, cmd), nil
 			}
 			l.server.start(t)
 		}
@@ -418,6 +411,25 @@ func (r *liarRig) walk(t *testing.T, v *recording, liars []*liar) {
 			}
 		}
 	})
+}
+
+// unpacked returns the stream of a small copy, or nothing for another command.
+func unpacked(t *testing.T, cmd remote.Command) []byte {
+	if !strings.Contains(cmd.Script, "nix-store --serve --write") {
+		return nil
+	}
+	frames, err := base64.StdEncoding.DecodeString(string(cmd.Stdin))
+	if header, packed, _ := bytes.Cut(frames, []byte("\n")); err == nil && bytes.HasPrefix(header, []byte("gzip ")) {
+		var r *gzip.Reader
+		if r, err = gzip.NewReader(bytes.NewReader(packed)); err == nil {
+			r.Multistream(false)
+			frames, err = io.ReadAll(r)
+		}
+	}
+	if err != nil || !bytes.Contains(frames, []byte("nix-archive-1")) {
+		t.Errorf("cannot look into a copy: %v", err)
+	}
+	return frames
 }
 
 // meet runs a verb with some liars, and checks what they have achieved.

@@ -23,8 +23,6 @@ import (
 type scriptServer struct {
 	// answer returns the output of a script. Its error cuts the connection, as a reboot does.
 	answer func(cmd remote.Command) (remote.Result, error)
-	// daemon serves the script that runs nix-daemon, which answers while it reads. The command has an Input and a Stdout.
-	daemon func(cmd remote.Command) error
 
 	port    int
 	hostKey string
@@ -119,12 +117,8 @@ func (s *scriptServer) run(command string, in *bufio.Reader, out ssh.Channel) (c
 			return 0, err
 		}
 	}
-	switch {
-	case cmd.Script == "exec /bin/sh\n":
+	if cmd.Script == "exec /bin/sh\n" {
 		return 0, s.persistentShell(in, out)
-	case strings.Contains(cmd.Script, "nix-daemon --stdio"):
-		cmd.Input, cmd.Stdout = in, out
-		return 0, s.daemon(cmd)
 	}
 	if cmd.Stdin, err = io.ReadAll(in); err != nil {
 		return 0, err

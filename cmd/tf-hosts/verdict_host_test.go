@@ -39,7 +39,7 @@ func verdictEvent(t *testing.T, stderr string) (tfhosts.Verdict, string) {
 
 // verdictKeys returns all members that a verdict can have in JSON, except for "tolerated".
 func verdictKeys() []string {
-	return strings.Fields("bytes_copied ended exit_code failed_units generation health hint log new_path node old_path seconds sentence started status unit")
+	return strings.Fields("bytes_arrived bytes_copied ended exit_code failed_units generation health hint log new_path node old_path seconds sentence started status unit")
 }
 
 // The event and verdict.json have every field of a verdict. The same system stays degraded until its
@@ -82,7 +82,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 		Sentence: "the new system runs, but these units failed: bad.service", FailedUnits: []string{"bad.service"},
 		Health: []tfhosts.HealthResult{{Name: "demo", When: "after", OK: true, Tries: 1, Message: fleettest.DemoUnit + " is active"}},
 	}
-	if diff := cmp.Diff(want, first, cmpopts.IgnoreFields(tfhosts.Verdict{}, "Hint", "Log", "Unit", "Seconds", "BytesCopied", "Started", "Ended"),
+	if diff := cmp.Diff(want, first, cmpopts.IgnoreFields(tfhosts.Verdict{}, "Hint", "Log", "Unit", "Seconds", "BytesCopied", "BytesArrived", "Started", "Ended"),
 		cmpopts.IgnoreFields(tfhosts.HealthResult{}, "Seconds")); diff != "" {
 		t.Errorf("verdict (-want +got):\n%s", diff)
 	}
@@ -101,7 +101,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 		}
 	}
 	if !strings.HasPrefix(first.Hint, "ssh ") || !strings.HasSuffix(first.Hint, "'systemctl status bad.service'") ||
-		!strings.HasPrefix(first.Unit, "tf-hosts-prod.app1-") || first.BytesCopied < 50000 || !first.Ended.After(first.Started) {
+		!strings.HasPrefix(first.Unit, "tf-hosts-prod.app1-") || first.BytesArrived < 50000 || !first.Ended.After(first.Started) {
 		t.Errorf("verdict = %+v", first)
 	}
 	if log := strings.Join(first.Log, "\n"); !strings.Contains(log, "bad.service: this unit fails on purpose") {

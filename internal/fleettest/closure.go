@@ -55,6 +55,10 @@ type ClosureSpec struct {
 	// PayloadPaths adds this many store paths, each with PayloadBytes bytes.
 	PayloadPaths int
 	PayloadBytes int
+	// PayloadIsRandom makes those bytes incompressible.
+	PayloadIsRandom bool
+	// Trees adds a store path for each name, with the files of a directory of this machine.
+	Trees map[string]string
 	// Packages adds a store path with PayloadBytes bytes for each of these names, such as
 	// "openssl-3.5.1".
 	Packages []string

@@ -2,10 +2,12 @@ package fleettest
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +26,8 @@ const inFlight = 4096
 type delayLine struct {
 	taps []*os.File
 	wg   sync.WaitGroup
+	// arrived is a logical clock: the latest round trip that has reached the host, and the latest that has come back.
+	arrived [2]atomic.Int64
 }
 
 // startDelay connects two bridges. Each frame takes delay in each direction.
@@ -39,8 +43,8 @@ func startDelay(ctx context.Context, delay time.Duration, bridges, taps [2]strin
 			return nil, errors.Join(err, d.close())
 		}
 	}
-	d.forward(d.taps[0], d.taps[1], delay)
-	d.forward(d.taps[1], d.taps[0], delay)
+	d.forward(0, delay)
+	d.forward(1, delay)
 	return d, nil
 }
 
@@ -64,9 +68,11 @@ func openTap(name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// forward copies frames until one of the interfaces is closed.
-func (d *delayLine) forward(from, to *os.File, delay time.Duration) {
+// forward copies frames until one of the interfaces is closed. Direction 0 leads to the host.
+func (d *delayLine) forward(direction int, delay time.Duration) {
+	from, to := d.taps[direction], d.taps[1-direction]
 	type frame struct {
+		trip int64
 		due  time.Time
 		data []byte
 	}
@@ -79,8 +85,12 @@ func (d *delayLine) forward(from, to *os.File, delay time.Duration) {
 			if err != nil {
 				return
 			}
+			trip := int64(0)
+			if saysSomething(buffer[:n]) {
+				trip = d.arrived[1-direction].Load() + int64(1-direction)
+			}
 			select {
-			case queue <- frame{time.Now().Add(delay), append([]byte(nil), buffer[:n]...)}:
+			case queue <- frame{trip, time.Now().Add(delay), append([]byte(nil), buffer[:n]...)}:
 			default:
 			}
 		}
@@ -88,9 +98,20 @@ func (d *delayLine) forward(from, to *os.File, delay time.Duration) {
 	d.wg.Go(func() {
 		for f := range queue {
 			time.Sleep(time.Until(f.due))
+			d.arrived[direction].Store(max(f.trip, d.arrived[direction].Load()))
 			_, _ = to.Write(f.data) // a link that is down loses the frame
 		}
 	})
+}
+
+// saysSomething reports whether a frame has TCP over IPv4, with data or the flag SYN.
+func saysSomething(frame []byte) bool {
+	const ip, shortest = 10 + 14, 10 + 14 + 20 + 20
+	if len(frame) < shortest || binary.BigEndian.Uint16(frame[ip-2:]) != unix.ETH_P_IP || frame[ip] != 0x45 || frame[ip+9] != unix.IPPROTO_TCP {
+		return false
+	}
+	tcp := frame[ip+20:]
+	return tcp[13]&0x02 != 0 || len(tcp) > 4*int(tcp[12]>>4)
 }
 
 func (d *delayLine) close() error {

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -161,6 +163,20 @@ func (f *Fleet) Host(name string) *Host {
 
 // Gateway returns the address of this machine on the fleet's network.
 func (f *Fleet) Gateway() string { return fmt.Sprintf("10.77.%d.1", f.subnet) }
+
+// SetRate limits the traffic to all hosts together, in bits per second, as the uplink of this machine would. 0 removes the limit.
+func (f *Fleet) SetRate(ctx context.Context, bitsPerSecond int) error {
+	return setRate(ctx, f.bridge, bitsPerSecond)
+}
+
+// Sent returns how many bytes this machine has sent to the hosts so far, with the headers of the packets.
+func (f *Fleet) Sent() (int64, error) {
+	text, err := os.ReadFile(filepath.Join("/sys/class/net", f.bridge, "statistics/tx_bytes"))
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+}
 
 // KeyFile returns the path of the private key that every user of every host accepts.
 func (f *Fleet) KeyFile() string { return filepath.Join(f.dir, "deployer") }

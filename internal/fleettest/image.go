@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	imagePackages = "systemd,systemd-sysv,dbus,openssh-server,iproute2,ca-certificates,sudo,perl"
+	imagePackages = "systemd,systemd-sysv,dbus,openssh-server,iproute2,ca-certificates,sudo,perl,zstd"
 	defaultMirror = "http://deb.debian.org/debian"
 )
 

@@ -118,14 +118,22 @@ func (h *Host) Restore(ctx context.Context) error {
 
 // SetRate limits the traffic to the host, in bits per second. 0 removes the limit.
 func (h *Host) SetRate(ctx context.Context, bitsPerSecond int) error {
+	return setRate(ctx, h.net.Link, bitsPerSecond)
+}
+
+func setRate(ctx context.Context, link string, bitsPerSecond int) error {
 	if bitsPerSecond == 0 {
-		_, err := command(ctx, "tc", "qdisc", "del", "dev", h.net.Link, "root")
+		_, err := command(ctx, "tc", "qdisc", "del", "dev", link, "root")
 		return err
 	}
-	_, err := command(ctx, "tc", "qdisc", "replace", "dev", h.net.Link, "root", "tbf",
+	_, err := command(ctx, "tc", "qdisc", "replace", "dev", link, "root", "tbf",
 		"rate", fmt.Sprintf("%dbit", bitsPerSecond), "burst", "32kb", "latency", "400ms")
 	return err
 }
+
+// RoundTrips returns the length of the longest chain of questions and answers between this machine and a host with a Delay so far. It
+// counts TCP's handshake and segments with data, so it does not depend on the speed of the machine.
+func (h *Host) RoundTrips() int { return int(h.delay.arrived[1].Load()) }
 
 // Reboot restarts the host in an orderly way, and returns when it is up again. A host that restarts
 // by itself also boots again; see WaitBoot.

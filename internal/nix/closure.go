@@ -12,7 +12,7 @@ import (
 // Path is a store path in a closure.
 type Path struct {
 	Path string `json:"path"`
-	// NarSize is the unpacked size in bytes. A copy sends as much.
+	// NarSize is the unpacked size in bytes.
 	NarSize int64 `json:"nar_size"`
 }
 
@@ -120,7 +120,6 @@ func (c *Client) pathInfo(ctx context.Context, args []string) (map[string]referr
 // referrer is a path in the output of "nix path-info".
 type referrer struct {
 	Path       string   `json:"path"`
-	NarHash    string   `json:"narHash"`
 	NarSize    int64    `json:"narSize"`
 	References []string `json:"references"`
 }
@@ -158,7 +157,7 @@ func parsePathInfo(text []byte) (map[string]referrer, error) {
 		if r == nil { // Nix does not know it
 			return nil, fmt.Errorf("path %q is not in the store", path)
 		}
-		info := referrer{Path: path, NarHash: r.NarHash, NarSize: r.NarSize}
+		info := referrer{Path: path, NarSize: r.NarSize}
 		for _, ref := range r.References {
 			info.References = append(info.References, whole(ref))
 		}

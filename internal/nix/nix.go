@@ -1,4 +1,4 @@
-// Package nix runs the Nix command line tools to evaluate, build, compare and copy systems. No
+// Package nix runs the Nix command line tools to evaluate, build, compare and read systems. No
 // other package runs them. It works with Nix 2.8 and newer.
 //
 // It never changes a profile or a host, and never writes the lock file of a flake.

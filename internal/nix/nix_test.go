@@ -277,32 +277,6 @@ func TestBuildOneBrokenDoesNotStopTheOthers(t *testing.T) {
 	wantRoots(t, c, ids["good"], 0)
 }
 
-// daemon starts "nix-daemon --stdio" for another store, as a host would.
-func daemon(ctx context.Context, store string) (io.ReadWriteCloser, error) {
-	cmd := exec.CommandContext(ctx, "nix-daemon", "--stdio")
-	cmd.Env = append(os.Environ(), "NIX_REMOTE=local?root="+store)
-	in, err := cmd.StdinPipe()
-	if err != nil {
-		return nil, err
-	}
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	return &process{in, out, cmd}, cmd.Start()
-}
-
-type process struct {
-	io.WriteCloser
-	io.Reader
-	cmd *exec.Cmd
-}
-
-func (p *process) Close() error {
-	_ = p.WriteCloser.Close()
-	return p.cmd.Wait()
-}
-
 // buildSystem builds a system of two paths in the store of this machine.
 func buildSystem(t *testing.T, c *Client) (id, out string, closure []Path) {
 	t.Helper()
@@ -323,109 +297,52 @@ func buildSystem(t *testing.T, c *Client) (id, out string, closure []Path) {
 	return id, built[id].Out, closure
 }
 
-func TestCopyToAnotherStore(t *testing.T) {
+// Nix is the reference for its own protocol.
+func TestInfosAndDumpAgreeWithNixStore(t *testing.T) {
 	t.Parallel()
-	c := client(t)
-	ctx := context.Background()
-	id, out, closure := buildSystem(t, c)
-	store := t.TempDir()
-	var last int64
-	for _, path := range []string{out, id} {
-		n, err := c.Copy(ctx, CopyRequest{
-			Path:     path,
-			Dial:     func(ctx context.Context) (io.ReadWriteCloser, error) { return daemon(ctx, store) },
-			Progress: func(done int64) { last = done },
+	c, ctx := client(t), t.Context()
+	id, out, _ := buildSystem(t, c)
+	infos, err := c.Infos(ctx, []string{out, hash + "absent"})
+	if err != nil || len(infos) != 1 {
+		t.Fatalf("Infos() = %v, %v, want one", infos, err)
+	}
+	ask := func(args ...string) string {
+		said, err := c.run(ctx, "nix-store", append(args, out)...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return said
+	}
+	nar := ask("--dump")
+	want := Info{
+		Path: Path{Path: out, NarSize: int64(len(nar))}, Deriver: id,
+		NarHash: strings.TrimSpace(ask("--query", "--hash")), References: strings.Fields(ask("--query", "--references")),
+	}
+	if diff := cmp.Diff(want, infos[0]); diff != "" {
+		t.Errorf("Infos (-want +got):\n%s", diff)
+	}
+	// The other sizes are those of a store whose files have changed.
+	for extra, wantErr := range map[int]error{0: nil, 8: ErrDamaged, -8: ErrDamaged} {
+		got := make([]byte, 2*len(nar)+extra)
+		err := c.Dump(ctx, []Info{want, want}, func(nars io.Reader) error {
+			_, err := io.ReadFull(nars, got)
+			return err
 		})
-		if err != nil || n == 0 || last != n {
-			t.Fatalf("Copy() = %d, %v, progress %d", n, err, last)
+		if !errors.Is(err, wantErr) || extra == 0 && string(got) != nar+nar {
+			t.Errorf("Dump() of %+d bytes = %v, want %v and the NARs", extra, err, wantErr)
 		}
-	}
-	for _, p := range append(closure, Path{Path: id}) {
-		if _, err := os.Stat(filepath.Join(store, p.Path)); err != nil {
-			t.Errorf("closure is incomplete: %v", err)
-		}
-	}
-}
-
-// collector deletes a path of a store when its client names another path for the second time: the
-// client first asks for a path, and then sends it.
-type collector struct {
-	io.ReadWriteCloser
-	name    string
-	collect func()
-	seen    int
-}
-
-func (c *collector) Write(b []byte) (int, error) {
-	if strings.Contains(string(b), c.name) {
-		if c.seen++; c.seen == 2 {
-			c.collect()
-		}
-	}
-	return c.ReadWriteCloser.Write(b)
-}
-
-func TestPathIsCollectedDuringTheCopy(t *testing.T) {
-	t.Parallel()
-	c := client(t)
-	ctx := t.Context()
-	_, out, closure := buildSystem(t, c)
-	dep := closure[0].Path
-	if dep == out {
-		dep = closure[1].Path
-	}
-	store := t.TempDir()
-	plain := func(ctx context.Context) (io.ReadWriteCloser, error) { return daemon(ctx, store) }
-	if _, err := c.Copy(ctx, CopyRequest{Path: dep, Dial: plain}); err != nil {
-		t.Fatal(err)
-	}
-	_, err := c.Copy(ctx, CopyRequest{Path: out, Dial: func(ctx context.Context) (io.ReadWriteCloser, error) {
-		d, err := daemon(ctx, store)
-		return &collector{ReadWriteCloser: d, name: filepath.Base(out), collect: func() {
-			if said, err := exec.Command("nix-store", "--store", "local?root="+store, "--delete", dep).CombinedOutput(); err != nil {
-				t.Errorf("deleting %s: %v\n%s", dep, err, said)
-			}
-		}}, err
-	}})
-	if !errors.Is(err, ErrPathLost) {
-		t.Errorf("Copy() = %v, want ErrPathLost", err)
-	}
-	if _, err := c.Copy(ctx, CopyRequest{Path: out, Dial: plain}); err != nil {
-		t.Errorf("the second Copy() = %v", err)
-	}
-	for _, p := range closure {
-		if _, err := os.Stat(filepath.Join(store, p.Path)); err != nil {
-			t.Errorf("closure is incomplete: %v", err)
-		}
-	}
-}
-
-func TestCopySaysWhyTheHostDidNotAnswer(t *testing.T) {
-	t.Parallel()
-	c := client(t)
-	ctx := context.Background()
-	dir := t.TempDir()
-	writeFile(t, dir, "system.nix", systemNix)
-	id, err := c.Identity(ctx, dir, "system.nix", "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	refused := errors.New("sudo: a password is required")
-	_, err = c.Copy(ctx, CopyRequest{Path: id, Dial: func(context.Context) (io.ReadWriteCloser, error) { return nil, refused }})
-	if !errors.Is(err, refused) {
-		t.Errorf("Copy() = %v, want the reason of the dial", err)
 	}
 }
 
 func TestCommandLines(t *testing.T) {
 	c := New(Config{BinDir: "/b", Options: []string{"--option", "sandbox", "false"}})
-	got := c.copyArgv("/run/s", "/nix/store/x")
+	got := c.argv("nix", "path-info", "/nix/store/x")
 	want := []string{
 		"/b/nix", "--extra-experimental-features", "nix-command flakes", "--option", "sandbox", "false",
-		"copy", "--to", "unix:///run/s", "--no-check-sigs", "/nix/store/x",
+		"path-info", "/nix/store/x",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("copyArgv (-want +got):\n%s", diff)
+		t.Errorf("argv (-want +got):\n%s", diff)
 	}
 	_, err := New(Config{BinDir: t.TempDir()}).Build(context.Background(), []string{"/nix/store/00000000000000000000000000000000-x"})
 	if !errors.Is(err, ErrNotInstalled) {

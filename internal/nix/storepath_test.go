@@ -2,7 +2,6 @@ package nix
 
 import (
 	"errors"
-	"io"
 	"strings"
 	"testing"
 )
@@ -11,11 +10,10 @@ func TestOnlyStorePathsReachNix(t *testing.T) {
 	ctx := t.Context()
 	c := New(Config{BinDir: t.TempDir()}) // so each call of Nix fails with ErrNotInstalled
 	calls := map[string]func(word string) error{
-		"Valid":      func(word string) error { _, err := c.Valid(ctx, []string{hash + "a", word}); return err },
-		"Closure":    func(word string) error { _, err := c.Closure(ctx, word); return err },
-		"Output":     func(word string) error { _, err := c.Output(ctx, word); return err },
-		"Copy":       func(word string) error { _, err := c.Copy(ctx, CopyRequest{Path: word}); return err },
-		"WriteCache": func(word string) error { return c.WriteCache(ctx, io.Discard, []string{word}) },
+		"Valid":   func(word string) error { _, err := c.Valid(ctx, []string{hash + "a", word}); return err },
+		"Closure": func(word string) error { _, err := c.Closure(ctx, word); return err },
+		"Output":  func(word string) error { _, err := c.Output(ctx, word); return err },
+		"Infos":   func(word string) error { _, err := c.Infos(ctx, []string{word}); return err },
 	}
 	for word, isPath := range map[string]bool{
 		hash + "gtk+3-3.24_1.drv": true, hash + "a?b=c": true, hash + strings.Repeat("a", 211): true,

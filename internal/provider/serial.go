@@ -114,7 +114,7 @@ func (o *serialOrder) enter(ctx context.Context, planned object, kind *steps.Typ
 func (o *serialOrder) await(ctx context.Context, me turn) (leave func(), err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.queues) == 0 {
+	if o.limit == 0 {
 		return func() {}, nil
 	}
 	o.waiting[me]++

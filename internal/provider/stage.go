@@ -44,9 +44,9 @@ type Stage struct {
 	// For those in Later, Verify does not wait.
 	Postponed, Later []map[string]any
 	// Serial is the order of the serial steps. Each queue has the attributes of the instances of one step. An instance waits for the
-	// earlier ones, so the parallelism of OpenTofu must be at least the number of all instances. To make up for that, at most
-	// AtOnce steps run at once.
+	// earlier ones, so the parallelism of OpenTofu must be at least the number of all instances.
 	Serial [][]map[string]any
+	// AtOnce limits the steps that run at once, unless it is 0. OpenTofu may have a higher limit, for those who only wait.
 	AtOnce int
 }
 

@@ -314,14 +314,14 @@ func TestUserWithoutAPasswdEntry(t *testing.T) {
 
 func TestCheckOptions(t *testing.T) {
 	err := CheckOptions([]string{
-		"Port=22", "port = 22", "ProxyJump=a,b", "StrictHostKeyChecking=accept-new", "Compression=no", "LogLevel=ERROR", "BatchMode=yes",
+		"Port=22", "port = 22", "ProxyJump=a,b", "StrictHostKeyChecking=accept-new", "Compression=yes", "LogLevel=ERROR", "BatchMode=yes",
 		"ForwardAgent=no", "UserKnownHostsFile=/dev/null", "Ciphers=aes128-ctr", "HostKeyAlgorithms=+ssh-rsa", "ConnectTimeout=1m", "IdentitiesOnly=yes",
 	})
 	if err != nil {
 		t.Fatalf("CheckOptions = %v", err)
 	}
 	bad := []string{
-		"Port=x", "User=me", "StrictHostKeyChecking=no", "Compression=yes", "ForwardX11=yes", "LocalForward=1 x:2", "Prot=22", "-oPort=22",
+		"Port=x", "User=me", "StrictHostKeyChecking=no", "ForwardX11=yes", "LocalForward=1 x:2", "Prot=22", "-oPort=22",
 		"Host=x", "ProxyJump=-x", "ProxyJump=a b", "Ciphers=3des-nope", "ConnectTimeout=soon", "ProxyCommand=nc %x", "Port", "", "Port=22\nHost x",
 		"HostName=-x", "HostName=a b", "HostName=a\x01", "Port=22 23", "Port=22\r", "ProxyJump=a, b",
 	}

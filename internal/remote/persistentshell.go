@@ -15,8 +15,8 @@ import (
 )
 
 // maxShellStdin limits the standard input of a command in the persistent shell. There it is part of
-// the program, which bash reads byte by byte.
-const maxShellStdin = 16 << 10
+// the program, which bash reads byte by byte. At this size, that takes about as long as a session of its own.
+const maxShellStdin = 256 << 10
 
 // persistentShell is a /bin/sh on the host that runs one command after the other. It needs a
 // session and sudo once, and Run needs them for each command.

@@ -108,13 +108,15 @@ func splitWords(value string) []string {
 func (o option) canBeIgnored() bool {
 	value := strings.ToLower(o.words[0])
 	switch o.key {
-	case "addkeystoagent", "canonicalizehostname", "compression", "controlmaster", "controlpersist", "forwardx11",
+	case "addkeystoagent", "canonicalizehostname", "controlmaster", "controlpersist", "forwardx11",
 		"forwardx11trusted", "gssapiauthentication", "hostbasedauthentication", "kbdinteractiveauthentication",
 		"nohostauthenticationforlocalhost", "passwordauthentication", "permitlocalcommand", "requesttty", "updatehostkeys",
 		"verifyhostkeydns":
 		return value == "no"
 	case "batchmode", "clearallforwardings":
 		return value == "yes"
+	case "compression": // copies are compressed where that helps
+		return true
 	case "controlpath":
 		return value == "none"
 	case "preferredauthentications":

@@ -270,7 +270,7 @@ func (p *Printer) isInTables(e tfhosts.Event) bool {
 	case tfhosts.EventDiff:
 		return e.Op == "plan" // others are about systems that their hosts have built
 	case tfhosts.EventStep:
-		return true
+		return e.Op != "activate.watch" // a log would have no reason for the pause
 	case tfhosts.EventVerdict: // the log of a job that is killed must show which nodes have finished
 		return p.progress.w != nil
 	case tfhosts.EventNotice:

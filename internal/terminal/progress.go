@@ -55,9 +55,12 @@ type running struct {
 	doing, note string
 	// began is the time of the first operation, opBegan that of the current one.
 	began, opBegan time.Time
-	// copied and total are in bytes, rate in bytes per second.
+	// copied and total are unpacked bytes. rate is that of the link in bytes per second, and left the time that the rest will take.
 	copied, total int64
 	rate          float64
+	left          time.Duration
+	// before is what had been copied at opBegan.
+	before tfhosts.Event
 }
 
 // event follows the event of a node. It returns true if the live lines show everything about it.
@@ -66,7 +69,7 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 	switch {
 	case e.Node == "":
 		return false
-	case e.Op == "contact.done": // no verdict may follow
+	case e.Op == "contact.done", e.Op == "copy.done": // no verdict may follow
 		delete(p.nodes, e.Node)
 	case e.Kind == tfhosts.EventStep:
 		now := p.now()
@@ -77,12 +80,18 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 		if n.op != e.Op {
 			n.op, n.doing, n.note, n.opBegan = e.Op, doing(e.Op), "", now
 		}
+		if e.Op == "activate.watch" {
+			_, n.doing, _ = strings.Cut(e.Message, "; ")
+		}
 	case e.Kind == tfhosts.EventBytes:
-		if known {
-			n.copied, n.total = e.Done, e.Total
-			if seconds := p.now().Sub(n.opBegan).Seconds(); seconds > 0 {
-				n.rate = float64(n.copied) / seconds
-			}
+		if !known { // a table has cleared the line of a copy that runs ahead
+			n = &running{op: e.Op, doing: doing(e.Op), began: p.now(), opBegan: p.now(), before: e}
+			p.nodes[e.Node] = n
+		}
+		n.copied, n.total = e.Done, e.Total
+		if spent, done := p.now().Sub(n.opBegan), e.Done-n.before.Done; spent > 0 && done > 0 {
+			n.rate = float64(e.Sent-n.before.Sent) / spent.Seconds()
+			n.left = time.Duration(float64(spent) * float64(e.Total-e.Done) / float64(done))
 		}
 		return true
 	case e.Kind == tfhosts.EventVerdict && known:
@@ -192,17 +201,25 @@ func (p *progress) lines() []string {
 // storeHash matches the part of a store path that no person reads.
 var storeHash = regexp.MustCompile(`/nix/store/[0-9a-z]{32}-`)
 
-// text describes an operation as in "copying 12 of 300 MiB, 4.0 MiB/s, 12s".
+// text describes an operation as in "copying 12 of 300 MiB, 4.0 MiB/s, 48s left".
 func (n *running) text(now time.Time) string {
 	text := n.doing
 	if n.total > 0 && n.op == "copy" {
-		text += fmt.Sprintf(" %s, %s/s", share(n.copied, n.total), humanize.IBytes(uint64(n.rate)))
+		text += " " + n.copyText()
+	} else {
+		text += ", " + now.Sub(n.began).Truncate(time.Second).String()
 	}
-	text += ", " + now.Sub(n.began).Truncate(time.Second).String()
 	if n.note != "" {
 		text += ": " + storeHash.ReplaceAllLiteralString(n.note, "")
 	}
 	return text
+}
+
+func (n *running) copyText() string {
+	if n.rate == 0 {
+		return share(n.copied, n.total)
+	}
+	return fmt.Sprintf("%s, %s/s, %s left", share(n.copied, n.total), humanize.IBytes(uint64(n.rate)), n.left.Round(time.Second))
 }
 
 // share returns a part of a number of bytes, as in "12 of 40 MiB".
@@ -230,7 +247,7 @@ func doing(op string) string {
 	first, _, _ := strings.Cut(op, ".")
 	words := map[string]string{
 		"build": "building", "connect": "connecting", "observe": "connecting", "status": "connecting", "record": "connecting",
-		"root": "copying", "substitute": "copying", "space": "copying", "copy": "copying",
+		"root": "copying", "substitute": "downloading", "space": "copying", "copy": "copying",
 		"activate": "activating", "health": "checking", "verify": "confirming", "units": "confirming",
 		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting", "history": "confirming",
 		"contact": "waiting for its machine", "install": "installing",
@@ -239,7 +256,7 @@ func doing(op string) string {
 }
 
 // heartbeat returns all running deploys, sorted by node, as in
-// "prod.app1 copy 12 MiB of 300 MiB 4.0 MiB/s, 12s". Without deploys, it returns what the run does.
+// "prod.app1 copy 12 of 300 MiB, 4.0 MiB/s, 48s left". Without deploys, it returns what the run does.
 func (p *progress) heartbeat() string {
 	if len(p.nodes) == 0 && p.run != nil && !p.asking {
 		return p.run.text(p.now())
@@ -249,9 +266,10 @@ func (p *progress) heartbeat() string {
 		n := p.nodes[name]
 		text := name + " " + n.op
 		if n.total > 0 && n.op == "copy" {
-			text += fmt.Sprintf(" %s of %s %s/s", humanize.IBytes(uint64(n.copied)), humanize.IBytes(uint64(n.total)), humanize.IBytes(uint64(n.rate)))
+			all = append(all, text+" "+n.copyText())
+		} else {
+			all = append(all, text+", "+p.now().Sub(n.began).Truncate(time.Second).String())
 		}
-		all = append(all, text+", "+p.now().Sub(n.began).Truncate(time.Second).String())
 	}
 	return strings.Join(all, "; ")
 }

@@ -55,7 +55,7 @@ func TestHeartbeatWithoutATerminal(t *testing.T) {
 	p.Event(step("prod.b", "connect"))
 	p.Event(step("prod.a", "copy"))
 	seconds = 3
-	p.Event(tfhosts.Event{Kind: tfhosts.EventBytes, Node: "prod.a", Op: "copy", Done: 3 << 20, Total: 6 << 20})
+	p.Event(tfhosts.Event{Kind: tfhosts.EventBytes, Node: "prod.a", Op: "copy", Done: 3 << 20, Total: 9 << 20, Sent: 300 << 10})
 	ticks <- begin
 	waitFor(t, func() bool { return strings.Contains(stderr.String(), "still running") })
 	p.Event(verdict("prod.a"))

@@ -25,7 +25,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	hasSteps := slices.ContainsFunc(names, func(name string) bool { return all[name].Steps != nil })
 	rows := [][]cell{cells(dim, "NODE", "RESULT", "TIME")}
 	if hasNodes || !hasSteps {
-		rows[0] = append(rows[0], cells(dim, "COPIED", "SYSTEM", "GEN")...)
+		rows[0] = append(rows[0], cells(dim, "SENT", "ARRIVED", "SYSTEM", "GEN")...)
 	}
 	if hasSteps {
 		rows[0] = slices.Concat(cells(dim, "HOST"), rows[0][1:], cells(dim, "STEPS", "HANDLERS"))
@@ -43,7 +43,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		}
 		row := []cell{{name, bold}, {v.Result(), colour}, {v.Ended.Sub(v.Started).Round(time.Second).String(), ""}}
 		if hasNodes {
-			row = append(row, cells("", copied(v), orDash(versionOf(v.NewPath)), generationWord(v.Generation, v.NewPath != "" && v.Status != tfhosts.RebootPending))...)
+			row = append(row, cells("", sizeOrDash(v.BytesCopied), sizeOrDash(v.BytesArrived), orDash(versionOf(v.NewPath)), generationWord(v.Generation, v.NewPath != "" && v.Status != tfhosts.RebootPending))...)
 		}
 		if count := cmp.Or(v.Steps, &tfhosts.StepCount{}); hasSteps {
 			row = append(row, cells("", doneOf(count.StepsDone, count.Steps), doneOf(count.HandlersDone, count.Handlers))...)
@@ -92,9 +92,9 @@ func (t Tables) explain(v tfhosts.Verdict) []string {
 	return lines
 }
 
-func copied(v tfhosts.Verdict) string {
-	if v.BytesCopied == 0 {
+func sizeOrDash(bytes int64) string {
+	if bytes == 0 {
 		return "-"
 	}
-	return humanize.IBytes(uint64(v.BytesCopied))
+	return humanize.IBytes(uint64(bytes))
 }

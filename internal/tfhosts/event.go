@@ -1,6 +1,7 @@
 package tfhosts
 
 import (
+	"fmt"
 	"strings"
 	"time"
 	"unicode"
@@ -9,7 +10,7 @@ import (
 // Kinds of Event.
 const (
 	EventStep      = "step"      // an operation has begun
-	EventBytes     = "bytes"     // progress of a copy; done and total have the bytes
+	EventBytes     = "bytes"     // progress of a copy; done, total and sent have the bytes
 	EventVerdict   = "verdict"   // a node is finished; verdict has the result
 	EventPhase     = "phase"     // a phase of the run has begun; op has its name
 	EventNotice    = "notice"    // information
@@ -36,9 +37,11 @@ type Event struct {
 	Message string `json:"message,omitempty"`
 	// Hint is printed as the end of Message.
 	Hint Hint `json:"-"`
-	// Done and Total count the bytes of a copy, or the systems of an evaluation.
-	Done    int64    `json:"done,omitempty"`
-	Total   int64    `json:"total,omitempty"`
+	// Done and Total count the unpacked bytes of a copy, or the systems of an evaluation.
+	Done  int64 `json:"done,omitempty"`
+	Total int64 `json:"total,omitempty"`
+	// Sent counts the bytes that a copy has needed for Done, which are fewer if it is compressed.
+	Sent    int64    `json:"sent,omitempty"`
 	Verdict *Verdict `json:"verdict,omitempty"`
 	Diff    *Diff    `json:"diff,omitempty"`
 }
@@ -120,4 +123,12 @@ func (f Events) Notice(message string) { f.Send(Event{Kind: EventNotice, Message
 // Warn reports something that the operator should act on.
 func (f Events) Warn(op, message string, hint ...Advice) {
 	f.Send(Event{Kind: EventWarning, Op: op, Message: message, Hint: hint})
+}
+
+// SomeOf lists the first three names, and how many follow.
+func SomeOf(names []string) string {
+	if len(names) > 3 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:3], ", "), len(names)-3)
+	}
+	return strings.Join(names, ", ")
 }

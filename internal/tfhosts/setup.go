@@ -219,3 +219,6 @@ type Limits struct {
 	BootGuard    int `json:"boot_guard,omitempty"`    // a system that boots on trial waits for the login, default 300
 	FirstContact int `json:"first_contact,omitempty"` // a login to a new machine works, default 600
 }
+
+// Substitutes reports whether a host downloads from its own binary caches, which is the default.
+func (s NodeSettings) Substitutes() bool { return s.Substitute == nil || *s.Substitute }

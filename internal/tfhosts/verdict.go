@@ -144,10 +144,13 @@ type Verdict struct {
 	Unit string `json:"unit,omitempty"`
 	// Seconds has the duration of each step: build, connect, observe, copy, check, activate,
 	// confirm, health, verify, reboot, install.
-	Seconds     map[string]float64 `json:"seconds,omitempty"`
-	BytesCopied int64              `json:"bytes_copied,omitempty"`
-	Started     time.Time          `json:"started,omitzero"`
-	Ended       time.Time          `json:"ended,omitzero"`
+	Seconds map[string]float64 `json:"seconds,omitempty"`
+	// BytesCopied is what this machine has sent of the system, after compression.
+	BytesCopied int64 `json:"bytes_copied,omitempty"`
+	// BytesArrived is the unpacked size of the store paths that the host has got, from this machine or from its binary caches.
+	BytesArrived int64     `json:"bytes_arrived,omitempty"`
+	Started      time.Time `json:"started,omitzero"`
+	Ended        time.Time `json:"ended,omitzero"`
 }
 
 // Failed reports whether the node counts as failed.

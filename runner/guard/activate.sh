@@ -79,6 +79,7 @@
 #                                               name of the one that the host ran or booted by default
 #   oldbase                                     the old system, or its parent if it is a specialisation
 #   phase                                       how far the activation has come
+#   watching crashing                           the seconds and the services of the watch; the first of them that have crashed
 #   code failed_new                             exit code of the switch, and units that failed with it
 #   verdict kind                                the result: WORD REASON; the kind of the reason
 #
@@ -712,6 +713,14 @@ deployer_survives() {
 		return 0
 	fi
 	return 1
+}
+
+# on_watch lets the deployer show what watch_units waits for.
+on_watch() {
+	[ -z "$watching" ] || { [ -z "$crashing" ] && [ -n "$3" ]; } || return 0
+	[ -n "$watching" ] || note watching "$1 $2"
+	[ -z "$3" ] || note crashing "$3"
+	notify
 }
 
 # activated checks the host after a switch with the exit code 0 or 4. It fails if the host rolled back, because the new

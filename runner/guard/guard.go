@@ -53,6 +53,8 @@ type Activation struct {
 	Earlier []string
 	// Begun is called when the host has started the activation.
 	Begun func()
+	// Watching is called when the host begins to watch the services of the new system. It may be nil.
+	Watching func()
 }
 
 // Outcome is how an activation ended.
@@ -105,6 +107,9 @@ type Outcome struct {
 	boot   string // remote.Conn.BootID, during a trial boot
 	phase  string // the last one in the record; see activate.sh
 	logged int    // the lines of the log that were read
+
+	watching, crashing string // the keys of the record; see activate.sh
+	onWatch            func() // Activation.Watching
 }
 
 // Kind is a code with which activate.sh classifies the reason for a result.
@@ -217,6 +222,8 @@ func activateScript() []byte {
 		remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions + activateBody)
 }
 
+func sentProgram() []byte { return []byte(host.WithoutComments(string(activateScript()))) }
+
 // start starts the activation on the host.
 func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	var o Outcome
@@ -232,7 +239,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	}
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
-		_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+startBody, activateScript(), h.ID,
+		_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+startBody, sentProgram(), h.ID,
 			"new "+a.Path, "action "+a.Goal, "policy "+a.OnDegraded, "inhibitor "+a.OnInhibitor,
 			"run "+h.RunID, "who "+h.RunID+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
@@ -256,7 +263,7 @@ func lockWait(l host.Limits) time.Duration { return l.Command + l.Guard }
 // wait waits for an activation to end. If the host waits for a confirmation, wait confirms the new
 // system or makes the host roll back.
 func wait(ctx context.Context, h *host.Host, record string, a Activation, check func(context.Context) error) (Outcome, error) {
-	o, l := Outcome{Record: record}, h.Limits
+	o, l := Outcome{Record: record, onWatch: a.Watching}, h.Limits
 	// Two locks, the checks, the switch, its units, and a rollback with two more switches.
 	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Units + l.Steady + 2*l.Connect
 	if err := o.await(ctx, h, "activate.wait", limit, "confirm", &a); err != nil {
@@ -389,7 +396,7 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 
 // launch runs a verb of activate.sh in a new unit, unless the host is shutting down. If the unit cannot start, the next poll shows that.
 func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (stopping bool, _ error) {
-	_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+settleBody, activateScript(), o.Record, verb)
+	_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+settleBody, sentProgram(), o.Record, verb)
 	if code := host.ExitCode(err); code != 0 {
 		return code == 75, nil
 	}
@@ -399,7 +406,15 @@ func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (stoppi
 // poll reads the progress of the activation from the host. If nothing has changed, it waits a few
 // seconds.
 func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
-	answer, err := h.Ask(ctx, system.RecordFunctions+"boot_id() (\n"+remote.BootIDScript+")\n"+waitBody, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID)
+	known := ""
+	if o.watching != "" {
+		known += "w"
+	}
+	if o.crashing != "" {
+		known += "c"
+	}
+	script := system.RecordFunctions + "boot_id() (\n" + remote.BootIDScript + ")\n" + waitBody
+	answer, err := h.Ask(ctx, script, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID, known)
 	if err != nil {
 		return err
 	}
@@ -411,8 +426,28 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 	for _, line := range news.Log[len(o.Log):] {
 		h.Notice("activate.wait", line)
 	}
+	o.showWatch(h, news)
 	*o = news
 	return nil
+}
+
+// showWatch reports what is new about the watch of services.
+func (o Outcome) showWatch(h *host.Host, news Outcome) {
+	if news.state != "alive" {
+		return
+	}
+	if o.watching == "" && news.watching != "" {
+		seconds, services, _ := strings.Cut(news.watching, " ")
+		message := fmt.Sprintf("runs the new system; watching %s for %.5s s", tfhosts.SomeOf(strings.Fields(services)), seconds)
+		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "activate.watch", Message: message})
+		if o.onWatch != nil {
+			o.onWatch()
+		}
+	}
+	if o.crashing == "" && news.crashing != "" {
+		h.Warn("activate.watch", fmt.Sprintf("crashed since the switch: %s; a service counts as failed unless it stays up from a start within %s s",
+			tfhosts.SomeOf(strings.Fields(news.crashing)), host.Seconds(h.Limits.Units)))
+	}
 }
 
 // forgetOldLog limits the log, because a host can add to it with each answer until the time is up.
@@ -430,6 +465,10 @@ func (o Outcome) with(answer host.Answer) (Outcome, error) {
 			o.state = value
 		case "phase":
 			o.phase = value
+		case "watching":
+			o.watching = value
+		case "crashing":
+			o.crashing = value
 		case "old":
 			if nix.IsStorePath(value) {
 				o.Old = value

@@ -6,6 +6,7 @@
 # $3 = how many lines of the log are known already
 # $4 = the phase to wait for, or nothing
 # $5 = the name of the deploy that waits
+# $6 = what it knows about the watch of services: nothing, "w" for its beginning, or "wc" for that and a crash
 
 say() { printf '%s %s\n' "$1" "$2"; }
 
@@ -31,10 +32,13 @@ while :; do
 		esac
 	fi
 	[ "$state" = alive ] && [ "${now%.*}" -lt "$end" ] && [ "$phase" != "${4:-none}" ] || break
+	[ "${watching:+w}${crashing:+c}" = "${6-}" ] || break
 	await 3
 done
 say state "$state"
 [ -z "$phase" ] || say phase "$phase"
+[ -z "$watching" ] || say watching "$watching"
+[ -z "$crashing" ] || say crashing "$crashing"
 if [ -n "$fallback" ]; then
 	say fallback "$fallback"
 	say boot "$(boot_id)"

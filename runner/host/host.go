@@ -33,8 +33,8 @@ type Config struct {
 	RunID string
 	// Dial opens a connection, as remote.Pool.Dial does.
 	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
-	// Kept has an open connection for each name of a node, from Keep until Connect. Their pool closes those that are left. It may
-	// be nil.
+	// Kept has an open connection for each name of a node, from Keep until Close. Several Hosts may use it at once. Their pool closes
+	// those that are left. It may be nil.
 	Kept *sync.Map
 	// Check is runner.Request.Check.
 	Check func(tfhosts.Observed) error
@@ -110,7 +110,7 @@ func (h *Host) ConnectTo(ctx context.Context, target remote.Target) error {
 // open returns the kept connection if it still leads to the target, and otherwise a new one.
 func (h *Host) open(ctx context.Context, target remote.Target) (*remote.Conn, error) {
 	if h.Kept != nil {
-		kept, _ := h.Kept.LoadAndDelete(h.Name)
+		kept, _ := h.Kept.Load(h.Name)
 		if conn, ok := kept.(*remote.Conn); ok && conn.Err() == nil && reflect.DeepEqual(conn.Target(), target) {
 			return conn, nil
 		}
@@ -206,7 +206,19 @@ export PATH
 
 // Command returns a command that runs a script as root, with the tools of NixOS on its PATH.
 func Command(script string, args ...string) remote.Command {
-	return remote.Command{Script: findTools + script, Args: args, Become: true}
+	return remote.Command{Script: findTools + WithoutComments(script), Args: args, Become: true}
+}
+
+// WithoutComments returns a script without the comments that begin in the first column. They are a third of what a deploy would send.
+// Indented ones stay, because here-documents have some.
+func WithoutComments(script string) string {
+	var code strings.Builder
+	for line := range strings.Lines(script) {
+		if line[0] != '#' || strings.HasPrefix(line, "#!") {
+			code.WriteString(line)
+		}
+	}
+	return code.String()
 }
 
 // WithConn calls do with the connection, and again with a new one if that is lost.

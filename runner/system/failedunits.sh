@@ -165,29 +165,43 @@ scan_units() {
 	done
 }
 
+# on_watch is called while watch_units waits, with the seconds that are left, the services that it waits for, and those among them that
+# have crashed. activate.sh replaces it.
+on_watch() { :; }
+
 # watch_units waits until it is clear whether the services that have started since the uptime $began stay up, except those in
-# $failed_before. They have $units seconds to start, and then have to run for $steady seconds. It ends with scan_units.
+# $failed_before. They have $units seconds to start, and then have to run for $steady seconds. With the $policy "rollback", the first
+# unit that has failed for good decides. It ends with scan_units.
 watch_units() {
 	clock
-	end=$((now + units))
-	while clock && scan_units '*.service'; do
-		due=$now
-		# shellcheck disable=SC2086 # three words for each unit
+	end=$((now + units)) watched=''
+	# shellcheck disable=SC2086 # one argument for each unit
+	while clock && if [ -n "$watched" ]; then scan_units $watched; else scan_units '*.service'; fi; do
+		due=$now scanned=$watched watched='' crashed='' decided=''
 		set -- $judged
 		while [ $# != 0 ]; do
 			next=0
-			if [ "$3" = never ] || among "$1" "$failed_before"; then
+			if among "$1" "$failed_before"; then
 				:
+			elif [ "$3" = never ]; then
+				[ "${policy-}" != rollback ] || decided=yes
 			elif [ "$3" != soon ] && [ "$3" -ge "$began" ] && [ "$3" -le "$end" ] && [ $(($3 + steady)) -gt "$now" ]; then
-				next=$(($3 + steady)) # systemd counts the crashes until then
+				next=$(($3 + steady))
 			elif [ "$now" -lt "$end" ] && { [ "$3" = soon ] || [ "$2" = failed ]; }; then
 				next=$((now + 1))
 			fi
 			[ "$next" -le "$due" ] || due=$next
+			[ "$next" = 0 ] || watched="$watched${watched:+ }$1"
+			[ "$next" = 0 ] || [ "$2" = well ] || crashed="$crashed${crashed:+ }$1"
 			shift 3
 		done
-		[ "$due" -gt "$now" ] || return 0
-		sleep $((due - now))
+		[ -z "$decided" ] || watched=''
+		if [ -n "$watched" ]; then
+			on_watch $((due - now)) "$watched" "$crashed"
+			sleep $((due - now < 3 ? due - now : 3))
+		elif [ -z "$scanned" ]; then # otherwise, only a look at all services can end the watch
+			return 0
+		fi
 	done
 	return 1
 }

@@ -36,7 +36,7 @@ func TestWatchOfUnits(t *testing.T) {
 		{"a failed service", "", "", "0", "100 web.service"},
 		{"a failed reload", "SubState=running ReloadResult=exit-code", "", never, "100 web.service"},
 		{"a service that stays up", justStarted, "", never, "115"},
-		{"a service that fails during the watch", justStarted, "", "110", "115 web.service"},
+		{"a service that fails during the watch", justStarted, "", "110", "112 web.service"},
 		{"a service that waits for its restart", "Restart=always SubState=auto-restart Result=exit-code", "", never, "130 web.service"},
 		{"a crash loop between two crashes", restarted, "1.0" + failure + "2.0" + restart + "62.0" + failure + "80.0" + restart, never, "130 web.service"},
 		{"a crash loop that has ended", restarted, "70.0" + failure + "76.0" + restart + "78.0" + failure + "80.0" + restart, never, "100"},
@@ -51,5 +51,22 @@ func TestWatchOfUnits(t *testing.T) {
 				t.Errorf("the watch has ended with %q, %v, want %q", got, err, row.want)
 			}
 		})
+	}
+}
+
+// The service crashes 3 s after each start. The watch says so at once, and ends when no start can count any more.
+func TestWatchOfACrashLoop(t *testing.T) {
+	const loop = `
+systemctl() {
+	[ "$1" = show ] || return 0
+	printf '%s\n' Id=web.service Restart=always SubState=running NRestarts=$(((uptime - 100) / 3)) \
+		ActiveEnterTimestampMonotonic=$((uptime - (uptime - 100) % 3))000000
+}
+journalctl() { [ "$uptime" -lt 103 ] || printf '%s\n' "$((uptime - 3)).0 Failed with result" "$((uptime - 3)).0 Scheduled restart job,"; }
+on_watch() { [ -z "$3" ] || reported=${reported:-$uptime}; }
+watch_units && echo "$reported $uptime $failed"`
+	out, err := exec.Command("sh", "-c", FailedUnits+fakeSystemd+loop, "sh", "", "", "9999").CombinedOutput()
+	if got, want := strings.TrimSpace(string(out)), "103 133 web.service"; err != nil || got != want {
+		t.Errorf("reported, ended and failed: %q, %v, want %q", got, err, want)
 	}
 }

@@ -68,6 +68,7 @@ observe)
 	done
 	[ -d /run/systemd/system ] || say lacks_systemd yes
 	command -v nix-store >/dev/null && say nix yes
+	for program in zstd gzip; do ! command -v "$program" >/dev/null || say unpacker "$program"; done
 	[ -e "$1" ] && nix-store --check-validity "$1" 2>/dev/null && say complete yes
 	stat -f -c '%a %S %c %d' /nix/store 2>/dev/null | {
 		read -r blocks size inodes left && say free $((blocks * size)) &&

@@ -15,7 +15,7 @@ load_record() {
 	new='' action='' policy='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
 	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
-	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict=''
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
 	# shellcheck disable=SC2034 # for wait.sh
 	kind=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi

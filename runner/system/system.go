@@ -82,6 +82,8 @@ type State struct {
 	// Machine is the processor, as uname prints it.
 	Machine string
 	HasNix  bool
+	// Unpackers is for transfer.Copy.
+	Unpackers []string
 	// LacksSystemd is set if the host was not booted with systemd.
 	LacksSystemd bool
 	// Activations are the records of earlier activations, for package guard.
@@ -210,6 +212,8 @@ func parseState(answer host.Answer) (State, error) {
 			s.LacksSystemd = true
 		case "nix":
 			s.HasNix = true
+		case "unpacker":
+			s.Unpackers = append(s.Unpackers, value)
 		case "activation":
 			s.Activations = append(s.Activations, value)
 		case "since":

@@ -62,7 +62,7 @@ func applyPicture() *picture {
 	p.box(plain, 210, 395, 170, 60, "relay:", "journal, checks, retries")
 	p.box(plain, 450, 395, 170, 60, "connection pool:", "one per host")
 	p.box(area, 690, 16, 198, 250, "a node")
-	p.box(remote, 706, 60, 166, 50, "nix-daemon: the closure")
+	p.box(remote, 706, 60, 166, 50, "nix-store: the closure")
 	p.box(remote, 706, 130, 166, 50, "a unit: the activation")
 	p.box(remote, 706, 200, 166, 50, "profile, boot default")
 	p.box(area, 690, 330, 198, 160, "the backend")

@@ -1,0 +1,364 @@
+package transfer
+
+import (
+	"bytes"
+	"compress/gzip"
+	"context"
+	"crypto/rand"
+	_ "embed" // the script
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"fediversity.eu/tf-hosts/internal/lines"
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/runner/host"
+)
+
+// Small is the size up to which a copy is part of a command, which takes one round trip. A session of its own would take four. Neither
+// deltas nor a binary cache could save as much time as the questions about them take.
+const Small = 512 << 10
+
+// ErrBase means that the host cannot apply a delta, because the base is damaged there or the disk is full.
+var ErrBase = errors.New("the host cannot use its older paths for deltas")
+
+// Progress is how far a copy has come, in bytes: Sent over the link, and Done of the unpacked paths.
+type Progress struct{ Sent, Done int64 }
+
+// Send sends a copy over the current connection of a host, and calls progress twice a second. The result is also valid with an error. The
+// paths that have arrived then stay on the host.
+func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Copy, progress func(Progress)) (Progress, error) {
+	args := []string{c.receiver().function, h.ID}
+	if c.Repair {
+		for _, p := range inOrder(c.Paths) { // Nix can repair derivations only in this order
+			args = append(args, p.Path.Path)
+		}
+	}
+	conn, out := h.Conn(), newLink(Size(c.Paths))
+	watchCtx, stop := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() { watch(watchCtx, h, conn, out, progress) })
+	var err error
+	if Size(c.Paths) <= Small {
+		err = sendSmall(ctx, conn, store, c, out, args)
+	} else {
+		err = s.sendLarge(ctx, conn, store, c, out, args)
+	}
+	stop()
+	watching.Wait()
+	return out.progress(), err
+}
+
+// sendSmall sends one frame in the persistent shell.
+func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
+	var stream, text bytes.Buffer
+	to, paths := c.receiver(), inOrder(c.Paths)
+	err := store.Dump(ctx, paths, func(nars io.Reader) error {
+		part, _ := to.stream(paths, nars)
+		_, err := stream.ReadFrom(io.MultiReader(bytes.NewReader(to.begin), part, bytes.NewReader(to.end)))
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	f, packed := frame{kind: kindRaw, unpacked: int64(stream.Len())}, &stream
+	if slices.Contains(c.Unpackers, kindGzip) {
+		f.kind, packed = kindGzip, new(bytes.Buffer)
+		w := gzip.NewWriter(packed)
+		_, _ = w.Write(stream.Bytes()) // a buffer takes everything
+		_ = w.Close()
+	}
+	encoder := base64.NewEncoder(base64.StdEncoding, &text)
+	out.to, f.size = encoder, int64(packed.Len())
+	if err := errors.Join(out.send(f, packed), out.sendBytes(kindEnd, nil), encoder.Close()); err != nil {
+		return err
+	}
+	cmd := host.Command("base64 -d | {\n"+unpackScript+"}", args...)
+	cmd.Stdin, cmd.Timeout = text.Bytes(), host.Remaining(ctx)
+	answer, err := host.AnswerOf(conn.RunInPersistentShell(ctx, cmd))
+	for _, word := range answer.Words() {
+		out.hear(word)
+	}
+	return out.result(err)
+}
+
+// sendLarge sends frames in a session of their own, while it packs the next ones.
+func (s *Sender) sendLarge(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
+	in, pipe := io.Pipe()
+	out.to = pipe
+	writeCtx, stop := context.WithCancel(ctx)
+	written := make(chan error, 1)
+	go func() {
+		written <- s.write(writeCtx, store, c, out)
+		_ = pipe.Close() // the host refuses an incomplete path
+	}()
+	cmd := host.Command(unpackScript, args...)
+	cmd.Input, cmd.Timeout = in, host.Remaining(ctx)
+	cmd.Stdout = lines.New(func(line []byte) error {
+		out.hear(string(bytes.TrimSpace(line)))
+		return nil
+	})
+	_, err := host.AnswerOf(conn.Run(ctx, cmd))
+	var writeErr error
+	select {
+	case writeErr = <-written: // the host has only seen the end of its input
+	default:
+		_ = in.Close()
+		stop()
+		<-written
+	}
+	stop()
+	if writeErr != nil && ctx.Err() == nil {
+		return writeErr
+	}
+	return out.result(err)
+}
+
+// write writes all frames of a large copy.
+func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link) error {
+	s.copying.Add(1)
+	defer s.copying.Add(-1)
+	if !s.CanSendDeltas(c.Unpackers) {
+		c.Bases = nil
+	}
+	to, kind, packs := c.receiver(), s.compression(c.Unpackers), c.packs()
+	if kind != kindRaw && Size(c.Paths) > 2*packSize && out.isFast(ctx, s.copying.Load) {
+		kind = kindRaw
+	}
+	if err := out.sendBytes(kindRaw, to.begin); err != nil {
+		return err
+	}
+	if kind != kindRaw {
+		var err error
+		if packs, err = s.writePacked(ctx, store, packs, to, kind, out); err != nil {
+			return err
+		}
+	}
+	if len(packs) > 0 {
+		var paths []nix.Info
+		for _, p := range packs {
+			paths = append(paths, p.paths...)
+		}
+		err := store.Dump(ctx, paths, func(nars io.Reader) error {
+			stream, length := to.stream(paths, nars)
+			return out.send(frame{kind: kindRaw, size: length, unpacked: length}, stream)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if err := out.sendBytes(kindRaw, to.end); err != nil {
+		return err
+	}
+	return out.sendBytes(kindEnd, nil)
+}
+
+// writePacked writes the frames of some packs. If this machine has no room for them, it returns the packs that are left.
+func (s *Sender) writePacked(ctx context.Context, store *nix.Client, packs []pack, to receiver, kind string, out *link) (left []pack, _ error) {
+	ctx, stop := context.WithCancel(ctx)
+	var packing sync.WaitGroup
+	defer packing.Wait()
+	defer stop()
+	frames, errs := make([]chan frame, len(packs)), make([]error, len(packs))
+	for i, p := range packs {
+		frames[i] = make(chan frame, Size(p.paths)/frameSize+2) // so packing never waits for this host
+	}
+	packing.Go(func() {
+		var workers errgroup.Group
+		workers.SetLimit(s.workers)
+		for i, p := range packs {
+			workers.Go(func() error {
+				defer close(frames[i])
+				errs[i] = s.pack(ctx, store, p, to, kind, func(f frame) { frames[i] <- f })
+				return nil
+			})
+		}
+		_ = workers.Wait() // the errors are in errs
+	})
+	for i, p := range packs {
+		hasBegun := false
+		for f := range frames[i] {
+			if !hasBegun && f.kind == kindDelta {
+				if err := out.sendBytes(kindBase, nix.DumpRequest(p.bases)); err != nil {
+					return nil, err
+				}
+			}
+			hasBegun = true
+			if err := out.send(f, io.NewSectionReader(s.spool, f.at, f.size)); err != nil {
+				return nil, err
+			}
+		}
+		switch err := errs[i]; {
+		case errors.Is(err, errNoRoom) && !hasBegun:
+			return packs[i:], nil
+		case errors.Is(err, errNoRoom):
+			return nil, fmt.Errorf("%w; free some space, or set TMPDIR", err)
+		case err != nil:
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+// link writes frames, and follows how many of them the host has confirmed.
+type link struct {
+	to    io.Writer
+	total int64 // of the paths
+	// heard gets a value after each answer.
+	heard chan struct{}
+
+	mu       sync.Mutex
+	frames   []frame // here, at is the place in what was sent
+	sent     int64
+	answers  int // one more than the confirmed frames
+	unusable bool
+}
+
+func newLink(total int64) *link { return &link{total: total, heard: make(chan struct{}, 1)} }
+
+func (l *link) send(f frame, data io.Reader) error {
+	line := fmt.Sprintf("%s %d\n", f.kind, f.size)
+	if f.kind == kindDelta {
+		line = fmt.Sprintf("%s %d %d %d\n", f.kind, f.size, nix.GreetingSize+f.from, f.length)
+	}
+	l.mu.Lock()
+	f.at = l.sent + int64(len(line))
+	l.frames = append(l.frames, f)
+	l.mu.Unlock()
+	if _, err := io.WriteString(l, line); err != nil {
+		return err
+	}
+	_, err := io.CopyBuffer(l, io.LimitReader(data, f.size), make([]byte, min(f.size+1, 256<<10)))
+	return err
+}
+
+func (l *link) sendBytes(kind string, data []byte) error {
+	if len(data) == 0 && kind != kindEnd {
+		return nil
+	}
+	return l.send(frame{kind: kind, size: int64(len(data))}, bytes.NewReader(data))
+}
+
+func (l *link) Write(b []byte) (int, error) {
+	n, err := l.to.Write(b)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.sent += int64(n)
+	return n, err
+}
+
+// hear takes a line of unpack.sh.
+func (l *link) hear(line string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if line == "ok" {
+		l.answers = min(l.answers, len(l.frames)) + 1
+	}
+	l.unusable = l.unusable || line == "unusable"
+	select {
+	case l.heard <- struct{}{}:
+	default:
+	}
+}
+
+// isConfirmed reports whether the host has confirmed all frames so far.
+func (l *link) isConfirmed() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.answers > len(l.frames)
+}
+
+// result returns the error of a copy whose script has ended with err. Nix also succeeds if its input ends between two paths.
+func (l *link) result(err error) error {
+	isConfirmed := l.isConfirmed()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasEnded := len(l.frames) > 0 && l.frames[len(l.frames)-1].kind == kindEnd
+	switch {
+	case l.unusable && (err == nil || host.ExitCode(err) != 0):
+		return ErrBase
+	case err == nil && (!hasEnded || !isConfirmed):
+		return errors.New("the host has stopped reading before the end of the copy")
+	}
+	return err
+}
+
+// progress counts the confirmed frames, and as much of the next one as was sent.
+func (l *link) progress() Progress {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := Progress{Sent: l.sent}
+	for _, f := range l.frames[:min(l.answers, len(l.frames))] {
+		if f.size > 0 {
+			p.Done += int64(float64(f.unpacked) * min(1, max(0, float64(l.sent-f.at)/float64(f.size))))
+		}
+	}
+	p.Done = min(p.Done, l.total)
+	return p
+}
+
+const (
+	// fastLink is the rate in bytes per second from which packing gains nothing.
+	fastLink = 64 << 20
+	// probeSlack is the time for the round trip of a probe. Over a longer distance, the window of SSH limits the rate anyway.
+	probeSlack = 15 * time.Millisecond
+)
+
+// isFast reports whether the link is faster than packing, even if this copy gets only its share. It sends larger and larger probes, and
+// stops at the first late one. So a slow link loses 128 KiB.
+func (l *link) isFast(ctx context.Context, copies func() int64) bool {
+	confirms := func(ctx context.Context) bool {
+		for !l.isConfirmed() {
+			select {
+			case <-l.heard:
+			case <-ctx.Done():
+				return false
+			}
+		}
+		return true
+	}
+	starting, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	if !confirms(starting) { // the script is ready
+		return false
+	}
+	for size := int64(128 << 10); size <= 2<<20; size *= 4 {
+		probe := make([]byte, size)
+		_, _ = rand.Read(probe) // it never fails; a tunnel may compress
+		limited, cancel := context.WithTimeout(ctx, probeSlack+time.Duration(size)*time.Second/time.Duration(fastLink*copies()))
+		inTime := l.sendBytes(kindProbe, probe) == nil && confirms(limited) && limited.Err() == nil
+		if cancel(); !inTime {
+			return false
+		}
+	}
+	return true
+}
+
+//go:embed stale.sh
+var staleScript string
+
+// watch reports the progress until ctx ends. If the copy has not moved for 10 s, it stops the copies of earlier deployers that are still
+// running on the host, and may block this one.
+func watch(ctx context.Context, h *host.Host, conn *remote.Conn, out *link, progress func(Progress)) {
+	const every, patience = time.Second / 2, 20
+	var last Progress
+	for still := 0; host.Pause(ctx, every); {
+		if now := out.progress(); now != last {
+			last, still = now, 0
+			progress(now)
+		} else if still++; still == patience {
+			cmd := host.Command(staleScript, h.ID)
+			cmd.Timeout = 2 * time.Minute
+			if res, err := conn.Run(ctx, cmd); err == nil && len(res.Stdout) > 0 {
+				h.Warn("copy", "stopped a leftover copy from an earlier deploy that was blocking this one")
+			}
+		}
+	}
+}
