@@ -124,8 +124,8 @@ lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and chec
 	go mod tidy -diff
 	go run ./tools/words
 
-bench: deps ## Compare with bare OpenTofu; prints the ratios
-	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -run '^$$' -bench . -benchtime 1x -timeout 30m $(TESTFLAGS) ./...
+bench: deps ## Compare with bare OpenTofu, nix copy and Ansible; prints the ratios
+	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -run '^$$' -bench . -benchtime 1x -p 1 -timeout 60m $(TESTFLAGS) ./...
 
 update: ## Write the generated files that tests compare: goldens, reference and man pages, hashes
 	@dirs=$$(git grep -l 'flag.Bool("update"' -- '*_test.go' | xargs -rn1 dirname | sort -u | sed 's|^|./|'); \
@@ -136,4 +136,4 @@ clean: ## Remove everything that make created here, even ./fleet with your setup
 	@if [ "$$(id -u)" = 0 ]; then go run ./tools/hosts sweep; fi
 
 clean-cache: clean ## Remove the cached base image, programs and evaluations too
-	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/s3" "$$cache/gotestsum" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable"
+	cache=$${TF_HOSTS_CACHE:-$${XDG_CACHE_HOME:-$$HOME/.cache}/tf-hosts}; rm -rf "$$cache/image" "$$cache/tofu" "$$cache/lint" "$$cache/sbom" "$$cache/s3" "$$cache/gotestsum" "$$cache/identities" "$$cache/logs" "$$cache/nix-unstable" "$$cache/revisions"

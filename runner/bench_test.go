@@ -106,7 +106,7 @@ END`)
 
 // deleteFromStore removes a system of release from this machine, because it is large.
 func deleteFromStore(b *testing.B, c *fleettest.Closure) {
-	const script = `nix-store --delete $(nix-store --query --referrers-closure $(cat "$1/payload"))`
+	const script = `nix-store --delete --ignore-liveness $(nix-store --query --referrers-closure $(cat "$1/payload"))`
 	if out, err := exec.Command("sh", "-c", script, "sh", c.Out).CombinedOutput(); err != nil {
 		b.Logf("%s stays in the store: %v\n%s", c.Out, err, out)
 	}

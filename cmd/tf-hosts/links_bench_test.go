@@ -16,6 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -42,7 +44,7 @@ func BenchmarkLinks(b *testing.B) {
 		l.compare("update", l.build("new", 2, ""))
 		l.compare("mass rebuild", l.build("new", 3, ""))
 		l.deleteHere(l.runs)
-		l.compare("update from a fresh runner", old)
+		l.compare("fresh runner", old)
 	})
 	b.Run("twenty hosts", func(b *testing.B) {
 		l := newLinks(b, 20, fewPackages, 25*time.Millisecond)
@@ -203,8 +205,7 @@ func (l *links) limit() {
 // deleteHere removes the packages of a system from this machine.
 func (l *links) deleteHere(c *fleettest.Closure) {
 	l.b.Helper()
-	l.timed(exec.Command("sh", "-c", `find "$2" -lname '/nix/store/*' -delete; nix-store --delete $(nix-store --query --referrers-closure $(cat "$1/payload"))`,
-		"sh", c.Out, l.dir))
+	l.timed(exec.Command("sh", "-c", `nix-store --delete --ignore-liveness $(nix-store --query --referrers-closure $(cat "$1/payload"))`, "sh", c.Out))
 }
 
 // cost is what a deploy to all hosts has needed. copy and trips are those of the first host.
@@ -286,7 +287,7 @@ func (l *links) compare(name string, next *fleettest.Closure) {
 	l.onAll(fmt.Sprintf("nix-env -p /nix/var/nix/profiles/system --set %s && %[1]s/bin/switch-to-configuration switch && %s", l.runs.Out, collect))
 	own := l.ours(next)
 	l.runs = next
-	l.b.Logf("%s | %.0f MB | peer %.1f s %.2f MB %.0f trips | tf-hosts %.1f s %.2f MB %.0f trips | copy %.1f s %.1f s", name,
+	l.b.Logf("%s to %s | %.0f MB | peer %.1f s %.2f MB %.0f trips | tf-hosts %.1f s %.2f MB %.0f trips | copy %.1f s %.1f s", name, english.Plural(len(l.names), "host", ""),
 		float64(l.record().Nodes[l.names[0]].BytesArrived)/1e6, peer.seconds, peer.megabytes, peer.trips, own.seconds, own.megabytes, own.trips, peer.copy, own.copy)
 	unit := strings.ReplaceAll(name, " ", "-")
 	l.b.ReportMetric(own.seconds/peer.seconds, unit+"-time")

@@ -65,7 +65,7 @@ func TestHeartbeatWithoutATerminal(t *testing.T) {
 
 	want := strings.Join([]string{
 		"tf-hosts: prod.b: connect", "tf-hosts: prod.a: copy",
-		"tf-hosts: still running: prod.a copy 3.0 MiB of 6.0 MiB 1.0 MiB/s, 3s; prod.b connect, 3s",
+		"tf-hosts: still running: prod.a copy 3.0 of 9.0 MiB, 100 KiB/s, 6s left; prod.b connect, 3s",
 		"tf-hosts: prod.a: deployed", "tf-hosts: prod.b: deployed", "",
 	}, "\n")
 	if diff := cmp.Diff(want, stderr.String()); diff != "" {

@@ -2,7 +2,7 @@ package main
 
 func pictures() []*picture {
 	return []*picture{
-		bootstrapPicture(), applyPicture(), guardPicture(),
+		bootstrapPicture(), applyPicture(), guardPicture(), speedPicture(),
 		terminalPicture("plan", "A plan on a terminal", ""),
 		terminalPicture("first-apply", "An apply that copies systems to two hosts", "MiB/s"),
 		terminalPicture("apply", "An apply on a terminal", ""),

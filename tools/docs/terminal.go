@@ -8,7 +8,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/emulator"
 )
 
-// recordings are what real runs printed on a terminal. "make pictures" writes them.
+// recordings are what real runs printed. "make pictures" writes those of a terminal, and links.txt has the log of BenchmarkLinks.
 //
 //go:embed recordings
 var recordings embed.FS
@@ -21,13 +21,17 @@ const (
 	margin     = 16
 )
 
-// terminalPicture shows a terminal at the end of a recording, or with a text that it showed before.
-func terminalPicture(name, title, with string) *picture {
+func recording(name string) string {
 	b, err := recordings.ReadFile("recordings/" + name + ".txt")
 	if err != nil {
 		panic(err) // the file is part of the program
 	}
-	text := string(b)
+	return string(b)
+}
+
+// terminalPicture shows a terminal at the end of a recording, or with a text that it showed before.
+func terminalPicture(name, title, with string) *picture {
+	text := recording(name)
 	if with != "" {
 		at := strings.LastIndex(text, with) + 1
 		end, _, _ := strings.Cut(text[at:], "\x1b[") // the next frame replaces the live lines

@@ -92,6 +92,7 @@ let
     iproute2 = linkTo "iproute2" "/usr/bin/ip" "ip";
     openssl = linkTo "openssl" "/usr/bin/openssl" "openssl";
     nix = linkTo "nix" "/usr/bin/nix" "nix";
+    zstd = linkTo "zstd" "/usr/bin/zstd" "zstd";
 
     # The real one finds its plugins by a variable of nixpkgs' own, this one by a folder
     # in which every tofu looks.
