@@ -87,7 +87,7 @@ func TestAllSharesOneLimit(t *testing.T) {
 			done := make(chan error, 1)
 			go func() {
 				done <- RunGroups(t.Context(), cfg, nil, func(ctx context.Context, cfg Config) error {
-					f := newRun(&graph{Config: &cfg, nodes: cfg.graphNodes()}, &schedule.Report{}).deployer
+					f := newRun(&graph{Config: &cfg, args: &arguments{}, nodes: cfg.graphNodes()}, &schedule.Report{}).deployer
 					names := tfhosts.SortedNames(f.nodes)
 					tfhosts.Each(len(names), len(names), func(i int) { f.deploy(ctx, names[i], tfhosts.Node{Host: names[i]}) })
 					return nil

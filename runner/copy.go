@@ -315,9 +315,9 @@ func room(before system.State, wanted int64) int64 {
 // a lost connection, without deltas if a base is damaged, and once if the garbage collector of the host has removed a path.
 func (r *Runner) send(ctx context.Context, h *host.Host, c transfer.Copy, missing func(context.Context) ([]nix.Info, error), v *tfhosts.Verdict) (err error) {
 	total, sentBefore := transfer.Size(c.Paths), v.BytesCopied
-	if total > transfer.Small && !c.Repair && r.cfg.Sender.CanSendDeltas(c.Unpackers) {
-		if c.Bases, err = transfer.FindBases(ctx, h, r.cfg.Nix, c.Paths); err != nil {
-			return err
+	if !c.Repair {
+		c.Bases = func(ctx context.Context) (map[string]nix.Info, error) {
+			return transfer.FindBases(ctx, h, r.cfg.Nix, c.Paths)
 		}
 	}
 	for wasCollected := false; len(c.Paths) > 0; {

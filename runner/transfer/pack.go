@@ -65,9 +65,6 @@ func (s *Sender) compression(unpackers []string) string {
 	return kindRaw
 }
 
-// CanSendDeltas reports whether both this machine and a host with these programs have zstd.
-func (s *Sender) CanSendDeltas(unpackers []string) bool { return s.compression(unpackers) == kindZstd }
-
 // frame is a frame in the spool.
 type frame struct {
 	kind     string

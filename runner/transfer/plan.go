@@ -30,7 +30,7 @@ type pack struct {
 
 // packs divides a copy. Where a pack ends depends only on its last path. So two hosts share most of their packs, even if each needs some
 // paths of its own.
-func (c Copy) packs() (all []pack) {
+func (c Copy) packs(bases map[string]nix.Info) (all []pack) {
 	var next pack
 	end := func() {
 		if len(next.paths) == 0 {
@@ -46,7 +46,7 @@ func (c Copy) packs() (all []pack) {
 			end()
 		}
 		next.paths = append(next.paths, p)
-		base, hasBase := c.Bases[p.Path.Path]
+		base, hasBase := bases[p.Path.Path]
 		if hasBase && !slices.ContainsFunc(next.bases, func(other nix.Info) bool { return other.Path == base.Path }) {
 			next.bases = append(next.bases, base)
 		}
@@ -100,7 +100,7 @@ paths=$(nix-store --query --requisites "$@") || exit
 printf '%s\n' "$paths"
 printf '%s\n' "$paths" | xargs -r nix-store --query --hash`
 
-// FindBases returns Copy.Bases: for each path, the most similar one that both the host and this machine have.
+// FindBases returns, for each path, the most similar one that both the host and this machine have.
 //
 // A delta reveals something about its base, and this store has the systems of all nodes. So a host must show that it knows a path, with
 // the hash of its contents. That also rules out a path that was built twice with different results.

@@ -60,7 +60,7 @@ func TestPacksHaveEachPathAfterItsReferences(t *testing.T) {
 		}
 		slices.SortFunc(paths, func(a, b nix.Info) int { return strings.Compare(a.Path.Path, b.Path.Path) })
 		sent := map[string]bool{}
-		for _, p := range (Copy{Paths: paths}).packs() {
+		for _, p := range (Copy{Paths: paths}).packs(nil) {
 			if len(p.paths) > 1 && Size(p.paths) > frameSize {
 				t.Fatalf("a pack of %d paths has %d bytes", len(p.paths), Size(p.paths))
 			}
@@ -83,10 +83,10 @@ func TestHostsWithPathsOfTheirOwnShareTheOtherPacks(t *testing.T) {
 		common = append(common, info(i+1, "package", 300_000))
 	}
 	made := map[string]bool{}
-	for _, p := range (Copy{Paths: common}).packs() {
+	for _, p := range (Copy{Paths: common}).packs(nil) {
 		made[fmt.Sprint(p)] = true
 	}
-	other := Copy{Paths: append([]nix.Info{info(0, "own", 1_000_000)}, common...)}.packs()
+	other := Copy{Paths: append([]nix.Info{info(0, "own", 1_000_000)}, common...)}.packs(nil)
 	if own := slices.DeleteFunc(other, func(p pack) bool { return made[fmt.Sprint(p)] }); len(own) > 2 || len(made) < 20 {
 		t.Errorf("%d of %d packs are made again", len(own), len(made))
 	}
@@ -95,8 +95,8 @@ func TestHostsWithPathsOfTheirOwnShareTheOtherPacks(t *testing.T) {
 func TestDeltasNeedRoomOnTheHost(t *testing.T) {
 	p := info(1, "app", 1000)
 	for room, want := range map[int64]int{math.MaxInt64: 1, 3000: 1, 2999: 0} {
-		c := Copy{Paths: []nix.Info{p}, Bases: map[string]nix.Info{p.Path.Path: info(0, "app", 1000)}, Room: room}
-		if got := len(c.packs()[0].bases); got != want {
+		c := Copy{Paths: []nix.Info{p}, Room: room}
+		if got := len(c.packs(map[string]nix.Info{p.Path.Path: info(0, "app", 1000)})[0].bases); got != want {
 			t.Errorf("with %d bytes of room, a pack has %d bases, want %d", room, got, want)
 		}
 	}

@@ -122,21 +122,24 @@ func (s *Sender) sendLarge(ctx context.Context, conn *remote.Conn, store *nix.Cl
 }
 
 // write writes all frames of a large copy.
-func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link) error {
+func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link) (err error) {
 	s.copying.Add(1)
 	defer s.copying.Add(-1)
-	if !s.CanSendDeltas(c.Unpackers) {
-		c.Bases = nil
-	}
-	to, kind, packs := c.receiver(), s.compression(c.Unpackers), c.packs()
+	to, kind := c.receiver(), s.compression(c.Unpackers)
 	if kind != kindRaw && Size(c.Paths) > 2*packSize && out.isFast(ctx, s.copying.Load) {
 		kind = kindRaw
 	}
+	var bases map[string]nix.Info
+	if kind == kindZstd && c.Bases != nil {
+		if bases, err = c.Bases(ctx); err != nil {
+			return err
+		}
+	}
+	packs := c.packs(bases)
 	if err := out.sendBytes(kindRaw, to.begin); err != nil {
 		return err
 	}
 	if kind != kindRaw {
-		var err error
 		if packs, err = s.writePacked(ctx, store, packs, to, kind, out); err != nil {
 			return err
 		}
@@ -309,10 +312,12 @@ const (
 	fastLink = 64 << 20
 	// probeSlack is the time for the round trip of a probe. Over a longer distance, the window of SSH limits the rate anyway.
 	probeSlack = 15 * time.Millisecond
+	// lateProbes is how many probes may be late on a fast link, because one of the machines is busy for a moment.
+	lateProbes = 3
 )
 
 // isFast reports whether the link is faster than packing, even if this copy gets only its share. It sends larger and larger probes, and
-// stops at the first late one. So a slow link loses 128 KiB.
+// repeats a late one. The first is empty, so a distant host gets no bytes for this.
 func (l *link) isFast(ctx context.Context, copies func() int64) bool {
 	confirms := func(ctx context.Context) bool {
 		for !l.isConfirmed() {
@@ -329,16 +334,19 @@ func (l *link) isFast(ctx context.Context, copies func() int64) bool {
 	if !confirms(starting) { // the script is ready
 		return false
 	}
-	for size := int64(128 << 10); size <= 2<<20; size *= 4 {
-		probe := make([]byte, size)
+	late := 0
+	for sizes := []int64{0, 128 << 10, 512 << 10, 2 << 20}; len(sizes) > 0 && late <= lateProbes; {
+		probe := make([]byte, sizes[0])
 		_, _ = rand.Read(probe) // it never fails; a tunnel may compress
-		limited, cancel := context.WithTimeout(ctx, probeSlack+time.Duration(size)*time.Second/time.Duration(fastLink*copies()))
-		inTime := l.sendBytes(kindProbe, probe) == nil && confirms(limited) && limited.Err() == nil
-		if cancel(); !inTime {
-			return false
+		limited, cancel := context.WithTimeout(ctx, probeSlack+time.Duration(sizes[0])*time.Second/time.Duration(fastLink*copies()))
+		if l.send(frame{kind: kindProbe, size: sizes[0]}, bytes.NewReader(probe)) == nil && confirms(limited) && limited.Err() == nil {
+			sizes = sizes[1:]
+		} else {
+			late++
 		}
+		cancel()
 	}
-	return true
+	return late <= lateProbes
 }
 
 //go:embed stale.sh

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -133,7 +135,15 @@ func update(from, to *store, size int) Copy {
 	base := from.add("app-1", data)
 	to.add("app-1", data)
 	next := from.add("app-2", slices.Concat(random(1000), data[:size/2], random(1000), data[size/2:]))
-	return Copy{Paths: []nix.Info{next}, Bases: map[string]nix.Info{next.Path.Path: base}, Room: math.MaxInt64, Unpackers: []string{kindZstd, kindGzip}}
+	bases := func(context.Context) (map[string]nix.Info, error) {
+		return map[string]nix.Info{next.Path.Path: base}, nil
+	}
+	return Copy{Paths: []nix.Info{next}, Bases: bases, Room: math.MaxInt64, Unpackers: []string{kindZstd, kindGzip}}
+}
+
+func basesOf(t *testing.T, update Copy) map[string]nix.Info {
+	bases, _ := update.Bases(t.Context()) // it never fails
+	return bases
 }
 
 func TestEachKindOfFrameArrives(t *testing.T) {
@@ -192,7 +202,7 @@ func TestAnotherHostCompletesAPack(t *testing.T) {
 	c := update(from, to, frameSize+1<<20)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
-	if sender.pack(ctx, from.Client, c.packs()[0], c.receiver(), kindZstd, func(frame) { interrupt() }) == nil {
+	if sender.pack(ctx, from.Client, c.packs(basesOf(t, c))[0], c.receiver(), kindZstd, func(frame) { interrupt() }) == nil {
 		t.Fatal("the pack was completed")
 	}
 	if err := to.receive(from.frames(sender, c)); err != nil || len(to.missing(c).Paths) > 0 {
@@ -209,7 +219,7 @@ func TestDamagedBaseReachesNoStore(t *testing.T) {
 			t.Parallel()
 			from, to := newStore(t), newStore(t)
 			c := update(from, to, 1<<20)
-			to.shell(`chmod u+w "$1" && `+damage, to.root+c.Bases[c.Paths[0].Path.Path].Path.Path)
+			to.shell(`chmod u+w "$1" && `+damage, to.root+basesOf(t, c)[c.Paths[0].Path.Path].Path.Path)
 			if err := to.receive(from.frames(NewSender(), c)); !errors.Is(err, ErrBase) || len(to.missing(c).Paths) != 1 {
 				t.Errorf("the copy ends with %v, want ErrBase", err)
 			}
@@ -274,5 +284,48 @@ func TestFullDiskOfThisMachineStopsNoCopy(t *testing.T) {
 	t.Setenv("TMPDIR", to.root)
 	if err := to.receive(frames, sent); err != nil || len(to.missing(c).Paths) > 0 {
 		t.Errorf("the copy has not arrived: %v", err)
+	}
+}
+
+// wire is a link to a host that confirms each frame when it has arrived.
+type wire struct {
+	link *link
+	// rate is in bytes per second. The host does nothing until busy.
+	rate      int64
+	roundTrip time.Duration
+	busy      time.Time
+}
+
+func (w *wire) Write(b []byte) (int, error) {
+	var size int64
+	if _, err := fmt.Sscanf(string(b), kindProbe+" %d", &size); err == nil {
+		w.busy = time.Now().Add(max(0, time.Until(w.busy)) + time.Duration(size)*time.Second/time.Duration(w.rate))
+		time.AfterFunc(time.Until(w.busy)+w.roundTrip, func() { w.link.hear("ok") })
+	}
+	return len(b), nil
+}
+
+func TestWhichLinksAreFast(t *testing.T) {
+	t.Parallel()
+	const ms, mbit = time.Millisecond, 1e6 / 8
+	for name, tt := range map[string]struct {
+		rate, copies    int64
+		roundTrip, busy time.Duration
+		isFast          bool
+		most            int64 // bytes
+	}{
+		"a gigabit":                {1000 * mbit, 1, ms, 0, true, 3 << 20},
+		"a host that is busy":      {1000 * mbit, 1, ms, 40 * ms, true, 3 << 20},
+		"a gigabit for four hosts": {250 * mbit, 4, ms, 0, false, 9 << 20},
+		"an old switch":            {100 * mbit, 1, ms, 0, false, 3 << 20},
+		"a distant host":           {1000 * mbit, 1, 50 * ms, 0, false, 100},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newLink(0)
+			l.to, l.answers = &wire{link: l, rate: tt.rate, roundTrip: tt.roundTrip, busy: time.Now().Add(tt.busy)}, 1
+			if got := l.isFast(t.Context(), func() int64 { return tt.copies }); got != tt.isFast || l.progress().Sent > tt.most {
+				t.Errorf("%s: fast: %v, after %d bytes", name, got, l.progress().Sent)
+			}
+		})
 	}
 }

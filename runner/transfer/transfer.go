@@ -10,6 +10,7 @@ package transfer
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	_ "embed" // the script
 	"fmt"
 	"path/filepath"
@@ -22,8 +23,8 @@ import (
 type Copy struct {
 	// Paths are sorted by path. The host has everything else that they refer to.
 	Paths []nix.Info
-	// Bases has an older path for some of the Paths; see FindBases.
-	Bases map[string]nix.Info
+	// Bases returns an older path for some of the Paths; see FindBases. It is only called if deltas can be sent and are worth it. It may be nil.
+	Bases func(context.Context) (map[string]nix.Info, error)
 	// Room is how many bytes the host has for temporary files. Deltas need them.
 	Room int64
 	// Unpackers are the programs of the host, among "zstd" and "gzip".
