@@ -419,7 +419,7 @@ func unpacked(t *testing.T, cmd remote.Command) []byte {
 		return nil
 	}
 	frames, err := base64.StdEncoding.DecodeString(string(cmd.Stdin))
-	if header, packed, _ := bytes.Cut(frames, []byte("\n")); err == nil && bytes.HasPrefix(header, []byte("gzip ")) {
+	if header, packed, _ := bytes.Cut(bytes.TrimPrefix(frames, []byte("parts 0\n")), []byte("\n")); err == nil && bytes.HasPrefix(header, []byte("gzip ")) {
 		var r *gzip.Reader
 		if r, err = gzip.NewReader(bytes.NewReader(packed)); err == nil {
 			r.Multistream(false)

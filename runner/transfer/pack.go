@@ -51,6 +51,8 @@ const (
 	kindBase  = "base"
 	kindDelta = "delta"
 	kindProbe = "probe"
+	kindWhole = "whole"
+	kindParts = "parts"
 	kindEnd   = "end"
 )
 

@@ -59,10 +59,8 @@ func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Co
 // sendSmall sends one frame in the persistent shell.
 func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
 	var stream, text bytes.Buffer
-	to, paths := c.receiver(), inOrder(c.Paths)
-	err := store.Dump(ctx, paths, func(nars io.Reader) error {
-		part, _ := to.stream(paths, nars)
-		_, err := stream.ReadFrom(io.MultiReader(bytes.NewReader(to.begin), part, bytes.NewReader(to.end)))
+	err := c.read(ctx, store, func(whole io.Reader, _ int64) error {
+		_, err := stream.ReadFrom(whole)
 		return err
 	})
 	if err != nil {
@@ -77,7 +75,7 @@ func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy
 	}
 	encoder := base64.NewEncoder(base64.StdEncoding, &text)
 	out.to, f.size = encoder, int64(packed.Len())
-	if err := errors.Join(out.send(f, packed), out.sendBytes(kindEnd, nil), encoder.Close()); err != nil {
+	if err := errors.Join(out.sendBytes(kindParts, nil), out.send(f, packed), out.sendBytes(kindEnd, nil), encoder.Close()); err != nil {
 		return err
 	}
 	cmd := host.Command("base64 -d | {\n"+unpackScript+"}", args...)
@@ -87,6 +85,15 @@ func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy
 		out.hear(word)
 	}
 	return out.result(err)
+}
+
+// read calls use with the whole stream of a copy.
+func (c Copy) read(ctx context.Context, store *nix.Client, use func(whole io.Reader, length int64) error) error {
+	to, paths := c.receiver(), inOrder(c.Paths)
+	return store.Dump(ctx, paths, func(nars io.Reader) error {
+		part, length := to.stream(paths, nars)
+		return use(io.MultiReader(bytes.NewReader(to.begin), part, bytes.NewReader(to.end)), length+int64(len(to.begin)+len(to.end)))
+	})
 }
 
 // sendLarge sends frames in a session of their own, while it packs the next ones.
@@ -126,8 +133,10 @@ func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link
 	s.copying.Add(1)
 	defer s.copying.Add(-1)
 	to, kind := c.receiver(), s.compression(c.Unpackers)
-	if kind != kindRaw && Size(c.Paths) > 2*packSize && out.isFast(ctx, s.copying.Load) {
-		kind = kindRaw
+	if kind == kindRaw || Size(c.Paths) > 2*packSize && out.isFast(ctx, s.copying.Load) {
+		return c.read(ctx, store, func(whole io.Reader, length int64) error {
+			return out.send(frame{kind: kindWhole, size: length, unpacked: length}, whole)
+		})
 	}
 	var bases map[string]nix.Info
 	if kind == kindZstd && c.Bases != nil {
@@ -135,14 +144,12 @@ func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link
 			return err
 		}
 	}
-	packs := c.packs(bases)
-	if err := out.sendBytes(kindRaw, to.begin); err != nil {
+	if err := errors.Join(out.sendBytes(kindParts, nil), out.sendBytes(kindRaw, to.begin)); err != nil {
 		return err
 	}
-	if kind != kindRaw {
-		if packs, err = s.writePacked(ctx, store, packs, to, kind, out); err != nil {
-			return err
-		}
+	packs, err := s.writePacked(ctx, store, c.packs(bases), to, kind, out)
+	if err != nil {
+		return err
 	}
 	if len(packs) > 0 {
 		var paths []nix.Info
@@ -243,7 +250,7 @@ func (l *link) send(f frame, data io.Reader) error {
 }
 
 func (l *link) sendBytes(kind string, data []byte) error {
-	if len(data) == 0 && kind != kindEnd {
+	if len(data) == 0 && kind == kindRaw {
 		return nil
 	}
 	return l.send(frame{kind: kind, size: int64(len(data))}, bytes.NewReader(data))
@@ -283,7 +290,7 @@ func (l *link) result(err error) error {
 	isConfirmed := l.isConfirmed()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	hasEnded := len(l.frames) > 0 && l.frames[len(l.frames)-1].kind == kindEnd
+	hasEnded := slices.ContainsFunc(l.frames, func(f frame) bool { return (f.kind == kindEnd || f.kind == kindWhole) && l.sent == f.at+f.size })
 	switch {
 	case l.unusable && (err == nil || host.ExitCode(err) != 0):
 		return ErrBase
@@ -309,7 +316,7 @@ func (l *link) progress() Progress {
 
 const (
 	// fastLink is the rate in bytes per second from which packing gains nothing.
-	fastLink = 64 << 20
+	fastLink = 40 << 20
 	// probeSlack is the time for the round trip of a probe. Over a longer distance, the window of SSH limits the rate anyway.
 	probeSlack = 15 * time.Millisecond
 	// lateProbes is how many probes may be late on a fast link, because one of the machines is busy for a moment.
@@ -335,7 +342,7 @@ func (l *link) isFast(ctx context.Context, copies func() int64) bool {
 		return false
 	}
 	late := 0
-	for sizes := []int64{0, 128 << 10, 512 << 10, 2 << 20}; len(sizes) > 0 && late <= lateProbes; {
+	for sizes := []int64{0, 256 << 10, 1 << 20}; len(sizes) > 0 && late <= lateProbes; {
 		probe := make([]byte, sizes[0])
 		_, _ = rand.Read(probe) // it never fails; a tunnel may compress
 		limited, cancel := context.WithTimeout(ctx, probeSlack+time.Duration(sizes[0])*time.Second/time.Duration(fastLink*copies()))

@@ -159,7 +159,7 @@ func TestEachKindOfFrameArrives(t *testing.T) {
 		"no base":                 {1 << 20, func(_ *Sender, c *Copy) { c.Bases = nil }, kindZstd, 2 << 20},
 		"no zstd on the host":     {1 << 20, func(_ *Sender, c *Copy) { c.Unpackers = []string{kindGzip} }, kindGzip, 2 << 20},
 		"no zstd on this machine": {1 << 20, func(s *Sender, _ *Copy) { s.zstd = "" }, kindGzip, 2 << 20},
-		"nothing on the host":     {1 << 20, func(_ *Sender, c *Copy) { c.Unpackers = nil }, kindRaw, 2 << 20},
+		"nothing on the host":     {1 << 20, func(_ *Sender, c *Copy) { c.Unpackers = nil }, kindWhole, 2 << 20},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -171,7 +171,7 @@ func TestEachKindOfFrameArrives(t *testing.T) {
 			if err := to.receive(frames, sent); err != nil || len(to.missing(c).Paths) > 0 {
 				t.Fatalf("the copy has not arrived: %v", err)
 			}
-			if kind := sent.frames[len(sent.frames)-2].kind; kind != tt.kind || len(frames) > tt.most {
+			if kind := sent.frames[max(0, len(sent.frames)-2)].kind; kind != tt.kind || len(frames) > tt.most {
 				t.Errorf("%d bytes of the kind %s, want at most %d of %s", len(frames), kind, tt.most, tt.kind)
 			}
 			if got := to.infos(c.Paths[0].Path.Path); fmt.Sprint(got) != fmt.Sprint(c.Paths) {
@@ -258,7 +258,7 @@ func TestCutInEachPartOfTheStream(t *testing.T) {
 			cuts[f.kind] = append(cuts[f.kind], f.at+f.size/2, f.at+f.size)
 		}
 	}
-	if kinds := strings.Join(slices.Sorted(maps.Keys(cuts)), " "); kinds != "base delta end probe raw zstd" {
+	if kinds := strings.Join(slices.Sorted(maps.Keys(cuts)), " "); kinds != "base delta end parts probe raw zstd" {
 		t.Fatalf("the copy has the frames %s", kinds)
 	}
 	for kind, places := range cuts {
@@ -273,6 +273,16 @@ func TestCutInEachPartOfTheStream(t *testing.T) {
 				t.Errorf("after a cut at %d, in a frame %s, the next copy ends with %v", at, kind, err)
 			}
 		}
+	}
+}
+
+func TestCutInAWholeStream(t *testing.T) {
+	t.Parallel()
+	from, to := newStore(t), newStore(t)
+	c := Copy{Paths: []nix.Info{from.add("a", random(100_000)), from.add("b", random(100_000))}}
+	frames, sent := from.frames(NewSender(), c)
+	if err := to.receive(frames[:len(frames)-50_000], sent); err == nil || len(to.missing(c).Paths) != 1 {
+		t.Errorf("the copy ends with %v, want an error after one path", err)
 	}
 }
 

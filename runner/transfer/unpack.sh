@@ -1,9 +1,12 @@
-# Reads frames on stdin, and passes the stream that they contain to Nix. A frame is a line "KIND SIZE", and SIZE bytes:
+# Reads frames on stdin, and passes the stream that they contain to Nix. A frame is a line "KIND SIZE", and SIZE bytes. First come:
+#
+#   probe                     nothing; the deployer measures the link with it
+#   whole                     the whole stream, which Nix reads by itself
+#   parts                     no bytes; the other frames follow:
 #
 #   raw, gzip, zstd           the next part of the stream
 #   base                      a request for "nix-store --serve", whose answer becomes the base of the next deltas
 #   delta SIZE FROM LENGTH    the next part of the stream, as a delta against LENGTH bytes of the base
-#   probe                     nothing; the deployer measures the link with it
 #   end
 #
 # It prints "ok" when it is ready and after each frame, and "unusable" for a base that does not fit its delta.
@@ -45,7 +48,6 @@ unpack() {
 			patch "$size" "$from" "$length" || unusable
 			cat /dev/fd/7
 			;;
-		probe) take "$size" >/dev/null ;;
 		end) echo ok >&3 && return ;;
 		*) false ;;
 		esac || return
@@ -80,10 +82,19 @@ repair() {
 	return "$code"
 }
 
-receiver=$1
-shift
+receive() (
+	receiver=$1
+	shift
+	case $receiver in
+	import) import "$@" ;;
+	repair) repair "$@" ;;
+	esac 3>&-
+)
+
 exec 3>&1
-unpack | case $receiver in
-import) import "$@" ;;
-repair) repair "$@" ;;
-esac 3>&-
+while echo ok && read -r kind size && [ "$kind" = probe ]; do take "$size" >/dev/null; done
+case $kind in
+whole) receive "$@" && echo ok ;;
+parts) unpack | receive "$@" ;;
+*) false ;;
+esac
