@@ -167,6 +167,7 @@ scan_units() {
 
 # on_watch is called while watch_units waits, with the seconds that are left, the services that it waits for, and those among them that
 # have crashed. activate.sh replaces it.
+# shellcheck disable=SC2317 # in activate.sh
 on_watch() { :; }
 
 # watch_units waits until it is clear whether the services that have started since the uptime $began stay up, except those in

@@ -101,9 +101,12 @@ func (s *Sender) sendLarge(ctx context.Context, conn *remote.Conn, store *nix.Cl
 	in, pipe := io.Pipe()
 	out.to = pipe
 	writeCtx, stop := context.WithCancel(ctx)
-	written := make(chan error, 1)
+	defer stop()
+	var writeErr error
+	written := make(chan struct{})
 	go func() {
-		written <- s.write(writeCtx, store, c, out)
+		writeErr = s.write(writeCtx, store, c, out)
+		close(written)
 		_ = pipe.Close() // the host refuses an incomplete path
 	}()
 	cmd := host.Command(unpackScript, args...)
@@ -113,17 +116,15 @@ func (s *Sender) sendLarge(ctx context.Context, conn *remote.Conn, store *nix.Cl
 		return nil
 	})
 	_, err := host.AnswerOf(conn.Run(ctx, cmd))
-	var writeErr error
 	select {
-	case writeErr = <-written: // the host has only seen the end of its input
+	case <-written: // the host has only seen the end of its input
+		if writeErr != nil && ctx.Err() == nil {
+			return writeErr
+		}
 	default:
 		_ = in.Close()
 		stop()
 		<-written
-	}
-	stop()
-	if writeErr != nil && ctx.Err() == nil {
-		return writeErr
 	}
 	return out.result(err)
 }
