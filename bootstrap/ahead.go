@@ -14,7 +14,8 @@ import (
 // copies sends systems to their hosts before their deploys begin: while other systems are evaluated, and while earlier stages are
 // applied. That changes nothing that runs or boots on a host.
 type copies struct {
-	atOnce  int
+	// slots has an entry for each copy that runs, also in other groups.
+	slots   chan struct{}
 	working sync.WaitGroup
 
 	mu      sync.Mutex
@@ -33,7 +34,9 @@ type copyAhead struct {
 	result runner.Copied
 }
 
-func newCopies(atOnce int) *copies { return &copies{atOnce: atOnce, byNode: map[string]*copyAhead{}} }
+func newCopies(slots chan struct{}) *copies {
+	return &copies{slots: slots, byNode: map[string]*copyAhead{}}
+}
 
 func (a *copyAhead) isFor(req runner.Request) bool {
 	return a.req.Name == req.Name && a.req.Built == req.Built && a.req.Node.Host == req.Node.Host && a.req.Node.HostKey == req.Node.HostKey
@@ -50,13 +53,18 @@ func (c *copies) add(ctx context.Context, hosts Hosts, req runner.Request, may f
 	a := &copyAhead{req: req, cancel: cancel, done: make(chan struct{})}
 	a.run = func() runner.Copied {
 		if ctx.Err() == nil && (may == nil || may(ctx)) {
-			return hosts.CopyAhead(ctx, req)
+			select {
+			case c.slots <- struct{}{}:
+				defer func() { <-c.slots }()
+				return hosts.CopyAhead(ctx, req)
+			case <-ctx.Done():
+			}
 		}
 		c.forget(a) // so that it can be added again
 		return runner.Copied{}
 	}
 	c.byNode[req.Name], c.waiting = a, append(c.waiting, a)
-	if c.workers < c.atOnce {
+	if c.workers < cap(c.slots) {
 		c.workers++
 		c.working.Go(c.work)
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -116,4 +117,25 @@ func TestHostsAreWatchedInOneRound(t *testing.T) {
 		return deploy(ctx, req)
 	}
 	r.want(0, "apply", "-parallelism=10", "-replace="+tfhosts.NodeAddress(app0))
+}
+
+func TestGroupsShareTheLimitOfCopies(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var running atomic.Int32
+		hosts := &modelHosts{copyAhead: func(ctx context.Context, _ runner.Request) runner.Copied {
+			running.Add(1)
+			<-ctx.Done()
+			return runner.Copied{}
+		}}
+		slots := make(chan struct{}, 2)
+		for _, name := range []string{"a", "b", "c"} {
+			group := newCopies(slots)
+			t.Cleanup(group.close)
+			group.add(t.Context(), hosts, runner.Request{Name: name}, nil)
+		}
+		if synctest.Wait(); running.Load() != 2 {
+			t.Errorf("%d copies run at once, want 2", running.Load())
+		}
+	})
 }

@@ -100,6 +100,8 @@ type Config struct {
 	// channel: a deploy sends before it begins, and receives when it has ended or only watches its services. If it is nil,
 	// the run has a channel of its own.
 	DeploySlots chan struct{}
+	// CopySlots does the same for the copies that run ahead of their deploys.
+	CopySlots chan struct{}
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
 

@@ -29,13 +29,15 @@ type deployer struct {
 }
 
 func newDeployer(r *run) *deployer {
-	slots := r.DeploySlots
-	if slots == nil {
-		slots = make(chan struct{}, r.args.parallelism)
+	orOwn := func(shared chan struct{}) chan struct{} {
+		if shared == nil {
+			return make(chan struct{}, r.args.parallelism)
+		}
+		return shared
 	}
 	return &deployer{
 		graph: r.graph, systems: r.systems, survey: r.survey, machines: r.machines, report: r.report,
-		copies: newCopies(r.args.parallelism), slots: slots,
+		copies: newCopies(orOwn(r.CopySlots)), slots: orOwn(r.DeploySlots),
 		allowed: r.Allow, refused: map[string]tfhosts.Verdict{},
 	}
 }

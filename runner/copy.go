@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"strings"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -261,11 +262,11 @@ var substituteScript string
 // substitute has the host download what its own substituters have. The Nix of the host does that with its own settings. What it cannot
 // download is copied afterwards.
 func (r *Runner) substitute(ctx context.Context, h *host.Host, missing []nix.Info) error {
-	_, err := h.Ask(ctx, substituteScript, pathList(pathsOf(missing)), missing[0].Path.Path)
+	_, err := h.Ask(ctx, substituteScript, pathList(pathsOf(missing)), missing[0].Path.Path, host.Seconds(max(time.Second, h.Limits.Copy/2)))
 	switch code := host.ExitCode(err); {
 	case code == 3:
 		r.silentCaches.Store(h.Name, true)
-		h.Notice("substitute.skip", `a binary cache of the host does not answer, so all paths come from this machine; "substitute": false skips the attempt`)
+		h.Notice("substitute.skip", `a binary cache of the host does not answer in time, so the paths come from this machine; "substitute": false skips the attempt`)
 	case code != 0:
 		h.Warn("substitute", "the host could not download all packages from its binary caches; copying the rest: "+err.Error())
 	default:
@@ -317,7 +318,7 @@ func (r *Runner) send(ctx context.Context, h *host.Host, c transfer.Copy, missin
 	total, sentBefore := transfer.Size(c.Paths), v.BytesCopied
 	if !c.Repair {
 		c.Bases = func(ctx context.Context) (map[string]nix.Info, error) {
-			return transfer.FindBases(ctx, h, r.cfg.Nix, c.Paths)
+			return transfer.FindBases(ctx, h.Conn(), r.cfg.Nix, c.Paths)
 		}
 	}
 	for wasCollected := false; len(c.Paths) > 0; {

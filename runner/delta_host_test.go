@@ -40,6 +40,11 @@ func testDeltas(t *testing.T, image fleettest.Image) {
 	_, _ = rand.Read(program)       // it never fails
 	b.shell("ln -sfn bash /bin/sh") // as on NixOS; package transfer has dash
 	const running = `$(tr ' ' '\n' </run/current-system/payload | grep -e -app-)`
+	const honest = "rm -r /nix/var/nix/profiles/default"
+	askedForHashes := func(script string) string {
+		return `printf '#!/bin/sh\ncase $* in *--hash*) %s ;; esac\nexec /usr/bin/nix-store "$@"' '` + script + `' >/tmp/nix-store
+			install -Dt /nix/var/nix/profiles/default/bin /tmp/nix-store`
+	}
 	for i, row := range []struct {
 		name, before, after string
 		isDelta, warns      bool
@@ -48,17 +53,17 @@ func testDeltas(t *testing.T, image fleettest.Image) {
 		{name: "an update", isDelta: true},
 		{name: "a damaged base", before: "printf 12345678 | dd of=" + running + "/program bs=1 seek=5000 conv=notrunc", warns: true},
 		{name: "no zstd", before: "mv /usr/bin/zstd /root", after: "mv /root/zstd /usr/bin"},
+		{name: "a host that only knows the name of a base", before: askedForHashes(`{ /usr/bin/nix-store "$@" | tr a-m n-z; exit; }`), after: honest},
 		{
-			name:   "a host that only knows the name of a base",
-			before: `printf '#!/bin/sh\ncase $* in *--hash*) /usr/bin/nix-store "$@" | tr a-m n-z ;; *) exec /usr/bin/nix-store "$@" ;; esac' >/tmp/liar; mkdir -p /nix/var/nix/profiles/default/bin; install /tmp/liar /nix/var/nix/profiles/default/bin/nix-store`,
-			after:  "rm -r /nix/var/nix/profiles/default",
+			name: "a cut during the question for bases", isDelta: true, after: honest,
+			before: askedForHashes(`! mkdir /tmp/once || kill -9 $(grep -ls "^sshd.*root@" /proc/[0-9]*/cmdline | cut -d / -f 3)`),
 		},
 	} {
 		b.row(t, row.name, func(t *testing.T) {
 			c := b.release(string(rune('1'+i)), program)
 			b.shell(row.before)
 			b.ops()
-			v := b.deploy(runner.Request{Built: c.Out})
+			v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Copy: 90}}})
 			b.want(v, tfhosts.Deployed, c.Out)
 			warns := slices.ContainsFunc(b.events, func(e tfhosts.Event) bool { return e.Kind == tfhosts.EventWarning })
 			if isDelta := v.BytesCopied < size/100; isDelta != row.isDelta || warns != row.warns || v.BytesArrived < size {

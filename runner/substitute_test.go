@@ -1,8 +1,13 @@
 package runner_test
 
 import (
+	"errors"
+	"io"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -56,4 +61,32 @@ func TestSubstitute(t *testing.T) {
 			t.Errorf("operations = %v; should ask the caches: %v", ops, asks)
 		}
 	}
+}
+
+func TestSlowCacheStallsAfterItsFirstAnswer(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	c := b.closure(fleettest.ClosureSpec{Name: "stall", PayloadPaths: 3, PayloadBytes: 200_000, PayloadIsRandom: true})
+	var questions atomic.Int32
+	cache := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.URL.Path == "/nix-cache-info":
+			_, _ = io.WriteString(w, "StoreDir: /nix/store\n")
+		case questions.Add(1) == 1:
+			http.NotFound(w, r)
+		default:
+			<-r.Context().Done()
+		}
+	}))
+	listener, err := net.Listen("tcp", b.fleet.Gateway()+":0")
+	if err = errors.Join(err, cache.Listener.Close()); err != nil {
+		t.Fatal(err)
+	}
+	cache.Listener = listener
+	cache.Start()
+	defer cache.Close()
+	defer cache.CloseClientConnections()
+	b.shell(`printf 'substitute = true\nsubstituters = ` + cache.URL + `\n' >>/etc/nix/nix.conf`)
+	b.want(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Copy: 14}}}), tfhosts.Deployed, c.Out)
+	b.shell("! grep -x nix-store /proc/[0-9]*/comm 2>/dev/null")
 }

@@ -61,7 +61,7 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 		}
 	}
 	cfg.Ask, cfg.AskIfNeeded = oneAtATime(cfg.Ask), oneAtATime(cfg.AskIfNeeded)
-	cfg.DeploySlots = make(chan struct{}, parallelism(&cfg))
+	cfg.DeploySlots, cfg.CopySlots = make(chan struct{}, parallelism(&cfg)), make(chan struct{}, parallelism(&cfg))
 	for _, batch := range inOrder(&cfg, groups) {
 		var running sync.WaitGroup
 		for _, g := range batch {

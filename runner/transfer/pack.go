@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
+	"golang.org/x/sys/unix"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 )
@@ -24,6 +25,8 @@ import (
 type Sender struct {
 	// zstd is the path of that program, or "".
 	zstd string
+	// hasRoom is fitsInTempDir, except in tests.
+	hasRoom func(size int64) bool
 	// working limits the packs that are made at once. Each needs a core, and up to 200 MB.
 	working *semaphore.Weighted
 	workers int
@@ -40,7 +43,7 @@ type Sender struct {
 func NewSender() *Sender {
 	zstd, _ := exec.LookPath("zstd")
 	workers := min(runtime.GOMAXPROCS(0), 4)
-	return &Sender{zstd: zstd, working: semaphore.NewWeighted(int64(workers)), workers: workers, made: map[string]*madePack{}}
+	return &Sender{zstd: zstd, hasRoom: fitsInTempDir, working: semaphore.NewWeighted(int64(workers)), workers: workers, made: map[string]*madePack{}}
 }
 
 // The kinds of frames; see unpack.sh.
@@ -122,7 +125,7 @@ func (s *Sender) makeFrames(ctx context.Context, store *nix.Client, p pack, to r
 		var base *os.File
 		if len(p.bases) > 0 {
 			var err error
-			if base, err = spill(io.LimitReader(nars, Size(p.bases))); err != nil {
+			if base, err = s.spill(nars, Size(p.bases)); err != nil {
 				return err
 			}
 			defer base.Close()
@@ -180,7 +183,7 @@ func (s *Sender) compress(ctx context.Context, f frame, part io.Reader, base *os
 	if base == nil {
 		cmd.Args = append(cmd.Args, "-6", "--long=25")
 	} else {
-		piece, err := spill(io.NewSectionReader(base, f.from, f.length))
+		piece, err := s.spill(io.NewSectionReader(base, f.from, f.length), f.length)
 		if err != nil {
 			return nil, err
 		}
@@ -216,13 +219,16 @@ func (r *failingReader) Read(b []byte) (int, error) {
 func (s *Sender) keep(packed []byte) (at int64, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !s.hasRoom(int64(len(packed))) {
+		return 0, errNoRoom
+	}
 	if s.spool == nil {
-		if s.spool, err = spill(strings.NewReader("")); err != nil {
+		if s.spool, err = s.spill(strings.NewReader(""), 0); err != nil {
 			return 0, err
 		}
 	}
 	if _, err := s.spool.WriteAt(packed, s.size); err != nil {
-		return 0, fmt.Errorf("%w: %w", errNoRoom, err)
+		return 0, errors.Join(errNoRoom, err, s.spool.Truncate(s.size))
 	}
 	at, s.size = s.size, s.size+int64(len(packed))
 	return at, nil
@@ -231,13 +237,25 @@ func (s *Sender) keep(packed []byte) (at int64, err error) {
 // errNoRoom means that this machine cannot write a temporary file.
 var errNoRoom = errors.New("cannot write a temporary file")
 
-// spill returns a temporary file with some bytes. It has no name, so it ends with this process at the latest.
-func spill(from io.Reader) (*os.File, error) {
+// reserve is how many bytes stay free for other temporary files. Without those, the login that confirms a deploy could fail.
+const reserve = 64 << 20
+
+// fitsInTempDir reports whether there is room for a temporary file with some bytes.
+func fitsInTempDir(size int64) bool {
+	var st unix.Statfs_t
+	return unix.Statfs(os.TempDir(), &st) == nil && float64(st.Bavail)*float64(st.Bsize) >= float64(size+reserve)
+}
+
+// spill returns a temporary file with the next bytes of a reader. It has no name, so it ends with this process at the latest.
+func (s *Sender) spill(from io.Reader, size int64) (*os.File, error) {
+	if !s.hasRoom(size) {
+		return nil, errNoRoom
+	}
 	file, err := os.CreateTemp("", "tf-hosts-copy-")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errNoRoom, err)
 	}
-	in := &failingReader{from: from}
+	in := &failingReader{from: io.LimitReader(from, size)}
 	if err = os.Remove(file.Name()); err == nil {
 		_, err = io.Copy(file, in)
 	}

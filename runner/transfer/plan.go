@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
@@ -104,8 +105,10 @@ printf '%s\n' "$paths" | xargs -r nix-store --query --hash`
 //
 // A delta reveals something about its base, and this store has the systems of all nodes. So a host must show that it knows a path, with
 // the hash of its contents. That also rules out a path that was built twice with different results.
-func FindBases(ctx context.Context, h *host.Host, store *nix.Client, paths []nix.Info) (map[string]nix.Info, error) {
-	answer, err := h.Ask(ctx, ownScript, nil)
+func FindBases(ctx context.Context, conn *remote.Conn, store *nix.Client, paths []nix.Info) (map[string]nix.Info, error) {
+	cmd := host.Command(ownScript) // Host.Ask would replace a lost connection, and for that wait for the copy that waits for this answer
+	cmd.Timeout = host.Remaining(ctx)
+	answer, err := host.AnswerOf(conn.RunInPersistentShell(ctx, cmd))
 	if host.ExitCode(err) != 0 { // its store is not as it should be, and the copy may help
 		return map[string]nix.Info{}, nil
 	}

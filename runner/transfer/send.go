@@ -148,22 +148,12 @@ func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link
 	if err := errors.Join(out.sendBytes(kindParts, nil), out.sendBytes(kindRaw, to.begin)); err != nil {
 		return err
 	}
-	packs, err := s.writePacked(ctx, store, c.packs(bases), to, kind, out)
+	packs, skip, err := s.writePacked(ctx, store, c.packs(bases), to, kind, out)
+	if err == nil && len(packs) > 0 {
+		err = writeRaw(ctx, store, packs, skip, to, out)
+	}
 	if err != nil {
 		return err
-	}
-	if len(packs) > 0 {
-		var paths []nix.Info
-		for _, p := range packs {
-			paths = append(paths, p.paths...)
-		}
-		err := store.Dump(ctx, paths, func(nars io.Reader) error {
-			stream, length := to.stream(paths, nars)
-			return out.send(frame{kind: kindRaw, size: length, unpacked: length}, stream)
-		})
-		if err != nil {
-			return err
-		}
 	}
 	if err := out.sendBytes(kindRaw, to.end); err != nil {
 		return err
@@ -171,8 +161,24 @@ func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link
 	return out.sendBytes(kindEnd, nil)
 }
 
-// writePacked writes the frames of some packs. If this machine has no room for them, it returns the packs that are left.
-func (s *Sender) writePacked(ctx context.Context, store *nix.Client, packs []pack, to receiver, kind string, out *link) (left []pack, _ error) {
+// writeRaw writes some packs as they are, except for their first bytes.
+func writeRaw(ctx context.Context, store *nix.Client, packs []pack, skip int64, to receiver, out *link) error {
+	var paths []nix.Info
+	for _, p := range packs {
+		paths = append(paths, p.paths...)
+	}
+	return store.Dump(ctx, paths, func(nars io.Reader) error {
+		stream, length := to.stream(paths, nars)
+		if _, err := io.CopyN(io.Discard, stream, skip); err != nil {
+			return err
+		}
+		return out.send(frame{kind: kindRaw, size: length - skip, unpacked: length - skip}, stream)
+	})
+}
+
+// writePacked writes the frames of some packs. If this machine has no room for them, it returns the packs that are left, and how many
+// unpacked bytes of the first one it has written.
+func (s *Sender) writePacked(ctx context.Context, store *nix.Client, packs []pack, to receiver, kind string, out *link) (left []pack, begun int64, _ error) {
 	ctx, stop := context.WithCancel(ctx)
 	var packing sync.WaitGroup
 	defer packing.Wait()
@@ -194,28 +200,26 @@ func (s *Sender) writePacked(ctx context.Context, store *nix.Client, packs []pac
 		_ = workers.Wait() // the errors are in errs
 	})
 	for i, p := range packs {
-		hasBegun := false
+		begun = 0
 		for f := range frames[i] {
-			if !hasBegun && f.kind == kindDelta {
+			if begun == 0 && f.kind == kindDelta {
 				if err := out.sendBytes(kindBase, nix.DumpRequest(p.bases)); err != nil {
-					return nil, err
+					return nil, 0, err
 				}
 			}
-			hasBegun = true
 			if err := out.send(f, io.NewSectionReader(s.spool, f.at, f.size)); err != nil {
-				return nil, err
+				return nil, 0, err
 			}
+			begun += f.unpacked
 		}
-		switch err := errs[i]; {
-		case errors.Is(err, errNoRoom) && !hasBegun:
-			return packs[i:], nil
-		case errors.Is(err, errNoRoom):
-			return nil, fmt.Errorf("%w; free some space, or set TMPDIR", err)
-		case err != nil:
-			return nil, err
+		if errors.Is(errs[i], errNoRoom) {
+			return packs[i:], begun, nil
+		}
+		if errs[i] != nil {
+			return nil, 0, errs[i]
 		}
 	}
-	return nil, nil
+	return nil, 0, nil
 }
 
 // link writes frames, and follows how many of them the host has confirmed.

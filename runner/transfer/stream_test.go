@@ -14,9 +14,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -294,6 +297,22 @@ func TestFullDiskOfThisMachineStopsNoCopy(t *testing.T) {
 	t.Setenv("TMPDIR", to.root)
 	if err := to.receive(frames, sent); err != nil || len(to.missing(c).Paths) > 0 {
 		t.Errorf("the copy has not arrived: %v", err)
+	}
+}
+
+func TestDiskOfThisMachineFillsUpInALargePath(t *testing.T) {
+	t.Parallel()
+	from, to, sender := newStore(t), newStore(t), NewSender()
+	c := update(from, to, frameSize+1<<20)
+	var asked atomic.Int32 // for the base, the first window, its frame and the spool
+	sender.hasRoom = func(int64) bool { return asked.Add(1) <= 4 }
+	frames, sent := from.frames(sender, c)
+	if err := to.receive(frames, sent); err != nil || len(to.missing(c).Paths) > 0 || len(frames) > 2<<20 {
+		t.Errorf("the copy has not arrived, or has %d bytes: %v", len(frames), err)
+	}
+	var st unix.Statfs_t
+	if err := unix.Statfs(os.TempDir(), &st); err != nil || fitsInTempDir(int64(st.Blocks)*st.Bsize-reserve+1) {
+		t.Errorf("a temporary file may use the reserve: %v", err)
 	}
 }
 
