@@ -164,7 +164,7 @@ func degraded(h *host.Host, failed []string, what string) *failure {
 	return &failure{
 		status: tfhosts.Degraded, units: failed, tolerated: h.Settings.OnDegraded == "warn",
 		err:  fmt.Errorf("%s, but these units failed: %s", what, strings.Join(failed, " ")),
-		hint: h.SSH("systemctl status " + shellescape.QuoteCommand(failed)),
+		hint: h.SSHRoot("systemctl status " + shellescape.QuoteCommand(failed)),
 	}
 }
 

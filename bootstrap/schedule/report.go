@@ -162,6 +162,9 @@ func deployError(failure error, failed, deploys, notBegun int, others bool) erro
 		later = fmt.Sprintf("; %s not started", english.Plural(notBegun, "node", ""))
 		hint = "fix the errors above, then run the same command again: it begins with the failed nodes"
 	}
+	if tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted { // it has its own hint, and there may be nothing to fix
+		hint = ""
+	}
 	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("%d of %s failed%s", failed, english.Plural(deploys, "node", ""), later)))
 }
 

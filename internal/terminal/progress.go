@@ -83,6 +83,8 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 		if e.Op == "activate.watch" {
 			_, n.doing, _ = strings.Cut(e.Message, "; ")
 		}
+	case e.Kind == tfhosts.EventWarning && e.Op == "activate.watch" && known:
+		n.doing = "waiting for crashed services to stay up"
 	case e.Kind == tfhosts.EventBytes:
 		if !known { // a table has cleared the line of a copy that runs ahead
 			n = &running{op: e.Op, doing: doing(e.Op), began: p.now(), opBegan: p.now(), before: e}

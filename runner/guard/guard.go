@@ -445,7 +445,7 @@ func (o Outcome) showWatch(h *host.Host, news Outcome) {
 		}
 	}
 	if o.crashing == "" && news.crashing != "" {
-		h.Warn("activate.watch", fmt.Sprintf("crashed since the switch: %s; a service counts as failed unless it stays up from a start within %s s",
+		h.Warn("activate.watch", fmt.Sprintf("crashed since the switch: %s; giving it up to %s s to recover",
 			tfhosts.SomeOf(strings.Fields(news.crashing)), host.Seconds(h.Limits.Units)))
 	}
 }

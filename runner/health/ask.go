@@ -210,7 +210,7 @@ func byHand(h *host.Host, c tfhosts.HealthCheck) string {
 	case len(c.Command) > 0:
 		return intro + h.SSHRoot(shellescape.QuoteCommand(c.Command))
 	case c.Unit != "":
-		return intro + h.SSH("systemctl status "+shellescape.Quote(c.Unit))
+		return intro + h.SSHRoot("systemctl status "+shellescape.Quote(c.Unit))
 	case c.TCP != "":
 		address, port, _ := net.SplitHostPort(c.TCP)
 		command = shellescape.QuoteCommand([]string{"nc", "-zv", address, port})

@@ -88,7 +88,7 @@ func failureOf(ctx context.Context, h *host.Host, due []tfhosts.HealthCheck, res
 		if errors.As(errs[i], new(*unitError)) {
 			unit := unitOf(due[i])
 			failed.Units = append(failed.Units, unit)
-			hint = "see why: " + h.SSH("systemctl status "+shellescape.Quote(unit))
+			hint = "see why: " + h.SSHRoot("systemctl status "+shellescape.Quote(unit))
 		}
 		failed.Hint = cmp.Or(failed.Hint, hint)
 		failed.Failed = append(failed.Failed, fmt.Sprintf("health check %q failed: %s", r.Name, r.Message))

@@ -192,8 +192,10 @@ watch_units() {
 				next=$((now + 1))
 			fi
 			[ "$next" -le "$due" ] || due=$next
-			[ "$next" = 0 ] || watched="$watched${watched:+ }$1"
-			[ "$next" = 0 ] || [ "$2" = well ] || crashed="$crashed${crashed:+ }$1"
+			if [ "$next" != 0 ] && ! among "$1" "$watched"; then
+				watched="$watched${watched:+ }$1"
+				[ "$2" = well ] || crashed="$crashed${crashed:+ }$1"
+			fi
 			shift 3
 		done
 		[ -z "$decided" ] || watched=''
@@ -207,12 +209,14 @@ watch_units() {
 	return 1
 }
 
-# unit_log prints the last lines in the journal since the unit $1 was started. Each begins with the name of the unit, which
-# most messages of systemd contain already.
+# unit_log prints the last lines in the journal since the unit $1 was started, or also before if systemd has restarted it.
+# Each begins with the name of the unit, which most messages of systemd contain already.
 unit_log() {
 	# On a busy host, the reason of a failure reaches the journal later than the failure is known.
 	timeout 10 journalctl --sync >/dev/null 2>&1 </dev/null
 	start=$(systemctl show --property=InvocationID --value "$1" 2>/dev/null </dev/null)
+	# In a crash loop, the last start may not have failed yet.
+	case $(systemctl show --property=NRestarts --value "$1" 2>/dev/null </dev/null) in [1-9]*) start='' ;; esac
 	# The program's own lines have no invocation ID if it ended before journald looked it up. So the time of the start counts.
 	since=$(journalctl --boot --quiet --no-pager --output=short-unix "INVOCATION_ID=${start:-none}" 2>/dev/null </dev/null |
 		{ ! read -r time _ || echo "--since=@$time"; })

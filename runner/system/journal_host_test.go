@@ -28,11 +28,17 @@ for lines in "1 2 3 4 5 6 7 8 9 10 11 12" "13"; do
 	(sleep 1; kill -CONT "$journald") &
 	unit_log 'odd\x2dname@a.service'
 	echo
-done`)
+done
+systemd-run --quiet --unit=again --property=Restart=always sh -c 'if mkdir /run/once 2>/dev/null; then echo boom; sleep 0.3; exit 3; fi; sleep 999'
+until [ "$(systemctl show -P NRestarts again) $(systemctl is-active again)" = "1 active" ]; do sleep 0.1; done
+unit_log again.service`)
 			if err != nil {
 				t.Fatal(err)
 			}
 			first, second, _ := strings.Cut(out, "\n\n")
+			if !strings.Contains(out, "again.service: boom") {
+				t.Errorf("the log of a restarted service lacks its crash:\n%s", out)
+			}
 			if !strings.Contains(first, `odd\x2dname@a.service: line 12`) || !strings.Contains(first, "Failed with result") || strings.Count(first, "\n") != 9 {
 				t.Errorf("the log is not the last ten lines:\n%s", first)
 			}

@@ -329,36 +329,42 @@ const (
 )
 
 // isFast reports whether the link is faster than packing, even if this copy gets only its share. It sends larger and larger probes, and
-// repeats a late one. The first is empty, so a distant host gets no bytes for this.
+// repeats one that is a little late. The first is empty, so a distant host gets no bytes for this.
 func (l *link) isFast(ctx context.Context, copies func() int64) bool {
-	confirms := func(ctx context.Context) bool {
-		for !l.isConfirmed() {
-			select {
-			case <-l.heard:
-			case <-ctx.Done():
-				return false
-			}
-		}
-		return true
-	}
-	starting, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-	if !confirms(starting) { // the script is ready
+	if !l.confirms(ctx, time.Now().Add(3*time.Second)) { // the script is ready
 		return false
 	}
 	late := 0
 	for sizes := []int64{0, 256 << 10, 1 << 20}; len(sizes) > 0 && late <= lateProbes; {
-		probe := make([]byte, sizes[0])
+		size := sizes[0]
+		probe := make([]byte, size)
 		_, _ = rand.Read(probe) // it never fails; a tunnel may compress
-		limited, cancel := context.WithTimeout(ctx, probeSlack+time.Duration(sizes[0])*time.Second/time.Duration(fastLink*copies()))
-		if l.send(frame{kind: kindProbe, size: sizes[0]}, bytes.NewReader(probe)) == nil && confirms(limited) && limited.Err() == nil {
+		due := time.Now().Add(probeSlack + time.Duration(size)*time.Second/time.Duration(fastLink*copies()))
+		switch {
+		case l.sendBytes(kindProbe, probe) != nil:
+			return false
+		case l.confirms(ctx, due):
 			sizes = sizes[1:]
-		} else {
+		case size > 0 && !l.confirms(ctx, due.Add(lateProbes*probeSlack)):
+			return false
+		default:
 			late++
 		}
-		cancel()
 	}
 	return late <= lateProbes
+}
+
+// confirms reports whether the host confirms all frames before a deadline.
+func (l *link) confirms(ctx context.Context, deadline time.Time) bool {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for !l.isConfirmed() && ctx.Err() == nil {
+		select {
+		case <-l.heard:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err() == nil
 }
 
 //go:embed stale.sh

@@ -346,7 +346,8 @@ func TestWhichLinksAreFast(t *testing.T) {
 		"a gigabit":                {1000 * mbit, 1, ms, 0, true, 3 << 20},
 		"a host that is busy":      {1000 * mbit, 1, ms, 40 * ms, true, 3 << 20},
 		"a gigabit for four hosts": {250 * mbit, 4, ms, 0, false, 9 << 20},
-		"an old switch":            {100 * mbit, 1, ms, 0, false, 3 << 20},
+		"an old switch":            {100 * mbit, 1, ms, 0, false, 5 << 20},
+		"a slow link nearby":       {20 * mbit, 1, ms, 0, false, 300_000},
 		"a distant host":           {1000 * mbit, 1, 50 * ms, 0, false, 100},
 	} {
 		synctest.Test(t, func(t *testing.T) {
