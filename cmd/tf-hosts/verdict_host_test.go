@@ -141,7 +141,7 @@ func (r *rig) degraded(t *testing.T) tfhosts.Verdict {
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Degraded})
 	reported, raw := verdictEvent(t, res.stderr)
 	keys := slices.Sorted(maps.Keys(gjson.Parse(raw).Map()))
-	if missing := slices.DeleteFunc(verdictKeys(), func(k string) bool { return slices.Contains(keys, k) }); len(missing) > 0 && !slices.Equal(missing, []string{"bytes_copied"}) {
+	if missing := slices.DeleteFunc(verdictKeys(), func(k string) bool { return slices.Contains(keys, k) }); len(missing) > 0 && !slices.Equal(slices.Sorted(slices.Values(missing)), []string{"bytes_arrived", "bytes_copied"}) {
 		t.Errorf("the event lacks %q:\n%s", missing, raw)
 	}
 	if diff := cmp.Diff(reported, r.record().Nodes["prod.app1"].Verdict); diff != "" {

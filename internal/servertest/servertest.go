@@ -17,6 +17,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -199,12 +200,18 @@ func (s *Server) Start() {
 	defer log.Close()
 	cmd, ended := s.command(s.argv...), make(chan struct{})
 	cmd.Stdout, cmd.Stderr = log, log
-	s.must(cmd.Start())
-	s.cmd, s.ended = cmd, ended
+	started := make(chan error)
 	go func() {
-		_ = cmd.Wait() // it ends with a signal
+		// Pdeathsig comes when this thread ends, and another test may end it unless it is locked.
+		runtime.LockOSThread()
+		err := cmd.Start()
+		if started <- err; err == nil {
+			_ = cmd.Wait() // it ends with a signal
+		}
 		close(ended)
 	}()
+	s.must(<-started)
+	s.cmd, s.ended = cmd, ended
 	for !s.ready() {
 		select {
 		case <-ended:

@@ -258,7 +258,8 @@ func TestRemovalOfAServiceOnEachHost(t *testing.T) {
 			if err := b.Remove(t.Context(), s); err != nil {
 				t.Fatal(err)
 			}
-			if got := b.shell("systemctl is-active s-gone || :; systemctl is-enabled s-gone || :"); got != "inactive\ndisabled" {
+			// is-enabled can fail without an answer while other tests change their unit files.
+			if got := b.shell("systemctl is-active s-gone || :; for _ in 1 2 3; do ! systemctl is-enabled s-gone | grep . || break; done"); got != "inactive\ndisabled" {
 				t.Errorf("after %s: %q", how, got)
 			}
 		}
