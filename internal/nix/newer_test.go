@@ -22,7 +22,7 @@ func TestSlowNewerClient(t *testing.T) {
 	cmd.Env = append(os.Environ(), environ...)
 	text, err := cmd.CombinedOutput()
 	out := string(text)
-	if err != nil || strings.Contains(out, "SKIP") || !strings.Contains(out, "PASS: TestCopyToAnotherStore") {
+	if err != nil || strings.Contains(out, "SKIP") || !strings.Contains(out, "PASS: TestInfosAndDumpAgreeWithNixStore") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	if strings.Contains(out, "(Nix) 2.8.") {
