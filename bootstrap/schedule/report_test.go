@@ -36,6 +36,15 @@ func TestEveryFailureOfAnApplyIsReported(t *testing.T) {
 	}
 }
 
+func TestInterruptedApplyAsksForNoFix(t *testing.T) {
+	interrupted := tfhosts.WithExit(tfhosts.ExitInterrupted, "run the same command again", errors.New("interrupted"))
+	for _, part := range tfhosts.Joined(deployError(interrupted, 2, 2, 0, false)) {
+		if exit, ok := errors.AsType[*tfhosts.ExitError](part); ok && exit.Code != tfhosts.ExitInterrupted && len(exit.Hint) > 0 {
+			t.Errorf("a second hint: %v", exit.Hint)
+		}
+	}
+}
+
 func TestDoneCountsSteps(t *testing.T) {
 	var done Report
 	done.Begin(proposal.New(fleet.Scope{}, &tofu.Planned{Others: []tofu.Change{

@@ -161,7 +161,7 @@ func (n node) judge(f facts) {
 			n.add("units", OK, "running", "")
 			return
 		}
-		n.add("units", Warn, "degraded; failed units: "+strings.Join(f.failed, ", "), "see why: "+n.ssh("systemctl status "+shellescape.QuoteCommand(f.failed)))
+		n.add("units", Warn, "degraded; failed units: "+strings.Join(f.failed, ", "), "see why: "+n.sshRoot("systemctl status "+shellescape.QuoteCommand(f.failed)))
 	case "initializing", "starting":
 		n.add("units", Warn, "the host is still "+f.system, "see what it is waiting for: "+n.ssh("systemctl list-jobs"))
 	default:

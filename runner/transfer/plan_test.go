@@ -88,7 +88,7 @@ func TestHostsWithPathsOfTheirOwnShareTheOtherPacks(t *testing.T) {
 	}
 	other := Copy{Paths: append([]nix.Info{info(0, "own", 1_000_000)}, common...)}.packs(nil)
 	if own := slices.DeleteFunc(other, func(p pack) bool { return made[fmt.Sprint(p)] }); len(own) > 2 || len(made) < 20 {
-		t.Errorf("%d of %d packs are made again", len(own), len(made))
+		t.Errorf("%d of %d packs are not shared", len(own), len(made))
 	}
 }
 
