@@ -242,8 +242,8 @@ func (r *Relay) Close(ctx context.Context) error {
 	if err != nil {
 		err = fmt.Errorf("stopping relay: %w", err)
 	}
+	err = errors.Join(err, r.server.Close()) // first, because OpenTofu would take the answer to a write that was given up for a refusal
 	r.giveUp()
-	err = errors.Join(err, r.server.Close())
 	if served := <-r.served; !errors.Is(served, http.ErrServerClosed) {
 		err = errors.Join(err, served)
 	}
