@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -145,6 +146,11 @@ func TestSlowNewStateOnATerminalAndForceUnlock(t *testing.T) {
 		}
 		hanging, _, _ := p.command("apply", "-auto-approve", "-var=hold=hanging")
 		_ = p.whileHeld(hanging, "hanging", func() { // it may find that its lock is gone
+			// A run that is alive would take its lock again at its next check.
+			if err := hanging.Process.Signal(syscall.SIGSTOP); err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = hanging.Process.Signal(syscall.SIGCONT) }() // otherwise the test hangs
 			colleague := p.fresh()
 			id := regexp.MustCompile(`force-unlock (\S+)`).FindStringSubmatch(colleague.want(tfhosts.ExitLocked, "refresh", "-lock-timeout=0s").stderr)[1]
 			colleague.want(tfhosts.ExitLocked, "force-unlock", "-force", "another")
