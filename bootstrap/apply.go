@@ -100,6 +100,9 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 		return scope, err
 	}
 	r.report.Skipped = r.args.note.Skipped
+	for _, name := range r.args.note.Off {
+		skipOff(r.Events, r.report, name)
+	}
 	if err := r.connect(ctx); err != nil || r.args.savedPlan != "" {
 		return scope, err
 	}

@@ -61,7 +61,8 @@ func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool)
 	return r.systems.identify(ctx, names, func(name, identity string) {
 		_, isBuilt := r.systems.built[identity]
 		isChanged := slices.Contains(covered, name) && deployed[name].Triggers.ConfigIdentity != identity
-		if isChanged && !isBuilt && r.nodes[name].Settings.BuildOn != "target" {
+		isBuiltHere := r.nodes[name].Settings.BuildOn != "target"
+		if isChanged && !isBuilt && isBuiltHere && !r.mayBeOff(name) {
 			r.systems.early.add(identity, r.copyEarly(ctx, name, deployed[name].Triggers.ConfigIdentity))
 		}
 	})

@@ -32,7 +32,12 @@ func (r *run) proposeReboots(ctx context.Context, scope fleet.Scope) (*proposal.
 	}
 	p := r.proposalOf(scope, &tofu.Planned{Covers: covered})
 	for _, name := range covered {
-		p.Changes = append(p.Changes, r.survey.rebootOf(name, false)...)
+		if r.isOff(name, r.survey.answers[name]) {
+			skipOff(r.Events, r.report, name)
+			r.report.Skipped = append(r.report.Skipped, name)
+		} else {
+			p.Changes = append(p.Changes, r.survey.rebootOf(name, false)...)
+		}
 	}
 	return p, nil
 }

@@ -29,7 +29,7 @@ func (r *run) endPlan(p *proposal.Proposal) error {
 	r.warnOfNeeds(p)
 	if r.args.out != "" && workspace.IsFile(r.args.out) {
 		note := p.Note()
-		note.Skipped = r.report.Skipped
+		note.Skipped, note.Off = r.report.Skipped, r.report.Off
 		if err := r.tofu.AddNote(r.args.out, noteEntry, note); err != nil {
 			return err
 		}

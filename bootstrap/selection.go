@@ -154,18 +154,25 @@ func (c *Config) selectsHosts(scope fleet.Scope) bool {
 	return len(c.Setup.Circuits) > 0 && slices.Contains([]string{"apply", "plan", "refresh"}, c.Verb.Name) && !scope.Destroy
 }
 
-// selectHosts adds the steps of the hosts of --on and --on-failed to a scope, and leaves out the hosts of --skip-unreachable.
+// selectHosts adds the steps of the hosts of --on and --on-failed to a scope, and leaves out the hosts that are off and those of
+// --skip-unreachable.
 func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
 	isSelection, skips := scope.Only != nil && (len(r.On) > 0 || r.OnFailed), r.SkipUnreachable && !scope.Destroy
+	if !skips && (r.Verb.Name == "apply" || r.Verb.Name == "plan") {
+		var err error
+		if skips, err = r.survey.hasHostsOff(ctx, scope); err != nil {
+			return scope, err
+		}
+	}
 	if !skips && (!isSelection || !r.selectsHosts(scope)) {
 		return scope, nil
 	}
-	listed, names, err := r.listSelected(ctx, scope)
+	listed, names, err := r.listSelected(ctx, scope, skips)
 	if err != nil {
 		return scope, err
 	}
 	if skips {
-		if r.report.Skipped, err = r.skipUnreachable(ctx, listed, scope, names); err != nil {
+		if err := r.skipUnreachable(ctx, listed, scope, names); err != nil {
 			return scope, err
 		}
 	}
@@ -196,7 +203,7 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 	}
 	only.Nodes = slices.DeleteFunc(only.Nodes, func(name string) bool { return slices.Contains(r.report.Skipped, name) })
 	only.HasResources, only.Skipped = !isSelection, slices.Compact(skipped)
-	if !isSelection && len(only.Nodes)+len(only.Instances) == 0 {
+	if !isSelection && len(only.Nodes)+len(only.Instances) == 0 && len(r.report.Missed()) > 0 {
 		return scope, tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host answers"))
 	}
 	for _, c := range listed.Changes {
@@ -208,12 +215,13 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 	return scope.With(only), nil
 }
 
-// listSelected returns all hosts with their steps, and the names of those that --on and --on-failed select.
-func (r *run) listSelected(ctx context.Context, scope fleet.Scope) (listed *proposal.Proposal, names []string, err error) {
+// listSelected returns all hosts with their steps, and the names of those that --on and --on-failed select. skips is set if
+// some hosts may be left out.
+func (r *run) listSelected(ctx context.Context, scope fleet.Scope, skips bool) (listed *proposal.Proposal, names []string, err error) {
 	whole := scope
 	whole.Only = nil
 	listed = r.proposalOf(whole, &tofu.Planned{})
-	if r.tofu.HasCircuits() || r.SkipUnreachable && (len(r.Setup.Circuits) > 0 || scope.Only == nil) {
+	if r.tofu.HasCircuits() || skips && (len(r.Setup.Circuits) > 0 || scope.Only == nil) {
 		if listed, err = r.list(ctx, whole); err != nil {
 			return nil, nil, err
 		}
@@ -246,7 +254,7 @@ func (r *run) listSelected(ctx context.Context, scope fleet.Scope) (listed *prop
 	if err := errors.Join(r.evaluateFirst(ctx, scope), r.connect(ctx)); err != nil {
 		return nil, nil, err
 	}
-	return r.listSelected(ctx, scope)
+	return r.listSelected(ctx, scope, skips)
 }
 
 // redeployDrifted is the value of --redeploy for all nodes that have drifted.

@@ -273,6 +273,7 @@ func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all
 		if deployed && slices.ContainsFunc(seen[i].Keys, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
 			seen[i].Drift = append(seen[i].Drift, "keys")
 		}
+		seen[i].Off = c.isOff(names[i], seen[i])
 		if seen[i].Status == tfhosts.Unreachable {
 			seen[i].Error += w.last.NotBack()
 		}

@@ -12,42 +12,85 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// skipUnreachable connects to some hosts of a listing and to the nodes of a scope, and returns the sorted names of those whose logins
-// fail. A host whose machine is going to change stays in the run, because its old one does not matter.
-func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, scope fleet.Scope, names []string) ([]string, error) {
+// mayBeOff reports whether a run can do without the host of a node. Whoever names it in --on wants this very host.
+func (c *Config) mayBeOff(name string) bool {
+	return c.Setup.Nodes[name].Optional && !slices.Contains(tfhosts.Selectors(c.On), name)
+}
+
+// isOff reports whether such a host does not answer. A host that refuses the login or has another key is not off.
+func (c *Config) isOff(name string, seen tfhosts.Observed) bool {
+	return c.mayBeOff(name) && seen.Status == tfhosts.Unreachable
+}
+
+// hasHostsOff asks the optional nodes of a scope, and reports whether one of them is off.
+func (s *survey) hasHostsOff(ctx context.Context, scope fleet.Scope) (bool, error) {
+	names, _ := scope.Nodes(tfhosts.SortedNames(s.nodes))
+	names = slices.DeleteFunc(names, func(name string) bool { return !s.mayBeOff(name) })
+	if len(names) == 0 || scope.HasUserLimits() || !scope.Updates() { // a scope without the host would replace those limits
+		return false, nil
+	}
+	if err := s.askHosts(ctx, names); err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(names, func(name string) bool { return s.isOff(name, s.answers[name]) }), nil
+}
+
+// skipUnreachable adds the hosts that the run leaves out to its report: the nodes of a scope that are off, and with --skip-unreachable
+// also its other nodes and some hosts of a listing if their logins fail. A host whose machine is going to change stays in the run, because
+// its old one does not matter.
+func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, scope fleet.Scope, names []string) error {
 	staying, err := r.hostsOnChangingMachines(listed, scope)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	stays := func(name string) bool { return slices.Contains(staying, name) }
+	stays := func(name string) bool {
+		return slices.Contains(staying, name) || !r.SkipUnreachable && !r.mayBeOff(name)
+	}
 	nodes, _ := scope.Nodes(tfhosts.SortedNames(r.nodes))
 	nodes, names = slices.DeleteFunc(nodes, stays), slices.DeleteFunc(slices.Clone(names), stays)
+	if !r.SkipUnreachable {
+		names = nil
+	}
 	started := time.Now()
 	r.survey.ask(ctx, nodes)
 	dead := connectAll(ctx, r.graph, listed.Hosts, names)
 	if err := r.survey.askHosts(ctx, nodes); err != nil {
-		return nil, err
+		return err
 	}
 	skipped := map[string]bool{}
+	for _, name := range nodes {
+		seen := r.survey.answers[name]
+		switch {
+		case r.isOff(name, seen):
+			skipOff(r.Events, r.report, name)
+			delete(dead, name)
+		case r.SkipUnreachable && slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, seen.Status):
+			r.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, seen.Error)))
+			r.report.AddNode(verdictNow(name, seen.Status, "", ""))
+		default:
+			continue
+		}
+		skipped[name] = true
+	}
 	for _, name := range tfhosts.SortedNames(dead) {
 		r.Events.Warn("skip", fmt.Sprintf("skipping host %s %v", name, dead[name]))
 		if skipped[name] = true; r.Verb.Name == "apply" {
 			r.addHostVerdict(name, tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()})
 		}
 	}
-	for _, name := range nodes {
-		seen := r.survey.answers[name]
-		if slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, seen.Status) {
-			r.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, seen.Error)))
-			skipped[name] = true
-			r.report.AddNode(verdictNow(name, seen.Status, "", ""))
-		}
-	}
-	return tfhosts.SortedNames(skipped), nil
+	r.report.Skipped = tfhosts.SortedNames(skipped)
+	return nil
+}
+
+// skipOff reports that the run leaves out a node whose host is off.
+func skipOff(events tfhosts.Events, report *schedule.Report, name string) {
+	events.Notice("skipping " + name + ", which is optional and does not answer")
+	report.AddOff(name)
 }
 
 // hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that the run installs.

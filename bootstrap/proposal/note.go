@@ -13,8 +13,9 @@ type Note struct {
 	State   string  `json:"state"`
 	Sources string  `json:"sources,omitempty"`
 	Changes []Noted `json:"changes,omitempty"`
-	// Skipped are the hosts that --skip-unreachable has left out of the scope.
+	// Skipped are the hosts that are not in the scope because they did not answer, and Off the optional nodes among them.
 	Skipped []string `json:"skipped,omitempty"`
+	Off     []string `json:"off,omitempty"`
 }
 
 // Noted is a change outside the graph.

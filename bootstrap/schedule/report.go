@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -27,9 +28,9 @@ type Report struct {
 	Settled []string
 	// InLockstep is set if a step that fails has ended the whole apply.
 	InLockstep bool
-	// NotBegun are the nodes of the stages that did not begin. Skipped are the hosts that --skip-unreachable has left out, and Strayed
-	// the unchanged nodes that run another system.
-	NotBegun, Skipped, Strayed []string
+	// NotBegun are the nodes of the stages that did not begin. Skipped are the hosts that were left out because they do not answer, Off the
+	// optional nodes among them, and Strayed the unchanged nodes that run another system.
+	NotBegun, Skipped, Off, Strayed []string
 	// LeftOnHosts counts the removed steps whose targets had to stay, and WithoutReceipt those of them that should have gone.
 	LeftOnHosts, WithoutReceipt int
 
@@ -45,6 +46,18 @@ func (r *Report) AddNode(v tfhosts.Verdict) {
 		r.nodes = map[string]tfhosts.Verdict{}
 	}
 	r.nodes[v.Node] = v
+}
+
+// AddOff records that the host of an optional node is off.
+func (r *Report) AddOff(name string) {
+	r.Off = append(r.Off, name)
+	now := time.Now()
+	r.AddNode(tfhosts.Verdict{Node: name, Status: tfhosts.Unreachable, Tolerated: true, Started: now, Ended: now})
+}
+
+// Missed returns the skipped hosts that the run should have changed.
+func (r *Report) Missed() []string {
+	return slices.DeleteFunc(slices.Clone(r.Skipped), func(name string) bool { return slices.Contains(r.Off, name) })
 }
 
 // Nodes returns a copy of the verdicts of the nodes.
@@ -111,9 +124,9 @@ func (r *Report) Err(failure error, detailed bool) error {
 	maps.DeleteFunc(hosts, func(name string, _ tfhosts.Verdict) bool { return slices.Contains(r.Skipped, name) })
 
 	errs := []error{deployError(failure, CountFailed(tried), len(tried), len(r.NotBegun), changesOthers), hostsError(hosts, r.InLockstep)}
-	if len(r.Skipped) > 0 {
+	if missed := r.Missed(); len(missed) > 0 {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, "when they answer again, run the same command to bring them up to date",
-			fmt.Errorf("skipped hosts that do not answer: %s", strings.Join(r.Skipped, ", "))))
+			fmt.Errorf("skipped hosts that do not answer: %s", strings.Join(missed, ", "))))
 	}
 	if r.WithoutReceipt > 0 { // such as a revoked SSH key
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, `see the warnings above; to remove a target, use a step with state = "absent"`,

@@ -39,6 +39,7 @@ STATE is ok, or
   interrupted       the last apply was interrupted
   tainted           somebody tainted the node, or the cause is not known; the
                     next apply deploys the node again
+  off               the node is optional, and its host does not answer
   not deployed      the node is not in the state
   unknown           this machine does not know which system was deployed last
   unreachable, auth_failed, host_key_changed or timeout
@@ -56,8 +57,8 @@ If tf-hosts cannot read the state, it still shows what the nodes run, calls them
 unknown, and fails with the reason.
 
 The exit code is 6 if a node or step could not be checked or is unknown. It is 0
-if all are ok, pending, reboot_pending or not deployed, and no unit has failed.
-Otherwise it is 2.`,
+if all are ok, off, pending or not deployed, or only need a reboot, and no unit
+has failed. Otherwise it is 2.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
 		Args:    selectsWithOn,
 		RunE:    func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },

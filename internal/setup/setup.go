@@ -200,6 +200,7 @@ type document struct {
 type nodeEntry struct {
 	sshEntry
 	Enable         *bool                  `json:"enable"`
+	Optional       bool                   `json:"optional"`
 	NixosConf      string                 `json:"nixos_conf"`
 	ConfigIdentity string                 `json:"config_identity"`
 	Group          string                 `json:"group"`

@@ -159,6 +159,7 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 			Tags:          slices.Concat(from.tags, entry.Tags),
 			Keys:          l.keys(at+".keys", keys),
 			Installs:      entry.Install != nil,
+			Optional:      entry.Optional,
 			Runner:        settings,
 		}
 	}

@@ -55,7 +55,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 			continue
 		}
 		notOK = append(notOK, o.Node)
-		if row[1].colour = yellow; o.Status != "" || len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted && o.Reason != "restored" {
+		if row[1].colour = yellow; o.Status != "" && !o.Off || len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted && o.Reason != "restored" {
 			row[1].colour = red
 		}
 		rows = append(rows, row)
@@ -221,6 +221,10 @@ func stepHosts(steps []tfhosts.ObservedStep) []stepHost {
 // stateWord describes a node in a word or two.
 func stateWord(o tfhosts.Observed) string {
 	switch {
+	case o.Off && o.Pending != "":
+		return "off; pending"
+	case o.Off:
+		return "off"
 	case o.Status != "":
 		return string(o.Status)
 	case o.OnTrial:

@@ -38,7 +38,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		colour := green
 		if v.Failed() {
 			colour = red
-		} else if v.Hint != "" {
+		} else if v.Hint != "" || v.Tolerated {
 			colour = yellow
 		}
 		row := []cell{{name, bold}, {v.Result(), colour}, {v.Ended.Sub(v.Started).Round(time.Second).String(), ""}}

@@ -24,6 +24,8 @@ type Observed struct {
 	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
 	// neither the host nor this machine has a record of the cause.
 	Reason string `json:"reason,omitempty"`
+	// Off means that the host of an optional node does not answer.
+	Off bool `json:"off,omitempty"`
 	// Held means that the host is as a rollback has left it. An apply leaves it alone until its system changes.
 	Held bool `json:"held,omitempty"`
 	// RebootPending means that the last deploy left its system for the next boot, and the host has
@@ -114,6 +116,9 @@ func (seen StatusResult) Code() int {
 		}
 	}
 	for _, o := range seen.Nodes {
+		if o.Off {
+			continue
+		}
 		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted || o.Held || o.OnTrial)
 	}
 	for _, o := range seen.Steps {
@@ -131,7 +136,7 @@ func (seen StatusResult) ReportErrors(events func(Event)) {
 				events(Event{Kind: EventError, Node: o.Node, Message: Printable(c.String())})
 			}
 		}
-		if o.Status == "" {
+		if o.Status == "" || o.Off {
 			continue
 		}
 		events(Event{Kind: EventError, Node: o.Node, Message: Printable(fmt.Sprintf("%s: %s", o.Status, o.Error))})

@@ -96,6 +96,8 @@ type SetupNode struct {
 	Deferred error
 	// Installs: the node has the setting "install".
 	Installs bool
+	// Optional: the host is often off, and a run then leaves it out.
+	Optional bool
 	Group    string
 	Tags     []string
 	// Keys are the secret files of the node, by name.

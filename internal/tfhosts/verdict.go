@@ -134,7 +134,7 @@ type Verdict struct {
 	OnlyKeys bool `json:"only_keys,omitempty"`
 	// OnlyReboot means that the run was to reboot the host, without deploying a system.
 	OnlyReboot bool `json:"only_reboot,omitempty"`
-	// Tolerated means that the node counts as a success because of on_degraded = "warn".
+	// Tolerated means that the node counts as a success because of on_degraded = "warn", or because it is optional and does not answer.
 	Tolerated bool `json:"tolerated,omitempty"`
 	// Steps is set only for a host of a circuit. It counts the planned steps and handlers, and how many are done.
 	Steps *StepCount `json:"steps,omitempty"`
@@ -167,6 +167,9 @@ func (v Verdict) ExitCode() int {
 // Result returns the status for a person. A rollback that a user asked for is not a deploy, and its success must not
 // look like the failure RolledBack.
 func (v Verdict) Result() string {
+	if v.Tolerated && v.Status == Unreachable {
+		return "skipped"
+	}
 	if v.Rollback && v.Status == Deployed {
 		return "restored"
 	}

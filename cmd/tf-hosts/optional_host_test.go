@@ -1,0 +1,36 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func TestSlowLaptopGetsItsSystemWhenItIsBack(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)}))
+	server, laptop := r.fleet.Hosts[0], r.fleet.Hosts[1]
+	first, second := r.system("server", fleettest.ClosureSpec{Version: "1"}), r.system("laptop", fleettest.ClosureSpec{Version: "1"})
+	r.onHost("server", server)
+	r.onHost("laptop", laptop)
+	r.nodes["laptop"]["optional"] = true
+	if err := laptop.Cut(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	r.want(0, "apply")
+	r.wantRuns(server, first, "1")
+	if out := r.want(0, "status", "--json").stdout; !gjson.Get(out, `nodes.#(node=="laptop").off`).Bool() {
+		t.Errorf("status: %s", out)
+	}
+	if err := laptop.Mend(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	r.nodes["laptop"]["host_key"] = server.HostKey()
+	r.want(tfhosts.ExitNodesFailed, "apply")
+	r.onHost("laptop", laptop)
+	r.want(0, "apply")
+	r.wantRuns(laptop, second, "1")
+}
