@@ -126,7 +126,7 @@ func openLedger(workDir, address string, fault durable.Fault) (*ledger, error) {
 	case have == nil:
 		return l, nil
 	case have.Address != address:
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "use another --state-dir for one of them",
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "use another BOOTSTRAP_STATE_DIR for one of them",
 			fmt.Errorf("the working directory %q belongs to the state at %s, not to the one at %s", workDir, have.Address, address))
 	}
 	l.Ledger = *have

@@ -41,7 +41,7 @@ func separateNixFlags(root *cobra.Command, args []string, dir string) (others, o
 }
 
 // runsNix reports whether a command takes the flags of Nix. Reading the setup can evaluate a flake.
-func runsNix(c *cobra.Command) bool { return c.Flag("setup") != nil || c.Name() == "run" }
+func runsNix(c *cobra.Command) bool { return c.Flag("setup") != nil }
 
 // separateTofuFlags rewrites a command line as people type it for OpenTofu: its flags move behind "--". These have one
 // dash, or two dashes and a name that the verb has no flag for. "init -upgrade" becomes "init --upgrade".
@@ -125,7 +125,7 @@ func split(verb *cobra.Command, args []string) (ours, tofus []string) {
 	return ours, tofus
 }
 
-// insertVerb adds the verb of TF_VERB, or of --verb, to a command line that has none but has
+// insertVerb adds the verb of TF_VERB to a command line that has none but has
 // arguments for it, as in TF_VERB=plan tf-hosts -detailed-exitcode.
 func insertVerb(root *cobra.Command, args []string, verb string) []string {
 	c, at := root, 0
@@ -134,7 +134,7 @@ func insertVerb(root *cobra.Command, args []string, verb string) []string {
 	}
 	for i := at; i < len(args); i++ {
 		word := args[i]
-		name, value, hasValue := strings.Cut(strings.TrimPrefix(word, "--"), "=")
+		name, _, hasValue := strings.Cut(strings.TrimPrefix(word, "--"), "=")
 		switch {
 		case !strings.HasPrefix(word, "-"), word == "-h", word == "--help", word == "--version":
 			return args
@@ -145,10 +145,6 @@ func insertVerb(root *cobra.Command, args []string, verb string) []string {
 			return slices.Insert(slices.Clone(args), at, verb)
 		case !hasValue && takesValue(c, word) && i+1 < len(args):
 			i++
-			value = args[i]
-		}
-		if name == "verb" {
-			verb = value
 		}
 	}
 	return args

@@ -49,8 +49,6 @@ func TestInsertVerb(t *testing.T) {
 		"a flag of the verb":         {"plan", "--build", "plan --build"},
 		"behind a flag of tf-hosts":  {"plan", "--setup s.json -target x", "plan --setup s.json -target x"},
 		"every group":                {"plan", "all --group web -detailed-exitcode", "all plan --group web -detailed-exitcode"},
-		"the flag names it":          {"", "--verb plan --out=p", "plan --verb plan --out=p"},
-		"the flag wins":              {"apply", "--verb=plan --out=p", "plan --verb=plan --out=p"},
 		"ours alone":                 {"plan", "--json", "--json"},
 		"nothing":                    {"plan", "", ""},
 		"another verb":               {"plan", "apply --ask", "apply --ask"},

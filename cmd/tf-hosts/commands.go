@@ -44,7 +44,7 @@ func newRootCommand(p *program) *cobra.Command {
 	}
 	root.AddCommand(newTofuCommands(p, asItIs)...)
 	root.AddCommand(
-		newRunCommand(p), newBackendCommand(p), newEnvCommand(p), newSchemaCommand(p),
+		newRunCommand(p), newBackendCommand(p), newSchemaCommand(p),
 		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), newHostKeysCommand(p), newSSHCommand(p), newInitCommand(p),
 		newRollbackCommand(p), newHistoryCommand(p), newDiffCommand(p), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
 	)

@@ -27,9 +27,13 @@ func variablesDoc(*testing.T) string {
 		case v.List:
 			value = "patterns"
 		case v.Secret:
-			value = "secret; the flag names a file"
+			value = "secret"
 		}
-		rows = append(rows, []string{code(v.Name), code("--" + v.Flag), value, v.Default, code(strings.TrimPrefix(v.Key, "$.")), v.Doc})
+		flag := ""
+		if v.Flag != "" {
+			flag = code("--" + v.Flag)
+		}
+		rows = append(rows, []string{code(v.Name), flag, value, v.Default, code(strings.TrimPrefix(v.Key, "$.")), v.Doc})
 	}
 	return table([]string{"variable", "flag", "value", "default", "overrides", "meaning"}, rows)
 }

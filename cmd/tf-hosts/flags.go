@@ -15,48 +15,34 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// variablesByCommand returns the variables that each command reads. A command has only the flags of
-// these variables.
+// variablesByCommand returns the variables with a flag that each command reads.
 func variablesByCommand() map[string][]string {
-	var all, backend []string
-	for _, v := range setup.Variables() {
-		all = append(all, v.Name)
-		if strings.HasPrefix(v.Key, "$.http_backend.") {
-			backend = append(backend, v.Name)
-		}
-	}
-	nodes := []string{"TF_HOSTS_SETUP", "SSH_USER", "SSH_NODES"}
-	engine := []string{"TF_HOSTS_TOFU", "TF_HOSTS_NO_DOWNLOAD", "TF_HOSTS_CACHE"}
-	hosts := slices.Concat(nodes, []string{"TF_HTTP_ADDRESS", "BOOTSTRAP_STATE_DIR"}) // these two choose the known_hosts
-	state := slices.Concat(hosts, backend, []string{"BOOTSTRAP_SELF_BACKEND"})
-	graph := slices.Concat(state, engine, []string{
-		"TF_VERB", "BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "DEPLOYMENT", "TF_HOSTS_ALLOW",
-	})
+	file := []string{"TF_HOSTS_SETUP"}
+	graph := slices.Concat(file, []string{"BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "TF_HOSTS_ALLOW"})
 	deploy := []string{"TF_HOSTS_INSTALL_BOOTLOADER", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"}
 	apply := slices.Concat(graph, deploy, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES"})
 	commands := map[string][]string{
 		"all":              apply, // they can stand before the verb
 		"backend serve":    nil,
 		"circuit fmt":      nil,
-		"circuit show":     nodes,
-		"circuit validate": slices.Concat(nodes, engine),
-		"diff":             hosts,
-		"doctor":           slices.Concat(state, engine),
-		"env":              all,
-		"exec":             slices.Concat(state, engine),
-		"history":          slices.Concat(state, engine),
-		"host-keys":        hosts,
+		"circuit show":     file,
+		"circuit validate": file,
+		"diff":             file,
+		"doctor":           file,
+		"exec":             file,
+		"history":          file,
+		"host-keys":        file,
 		"init":             append(slices.Clone(graph), "TF_HOSTS_ON"),
-		"pass":             {"BOOTSTRAP_STATE_DIR"},
+		"pass":             nil,
 		"provider install": nil,
 		"reboot":           append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_NO_WAVES", "TF_HOSTS_UNGUARDED_REBOOT"),
 		"rollback":         append(slices.Clone(graph), "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"),
-		"run":              slices.Concat(hosts, deploy, []string{"TF_HOSTS_ALLOW", "TF_HOSTS_SOCK", "TF_HOSTS_NODE_SETTINGS"}),
+		"run":              slices.Concat(file, deploy, []string{"TF_HOSTS_ALLOW"}),
 		"schema":           nil,
-		"ssh":              slices.Concat(state, engine),
+		"ssh":              file,
 		"state migrate":    graph,
 		"state restore":    graph,
-		"status":           slices.Concat(state, engine, []string{"TF_HOSTS_ON"}),
+		"status":           append(slices.Clone(file), "TF_HOSTS_ON"),
 	}
 	for _, verb := range tfhosts.Verbs() {
 		switch {
@@ -73,7 +59,7 @@ func variablesByCommand() map[string][]string {
 	return commands
 }
 
-// addVariableFlags adds a flag for each variable to root, and to the commands that read the variable.
+// addVariableFlags adds the flags of variables to root, and to the commands that read the variable.
 // A flag is the same one everywhere, so it can stand before or after the command.
 func addVariableFlags(root *cobra.Command) {
 	flags := map[string]*pflag.Flag{}
@@ -83,10 +69,10 @@ func addVariableFlags(root *cobra.Command) {
 			to = root.PersistentFlags()
 		}
 		switch {
+		case v.Flag == "":
+			continue
 		case v.Bool:
 			to.Bool(v.Flag, false, flagDoc(v))
-		case v.Secret:
-			to.Var(&textFlag{value: "FILE"}, v.Flag, "file with the "+flagDoc(v))
 		case v.List:
 			to.Var(&listFlag{value: cmp.Or(v.Value, "NODES")}, v.Flag, flagDoc(v))
 		default:
@@ -120,7 +106,7 @@ func flagOf(root *cobra.Command, name string) (string, bool) {
 }
 
 func flagDoc(v setup.Variable) string {
-	if v.Default == "" || v.Secret {
+	if v.Default == "" {
 		return v.Doc
 	}
 	return v.Doc + " (default " + v.Default + ")"
@@ -220,7 +206,7 @@ func commandsWith(c *cobra.Command, flag string) []string {
 			if sub.HasSubCommands() {
 				flags = sub.PersistentFlags()
 			}
-			if flags.Lookup(flag) != nil && sub.Name() != "env" { // env has all these flags
+			if flags.Lookup(flag) != nil {
 				found = append(found, sub.CommandPath())
 			}
 		}

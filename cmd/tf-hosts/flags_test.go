@@ -1,6 +1,7 @@
 package main
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -18,10 +19,10 @@ func TestVariablesByCommand(t *testing.T) {
 	}
 	for _, v := range setup.Variables() {
 		read := false
-		for command, names := range variables {
-			read = read || command != "env" && slices.Contains(names, v.Name)
+		for _, names := range variables {
+			read = read || slices.Contains(names, v.Name)
 		}
-		if !read && v.Name != "NO_COLOR" {
+		if !read && v.Flag != "" && v.Name != "NO_COLOR" {
 			t.Errorf("no command in variablesByCommand reads %s", v.Name)
 		}
 	}
@@ -43,6 +44,15 @@ func TestHelpFitsOnOneScreen(t *testing.T) {
 			if n := len([]rune(strings.TrimSuffix(line, "\n"))); n > helpWidth {
 				t.Errorf("%s: a line has %d columns: %s", command, n, line)
 			}
+		}
+	}
+}
+
+func TestApplyHasFewFlags(t *testing.T) {
+	apply := commandNamed(newRootCommand(newProgram()), "apply")
+	for all, most := range map[bool]int{false: 12, true: 36} {
+		if flags := regexp.MustCompile(`(?m)^ {2,6}(-., )?--`).FindAllString(flagList(apply, all), -1); len(flags) > most {
+			t.Errorf("the help has %d flags, want at most %d:\n%s", len(flags), most, flagList(apply, all))
 		}
 	}
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/pflag"
 
 	"fediversity.eu/tf-hosts/internal/nix"
-	"fediversity.eu/tf-hosts/internal/setup"
 )
 
 // helpWidth is the width of the help. It fits on every terminal.
@@ -32,16 +31,12 @@ func everydayCommands() []commandGroup {
 	}
 }
 
-// rareFlags returns the flags that "tf-hosts COMMAND --help" leaves out: those of most variables.
-func rareFlags(root *cobra.Command) []*pflag.Flag {
-	everyday := []string{"setup", "on", "bootstrap", "no-waves", "reboot-if-needed", "unguarded-reboot", "sock", "node-settings"}
-	rare := []*pflag.Flag{root.Flag("json")}
-	for _, v := range setup.Variables() {
-		if !slices.Contains(everyday, v.Flag) {
-			rare = append(rare, root.Flag(v.Flag))
-		}
-	}
-	return rare
+// isRare reports whether "tf-hosts COMMAND --help" leaves out a flag.
+func isRare(f *pflag.Flag) bool {
+	return slices.Contains([]string{
+		"json", "no-color", "setup", "allow-lost-state", "new-state", "reclaim-own-lock", "bootstrap", "install", "install-bootloader", "unguarded-reboot",
+		"no-waves", "max-failures", "strategy", "health-check", "health-timeout",
+	}, f.Name)
 }
 
 const helpFooter = "tf-hosts COMMAND --help explains a command; tf-hosts --help --all lists more"
@@ -114,7 +109,9 @@ func commandHelp(c *cobra.Command, all bool) string {
 		parts = append(parts, "Flags of Nix:\n  "+strings.Join(nix.Flags(), "\n  "))
 	}
 	var more []string
-	if !all && slices.ContainsFunc(rareFlags(c.Root()), func(f *pflag.Flag) bool { return c.LocalFlags().Lookup(f.Name) == f }) {
+	hasRare := false
+	c.LocalFlags().VisitAll(func(f *pflag.Flag) { hasRare = hasRare || isRare(f) })
+	if !all && hasRare {
 		more = append(more, "More flags: "+c.CommandPath()+" --help --all")
 		if c.Name() == "plan" || c.Name() == "apply" {
 			more = append(more, "Flags of Nix, such as --show-trace, --impure and -L, work too.")
@@ -143,11 +140,8 @@ func commandList(title string, commands []*cobra.Command) string {
 // flagList returns the flags of a command in lines.
 func flagList(c *cobra.Command, all bool) string {
 	shown := pflag.NewFlagSet("", pflag.ContinueOnError)
-	rare := rareFlags(c.Root())
 	add := func(f *pflag.Flag) {
-		switch {
-		case f.Name == "help", f.Name == "verb" && c != c.Root(): // the command line has a command
-		case all, !slices.Contains(rare, f) && c.Name() != "env": // which has the flags of all variables
+		if f.Name != "help" && (all || !isRare(f)) {
 			shown.AddFlag(f)
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -43,8 +42,8 @@ deploy.nodes, and every run reads the hosts from there. Otherwise, addresses
 come from your OpenSSH configuration. If one is missing, tf-hosts asks for it.
 In a script, set it with --host. To select systems, use --on.
 
-init also pins the host keys in tf-hosts.json. It asks before it uses SSH
-options that can run a command or use your files and keys, such as ProxyCommand.
+init also pins the host keys in tf-hosts.json. For that, it uses the SSH options
+of the flake, which can run commands. So only use it for a flake that you trust.
 
 If your root module has a backend "s3" or "pg" block, init offers to replace it
 with "state" in tf-hosts.json. The state itself stays where it is.
@@ -85,7 +84,7 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 	if opts.takeBackend {
 		return tfhosts.WithExit(tfhosts.ExitUsage, `create it first, and set its "root_module"`, errors.New("--take-backend needs a setup file"))
 	}
-	if _, err := createSetup(ctx, p, path, opts); err != nil {
+	if err := createSetup(ctx, p, path, opts); err != nil {
 		return err
 	}
 	p.log.Notice("", tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
@@ -125,26 +124,26 @@ func offerTakeover(ctx context.Context, p *program, path string, agreed bool) er
 	return nil
 }
 
-// createSetup creates the setup file for the flake beside it. approved is as for pinHostKeys.
-func createSetup(ctx context.Context, p *program, path string, opts *initOptions) (approved bool, err error) {
+// createSetup creates the setup file for the flake beside it.
+func createSetup(ctx context.Context, p *program, path string, opts *initOptions) error {
 	draft, err := readFlake(ctx, p, path, nil)
 	if err != nil {
-		return false, err
+		return err
 	}
 	if err := chooseHosts(ctx, p, draft, opts, "root"); err != nil {
-		return false, err
+		return err
 	}
 	if len(draft.Nodes) == 0 {
-		return false, tfhosts.WithExit(tfhosts.ExitFailed, "", errors.New("no system has an address, so the setup file was not created"))
+		return tfhosts.WithExit(tfhosts.ExitFailed, "", errors.New("no system has an address, so the setup file was not created"))
 	}
-	if approved, err = pinHostKeys(ctx, p, draft, path, draft.Text()); err != nil {
-		return false, err
+	if err := pinHostKeys(ctx, p, draft, path, draft.Text()); err != nil {
+		return err
 	}
 	if err := writeNew(path, draft.Text()); err != nil {
-		return false, err
+		return err
 	}
 	p.log.Notice(fmt.Sprintf("created %s with %s", path, english.Plural(len(draft.Nodes), "node", "")))
-	return approved, nil
+	return nil
 }
 
 // extendSetup adds the systems of the flake that the setup file does not have.
@@ -168,7 +167,7 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 		p.log.Notice("nothing to add to "+path, tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
 		return nil
 	}
-	if _, err := pinHostKeys(ctx, p, draft, path, file.With(draft)); err != nil {
+	if err := pinHostKeys(ctx, p, draft, path, file.With(draft)); err != nil {
 		return err
 	}
 	if err := file.Write(file.With(draft)); err != nil { // now with the host keys
@@ -286,31 +285,25 @@ func askForAddress(ctx context.Context, p *program, draft *setup.Draft, name str
 }
 
 // pinHostKeys shows the host key of each node, and adds it to the draft. It only warns about a host
-// that does not answer. text is the setup file at path with the draft, but without the keys. approved is false
-// if the setup has SSH options that the user still has to review.
-func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) (approved bool, err error) {
+// that does not answer. text is the setup file at path with the draft, but without the keys.
+func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) error {
 	names := tfhosts.SortedNames(draft.Nodes)
 	o := p.setupOptions(setup.Need{On: names})
 	o.Path, o.Text, o.WithoutSecrets = path, text, true
 	s, err := setup.Load(ctx, o)
 	if err != nil {
-		return false, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
 			fmt.Errorf("using the hosts of the flake: %w", err))
 	}
 	names = slices.DeleteFunc(names, func(name string) bool { // apply pins these keys in the file of machines
 		return s.Nodes[name].AwaitsMachine || s.Machines[name].ID != ""
 	})
-	unpinned, err := reviewOptions(ctx, p, s, names)
-	if err != nil {
-		return false, err
-	}
-	approved = len(unpinned) == 0
-	names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(unpinned, name) })
 	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the host keys"})
 	keys, failed, err := askForHostKeys(ctx, p, s, names)
 	if err != nil {
-		return false, err
+		return err
 	}
+	var unpinned []string
 	isNew := false
 	for i, name := range names {
 		e := tfhosts.Event{Kind: tfhosts.EventNotice, Node: name, Op: "hostkey"}
@@ -338,32 +331,7 @@ func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path strin
 	if len(unpinned) > 0 {
 		p.log.Notice("", tfhosts.Advise("to pin the missing keys later, copy them to "+path, tfhosts.Cmd("host-keys", unpinned...))...)
 	}
-	return approved, nil
-}
-
-// harmlessOption matches the SSH options that run nothing, name no file, and log in nowhere else.
-var harmlessOption = regexp.MustCompile(`^(?i:AddressFamily|BatchMode|Ciphers|Compression|ConnectionAttempts|ConnectTimeout|HostKeyAlgorithms|HostName|` +
-	`IdentitiesOnly|KexAlgorithms|LogLevel|MACs|Port|ServerAliveCountMax|ServerAliveInterval|StrictHostKeyChecking|TCPKeepAlive)[= ]+[\w.:,@+^-]+$`)
-
-// reviewOptions shows all other SSH options of the nodes, and asks whether to use them: the flake may be somebody else's.
-// It returns the nodes that init must not connect to.
-func reviewOptions(ctx context.Context, p *program, s *tfhosts.Setup, names []string) (held []string, err error) {
-	for _, name := range names {
-		options, err := s.Nodes[name].Options()
-		if err != nil {
-			return nil, err
-		}
-		if options = slices.DeleteFunc(options, harmlessOption.MatchString); len(options) > 0 {
-			held = append(held, name)
-			p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Node: name, Message: fmt.Sprintf("review these SSH options, which may run commands or use your files and keys: %q", options)})
-		}
-	}
-	if len(held) > 0 && p.hasTerminal() {
-		if yes, err := p.ask(ctx)("Use these options to read the host keys?"); yes || err != nil {
-			return nil, err
-		}
-	}
-	return held, nil
+	return nil
 }
 
 // writeNew writes a file that must not exist.
@@ -392,9 +360,6 @@ func offerInit(ctx context.Context, p *program, missing error) (created bool, er
 	if !yes {
 		return false, missing
 	}
-	approved, err := createSetup(ctx, p, setup.DefaultPath, &initOptions{})
-	if err == nil && !approved { // a plan would use the options
-		err = tfhosts.WithExit(tfhosts.ExitFailed, "review the SSH options in your flake, then run the same command again", errors.New("the SSH options were not confirmed"))
-	}
+	err = createSetup(ctx, p, setup.DefaultPath, &initOptions{})
 	return err == nil, err
 }

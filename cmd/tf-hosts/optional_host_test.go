@@ -25,7 +25,7 @@ func TestSlowLaptopGetsItsSystemWhenItIsBack(t *testing.T) {
 	if out := r.want(0, "status", "--json").stdout; !gjson.Get(out, `nodes.#(node=="laptop").off`).Bool() {
 		t.Errorf("status: %s", out)
 	}
-	if err := laptop.Mend(t.Context()); err != nil {
+	if err := laptop.Restore(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	r.nodes["laptop"]["host_key"] = server.HostKey()

@@ -518,7 +518,6 @@ func (s *selfRig) runEveryVerb(web *fleettest.Host, places map[string]string) {
 		{"state", "mv", line, `conn3x_line.moved["web1"]`},
 		{"output"},
 		{"graph"},
-		{"env"},
 		{"validate"},
 		{"schema"},
 		{"circuit", "show", "circuits"},

@@ -116,13 +116,13 @@ func TestSlowLocalUserListensAtTheDefaultAddress(t *testing.T) {
 		asked   bool
 	}{
 		{"with a password", credentials, nil, tfhosts.ExitUsage, false},
-		{"with a secret header", map[string]any{"headers": map[string]any{"X-Token": "secret"}}, nil, tfhosts.ExitUsage, false},
+		{"with a secret header", map[string]any{"headers": map[string]any{"X-Token": "secret"}}, tfhosts.ExitUsage, false},
 		// mkSetup writes the default address into the setup file.
 		{"written by mkSetup", with(map[string]any{"address": "http://localhost:8080" + statePath, "pinned": false}), nil, tfhosts.ExitUsage, false},
 		{"with self_backend", credentials, self, tfhosts.ExitUnreachable, false},
 		{"with self_backend and a loopback address", with(map[string]any{"address": "http://127.0.0.1:8080/state/prod/fleet"}), self, tfhosts.ExitUnreachable, false},
 		// Spec 004: without TF_HTTP_ADDRESS the setup uses the default address.
-		{"without a password", map[string]any{"retry_max": 0}, nil, tfhosts.ExitOK, true},
+		{"without a password", map[string]any{"retry_max": 0}, tfhosts.ExitOK, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			besideEavesdropper(t, "127.0.0.1", nil, func(e *eavesdropper) {
@@ -158,17 +158,15 @@ func TestPasswordIsReadOnTheNetwork(t *testing.T) {
 		name    string
 		backend map[string]any
 		environ []string
-		args    []string
 		code    int
 		warned  bool
 	}{
-		{"in the setup file", map[string]any{"address": address}, nil, nil, tfhosts.ExitUsage, false},
-		{"pinned", map[string]any{"address": address, "pinned": true}, nil, nil, tfhosts.ExitUsage, false},
-		{"allowed in the setup file", map[string]any{"address": address, "allow_plain_http": true}, nil, nil, tfhosts.ExitOK, false},
-		{"allowed by a variable", map[string]any{"address": address}, []string{"TF_HOSTS_ALLOW_PLAIN_HTTP=1"}, nil, tfhosts.ExitOK, false},
-		{"allowed by a flag", map[string]any{"address": address}, nil, []string{"--allow-plain-http"}, tfhosts.ExitOK, false},
+		{"in the setup file", map[string]any{"address": address}, nil, tfhosts.ExitUsage, false},
+		{"pinned", map[string]any{"address": address, "pinned": true}, nil, tfhosts.ExitUsage, false},
+		{"allowed in the setup file", map[string]any{"address": address, "allow_plain_http": true}, nil, tfhosts.ExitOK, false},
+		{"allowed by a variable", map[string]any{"address": address}, []string{"TF_HOSTS_ALLOW_PLAIN_HTTP=1"}, tfhosts.ExitOK, false},
 		// Spec 004 requires that TF_HTTP_ADDRESS works without further settings.
-		{"from TF_HTTP_ADDRESS", map[string]any{}, []string{"TF_HTTP_ADDRESS=" + address}, nil, tfhosts.ExitOK, true},
+		{"from TF_HTTP_ADDRESS", map[string]any{}, []string{"TF_HTTP_ADDRESS=" + address}, tfhosts.ExitOK, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			besideEavesdropper(t, otherMachine, []server.User{{Name: testUser, Password: testPassword}}, func(e *eavesdropper) {
@@ -176,7 +174,7 @@ func TestPasswordIsReadOnTheNetwork(t *testing.T) {
 				r.nodes["prod.app1"] = map[string]any{"nixos_conf": "/nix/store/00000000000000000000000000000000-system", "host": "192.0.2.1"}
 				maps.Copy(row.backend, map[string]any{"username": testUser, "password_file": "password", "retry_max": 0})
 				r.more = map[string]any{"http_backend": row.backend}
-				res := r.with(row.environ...).want(row.code, append(row.args, "state-pull", "--json")...)
+				res := r.with(row.environ...).want(row.code, "state-pull", "--json")
 				if _, sent := e.heard(); len(sent) > 0 != (row.code == tfhosts.ExitOK) {
 					t.Errorf("exit %d, and the network saw %q", res.code, sent)
 				}

@@ -82,7 +82,7 @@ func TestWorkDir(t *testing.T) {
 		{
 			"another state's", func(t *testing.T, d string) {
 				write(t, filepath.Join(workdir.Path(d, address), "ledger.json"), `{"version":1,"address":"http://b"}`, 0o600)
-			}, map[string]want{ledger: {Fail, "http://b", "--state-dir"}},
+			}, map[string]want{ledger: {Fail, "http://b", "BOOTSTRAP_STATE_DIR"}},
 		},
 		{
 			"stopped in cycle 1", func(t *testing.T, d string) {

@@ -227,18 +227,14 @@ func (l *loader) certificates(ctx context.Context, e backendEntry) {
 	}
 }
 
-// secret reads a secret from the file that the flag names, from the variable, or from the file that
-// the setup names. It removes a newline at the end of a file. file is empty if the value comes from
-// the variable.
+// secret reads a secret from the variable, or from the file that the setup names. It removes a newline at the end of a file. file is empty
+// if the value comes from the variable.
 func (l *loader) secret(ctx context.Context, variable, inFile, key string) (value, file string) {
-	where := atBackend + "." + key
-	if name, given := l.env.secretFile(variable); given {
-		file, where = name, l.env.source(variable)
-	} else if value := l.env.getenv(variable); value != "" {
+	if value := l.env.getenv(variable); value != "" {
 		return value, ""
-	} else {
-		file = l.path(where, inFile)
 	}
+	where := atBackend + "." + key
+	file = l.path(where, inFile)
 	if file == "" || l.options.WithoutSecrets {
 		return "", file
 	}
@@ -286,4 +282,10 @@ func (l *loader) selfBackend(e *selfEntry) {
 		}
 	}
 	l.setup.Self = self
+}
+
+// namesServer reports whether a setup file has settings for a state server. Its address then has a default.
+func namesServer(file any) bool {
+	object, _ := file.(map[string]any)
+	return object["http_backend"] != nil || object["self_backend"] != nil || object["bootstrap"] == true
 }

@@ -276,18 +276,14 @@ func TestLoadBackendEnvironmentWins(t *testing.T) {
 func TestAllowPlainHTTP(t *testing.T) {
 	const allowed = `{"version": 1, "nodes": {"a": {"nixos_conf": "c", "host": "h"}}, "http_backend": {"allow_plain_http": true}}`
 	for _, c := range []struct {
-		name, text, variable, flag string
+		name, text, variable string
 		want                       bool
 	}{
-		{"not set", minimal, "", "", false},
-		{"the file", allowed, "", "", true},
-		{"the variable", minimal, "1", "", true},
-		{"the flag", minimal, "", "1", true},
-		{"the flag wins over the file", allowed, "", "0", false},
-		{"the flag wins over the variable", minimal, "1", "0", false},
+		{"not set", minimal, "", false},
+		{"the file", allowed, "", true},
+		{"the variable", minimal, "1", true},
 	} {
 		o := write(t, c.text, "TF_HOSTS_ALLOW_PLAIN_HTTP="+c.variable)
-		o.Env.Flag = func(name string) (string, bool) { return c.flag, name == "allow-plain-http" && c.flag != "" }
 		if got := load(t, o).Backend.AllowPlainHTTP; got != c.want {
 			t.Errorf("%s: AllowPlainHTTP = %v, want %v", c.name, got, c.want)
 		}
@@ -295,19 +291,10 @@ func TestAllowPlainHTTP(t *testing.T) {
 }
 
 func TestLoadFlagWinsOverEnvironment(t *testing.T) {
-	o := write(t, minimal, "TF_HTTP_ADDRESS=http://env/s", "SSH_USER=env", "TF_HTTP_USERNAME=u", "TF_HTTP_PASSWORD=env")
-	file := filepath.Join(t.TempDir(), "pw")
-	if err := os.WriteFile(file, []byte("flag\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	flags := map[string]string{"http-address": "http://flag/s", "ssh-user": "flag", "http-password-file": file, "setup": o.Path}
-	o.Path = ""
-	o.Env.Flag = func(name string) (string, bool) { v, ok := flags[name]; return v, ok }
-	s := load(t, o)
-	got := []string{s.Backend.Address, s.Nodes["a"].Username, s.Backend.Password}
-	if diff := cmp.Diff([]string{"http://flag/s", "flag", "flag"}, got); diff != "" {
-		t.Errorf("Load with flags (-want +got):\n%s", diff)
-	}
+	o := write(t, minimal, "TF_HOSTS_SETUP=/absent.json")
+	path := o.Path
+	o.Path, o.Env.Flag = "", func(name string) (string, bool) { return path, name == "setup" }
+	load(t, o)
 }
 
 func TestLoadWithoutSecretsReadsNone(t *testing.T) {

@@ -3,12 +3,13 @@ package setup
 import (
 	"fmt"
 	"slices"
+	"strings"
 )
 
 // Variable is an environment variable that the program reads.
 type Variable struct {
 	Name string
-	// Flag is the name of the flag with the same meaning, without dashes. It takes precedence.
+	// Flag is the name of the flag with the same meaning, without dashes. It takes precedence. Only what people change from run to run has one.
 	Flag string
 	// Default describes the default value.
 	Default string
@@ -20,8 +21,7 @@ type Variable struct {
 	Value string
 	// List means that the value is a comma-separated list of selectors. The flag can be repeated.
 	List bool
-	// Secret means that the value is never printed. The flag takes the name of a file with the
-	// secret, because every local user can read command lines.
+	// Secret means that the value is never printed.
 	Secret bool
 	Doc    string
 }
@@ -31,38 +31,38 @@ type Variable struct {
 func Variables() []Variable {
 	return []Variable{
 		{Name: "TF_HOSTS_SETUP", Flag: "setup", Value: "FILE", Default: "the nearest tf-hosts.json", Doc: "the setup file"},
-		{Name: "TF_HOSTS_TOFU", Flag: "tofu", Value: "FILE", Default: "tofu on PATH, otherwise a download", Doc: "the OpenTofu program, 1.12.0 or newer"},
-		{Name: "TF_HOSTS_NO_DOWNLOAD", Flag: "no-download", Bool: true, Doc: "do not download OpenTofu if it is missing or too old"},
-		{Name: "TF_HOSTS_CACHE", Flag: "cache", Value: "DIR", Default: "$XDG_CACHE_HOME/tf-hosts", Doc: "cache directory"},
-		{Name: "TF_HOSTS_SOCK", Flag: "sock", Value: "FILE", Doc: "socket of the tf-hosts process that deploys a node; tf-hosts sets it"},
-		{Name: "TF_HOSTS_NODE_SETTINGS", Flag: "node-settings", Value: "JSON", Doc: "settings of a node for \"tf-hosts run\", as in runner"},
-		{Name: "SSH_USER", Flag: "ssh-user", Value: "USER", Default: "root", Key: "$.ssh.username", Doc: "user for nodes whose username is missing or null"},
-		{Name: "SSH_NODES", Flag: "ssh-nodes", Value: "JSON", Doc: "SSH settings for each node, as a JSON object: username, host, key_file, host_key, ssh_opts; overrides the setup file"},
-		{Name: "TF_HTTP_ADDRESS", Flag: "http-address", Value: "URL", Default: "a directory on this machine", Key: "$.http_backend.address", Doc: "address of the state on a state server"},
-		{Name: "TF_HTTP_UPDATE_METHOD", Flag: "http-update-method", Value: "METHOD", Default: "POST", Key: "$.http_backend.update_method", Doc: "HTTP method to store the state"},
-		{Name: "TF_HTTP_LOCK_ADDRESS", Flag: "http-lock-address", Value: "URL", Default: "the address of the state", Key: "$.http_backend.lock_address", Doc: "address to lock the state"},
-		{Name: "TF_HTTP_LOCK_METHOD", Flag: "http-lock-method", Value: "METHOD", Default: "LOCK", Key: "$.http_backend.lock_method", Doc: "HTTP method to lock the state"},
-		{Name: "TF_HTTP_UNLOCK_ADDRESS", Flag: "http-unlock-address", Value: "URL", Default: "the address of the state", Key: "$.http_backend.unlock_address", Doc: "address to unlock the state"},
-		{Name: "TF_HTTP_UNLOCK_METHOD", Flag: "http-unlock-method", Value: "METHOD", Default: "UNLOCK", Key: "$.http_backend.unlock_method", Doc: "HTTP method to unlock the state"},
-		{Name: "TF_HTTP_USERNAME", Flag: "http-username", Value: "USER", Key: "$.http_backend.username", Doc: "user name for the backend"},
-		{Name: "TF_HTTP_PASSWORD", Flag: "http-password-file", Key: "$.http_backend.password_file", Secret: true, Doc: "password for the backend"},
-		{Name: "TF_HTTP_RETRY_MAX", Flag: "http-retry-max", Value: "NUMBER", Default: "2", Key: "$.http_backend.retry_max", Doc: "number of retries"},
-		{Name: "TF_HTTP_RETRY_WAIT_MIN", Flag: "http-retry-wait-min", Value: "SECONDS", Default: "1", Key: "$.http_backend.retry_wait_min", Doc: "shortest wait between retries, in seconds"},
-		{Name: "TF_HTTP_RETRY_WAIT_MAX", Flag: "http-retry-wait-max", Value: "SECONDS", Default: "30", Key: "$.http_backend.retry_wait_max", Doc: "longest wait between retries, in seconds"},
-		{Name: "TF_HOSTS_ALLOW_PLAIN_HTTP", Flag: "allow-plain-http", Bool: true, Key: "$.http_backend.allow_plain_http", Doc: "allow plain HTTP to a state server or S3 server on another machine"},
-		{Name: "TF_HTTP_CLIENT_CA_CERTIFICATE_PEM", Flag: "http-ca-file", Default: "the CAs of the system", Key: "$.http_backend.ca_file", Secret: true, Doc: "certificate authorities for the backend, in PEM format"},
-		{Name: "TF_HTTP_CLIENT_CERTIFICATE_PEM", Flag: "http-cert-file", Key: "$.http_backend.cert_file", Secret: true, Doc: "client certificate, in PEM format"},
-		{Name: "TF_HTTP_CLIENT_PRIVATE_KEY_PEM", Flag: "http-key-file", Key: "$.http_backend.key_file", Secret: true, Doc: "key of the client certificate, in PEM format"},
-		{Name: "TF_VERB", Flag: "verb", Value: "COMMAND", Doc: "the command, if the command line has none"},
+		{Name: "TF_HOSTS_TOFU", Default: "tofu on PATH, otherwise a download", Doc: "the OpenTofu program, 1.12.0 or newer"},
+		{Name: "TF_HOSTS_NO_DOWNLOAD", Bool: true, Doc: "do not download OpenTofu if it is missing or too old"},
+		{Name: "TF_HOSTS_CACHE", Default: "$XDG_CACHE_HOME/tf-hosts", Doc: "cache directory"},
+		{Name: "TF_HOSTS_SOCK", Doc: "socket of the tf-hosts process that deploys a node; tf-hosts sets it"},
+		{Name: "TF_HOSTS_NODE_SETTINGS", Doc: "settings of a node for \"tf-hosts run\", as in runner"},
+		{Name: "SSH_USER", Default: "root", Key: "$.ssh.username", Doc: "user for nodes whose username is missing or null"},
+		{Name: "SSH_NODES", Doc: "SSH settings for each node, as a JSON object: username, host, key_file, host_key, ssh_opts; overrides the setup file"},
+		{Name: "TF_HTTP_ADDRESS", Default: "a directory on this machine", Key: "$.http_backend.address", Doc: "address of the state on a state server"},
+		{Name: "TF_HTTP_UPDATE_METHOD", Default: "POST", Key: "$.http_backend.update_method", Doc: "HTTP method to store the state"},
+		{Name: "TF_HTTP_LOCK_ADDRESS", Default: "the address of the state", Key: "$.http_backend.lock_address", Doc: "address to lock the state"},
+		{Name: "TF_HTTP_LOCK_METHOD", Default: "LOCK", Key: "$.http_backend.lock_method", Doc: "HTTP method to lock the state"},
+		{Name: "TF_HTTP_UNLOCK_ADDRESS", Default: "the address of the state", Key: "$.http_backend.unlock_address", Doc: "address to unlock the state"},
+		{Name: "TF_HTTP_UNLOCK_METHOD", Default: "UNLOCK", Key: "$.http_backend.unlock_method", Doc: "HTTP method to unlock the state"},
+		{Name: "TF_HTTP_USERNAME", Key: "$.http_backend.username", Doc: "user name for the backend"},
+		{Name: "TF_HTTP_PASSWORD", Key: "$.http_backend.password_file", Secret: true, Doc: "password for the backend"},
+		{Name: "TF_HTTP_RETRY_MAX", Default: "2", Key: "$.http_backend.retry_max", Doc: "number of retries"},
+		{Name: "TF_HTTP_RETRY_WAIT_MIN", Default: "1", Key: "$.http_backend.retry_wait_min", Doc: "shortest wait between retries, in seconds"},
+		{Name: "TF_HTTP_RETRY_WAIT_MAX", Default: "30", Key: "$.http_backend.retry_wait_max", Doc: "longest wait between retries, in seconds"},
+		{Name: "TF_HOSTS_ALLOW_PLAIN_HTTP", Bool: true, Key: "$.http_backend.allow_plain_http", Doc: "allow plain HTTP to a state server or S3 server on another machine"},
+		{Name: "TF_HTTP_CLIENT_CA_CERTIFICATE_PEM", Default: "the CAs of the system", Key: "$.http_backend.ca_file", Secret: true, Doc: "certificate authorities for the backend, in PEM format"},
+		{Name: "TF_HTTP_CLIENT_CERTIFICATE_PEM", Key: "$.http_backend.cert_file", Secret: true, Doc: "client certificate, in PEM format"},
+		{Name: "TF_HTTP_CLIENT_PRIVATE_KEY_PEM", Key: "$.http_backend.key_file", Secret: true, Doc: "key of the client certificate, in PEM format"},
+		{Name: "TF_VERB", Doc: "the command, if the command line has none"},
 		{Name: "BOOTSTRAP", Flag: "bootstrap", Bool: true, Doc: "bootstrap a fleet that serves its own state"},
-		{Name: "BOOTSTRAP_SELF_BACKEND", Flag: "self-backend", Bool: true, Doc: "a node of the setup runs the state server"},
+		{Name: "BOOTSTRAP_SELF_BACKEND", Bool: true, Doc: "a node of the setup runs the state server"},
 		{Name: "BOOTSTRAP_ALLOW_LOST_STATE", Flag: "allow-lost-state", Bool: true, Doc: "continue even if the state is lost; tf-hosts keeps a copy of the last one"},
 		{Name: "TF_HOSTS_NEW_STATE", Flag: "new-state", Bool: true, Doc: "start a new state if the bucket or the database has none"},
 		{Name: "TF_RECLAIM_OWN_LOCK", Flag: "reclaim-own-lock", Bool: true, Doc: "release your own lock if its run was killed on this machine"},
-		{Name: "BOOTSTRAP_STATE_DIR", Flag: "state-dir", Value: "DIR", Default: "$XDG_STATE_HOME/tf-hosts", Doc: "directory with the working directories"},
+		{Name: "BOOTSTRAP_STATE_DIR", Default: "$XDG_STATE_HOME/tf-hosts", Doc: "directory with the working directories"},
 		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select hosts: names, patterns or @tags, separated by commas; ! excludes"},
 		{Name: "TF_HOSTS_NO_WAVES", Flag: "no-waves", Bool: true, Doc: "ignore the waves of the setup"},
-		{Name: "DEPLOYMENT", Flag: "deployment", Value: "JSON", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
+		{Name: "DEPLOYMENT", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
 		{Name: "TF_HOSTS_ALLOW", Flag: "allow", List: true, Value: "KIND[:HOST]", Doc: "allow changes that need consent, such as undo:web1; separate several by commas"},
 		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel or a staged system"},
 		{Name: "TF_HOSTS_UNGUARDED_REBOOT", Flag: "unguarded-reboot", Bool: true, Doc: "allow reboots of hosts that cannot boot a system on trial"},
@@ -75,7 +75,6 @@ func Variables() []Variable {
 const (
 	FromFlag        = "flag"
 	FromEnvironment = "environment"
-	FromFile        = "file"
 	FromDefault     = "default"
 )
 
@@ -90,9 +89,9 @@ type Environment struct {
 }
 
 // Lookup returns the value of a variable and where it comes from. If it is not set, this is "" and
-// FromDefault. It ignores the flag of a secret, which is the name of a file.
+// FromDefault.
 func (e Environment) Lookup(name string) (value, origin string) {
-	if v, ok := lookupVariable(name); ok && !v.Secret {
+	if v, ok := lookupVariable(name); ok {
 		if value, ok := e.flag(v.Flag); ok {
 			if v.Bool && value == "0" { // --bootstrap=false overrides BOOTSTRAP=1
 				value = ""
@@ -133,20 +132,11 @@ func (e Environment) getenv(name string) string {
 }
 
 func (e Environment) flag(flag string) (string, bool) {
-	if e.Flag == nil {
+	if e.Flag == nil || flag == "" {
 		return "", false
 	}
 	value, given := e.Flag(flag)
 	return value, given && value != ""
-}
-
-// secretFile returns the file that the flag of a Secret variable names.
-func (e Environment) secretFile(name string) (string, bool) {
-	v, ok := lookupVariable(name)
-	if !ok || !v.Secret {
-		return "", false
-	}
-	return e.flag(v.Flag)
 }
 
 // source returns the name of the flag, or of the variable if the flag is not set.
@@ -166,4 +156,11 @@ func lookupVariable(name string) (Variable, bool) {
 		return Variable{}, false
 	}
 	return all[i], true
+}
+
+// IsSubmission reports whether DEPLOYMENT is JSON and not the path of a file. A list is not a
+// valid submission either, but must not be printed as if it were a path.
+func IsSubmission(deployment string) bool {
+	text := strings.TrimSpace(deployment)
+	return strings.HasPrefix(text, "{") || strings.HasPrefix(text, "[")
 }

@@ -2,22 +2,22 @@ package setup_test
 
 import (
 	"os"
-	"path/filepath"
-	"slices"
+	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"github.com/google/go-cmp/cmp"
+	"github.com/tidwall/gjson"
 )
 
 func TestVariablesAreComplete(t *testing.T) {
 	names, flags := map[string]bool{}, map[string]bool{}
 	for _, v := range setup.Variables() {
-		if v.Name == "" || v.Flag == "" || v.Doc == "" {
-			t.Errorf("%+v: name, flag or doc is missing", v)
+		if v.Name == "" || v.Doc == "" {
+			t.Errorf("%+v: name or doc is missing", v)
 		}
-		if names[v.Name] || flags[v.Flag] {
+		if names[v.Name] || v.Flag != "" && flags[v.Flag] {
 			t.Errorf("%s: duplicate name or flag --%s", v.Name, v.Flag)
 		}
 		names[v.Name], flags[v.Flag] = true, true
@@ -47,46 +47,6 @@ func TestEnvironmentBool(t *testing.T) {
 	}
 }
 
-func TestOrigins(t *testing.T) {
-	o := write(t, `{"version": 1, "nodes": {}, "ssh": {"username": "ops"},
-	  "http_backend": {"address": "http://u:hunter2@h/s", "password_file": "pw", "retry_max": 0}}`,
-		"TF_HTTP_PASSWORD=hunter2", "TF_HTTP_CLIENT_PRIVATE_KEY_PEM=hunter2", "TF_HTTP_LOCK_METHOD=POST", "TF_HTTP_USERNAME=env",
-		`DEPLOYMENT= {"x": "hunter2"}`)
-	o.Env.Flag = func(name string) (string, bool) {
-		v, ok := map[string]string{"http-username": "flag", "http-key-file": "/k.pem"}[name]
-		return v, ok
-	}
-	origins, err := setup.Origins(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	got := make(map[string][2]string)
-	for _, origin := range origins {
-		got[origin.Name] = [2]string{origin.Value, origin.From}
-	}
-	for name, want := range map[string][2]string{
-		"SSH_USER":                       {"ops", "file"},
-		"TF_HTTP_ADDRESS":                {"http://%2A%2A%2A%2A%2A%2A%2A%2A@h/s", "file"},
-		"TF_HTTP_PASSWORD":               {"********", "environment"},
-		"TF_HTTP_CLIENT_PRIVATE_KEY_PEM": {"/k.pem", "flag"},
-		"TF_HTTP_LOCK_METHOD":            {"POST", "environment"},
-		"TF_HTTP_UNLOCK_METHOD":          {"UNLOCK", "default"},
-		"TF_HTTP_USERNAME":               {"flag", "flag"},
-		"TF_HTTP_RETRY_MAX":              {"0", "file"},
-		"BOOTSTRAP":                      {"", "default"},
-		"DEPLOYMENT":                     {"********", "environment"},
-	} {
-		if got[name] != want {
-			t.Errorf("Origins: %s = %q, want %q", name, got[name], want)
-		}
-	}
-	o.Path = filepath.Join(t.TempDir(), "none")
-	origins, err = setup.Origins(t.Context(), o)
-	if err == nil || len(origins) != len(setup.Variables()) {
-		t.Errorf("Origins without a file = %d variables, %v, want all and an error", len(origins), err)
-	}
-}
-
 func TestNodeSettings(t *testing.T) {
 	got, err := setup.NodeSettings(`{"goal": "boot", "become_password_file": "p", "limits": {"copy": 7}}`, "/d")
 	if err != nil {
@@ -110,17 +70,9 @@ func TestVariableKeysAreRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := write(t, string(text))
-	origins, err := setup.Origins(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, origin := range origins {
-		if origin.Key != "" && origin.From != setup.FromFile {
-			t.Errorf("%s: no value at %s", origin.Name, origin.Key)
+	for _, v := range setup.Variables() {
+		if v.Key != "" && !gjson.GetBytes(text, strings.TrimPrefix(v.Key, "$.")).Exists() {
+			t.Errorf("%s: no value at %s", v.Name, v.Key)
 		}
-	}
-	if !slices.ContainsFunc(origins, func(o setup.Origin) bool { return o.From == setup.FromFile }) {
-		t.Error("no value comes from the file")
 	}
 }
