@@ -83,34 +83,27 @@ func (c *Config) check(args *arguments) error {
 	return c.checkRedeploy()
 }
 
-// checkOperands refuses nodes as arguments of verbs that select them with --on. OpenTofu would look for
-// a saved plan with the name of the node.
+// checkOperands refuses an argument of apply that is not a saved plan. The command line has already moved hosts to Config.On, unless
+// their names are also goals.
 func (c *Config) checkOperands(args *arguments) error {
 	operands := args.operands
 	if !c.Verb.Selects || len(operands) == 0 {
 		return nil
 	}
-	if info, err := os.Stat(args.savedPlan); err == nil && !info.IsDir() { // a directory often has the name of its node
+	if info, err := os.Stat(args.savedPlan); err == nil && !info.IsDir() {
 		return nil
 	}
-	nodes := strings.ReplaceAll(strings.Join(operands, ","), ".#", "") // as in "deploy .#web1"
-	_, err := tfhosts.Select(c.Setup.Nodes, []string{nodes})
-	if err == nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(c.Verb.Command(), "--on", nodes)),
-			fmt.Errorf("%s selects nodes with --on, not with the argument %q", c.Verb.Command(), operands[0]))
+	selectors := strings.Join(operands, ",")
+	if _, err := tfhosts.Select(c.Setup.Nodes, operands); err == nil {
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", selectors)),
+			fmt.Errorf("%q could be a node or a goal", selectors))
 	}
-	if hint := GoalHint(operands[0], c.On); hint != nil && c.Verb.Name == "apply" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("apply does not accept the goal %q as an argument", operands[0]))
+	for _, word := range operands {
+		if hint := GoalHint(word, slices.DeleteFunc(slices.Concat(c.On, operands), func(w string) bool { return w == word })); hint != nil {
+			return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("%s does not accept the goal %q as an argument", c.Verb.Command(), word))
+		}
 	}
-	hint := tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", "NODE"))
-	if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok {
-		hint = append(hint, exit.Hint...)
-	}
-	err = fmt.Errorf("%s accepts no arguments, but got %q", c.Verb.Command(), operands[0])
-	if c.Verb.Name == "apply" {
-		err = fmt.Errorf("%q is neither a saved plan nor a node", operands[0])
-	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, hint, err)
+	return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to save one", tfhosts.Cmd("plan", "-out="+operands[0])), fmt.Errorf("there is no saved plan %q", operands[0]))
 }
 
 // checkCount refuses a wrong number of arguments, for which OpenTofu would print its whole help.

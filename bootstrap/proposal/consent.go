@@ -23,7 +23,8 @@ const (
 	Empty          Consent = "empty"           // let DEPLOYMENT turn off all nodes
 )
 
-func consents() []string {
+// Consents returns the kinds of consent.
+func Consents() []string {
 	return []string{string(Destroy), string(DestroyMachine), string(ChangeMachine), string(Undo), string(Rename), string(ReplaceUnknown), string(Empty)}
 }
 
@@ -49,8 +50,8 @@ func ParseAllowed(text string) (a Allowed, err error) {
 		switch {
 		case word == "":
 			continue
-		case !slices.Contains(consents(), kind):
-			return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.SuggestOrList(kind, "kind", consents()), fmt.Errorf("--allow: unknown kind %q", kind))
+		case !slices.Contains(Consents(), kind):
+			return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.SuggestOrList(kind, "kind", Consents()), fmt.Errorf("--allow: unknown kind %q", kind))
 		case hasHost && (Consent(kind) == Destroy || Consent(kind) == Empty):
 			return nil, tfhosts.WithExit(tfhosts.ExitUsage, "write only "+kind, fmt.Errorf("--allow: %s is not about a host", kind))
 		case hasHost && host == "":

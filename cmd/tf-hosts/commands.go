@@ -45,10 +45,11 @@ func newRootCommand(p *program) *cobra.Command {
 	root.AddCommand(newTofuCommands(p, asItIs)...)
 	root.AddCommand(
 		newRunCommand(p), newBackendCommand(p), newSchemaCommand(p),
-		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), newHostKeysCommand(p), newSSHCommand(p), newInitCommand(p),
-		newRollbackCommand(p), newHistoryCommand(p), newDiffCommand(p), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
+		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), onToOperands(newHostKeysCommand(p)), onToOperands(newSSHCommand(p)), newInitCommand(p),
+		onToOperands(newRollbackCommand(p)), onToOperands(newHistoryCommand(p)), onToOperands(newDiffCommand(p)), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
 	)
 	addVariableFlags(root)
+	addCompletions(p, root)
 	addHelp(root, all)
 	return root
 }

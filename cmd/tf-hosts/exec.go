@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,7 +27,7 @@ type execOptions struct {
 func newExecCommand(p *program) *cobra.Command {
 	opts := &execOptions{}
 	c := &cobra.Command{
-		Use:   "exec --on HOSTS -- COMMAND [ARG...]",
+		Use:   "exec HOST... -- COMMAND [ARG...]",
 		Short: "run a command on many hosts",
 		Long: `Runs a command on the selected nodes and hosts of circuits, up to
 runner.parallelism at once. It logs in as an apply does, but becomes root only
@@ -44,9 +45,19 @@ host: {"node", "code", "stdout", "stderr", "seconds"}, or "error" instead of
 The exit code is the highest exit code of the commands. It is 6 if no command
 failed, but tf-hosts could not log in to a host, lost the connection or reached
 the --timeout. Such a command may still be running on its host.`,
-		Example: "  tf-hosts exec --on 'prod.*' -- uptime\n  tf-hosts exec --on '@web,!prod.app3' --sudo -- systemctl restart nginx",
-		Args:    cobra.ArbitraryArgs,
-		RunE:    func(c *cobra.Command, args []string) error { return runExec(c.Context(), p, opts, args) },
+		Example:           "  tf-hosts exec --on 'prod.*' -- uptime\n  tf-hosts exec --on '@web,!prod.app3' --sudo -- systemctl restart nginx",
+		Args:              cobra.ArbitraryArgs,
+		ValidArgsFunction: p.completeHosts,
+		RunE: func(c *cobra.Command, args []string) error {
+			if dashes := slices.Index(args, "--"); dashes > 0 && len(opts.on) == 0 && c.ArgsLenAtDash() < 0 { // hosts and more flags come first
+				c.Flags().SetInterspersed(true)
+				if err := c.Flags().Parse(args[:dashes]); err != nil {
+					return flagError(c, err)
+				}
+				opts.on, args = append(opts.on, c.Flags().Args()...), args[dashes+1:]
+			}
+			return runExec(c.Context(), p, opts, args)
+		},
 	}
 	c.Flags().StringArrayVar(&opts.on, "on", nil, "run it on `HOSTS`: names, patterns or @tags, separated by commas; ! excludes, '*' is all")
 	c.Flags().BoolVar(&opts.sudo, "sudo", false, "run the command as root")
@@ -72,7 +83,7 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 	}
 	switch {
 	case len(opts.on) == 0:
-		return usage(errors.New("choose the hosts with --on"))
+		return usage(errors.New(`name the hosts before "--", or with --on`))
 	case len(argv) == 0:
 		return usage(errors.New("the command is missing"))
 	case opts.timeout < 0:

@@ -139,10 +139,6 @@ func flagError(c *cobra.Command, err error) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" --help", err)
 	}
 	name := unknown.GetSpecifiedName()
-	if name == "on" && strings.Contains(c.Use, "NODE") {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", commandOf(c, "NODE")),
-			fmt.Errorf("%s has no flag --on: name the node as an argument", c.CommandPath()))
-	}
 	if name == "boot" || name == "dry-activate" { // of deploy-rs
 		on, _ := flagOf(c.Root(), "on")
 		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(name, []string{on}), err)

@@ -16,7 +16,7 @@ import (
 func newHistoryCommand(p *program) *cobra.Command {
 	var variables []string
 	c := &cobra.Command{
-		Use:   "history [HOST]",
+		Use:   "history [HOST...]",
 		Short: "show who deployed what, and when",
 		Long: `Shows the history that each host keeps, oldest entry first. It changes
 nothing, and needs the state only if the login of a host depends on a resource.
@@ -31,13 +31,11 @@ RESULT is a verdict, or
   unfinished   the run is still going on, or was killed
 
 The exit code is 6 if a host could not be asked.`,
-		Example: "  tf-hosts history\n  tf-hosts history web1 --json",
-		Args: func(c *cobra.Command, args []string) error {
-			return noArguments(c, args[min(len(args), 1):])
-		},
+		Example:           "  tf-hosts history\n  tf-hosts history web1 --json",
+		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, args []string) error {
-			return runHistory(c.Context(), p, strings.Join(args, ""), variables)
+			return runHistory(c.Context(), p, strings.Join(args, ","), variables)
 		},
 	}
 	addTofuVariables(c, &variables, "the hosts of circuits")

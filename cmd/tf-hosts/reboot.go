@@ -13,7 +13,7 @@ func newRebootCommand(p *program, run flow) *cobra.Command {
 	var args []string
 	ask := false
 	c := &cobra.Command{
-		Use:   "reboot",
+		Use:   "reboot [NODE...]",
 		Short: "reboot the hosts that need it, one after the other",
 		Long: `Reboots the hosts that have a new kernel, initrd, init or kernel parameters, or
 a system that waits for the next boot. It first prints which hosts these are,
@@ -30,7 +30,7 @@ a failure, too. To continue without it, use --on '!NODE'.
 
 To reboot hosts that do not need it, use "tf-hosts apply --reboot".`,
 		Example: "  tf-hosts reboot\n  tf-hosts reboot --on @web --parallelism 2",
-		Args:    selectsWithOn,
+		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, _ []string) error {
 			need := setup.Need{On: p.onOrAll(), IfBroken: setup.Fail}
 			return runGraph(c.Context(), p, bootstrap.VerbReboot(), need, args, func(ctx context.Context, cfg bootstrap.Config) error {

@@ -8,9 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/spf13/cobra"
-
-	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -145,22 +142,4 @@ func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
 		s.Nodes[name] = node
 	}
 	return err
-}
-
-// completeNodes completes the names of nodes in a shell.
-func (p *program) completeNodes(c *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	s, err := p.loadWithoutSecrets(c.Context(), setup.Need{})
-	if err != nil {
-		return nil, cobra.ShellCompDirectiveDefault
-	}
-	return tfhosts.SortedNames(s.Nodes), cobra.ShellCompDirectiveNoFileComp
-}
-
-// completeHosts is completeNodes with the hosts of circuits, as far as they are known without OpenTofu.
-func (p *program) completeHosts(c *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	s, err := p.loadWithoutSecrets(c.Context(), setup.Need{})
-	if err != nil {
-		return nil, cobra.ShellCompDirectiveDefault
-	}
-	return append(tfhosts.SortedNames(s.Nodes), tfhosts.SortedNames(bootstrap.WrittenHosts(s))...), cobra.ShellCompDirectiveNoFileComp
 }

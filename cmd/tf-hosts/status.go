@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/spf13/cobra"
 
@@ -18,7 +17,7 @@ import (
 func newStatusCommand(p *program) *cobra.Command {
 	var variables []string
 	c := &cobra.Command{
-		Use:   "status",
+		Use:   "status [HOST...]",
 		Short: "show what your hosts run, and which have changed",
 		Long: `Compares your hosts with the state, which records what was deployed last. It
 changes nothing.
@@ -30,7 +29,7 @@ STATE is ok, or
   pending           your setup has another system or key; the next apply
                     deploys it
   keys not checked  the source of a key has failed
-  reboot_pending    the next boot starts the system that was deployed
+  reboot_pending    the system that was deployed, or its kernel, needs a reboot
   on trial          the host has booted a system that is not confirmed yet
   degraded          units have failed
   failed            the last deploy or rollback failed
@@ -60,20 +59,12 @@ The exit code is 6 if a node or step could not be checked or is unknown. It is 0
 if all are ok, off, pending or not deployed, or only need a reboot, and no unit
 has failed. Otherwise it is 2.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
-		Args:    selectsWithOn,
-		RunE:    func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
+		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,
+		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },
 	}
 	addVerbose(c, &p.verbose)
 	addTofuVariables(c, &variables, "circuits and the encryption of the state")
 	return c
-}
-
-// selectsWithOn refuses the arguments of a command that selects its nodes with --on.
-func selectsWithOn(c *cobra.Command, args []string) error {
-	if len(args) == 0 {
-		return nil
-	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", commandOf(c, "--on", args[0])), fmt.Errorf("unexpected argument %q", args[0]))
 }
 
 // addTofuVariables adds -var and -var-file to a command that runs OpenTofu for a single purpose.

@@ -27,14 +27,22 @@ type flow func(context.Context, bootstrap.Config) error
 
 // newTofuCommand returns the command that runs a flow for a verb of OpenTofu.
 func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
+	operands, complete := verb.Operands, p.completeNodes
+	if verb.Selects {
+		operands, complete = strings.Replace("[HOST...]"+operands, "][", " | ", 1), p.completeHosts
+	}
 	return &cobra.Command{
-		Use:               strings.TrimSpace(strings.TrimPrefix(verb.Name, "state-") + " " + verb.Operands),
+		Use:               strings.TrimSpace(strings.TrimPrefix(verb.Name, "state-") + " " + operands),
 		Short:             verb.Short,
 		Args:              cobra.ArbitraryArgs,
-		ValidArgsFunction: p.completeNodes,
+		ValidArgsFunction: complete,
 		RunE: func(c *cobra.Command, args []string) error {
 			if slices.ContainsFunc(args, func(a string) bool { return a == "-help" || a == "--help" || a == "-h" }) {
 				return tofuHelp(c.Context(), p, verb)
+			}
+			hosts, args := cutHosts(verb, args)
+			if err := operandsToOn(c, hosts); err != nil {
+				return err
 			}
 			need := p.needOf(verb, args)
 			if f := c.Flag("on-failed"); f != nil && f.Changed { // only the run knows which nodes it selects

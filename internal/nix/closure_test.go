@@ -120,6 +120,11 @@ func TestDiff(t *testing.T) {
 			after:  []Path{p(4, "a-1.0", 6), p(5, "b", 8197), p(3, "c", 9000)},
 			want:   tfhosts.Diff{OldSize: 9010, NewSize: 17203, SizeDelta: 8193, Rebuilt: 1, Changed: []change{{Name: "b", SizeDelta: 8192}}},
 		},
+		"a changed setting": {
+			before: []Path{p(1, "etc", 0), p(2, "etc-hosts", 0), p(3, "unit-web.service", 0), p(4, "unit-script-web-start", 0), p(5, "nginx.conf", 0)},
+			after:  []Path{p(6, "etc", 0), p(7, "etc-hosts", 0), p(8, "unit-web.service", 0), p(9, "unit-script-web-start", 0), p(0, "nginx.conf", 0)},
+			want:   tfhosts.Diff{Rebuilt: 5, Files: []string{"web.service", "hosts", "nginx.conf"}},
+		},
 		"an output more of the same version": {
 			before: []Path{p(1, "a-1.0", 5)},
 			after:  []Path{p(1, "a-1.0", 5), p(2, "a-1.0-doc", 7)},

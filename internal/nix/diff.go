@@ -18,6 +18,7 @@ const sizeShown = 8 << 10
 // Diff compares two closures package by package.
 func Diff(before, after []Path) tfhosts.Diff {
 	var d tfhosts.Diff
+	var units []string
 	was, is := group(before), group(after)
 	names := slices.AppendSeq(slices.Collect(maps.Keys(was)), maps.Keys(is))
 	slices.Sort(names)
@@ -37,10 +38,23 @@ func Diff(before, after []Path) tfhosts.Diff {
 			d.Changed = append(d.Changed, change)
 		case !maps.Equal(a.paths, b.paths):
 			d.Rebuilt++
+			if unit, isUnit := strings.CutPrefix(name, "unit-"); isUnit && !isGlue(name) {
+				units = append(units, unit)
+			} else if len(change.New) == 0 && !isGlue(name) {
+				d.Files = append(d.Files, strings.TrimPrefix(name, "etc-"))
+			}
 		}
 	}
+	d.Files = append(units, d.Files...)
 	d.SizeDelta = d.NewSize - d.OldSize
 	return d
+}
+
+// isGlue reports whether NixOS only collects other store paths in one with this name, so that it changes whenever they do.
+func isGlue(name string) bool {
+	hasPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }
+	return slices.Contains([]string{"etc", "activate", "dry-activate", "system-units", "user-units", "system-path", "boot.json"}, name) ||
+		slices.ContainsFunc([]string{"nixos-system-", "unit-script-", "X-Restart-Triggers", "X-Reload-Triggers"}, hasPrefix)
 }
 
 // packages are all store paths of a closure that belong to packages of the same name.

@@ -277,7 +277,7 @@ func TestAllowPlainHTTP(t *testing.T) {
 	const allowed = `{"version": 1, "nodes": {"a": {"nixos_conf": "c", "host": "h"}}, "http_backend": {"allow_plain_http": true}}`
 	for _, c := range []struct {
 		name, text, variable string
-		want                       bool
+		want                 bool
 	}{
 		{"not set", minimal, "", false},
 		{"the file", allowed, "", true},

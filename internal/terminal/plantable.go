@@ -177,7 +177,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 			counts = append(counts, fmt.Sprintf("%d %s", c.n, c.what))
 		}
 	}
-	if len(counts) == 0 {
+	if len(counts) == 0 && len(d.Files) > 0 {
+		counts = []string{fmt.Sprintf("%d changed", len(d.Files))}
+	} else if len(counts) == 0 {
 		counts = []string{fmt.Sprintf("%d rebuilt", d.Rebuilt)}
 	}
 	// Configuration files have no version, and are less interesting than packages.
@@ -191,7 +193,7 @@ func planRow(c tfhosts.PlannedNode) []cell {
 			files = append(files, p.Name)
 		}
 	}
-	names := slices.Concat(packages, files)
+	names := slices.Concat(packages, d.Files, files)
 	if len(names) > diffShown {
 		names = append(names[:diffShown], "…")
 	}

@@ -130,6 +130,8 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	case o.RebootPending:
 		hint = hint.Advise("the next boot starts the new system; to boot it now", tfhosts.Cmd("reboot", "--on", o.Node)).
 			Advise("to switch to it without a reboot", tfhosts.Cmd("apply", "--goal", "switch", "--on", o.Node, "--redeploy", o.Node))
+	case o.NeedsReboot:
+		hint = hint.Advise("needs a reboot for: "+strings.Join(o.RebootFor, ", "), tfhosts.Cmd("reboot", "--on", o.Node))
 	}
 	return hint
 }
@@ -247,7 +249,7 @@ func stateWord(o tfhosts.Observed) string {
 		return "pending"
 	case len(o.Keys) > 0:
 		return "keys not checked"
-	case o.RebootPending:
+	case o.RebootPending, o.NeedsReboot:
 		return "reboot_pending"
 	}
 	return "ok"

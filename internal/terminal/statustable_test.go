@@ -29,15 +29,15 @@ func TestObservedTable(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := `NODE  STATE                           RUNNING        GEN DEFAULT  BOOTED                       SINCE
+a     reboot_pending                  01234567…-one  7   same     zyxwvuts…-two, needs reboot: kernel  2026-01-02 03:04
 b     drifted: running,units; pending  zyxwvuts…-two  -   -        same                         -
 c     auth_failed                     -              -   -        -                            -
 d     tainted                         -              -   -        -                            -
 e     unknown; pending                -              -   -        -                            -
 f     pending                         01234567…-one  -   -        -                            -
 g     unknown                         -              -   -        -                            -
-a     ok                              01234567…-one  7   same     zyxwvuts…-two, needs reboot: kernel  2026-01-02 03:04
 `
-	table, _, _ := strings.Cut(b.String(), "\nb: ")
+	table, _, _ := strings.Cut(b.String(), "\na: needs a reboot for: kernel")
 	if diff := cmp.Diff(strings.Fields(want), strings.Fields(table)); diff != "" || strings.Contains(b.String(), "\x1b") {
 		t.Errorf("(-want +got):\n%s\n%s", diff, b.String())
 	}

@@ -74,9 +74,9 @@ func doneOf(done, planned int) string {
 	return fmt.Sprintf("%d/%d", done, planned)
 }
 
-// explain returns why a node failed, and what to do.
+// explain returns why a node failed, and what is left to do.
 func (t Tables) explain(v tfhosts.Verdict) []string {
-	if !v.Failed() && v.Status != tfhosts.RebootPending || v.Sentence == "" && v.Hint == "" {
+	if v.Hint == "" && (!v.Failed() || v.Sentence == "") {
 		return nil
 	}
 	lines := []string{tfhosts.Wrap(v.String(), t.Width())}
@@ -84,7 +84,9 @@ func (t Tables) explain(v tfhosts.Verdict) []string {
 		lines = append(lines, "  failed units: "+strings.Join(v.FailedUnits, ", "))
 	}
 	for _, l := range v.Log {
-		lines = append(lines, "  | "+l)
+		if v.Status != tfhosts.Deployed {
+			lines = append(lines, "  | "+l)
+		}
 	}
 	if v.Hint != "" {
 		lines = append(lines, "  hint: "+v.Hint)

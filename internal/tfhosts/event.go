@@ -64,6 +64,8 @@ type Diff struct {
 	Changed []PackageChange `json:"changed,omitempty"`
 	// Rebuilt counts the packages that were built again with the same version.
 	Rebuilt int `json:"rebuilt,omitempty"`
+	// Files are the units and configuration files among them, with the units first.
+	Files []string `json:"files,omitempty"`
 	// OldSize and NewSize are the unpacked sizes of the systems in bytes.
 	OldSize   int64 `json:"old_size,omitempty"`
 	NewSize   int64 `json:"new_size,omitempty"`
