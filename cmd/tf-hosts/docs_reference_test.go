@@ -116,11 +116,8 @@ func TestManPagesGolden(t *testing.T) {
 		golden(t, filepath.Join(dir, name), bytes.Replace(b.Bytes(), []byte(`"Jan 2000"`), []byte(`""`), 1))
 	}
 	write(root)
-	for _, f := range rareFlags(root) {
-		f.Hidden = true
-	}
 	for _, c := range below(root) {
-		c.Long = manText(c.Long) + "\n\nThe flags of environment variables are in tf-hosts(1)."
+		c.Long = manText(c.Long)
 		write(c)
 	}
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
