@@ -101,7 +101,7 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 	}
 	r.report.Skipped = r.args.note.Skipped
 	for _, name := range r.args.note.Off {
-		skipOff(r.Events, r.report, name)
+		skipOff(r.Config, r.report, name)
 	}
 	if err := r.connect(ctx); err != nil || r.args.savedPlan != "" {
 		return scope, err
@@ -129,6 +129,7 @@ func (r *run) policy(p *proposal.Proposal) schedule.Policy {
 		Waves: r.args.waves, Rollout: r.Rollout, HasHealthCheck: r.HealthCheck != "", HasMachines: r.Setup.MachinesFile != "",
 		// A selection has checked the waves against all hosts. The tags of nodes that were not read are unknown.
 		KnowsAllHosts: p.Plan.IsComplete && !p.Scope.IsLimited() && !r.Setup.HasUnread(),
+		Local:         r.Setup.LocalNode(),
 		MovesState:    r.state.Place == state.NoBackend,
 		Bare:          slices.Concat(r.Install, r.machines.newOnes()),
 	}

@@ -179,7 +179,7 @@ func TestInterruptDuringTheApply(t *testing.T) {
 		if req.Name == "prod.app0" { // its activation has begun, so it is finished
 			return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
 		}
-		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Dropped}
+		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.NotStarted}
 	}
 	out := r.run("apply")
 	if out.code != tfhosts.ExitInterrupted {

@@ -96,7 +96,7 @@ func (c *Config) checkOperands(args *arguments) error {
 	selectors := strings.Join(operands, ",")
 	if _, err := tfhosts.Select(c.Setup.Nodes, operands); err == nil {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", selectors)),
-			fmt.Errorf("%q could be a node or a goal", selectors))
+			fmt.Errorf("%q could be a node, a goal or a saved plan", selectors))
 	}
 	for _, word := range operands {
 		if hint := GoalHint(word, slices.DeleteFunc(slices.Concat(c.On, operands), func(w string) bool { return w == word })); hint != nil {

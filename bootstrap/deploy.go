@@ -139,5 +139,5 @@ func verdictNow(node string, status tfhosts.Status, sentence, hint string) tfhos
 
 // droppedVerdict is the verdict of a node whose deploy did not begin.
 func droppedVerdict(node string) tfhosts.Verdict {
-	return verdictNow(node, tfhosts.Dropped, "interrupted before its deploy began", "run the same command again")
+	return verdictNow(node, tfhosts.NotStarted, "interrupted before its deploy began", "run the same command again")
 }

@@ -181,6 +181,9 @@ func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 	diffs, lost := r.systems.diffs(ctx, r.survey.withoutHeld(p.Plan.Nodes), r.survey.answers), machines.Lost(r.Setup, p.Plan)
 	for _, c := range p.Plan.Nodes {
 		d := diffs[c.Name]
+		if r.survey.drifted[c.Name] && d.Reason == "requested" {
+			d.Reason = "drifted"
+		}
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan"}
 		switch {
 		case r.survey.held[c.Name]:
@@ -202,7 +205,7 @@ func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 		}
 		rows = append(rows, tfhosts.PlannedNode{
 			Name: c.Name, Leaves: c.Leaves, LosesMachine: lost[c.Name] != nil, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
-			Unbuilt: d.Unavailable == notBuilt, HostBuilds: d.Unavailable == hostBuilds, BuildErr: r.systems.built[c.After.ConfigIdentity].Err,
+			Unbuilt: d.Unavailable == notBuilt, BuildErr: r.systems.built[c.After.ConfigIdentity].Err,
 		})
 	}
 	return rows
@@ -235,7 +238,7 @@ func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []t
 func describeEmpty(g *graph, p *proposal.Proposal) tfhosts.Hint {
 	switch {
 	case g.Verb.Name == "reboot":
-		return tfhosts.Say("No node needs a reboot.")
+		return tfhosts.Say("There is no node to reboot.")
 	case g.Verb.Name == "destroy" && p.Scope.IsLimited():
 		return tfhosts.Say("There is nothing to remove.")
 	case g.Verb.Name == "destroy":

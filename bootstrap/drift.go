@@ -38,6 +38,9 @@ func drift(ctx context.Context, g *graph, scope fleet.Scope) error {
 		err = tfhosts.WriteJSON(g.Stdout, seen, "")
 	} else {
 		err = g.Display.Status(g.Stdout, seen)
+		if others == nil && len(seen.Nodes)+len(seen.Steps) > 0 { // OpenTofu would say that nothing differs, below hosts that do
+			compared = nil
+		}
 	}
 	if err == nil {
 		_, err = g.Stdout.Write(compared)

@@ -65,14 +65,14 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		err = errors.Join(err, printOutputs(ctx, r.graph))
 	}
 	if failure != nil && len(r.report.Begun)+len(r.report.Table()) == 0 { // it was refused, and has no result of its own
-		r.report.Strayed = nil
+		r.report.Strayed, r.survey.leavesOwnReboot = nil, false
 	}
-	strayed := r.report.StrayedErr()
-	err = errors.Join(err, r.record(tfhosts.ExitCodeOf(errors.Join(err, strayed))))
+	left := errors.Join(r.report.StrayedErr(), r.survey.ownRebootErr())
+	err = errors.Join(err, r.record(tfhosts.ExitCodeOf(errors.Join(err, left))))
 	if text := r.report.Summary(); err == nil && text != "" {
 		_, err = fmt.Fprintln(r.Stderr, text)
 	}
-	return errors.Join(err, strayed, r.showVerdicts())
+	return errors.Join(err, left, r.showVerdicts())
 }
 
 // addHostVerdict records the verdict of a host of a circuit, and sends it as an event.
@@ -138,7 +138,7 @@ func outputs(all gjson.Result, showSensitive bool) ([]byte, error) {
 		return true
 	})
 	var b bytes.Buffer
-	err := tfhosts.WriteJSON(&b, values, "  ")
+	err := tfhosts.WriteJSON(&b, values, "") // one line, because it is mostly types, and often ends up in a log
 	return b.Bytes(), err
 }
 

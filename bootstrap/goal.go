@@ -27,7 +27,7 @@ func GoalHint(goal string, on []string) tfhosts.Hint {
 		return tfhosts.Advise("to run the new system of a node until its next boot", tfhosts.Cmd("run", "--goal", goal, node))
 	case "dry-activate", "push":
 		return advise("to copy the new systems to their hosts, and list what would restart", "plan", "--what-restarts")
-	case "build":
+	case "build", "dry-build", "dry-run":
 		return advise("to build the new systems", "plan", "--build")
 	case "keys", "upload-keys":
 		return advise("every apply uploads the keys, and deploys the systems that have changed", "apply", "--ask")

@@ -174,7 +174,7 @@ func TestAllInterruptReachesEveryGroup(t *testing.T) {
 			r.interrupt()
 		}
 		<-ctx.Done()
-		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Dropped}
+		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.NotStarted}
 	}
 	if out := r.all("apply", nil); out.code != tfhosts.ExitInterrupted {
 		t.Errorf("code %d (%v), want 130", out.code, out.err)

@@ -15,7 +15,7 @@ func TestHandOverOfEachLength(t *testing.T) {
 	h, err := listenForDeploys(t.Context(), func(ctx context.Context, _ string, n tfhosts.Node) tfhosts.Verdict {
 		select {
 		case <-ctx.Done():
-			return tfhosts.Verdict{Status: tfhosts.Dropped}
+			return tfhosts.Verdict{Status: tfhosts.NotStarted}
 		case <-time.After(50 * time.Millisecond):
 			return tfhosts.Verdict{Node: n.Host, Status: tfhosts.Deployed}
 		}

@@ -32,14 +32,9 @@ func History(ctx context.Context, cfg Config, only string, forState LoadSetup) (
 	}
 	set, all := nodes.Of(cfg.Setup), make([]tfhosts.HostHistory, len(names))
 	tfhosts.Each(len(names), cfg.Setup.Runner.AtOnce(), func(i int) {
-		all[i].Host = names[i]
-		if req, err := set[names[i]].Request(); err != nil {
-			all[i].Error = err.Error()
-		} else {
-			seen := cfg.Hosts.Observe(ctx, req)
-			all[i].Entries, all[i].Error = seen.History, seen.Error
-		}
+		all[i] = historyOfNode(ctx, cfg, set[names[i]], patterns)
 	})
+	all = slices.DeleteFunc(all, func(h tfhosts.HostHistory) bool { return h.Host == "" })
 	wanted := func(address string) bool { return only == "" || byAddress[address] != "" }
 	failures := cfg.Steps.History.ReadAll(ctx, wanted)
 	histories := cfg.Steps.History.All()
@@ -59,10 +54,30 @@ func History(ctx context.Context, cfg Config, only string, forState LoadSetup) (
 	return all, err
 }
 
+// historyOfNode returns the history and the generations of a node. It returns the zero value if the host may be off, and is.
+func historyOfNode(ctx context.Context, cfg Config, node nodes.Node, on []string) tfhosts.HostHistory {
+	req, err := node.Request()
+	if err != nil {
+		return tfhosts.HostHistory{Host: node.Name, Error: err.Error()}
+	}
+	seen := cfg.Hosts.Observe(ctx, req)
+	if seen.Status == tfhosts.Unreachable && cfg.Setup.MayBeOff(node.Name, on) {
+		cfg.Events.Notice(Skipping(cfg.Setup, node.Name))
+		return tfhosts.HostHistory{}
+	}
+	h := tfhosts.HostHistory{Host: node.Name, Entries: seen.History, Error: seen.Error}
+	if seen.Status == "" && seen.Running != "" {
+		if h.Generations, err = cfg.Hosts.Generations(ctx, req); err != nil {
+			h.Error = err.Error()
+		}
+	}
+	return h
+}
+
 // lastOfSystem returns the newest entry of a deploy or a rollback that the state knows about, or nil.
 func lastOfSystem(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
 	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		changed := e.Verdict.ExitCode() != 0 && e.Verdict != tfhosts.CheckRefused && e.Verdict != tfhosts.Locked
+		changed := e.Verdict.ExitCode() != 0 && e.Verdict != tfhosts.CheckRefused && e.Verdict != tfhosts.Locked && e.Verdict != tfhosts.NotStarted
 		return !e.OnlyKeys && !e.Test && (!e.OnlyReboot || changed) // only a failed reboot changes what the node has
 	})
 }

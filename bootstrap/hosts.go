@@ -54,9 +54,8 @@ type Hosts interface {
 	AddUnchanged(ctx context.Context, req runner.Request)
 	// Running returns the system that a node runs, and its packages.
 	Running(ctx context.Context, req runner.Request) (system string, packages []nix.Path, err error)
-	// Generations returns the system that a node runs, and the one that it had before, or "". If number is not
-	// empty, the second one is the system of that generation.
-	Generations(ctx context.Context, req runner.Request, number string) (running, earlier string, err error)
+	// Generations returns the generations on the host of a node.
+	Generations(ctx context.Context, req runner.Request) (tfhosts.Generations, error)
 	// Forward connects to a node, to dial through it.
 	Forward(ctx context.Context, node nodes.Node) (state.Forward, error)
 
@@ -163,8 +162,8 @@ func (h *sshHosts) Running(ctx context.Context, req runner.Request) (string, []n
 	return h.quiet.Closure(ctx, req)
 }
 
-func (h *sshHosts) Generations(ctx context.Context, req runner.Request, number string) (running, earlier string, err error) {
-	return h.quiet.Generations(ctx, req, number)
+func (h *sshHosts) Generations(ctx context.Context, req runner.Request) (tfhosts.Generations, error) {
+	return h.quiet.Generations(ctx, req)
 }
 
 func (h *sshHosts) Forward(ctx context.Context, node nodes.Node) (state.Forward, error) {

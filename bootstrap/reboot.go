@@ -33,11 +33,11 @@ func (r *run) proposeReboots(ctx context.Context, scope fleet.Scope) (*proposal.
 	p := r.proposalOf(scope, &tofu.Planned{Covers: covered})
 	for _, name := range covered {
 		if r.isOff(name, r.survey.answers[name]) {
-			skipOff(r.Events, r.report, name)
+			skipOff(r.Config, r.report, name)
 			r.report.Skipped = append(r.report.Skipped, name)
-		} else {
-			p.Changes = append(p.Changes, r.survey.rebootOf(name, false)...)
+			continue
 		}
+		p.Changes = append(p.Changes, r.survey.rebootOf(name, false)...)
 	}
 	return p, nil
 }
@@ -78,9 +78,22 @@ func (s *survey) rebootOf(name string, withSystem bool) []proposal.Change {
 	if mode == "" || !withSystem && (s.strayed[name] || s.whyReboot(name) == "") {
 		return nil
 	}
+	if s.nodes[name].Settings.Local { // status and the verdict say if a setting finds that it needs one
+		s.leavesOwnReboot = s.Verb.Name == "reboot" || mode == proposal.RebootAlways
+		return nil
+	}
 	c := proposal.Outside(proposal.Reboot, name, "", "update", mode)
 	c.WithSystem, c.Unsure = withSystem, s.Verb.Name != "reboot" && mode == proposal.RebootIfNeeded && s.answers[name].Status != ""
 	return []proposal.Change{c}
+}
+
+// ownRebootErr returns the error of a run that was asked to reboot the machine on which it runs, or nil.
+func (s *survey) ownRebootErr() error {
+	if !s.leavesOwnReboot {
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitChanges, tfhosts.Advise("when you are ready", tfhosts.Shell("sudo systemctl reboot")),
+		fmt.Errorf("%s was not rebooted, because tf-hosts runs on it", s.Setup.LocalNode()))
 }
 
 // reboot reboots nodes without deploying them, until one fails. Those that could not be checked come first: if one is down, the
@@ -120,7 +133,7 @@ func warnNotRebooted(events tfhosts.Events, reboots []proposal.Change) {
 // taintFailed taints the nodes that a failed reboot may have changed, as a failed deploy would. Otherwise the state would have a
 // system that the host has left, and a plan would show no change.
 func (d *deployer) taintFailed(ctx context.Context, names []string) (err error) {
-	untouched := []tfhosts.Status{tfhosts.CheckRefused, tfhosts.Locked, tfhosts.Dropped}
+	untouched := []tfhosts.Status{tfhosts.CheckRefused, tfhosts.Locked, tfhosts.NotStarted}
 	for _, name := range names {
 		if v := d.report.Nodes()[name]; !v.Failed() || v.OldPath == "" || slices.Contains(untouched, v.Status) {
 			continue

@@ -59,7 +59,7 @@ func TestStatusOfGroups(t *testing.T) {
 			states[o.Node] = stateWord(t, o)
 		}
 		want := map[string]string{
-			"prod.app0": "ok", "prod.app1": "ok", "prod.app2": "ok", "prod.app3": "ok", "prod.app4": "drifted: running", "prod.app5": "ok",
+			"prod.app0": "ok", "prod.app1": "ok", "prod.app2": "ok", "prod.app3": "ok", "prod.app4": "drifted", "prod.app5": "ok",
 		}
 		if d := cmp.Diff(want, states); d != "" {
 			t.Errorf("on %q (-want +got):\n%s", r.work, d)
@@ -134,12 +134,12 @@ func TestAllDrift(t *testing.T) {
 	t.Parallel()
 	r := newGroupRig(t)
 	r.looking(nil, "prod.app4")
-	if out := r.wantAll(0, "drift"); strings.Contains(out.stdout, "drifted") || !strings.Contains(out.stdout, "[g1] prod.app4   not deployed") {
+	if out := r.wantAll(0, "drift"); strings.Contains(out.stdout, "drifted") || !strings.Contains(out.stdout, "[g1] prod.app4   pending") {
 		t.Errorf("drift before the first apply:\n%s", out.stdout)
 	}
 	r.wantAll(0, "apply")
 	out := r.wantAll(tfhosts.ExitChanges, "drift")
-	for _, line := range []string{"[g0] prod.app0   ok ", "[g0] prod.app3   ok ", "[g1] prod.app4   drifted: running ", "[g1] prod.app1   ok ", "[g2] prod.app5   ok "} {
+	for _, line := range []string{"[g0] prod.app0   ok ", "[g0] prod.app3   ok ", "[g1] prod.app4   drifted ", "[g1] prod.app1   ok ", "[g2] prod.app5   ok "} {
 		if !strings.Contains(out.stdout, line) {
 			t.Errorf("no line %q in:\n%s", line, out.stdout)
 		}
@@ -229,7 +229,7 @@ func TestDriftOnADetachedState(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	s.looking(nil, "prod.app0")
-	if out := s.want(tfhosts.ExitChanges, "drift"); !strings.Contains(out.stdout, "prod.app0    drifted: running") {
+	if out := s.want(tfhosts.ExitChanges, "drift"); !strings.Contains(out.stdout, "prod.app0    drifted") {
 		t.Errorf("drift on the backend's state:\n%s", out.stdout)
 	}
 	s.want(0, "destroy")
@@ -238,7 +238,7 @@ func TestDriftOnADetachedState(t *testing.T) {
 	}
 	s.host.Stop()
 	out := s.want(0, "drift")
-	if strings.Contains(out.stdout, "drifted:") || strings.Count(out.stdout, "not deployed") != 2 {
+	if strings.Contains(out.stdout, "drifted") || strings.Count(out.stdout, "pending") != 2 {
 		t.Errorf("drift on the detached state:\n%s", out.stdout)
 	}
 	if !s.has("terraform.tfstate") {

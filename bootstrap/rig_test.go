@@ -399,11 +399,12 @@ func (m *modelHosts) Running(_ context.Context, req runner.Request) (string, []n
 	return system, all[system], err
 }
 
-func (m *modelHosts) Generations(_ context.Context, req runner.Request, _ string) (running, earlier string, err error) {
+func (m *modelHosts) Generations(_ context.Context, req runner.Request) (tfhosts.Generations, error) {
 	if m.running[req.Name] == "" {
-		return "", "", errors.New("no answer")
+		return tfhosts.Generations{}, errors.New("no answer")
 	}
-	return m.running[req.Name], m.earlier[req.Name], nil
+	running := m.running[req.Name]
+	return tfhosts.Generations{Running: running, Current: 2, List: []tfhosts.Generation{{Number: 1, System: m.earlier[req.Name]}, {Number: 2, System: running}}}, nil
 }
 
 // Meet finds every machine at once.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strconv"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
@@ -66,12 +67,14 @@ func errNotOnBackend() error {
 
 // listGenerations returns a hint that lists the generations of a node.
 func listGenerations(node string) tfhosts.Hint {
-	return tfhosts.Advise("list the generations of the host", tfhosts.Cmd("exec", "--on", node, "--", "ls", "-l", "/nix/var/nix/profiles"))
+	return tfhosts.Advise("list the generations of the host", tfhosts.Cmd("history", node))
 }
 
 // systemOfGeneration returns the system of a generation on the host of a node.
 func systemOfGeneration(ctx context.Context, hosts Hosts, req runner.Request, number string) (string, error) {
-	_, system, err := hosts.Generations(ctx, req, number)
+	all, err := hosts.Generations(ctx, req)
+	n, _ := strconv.Atoi(number) // no host has a number that is too large
+	system := all.System(n)
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("looking for generation %s of %q: %w", number, req.Name, err)
@@ -93,7 +96,9 @@ func systemBefore(ctx context.Context, hosts Hosts, req runner.Request) (before 
 	case last != nil && (seen.Running == last.System || last.Verdict == tfhosts.RebootPending && seen.Running == last.Before):
 		before = last.Before
 	default:
-		_, before, err = hosts.Generations(ctx, req, "")
+		var all tfhosts.Generations
+		all, err = hosts.Generations(ctx, req)
+		before = all.Earlier()
 	}
 	if err != nil {
 		return "", fmt.Errorf("looking for an earlier system of %q: %w", node, err)
@@ -132,7 +137,7 @@ func (r *run) rollback(ctx context.Context, req runner.Request, to string) error
 	r.report.AddNode(verdict)
 	if refused == nil && verdict.Failed() {
 		code := tfhosts.ExitNodesFailed
-		if verdict.Status == tfhosts.Dropped {
+		if verdict.Status == tfhosts.NotStarted {
 			code = tfhosts.ExitInterrupted
 		}
 		err = errors.Join(err, tfhosts.WithExit(code, "", fmt.Errorf("the rollback of %q failed", node)))

@@ -123,7 +123,7 @@ func TestReasonOfARedeploy(t *testing.T) {
 
 func TestStatusAfterADeploy(t *testing.T) {
 	t.Parallel()
-	for result, want := range map[tfhosts.Status]string{tfhosts.RolledBack: "rolled_back", tfhosts.Timeout: "failed"} {
+	for result, want := range map[tfhosts.Status]string{tfhosts.RolledBack: "failed", tfhosts.Timeout: "failed"} {
 		r := newRollbackRig(t, result)
 		for _, machine := range []struct{ work, want string }{{"", want}, {"other-machine", "tainted"}} {
 			r.work = machine.work
@@ -155,7 +155,7 @@ func TestStatusOnAFreshMachine(t *testing.T) {
 // A machine that has neither verdicts nor derivations takes the deployed system and the cause of a taint from the host.
 func TestStatusFromTheHistory(t *testing.T) {
 	t.Parallel()
-	for result, want := range map[tfhosts.Status]string{tfhosts.Deployed: "ok", tfhosts.RolledBack: "rolled_back", tfhosts.Degraded: "failed", tfhosts.CopyFailed: "failed"} {
+	for result, want := range map[tfhosts.Status]string{tfhosts.Deployed: "ok", tfhosts.RolledBack: "failed", tfhosts.Degraded: "failed", tfhosts.CopyFailed: "failed"} {
 		r := newRollbackRig(t, result)
 		if result == tfhosts.CopyFailed { // the host has no entry for it
 			r.history = r.history[:1]

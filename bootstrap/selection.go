@@ -291,7 +291,16 @@ func (r *run) withRedeploys(ctx context.Context, scope fleet.Scope) (fleet.Scope
 // driftedNodes returns the nodes whose hosts have drifted. It warns about hosts that it cannot look at.
 func driftedNodes(ctx context.Context, s *survey, names []string) ([]string, error) {
 	s.Events.Step("observe", "checking the hosts for drift")
-	s.asking.Wait()
+	if err := s.askHosts(ctx, names); err != nil { // with the short limits for a host that is down
+		return nil, err
+	}
+	if s.Verb.Name == "plan" {
+		for _, name := range names {
+			if seen := s.answers[name]; seen.Status != "" && !s.isOff(name, seen) {
+				warnAbout(s.Events, name, fmt.Sprintf("cannot check for drift: %s: %s", seen.Status, seen.Error), nil)
+			}
+		}
+	}
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return s.answers[name].Status != "" }) // addTo warns
 	body, err := s.currentState(ctx)
 	if err != nil {
@@ -307,14 +316,14 @@ func driftedNodes(ctx context.Context, s *survey, names []string) ([]string, err
 		case o.Status != "":
 			s.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: o.Node, Message: tfhosts.Printable(fmt.Sprintf("cannot check for drift: %s: %s", o.Status, o.Error))})
 		case len(o.Drift) > 0 && !o.Held:
-			drifted = append(drifted, o.Node)
+			drifted, s.drifted[o.Node] = append(drifted, o.Node), true
 			fields = append(fields, fmt.Sprintf("%s (%s)", o.Node, strings.Join(o.Drift, ", ")))
 		}
 	}
-	if len(drifted) == 0 {
+	if len(drifted) > 0 {
+		s.Events.Notice("these hosts have drifted and will be deployed again: " + strings.Join(fields, "; "))
+	} else if slices.Contains(s.Redeploy, redeployDrifted) {
 		s.Events.Notice("no host has drifted; deploying only the planned changes")
-		return nil, nil
 	}
-	s.Events.Notice("these hosts have drifted and will be deployed again: " + strings.Join(fields, "; "))
 	return drifted, nil
 }

@@ -43,10 +43,13 @@ type survey struct {
 	// first has the questions of begin, whose answers can be read while others are still missing.
 	first map[string]*question
 	keys  map[string]nodeKeys // see compareKeys
-	// held are the nodes that stay as a rollback has left them, and strayed the unchanged nodes that run another system.
-	held, strayed map[string]bool
+	// held are the nodes that stay as a rollback has left them. drifted are deployed again because their hosts have changed, and strayed
+	// are the other unchanged nodes that run another system.
+	held, drifted, strayed map[string]bool
 	// cutOff has the entries that killed runs have left in the histories of steps, by address.
 	cutOff map[string]tfhosts.HistoryEntry
+	// leavesOwnReboot is set if the user has asked for a reboot that includes this machine.
+	leavesOwnReboot bool
 	// scope is that of the last proposal.
 	scope fleet.Scope
 }
@@ -60,7 +63,8 @@ type question struct {
 func newSurvey(g *graph, s *systems) *survey {
 	return &survey{
 		graph: g, systems: s, stopAsking: func() {},
-		answers: map[string]tfhosts.Observed{}, keys: map[string]nodeKeys{}, held: map[string]bool{}, strayed: map[string]bool{},
+		answers: map[string]tfhosts.Observed{}, keys: map[string]nodeKeys{},
+		held: map[string]bool{}, drifted: map[string]bool{}, strayed: map[string]bool{},
 		cutOff: map[string]tfhosts.HistoryEntry{}, first: map[string]*question{},
 	}
 }
@@ -212,7 +216,7 @@ func (s *survey) needsAnswer(name string, deploys map[string]tofu.NodeChange) bo
 	case s.rebootMode(name) != "":
 		return true
 	case s.Verb.Name == "plan":
-		mayHaveNews := func() bool { return c.Reason == "tainted" || s.mayBeElsewhere() || !s.deployedLast(c) }
+		mayHaveNews := func() bool { return c.Reason != "" || s.mayBeElsewhere() || !s.deployedLast(c) }
 		return hasKeys || isDeployed && mayHaveNews()
 	}
 	return isDeployed || len(keys.changes) > 0 || s.asksAll()

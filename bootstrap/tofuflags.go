@@ -95,6 +95,12 @@ func IsTofuFlag(name string) bool {
 	return ok
 }
 
+// IsRefused reports whether a verb refuses a flag of OpenTofu, as its help writes it: "-lock=false" or "-state=path".
+func IsRefused(verb tfhosts.Verb, word string) bool {
+	a := SplitArguments([]string{word})[0]
+	return tofuFlags[a.Flag].refused != "" && a.hasValue || word == "-lock=false" && verb.Writes || word == "-destroy" && verb.Name == "apply"
+}
+
 // Argument is one argument of a verb: an operand, or a flag with its value.
 type Argument struct {
 	// Flag is the name of the flag; empty for an operand.

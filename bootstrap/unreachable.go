@@ -17,10 +17,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// mayBeOff reports whether a run can do without the host of a node. Whoever names it in --on wants this very host.
-func (c *Config) mayBeOff(name string) bool {
-	return c.Setup.Nodes[name].Optional && !slices.Contains(tfhosts.Selectors(c.On), name)
-}
+// mayBeOff reports whether a run can do without the host of a node.
+func (c *Config) mayBeOff(name string) bool { return c.Setup.MayBeOff(name, c.On) }
 
 // isOff reports whether such a host does not answer. A host that refuses the login or has another key is not off.
 func (c *Config) isOff(name string, seen tfhosts.Observed) bool {
@@ -67,7 +65,7 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 		seen := r.survey.answers[name]
 		switch {
 		case r.isOff(name, seen):
-			skipOff(r.Events, r.report, name)
+			skipOff(r.Config, r.report, name)
 			delete(dead, name)
 		case r.SkipUnreachable && slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, seen.Status):
 			r.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, seen.Error)))
@@ -88,9 +86,17 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 }
 
 // skipOff reports that the run leaves out a node whose host is off.
-func skipOff(events tfhosts.Events, report *schedule.Report, name string) {
-	events.Notice("skipping " + name + ", which is optional and does not answer")
+func skipOff(c *Config, report *schedule.Report, name string) {
+	c.Events.Notice(Skipping(c.Setup, name))
 	report.AddOff(name)
+}
+
+// Skipping returns the notice about a node whose host may be off, and is.
+func Skipping(s *tfhosts.Setup, name string) string {
+	if tfhosts.IsNoAddress(s.Nodes[name].Host) {
+		return fmt.Sprintf("skipping %s: %v", name, tfhosts.ErrElsewhere)
+	}
+	return "skipping " + name + ": it is optional, and does not answer"
 }
 
 // hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that the run installs.

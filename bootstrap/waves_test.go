@@ -223,7 +223,7 @@ func TestSlowInterruptBetweenWaves(t *testing.T) {
 		t.Errorf("deployed (-want +got):\n%s", d)
 	}
 	record := r.record()
-	if record.Nodes["prod.app3"].Status != tfhosts.Deployed || record.Nodes["prod.app0"].Status != tfhosts.Dropped || len(record.Nodes) != 5 {
+	if record.Nodes["prod.app3"].Status != tfhosts.Deployed || record.Nodes["prod.app0"].Status != tfhosts.NotStarted || len(record.Nodes) != 5 {
 		t.Errorf("record: %+v", record.Nodes)
 	}
 	r.fault, r.onEvent = nil, nil

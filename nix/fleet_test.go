@@ -117,7 +117,7 @@ func newFleet(t *testing.T) *fleet {
 	f.edit("hosts/default.nix",
 		`"192.0.2.10"`, `"`+state.Addr()+`"`, `http://192.0.2.10:8080`, `http://`+state.Addr()+`:8080`,
 		`"192.0.2.11"`, `"`+app.Addr()+`"`,
-		`# host_key = "ssh-ed25519 AAAA…"; # tf-hosts host-keys prints it`, `host_key = "`+state.HostKey()+`";`,
+		`# host_key = "ssh-ed25519 AAAA…"; # tf-hosts init prints it`, `host_key = "`+state.HostKey()+`";`,
 		`~/.ssh/id_ed25519`, f.hosts.KeyFile())
 	key, err := os.ReadFile(f.hosts.KeyFile() + ".pub")
 	if err != nil {

@@ -21,8 +21,8 @@ func TestRealNixOS(t *testing.T) {
 	}
 	fleettest.Require(t)
 	scripts, err := filepath.Glob("../nixos-tests/scenarios/*.sh")
-	if err != nil || len(scripts) != 14 {
-		t.Fatalf("scripts: %q, %v, want 13 scenarios and their library", scripts, err)
+	if err != nil || len(scripts) != 15 {
+		t.Fatalf("scripts: %q, %v, want 14 scenarios and their library", scripts, err)
 	}
 	for i, script := range scripts {
 		if scripts[i], err = filepath.Abs(script); err != nil {
@@ -51,6 +51,7 @@ func TestRealNixOS(t *testing.T) {
 		t.Fatalf("finding tofu: %v", err)
 	}
 	variables["TF_HOSTS_TOFU"] = strings.TrimSpace(string(tofu))
+	variables["TOFU"] = variables["TF_HOSTS_TOFU"]
 	hosts, first := stage(t, scenarios(scripts))
 	for i := range hosts {
 		hosts[i].System = variables["FIRST"]

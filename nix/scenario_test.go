@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
 // TestSlowNixOSScenario runs the scripts of the NixOS VM tests on other hosts, to find mistakes without VMs.
@@ -17,8 +18,8 @@ func TestSlowNixOSScenario(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	scripts, err := filepath.Glob(filepath.Join(s.clone, "nixos-tests/scenarios/*.sh"))
-	if err != nil || len(scripts) != 14 {
-		t.Fatalf("scripts: %q, %v, want 13 scenarios and their library", scripts, err)
+	if err != nil || len(scripts) != 15 {
+		t.Fatalf("scripts: %q, %v, want 14 scenarios and their library", scripts, err)
 	}
 	fleettest.Require(t)
 	systems := buildSystems(t, s)
@@ -27,8 +28,12 @@ func TestSlowNixOSScenario(t *testing.T) {
 	link := filepath.Join(t.TempDir(), "result")
 	must(t, s.clone, "nix", "build", "--impure", "--out-link", link, "--expr", fmt.Sprintf(
 		`let flake = builtins.getFlake "git+file://%s"; in flake.lib.programFor flake.inputs.nixpkgs.legacyPackages.x86_64-linux`, s.clone))
-	systems["TF_HOSTS"] = filepath.Join(link, "bin/tf-hosts")
-	systems["KEY"] = fleet.KeyFile()
+	built, err := os.Readlink(link) // a scenario copies it to its host
+	if err != nil {
+		t.Fatal(err)
+	}
+	systems["TF_HOSTS"] = filepath.Join(built, "bin/tf-hosts")
+	systems["KEY"], systems["TOFU"] = fleet.KeyFile(), tofutest.Engine(t).Path
 	play(t, scripts, fleet, first, systems)
 }
 
@@ -51,8 +56,6 @@ func play(t *testing.T, scripts []string, fleet *fleettest.Fleet, first map[stri
 	lib := filepath.Join(filepath.Dir(scripts[0]), "lib.sh")
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	results := map[string]result{}
-	var mu sync.Mutex
 	free := make(chan struct{}, 4) // more would not be faster on two cores
 	for _, script := range scenarios(scripts) {
 		work := t.TempDir()
@@ -70,18 +73,11 @@ func play(t *testing.T, scripts []string, fleet *fleettest.Fleet, first map[stri
 		wg.Go(func() {
 			free <- struct{}{}
 			defer func() { <-free }()
-			res := run(work, environ, "sh", "-c", `. "$1"; . "$2"`, "sh", lib, script)
-			mu.Lock()
-			defer mu.Unlock()
-			results[script] = res
-		})
-	}
-	wg.Wait()
-	for _, script := range scenarios(scripts) {
-		t.Run(strings.TrimSuffix(filepath.Base(script), ".sh"), func(t *testing.T) {
-			if res := results[script]; res.code != 0 {
-				t.Errorf("exit %d\n%s%s", res.code, res.stdout, res.stderr)
-			}
+			t.Run(strings.TrimSuffix(filepath.Base(script), ".sh"), func(t *testing.T) {
+				if res := run(work, environ, "sh", "-c", `. "$1"; . "$2"`, "sh", lib, script); res.code != 0 {
+					t.Errorf("exit %d\n%s%s", res.code, res.stdout, res.stderr)
+				}
+			})
 		})
 	}
 }

@@ -21,4 +21,5 @@ lib.genAttrs [
   "integrations-steady-refuses-lost-state"
   "keys-after-reboot"
   "keys-rollback"
+  "local-machine"
 ] (name: import (./. + "/${name}.nix") { inherit stage; })

@@ -122,6 +122,7 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 		return checkHealth(ctx, h, tfhosts.HealthAfter, v)
 	})
 	v.Unit, v.Log = outcome.Unit(), tfhosts.LastLines(strings.Join(outcome.Log, "\n"), 20)
+	v.RestartedUnits = guard.Restarts(outcome.Log)
 	if outcome.Old != "" { // another activation may have ended since the first observation
 		v.OldPath = outcome.Old
 	}

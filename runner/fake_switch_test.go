@@ -13,7 +13,7 @@ import (
 )
 
 // fakeSwitch describes what a switch does on a host, and how the deploy must end. Most are named after a failure of
-// another tool, from docs/reference/known-failures.md. A case in which neither systemd, sshd nor the deployer
+// another tool, from contributing/known-failures.md. A case in which neither systemd, sshd nor the deployer
 // matters belongs to TestActivateScript in package guard.
 type fakeSwitch struct {
 	name      string

@@ -288,8 +288,8 @@ func TestDrop(t *testing.T) {
 		want tfhosts.Status
 		path string
 	}{
-		{"connect", tfhosts.Dropped, old},
-		{"copy", tfhosts.Dropped, old},
+		{"connect", tfhosts.NotStarted, old},
+		{"copy", tfhosts.NotStarted, old},
 		{"activate.wait", tfhosts.Deployed, c.Out},
 	} {
 		t.Run(tt.op, func(t *testing.T) {

@@ -93,8 +93,8 @@ func TestHostStaysInItsSpecialisation(t *testing.T) {
 	if b.wantEach(v, tfhosts.Deployed, twoGPU, two, two); v.OldPath != one || v.NewPath != two || v.Specialisation != "gpu" {
 		t.Errorf("verdict = %+v, want the base systems and the name", v)
 	}
-	if running, earlier, err := runner.New(b.cfg).Generations(t.Context(), b.request(""), ""); running != two || earlier != one {
-		t.Errorf("Generations = %s, %s, %v; want the base systems", running, earlier, err)
+	if all, err := runner.New(b.cfg).Generations(t.Context(), b.request("")); all.Running != two || all.Earlier() != one {
+		t.Errorf("Generations = %+v, %v; want the base systems", all, err)
 	}
 	if b.warned("gpu") {
 		t.Error("there is a warning, although every system had the specialisation")
@@ -158,10 +158,8 @@ func TestGenerationsOfDeployRS(t *testing.T) {
 		t.Errorf("Observe = %+v, want no drift", seen)
 	}
 	b.wantEach(b.deploy(runner.Request{Built: two}), tfhosts.Unchanged, two, twoWrapped, two)
-	for _, number := range []string{"", "2"} {
-		if running, earlier, err := r.Generations(t.Context(), b.request(""), number); running != two || earlier != one {
-			t.Errorf("Generations(%q) = %s, %s, %v; want %s and %s", number, running, earlier, err, two, one)
-		}
+	if all, err := r.Generations(t.Context(), b.request("")); all.Running != two || all.Earlier() != one || all.System(2) != one {
+		t.Errorf("Generations = %+v, %v; want %s after %s", all, err, two, one)
 	}
 	broken := named("db", "3") // fails last, so the guard has to restore everything
 	broken.Behaviour = map[string]fleettest.Behaviour{"boot": {Exit: 1}}

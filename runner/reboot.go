@@ -66,8 +66,9 @@ func rebootReason(h *host.Host, goal string, pending []string, staged bool) stri
 	return strings.Join(pending, " ")
 }
 
+// mayReboot reports whether the settings ask for a reboot. This machine never gets one, because the run would end with it.
 func mayReboot(h *host.Host, goal string) bool {
-	return goal != system.Test && (h.Settings.Reboot || h.Settings.RebootIfNeeded != nil && *h.Settings.RebootIfNeeded)
+	return goal != system.Test && !h.Settings.Local && (h.Settings.Reboot || h.Settings.RebootIfNeeded != nil && *h.Settings.RebootIfNeeded)
 }
 
 // canTry reports whether the reboot can be a trial. If it cannot, it fails unless the settings allow the reboot anyway.
@@ -235,6 +236,7 @@ func reboot(ctx context.Context, h *host.Host) (bootID string, _ error) {
 
 // waitForBoot waits until somebody can log in again. oldSystem is for the hint if nobody can.
 func waitForBoot(ctx context.Context, h *host.Host, bootID, oldSystem string, wait func(*remote.Conn, context.Context, string) (*remote.Conn, error)) error {
+	defer h.Waits(0, "waiting for the host to boot; it cannot roll back", time.Time{})()
 	if err := h.Step(ctx, "reboot.wait", h.Limits.Reboot, func(ctx context.Context) error {
 		return h.WaitForRestart(ctx, bootID, wait)
 	}); err != nil {

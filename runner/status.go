@@ -74,20 +74,17 @@ func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure
 	return closures[0].System, closures[0].Paths, nil
 }
 
-// Generations returns the system that the host of a node runs, and the newest different one among the earlier
-// generations of its profile, or "" if there is none. If number is not empty, the second one is the system of that
-// generation. It changes nothing on the host.
-func (r *Runner) Generations(ctx context.Context, req Request, number string) (running, earlier string, err error) {
+// Generations returns the generations on the host of a node. It changes nothing on the host.
+func (r *Runner) Generations(ctx context.Context, req Request) (all tfhosts.Generations, err error) {
 	h := r.host(req)
 	defer h.Close()
 	if err = h.Connect(ctx); err == nil {
-		running, earlier, err = system.Generations(ctx, h, number)
+		all, err = system.Generations(ctx, h)
 	}
 	if err != nil {
-		f := failureOf(h, err)
-		return "", "", f.withExit()
+		return tfhosts.Generations{}, failureOf(h, err).withExit()
 	}
-	return running, earlier, nil
+	return all, nil
 }
 
 // withExit returns a failure with an exit code. Its hint may end with a command, so it must stay in one line.

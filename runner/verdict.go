@@ -13,6 +13,7 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
@@ -212,8 +213,11 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 	mentionRestart(h, want, s, v)
 }
 
-// rebootCommand returns the command that reboots the host on trial.
+// rebootCommand returns the command that reboots the host, on trial unless it is this machine.
 func rebootCommand(h *host.Host) string {
+	if h.Settings.Local {
+		return h.SSHRoot("systemctl reboot")
+	}
 	return tfhosts.Advise("", tfhosts.Cmd("reboot", "--on", h.Name)).In(h.Scope).String()
 }
 
@@ -262,7 +266,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	switch o.Result {
 	case "rolled_back":
 		f.status = tfhosts.RolledBack
-		f.err = fmt.Errorf("%s; the host rolled back to %s", o.Reason, old)
+		f.err = fmt.Errorf("%s; the host rolled back to %s", o.Reason, nix.ShortPath(old))
 		if v.Rollback {
 			f.err = fmt.Errorf("the earlier system could not be restored: %s; the host runs %s again", o.Reason, old)
 		}
@@ -377,7 +381,7 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 		if o.LoginFailed != nil {
 			f.err = fmt.Errorf("%w; tf-hosts could not log in to the new system: %w", f.err, o.LoginFailed)
 		}
-		f.hint = "if you changed the address or the SSH port, first let the host listen on both the old and the new one; otherwise look for warnings on the host: " + journal
+		f.hint = "to change the address or the SSH port, first let the host listen on both; for other causes, see its warnings: " + journal
 	default:
 		f.hint = "fix the system and apply again; to see the whole log of the activation: " + h.SSHRoot("cat "+guard.SavedLog)
 	}
@@ -395,9 +399,11 @@ func failureOf(h *host.Host, err error) *failure {
 	case isUnhealthy: // before the activation; later, the caller knows what it means
 		f.status, f.hint = tfhosts.CheckRefused, unhealthy.Hint
 		f.err = fmt.Errorf("%w; nothing was changed", err)
-	case f.status == tfhosts.Dropped:
+	case f.status == tfhosts.NotStarted:
 		f.err = errors.New("interrupted before the activation; nothing was changed")
 		f.hint = "apply again to deploy the node"
+	case errors.Is(err, tfhosts.ErrElsewhere):
+		f.hint = `run tf-hosts on that machine, whose host name must be the name of the node; or set "host" of the node`
 	case errors.Is(err, remote.ErrBecome):
 		f.hint = "allow sudo without a password, or set runner.become_password_file; to see sudo's error: " + h.SSH("sudo -n true")
 	default:
@@ -413,7 +419,7 @@ func statusOf(err error) tfhosts.Status {
 	}
 	switch {
 	case errors.Is(err, host.ErrInterrupted):
-		return tfhosts.Dropped
+		return tfhosts.NotStarted
 	case errors.As(err, new(*remote.HostKeyError)):
 		return tfhosts.HostKeyChanged
 	case errors.Is(err, remote.ErrAuth), errors.Is(err, remote.ErrBecome), errors.Is(err, remote.ErrShell):
@@ -439,7 +445,7 @@ func statusOf(err error) tfhosts.Status {
 func hintFor(h *host.Host, s tfhosts.Status, err error) string {
 	switch s {
 	case tfhosts.Unreachable:
-		return "check whether the host can be reached: " + h.SSH("true")
+		return `an apply of all hosts skips those that are "optional"; to check whether this one can be reached: ` + h.SSH("true")
 	case tfhosts.AuthFailed:
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 			return "correct key_file in the setup file, or let your user read that file"
@@ -450,7 +456,7 @@ func hintFor(h *host.Host, s tfhosts.Status, err error) string {
 		if h.PinFile != "" {
 			place = h.PinFile + `, and to the output "machines" if that has a host_key`
 		}
-		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("host-keys", h.Name)).In(h.Scope).String()
+		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("init", h.Name)).In(h.Scope).String()
 	case tfhosts.BuildFailed:
 		if h.Node.ConfigIdentity == "" {
 			return "fix the build, then run the same command again"

@@ -63,6 +63,8 @@ type Policy struct {
 	Server     string
 	// HasMachines is set if the setup has a file of machines.
 	HasMachines bool
+	// Local is the node whose host is this machine, or "".
+	Local string
 	// Bare are the nodes that are not installed yet.
 	Bare []string
 }

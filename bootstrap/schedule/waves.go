@@ -42,6 +42,10 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 		unit  string
 	}
 	rest, onHosts := split(changes, func(c proposal.Change) bool { return c.Host == "" || c.Leaves() })
+	local, onHosts := split(onHosts, func(c proposal.Change) bool { return c.Host == policy.Local && c.Unit == proposal.NodesUnit })
+	if len(proposal.Where(onHosts, func(c proposal.Change) bool { return c.Host != policy.Local })) == 0 {
+		local, onHosts = nil, append(local, onHosts...)
+	}
 	series, levels := map[seriesKey][]proposal.Change{}, levelsOf(p, onHosts, policy)
 	for _, c := range onHosts {
 		key := seriesKey{level: levels[c.Unit]}
@@ -64,7 +68,7 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 
 	stepsComeFirst := slices.ContainsFunc(stages[:max(len(stages)-1, 0)], func(st Stage) bool { return slices.ContainsFunc(st.Changes, hasSteps) })
 	checksHealth := policy.isBatched(p, changes) || policy.HasHealthCheck || stepsComeFirst
-	stages = withRest(stages, rest, checksHealth, policy)
+	stages = withRest(withLocal(p, stages, local), rest, checksHealth, policy)
 	if policy.HasHealthCheck && !slices.ContainsFunc(changes, hasSteps) { // the last host of an earlier rollout may still be down
 		last := &stages[len(stages)-1]
 		for _, h := range p.Hosts.WithSteps() {
@@ -80,6 +84,26 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 		stages[0].Title = ""
 	}
 	return stages
+}
+
+// withLocal adds the node of this machine after the other hosts, because its new system may cut their connections. Only steps that
+// depend on the nodes come later.
+func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change) []Stage {
+	if len(local) == 0 {
+		return stages
+	}
+	if len(stages) == 1 && stages[0].Title == "" { // without waves or batches, a host that fails stops no other
+		stages[0].Title, stages[0].MaxFailures = "other hosts", math.MaxInt
+	}
+	needsNodes := func(c proposal.Change) bool { return hasSteps(c) && p.Dependencies[c.Unit][proposal.NodesUnit] }
+	at := slices.IndexFunc(stages, func(st Stage) bool { return slices.ContainsFunc(st.Changes, needsNodes) })
+	if at < 0 {
+		at = len(stages)
+	}
+	before := stages[max(at-1, 0)]
+	return slices.Insert(stages, at, Stage{
+		Title: "this machine", Hosts: proposal.HostsOf(local), Changes: local, Series: before.Series, MaxFailures: before.MaxFailures,
+	})
 }
 
 // withRest adds the user's resources and the nodes that leave to the last stage. They get a stage of their own if they should only

@@ -14,14 +14,13 @@ import (
 
 func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
-	var redeploy []string
 	var rollout tfhosts.Rollout
 	var healthCheck string
 	var healthTimeout time.Duration
 	ask, goal := false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
 		planning.set(&cfg)
-		cfg.Redeploy, cfg.Goal = redeploy, goal
+		cfg.Goal = goal
 		cfg.Rollout, cfg.HealthCheck, cfg.HealthTimeout = rollout, healthCheck, healthTimeout
 		if goal != "" && goal != "switch" && goal != "boot" {
 			return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(goal, cfg.On), fmt.Errorf("invalid goal %q: must be switch or boot", goal))
@@ -76,7 +75,6 @@ of its deploy. The others then reboot one at a time, as in "tf-hosts reboot".
 PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().BoolVar(&ask, "ask", false, "show the plan and ask before anything is deployed")
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
-	c.Flags().StringSliceVar(&redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
 	c.Flags().StringVar((*string)(&rollout.BatchSize), "batch-size", "", "change only `N` hosts at a time, or a percentage such as 20%")
 	c.Flags().StringVar((*string)(&rollout.MaxFailures), "max-failures", "", "continue with the next batch or wave until more than `N` hosts have failed (default 0)")
 	c.Flags().StringVar(&rollout.Strategy, "strategy", "", "with the `NAME` per_host, the other hosts of a circuit finish when one fails; with lockstep, they stop")

@@ -45,8 +45,8 @@ func newRootCommand(p *program) *cobra.Command {
 	root.AddCommand(newTofuCommands(p, asItIs)...)
 	root.AddCommand(
 		newRunCommand(p), newBackendCommand(p), newSchemaCommand(p),
-		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), onToOperands(newHostKeysCommand(p)), onToOperands(newSSHCommand(p)), newInitCommand(p),
-		onToOperands(newRollbackCommand(p)), onToOperands(newHistoryCommand(p)), onToOperands(newDiffCommand(p)), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
+		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), onToOperands(newSSHCommand(p)), newInitCommand(p),
+		onToOperands(newRollbackCommand(p)), onToOperands(newHistoryCommand(p)), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
 	)
 	addVariableFlags(root)
 	addCompletions(p, root)
@@ -136,7 +136,6 @@ func runBare(c *cobra.Command, env setup.Environment, args []string) error {
 }
 
 func noVerbError(c *cobra.Command, word string) error {
-	others := map[string]string{"version": "--version", "fmt": "circuit fmt"} // of OpenTofu
 	hint := tfhosts.Say(c.CommandPath() + " --help")
 	near := c.SuggestionsFor(word)
 	on, _ := flagOf(c.Root(), "on")
@@ -145,8 +144,8 @@ func noVerbError(c *cobra.Command, word string) error {
 		hint = goal
 	case commandNamed(c.Root(), word) != nil: // such as "tf-hosts all status"
 		hint = tfhosts.Advise("did you mean", tfhosts.Cmd(word))
-	case others[word] != "":
-		hint = tfhosts.Advise("did you mean", tfhosts.Cmd(others[word]))
+	case otherToolsVerb(word) != nil:
+		hint = otherToolsVerb(word)
 	case len(near) > 0:
 		hint = tfhosts.Advise("did you mean", commandOf(c, near[0]))
 		for _, name := range near[1:] {

@@ -104,6 +104,8 @@ type login struct {
 	pool   *remote.Pool
 	target remote.Target
 	err    error // why there is no target
+	// ifOff is the notice with which a command skips the host if it does not answer. It is "" if the host has to answer.
+	ifOff string
 }
 
 // withLogins calls do with the logins of the selected nodes and hosts of circuits, which are those of an apply.
@@ -136,7 +138,9 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		l := login{name: h.Name, pool: conns.pool}
 		switch {
 		case h.IsNode:
-			l.target, l.err = set[h.Name].Target()
+			if l.target, l.err = set[h.Name].Target(); s.MayBeOff(h.Name, on) {
+				l.ifOff = bootstrap.Skipping(s, h.Name)
+			}
 		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))
 		default:

@@ -15,7 +15,7 @@ import (
 
 // addVerbose adds --verbose to a verb that prints tables.
 func addVerbose(c *cobra.Command, verbose *bool) {
-	c.Flags().BoolVar(verbose, "verbose", false, "show everything: OpenTofu's own output, all packages and each operation")
+	c.Flags().BoolVar(verbose, "verbose", false, "show all packages, each operation and the log of the activation")
 }
 
 // isScreen reports whether w is a terminal that somebody watches. Some CI systems record their logs
@@ -48,6 +48,9 @@ func (p *program) setDisplay(cfg *bootstrap.Config) {
 	cfg.Display, cfg.Color = tables, tables.Colour
 	if !cfg.Verbose {
 		cfg.Stdout = p.brief()
+	}
+	if hasOnlyNodes := len(cfg.Setup.Circuits) == 0; hasOnlyNodes && deploys && p.verbose && !p.json && !asJSON {
+		cfg.Verbose = false // OpenTofu would say that it destroys each node that it deploys
 	}
 	if cfg.Verb.Name == "output" && bootstrap.IsFlagOn(cfg.Args, "raw", false) {
 		cfg.Stdout = terminal.Raw(p.stdout)

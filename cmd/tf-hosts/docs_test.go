@@ -14,7 +14,11 @@ import (
 // Tests that a page names must exist. The name of a subtest must be a string in the same file.
 func TestDocsNameTestsThatExist(t *testing.T) {
 	named := regexp.MustCompile(`([a-z][a-z0-9/-]*) ((?:Test|Benchmark)[A-Z]\w*(?:/[^\s|]*[^\s|,;])?)|(Benchmark[A-Z]\w*) in ([a-z][a-z0-9/-]*)`)
-	for _, page := range pages(t) {
+	forContributors, err := filepath.Glob(filepath.Join(repository, "contributing", "*.md"))
+	if err != nil || len(forContributors) == 0 {
+		t.Fatalf("no pages for contributors: %v", err)
+	}
+	for _, page := range append(pages(t), forContributors...) {
 		for _, m := range named.FindAllStringSubmatch(readFile(t, page), -1) {
 			folder, name := m[1], m[2]
 			if name == "" {

@@ -21,7 +21,7 @@ func newDoctorCommand(p *program) *cobra.Command {
 	format := ""
 	var variables []string
 	c := &cobra.Command{
-		Use:   "doctor",
+		Use:   "doctor [NODE...]",
 		Short: "check everything that a deploy needs",
 		Long: `Checks OpenTofu, Nix, the setup file, the state and every node, and prints how
 to fix each problem. It does not check the hosts of circuits. It changes
@@ -31,7 +31,7 @@ It only counts the checks that passed. With --verbose, it prints them too.
 
 The exit code is 1 if a check has failed, and 0 otherwise, even if there are
 warnings.`,
-		Args: noArguments,
+		Args: operandsToOn, ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, _ []string) error { return runDoctor(c.Context(), p, format, variables) },
 	}
 	c.Flags().StringVar(&format, "format", "text", "print the results as `FORMAT`: text or json")
@@ -83,9 +83,15 @@ func doctorConfig(ctx context.Context, p *program) (cfg doctor.Config, done func
 	if cfg.Engine, err = engineConfig(p); err != nil {
 		return cfg, done, err
 	}
-	if cfg.Setup, cfg.SetupErr = p.loadSetup(ctx, setup.Need{On: []string{"*"}, IfBroken: setup.Fail}); cfg.SetupErr != nil { // the other checks need no setup
+	if cfg.Setup, cfg.SetupErr = p.loadSetup(ctx, setup.Need{On: p.onOrAll(), IfBroken: setup.Fail}); cfg.SetupErr != nil { // the other checks need no setup
 		cfg.Nix = p.nixClient(nil)
 		return cfg, done, nil
+	}
+	if on := p.env.Value("TF_HOSTS_ON"); on != "" {
+		cfg.On = []string{on}
+		if _, err := bootstrap.SelectNodes(cfg.Setup, cfg.On); err != nil {
+			return cfg, done, err
+		}
 	}
 	cfg.Nix = p.nixClient(cfg.Setup.Runner.NixOptions)
 	if cfg.StateDir, err = stateDirOf(p.env); err != nil {

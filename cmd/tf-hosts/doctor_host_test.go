@@ -112,7 +112,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 		"node prod.good nix":         {level: doctor.OK, says: "nix-daemon"},
 		"node prod.careful become":   {level: doctor.OK, says: "careful"},
 		"node prod.unknown become":   {level: doctor.OK},
-		"node prod.unknown pin":      {doctor.Warn, "", "tf-hosts host-keys prod.unknown"},
+		"node prod.unknown pin":      {doctor.Warn, "", "tf-hosts init prod.unknown"},
 		"node prod.small store":      {doctor.Warn, "1.0 GiB", "nix-collect-garbage"},
 		"node prod.powerless become": {doctor.Fail, "", "/etc/sudoers.d/nobody-special"},
 		"node prod.powerless units":  {level: doctor.OK}, // these checks need no rights

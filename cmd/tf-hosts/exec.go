@@ -165,6 +165,10 @@ func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, h
 	res := execResult{Node: host.name}
 	start := time.Now()
 	out, err := runOn(ctx, host, cmd)
+	if host.ifOff != "" && errors.Is(err, remote.ErrUnreachable) {
+		p.log.Notice(host.ifOff)
+		return execResult{Code: new(0)}, nil
+	}
 	res.Seconds = time.Since(start).Seconds()
 	res.Stdout, res.Stderr = string(out.Stdout), string(out.Stderr)
 	if err == nil {

@@ -10,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -27,11 +26,9 @@ func variablesByCommand() map[string][]string {
 		"circuit fmt":      nil,
 		"circuit show":     file,
 		"circuit validate": file,
-		"diff":             file,
-		"doctor":           file,
+		"doctor":           append(slices.Clone(file), "TF_HOSTS_ON"),
 		"exec":             file,
 		"history":          file,
-		"host-keys":        file,
 		"init":             append(slices.Clone(graph), "TF_HOSTS_ON"),
 		"pass":             nil,
 		"provider install": nil,
@@ -74,7 +71,7 @@ func addVariableFlags(root *cobra.Command) {
 		case v.Bool:
 			to.Bool(v.Flag, false, flagDoc(v))
 		case v.List:
-			to.Var(&listFlag{value: cmp.Or(v.Value, "NODES")}, v.Flag, flagDoc(v))
+			to.Var(&listFlag{value: cmp.Or(v.Value, "HOSTS")}, v.Flag, flagDoc(v))
 		default:
 			to.Var(&textFlag{value: cmp.Or(v.Value, "VALUE")}, v.Flag, flagDoc(v))
 		}
@@ -139,13 +136,15 @@ func flagError(c *cobra.Command, err error) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" --help", err)
 	}
 	name := unknown.GetSpecifiedName()
-	if name == "boot" || name == "dry-activate" { // of deploy-rs
-		on, _ := flagOf(c.Root(), "on")
-		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(name, []string{on}), err)
+	if unknown.GetSpecifiedShortnames() == "" {
+		name = "--" + name
+	} else {
+		name = "-" + name
 	}
-	if hint := rebuildHint(name); hint != "" && (c.Name() == "apply" || c.Name() == "plan" || c.Name() == "run") {
-		return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("%s has no flag --%s", c.CommandPath(), name))
+	if err := otherToolsFlag(c, name); err != nil {
+		return err
 	}
+	name = unknown.GetSpecifiedName()
 	if others := commandsWith(c, name); len(others) > 0 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, fmt.Sprintf("--%s works with %s", name, strings.Join(others, ", ")),
 			fmt.Errorf("%s has no flag --%s", c.CommandPath(), name))
@@ -161,35 +160,6 @@ func flagError(c *cobra.Command, err error) error {
 		hint = "did you mean --on?"
 	}
 	return tfhosts.WithExit(tfhosts.ExitUsage, hint, err)
-}
-
-// rebuildHint returns what replaces a flag of nixos-rebuild or nixos-anywhere, or "" for another flag.
-func rebuildHint(flag string) string {
-	switch flag {
-	case "build-host", "build-on", "build-on-remote":
-		return `to build on another machine, use --builders ssh://HOST --max-jobs 0; to build on the host itself, set "build_on": "target" in the runner settings`
-	case "target-host":
-		return `set "host" and "username" of the node in the setup, and select the node with --on`
-	case "flake", "file", "attr", "store-path":
-		return `set "nixos_conf" of the node in the setup, and select the node with --on`
-	case "sudo", "use-remote-sudo", "ask-sudo-password":
-		return `remove the flag: tf-hosts uses sudo if "username" is not root, and asks for its password`
-	case "use-substitutes", "substitute-on-destination":
-		return `hosts download from their binary caches unless the runner settings have "substitute": false`
-	case "rollback":
-		return `use "tf-hosts rollback NODE"`
-	case "upgrade", "upgrade-all":
-		return `run "nix flake update" or "nix-channel --update" first`
-	case "specialisation":
-		return "a deploy keeps the specialisation that the host runs; to enter one, run its switch-to-configuration on the host"
-	case "profile-name":
-		return "remove the flag: tf-hosts deploys only to the profile of the system"
-	case "fast", "no-reexec", "no-build-nix", "no-flake", "no-ssh-tty":
-		return "remove the flag: tf-hosts does not need it"
-	case "extra-files", "chown", "disk-encryption-keys", "kexec", "kexec-extra-flags", "no-disko-deps", "copy-host-keys":
-		return `add the flag to "args" in the setting "install" of the node`
-	}
-	return ""
 }
 
 // commandsWith returns the commands that have a flag, up to five: those beside c, or else those

@@ -398,7 +398,7 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.want(0, "apply")
 		r.on("web1", "! grep -F '"+otherKey+"' /home/deploy/.ssh/authorized_keys")
 	})
-	// This is the way of docs/how-to/ssh-port.md.
+	// This is the way of docs/how-to/connect.md#change-a-port-an-address-or-a-user.
 	t.Run("new port and user", func(t *testing.T) {
 		r := newGuardRig(t)
 		r.login = "user = \"root\"\n"

@@ -26,16 +26,16 @@ func everydayCommands() []commandGroup {
 	return []commandGroup{
 		{"Start", []string{"init", "doctor"}},
 		{"Deploy", []string{"plan", "apply", "reboot", "rollback", "forget", "destroy"}},
-		{"Check your hosts", []string{"status", "history", "diff", "exec", "ssh"}},
+		{"Check your hosts", []string{"status", "history", "exec", "ssh"}},
 		{"Configure hosts without NixOS", []string{"circuit", "pass"}},
 	}
 }
 
 // isRare reports whether "tf-hosts COMMAND --help" leaves out a flag.
-func isRare(f *pflag.Flag) bool {
-	return slices.Contains([]string{
+func isRare(c *cobra.Command, f *pflag.Flag) bool {
+	return f.Name == "allow" && c.Name() != "apply" || slices.Contains([]string{
 		"json", "no-color", "setup", "allow-lost-state", "new-state", "reclaim-own-lock", "bootstrap", "install", "install-bootloader", "unguarded-reboot",
-		"no-waves", "max-failures", "strategy", "health-check", "health-timeout",
+		"no-waves", "max-failures", "strategy", "health-check", "health-timeout", "var", "var-file",
 	}, f.Name)
 }
 
@@ -110,7 +110,7 @@ func commandHelp(c *cobra.Command, all bool) string {
 	}
 	var more []string
 	hasRare := false
-	c.LocalFlags().VisitAll(func(f *pflag.Flag) { hasRare = hasRare || isRare(f) })
+	c.LocalFlags().VisitAll(func(f *pflag.Flag) { hasRare = hasRare || isRare(c, f) })
 	if !all && hasRare {
 		more = append(more, "More flags: "+c.CommandPath()+" --help --all")
 		if c.Name() == "plan" || c.Name() == "apply" {
@@ -141,7 +141,7 @@ func commandList(title string, commands []*cobra.Command) string {
 func flagList(c *cobra.Command, all bool) string {
 	shown := pflag.NewFlagSet("", pflag.ContinueOnError)
 	add := func(f *pflag.Flag) {
-		if f.Name != "help" && (all || !isRare(f)) {
+		if f.Name != "help" && (all || !isRare(c, f)) {
 			shown.AddFlag(f)
 		}
 	}

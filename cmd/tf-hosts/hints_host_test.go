@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/mattn/go-shellwords"
-	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/fleettest"
@@ -142,7 +141,7 @@ output "machines" {
 	r.found(r.tfHosts("status"), `machines\.json`)
 	refused := r.want(tfhosts.ExitNodesFailed, "apply", "--redeploy", "app")
 	r.found(refused, `machines\.json, and to the output "machines"`)
-	key := gjson.Get(r.runHint(refused, "host-keys").stdout, "app.host_key").Str
+	key := r.found(r.runHint(refused, "init"), `"host_key": "([^"]+)"`)
 	r.replaceIn("machines.json", old, key)
 	r.replaceIn("circuits/main.tf", old, key)
 	r.want(0, "apply")

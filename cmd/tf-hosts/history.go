@@ -26,6 +26,9 @@ A node has an entry for each deploy, rollback and change of its keys. A host of
 a circuit has one for each apply or destroy that changed it. TIME is by the
 host's own clock. A * after the commit means that files had uncommitted changes.
 
+GEN is the generation that has the system, for "tf-hosts rollback --to". The
+host runs the one with a <. Generations of other tools have a row without BY.
+
 RESULT is a verdict, or
   incomplete   the apply of the steps failed or was interrupted
   unfinished   the run is still going on, or was killed

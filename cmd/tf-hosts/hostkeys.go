@@ -1,13 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
-
-	"github.com/dustin/go-humanize/english"
-	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -16,120 +15,132 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func newHostKeysCommand(p *program) *cobra.Command {
-	return &cobra.Command{
-		Use:   "host-keys [NODE...]",
-		Short: "print the host keys of your nodes, for the setup file",
-		Long: `Prints the host keys of your nodes as JSON. Copy them to host_key in the setup
-file, or use all of them in SSH_NODES. NODE is a name, a pattern, a @tag, or
-!exclude. The default is all nodes. If a host has several keys, you get
-the pinned or known one, otherwise the ed25519 key.
-
-It stores nothing, and logs in only to jump hosts. An attacker on the network
-could impersonate your host, so compare new and changed keys with the output of
-this command on the host's console:
-  ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub
-
-stderr shows whether each key is pinned, known, new or changed. The exit code
-is 1 if a key has changed, and 6 if tf-hosts cannot connect to a node.`,
-		Example:           "  SSH_NODES=$(tf-hosts host-keys) tf-hosts plan\n  tf-hosts host-keys prod.app1",
-		Args:              cobra.ArbitraryArgs,
-		ValidArgsFunction: p.completeNodes,
-		RunE:              func(c *cobra.Command, args []string) error { return runHostKeys(c.Context(), p, args) },
+// pinHostKeys adds the missing host keys to a draft. text is the setup file at path with the draft, but without these keys. changed is
+// the error about keys that have changed, which the caller returns after it has written the others.
+func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) (changed, err error) {
+	s, names, err := loadForHostKeys(ctx, p, path, text, slices.Concat(tfhosts.SortedNames(draft.Nodes), tfhosts.SortedNames(draft.Present)))
+	if err != nil {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
+			fmt.Errorf("using the hosts of the flake: %w", err))
 	}
+	names = slices.DeleteFunc(names, func(name string) bool { // apply pins the keys of machines in their file
+		isPinned := s.Nodes[name].HostKey != "" && p.env.Value("TF_HOSTS_ON") == "" // whoever names a node wants to see its key
+		return isPinned || s.Machines[name].ID != "" && s.Nodes[name].HostKey == ""
+	})
+	keys, err := readHostKeys(ctx, p, s, names)
+	if err != nil {
+		return nil, err
+	}
+	for name, key := range keys {
+		switch {
+		case key.Status == remote.KeyChanged, key.Status == remote.KeyPinned:
+		case draft.Nodes[name] != nil:
+			draft.Nodes[name].HostKey = key.Pin
+		case draft.Present[name] != nil:
+			draft.Set(name, "host_key", key.Pin)
+		}
+	}
+	if len(keys) < len(names) {
+		p.log.Notice("", tfhosts.Advise("to pin the missing keys when their hosts answer", tfhosts.Cmd("init")).Say(`for a host that is often off, set "optional": true`)...)
+	}
+	return errChanged(keys), nil
 }
 
-func runHostKeys(ctx context.Context, p *program, args []string) error {
-	if len(args) == 0 {
-		args = []string{"*"}
+// printHostKeys prints the host keys of a setup that init cannot change, in the form of SSH_NODES.
+func printHostKeys(ctx context.Context, p *program, path string) error {
+	s, names, err := loadForHostKeys(ctx, p, path, nil, []string{"*"})
+	if err != nil {
+		return err
 	}
-	o := p.setupOptions(setup.Need{On: args})
-	o.WithoutSecrets, o.WithoutInvalidHostKeys = true, true
+	if _, err := bootstrap.SelectNodes(s, p.onOrAll()); err != nil {
+		return err
+	}
+	keys, err := readHostKeys(ctx, p, s, names)
+	if err != nil {
+		return err
+	}
+	pins := map[string]map[string]string{}
+	for name, key := range keys {
+		pins[name] = map[string]string{"host_key": key.Pin}
+	}
+	if err := cmp.Or(printJSON(p.stdout, "the host keys", pins), errChanged(keys)); err != nil || len(keys) == len(names) {
+		return err
+	}
+	return tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("could not read the host keys of %d of %d nodes", len(names)-len(keys), len(names)))
+}
+
+// loadForHostKeys reads a setup with the settings of some nodes, and returns those of them that --on selects and that have an address.
+func loadForHostKeys(ctx context.Context, p *program, path string, text []byte, candidates []string) (*tfhosts.Setup, []string, error) {
+	o := p.setupOptions(setup.Need{On: candidates, IfBroken: setup.LeaveUnread})
+	o.Path, o.Text, o.WithoutSecrets, o.WithoutInvalidHostKeys, o.MayBeEmpty, o.Events = path, text, true, true, true, nil // NewDraft has warned
 	s, err := setup.Load(ctx, o)
-	if err != nil {
-		return err
-	}
-	names, err := bootstrap.SelectNodes(s, args)
-	if err != nil {
-		return err
-	}
-	keys, failed, err := askForHostKeys(ctx, p, s, names)
-	if err != nil {
-		return err
-	}
-	return printHostKeys(p, names, keys, failed)
-}
-
-// askForHostKeys returns the host key of each node, or the reason why there is none.
-func askForHostKeys(ctx context.Context, p *program, s *tfhosts.Setup, names []string) (keys []remote.HostKey, failed []error, err error) {
-	conns, err := p.newReadOnlyConnections(s, nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	set := nodes.Of(s)
-	keys = make([]remote.HostKey, len(names))
-	failed = make([]error, len(names))
+	return s, slices.DeleteFunc(tfhosts.Matching(s.Nodes, p.onOrAll()), func(name string) bool {
+		n := s.Nodes[name]
+		return n.Host == "" || n.Runner.Local || tfhosts.IsNoAddress(n.Host)
+	}), nil
+}
+
+// readHostKeys shows and returns the key of each node whose host answers. It logs in only to jump hosts.
+func readHostKeys(ctx context.Context, p *program, s *tfhosts.Setup, names []string) (map[string]remote.HostKey, error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the host keys"})
+	conns, err := p.newReadOnlyConnections(s, nil)
+	if err != nil {
+		return nil, err
+	}
+	set, answers, failed := nodes.Of(s), make([]remote.HostKey, len(names)), make([]error, len(names))
 	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
 		var target remote.Target
 		if target, failed[i] = set[names[i]].Target(); failed[i] == nil {
-			keys[i], failed[i] = conns.pool.HostKey(ctx, target)
+			answers[i], failed[i] = conns.pool.HostKey(ctx, target)
 		}
 	})
-	if err := conns.close(); err != nil {
-		return nil, nil, err
+	if err := cmp.Or(conns.close(), context.Cause(ctx)); err != nil {
+		return nil, err
 	}
-	if ctx.Err() != nil {
-		return nil, nil, context.Cause(ctx)
-	}
-	return keys, failed, nil
-}
-
-// printHostKeys prints the keys on stdout, and on stderr whether they are known.
-func printHostKeys(p *program, names []string, keys []remote.HostKey, failed []error) error {
-	type pin struct {
-		HostKey string `json:"host_key"`
-	}
-	pins := map[string]pin{}
-	changed, unreached := 0, 0
+	keys := map[string]remote.HostKey{}
 	for i, name := range names {
+		e := tfhosts.Event{Kind: tfhosts.EventWarning, Node: name, Op: "hostkey"}
 		if failed[i] != nil {
-			unreached++
-			p.log.Event(tfhosts.Event{Kind: tfhosts.EventError, Node: name, Message: tfhosts.Printable(failed[i].Error())})
-			continue
-		}
-		pins[name] = pin{keys[i].Pin}
-		e := tfhosts.Event{Kind: tfhosts.EventNotice, Node: name, Op: "hostkey", Message: describeKey(keys[i])}
-		if keys[i].Status == remote.KeyChanged {
-			changed++
-			e.Kind = tfhosts.EventWarning
+			e.Message = tfhosts.Printable(failed[i].Error())
+		} else {
+			e.Kind, e.Message, keys[name] = tfhosts.EventNotice, s.Nodes[name].Destination()+" "+describeKey(answers[i]), answers[i]
 		}
 		p.log.Event(e)
 	}
-	if err := printJSON(p.stdout, "the host keys", pins); err != nil {
-		return err
+	if slices.ContainsFunc(names, func(name string) bool { key, ok := keys[name]; return ok && key.Status == remote.KeyNew }) {
+		p.log.Notice("", tfhosts.Advise("to compare the new keys, run this on each host", tfhosts.Shell(printFingerprint))...)
 	}
-	var errs []error
-	if changed > 0 {
-		errs = append(errs, tfhosts.WithExit(tfhosts.ExitFailed,
-			tfhosts.Advise("before you pin it, compare it with the key on the host", tfhosts.Shell("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub")),
-			fmt.Errorf("%s changed", english.Plural(changed, "host key has", "host keys have"))))
-	}
-	if unreached > 0 {
-		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, "",
-			fmt.Errorf("could not read the host keys of %d of %s", unreached, english.Plural(len(names), "node", ""))))
-	}
-	return errors.Join(errs...)
+	return keys, nil
 }
 
-// describeKey describes whether a key is pinned, known, new or changed.
+const printFingerprint = "ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"
+
+// describeKey returns the fingerprint of a key, and whether it is new or has changed.
 func describeKey(k remote.HostKey) string {
 	switch k.Status {
-	case remote.KeyPinned:
-		return k.Fingerprint + " is the pinned key"
-	case remote.KeyKnown:
-		return k.Fingerprint + " is in known_hosts, but not pinned"
+	case remote.KeyNew:
+		return k.Fingerprint + " (new)"
 	case remote.KeyChanged:
-		return k.Fingerprint + " has changed: expected " + strings.Join(k.Want, " or ")
+		return k.Fingerprint + " (changed; expected " + strings.Join(k.Want, " or ") + ")"
 	}
-	return k.Fingerprint + " is new: no key is pinned or in known_hosts"
+	return k.Fingerprint
+}
+
+// errChanged returns an error with each key that has changed, or nil.
+func errChanged(keys map[string]remote.HostKey) error {
+	var errs []error
+	for _, name := range tfhosts.SortedNames(keys) {
+		if keys[name].Status == remote.KeyChanged {
+			hint := tfhosts.Advise("compare its fingerprint on the host's console", tfhosts.Shell(printFingerprint)).
+				Advise("if it is the same, set this for "+name, tfhosts.Shell(fmt.Sprintf(`"host_key": %q`, keys[name].Pin)))
+			errs = append(errs, tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("the host key of %s has changed", name)))
+		}
+	}
+	return errors.Join(errs...)
 }

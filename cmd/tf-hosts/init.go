@@ -15,8 +15,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -32,18 +34,21 @@ type initOptions struct {
 func newInitCommand(p *program) *cobra.Command {
 	opts := &initOptions{}
 	c := &cobra.Command{
-		Use:   "init",
-		Short: "create the setup file from your flake",
-		Long: `Creates tf-hosts.json for the flake or the hive.nix in this directory. If the
-file exists, init only adds new systems to it. It changes nothing on your hosts.
+		Use:   "init [SYSTEM...]",
+		Short: "create the setup file from your flake, and pin host keys",
+		Long: `Creates tf-hosts.json for the flake, hive.nix, system.nix or default.nix in this
+directory. If the file exists, init adds new systems and missing host keys. It
+changes nothing on your hosts.
 
 If you deploy with colmena or deploy-rs, the file points to your hive or to
-deploy.nodes, and every run reads the hosts from there. Otherwise, addresses
-come from your OpenSSH configuration. If one is missing, tf-hosts asks for it.
-In a script, set it with --host. To select systems, use --on.
+deploy.nodes, and every run reads the hosts from there. Otherwise, init asks for
+each address that your OpenSSH configuration lacks. In a script, use --host. The
+system with the name of this machine needs none.
 
-init also pins the host keys in tf-hosts.json. For that, it uses the SSH options
-of the flake, which can run commands. So only use it for a flake that you trust.
+For the host keys, init uses the SSH options of the flake, which can run
+commands. So only use it for a flake that you trust. It never replaces a key: if
+one has changed, it prints the new one and exits with 1. If the setup file is
+read-only, it prints all keys as JSON, in the form of SSH_NODES.
 
 If your root module has a backend "s3" or "pg" block, init offers to replace it
 with "state" in tf-hosts.json. The state itself stays where it is.
@@ -51,7 +56,7 @@ with "state" in tf-hosts.json. The state itself stays where it is.
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
 providers in .terraform.lock.hcl, and downloads all modules again.`,
 		Example: "  tf-hosts init\n  tf-hosts init --host web1=192.0.2.10 --host db1=admin@db1.example.org\n  tf-hosts init --on '!laptop'",
-		Args:    noArguments,
+		Args:    operandsToOn,
 		RunE:    func(c *cobra.Command, _ []string) error { return runInit(c.Context(), p, opts) },
 	}
 	c.Flags().StringArrayVar(&opts.hosts, "host", nil, "set the address of a system: `SYSTEM=ADDRESS`, where ADDRESS is [USER@]HOST[:PORT]; can be repeated")
@@ -76,7 +81,10 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 		return err
 	}
 	if _, err := os.Lstat(path); err == nil {
-		if err := offerTakeover(ctx, p, path, opts.takeBackend); err != nil {
+		if err := offerTakeover(ctx, p, path, opts.takeBackend); errors.Is(err, setup.ErrReadOnly) && len(opts.hosts) == 0 && !opts.takeBackend {
+			p.log.Notice(err.Error() + "; printing the host keys for you to copy")
+			return printHostKeys(ctx, p, path)
+		} else if err != nil {
 			return err
 		}
 		return extendSetup(ctx, p, path, opts)
@@ -136,25 +144,22 @@ func createSetup(ctx context.Context, p *program, path string, opts *initOptions
 	if len(draft.Nodes) == 0 {
 		return tfhosts.WithExit(tfhosts.ExitFailed, "", errors.New("no system has an address, so the setup file was not created"))
 	}
-	if err := pinHostKeys(ctx, p, draft, path, draft.Text()); err != nil {
+	changed, err := pinHostKeys(ctx, p, draft, path, draft.Text())
+	if err != nil {
 		return err
 	}
 	if err := writeNew(path, draft.Text()); err != nil {
 		return err
 	}
 	p.log.Notice(fmt.Sprintf("created %s with %s", path, english.Plural(len(draft.Nodes), "node", "")))
-	return nil
+	return changed
 }
 
-// extendSetup adds the systems of the flake that the setup file does not have.
+// extendSetup adds the systems of the flake that the setup file does not have, and the host keys that it lacks.
 func extendSetup(ctx context.Context, p *program, path string, opts *initOptions) error {
 	file, err := setup.ReadFile(path)
 	if err != nil {
 		return err
-	}
-	if !setup.HasFlake(filepath.Dir(path)) {
-		p.log.Notice("nothing to add to "+path+", because there is no flake.nix next to it", tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
-		return nil
 	}
 	draft, err := readFlake(ctx, p, path, file)
 	if err != nil {
@@ -163,36 +168,87 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 	if err := chooseHosts(ctx, p, draft, opts, file.Username()); err != nil {
 		return err
 	}
-	if len(draft.Nodes)+len(draft.NodesFrom) == 0 {
-		p.log.Notice("nothing to add to "+path, tfhosts.Advise("next", tfhosts.Cmd("plan"))...)
-		return nil
-	}
-	if err := pinHostKeys(ctx, p, draft, path, file.With(draft)); err != nil {
+	changed, err := pinHostKeys(ctx, p, draft, path, file.With(draft))
+	if err != nil {
 		return err
+	}
+	added := slices.Concat(draft.NodesFrom, tfhosts.SortedNames(draft.Entries()))
+	for _, name := range tfhosts.SortedNames(draft.Changes) {
+		added = append(added, strings.Join(tfhosts.SortedNames(draft.Changes[name]), " and ")+" of "+name)
+	}
+	if len(added) == 0 {
+		p.log.Notice("nothing to add to " + path)
+		return changed
 	}
 	if err := file.Write(file.With(draft)); err != nil { // now with the host keys
 		return err
 	}
-	added := cmp.Or(strings.Join(slices.Concat(draft.NodesFrom, tfhosts.SortedNames(draft.Entries())), ", "), "nothing")
-	p.log.Notice(fmt.Sprintf("added %s to %s", added, path), tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
-	return nil
+	p.log.Notice(fmt.Sprintf("added %s to %s", strings.Join(added, ", "), path), tfhosts.Advise("next", tfhosts.Cmd("apply", "--ask"))...)
+	return changed
 }
 
 // readFlake returns the hosts of the flake beside the setup file at path. file is nil if it does not exist.
 func readFlake(ctx context.Context, p *program, path string, file *setup.File) (*setup.Draft, error) {
-	if dir := filepath.Dir(path); !setup.HasFlake(dir) {
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `run the same command in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`,
-			fmt.Errorf("there is neither flake.nix nor hive.nix in %q", dir))
+	dir, err := filepath.Abs(filepath.Dir(path))
+	if err != nil {
+		return nil, err
+	}
+	if file == nil && !setup.HasSystems(dir) {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hintWithoutSystems(p, dir), fmt.Errorf("there is no flake.nix, hive.nix, system.nix or default.nix in %q", dir))
+	}
+	if err := askAboutNixConfig(ctx, p, dir); err != nil {
+		return nil, err
 	}
 	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "looking for hosts"})
 	o := p.setupOptions(setup.Need{On: p.onOrAll(), IfBroken: setup.LeaveUnread})
 	o.Path, o.WithoutSecrets = path, true
 	draft, err := setup.NewDraft(ctx, o, file)
-	if err != nil || len(draft.Nodes)+len(draft.Others) > 0 || file != nil {
-		return draft, err
+	if err != nil {
+		return nil, err
 	}
-	return nil, tfhosts.WithExit(tfhosts.ExitUsage, "add your systems to nixosConfigurations in flake.nix",
-		errors.New("found no NixOS system in nixosConfigurations, a hive or deploy.nodes"))
+	for _, text := range draft.Omissions {
+		p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Op: "init", Message: tfhosts.Printable(text)})
+	}
+	if file != nil {
+		return draft, nil
+	}
+	if p.warnOfVariables(""); len(draft.Nodes)+len(draft.Others) == 0 {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hintWithoutSystems(p, dir), errors.New("found no NixOS system in nixosConfigurations, a hive or deploy.nodes"))
+	}
+	return draft, nil
+}
+
+// hintWithoutSystems returns what to do if a directory has no systems.
+func hintWithoutSystems(p *program, dir string) tfhosts.Hint {
+	has := func(name string) bool { _, err := os.Stat(filepath.Join(dir, name)); return err == nil }
+	switch flake := cmp.Or(p.env.Getenv("NH_OS_FLAKE"), p.env.Getenv("NH_FLAKE")); {
+	case has(setup.FlakeFile):
+		return tfhosts.Say("add your systems to nixosConfigurations in flake.nix")
+	case has("configuration.nix"):
+		return tfhosts.Advise("make a system of your configuration, and run init again",
+			tfhosts.Shell(`echo 'import <nixpkgs/nixos> { configuration = ./configuration.nix; }' >system.nix`))
+	case flake != "":
+		return tfhosts.Say("run the same command in the directory of your flake, " + flake)
+	}
+	return tfhosts.Say(`run the same command in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`)
+}
+
+// askAboutNixConfig asks whether to trust each setting of the flake in dir. Nix cannot ask, because it gets no terminal from tf-hosts.
+func askAboutNixConfig(ctx context.Context, p *program, dir string) error {
+	if !p.isAttended() { // the evaluation then warns about them
+		return nil
+	}
+	settings, err := p.nixClient(nil).Unanswered(ctx, dir)
+	for _, name := range tfhosts.SortedNames(settings) {
+		answer, err := p.log.Prompt(ctx, p.stdin, fmt.Sprintf("the flake sets %s to %q; trust this value from now on, also in Nix itself? [y/N]", name, settings[name]))
+		if err == nil && terminal.IsYes(answer) {
+			err = nix.Trust(name, settings[name])
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // chooseHosts decides which systems become nodes, and completes their addresses. username is as for completeAddresses.
@@ -218,6 +274,11 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 		p.log.Notice("skipped "+strings.Join(skipped, ", ")+": no address in the flake",
 			tfhosts.Advise("to add one", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
 	}
+	for name, node := range draft.Nodes {
+		if node.Local {
+			p.log.Notice(name + " is this machine, so it needs no SSH")
+		}
+	}
 	return completeAddresses(ctx, p, draft, opts.hosts, username)
 }
 
@@ -239,12 +300,12 @@ func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, give
 			flags = append(flags, "--host", host)
 		}
 		for _, name := range missing {
-			flags = append(flags, "--host", name+"=ADDRESS")
+			flags = append(flags, "--host", name+"="+addressOfName(name))
 		}
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("init", flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
-			fmt.Errorf("the flake has no address for %s", strings.Join(missing, ", ")))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("if their names are their addresses", tfhosts.Cmd("init", flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
+			fmt.Errorf("no address is known for %s", strings.Join(missing, ", ")))
 	}
-	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], or nothing to leave it out; the default user is " + username)
+	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], nothing to use its name, or - to leave it out; the default user is " + username)
 	for _, name := range missing {
 		if err := askForAddress(ctx, p, draft, name); err != nil {
 			return err
@@ -260,78 +321,33 @@ func useOpenSSHConfig(name string, node *setup.DraftNode) bool {
 	if err != nil || strings.EqualFold(s.HostName, name) {
 		return false
 	}
-	address := name
-	if me, err := user.Current(); err == nil && s.User != me.Username {
-		address = s.User + "@" + name
+	return node.SetAddress(addressOfName(name)) == nil
+}
+
+// addressOfName returns the name of a system as an address, with the user that the OpenSSH configuration has for it.
+func addressOfName(name string) string {
+	s, err := remote.Resolve(remote.Target{Host: name}, remote.Config{})
+	if me, unknown := user.Current(); err == nil && unknown == nil && s.User != me.Username {
+		return s.User + "@" + name
 	}
-	return node.SetAddress(address) == nil
+	return name
 }
 
 func askForAddress(ctx context.Context, p *program, draft *setup.Draft, name string) error {
-	for {
-		address, err := p.log.Prompt(ctx, p.stdin, "address of "+name+":")
+	for offered := addressOfName(name); ; {
+		address, err := p.log.Prompt(ctx, p.stdin, fmt.Sprintf("address of %s [%s]:", name, offered))
 		if err != nil {
 			return err
 		}
-		if address == "" {
+		if address == "-" {
 			delete(draft.Nodes, name)
 			return nil
 		}
-		if err = draft.Nodes[name].SetAddress(address); err == nil {
+		if err = draft.Nodes[name].SetAddress(cmp.Or(address, offered)); err == nil {
 			return nil
 		}
 		p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Message: err.Error()})
 	}
-}
-
-// pinHostKeys shows the host key of each node, and adds it to the draft. It only warns about a host
-// that does not answer. text is the setup file at path with the draft, but without the keys.
-func pinHostKeys(ctx context.Context, p *program, draft *setup.Draft, path string, text []byte) error {
-	names := tfhosts.SortedNames(draft.Nodes)
-	o := p.setupOptions(setup.Need{On: names})
-	o.Path, o.Text, o.WithoutSecrets = path, text, true
-	s, err := setup.Load(ctx, o)
-	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("correct the flake or the setup file, or leave a system out", tfhosts.Cmd("init", "--on", "!NAME")),
-			fmt.Errorf("using the hosts of the flake: %w", err))
-	}
-	names = slices.DeleteFunc(names, func(name string) bool { // apply pins these keys in the file of machines
-		return s.Nodes[name].AwaitsMachine || s.Machines[name].ID != ""
-	})
-	p.log.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "init", Message: "reading the host keys"})
-	keys, failed, err := askForHostKeys(ctx, p, s, names)
-	if err != nil {
-		return err
-	}
-	var unpinned []string
-	isNew := false
-	for i, name := range names {
-		e := tfhosts.Event{Kind: tfhosts.EventNotice, Node: name, Op: "hostkey"}
-		switch {
-		case failed[i] != nil:
-			e.Kind, e.Message = tfhosts.EventWarning, failed[i].Error()
-		case keys[i].Status == remote.KeyChanged:
-			e.Kind, e.Message = tfhosts.EventWarning, describeKey(keys[i])
-		default:
-			e.Message = s.Nodes[name].Destination() + " " + keys[i].Fingerprint
-			draft.Nodes[name].HostKey = keys[i].Pin
-			if keys[i].Status == remote.KeyNew {
-				isNew = true
-				e.Message += " (new)"
-			}
-		}
-		if draft.Nodes[name].HostKey == "" {
-			unpinned = append(unpinned, name)
-		}
-		p.log.Event(e)
-	}
-	if isNew {
-		p.log.Notice("", tfhosts.Advise("to compare the new keys, run this on each host", tfhosts.Shell("ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub"))...)
-	}
-	if len(unpinned) > 0 {
-		p.log.Notice("", tfhosts.Advise("to pin the missing keys later, copy them to "+path, tfhosts.Cmd("host-keys", unpinned...))...)
-	}
-	return nil
 }
 
 // writeNew writes a file that must not exist.
@@ -350,7 +366,7 @@ func writeNew(path string, text []byte) error {
 // offerInit asks whether to create the missing setup file, and reports whether it did. Otherwise it
 // returns missing, the error of reading the file.
 func offerInit(ctx context.Context, p *program, missing error) (created bool, err error) {
-	if p.env.Value("TF_HOSTS_SETUP") != "" || !setup.HasFlake(p.dir) || !p.hasTerminal() {
+	if p.env.Value("TF_HOSTS_SETUP") != "" || !setup.HasSystems(p.dir) || !p.hasTerminal() {
 		return false, missing
 	}
 	yes, err := p.ask(ctx)("This directory has no " + setup.DefaultPath + ". tf-hosts init can create it from your flake.")

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -199,12 +200,12 @@ func TestFromFlakeToHosts(t *testing.T) {
 		n := newNewcomer(t, fleet)
 		systems := []*fleettest.Closure{n.system("web1", "1"), n.system("db1", "1")}
 		n.flake(`{ outputs = { self }: { nixosConfigurations = { web1 = import ./web1; db1 = import ./db1; laptop = { }; }; }; }`)
-		if out, err := n.command("tf-hosts", "init").CombinedOutput(); err == nil || !strings.Contains(string(out), "--host db1=ADDRESS --host laptop=ADDRESS --host web1=ADDRESS") {
+		if out, err := n.command("tf-hosts", "init").CombinedOutput(); err == nil || !strings.Contains(string(out), "--host db1=db1 --host laptop=laptop --host web1=web1") {
 			t.Errorf("without a terminal: %v\n%s", err, out)
 		}
 		n.typesOnTerminal("tf-hosts init",
-			[2]string{"address of db1:", "no address"}, [2]string{"address of db1:", db1.Addr()},
-			[2]string{"address of laptop:", ""}, [2]string{"address of web1:", "admin@" + web1.Addr()})
+			[2]string{"address of db1 [db1]:", "no address"}, [2]string{"address of db1 [db1]:", db1.Addr()},
+			[2]string{"address of laptop [laptop]:", "-"}, [2]string{"address of web1 [web1]:", "admin@" + web1.Addr()})
 		pins(n)
 		n.types("tf-hosts apply")
 		n.wantDeployed(fleet, systems, "1")
@@ -228,6 +229,16 @@ func TestFromFlakeToHosts(t *testing.T) {
 		n.types("tf-hosts apply")
 		n.wantDeployed(fleet, systems, "2")
 		n.types("tf-hosts exec --on @web -- true")
+
+		// Somebody switches a host by hand. The plan shows that, and the apply undoes it.
+		if _, err := db1.Shell(t.Context(), "nix-env -p /nix/var/nix/profiles/system --rollback && /nix/var/nix/profiles/system/bin/switch-to-configuration switch"); err != nil {
+			t.Fatal(err)
+		}
+		if out := n.types("tf-hosts plan"); !regexp.MustCompile(`(?m)^db1 .*drifted`).MatchString(out) {
+			t.Errorf("the plan does not show the host:\n%s", out)
+		}
+		n.types("tf-hosts apply")
+		n.wantDeployed(fleet, systems, "2")
 	})
 
 	// One host is down when the setup is created.
@@ -246,12 +257,14 @@ func TestFromFlakeToHosts(t *testing.T) {
 		if err := db1.Cut(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if out := n.types("tf-hosts init"); !strings.Contains(out, "tf-hosts host-keys db1") {
+		if out := n.types("tf-hosts init"); !strings.Contains(out, "tf-hosts init\n") && !strings.Contains(out, "tf-hosts init;") {
 			t.Errorf("init does not explain how to pin the key of db1:\n%s", out)
 		}
 		if err := db1.Restore(t.Context()); err != nil {
 			t.Fatal(err)
 		}
+		n.types("tf-hosts init")
+		pins(n)
 		n.types("tf-hosts apply")
 		n.wantDeployed(fleet, systems, "3")
 	})

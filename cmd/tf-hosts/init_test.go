@@ -84,7 +84,7 @@ func TestInitAddsNewSystems(t *testing.T) {
 	}
 	dir := t.TempDir()
 	path := filepath.Join(dir, "tf-hosts.json")
-	const start, end = `{"version":1,"nodes":  {"a": {"nixos_conf": ".#nixosConfigurations.a", "host": "192.0.2.1"}`, "} }\n\n"
+	const start, end = `{"version":1,"nodes":  {"a": {"nixos_conf": ".#nixosConfigurations.a", "host": "127.0.0.2", "ssh_opts": ["Port=1"]}`, "} }\n\n"
 	for file, text := range map[string]string{
 		path:                            start + end,
 		filepath.Join(dir, "flake.nix"): `{ outputs = _: { nixosConfigurations = { a = 1; b = 1; c = 1; }; }; }`,
@@ -106,10 +106,35 @@ func TestInitAddsNewSystems(t *testing.T) {
 			t.Errorf("after init %q: %v\n%s\nwant\n%s", args, err, got, want)
 		}
 	}
-	run(false, start+end, "--host b=ADDRESS --host c=ADDRESS") // b and c have no address
-	run(false, start+end, "--host b=192.0.2.2 --host c=ADDRESS", "--host", "b=192.0.2.2")
+	run(false, start+end, "--host b=b --host c=c") // b and c have no address
+	run(false, start+end, "--host b=192.0.2.2 --host c=c", "--host", "b=192.0.2.2")
 	run(false, start+end, "already", "--host", "a=192.0.2.2")
 	added := start + `, "b": {"nixos_conf":".#nixosConfigurations.b","host":"127.0.0.1","ssh_opts":["Port=1"]}` + end
 	run(true, added, "b", "--host", "b=127.0.0.1:1", "--on", "!c")
 	run(true, added, "nothing", "--on", "!c")
+}
+
+// init names what it leaves out, and asks about the settings of the flake as Nix does.
+func TestInitOnAFlakeWithMore(t *testing.T) {
+	t.Parallel()
+	if testing.Short() {
+		t.Skip("runs Nix")
+	}
+	r := newRig(t, nil)
+	r.environ = append(r.environ, "TF_HOSTS_SETUP=new.json", "CI=", "XDG_DATA_HOME="+filepath.Join(r.dir, ".local/share"))
+	r.writeFile("flake.nix", `{ nixConfig.extra-substituters = [ "file:///cache" ]; outputs = _: {
+  nixosConfigurations.localhost = 1; darwinConfigurations.mac = 1; homeConfigurations.ann = 1; clanInternals.machines = 1;
+}; }`)
+	code, shown := r.onTerminal("y", "init", "--host", "localhost=127.0.0.1:1")
+	for _, word := range []string{"extra-substituters", "nix-darwin", "home-manager", "clan"} {
+		if code != 0 || !strings.Contains(shown, word) {
+			t.Fatalf("exit %d, or nothing about %s:\n%s", code, word, shown)
+		}
+	}
+	if answers := readFile(t, filepath.Join(r.dir, ".local/share/nix/trusted-settings.json")); answers != `{"extra-substituters":{"file:///cache":true}}` {
+		t.Errorf("the answers of Nix: %s", answers)
+	}
+	if strings.Contains(shown, "ignoring untrusted") || !strings.Contains(readFile(t, filepath.Join(r.dir, "new.json")), `"redeploy_drifted": true`) {
+		t.Errorf("Nix has not read the answer, or the setup leaves drifted hosts alone:\n%s", shown)
+	}
 }

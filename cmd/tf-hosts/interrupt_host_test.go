@@ -80,7 +80,7 @@ func TestInterruptBeforeTheActivation(t *testing.T) {
 	cmd, stderr := r.start("apply", "--verbose")
 	interruptAfter(t, cmd, stderr.String, "prod.app1: copy", syscall.SIGINT)
 	wantExit(t, tfhosts.ExitInterrupted, cmd, stderr)
-	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Dropped})
+	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.NotStarted})
 	after, err := h.System(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Rows of docs/reference/known-failures.md that can share hosts. The names are what users of other tools
+// Rows of contributing/known-failures.md that can share hosts. The names are what users of other tools
 // saw.
 func TestSlowKnownFailures(t *testing.T) {
 	t.Parallel()
@@ -289,7 +289,7 @@ func TestSlowKnownFailures(t *testing.T) {
 		r.nodes["prod.two"]["ssh_opts"] = []string{"ConnectTimeout=9"} // there is something to do
 		before, state := tree(t, filepath.Join(r.dir, "states")), r.backendState().Raw
 		verbs := []string{
-			"plan", "show", "output", "validate", "graph", "state-list", "state-show prod.two", "state-pull", "drift", "status", "diff prod.two", "doctor",
+			"plan", "show", "output", "validate", "graph", "state-list", "state-show prod.two", "state-pull", "drift", "status", "history prod.two", "doctor",
 		}
 		for _, verb := range verbs {
 			r.want(0, strings.Fields(verb)...)

@@ -12,7 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// This test follows docs/how-to/local-state.md: a fleet is deployed without a server, the
+// This test follows docs/how-to/state.md: a fleet is deployed without a server, the
 // machine with the state is lost, and later the state moves to a server.
 func TestSlowNoServerNeeded(t *testing.T) {
 	t.Parallel()

@@ -93,7 +93,7 @@ func TestSlowNoStateIsLost(t *testing.T) {
 			proxy.ServeHTTP(w, req)
 		}))
 		defer server.Close()
-		r.more, r.address = nil, server.URL+"/state/test/first"
+		r.more, r.address = map[string]any{"root_module": t.TempDir()}, server.URL+"/state/test/first" // --verbose then has OpenTofu's text
 		cmd, _, _ = r.command("apply", "--verbose")
 		cmd.Stderr = stderr
 		if err := cmd.Start(); err != nil {

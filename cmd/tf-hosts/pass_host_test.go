@@ -137,7 +137,7 @@ circuit "other" {
 
 	// A host that does not answer.
 	where[1] = "ssh://deploy@" + h.Addr() + ":9"
-	if res = pass(1); !strings.Contains(res.stderr, "unreachable") || res.stdout != "" {
+	if res = pass(1); !strings.Contains(res.stderr, "connection refused") || res.stdout != "" {
 		t.Errorf("of a dead host: %s%s", res.stdout, res.stderr)
 	}
 }

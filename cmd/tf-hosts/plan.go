@@ -34,7 +34,8 @@ func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 it also reads the hosts. It changes nothing on your hosts. You can run it during
 an apply.
 
-For systems that are not built yet, --build shows which packages change.`
+For systems that are not built yet, --build shows which packages change. To
+compare an unchanged node with what its host runs, add --redeploy.`
 	c.Flags().BoolVar(&build, "build", false, "build the new systems, to show which packages change")
 	c.Flags().StringVar(&markdown, "markdown", "", "also write the table to `FILE` as Markdown, for a pull request")
 	planning.addFlags(c, "restarts nothing")
@@ -55,18 +56,19 @@ func (d withMarkdown) Plan(w io.Writer, plan tfhosts.Plan) error {
 // planningOptions are those of plan and apply.
 type planningOptions struct {
 	whatRestarts, skipUnreachable, onFailed, reboot bool
-	install                                         []string
+	install, redeploy                               []string
 }
 
 func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
 	c.Flags().BoolVar(&o.whatRestarts, "what-restarts", false, "copy the new systems to their hosts, and list the units that would restart; "+afterList)
 	c.Flags().BoolVar(&o.skipUnreachable, "skip-unreachable", false, "leave out the hosts that do not answer; apply then exits with 6")
 	c.Flags().StringSliceVar(&o.install, "install", nil, "erase the disks of `NODE` and install NixOS, unless it is installed already")
+	c.Flags().StringSliceVar(&o.redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
 	c.Flags().BoolVar(&o.onFailed, "on-failed", false, "select the hosts whose last deploy failed")
 	c.Flags().BoolVar(&o.reboot, "reboot", false, "reboot all selected nodes, even unchanged ones; the default goal is then boot")
 }
 
 func (o *planningOptions) set(cfg *bootstrap.Config) {
 	cfg.WhatRestarts, cfg.SkipUnreachable, cfg.OnFailed, cfg.Install = o.whatRestarts, o.skipUnreachable, o.onFailed, o.install
-	cfg.Reboot = o.reboot
+	cfg.Reboot, cfg.Redeploy = o.reboot, o.redeploy
 }

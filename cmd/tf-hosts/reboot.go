@@ -28,6 +28,9 @@ The hosts reboot one at a time, in the order of runner.waves. After a failure,
 no further host reboots, and the exit code is 6. A host that does not answer is
 a failure, too. To continue without it, use --on '!NODE'.
 
+It never reboots the machine that it runs on. If that needs a reboot, the exit
+code is 2.
+
 To reboot hosts that do not need it, use "tf-hosts apply --reboot".`,
 		Example: "  tf-hosts reboot\n  tf-hosts reboot --on @web --parallelism 2",
 		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
@@ -392,7 +393,8 @@ func (r *rig) onTerminal(answer string, args ...string) (code int, shown string)
 		_, _ = io.Copy(&text, master) // ends with EIO when the program does
 	}()
 	if answer != "" {
-		eventually(r.t, 2*time.Minute, "the question", func() bool { return strings.Contains(text.String(), `"yes"`) })
+		question := regexp.MustCompile(`"yes"|\[y/N\]`)
+		eventually(r.t, 2*time.Minute, "the question", func() bool { return question.MatchString(text.String()) })
 		if _, err := io.WriteString(master, answer+"\n"); err != nil {
 			r.t.Fatal(err)
 		}

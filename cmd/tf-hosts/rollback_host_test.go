@@ -36,7 +36,7 @@ func TestGoalsAndGenerations(t *testing.T) {
 
 	r.system("app", fleettest.ClosureSpec{Version: "2.0", Marker: "two"})
 	r.want(0, "run", "--goal", "test", "app")
-	status(tfhosts.ExitChanges, "drifted:", "running;", "pending", "2.0", "-")
+	status(tfhosts.ExitChanges, "drifted;", "pending", "2.0", "-")
 	for _, args := range [][]string{{"plan", "-out=saved"}, {"apply", "../systems/saved"}} { // from a subdirectory
 		cmd, stdout, stderr := r.with("TF_HOSTS_SETUP=").command(args...)
 		cmd.Dir += "/systems"
@@ -98,7 +98,7 @@ func TestSlowRollbackNode(t *testing.T) {
 	res = r.want(0, "rollback", "--verbose", "prod.app")
 	r.wantRuns(h, one, "one")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.Deployed})
-	if !strings.Contains(res.stderr, "tainted") || res.stdout != "" {
+	if !strings.Contains(res.stderr, "--redeploy") || res.stdout != "" {
 		t.Errorf("stdout %q, stderr:\n%s", res.stdout, res.stderr)
 	}
 	r.wantPlan(2)
@@ -138,7 +138,7 @@ func TestSlowRollbackNode(t *testing.T) {
 	res = r.want(tfhosts.ExitNodesFailed, "rollback", "--verbose", "prod.app")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.RolledBack})
 	r.wantRuns(h, four, "four")
-	for _, text := range []string{four.Out, `"prod.app"`, "tainted"} {
+	for _, text := range []string{four.Out, `"prod.app"`, "the next apply"} {
 		if !strings.Contains(res.stderr, text) {
 			t.Errorf("stderr does not say %q:\n%s", text, res.stderr)
 		}
@@ -170,7 +170,7 @@ func TestSlowRollbackOfTheBackendNode(t *testing.T) {
 	if now, err := s.state.System(t.Context()); err != nil || now != one {
 		t.Errorf("the host has %+v, %v, want %+v", now, err, one)
 	}
-	if !strings.Contains(res.stderr, "tainted") {
+	if !strings.Contains(res.stderr, "--redeploy") {
 		t.Errorf("stderr:\n%s", res.stderr)
 	}
 	s.wantNodes(s.served(), stateNode+" (tainted)")

@@ -1,14 +1,19 @@
 package main
 
 import (
+	"context"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -47,11 +52,11 @@ func cutHosts(verb tfhosts.Verb, args []string) (hosts, others []string) {
 			continue
 		}
 		info, err := os.Stat(a.Value)
-		isPlan := strings.Contains(a.Value, "/") || err == nil && !info.IsDir() // a directory often has the name of its node
+		isPlan := strings.Contains(strings.TrimSuffix(a.Value, "/"), "/") || err == nil && !info.IsDir() // a directory often has the name of its node
 		if verb.Name == "apply" && (isPlan || bootstrap.GoalHint(a.Value, nil) != nil) {
 			return nil, args
 		}
-		hosts = append(hosts, strings.TrimPrefix(a.Value, ".#")) // as in "deploy .#web1"
+		hosts = append(hosts, a.Value)
 	}
 	if !verb.Selects || len(hosts) == 0 {
 		return nil, args
@@ -87,6 +92,32 @@ func (p *program) completeHosts(c *cobra.Command, _ []string, typed string) ([]s
 	return tfhosts.SortedNames(words), cobra.ShellCompDirectiveNoFileComp
 }
 
+// completeGenerations completes the generations on the host of the node that a command names.
+func (p *program) completeGenerations(c *cobra.Command, args []string, _ string) (words []string, _ cobra.ShellCompDirective) {
+	const directive = cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
+	name := append(args, c.Flag("on").Value.String())[0]
+	ctx, cancel := context.WithTimeout(c.Context(), 5*time.Second) // under a deadline, nobody is asked for a password
+	defer cancel()
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{name}})
+	if err != nil {
+		return nil, directive
+	}
+	req, err := nodes.Of(s)[name].Request()
+	if err != nil {
+		return nil, directive
+	}
+	conns, err := p.newReadOnlyConnections(s, nil)
+	if err != nil {
+		return nil, directive
+	}
+	defer conns.close() // a shell shows no errors
+	all, _ := conns.hosts.Generations(ctx, req)
+	for _, g := range slices.Backward(all.List) {
+		words = append(words, fmt.Sprintf("%d\t%s %s", g.Number, g.Time.Local().Format("2006-01-02 15:04"), nix.ShortPath(g.System)))
+	}
+	return words, directive
+}
+
 // addCompletions completes the values of the flags of all commands.
 func addCompletions(p *program, root *cobra.Command) {
 	oneOf := func(values ...string) cobra.CompletionFunc {
@@ -97,8 +128,11 @@ func addCompletions(p *program, root *cobra.Command) {
 		if c.Name() == "run" {
 			goals = runGoals[:]
 		}
+		if c.Name() == "rollback" {
+			_ = c.RegisterFlagCompletionFunc("to", p.completeGenerations) // it has the flag
+		}
 		for flag, complete := range map[string]cobra.CompletionFunc{
-			"on": p.completeHosts, "redeploy": p.completeNodes, "install": p.completeNodes,
+			"format": oneOf("text", "json"), "on": p.completeHosts, "redeploy": p.completeNodes, "install": p.completeNodes,
 			"goal": oneOf(goals...), "strategy": oneOf(tfhosts.PerHost, tfhosts.Lockstep), "allow": oneOf(proposal.Consents()...),
 		} {
 			_ = c.RegisterFlagCompletionFunc(flag, complete) // it fails if the command lacks the flag, or shares it with an earlier one

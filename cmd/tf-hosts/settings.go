@@ -27,7 +27,7 @@ func isSet(env setup.Environment, variable string) (bool, error) {
 
 // setupOptions returns the options to read the setup for a verb that needs these nodes of nodes_from.
 func (p *program) setupOptions(need setup.Need) setup.Options {
-	o := setup.Options{Env: p.env, CheckOptions: remote.CheckOptions, Nix: p.nixClient, Need: need, Events: p.log.Event}
+	o := setup.Options{Env: p.env, CheckOptions: remote.CheckOptions, Nix: p.nixClient, Need: need, Here: setup.ThisMachine(), Events: p.log.Event}
 	if dir, err := stateDirOf(p.env); err == nil { // verbs that need the directory report the error
 		o.StateDir = dir
 	}

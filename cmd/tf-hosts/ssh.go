@@ -67,6 +67,12 @@ func runSSH(ctx context.Context, p *program, args, variables []string) error {
 			return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("name one, or run a command on all of them", tfhosts.Cmd("exec", "--on", name, "--", "COMMAND")),
 				fmt.Errorf("%q selects %d hosts", name, len(logins)))
 		}
+		if target := logins[0].target; target.Local {
+			argv = shellArgv(p.env.Getenv("SHELL"), command)
+			return nil
+		} else if tfhosts.IsNoAddress(target.Host) {
+			return tfhosts.WithExit(tfhosts.ExitUsage, `set its "host" in the setup file`, fmt.Errorf("logging in to %q: it has no address", name))
+		}
 		workDir, err := workDirOf(p.env, s)
 		if err = cmp.Or(logins[0].err, err); err == nil {
 			argv, err = prepareSSH(ctx, logins[0], workDir, command)
@@ -76,15 +82,23 @@ func runSSH(ctx context.Context, p *program, args, variables []string) error {
 	if err != nil {
 		return err
 	}
-	ssh, err := exec.LookPath("ssh")
+	ssh, err := exec.LookPath(argv[0])
 	if err != nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("install the OpenSSH client, or run a command without it", tfhosts.Cmd("exec", "--on", name, "--", "COMMAND")),
-			fmt.Errorf("logging in to %q: ssh is not in PATH", name))
+			fmt.Errorf("logging in to %q: %s is not in PATH", name, argv[0]))
 	}
 	if err := syscall.Exec(ssh, argv, os.Environ()); err != nil {
 		return fmt.Errorf("starting %q: %w", ssh, err)
 	}
 	return nil
+}
+
+// shellArgv returns the command line with which sshd would start the shell of a user. shell may be "".
+func shellArgv(shell string, command []string) []string {
+	if shell = cmp.Or(shell, "/bin/sh"); len(command) == 0 {
+		return []string{shell, "-l"}
+	}
+	return []string{shell, "-c", strings.Join(command, " ")}
 }
 
 // prepareSSH returns the command line of ssh for a login, and writes the files that it names. They stay, because ssh replaces

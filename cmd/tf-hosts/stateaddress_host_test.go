@@ -116,13 +116,13 @@ func TestSlowLocalUserListensAtTheDefaultAddress(t *testing.T) {
 		asked   bool
 	}{
 		{"with a password", credentials, nil, tfhosts.ExitUsage, false},
-		{"with a secret header", map[string]any{"headers": map[string]any{"X-Token": "secret"}}, tfhosts.ExitUsage, false},
+		{"with a secret header", map[string]any{"headers": map[string]any{"X-Token": "secret"}}, nil, tfhosts.ExitUsage, false},
 		// mkSetup writes the default address into the setup file.
 		{"written by mkSetup", with(map[string]any{"address": "http://localhost:8080" + statePath, "pinned": false}), nil, tfhosts.ExitUsage, false},
 		{"with self_backend", credentials, self, tfhosts.ExitUnreachable, false},
 		{"with self_backend and a loopback address", with(map[string]any{"address": "http://127.0.0.1:8080/state/prod/fleet"}), self, tfhosts.ExitUnreachable, false},
 		// Spec 004: without TF_HTTP_ADDRESS the setup uses the default address.
-		{"without a password", map[string]any{"retry_max": 0}, tfhosts.ExitOK, true},
+		{"without a password", map[string]any{"retry_max": 0}, nil, tfhosts.ExitOK, true},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			besideEavesdropper(t, "127.0.0.1", nil, func(e *eavesdropper) {

@@ -23,26 +23,17 @@ func newStatusCommand(p *program) *cobra.Command {
 changes nothing.
 
 STATE is ok, or
-  drifted: FIELDS   these have changed since the last deploy: running (the
-                    system), profile, default (of the boot loader), units (one
-                    has failed), or keys (one is missing)
-  pending           your setup has another system or key; the next apply
-                    deploys it
-  keys not checked  the source of a key has failed
-  reboot_pending    the system that was deployed, or its kernel, needs a reboot
-  on trial          the host has booted a system that is not confirmed yet
-  degraded          units have failed
-  failed            the last deploy or rollback failed
-  rolled_back       it failed, and the host has undone it
-  restored          "tf-hosts rollback" has activated an earlier system
-  interrupted       the last apply was interrupted
-  tainted           somebody tainted the node, or the cause is not known; the
-                    next apply deploys the node again
-  off               the node is optional, and its host does not answer
-  not deployed      the node is not in the state
-  unknown           this machine does not know which system was deployed last
-  unreachable, auth_failed, host_key_changed or timeout
-                    tf-hosts could not check the host
+  pending          the next apply deploys a new node, system or key
+  reboot_pending   the system that was deployed, or its kernel, needs a reboot
+  drifted          the system or a key has changed since the last deploy
+  degraded         units have failed
+  failed           the last deploy failed, was rolled back or was interrupted
+  restored         "tf-hosts rollback" has activated an earlier system
+  tainted          the next apply deploys it again, for an unknown reason
+  on trial         the host has booted a system that is not confirmed yet
+  off              the node is optional or local, and does not answer
+  unreachable      tf-hosts could not log in
+  unknown          tf-hosts does not know what the host should have
 
 GEN is the generation of the running system. SINCE is when the host switched to
 it, by the host's own clock. BY is who changed the host last, and from which
@@ -56,8 +47,8 @@ If tf-hosts cannot read the state, it still shows what the nodes run, calls them
 unknown, and fails with the reason.
 
 The exit code is 6 if a node or step could not be checked or is unknown. It is 0
-if all are ok, off, pending or not deployed, or only need a reboot, and no unit
-has failed. Otherwise it is 2.`,
+if all are ok, off, pending or reboot_pending, and no unit has failed. Otherwise
+it is 2.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
 		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },

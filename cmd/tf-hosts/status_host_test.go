@@ -108,7 +108,7 @@ func TestStatus(t *testing.T) {
 	if len(lines) != 5 || !strings.HasPrefix(lines[0], "NODE ") {
 		t.Fatalf("stdout is not a table of three nodes, and a line about the drift:\n%s", res.stdout)
 	}
-	for i, want := range []string{"prod.byhand   drifted: profile ", "prod.cut      unreachable ", "prod.good     ok "} {
+	for i, want := range []string{"prod.byhand   drifted ", "prod.cut      unreachable ", "prod.good     ok "} {
 		if !strings.HasPrefix(lines[i+1], want) {
 			t.Errorf("line %d of the table is %q, want %q…", i+1, lines[i+1], want)
 		}
@@ -202,7 +202,7 @@ func TestDriftAndRedeploy(t *testing.T) {
 	profileByHand(t, h, old.Running)
 	unlock := r.lockState()
 	res := r.want(tfhosts.ExitChanges, "drift") // it takes no lock
-	if !strings.Contains(res.stdout, "drifted: profile") || !strings.Contains(res.stdout, "No changes") {
+	if !strings.Contains(res.stdout, "drifted") || strings.Contains(res.stdout, "No changes") {
 		t.Errorf("stdout of drift:\n%s", res.stdout)
 	}
 	unlock()

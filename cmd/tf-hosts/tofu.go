@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"runtime/debug"
@@ -39,6 +40,9 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 		RunE: func(c *cobra.Command, args []string) error {
 			if slices.ContainsFunc(args, func(a string) bool { return a == "-help" || a == "--help" || a == "-h" }) {
 				return tofuHelp(c.Context(), p, verb)
+			}
+			if err := refuseShortFlags(c, args); err != nil {
+				return err
 			}
 			hosts, args := cutHosts(verb, args)
 			if err := operandsToOn(c, hosts); err != nil {
@@ -86,6 +90,9 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	}
 	if err := setDeployFlags(p.env, s); err != nil {
 		return err
+	}
+	if verb.Name == "apply" && len(s.Nodes) > 0 && !created {
+		p.warnOfVariables("NIX") // people set these for one command, and those of nh for all
 	}
 	cfg, err := graphConfig(p, verb, s)
 	if err != nil {
@@ -217,5 +224,17 @@ func tofuHelp(ctx context.Context, p *program, verb tfhosts.Verb) error {
 	if err != nil {
 		return err
 	}
-	return runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: workspace.Environ(p.environ, p.dir), Stdout: p.stdout, Stderr: p.log, Color: true}, verb.Tofu)
+	var help strings.Builder
+	if err := runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: workspace.Environ(p.environ, p.dir), Stdout: &help, Stderr: p.log, Color: true}, verb.Tofu); err != nil {
+		return err
+	}
+	_, err = io.WriteString(p.stdout, withoutRefusedFlags(verb, help.String()))
+	return err
+}
+
+// withoutRefusedFlags removes the paragraphs from a help of OpenTofu that describe flags which tf-hosts refuses.
+func withoutRefusedFlags(verb tfhosts.Verb, help string) string {
+	return strings.Join(slices.DeleteFunc(strings.SplitAfter(help, "\n\n"), func(paragraph string) bool {
+		return strings.HasPrefix(paragraph, "  -") && bootstrap.IsRefused(verb, strings.Fields(paragraph)[0])
+	}), "")
 }

@@ -80,7 +80,8 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 	want := tfhosts.Verdict{
 		Node: "prod.app1", Status: tfhosts.Degraded, Code: 18, OldPath: one.Out, NewPath: two.Out, Generation: 3,
 		Sentence: "the new system runs, but these units failed: bad.service", FailedUnits: []string{"bad.service"},
-		Health: []tfhosts.HealthResult{{Name: "demo", When: "after", OK: true, Tries: 1, Message: fleettest.DemoUnit + " is active"}},
+		RestartedUnits: []string{"bad.service", fleettest.DemoUnit},
+		Health:         []tfhosts.HealthResult{{Name: "demo", When: "after", OK: true, Tries: 1, Message: fleettest.DemoUnit + " is active"}},
 	}
 	if diff := cmp.Diff(want, first, cmpopts.IgnoreFields(tfhosts.Verdict{}, "Hint", "Log", "Unit", "Seconds", "BytesCopied", "BytesArrived", "Started", "Ended"),
 		cmpopts.IgnoreFields(tfhosts.HealthResult{}, "Seconds")); diff != "" {

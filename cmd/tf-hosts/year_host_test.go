@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	yearSeeds = flag.String("year.seeds", "13,28", "the seeds of TestSlowYear")
+	yearSeeds = flag.String("year.seeds", "8,28", "the seeds of TestSlowYear")
 	yearSteps = flag.Int("year.steps", 8, "the steps for each seed of TestSlowYear")
 )
 
@@ -35,6 +35,8 @@ type yearStep struct {
 	who    string
 	how    string
 	killAt string
+	// atDesk adds an apply on the machine of the local node.
+	atDesk bool
 }
 
 // uniform draws one of some values. SampledFrom prefers the first ones.
@@ -63,6 +65,10 @@ func drawYear(t *rapid.T) (y year) {
 		}
 		y.steps = append(y.steps, s)
 	}
+	y.shape.optional, y.shape.local = flip(), flip()
+	for i := range y.steps {
+		y.steps[i].atDesk = y.shape.local && uniform(t, false, false, false, true)
+	}
 	return y
 }
 
@@ -73,6 +79,7 @@ func drawYear(t *rapid.T) (y year) {
 //  3. With --skip-unreachable, a dead host keeps no other host from its change.
 //  4. A bad version reaches only one batch.
 //  5. --on changes no machine and no other host.
+//  6. Without that flag, neither does an optional host that is off, nor a local one that is elsewhere. Each gets its system later.
 //
 // It allows two detours. After a kill, the same person runs the command again, with --reclaim-own-lock. And while the removal of a
 // machine is pending, --on may be refused for a host of the circuit, because OpenTofu cannot leave that removal out of its plan.
@@ -107,7 +114,8 @@ func (e *estate) takeStep(i int, s yearStep) {
 	}
 	e.t.Logf("step %d: %s; %s applies: %s (kill at %s); dead: %v", i, strings.Join(happened, ", "), s.who, s.how, s.killAt, tfhosts.SortedNames(e.dead))
 	who, skip := e.with("BOOTSTRAP_STATE_DIR="+filepath.Join(e.dir, "work", s.who)), []string(nil)
-	if len(e.dead) > 0 {
+	isMissed := slices.ContainsFunc(tfhosts.SortedNames(e.dead), func(name string) bool { return !e.isOptional(name) })
+	if isMissed {
 		skip = []string{"--skip-unreachable"}
 	}
 	args := slices.Concat([]string{"apply", allowMachines}, skip)
@@ -135,8 +143,8 @@ func (e *estate) takeStep(i int, s yearStep) {
 		}
 		e.release(e.next())
 		res = who.tfHosts(slices.Concat([]string{"apply", allowMachines}, skip)...)
-	case len(e.dead) > 0 && res.code == 0:
-		e.t.Fatalf("exit 0, although %v do not answer\n%s", e.dead, res.stderr)
+	case len(e.dead) > 0 && isMissed == (res.code == 0):
+		e.t.Fatalf("exit %d while %v do not answer\n%s", res.code, e.dead, res.stderr)
 	}
 	if len(e.dead) > 0 {
 		e.wantDone(res, alive...)
@@ -150,6 +158,9 @@ func (e *estate) takeStep(i int, s yearStep) {
 	}
 	if res.code != 0 {
 		e.t.Fatalf("exit %d\n%s", res.code, res.stderr)
+	}
+	if s.atDesk {
+		e.applyAtTheDesk()
 	}
 	e.wantConverged(res)
 }

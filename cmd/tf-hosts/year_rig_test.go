@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"maps"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
 // estate is a project with all features: machines, nodes with keys, and hosts of a circuit. It knows what the user has asked for, and
@@ -24,10 +26,12 @@ type estate struct {
 	// outgoing has the machines whose replacement was asked for.
 	outgoing map[string]*fleettest.Host
 	changes  int
+	// desk is the host of the local node "desk", which has no address and is not a machine of the graph. It is nil without shape.local.
+	desk *fleettest.Host
 }
 
-// shape is what stays the same in a project.
-type shape struct{ batches, waves, keys, fixedAddresses, keysInGraph bool }
+// shape is what stays the same in a project. With optional, all nodes but the first may be off.
+type shape struct{ batches, waves, keys, fixedAddresses, keysInGraph, optional, local bool }
 
 // badVersion is written to the hosts of the circuit, and then fails a step.
 const badVersion = "bad"
@@ -46,10 +50,41 @@ func newEstate(t *testing.T, s shape, names ...string) *estate {
 	if s.waves {
 		e.runner["waves"] = [][]string{{names[0]}}
 	}
+	if s.local {
+		e.desk = fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "desk"}}}).Hosts[0]
+		e.system("desk", fleettest.ClosureSpec{})
+		e.nodes["desk"]["local"] = true
+	}
 	return e
 }
 
 func isNode(name string) bool { return strings.HasPrefix(name, "n") }
+
+func (e *estate) isOptional(name string) bool {
+	return e.shape.optional && isNode(name) && name != "n1"
+}
+
+// applyAtTheDesk gives the desk a new system, and deploys it from a checkout on that machine.
+func (e *estate) applyAtTheDesk() {
+	e.t.Helper()
+	e.system("desk", fleettest.ClosureSpec{Version: e.next()})
+	cmd, stdout, stderr := e.command("apply", "desk")
+	tofu := tofutest.Engine(e.t).Path
+	paths := []string{cmd.Path, tofu}
+	for _, name := range []string{"tf-hosts.json", "machines.json", "password", "systems", "infra"} {
+		paths = append(paths, filepath.Join(e.dir, name))
+	}
+	if err := e.desk.CopyIn(e.t.Context(), paths...); err != nil {
+		e.t.Fatal(err)
+	}
+	argv := slices.Concat(e.desk.Inside(e.dir), []string{"env", "-i", "PATH=/usr/bin:/usr/sbin", "HOME=/root", asMain + "=1", "TF_HOSTS_TOFU=" + tofu}, cmd.Args)
+	cmd = exec.Command(argv[0], argv[1:]...)
+	cmd.Stdout, cmd.Stderr = stdout, stderr
+	res := e.wantOnly("desk", func() result { return e.finish(cmd, stdout, stderr) })
+	if version, err := e.desk.ReadFile(e.t.Context(), "/run/demo/version"); res.code != 0 || err != nil || strings.TrimSpace(version) != fmt.Sprint(e.changes) {
+		e.t.Fatalf("exit %d, and the desk runs %q, %v\n%s", res.code, version, err, res.stderr)
+	}
+}
 
 func (e *estate) names() []string { return tfhosts.SortedNames(e.machines) }
 
@@ -66,6 +101,9 @@ func (e *estate) addHost(name string) {
 		m.image, e.machines[name] = "debian", &m
 	} else if e.systems[name] = e.add(name, m); e.shape.keys {
 		e.nodes[name]["keys"] = map[string]any{"token": map[string]any{"file": filepath.Join(e.dir, "token"), "path": "/var/lib/token"}}
+	}
+	if e.isOptional(name) {
+		e.nodes[name]["optional"] = true
 	}
 	e.write()
 }

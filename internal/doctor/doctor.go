@@ -47,6 +47,8 @@ type Config struct {
 	Setup *tfhosts.Setup
 	// SetupErr is why there is no Setup.
 	SetupErr error
+	// On has the selectors of the nodes to check. The default is all nodes.
+	On []string
 	// StateDir is BOOTSTRAP_STATE_DIR.
 	StateDir string
 	// SelfBackend is BOOTSTRAP_SELF_BACKEND=1.
@@ -91,6 +93,9 @@ func Run(ctx context.Context, cfg Config) []Result {
 		})
 	}
 	names := tfhosts.SortedNames(r.links)
+	if cfg.Setup != nil && len(cfg.On) > 0 {
+		names = tfhosts.Matching(cfg.Setup.Nodes, cfg.On)
+	}
 	tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i]) })
 	wg.Wait()
 	r.hangUp()

@@ -223,7 +223,7 @@ func TestKey(t *testing.T) {
 			if _, ok := got["node a ssh"]; ok != tt.dialled {
 				t.Errorf("node a ssh = %+v, dialled %v, want %v", got["node a ssh"], ok, tt.dialled)
 			}
-			want{Warn, "", "tf-hosts host-keys a"}.check(t, got, "node a pin")
+			want{Warn, "", "tf-hosts init a"}.check(t, got, "node a pin")
 		})
 	}
 }

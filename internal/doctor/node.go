@@ -66,20 +66,20 @@ func (r *run) hangUp() {
 type node struct {
 	subject
 	name     string
-	config   tfhosts.Node
+	host     host.Config
 	installs bool
 }
 
 // ssh returns a command line that the user can paste.
-func (n node) ssh(command string) string { return host.SSH(n.config, command) }
+func (n node) ssh(command string) string { return n.host.SSH(command) }
 
 // sshRoot is ssh for a command that needs root.
-func (n node) sshRoot(command string) string { return host.SSHRoot(n.config, command) }
+func (n node) sshRoot(command string) string { return n.host.SSHRoot(command) }
 
 func (r *run) checkNode(ctx context.Context, name string) {
 	s := r.links[name].node
 	entry, err := s.Entry()
-	n := node{subject{run: r, prefix: "node " + name + " "}, name, entry, s.Settings.Install != nil}
+	n := node{subject{run: r, prefix: "node " + name + " "}, name, host.Config{Node: entry, Settings: s.Settings}, s.Settings.Install != nil}
 	if s.AwaitsMachine() {
 		n.add("ssh", Warn, tfhosts.ErrNoMachine.Error(), r.text(tfhosts.Advise("create it", tfhosts.Cmd("apply"))))
 		return
@@ -93,12 +93,16 @@ func (r *run) checkNode(ctx context.Context, name string) {
 		n.add("ssh", Fail, err.Error(), "correct ssh_opts in the setup file")
 		return
 	}
+	if target.Local || tfhosts.IsNoAddress(target.Host) {
+		n.checkLocal(ctx)
+		return
+	}
 	settings, err := r.Pool.Resolve(ctx, target)
 	if err != nil {
 		n.add("ssh", Fail, err.Error(), "correct ssh_opts in the setup file, or the OpenSSH configuration")
 		return
 	}
-	n.config.Username = settings.User // for hints, if ssh has chosen it
+	n.host.Node.Username = settings.User // for hints, if ssh has chosen it
 	n.checkPin()
 	start := time.Now()
 	if !n.checkKey(ctx, target, settings) {
@@ -116,6 +120,10 @@ func (r *run) checkNode(ctx context.Context, name string) {
 		}
 	}
 	if err != nil {
+		n.unused = errors.Is(err, remote.ErrUnreachable) && r.Setup.MayBeOff(name, r.On)
+		if n.unused {
+			err = fmt.Errorf("it is optional, and does not answer: %w", err)
+		}
 		n.add("ssh", Fail, err.Error(), n.connectHint(err))
 		return
 	}
@@ -126,13 +134,28 @@ func (r *run) checkNode(ctx context.Context, name string) {
 	n.checkHost(ctx, conn, settings.User)
 }
 
+// checkLocal checks a node that is deployed without SSH, if this is its machine.
+func (n node) checkLocal(ctx context.Context) {
+	conn, err := n.connect(ctx, n.name)
+	switch {
+	case err != nil && n.Setup.MayBeOff(n.name, n.On):
+		n.add("local", OK, tfhosts.ErrElsewhere.Error(), "")
+	case err != nil:
+		n.add("local", Fail, err.Error(), "run tf-hosts on that machine, whose host name must be the name of the node")
+	default:
+		n.add("local", OK, "this is its machine", "")
+		n.host.Node.Username = conn.Settings().User
+		n.checkHost(ctx, conn, conn.Settings().User)
+	}
+}
+
 func (n node) checkPin() {
-	if n.config.HostKey != "" {
+	if n.host.Node.HostKey != "" {
 		n.add("pin", OK, "the host key is pinned", "")
 		return
 	}
 	n.add("pin", Warn, "no host key is pinned, so the key of the first connection is trusted",
-		"set host_key in the setup file to the content of /etc/ssh/ssh_host_ed25519_key.pub on the host; to compare: "+n.hostKeys())
+		"to pin it: "+n.hostKeys())
 }
 
 // checkKey checks the keys for the login, and reports whether there is one.
@@ -184,8 +207,8 @@ func (n node) checkKey(ctx context.Context, t remote.Target, s remote.Settings) 
 	return true
 }
 
-// hostKeys returns the command that prints the host key of the node.
-func (n node) hostKeys() string { return n.text(tfhosts.Advise("", tfhosts.Cmd("host-keys", n.name))) }
+// hostKeys returns the command that pins the host key of the node, or shows it if it has changed.
+func (n node) hostKeys() string { return n.text(tfhosts.Advise("", tfhosts.Cmd("init", n.name))) }
 
 func (n node) connectHint(err error) string {
 	var key *remote.HostKeyError
@@ -198,10 +221,10 @@ func (n node) connectHint(err error) string {
 		return "correct ssh_opts in the setup file, or the OpenSSH configuration"
 	case errors.Is(err, remote.ErrAuth):
 		argv := []string{"ssh-copy-id"}
-		if n.config.KeyFile != "" {
-			argv = append(argv, "-i", n.config.KeyFile+".pub")
+		if n.host.Node.KeyFile != "" {
+			argv = append(argv, "-i", n.host.Node.KeyFile+".pub")
 		}
-		return "add the key to the host: " + shellescape.QuoteCommand(append(argv, n.config.Destination())) + "; to see why it is refused: " + n.ssh("true")
+		return "add the key to the host: " + shellescape.QuoteCommand(append(argv, n.host.Node.Destination())) + "; to see why it is refused: " + n.ssh("true")
 	}
 	return "try to log in: " + n.ssh("true")
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -52,6 +53,18 @@ func (h *Host) ExecInput(ctx context.Context, stdin string, argv ...string) (str
 		return out, fmt.Errorf("host %q: %w", h.Name, err)
 	}
 	return out, nil
+}
+
+// CopyIn copies files or directories of this machine to the same paths in a container.
+func (h *Host) CopyIn(ctx context.Context, paths ...string) error {
+	_, err := command(ctx, slices.Concat([]string{"cp", "-rL", "--parents", "-t", fmt.Sprintf("/proc/%d/root", h.initPID())}, paths)...)
+	return err
+}
+
+// Inside returns the words that run a command as root in a container, in a directory. It keeps the network of this machine, so that
+// it reaches the servers of a test on loopback.
+func (h *Host) Inside(dir string) []string {
+	return []string{"nsenter", "--target", strconv.Itoa(h.initPID()), "--mount", "--uts", "--ipc", "--pid", "--root", "--wd", "--", "env", "-C", dir}
 }
 
 // ReadFile reads a file of the host. A link to an absolute path is followed

@@ -24,6 +24,9 @@ func (p Path) Package() (name, version string) {
 	if _, rest, ok := strings.Cut(name, "-"); ok {
 		name = rest
 	}
+	if strings.HasPrefix(name, "unit-") || strings.HasPrefix(name, "etc-") { // NixOS makes these, as in "etc-sysctl.d-60-nixos.conf"
+		return name, ""
+	}
 	for i := range len(name) - 1 {
 		if name[i] != '-' || isLetter(name[i+1]) {
 			continue

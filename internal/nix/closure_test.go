@@ -118,7 +118,7 @@ func TestDiff(t *testing.T) {
 		"rebuilt, and grown": {
 			before: []Path{p(1, "a-1.0", 5), p(2, "b", 5), p(3, "c", 9000)},
 			after:  []Path{p(4, "a-1.0", 6), p(5, "b", 8197), p(3, "c", 9000)},
-			want:   tfhosts.Diff{OldSize: 9010, NewSize: 17203, SizeDelta: 8193, Rebuilt: 1, Changed: []change{{Name: "b", SizeDelta: 8192}}},
+			want:   tfhosts.Diff{OldSize: 9010, NewSize: 17203, SizeDelta: 8193, Rebuilt: 1, Changed: []change{{Name: "b", SizeDelta: 8192}}, Files: []string{"b"}},
 		},
 		"a changed setting": {
 			before: []Path{p(1, "etc", 0), p(2, "etc-hosts", 0), p(3, "unit-web.service", 0), p(4, "unit-script-web-start", 0), p(5, "nginx.conf", 0)},

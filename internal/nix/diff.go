@@ -38,11 +38,13 @@ func Diff(before, after []Path) tfhosts.Diff {
 			d.Changed = append(d.Changed, change)
 		case !maps.Equal(a.paths, b.paths):
 			d.Rebuilt++
-			if unit, isUnit := strings.CutPrefix(name, "unit-"); isUnit && !isGlue(name) {
-				units = append(units, unit)
-			} else if len(change.New) == 0 && !isGlue(name) {
-				d.Files = append(d.Files, strings.TrimPrefix(name, "etc-"))
-			}
+		}
+		if unit, isUnit := strings.CutPrefix(name, "unit-"); maps.Equal(a.paths, b.paths) || isGlue(name) {
+			continue
+		} else if isUnit {
+			units = append(units, unit)
+		} else if len(change.Old)+len(change.New) == 0 {
+			d.Files = append(d.Files, strings.TrimPrefix(name, "etc-"))
 		}
 	}
 	d.Files = append(units, d.Files...)

@@ -26,7 +26,7 @@ type flag struct {
 }
 
 var flags = []flag{
-	{"--show-trace", "", forClient},
+	{"--show-trace -t", "", forClient},
 	{"--print-build-logs -L", "", forClient},
 	{"--impure", "", forEvaluations},
 	{"--override-input", "INPUT URL", forFlakes},
@@ -45,7 +45,7 @@ var flags = []flag{
 	{"--override-flake", "FLAKE URL", forEvaluations},
 	{"--offline --no-net", "", forFlakes},
 	{"--refresh", "", forFlakes},
-	{"--no-registries", "", forFlakes},
+	{"--no-registries --no-use-registries", "", forFlakes},
 	{"--repair", "", forClient},
 	{"--log-format", "FORMAT", forClient},
 	{"--no-build-output -Q", "", forClient},

@@ -173,7 +173,7 @@ func (r *identification) evaluateOnce(ctx context.Context, systems []*evaluation
 	case err == nil:
 		return settled, res.peakKiB, nil
 	}
-	err = explainUntracked(r.dir, systems[0].attr.flake, err)
+	err = r.explainUntracked(ctx, r.dir, systems[0].attr.flake, err)
 	if !begun && !died(err) || ctx.Err() != nil { // this is not about one of the systems
 		failAll(systems[settled:], err)
 		settled = len(systems)

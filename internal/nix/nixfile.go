@@ -2,9 +2,11 @@ package nix
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 )
 
@@ -124,4 +126,40 @@ func oneDerivation(printed string) (string, error) {
 
 func notOne(printed string) error {
 	return fmt.Errorf("%w: it evaluates to %q instead of one derivation", ErrNotSystem, strings.TrimSpace(printed))
+}
+
+// systemsExpr returns the attribute path of each system in a file, by the system's name. The file may be one system, a set of
+// systems, or have nixosConfigurations, as with flake-compat.
+const systemsExpr = `{ path }:
+let
+  v = import (/. + path);
+  hasDefaults = builtins.all (x: x) (builtins.attrValues (builtins.functionArgs v));
+  top = if !builtins.isFunction v then v else if hasDefaults then v { } else { };
+  isSystem = x: (builtins.tryEval (x ? config && (x ? options || x ? config.system.build.toplevel))).value;
+  pathsIn = prefix: builtins.mapAttrs (name: _: prefix ++ [ name ]);
+in
+if !builtins.isAttrs top then { }
+else if isSystem top then { ${top.config.networking.hostName or "nixos"} = [ ]; }
+else if top ? nixosConfigurations then pathsIn [ "nixosConfigurations" ] top.nixosConfigurations
+else if top ? outputs.nixosConfigurations then pathsIn [ "outputs" "nixosConfigurations" ] top.outputs.nixosConfigurations
+else pathsIn [ ] (removeAttrs top (builtins.filter (name: !isSystem top.${name}) (builtins.attrNames top)))`
+
+// SystemsInFile returns the nixos_conf of each system in one of the SystemsFiles in dir, by the system's name.
+func (c *Client) SystemsInFile(ctx context.Context, dir, file string) (map[string]string, error) {
+	res, err := c.evaluate(ctx, dir, c.argv("nix-instantiate", "--eval", "--strict", "--json", "--read-write-mode", "-E", systemsExpr, "--argstr", "path", filepath.Join(dir, file)))
+	if err != nil {
+		return nil, err
+	}
+	var paths map[string][]string
+	if err := json.Unmarshal([]byte(res.stdout), &paths); err != nil {
+		return nil, fmt.Errorf("reading the systems of %q: %w", file, err)
+	}
+	confs := map[string]string{}
+	for name, path := range paths {
+		if confs[name] = file; len(path) > 0 {
+			path[len(path)-1] = quoteAttribute(name)
+			confs[name] += "#" + strings.Join(path, ".")
+		}
+	}
+	return confs, nil
 }

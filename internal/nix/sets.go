@@ -24,7 +24,7 @@ var setsExpr string
 
 // setKind is a way to define several systems.
 type setKind struct {
-	// attribute has the systems, and is in output. Both are empty for a hive in a file.
+	// attribute has the systems, and is in output. Both are empty for a file.
 	attribute, output string
 	// reader is its function in sets.nix.
 	reader string
@@ -39,7 +39,8 @@ var (
 		{"colmena", "colmena", "colmena", true},
 		{"deploy.nodes", "deploy", "deploy-rs", false},
 	}
-	hiveFile = setKind{reader: "colmena", raw: true}
+	hiveFile    = setKind{reader: "colmena", raw: true}
+	systemsFile = setKind{reader: "nixos"}
 )
 
 // flakeAttr is a member of a set of systems, such as ".#nixosConfigurations.web" or "hive.nix#web".
@@ -52,31 +53,52 @@ type flakeAttr struct {
 
 func parseFlakeAttr(conf string) (flakeAttr, error) {
 	source, attr, _ := strings.Cut(conf, "#")
+	if isNixFile(source) && attr != "" {
+		if node, isHive := strings.CutPrefix(attr, inHive); isHive && isSystemsFile(source) {
+			return flakeAttr{file: source, setKind: hiveFile, name: attrPath(node)}, nil
+		}
+		if isSystemsFile(source) || strings.HasPrefix(attr, "nixosConfigurations.") {
+			return flakeAttr{file: source, setKind: systemsFile, name: attrPath(attr)}, nil
+		}
+		return flakeAttr{file: source, setKind: hiveFile, name: attrPath(attr)}, nil
+	}
 	for _, kind := range setKinds {
 		if name, ok := strings.CutPrefix(attr, kind.attribute+"."); ok && name != "" && source != "" {
 			return flakeAttr{flake: source, setKind: kind, name: attrPath(name)}, nil
 		}
 	}
-	if isHiveFile(source) && attr != "" {
-		return flakeAttr{file: source, setKind: hiveFile, name: attrPath(attr)}, nil
-	}
 	return flakeAttr{}, fmt.Errorf("%w: it must have the form FLAKE#nixosConfigurations.NAME, FLAKE#colmenaHive.nodes.NAME, "+
-		"FLAKE#colmena.NAME, FLAKE#deploy.nodes.NAME or hive.nix#NAME", ErrNotSystem)
+		"FLAKE#colmena.NAME, FLAKE#deploy.nodes.NAME, hive.nix#NAME or default.nix#ATTRIBUTE", ErrNotSystem)
 }
 
-func isHiveFile(source string) bool {
+func isNixFile(source string) bool {
 	return strings.HasSuffix(source, ".nix") && !strings.ContainsAny(source, "#:") && filepath.Base(source) != "flake.nix"
 }
 
+// SystemsFiles are the files in which nixos-rebuild looks for systems if there is no flake, in its order.
+func SystemsFiles() []string { return []string{"system.nix", "default.nix"} }
+
+// isSystemsFile reports whether an attribute of a file is a system. In other files, it is the name of a node of a hive.
+func isSystemsFile(source string) bool { return slices.Contains(SystemsFiles(), filepath.Base(source)) }
+
+// inHive comes before the name of a node if its hive is in one of the SystemsFiles.
+const inHive = "colmena."
+
 var plainAttribute = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_'-]*$`)
+
+func quoteAttribute(name string) string {
+	if plainAttribute.MatchString(name) {
+		return name
+	}
+	return `"` + name + `"`
+}
 
 // NodeConf returns the nixos_conf of a member of a set, such as ".#colmenaHive", ".#deploy.nodes" or "hive.nix".
 func NodeConf(set, name string) string {
-	if !plainAttribute.MatchString(name) {
-		name = `"` + name + `"`
-	}
-	switch {
-	case isHiveFile(set):
+	switch name = quoteAttribute(name); {
+	case isNixFile(set) && isSystemsFile(set):
+		return set + "#" + inHive + name
+	case isNixFile(set):
 		return set + "#" + name
 	case strings.HasSuffix(set, "#colmenaHive"), strings.HasSuffix(set, "#deploy"):
 		set += ".nodes"
@@ -102,6 +124,9 @@ func (c *Client) setArgv(ctx context.Context, dir string, a flakeAttr, format, b
 			return nil, err
 		}
 		source = []string{"--impure", "--expr", "import (/. + builtins.head " + nixList([]string{path}) + ")"}
+		if !a.raw { // as with nix-build, its arguments have their defaults
+			source[2] = "let v = " + source[2] + "; in if builtins.isFunction v then v { } else v"
+		}
 	}
 	if a.raw {
 		evaluator, err := c.colmenaEvaluator(ctx)
@@ -143,7 +168,7 @@ func (c *Client) Attributes(ctx context.Context, dir, output string) (names []st
 	if failed, ok := errors.AsType[*commandError](err); ok && strings.Contains(failed.stderr, "' does not provide attribute '") {
 		return nil, nil
 	} else if err != nil {
-		return nil, explainUntracked(dir, ".", err)
+		return nil, c.explainUntracked(ctx, dir, ".", err)
 	}
 	return names, json.Unmarshal([]byte(res.stdout), &names)
 }

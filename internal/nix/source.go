@@ -1,13 +1,11 @@
 package nix
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"net/url"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -170,51 +168,4 @@ func unlockedInputs(dir string, argv []string, stderr string) error {
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("lock the inputs, and commit flake.lock", tfhosts.Shell("nix flake lock "+shellescape.Quote(dir))),
 		fmt.Errorf("%w: it does not lock %s", ErrUnlocked, strings.Join(names, ", ")))
-}
-
-// flakeSettings returns the accepted nixConfig of the flakes of this run as options. A build gets a derivation and not
-// the flake, so Nix does not apply them by itself.
-func (c *Client) flakeSettings(ctx context.Context) (options []string, err error) {
-	for _, value := range c.sources.Range {
-		f := value.(*flakeSource)
-		f = c.loadFlake(ctx, f.dir, f.ref)
-		root := storeRoot.FindString(f.Path)
-		if _, err := os.Stat(root); err != nil { // with lazy trees, there is no copy
-			root = f.Resolved.local()
-		}
-		file := filepath.Join(root, f.Resolved.Dir, "flake.nix")
-		// The flake of a saved plan may be broken or gone by now.
-		if text, err := os.ReadFile(file); root == "" || err != nil || !strings.Contains(string(text), "nixConfig") {
-			continue
-		}
-		out, err := c.run(ctx, "nix-instantiate", "--eval", "--strict", "--json", "--argstr", "file", file, "-E", nixConfigExpr)
-		var config map[string]string
-		if err == nil {
-			err = json.Unmarshal([]byte(out), &config)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("reading the nixConfig of %q: %w", file, err)
-		}
-		for _, name := range tfhosts.SortedNames(config) {
-			if c.accepts(ctx, name, config[name]) {
-				options = append(options, "--option", name, config[name])
-			}
-		}
-	}
-	return options, nil
-}
-
-// nixConfigExpr returns the nixConfig of a flake, with the values that Nix makes of them.
-const nixConfigExpr = `{ file }:
-builtins.mapAttrs (_: v: if builtins.isBool v then builtins.toJSON v else toString v) ((import (/. + file)).nixConfig or { })`
-
-// accepts reports whether the user has accepted a setting of a flake: all of them, or this one when Nix asked.
-func (c *Client) accepts(ctx context.Context, name, value string) bool {
-	if c.settings(ctx); c.acceptsFlakeConfig {
-		return true
-	}
-	var answers map[string]map[string]bool
-	data := cmp.Or(os.Getenv("XDG_DATA_HOME"), filepath.Join(os.Getenv("HOME"), ".local/share"))
-	text, err := os.ReadFile(filepath.Join(cmp.Or(os.Getenv("NIX_DATA_HOME"), filepath.Join(data, "nix")), "trusted-settings.json"))
-	return err == nil && json.Unmarshal(text, &answers) == nil && answers[name][value]
 }

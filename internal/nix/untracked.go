@@ -1,6 +1,7 @@
 package nix
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -21,59 +22,126 @@ import (
 // untracked finds the file that is missing in Nix's copy of a flake. Nix 2.28 and newer mention Git.
 var untracked = regexp.MustCompile(`'/nix/store/[0-9a-z]{32}-source/([^']+)'|Path '([^']+)' in the repository .* is not tracked by Git`)
 
-// explainUntracked adds a hint to an error about a file that exists, but that Git does not track.
-func explainUntracked(dir, flake string, err error) error {
+// explainUntracked adds the reason and the way out to an error about a file that exists, but is not in Nix's copy of the flake.
+func (c *Client) explainUntracked(ctx context.Context, dir, flake string, err error) error {
 	failed, ok := errors.AsType[*commandError](err)
 	if !ok {
 		return err
 	}
 	message, _ := parseError(failed.stderr)
 	missing := untracked.FindStringSubmatch(strings.Join(slices.DeleteFunc(message, func(line string) bool { return strings.HasPrefix(line, "       at ") }), "\n"))
+	flake, _, _ = strings.Cut(flake, "?")
 	if missing == nil || flake == "" || strings.Contains(flake, ":") {
 		return err
 	}
-	file := missing[1] + missing[2]
 	if !filepath.IsAbs(flake) {
 		flake = filepath.Join(dir, flake)
 	}
-	for top := flake; ; top = filepath.Dir(top) {
-		if _, gitErr := os.Lstat(filepath.Join(top, ".git")); gitErr == nil {
-			if _, fileErr := os.Lstat(filepath.Join(top, file)); fileErr == nil {
-				return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Shell(fmt.Sprintf("git -C %s add -N %s", shellescape.Quote(top), shellescape.Quote(file)))),
-					fmt.Errorf("git does not track %s, and a flake contains only tracked files (%w)", file, err))
-			}
-			return err
-		}
-		if top == filepath.Dir(top) {
-			return err
-		}
+	top, file := repositoryOf(flake), missing[1]+missing[2]
+	if top == "" || isMissing(filepath.Join(top, file)) {
+		return err
 	}
+	reason, hint := c.whyLeftOut(ctx, top, file)
+	if reason == "" {
+		return err
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("%s (%w)", reason, err))
 }
 
-// warnUntracked warns once about new Nix files beside files that Git tracks. Nix leaves them out, and a
-// flake that imports all files of a directory does not notice. Without Git or a repository, there is
-// nothing to warn about.
+// repositoryOf returns the top of the innermost Git repository that has a path, or "".
+func repositoryOf(path string) string {
+	for ; isMissing(filepath.Join(path, ".git")); path = filepath.Dir(path) {
+		if path == filepath.Dir(path) {
+			return ""
+		}
+	}
+	return path
+}
+
+// git returns a command of Git for a hint.
+func git(dir string, args ...string) tfhosts.Command {
+	return tfhosts.Shell(shellescape.QuoteCommand(slices.Concat([]string{"git", "-C", dir}, args)))
+}
+
+// whyLeftOut returns why Nix does not copy a file of the repository at top, or "" if it does not know.
+func (c *Client) whyLeftOut(ctx context.Context, top, file string) (reason string, _ tfhosts.Hint) {
+	ask := func(dir string, args ...string) string { // a failure means no
+		res, _ := c.runIn(ctx, dir, append([]string{"git"}, args...), nil)
+		return res.stdout
+	}
+	inner := repositoryOf(filepath.Join(top, file))
+	nested, _ := filepath.Rel(top, inner) // both are absolute
+	own, _ := filepath.Rel(inner, filepath.Join(top, file))
+	isTracked := ask(inner, "ls-files", "--", own) != ""
+	switch {
+	case inner != top && !strings.HasPrefix(ask(top, "ls-files", "--stage", "--", nested), "160000 "):
+		return fmt.Sprintf("%s is in %s, which is another Git repository", file, nested),
+			tfhosts.Say("make it an input of the flake, or remove its .git and add its files to this repository")
+	case inner != top && isTracked:
+		return fmt.Sprintf("%s is in the submodule %s, and a flake contains submodules only on request", file, nested),
+			tfhosts.Say(`in the setup file, write ".?submodules=1#" in place of ".#"; with Nix 2.27 or newer, you can add "inputs.self.submodules = true;" to flake.nix instead`)
+	case !isTracked && ask(inner, "check-ignore", "--", own) != "":
+		return fmt.Sprintf("git ignores %s, and a flake contains only tracked files", file),
+			tfhosts.Advise("unless it has a secret, which everybody could read in the Nix store", git(inner, "add", "-N", "-f", own))
+	case !isTracked:
+		return fmt.Sprintf("git does not track %s, and a flake contains only tracked files", file), tfhosts.Advise("", git(inner, "add", "-N", own))
+	}
+	for path := file; path != "."; path = filepath.Dir(path) {
+		if strings.HasSuffix(ask(top, "check-attr", "export-ignore", "--", path), ": set\n") {
+			return fmt.Sprintf("%s has the attribute export-ignore, for which some versions of Nix leave it out", path), tfhosts.Say("remove that attribute from .gitattributes")
+		}
+	}
+	return "", nil
+}
+
+// warnUntracked warns once about files that Nix sees differently than the user, although the evaluation may succeed. Without Git or
+// a repository, there is nothing to warn about.
 func (r *identification) warnUntracked(ctx context.Context, flake string) {
 	if _, done := r.warned.LoadOrStore("untracked files of "+flake, true); done || strings.Contains(flake, ":") {
 		return
 	}
-	if !filepath.IsAbs(flake) {
-		flake = filepath.Join(r.dir, flake)
+	dir, _, _ := strings.Cut(flake, "?")
+	if !filepath.IsAbs(dir) {
+		dir = filepath.Join(r.dir, dir)
 	}
 	// With --directory, Git does not list the files of a directory in which it tracks nothing.
-	res, err := r.runIn(ctx, flake, []string{"git", "ls-files", "-z", "--others", "--exclude-standard", "--directory"}, nil)
+	res, err := r.runIn(ctx, dir, []string{"git", "ls-files", "-z", "-v", "--cached", "--others", "--exclude-standard", "--directory"}, nil)
 	if err != nil {
 		return
 	}
-	var quoted []string
-	for file := range strings.SplitSeq(res.stdout, "\x00") {
-		if strings.HasSuffix(file, ".nix") {
-			quoted = append(quoted, shellescape.Quote(file))
+	var added, hidden []string
+	for entry := range strings.SplitSeq(res.stdout, "\x00") {
+		switch tag, file, _ := strings.Cut(entry, " "); {
+		case tag == "?" && strings.HasSuffix(file, ".nix"):
+			added = append(added, file)
+		case tag == "h", tag == "s", tag == "S":
+			hidden = append(hidden, file)
 		}
 	}
-	if len(quoted) == 0 {
-		return
+	if len(added) > 0 { // a flake that imports all files of a directory does not notice
+		text := fmt.Sprintf("git does not track %s, so Nix ignores %s", english.Plural(len(added), "new Nix file", ""), english.PluralWord(len(added), "it", "them"))
+		r.cfg.Events.Warn("identify", text, tfhosts.Advise("to fix this", git(dir, append([]string{"add", "-N"}, added...)...))...)
 	}
-	text := fmt.Sprintf("git does not track %s, so Nix ignores %s", english.Plural(len(quoted), "new Nix file", ""), english.PluralWord(len(quoted), "it", "them"))
-	r.cfg.Events.Warn("identify", text, tfhosts.Advise("to fix this", tfhosts.Shell("git -C "+shellescape.Quote(flake)+" add -N "+strings.Join(quoted, " ")))...)
+	source := r.loadFlake(ctx, r.dir, flake)
+	for _, file := range source.differing(dir, hidden) {
+		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix does not see your changes of %s, because git was told to overlook them", file),
+			tfhosts.Advise("to fix this", git(dir, "update-index", "--no-assume-unchanged", file)).Advise("and", git(dir, "update-index", "--no-skip-worktree", file))...)
+	}
+	if attributes, _ := os.ReadFile(filepath.Join(dir, ".gitattributes")); bytes.Contains(attributes, []byte("filter=")) {
+		res, _ := r.runIn(ctx, dir, []string{"git", "ls-files", "-z", "--", ".", ":(exclude,attr:!filter)", ":(exclude,attr:-filter)"}, nil)
+		if files := source.differing(dir, strings.Split(res.stdout, "\x00")); len(files) > 0 {
+			r.cfg.Events.Warn("identify", fmt.Sprintf("Nix sees %s as committed, without the Git filter such as LFS or git-crypt", tfhosts.SomeOf(files)),
+				tfhosts.Say(`to use the files of the work tree, write "path:.#" in place of ".#" in the setup file, which copies all files to the Nix store`)...)
+		}
+	}
+}
+
+// differing returns those of some files in the directory of a flake that have another content in Nix's copy.
+func (f *flakeSource) differing(dir string, files []string) []string {
+	copied := storeRoot.FindString(f.Path)
+	return slices.DeleteFunc(files, func(file string) bool {
+		ours, err := os.ReadFile(filepath.Join(dir, file))
+		theirs, missing := os.ReadFile(filepath.Join(copied, f.Resolved.Dir, file))
+		return copied == "" || err != nil || missing != nil || bytes.Equal(ours, theirs)
+	})
 }

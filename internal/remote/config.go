@@ -46,6 +46,8 @@ type Target struct {
 	// NewMachine accepts any host key, unless one is pinned or StrictHostKeyChecking is set, and remembers none. What
 	// known_hosts has for the host is about an earlier machine. See Conn.HostKey.
 	NewMachine bool
+	// Local means that the host is this machine. The connection then needs no sshd, and only Become counts of the settings.
+	Local bool
 	// Absent means that Host is a placeholder. Dial returns tfhosts.ErrNoMachine.
 	Absent bool
 	// Untrusted means that the user has not chosen this login, so it gets neither a typed password nor the agent.
@@ -60,7 +62,7 @@ func TargetOf(name string, n tfhosts.Node, settings tfhosts.NodeSettings) (Targe
 	}
 	return Target{
 		Name: name, Host: n.Host, User: n.Login(), KeyFile: n.KeyFile, HostKey: n.HostKey, Options: options,
-		Become: Become{Argv: settings.Become, PasswordFile: settings.BecomePasswordFile},
+		Local: settings.Local, Become: Become{Argv: settings.Become, PasswordFile: settings.BecomePasswordFile},
 	}, nil
 }
 

@@ -23,7 +23,7 @@ type Conn struct {
 	pool     *Pool
 	target   Target
 	settings Settings
-	client   *ssh.Client
+	client   *ssh.Client // nil for a local connection, like wire
 	wire     *wire
 	hostKey  string
 	jump     bool // it is shared by the hosts behind a jump host
@@ -42,14 +42,19 @@ type Conn struct {
 	cause  error
 }
 
-func newConn(p *Pool, r route, client *ssh.Client, w *wire, hostKey string) *Conn {
-	c := &Conn{
-		pool: p, target: r.target, settings: r.settings, client: client, wire: w, jump: r.jump, hostKey: hostKey,
-		deadAfter: p.cfg.DeadAfter, keepAlive: p.cfg.KeepAlive,
+func newConn(p *Pool, r route) *Conn {
+	return &Conn{
+		pool: p, target: r.target, settings: r.settings, jump: r.jump,
 		sessions: make(chan struct{}, p.cfg.MaxSessions),
 		root:     rootAccess{turn: make(chan struct{}, 1)},
 		ended:    make(chan struct{}),
 	}
+}
+
+func newSSHConn(p *Pool, r route, client *ssh.Client, w *wire, hostKey string) *Conn {
+	c := newConn(p, r)
+	c.client, c.wire, c.hostKey = client, w, hostKey
+	c.deadAfter, c.keepAlive = p.cfg.DeadAfter, p.cfg.KeepAlive
 	if s := r.settings; s.ServerAliveInterval > 0 {
 		c.keepAlive = s.ServerAliveInterval
 		c.deadAfter = s.ServerAliveInterval * time.Duration(s.ServerAliveCountMax)
@@ -67,7 +72,7 @@ func (c *Conn) Target() Target { return c.target }
 // Settings returns the settings of the connection.
 func (c *Conn) Settings() Settings { return c.settings }
 
-// HostKey returns the key that the host has shown, in the form of Target.HostKey.
+// HostKey returns the key that the host has shown, in the form of Target.HostKey. It is "" for a local connection.
 func (c *Conn) HostKey() string { return c.hostKey }
 
 // Done is closed when the connection has ended.
@@ -82,11 +87,17 @@ func (c *Conn) Err() error {
 }
 
 // Close ends the connection and waits for the work on it. Programs on the host may keep running.
-func (c *Conn) Close() error {
+func (c *Conn) Close() (err error) {
 	c.mu.Lock()
+	if c.target.Local && !c.closed {
+		c.cause = net.ErrClosed
+		close(c.ended)
+	}
 	c.closed = true
 	c.mu.Unlock()
-	err := c.wire.Close()
+	if !c.target.Local {
+		err = c.wire.Close()
+	}
 	c.wg.Wait()
 	c.pool.mu.Lock()
 	delete(c.pool.conns, c)
@@ -173,7 +184,11 @@ func (c *Conn) orLost(err error) error {
 // for "unix". It needs no session. The result has no deadlines. The error wraps ErrLost if
 // the connection has ended, and ErrForward if sshd does not allow the forward.
 func (c *Conn) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	nc, err := c.client.DialContext(ctx, network, addr)
+	dial := new(net.Dialer).DialContext
+	if !c.target.Local {
+		dial = c.client.DialContext
+	}
+	nc, err := dial(ctx, network, addr)
 	if err != nil {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)

@@ -23,8 +23,13 @@ import (
 // cause of ctx. If a host has refused the login or shown a changed key, the pool returns the
 // same error again without another connection, unless t.RetryRefused is set.
 func (p *Pool) Dial(ctx context.Context, t Target) (*Conn, error) {
-	if t.Absent {
+	switch {
+	case t.Absent:
 		return nil, fmt.Errorf("connecting to %q: %w", t.label(), tfhosts.ErrNoMachine)
+	case t.Local:
+		return p.openLocal(t)
+	case tfhosts.IsNoAddress(t.Host):
+		return nil, fmt.Errorf("connecting to %q: %w", t.label(), unreachable{tfhosts.ErrElsewhere})
 	}
 	s, err := p.resolve(ctx, t)
 	if err != nil {
@@ -32,7 +37,7 @@ func (p *Pool) Dial(ctx context.Context, t Target) (*Conn, error) {
 	}
 	c, err := p.connect(ctx, route{target: t, settings: s})
 	if err != nil {
-		return nil, fmt.Errorf("connecting to %q (%s): %w", t.label(), s.login(), err)
+		return nil, &DialError{Name: t.label(), Login: s.login(), Err: err}
 	}
 	return c, nil
 }
@@ -48,7 +53,12 @@ type route struct {
 
 func (s Settings) address() string { return net.JoinHostPort(s.HostName, strconv.Itoa(s.Port)) }
 
-func (s Settings) login() string { return s.User + "@" + s.address() }
+func (s Settings) login() string {
+	if s.HostName == "" {
+		return localLogin
+	}
+	return s.User + "@" + s.address()
+}
 
 // key is the same for two routes that lead to the same login by the same keys and hops.
 func (r route) key() string {
@@ -105,7 +115,7 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 		Auth: keys.methods(), AuthCallback: keys.noteMethods, HostKeyCallback: host.check, HostKeyAlgorithms: host.algorithms,
 	}, keys.close) // an agent may wait for a person
 	if err == nil {
-		return newConn(p, r, client, link, pinText(plainKey(host.shown))), nil
+		return newSSHConn(p, r, client, link, pinText(plainKey(host.shown))), nil
 	}
 	_ = link.Close()
 	var mismatch *ssh.AlgorithmNegotiationError
@@ -243,9 +253,9 @@ func (p *Pool) openOnce(ctx context.Context, s Settings, through *Conn) (net.Con
 	case ctx.Err() != nil:
 		return nil, context.Cause(ctx)
 	case errors.Is(err, context.DeadlineExceeded), os.IsTimeout(err):
-		return nil, fmt.Errorf("%w: %w within %v", ErrUnreachable, errNoAnswer, limit)
+		return nil, unreachable{fmt.Errorf("%w within %v", errNoAnswer, limit)}
 	}
-	return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
+	return nil, unreachable{err}
 }
 
 func (s Settings) dialTCP(ctx context.Context) (net.Conn, error) {

@@ -7,7 +7,7 @@
 //	res, err := conn.Run(ctx, remote.Command{Script: `test -e "$1"`, Args: []string{path}})
 //
 // To see how a connection is made, read dial.go; to see how a program is run on it, read
-// shell.go. The settings that a Target leaves open come from the user's OpenSSH
+// shell.go. local.go has the connection to this machine. The settings that a Target leaves open come from the user's OpenSSH
 // configuration, which "ssh -G" reads. The ssh program makes no connections.
 //
 // The package does not reconnect by itself, because only the caller knows which commands

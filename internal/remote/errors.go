@@ -3,7 +3,9 @@ package remote
 import (
 	"errors"
 	"fmt"
+	"net"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -31,6 +33,31 @@ var (
 	// ErrShell: the login does not lead to a POSIX shell (nologin, a forced command).
 	ErrShell = errors.New("no shell on the host")
 )
+
+// DialError is a login that has failed.
+type DialError struct {
+	// Name is that of the target, and Login is USER@HOST:PORT.
+	Name, Login string
+	Err         error
+}
+
+func (e *DialError) Error() string {
+	return fmt.Sprintf("connecting to %q (%s): %v", e.Name, e.Login, e.Err)
+}
+
+func (e *DialError) Unwrap() error { return e.Err }
+
+// unreachable is ErrUnreachable with only the text of its reason, such as "connection refused".
+type unreachable struct{ reason error }
+
+func (e unreachable) Error() string {
+	if errno, ok := errors.AsType[syscall.Errno](e.reason); ok && errors.As(e.reason, new(*net.OpError)) {
+		return errno.Error()
+	}
+	return e.reason.Error()
+}
+
+func (e unreachable) Unwrap() []error { return []error{ErrUnreachable, e.reason} }
 
 func timeoutError(limit time.Duration) error {
 	return fmt.Errorf("%w: it did not finish within %v", ErrTimeout, limit)

@@ -54,6 +54,9 @@ func (p *Person) known(login string) (password string, givenUp bool) {
 	if password, ok := p.passwords[login]; ok {
 		return password, password == ""
 	}
+	if login == localLogin {
+		return "", false
+	}
 	return p.first, p.first == "" && p.misses >= maxTries
 }
 
@@ -64,7 +67,7 @@ func (p *Person) remember(login, password string) {
 	if p.passwords[login] = password; password != "" {
 		p.misses = 0
 	}
-	if p.first == "" {
+	if p.first == "" && login != localLogin { // no host gets the password of this machine
 		p.first = password
 	}
 }

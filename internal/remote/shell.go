@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os/exec"
 	"strings"
 	"sync"
 	"time"
@@ -121,11 +122,23 @@ func (s *Stream) finish(cmd Command, stdout io.Writer) error {
 	return err
 }
 
+// session runs one program: an *ssh.Session, or a *process on this machine.
+type session interface {
+	StdinPipe() (io.WriteCloser, error)
+	StdoutPipe() (io.Reader, error)
+	Start(command string) error
+	Wait() error
+	Close() error
+}
+
+// loginShell is the program of every session.
+const loginShell = "/bin/sh"
+
 // Stream is a running program on the host. Read and Write are its stdout and stdin; they may
 // be called from two goroutines.
 type Stream struct {
 	conn    *Conn
-	session *ssh.Session
+	session session
 	stdin   io.WriteCloser
 	stdout  *bufio.Reader
 	stderr  *output
@@ -201,12 +214,9 @@ func (c *Conn) start(ctx, startCtx context.Context, line string, stdin []byte, s
 
 // open opens a session and starts a program in it.
 func (c *Conn) open(ctx context.Context, line string, stdin []byte, stderr *output, root *rootShell) (*Stream, error) {
-	session, err := c.openSession(ctx)
+	session, err := c.newSession(ctx, stderr, root)
 	if err != nil {
 		return nil, c.orLost(fmt.Errorf("opening a session: %w", err))
-	}
-	if c.settings.ForwardAgent != "" && (c.settings.alwaysForward || root != nil && root.password != nil) {
-		c.forwardAgent(session)
 	}
 	s := &Stream{conn: c, session: session, stderr: stderr, done: make(chan struct{})}
 	s.detach = context.AfterFunc(ctx, func() { _ = session.Close() })
@@ -222,7 +232,22 @@ func (c *Conn) open(ctx context.Context, line string, stdin []byte, stderr *outp
 	return s, nil
 }
 
-// openSession opens a session. sshd still counts a session that has just ended, and may allow fewer
+func (c *Conn) newSession(ctx context.Context, stderr io.Writer, root *rootShell) (session, error) {
+	if c.target.Local {
+		return c.newProcess(ctx, stderr)
+	}
+	session, err := c.openSession(ctx)
+	if err != nil {
+		return nil, err
+	}
+	session.Stderr = stderr
+	if c.settings.ForwardAgent != "" && (c.settings.alwaysForward || root != nil && root.password != nil) {
+		c.forwardAgent(session)
+	}
+	return session, nil
+}
+
+// openSession opens an SSH session. sshd still counts a session that has just ended, and may allow fewer
 // than we assume. So openSession tries again after a refusal, and fails only if sshd keeps refusing
 // while nothing else runs.
 func (c *Conn) openSession(ctx context.Context) (*ssh.Session, error) {
@@ -265,14 +290,13 @@ func (s *Stream) startProgram(line string, root *rootShell) error {
 		return s.conn.orLost(err)
 	}
 	s.stdout = bufio.NewReaderSize(stdout, 32<<10)
-	s.session.Stderr = s.stderr
 
 	kind := ErrShell
 	outer, inner := newToken(), newToken()
 	if root != nil && root.password != nil {
 		s.stderr.prompt, s.stderr.asked = []byte(inner.prompt()), s.givePassword(root.password)
 	}
-	if err := s.session.Start("/bin/sh"); err != nil {
+	if err := s.session.Start(loginShell); err != nil {
 		return s.conn.orLost(fmt.Errorf("%w: starting /bin/sh: %w", kind, err))
 	}
 	if root != nil {
@@ -331,15 +355,18 @@ func (s *Stream) waitForEnd(ctx context.Context) {
 func (s *Stream) exitCode() (int, error) {
 	err := s.session.Wait()
 	var exit *ssh.ExitError
+	var localExit *exec.ExitError
 	switch {
 	case err == nil:
 		return 0, nil
 	case errors.As(err, &exit):
 		return exit.ExitStatus(), nil
+	case errors.As(err, &localExit):
+		return exitCodeOf(localExit), nil
 	case errors.Is(err, errOutput):
 		return -1, err
 	case errors.As(err, new(*ssh.ExitMissingError)):
-		err = errors.New("the session ended without an exit code")
+		err = errNoExitCode
 	}
 	return -1, s.conn.orLost(fmt.Errorf("%w: %w", ErrLost, err))
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -34,6 +33,10 @@ type Draft struct {
 	Others map[string]*DraftNode
 	// Present are the systems that the setup file already has.
 	Present map[string]*DraftNode
+	// Omissions name what the flake has, but tf-hosts does not deploy.
+	Omissions []string
+	// Changes has the settings to set in entries of the file, by node and key.
+	Changes map[string]map[string]any
 	// HasMachines means that the setup has the setting "machines", so a node needs no address.
 	HasMachines bool
 	// disabled are the nodes of NodesFrom that must not be deployed.
@@ -46,6 +49,7 @@ type Draft struct {
 type DraftNode struct {
 	Enable    *bool    `json:"enable,omitempty"`
 	NixosConf string   `json:"nixos_conf,omitempty"`
+	Local     bool     `json:"local,omitempty"`
 	Host      string   `json:"host,omitempty"`
 	HostKey   string   `json:"host_key,omitempty"`
 	Username  string   `json:"username,omitempty"`
@@ -55,9 +59,17 @@ type DraftNode struct {
 	from *flakeNode // nil unless it is in nodes_from
 }
 
-// NeedsAddress reports whether neither the entry nor the flake has an address.
+// NeedsAddress reports whether the node is not local, and neither the entry nor the flake has an address.
 func (n *DraftNode) NeedsAddress() bool {
-	return n.Host == "" && (n.from == nil || n.from.ssh.Host == "")
+	return n.Host == "" && !n.Local && (n.from == nil || n.from.ssh.Host == "" && !n.from.local)
+}
+
+// Set sets a key in the entry that the file has for a node.
+func (d *Draft) Set(node, key string, value any) {
+	if d.Changes[node] == nil {
+		d.Changes[node] = map[string]any{}
+	}
+	d.Changes[node][key] = value
 }
 
 // NewDraft returns the draft for the flake or hive beside the setup file at o.Path. file is nil if that file does not
@@ -70,7 +82,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 		return nil, fmt.Errorf("finding setup %q: %w", o.Path, err)
 	}
 	client := o.Nix(doc.Runner.NixOptions)
-	d := &Draft{Nodes: map[string]*DraftNode{}, Others: map[string]*DraftNode{}, Present: map[string]*DraftNode{}}
+	d := &Draft{Nodes: map[string]*DraftNode{}, Others: map[string]*DraftNode{}, Present: map[string]*DraftNode{}, Changes: map[string]map[string]any{}}
 	d.HasMachines = doc.Machines != ""
 	l := loader{options: o, env: o.Env, setup: &tfhosts.Setup{Path: path, Dir: filepath.Dir(path)}}
 	if l.checker, err = newChecker(); err != nil {
@@ -79,15 +91,19 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	if err := l.machines(ctx, doc.Machines); err != nil {
 		return nil, err
 	}
-	systems, sets, err := findNodes(ctx, client, l.setup.Dir)
+	found, err := findNodes(ctx, client, l.setup.Dir)
 	if err != nil {
 		return nil, err
 	}
-	if len(doc.NodesFrom) == 0 {
-		doc.NodesFrom, d.NodesFrom = sets, sets
+	systems := tfhosts.SortedNames(found.systems)
+	if d.Omissions = found.omissions; len(doc.NodesFrom) == 0 {
+		doc.NodesFrom, d.NodesFrom = found.sets, found.sets
 	}
-	for name := range doc.Nodes {
+	for name, entry := range doc.Nodes {
 		d.Present[name] = &DraftNode{}
+		if entry.Local == nil && !entry.disabled() && isNamedAfter(name, o.Here) {
+			d.Set(name, "local", true)
+		}
 		l.options.Need.On = append(l.options.Need.On, "!"+name)
 	}
 	fromFlake, err := l.readFlake(ctx, doc)
@@ -98,7 +114,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	for _, name := range tfhosts.SortedNames(fromFlake) {
 		from := fromFlake[name]
 		d.renames = d.renames || strings.Contains(from.conf, "#deploy.") && !from.notNixOS && !slices.Contains(systems, name)
-		switch n := (&DraftNode{from: from}); {
+		switch n := (&DraftNode{from: from, Local: isNamedAfter(name, o.Here) && !from.local}); {
 		case d.Present[name] != nil:
 			if entry := doc.Nodes[name]; d.NodesFrom != nil && entry.NixosConf+entry.Host != "" {
 				o.Events.Warn("init", fmt.Sprintf("the setup file overrides what the flake says about %q", name), tfhosts.Say("to follow the flake, keep only host_key there")...)
@@ -123,13 +139,13 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 		o.Events.Warn("init", err.Error(), tfhosts.Say(`fix the node and run the same command again, or set its "enable" to false in the setup file`)...)
 	}
 	for _, name := range systems {
-		switch n := (&DraftNode{NixosConf: nix.NodeConf(systemsOutput, name)}); {
+		switch n := (&DraftNode{NixosConf: found.systems[name], Local: isNamedAfter(name, o.Here)}); {
 		case fromFlake[name] != nil, d.Present[name] != nil:
 		case !nameForm.MatchString(name):
 			o.Events.Warn("init", fmt.Sprintf("%q is left out, because tf-hosts does not support its name", name))
 		case file.deploys(n.NixosConf):
 			d.Present[name] = n
-		case len(doc.NodesFrom) > 0:
+		case len(doc.NodesFrom) > 0 && !n.Local:
 			d.Others[name] = n
 		default:
 			d.Nodes[name] = n
@@ -138,28 +154,61 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	return d, nil
 }
 
-// findNodes returns the names in nixosConfigurations of the flake in dir, and the entries for nodes_from.
-func findNodes(ctx context.Context, client *nix.Client, dir string) (systems, sets []string, err error) {
-	outputs := []string{systemsOutput, ".#colmenaHive", ".#colmena", ".#deploy.nodes"}
-	names, errs := make([][]string, len(outputs)), make([]error, len(outputs))
-	if _, err := os.Stat(filepath.Join(dir, FlakeFile)); err == nil {
-		tfhosts.Each(len(outputs), len(outputs), func(i int) { names[i], errs[i] = client.Attributes(ctx, dir, outputs[i]) })
-	}
-	if len(names[1]) > 0 { // as in colmena, the newer output takes precedence
-		names[2], errs[2] = nil, nil
-	}
-	if err := cmp.Or(errs...); err != nil {
-		return nil, nil, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("evaluating the flake in %q: %w", dir, err))
-	}
-	if _, err := os.Stat(filepath.Join(dir, HiveFile)); err == nil && len(names[1])+len(names[2])+len(names[3]) == 0 {
-		sets = []string{HiveFile}
-	}
-	for i := 1; i < len(outputs); i++ {
-		if len(names[i]) > 0 {
-			sets = append(sets, outputs[i])
+// findings are what a directory has to deploy.
+type findings struct {
+	// systems has the nixos_conf of each system by its name, and sets the entries for nodes_from.
+	systems map[string]string
+	sets    []string
+	// omissions is Draft.Omissions.
+	omissions []string
+}
+
+// findNodes looks at the flake in dir, or else at its hive, or else at its other Nix files.
+func findNodes(ctx context.Context, client *nix.Client, dir string) (found findings, err error) {
+	if exists(filepath.Join(dir, FlakeFile)) {
+		if found, err = findInFlake(ctx, client, dir); err != nil {
+			return found, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("evaluating the flake in %q: %w", dir, err))
 		}
 	}
-	return names[0], sets, nil
+	if exists(filepath.Join(dir, HiveFile)) && len(found.sets) == 0 {
+		found.sets = []string{HiveFile}
+	}
+	for _, file := range nix.SystemsFiles() {
+		if exists(filepath.Join(dir, file)) && len(found.sets)+len(found.systems) == 0 && (file != "default.nix" || !exists(filepath.Join(dir, FlakeFile))) {
+			if found.systems, err = client.SystemsInFile(ctx, dir, file); err != nil {
+				return found, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("evaluating %q: %w", filepath.Join(dir, file), err))
+			}
+		}
+	}
+	return found, nil
+}
+
+func findInFlake(ctx context.Context, client *nix.Client, dir string) (found findings, _ error) {
+	const hive, oldHive, deploy, clan = ".#colmenaHive", ".#colmena", ".#deploy.nodes", ".#clanInternals"
+	notOurs := map[string]string{".#darwinConfigurations": "nix-darwin", ".#homeConfigurations": "home-manager", ".#systemConfigs": "system-manager"}
+	outputs := append([]string{systemsOutput, hive, oldHive, deploy, clan}, tfhosts.SortedNames(notOurs)...)
+	lists, failures := make([][]string, len(outputs)), make([]error, len(outputs))
+	tfhosts.Each(len(outputs), len(outputs), func(i int) { lists[i], failures[i] = client.Attributes(ctx, dir, outputs[i]) })
+	found.systems = map[string]string{}
+	for i, output := range outputs {
+		switch names := lists[i]; {
+		case output == oldHive && slices.Contains(found.sets, hive): // as in colmena, the newer output takes precedence
+		case failures[i] != nil && output != clan && notOurs[output] == "":
+			return found, failures[i]
+		case len(names) == 0:
+		case output == systemsOutput:
+			for _, name := range names {
+				found.systems[name] = nix.NodeConf(output, name)
+			}
+		case output == clan:
+			found.omissions = append(found.omissions, `tf-hosts does not upload the secrets of clan; before a deploy that needs new ones, run "clan vars upload"`)
+		case notOurs[output] != "":
+			found.omissions = append(found.omissions, fmt.Sprintf("tf-hosts does not deploy %s; keep your tool for %s", notOurs[output], tfhosts.SomeOf(names)))
+		default:
+			found.sets = append(found.sets, output)
+		}
+	}
+	return found, nil
 }
 
 func (n *DraftNode) setUser(user string) {
@@ -239,6 +288,7 @@ func (d *Draft) Select(pattern string) error {
 				d.disabled = append(d.disabled, name)
 			}
 			delete(d.Nodes, name)
+			delete(d.Changes, name)
 		} else if d.Present[name] == nil {
 			if _, err := d.Add(name); err != nil {
 				return err
@@ -271,7 +321,7 @@ func (d *Draft) Skipped() []string {
 func (d *Draft) Entries() map[string]*DraftNode {
 	entries := map[string]*DraftNode{}
 	for name, n := range d.Nodes {
-		if n.Host+n.HostKey != "" || d.HasMachines && n.NixosConf != "" {
+		if n.Host+n.HostKey != "" || n.Local || d.HasMachines && n.NixosConf != "" {
 			entries[name] = n
 		}
 	}
@@ -292,11 +342,12 @@ func (d *Draft) nodesFrom() any {
 	return d.NodesFrom
 }
 
-// Text returns a new setup file.
+// Text returns a new setup file. As with other tools, its apply also deploys a host that somebody has changed.
 func (d *Draft) Text() []byte {
 	return append(marshal(struct {
 		Version   int                   `json:"version"`
 		NodesFrom any                   `json:"nodes_from,omitempty"`
+		Runner    map[string]bool       `json:"runner"`
 		Nodes     map[string]*DraftNode `json:"nodes"`
-	}{1, d.nodesFrom(), d.Entries()}, "", "  "), '\n')
+	}{1, d.nodesFrom(), map[string]bool{"redeploy_drifted": true}, d.Entries()}, "", "  "), '\n')
 }

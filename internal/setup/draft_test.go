@@ -86,6 +86,9 @@ func TestDraft(t *testing.T) {
 			if file != nil {
 				text = file.With(d)
 			}
+			if file == nil {
+				c.after = `{"runner": {"redeploy_drifted": true}, ` + c.after[1:]
+			}
 			var got, want any
 			if err := json.Unmarshal(text, &got); err != nil || json.Unmarshal([]byte(c.after), &want) != nil || !cmp.Equal(got, want) {
 				t.Errorf("the setup file is %s, want %s", text, c.after)

@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
@@ -26,6 +27,9 @@ type File struct {
 	text   []byte
 	doc    document
 }
+
+// ErrReadOnly means that a setup file cannot be changed.
+var ErrReadOnly = errors.New("init cannot change it")
 
 // ReadFile reads a setup file that can be changed. It does not check the settings in it.
 func ReadFile(path string) (*File, error) {
@@ -45,11 +49,11 @@ func ReadFile(path string) (*File, error) {
 	switch {
 	case strings.HasPrefix(f.target, "/nix/store/"):
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "add the systems to the Nix file from which mkSetup creates the setup",
-			fmt.Errorf("%q is in the Nix store, so init cannot add systems to it", path))
+			fmt.Errorf("%q is in the Nix store, so %w", path, ErrReadOnly))
 	case err != nil:
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("reading setup %q: %w", path, tfhosts.WithoutPath(err)))
 	case f.mode&0o222 == 0:
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%q is read-only, so init cannot add systems to it", path))
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("%q is read-only, so %w", path, ErrReadOnly))
 	}
 	var found problems
 	if value, ok := parse("$", f.text, &found); ok {
@@ -89,6 +93,11 @@ func (f *File) With(d *Draft) []byte {
 	if from := d.nodesFrom(); from != nil {
 		text = insert(text, gjson.ParseBytes(text), 1, map[string]any{"nodes_from": from})
 	}
+	for _, name := range tfhosts.SortedNames(d.Changes) {
+		for _, key := range tfhosts.SortedNames(d.Changes[name]) {
+			text = set(text, "nodes."+gjson.Escape(name), key, d.Changes[name][key])
+		}
+	}
 	added := map[string]any{}
 	for name, n := range d.Entries() {
 		node := *n
@@ -104,6 +113,17 @@ func (f *File) With(d *Draft) []byte {
 		return insert(text, object, 2, added)
 	}
 	return insert(text, gjson.ParseBytes(text), 1, map[string]any{"nodes": added})
+}
+
+// set returns the text with a value for a key of a node's entry, which is at path.
+func set(text []byte, path, key string, value any) []byte {
+	if old := gjson.GetBytes(text, path+"."+key); old.Exists() {
+		return slices.Concat(text[:old.Index], marshal(value, "", ""), text[old.Index+len(old.Raw):])
+	}
+	if entry := gjson.GetBytes(text, path); entry.IsObject() {
+		return insert(text, entry, 3, map[string]any{key: value})
+	}
+	return text // Load reports an entry that is not an object
 }
 
 // Write replaces the file, unless somebody has changed it since it was read.

@@ -30,7 +30,7 @@ func Find(env Environment) (string, error) {
 		return "", fmt.Errorf("finding the current directory: %w", err)
 	}
 	for flake := ""; dir != filepath.Dir(dir) && !exists(filepath.Join(dir, ".git")); {
-		if HasFlake(dir) {
+		if hasFlake(dir) {
 			flake = cmp.Or(flake, dir)
 		}
 		dir = filepath.Dir(dir)

@@ -71,7 +71,7 @@ func inStore(path string) bool { return strings.HasPrefix(path, nix.DefaultStore
 func flakeAround() string {
 	dir, err := os.Getwd()
 	for ; err == nil && dir != "/"; dir = filepath.Dir(dir) {
-		if HasFlake(dir) {
+		if hasFlake(dir) {
 			return dir
 		}
 	}

@@ -249,7 +249,8 @@ func (r *flakeReader) deferFailures(doc document, nodes map[string]*flakeNode, f
 	awaits := func(name string) bool {
 		n := cmp.Or(nodes[name], &flakeNode{})
 		return r.machines[name].Host+doc.Nodes[name].Host == "" && (n.ssh.Host == "" || n.ssh.Host == name) &&
-			!doc.Nodes[name].disabled() && !n.notNixOS && !errors.Is(n.unread, errNotSelected)
+			!doc.Nodes[name].disabled() && !n.notNixOS && !errors.Is(n.unread, errNotSelected) &&
+			(n.ssh.Host != "" || !isLocal(doc.Nodes[name], n))
 	}
 	if doc.Machines == "" || !slices.ContainsFunc(slices.Concat(tfhosts.SortedNames(nodes), tfhosts.SortedNames(doc.Nodes)), awaits) {
 		return false
@@ -309,6 +310,7 @@ func (n *flakeNode) merge(later *flakeNode) *flakeNode {
 		later.notes = nil
 		n.notef("two entries of nodes_from have this node; its system and address come from the first one")
 	}
+	n.local = n.local || later.local
 	n.tags, n.notes = append(n.tags, later.tags...), append(n.notes, later.notes...)
 	if len(n.keys) == 0 {
 		n.keys = later.keys

@@ -212,7 +212,7 @@ func TestEverySettingOfColmena(t *testing.T) {
 		{"replaceUnknownProfiles", "false", func(n *tfhosts.SetupNode) { n.Runner.ReplaceUnknown = new(false) }, ""},
 		{"privilegeEscalationCommand", `[ "doas" ]`, func(n *tfhosts.SetupNode) { n.Runner.Become = []string{"doas"} }, ""},
 		{"privilegeEscalationCommand", `[ ]`, func(n *tfhosts.SetupNode) { n.Runner.Become = []string{"env"} }, ""},
-		{"allowLocalDeployment", "true", nil, "allowLocalDeployment"},
+		{"allowLocalDeployment", "true", nil, ""},
 		{"fromTheFuture", `throw "not needed"`, nil, "fromTheFuture"},
 		{"keys.k.keyCommand", `[ "pass" ]`, key(func(*tfhosts.Key) {}), ""},
 		{"keys.k.keyFile", `/etc/k`, key(func(k *tfhosts.Key) { k.Command, k.File = nil, "/etc/k" }), ""},

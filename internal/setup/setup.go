@@ -54,6 +54,8 @@ type Options struct {
 	// only the nodes of the file.
 	Nix  func(options []string) *nix.Client
 	Need Need
+	// Here is the result of ThisMachine.
+	Here string
 	// StateDir keeps the last good settings of nodes_from. It may be empty.
 	StateDir string
 	// Events gets warnings about nodes_from.
@@ -100,7 +102,7 @@ func read(ctx context.Context, o Options) (path string, data []byte, err error) 
 	var hint tfhosts.Hint
 	if o.Path == "" && o.Env.Value("TF_HOSTS_SETUP") == "" {
 		hint = tfhosts.Advise("go to the directory of your setup file, or set its path", tfhosts.Cmd("--setup", "FILE"))
-		if HasFlake(".") {
+		if HasSystems(".") {
 			hint = tfhosts.Advise("create it from your flake", tfhosts.Cmd("init"))
 		}
 	}
@@ -167,15 +169,14 @@ func ReadInput(ctx context.Context, path string) ([]byte, error) {
 	}
 }
 
-// HasFlake reports whether "tf-hosts init" can create a setup file in a directory, or explain what
-// is missing there.
-func HasFlake(dir string) bool {
-	for _, name := range []string{FlakeFile, HiveFile} {
-		if _, err := os.Stat(filepath.Join(dir, name)); err == nil {
-			return true
-		}
-	}
-	return false
+// hasFlake reports whether a directory is the top of a project. A default.nix does not show that: the directory of a host often has one.
+func hasFlake(dir string) bool {
+	return exists(filepath.Join(dir, FlakeFile)) || exists(filepath.Join(dir, HiveFile))
+}
+
+// HasSystems reports whether "tf-hosts init" can create a setup file in a directory, or explain what is missing there.
+func HasSystems(dir string) bool {
+	return hasFlake(dir) || slices.ContainsFunc(nix.SystemsFiles(), func(name string) bool { return exists(filepath.Join(dir, name)) })
 }
 
 // document is the content of the setup file. Values with the wrong type are zero; the schema has
@@ -201,6 +202,7 @@ type nodeEntry struct {
 	sshEntry
 	Enable         *bool                  `json:"enable"`
 	Optional       bool                   `json:"optional"`
+	Local          *bool                  `json:"local"`
 	NixosConf      string                 `json:"nixos_conf"`
 	ConfigIdentity string                 `json:"config_identity"`
 	Group          string                 `json:"group"`

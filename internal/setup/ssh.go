@@ -112,9 +112,14 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 
 	l.setup.Nodes = make(map[string]tfhosts.SetupNode, len(all))
 	taken := make(map[string]string)
+	var here []string
 	for _, name := range tfhosts.SortedNames(all) {
 		from, entry, at := all[name], doc.Nodes[name], member("$.nodes", name)
 		id := l.identity(doc, name, from, byEnv[name])
+		// Without an address, a node of a hive may also wait for its machine.
+		if isLocal(entry, from) && id.host.value == "" && (entry.Local != nil || from.ssh.Host == "") && (from.unread == nil || from.mayGuess) {
+			id.host.value = tfhosts.NoAddress(name)
+		}
 		var unread error
 		switch {
 		case from.unread != nil && (id.host.value == "" || !from.mayGuess):
@@ -142,6 +147,9 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 		maps.Copy(keys, entry.Keys)
 		settings := mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner))
 		settings.Install = l.install(at+".install", entry.Install)
+		if settings.Local = isLocal(entry, from) && isNamedAfter(name, l.options.Here); settings.Local {
+			here = append(here, name)
+		}
 		l.setup.Nodes[name] = tfhosts.SetupNode{
 			Node: tfhosts.Node{
 				NixosConf:      cmp.Or(entry.NixosConf, from.conf),
@@ -163,6 +171,7 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 			Runner:        settings,
 		}
 	}
+	l.checkOneIsHere(here)
 	return nil
 }
 

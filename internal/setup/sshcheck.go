@@ -65,7 +65,7 @@ func hostProblem(s string) string {
 // hostKeyProblem returns the reason why a public host key is invalid. White space around a key is
 // valid. White space alone is not, because an empty value accepts the first key that the host shows.
 func hostKeyProblem(s string) (text, hint string) {
-	const form = `copy the key from the output of tf-hosts host-keys, such as "ssh-ed25519 AAAA…"`
+	const form = `write a key such as "ssh-ed25519 AAAA…", or let "tf-hosts init" replace it`
 	if s == "" {
 		return "", ""
 	}

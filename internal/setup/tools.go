@@ -57,6 +57,8 @@ type flakeNode struct {
 	tags   []string
 	keys   map[string]tfhosts.Key
 	runner tfhosts.NodeSettings
+	// local is allowLocalDeployment.
+	local bool
 	// notNixOS means that no profile of the node is a NixOS system.
 	notNixOS bool
 	// notes name the settings that have no effect.
@@ -121,9 +123,7 @@ func (n *flakeNode) fromColmena(d colmenaNode) {
 	case !slices.Equal(become, []string{"sudo", "-H", "--"}): // colmena's default
 		n.runner.Become = become
 	}
-	if d.AllowLocalDeployment {
-		n.notef("deployment.allowLocalDeployment has no effect, because tf-hosts always deploys over SSH")
-	}
+	n.local = d.AllowLocalDeployment
 	n.keys = map[string]tfhosts.Key{}
 	for name, k := range d.Keys {
 		key := tfhosts.Key{File: k.KeyFile, Command: k.KeyCommand, Path: k.Path, Owner: k.User, Group: k.Group, Mode: k.Permissions}

@@ -259,7 +259,7 @@ const (
 func onRemove(deletes string) Attribute {
 	return Attribute{
 		Name: "on_remove", Type: String, Default: ForgetTarget, Inert: true, OneOf: []string{ForgetTarget, DeleteTarget},
-		Doc: "What happens on the host when you remove the step. forget leaves the host as it is, and does not connect to it. delete " + deletes + ".",
+		Doc: "forget leaves the host as it is, and delete " + deletes + ".",
 	}
 }
 
@@ -267,7 +267,7 @@ func onRemove(deletes string) Attribute {
 func onRemoveOrRestore(deletes string) Attribute {
 	a := onRemove(deletes)
 	a.OneOf = append(a.OneOf, RestoreTarget)
-	a.Doc += " restore brings back what was there before the first apply. Set it before that apply, because tf-hosts saves the old version only then."
+	a.Doc += " restore brings back the old version, if it was set before the first apply."
 	return a
 }
 

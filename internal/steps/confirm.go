@@ -75,7 +75,7 @@ func (g *Guard) confirm(ctx context.Context, complete bool, repair func() error)
 		}
 	}
 	if err != nil && !remote.Denied(err) && ctx.Err() == nil {
-		last.cfg.Events.Notice(fmt.Sprintf("%s does not answer a new login; retrying for up to %s", last.cfg.Name, limit))
+		last.cfg.Events.Notice(fmt.Sprintf("%s does not answer a new login; retrying for up to %s, after which it rolls back", last.cfg.Name, limit))
 		err = g.retry(ctx, end, err, remote.Denied, attempt)
 	}
 	switch {

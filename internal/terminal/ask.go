@@ -18,7 +18,12 @@ import (
 // ends first, it returns the cause.
 func (p *Printer) Ask(ctx context.Context, stdin io.Reader, question string) (bool, error) {
 	answer, err := p.Prompt(ctx, stdin, question+` Enter "yes" to continue:`)
-	return strings.EqualFold(answer, "yes") || strings.EqualFold(answer, "y"), err
+	return IsYes(answer), err
+}
+
+// IsYes reports whether an answer is "yes" or "y".
+func IsYes(answer string) bool {
+	return strings.EqualFold(answer, "yes") || strings.EqualFold(answer, "y")
 }
 
 // Prompt asks a question like Ask, and returns the answer without the spaces around it. It is

@@ -30,6 +30,9 @@ func Diff(d *tfhosts.Diff) []string {
 	for _, c := range d.Removed {
 		lines = append(lines, packageLine("-", c, versions(c.Old)))
 	}
+	if len(d.Files) > 0 {
+		lines = append(lines, "  units and files: "+strings.Join(d.Files, ", "))
+	}
 	return lines
 }
 

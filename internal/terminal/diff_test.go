@@ -70,7 +70,7 @@ func TestPlanListsVersionsOrWhyItCannot(t *testing.T) {
 	err := Tables{Columns: func() int { return 60 }}.Plan(&b, tfhosts.Plan{Nodes: []tfhosts.PlannedNode{
 		{Name: "a", Diff: tfhosts.Diff{Old: "/o", New: "/n", Changed: []tfhosts.PackageChange{lib}}},
 		{Name: "b", Diff: tfhosts.Diff{Old: "/o", New: "/n", Changed: []tfhosts.PackageChange{lib}, Added: many}},
-		{Name: "c", Diff: tfhosts.Diff{New: "/n", Unavailable: "reason-c"}, HostBuilds: true},
+		{Name: "c", Diff: tfhosts.Diff{New: "/n", Unavailable: "reason-c"}},
 		{Name: "d", Diff: tfhosts.Diff{Old: "/o", New: "/n", Unavailable: "reason-d"}},
 	}})
 	if err != nil {

@@ -4,44 +4,83 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// History prints a row for each entry of each host.
+// History prints a row for each entry of each host, and for each generation that another tool has added.
 func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
-	rows := [][]cell{cells(dim, "HOST", "TIME", "RESULT", "SYSTEM", "BY", "COMMIT", "LINK")}
+	rows := [][]cell{cells(dim, "HOST", "TIME", "GEN", "RESULT", "BY", "COMMIT", "SYSTEM", "LINK")}
 	var below []string
 	for _, h := range all {
-		if len(h.Entries) == 0 && h.Error == "" {
+		entries := withOtherGenerations(h)
+		if len(entries) == 0 && h.Error == "" {
 			below = append(below, h.Host+": no history yet")
 		}
-		for _, e := range h.Entries {
-			result := cell{cmp.Or(tfhosts.Verdict{Status: e.Verdict, Rollback: e.Rollback, OnlyKeys: e.OnlyKeys, OnlyReboot: e.OnlyReboot}.Result(), "unfinished"), green}
-			if e.Verdict.ExitCode() != 0 {
-				result.colour = red
-			}
-			switch {
-			case e.Test:
-				result.text += " (test)"
-			case e.Rollback && e.Verdict != tfhosts.Deployed:
-				result.text += " (rollback)"
-			case e.OnlyKeys && e.Verdict != tfhosts.Deployed:
-				result.text += " (keys)"
-			case e.OnlyReboot && e.Verdict != tfhosts.Deployed:
-				result.text += " (reboot)"
-			}
+		for _, e := range entries {
 			system := orDash(versionOf(e.System))
 			if h.Address != "" {
 				system = "steps"
 			}
-			rows = append(rows, append([]cell{{h.Host, bold}, {clock(e.Time), ""}, result}, cells("", system, orDash(e.Who), commitWord(e), e.Link)...))
+			row := []cell{{h.Host, bold}, {clock(e.Time), ""}, generationCell(h.Generations, e), resultCell(e)}
+			rows = append(rows, append(row, cells("", orDash(e.Who), commitWord(e), system, e.Link)...))
 		}
 	}
 	if len(rows) == 1 {
 		rows = nil
 	}
 	return t.write(w, rows, below...)
+}
+
+// byOtherTool is the verdict in the row of a generation that no entry explains.
+const byOtherTool tfhosts.Status = "-"
+
+// withOtherGenerations returns the entries of a host, with one more for each generation that none of them has added.
+func withOtherGenerations(h tfhosts.HostHistory) []tfhosts.HistoryEntry {
+	entries := slices.Clone(h.Entries)
+	for _, g := range h.Generations.List {
+		if slices.ContainsFunc(h.Entries, func(e tfhosts.HistoryEntry) bool { return h.Generations.Of(e) == g.Number }) {
+			continue
+		}
+		at := slices.IndexFunc(entries, func(e tfhosts.HistoryEntry) bool { return e.Time.After(g.Time) })
+		if at < 0 {
+			at = len(entries)
+		}
+		entries = slices.Insert(entries, at, tfhosts.HistoryEntry{Time: g.Time, System: g.System, Verdict: byOtherTool})
+	}
+	return entries
+}
+
+// generationCell returns the generation that has the system of an entry. The one that runs has a mark.
+func generationCell(all tfhosts.Generations, e tfhosts.HistoryEntry) cell {
+	number := all.Of(e)
+	if number == all.Current && e.System == all.Running && number > 0 {
+		return cell{fmt.Sprintf("%d <", number), bold}
+	}
+	return cell{text: generationWord(number, true)}
+}
+
+func resultCell(e tfhosts.HistoryEntry) cell {
+	if e.Verdict == byOtherTool {
+		return cell{text: string(byOtherTool)}
+	}
+	result := cell{cmp.Or(tfhosts.Verdict{Status: e.Verdict, Rollback: e.Rollback, OnlyKeys: e.OnlyKeys, OnlyReboot: e.OnlyReboot}.Result(), "unfinished"), green}
+	if e.Verdict.ExitCode() != 0 {
+		result.colour = red
+	}
+	switch {
+	case e.Test:
+		result.text += " (test)"
+	case e.Verdict == tfhosts.Deployed:
+	case e.Rollback:
+		result.text += " (rollback)"
+	case e.OnlyKeys:
+		result.text += " (keys)"
+	case e.OnlyReboot:
+		result.text += " (reboot)"
+	}
+	return result
 }
 
 func commitWord(e tfhosts.HistoryEntry) string {

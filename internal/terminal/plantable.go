@@ -1,7 +1,6 @@
 package terminal
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -43,29 +42,51 @@ func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 			rows = append(rows, []cell{{name, ""}, {"unchanged", dim}})
 		}
 	}
-	return errors.Join(t.write(w, rows), t.write(w, versionRows(plan.Nodes), t.planNotes(plan)...))
+	return errors.Join(t.write(w, rows), t.write(w, versionRows(plan.Nodes)), t.write(w, fileRows(plan.Nodes), t.planNotes(plan)...))
 }
 
-// versionRows returns a row for each change of a package's version. Nodes share most of them, so each is listed once.
-func versionRows(nodes []tfhosts.PlannedNode) (rows [][]cell) {
+// versionRows returns a row for each change of a package's version.
+func versionRows(nodes []tfhosts.PlannedNode) [][]cell {
+	return sharedRows("Package versions:", nodes, func(d tfhosts.Diff) (changes []string) {
+		for _, p := range slices.Concat(d.Changed, d.Added, d.Removed) {
+			if !slices.Equal(p.Old, p.New) && !strings.HasPrefix(p.Name, "nixos-system-") {
+				changes = append(changes, p.Name+"\t"+versions(p.Old)+" → "+versions(p.New))
+			}
+		}
+		slices.Sort(changes)
+		return changes
+	})
+}
+
+// fileRows returns a row for each unit and configuration file that changes.
+func fileRows(nodes []tfhosts.PlannedNode) [][]cell {
+	return sharedRows("Units and files:", nodes, func(d tfhosts.Diff) []string { return d.Files })
+}
+
+// sharedRows lists changes below a title, with their nodes unless all have them. Nodes share most changes, so each is listed once. A
+// tab separates the name of a change from its details.
+func sharedRows(title string, nodes []tfhosts.PlannedNode, changesOf func(tfhosts.Diff) []string) (rows [][]cell) {
+	var changes []string
 	on := map[string][]string{}
 	for _, n := range nodes {
-		for _, p := range slices.Concat(n.Diff.Changed, n.Diff.Added, n.Diff.Removed) {
-			if !slices.Equal(p.Old, p.New) && !strings.HasPrefix(p.Name, "nixos-system-") {
-				change := p.Name + "\t" + versions(p.Old) + " → " + versions(p.New)
-				on[change] = append(on[change], n.Name)
+		for _, change := range changesOf(n.Diff) {
+			if on[change] = append(on[change], n.Name); len(on[change]) == 1 {
+				changes = append(changes, change)
 			}
 		}
 	}
-	for i, change := range tfhosts.SortedNames(on) {
+	for i, change := range changes {
 		switch i {
 		case 0:
-			rows = append(rows, cells(dim, "Package versions:"))
+			rows = append(rows, cells(dim, title))
 		case diffShown:
-			return append(rows, cells(dim, fmt.Sprintf("  and %d more; --verbose lists all", len(on)-i)))
+			return append(rows, cells(dim, fmt.Sprintf("  and %d more; --verbose lists all", len(changes)-i)))
 		}
-		name, version, _ := strings.Cut(change, "\t")
-		row := []cell{{"  " + name, ""}, {version, yellow}}
+		name, details, hasDetails := strings.Cut(change, "\t")
+		row := []cell{{"  " + name, ""}}
+		if hasDetails {
+			row = append(row, cell{details, yellow})
+		}
 		if len(on[change]) < len(nodes) {
 			row = append(row, cell{strings.Join(on[change], ", "), dim})
 		}
@@ -77,7 +98,7 @@ func versionRows(nodes []tfhosts.PlannedNode) (rows [][]cell) {
 // planNotes explains why systems do not build or list no packages, which commands show more, and what happens to the other
 // resources.
 func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
-	unbuilt, unknown := false, ""
+	unbuilt := false
 	var erased []string
 	unlisted, reboots := map[string][]string{}, map[string][]string{} // nodes by the reason
 	for _, n := range plan.Nodes {
@@ -91,8 +112,6 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 		case n.Unbuilt:
 			unbuilt = true
 		case n.Diff.Unavailable == "" || n.BuildErr != nil || n.Machine != "" || n.Installs:
-		case n.Diff.Old == "" && !n.HostBuilds:
-			unknown = cmp.Or(unknown, n.Name)
 		default:
 			unlisted[n.Diff.Unavailable] = append(unlisted[n.Diff.Unavailable], n.Name)
 		}
@@ -124,9 +143,6 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	}
 	if unbuilt {
 		notes = append(notes, t.hint(tfhosts.Advise("To see which packages change", tfhosts.Cmd("plan", "--build"))))
-	}
-	if unknown != "" {
-		notes = append(notes, t.hint(tfhosts.Advise("To compare with what the host runs now", tfhosts.Cmd("diff", unknown))))
 	}
 	if plan.Others != "" {
 		notes = append(notes, "Other resources: "+plan.Others)
@@ -182,18 +198,12 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	} else if len(counts) == 0 {
 		counts = []string{fmt.Sprintf("%d rebuilt", d.Rebuilt)}
 	}
-	// Configuration files have no version, and are less interesting than packages.
-	var packages, files []string
+	var names []string
 	for _, p := range slices.Concat(d.Changed, d.Added, d.Removed) {
-		switch {
-		case strings.HasPrefix(p.Name, "nixos-system-"):
-		case len(p.Old)+len(p.New) > 0:
-			packages = append(packages, p.Name)
-		default:
-			files = append(files, p.Name)
+		if len(p.Old)+len(p.New) > 0 && !strings.HasPrefix(p.Name, "nixos-system-") {
+			names = append(names, p.Name)
 		}
 	}
-	names := slices.Concat(packages, d.Files, files)
 	if len(names) > diffShown {
 		names = append(names[:diffShown], "…")
 	}
@@ -214,6 +224,10 @@ func versionChange(c tfhosts.PlannedNode) string {
 	switch {
 	case d.Old == "":
 		return "→ " + to
+	case d.Reason == "drifted" && from != to:
+		return from + " → " + to + ", drifted"
+	case d.Reason == "drifted":
+		return to + ", drifted"
 	case from != to:
 		return from + " → " + to
 	case d.Old == d.New && c.Before.Host == "":

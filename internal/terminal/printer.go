@@ -276,7 +276,7 @@ func (p *Printer) isInTables(e tfhosts.Event) bool {
 	case tfhosts.EventNotice:
 		return e.Op == "plan" && e.Node != "" || p.progress.noted(e)
 	case tfhosts.EventWarning: // the verdict repeats why a new system was not confirmed
-		return (e.Op == "health.after" || e.Op == "activate.confirm") && p.progress.noted(e)
+		return (e.Op == "health.after" || e.Op == "activate.confirm") && (p.progress.noted(e) || p.progress.w != nil)
 	}
 	return false
 }
@@ -342,7 +342,9 @@ func text(e tfhosts.Event) string {
 	if e.Kind == tfhosts.EventHint {
 		parts = append(parts, "hint:")
 	}
-	if e.Message != "" {
+	if e.Kind == tfhosts.EventWait {
+		parts = append(parts, describeWait(e, e.Time, 0))
+	} else if e.Message != "" {
 		parts = append(parts, e.Message)
 	} else if e.Kind == tfhosts.EventStep {
 		parts = append(parts, e.Op)

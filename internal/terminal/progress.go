@@ -53,6 +53,8 @@ type running struct {
 	op string
 	// doing describes the operation. note is the last message about it.
 	doing, note string
+	// wait is the last event of the kind wait. While it has a message, that replaces doing.
+	wait tfhosts.Event
 	// began is the time of the first operation, opBegan that of the current one.
 	began, opBegan time.Time
 	// copied and total are unpacked bytes. rate is that of the link in bytes per second, and left the time that the rest will take.
@@ -83,6 +85,11 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 		if e.Op == "activate.watch" {
 			_, n.doing, _ = strings.Cut(e.Message, "; ")
 		}
+	case e.Kind == tfhosts.EventWait:
+		if known {
+			n.wait = e
+		}
+		return e.Message == "" || p.w != nil
 	case e.Kind == tfhosts.EventWarning && e.Op == "activate.watch" && known:
 		n.doing = "waiting for crashed services to stay up"
 	case e.Kind == tfhosts.EventBytes:
@@ -205,6 +212,9 @@ var storeHash = regexp.MustCompile(`/nix/store/[0-9a-z]{32}-`)
 
 // text describes an operation as in "copying 12 of 300 MiB, 4.0 MiB/s, 48s left".
 func (n *running) text(now time.Time) string {
+	if n.wait.Message != "" {
+		return describeWait(n.wait, now, now.Sub(n.began))
+	}
 	text := n.doing
 	if n.total > 0 && n.op == "copy" {
 		text += " " + n.copyText()
@@ -215,6 +225,19 @@ func (n *running) text(now time.Time) string {
 		text += ": " + storeHash.ReplaceAllLiteralString(n.note, "")
 	}
 	return text
+}
+
+// describeWait returns the message of a wait, with the time until the host rolls back, or else with the time that was spent.
+func describeWait(e tfhosts.Event, now time.Time, spent time.Duration) string {
+	switch left := e.Rollback.Sub(now).Round(time.Second); {
+	case e.Rollback.IsZero() && spent == 0:
+		return e.Message
+	case e.Rollback.IsZero():
+		return e.Message + ", " + spent.Truncate(time.Second).String()
+	case left > 0:
+		return e.Message + "; it rolls back in " + left.String()
+	}
+	return e.Message + "; it should be rolling back"
 }
 
 func (n *running) copyText() string {
@@ -242,36 +265,30 @@ func share(part, total int64) string {
 
 // doing describes an operation on a host.
 func doing(op string) string {
-	switch op {
-	case "activate.reconnect", "activate.confirm", "activate.result", "root.release":
-		return "confirming"
-	}
 	first, _, _ := strings.Cut(op, ".")
 	words := map[string]string{
 		"build": "building", "connect": "connecting", "observe": "connecting", "status": "connecting", "record": "connecting",
-		"root": "copying", "substitute": "downloading", "space": "copying", "copy": "copying",
-		"activate": "activating", "health": "checking", "verify": "confirming", "units": "confirming",
-		"keys": "syncing keys", "rollback": "rolling back", "reboot": "restarting", "history": "confirming",
+		"root": "copying", "substitute": "downloading", "space": "copying", "copy": "copying", "copy.check": "checking its store",
+		"activate": "activating", "activate.reconnect": "logging in again", "activate.confirm": "confirming",
+		"activate.result": "waiting for the result", "health": "checking its health",
+		"verify": "verifying", "units": "verifying", "history": "finishing", "root.release": "finishing",
+		"keys": "syncing keys", "rollback": "rolling back", "reboot": "rebooting", "reboot.check": "checking its boot loader",
 		"contact": "waiting for its machine", "install": "installing",
 	}
-	return cmp.Or(words[first], op)
+	return cmp.Or(words[op], words[first], op)
 }
 
 // heartbeat returns all running deploys, sorted by node, as in
-// "prod.app1 copy 12 of 300 MiB, 4.0 MiB/s, 48s left". Without deploys, it returns what the run does.
+// "prod.app1 copying 12 of 300 MiB, 4.0 MiB/s, 48s left". Without deploys, it returns what the run does.
 func (p *progress) heartbeat() string {
 	if len(p.nodes) == 0 && p.run != nil && !p.asking {
 		return p.run.text(p.now())
 	}
 	var all []string
 	for _, name := range tfhosts.SortedNames(p.nodes) {
-		n := p.nodes[name]
-		text := name + " " + n.op
-		if n.total > 0 && n.op == "copy" {
-			all = append(all, text+" "+n.copyText())
-		} else {
-			all = append(all, text+", "+p.now().Sub(n.began).Truncate(time.Second).String())
-		}
+		n := *p.nodes[name]
+		n.note = "" // a log has it already
+		all = append(all, name+" "+n.text(p.now()))
 	}
 	return strings.Join(all, "; ")
 }

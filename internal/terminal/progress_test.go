@@ -65,7 +65,7 @@ func TestHeartbeatWithoutATerminal(t *testing.T) {
 
 	want := strings.Join([]string{
 		"tf-hosts: prod.b: connect", "tf-hosts: prod.a: copy",
-		"tf-hosts: still running: prod.a copy 3.0 of 9.0 MiB, 100 KiB/s, 6s left; prod.b connect, 3s",
+		"tf-hosts: still running: prod.a copying 3.0 of 9.0 MiB, 100 KiB/s, 6s left; prod.b connecting, 3s",
 		"tf-hosts: prod.a: deployed", "tf-hosts: prod.b: deployed", "",
 	}, "\n")
 	if diff := cmp.Diff(want, stderr.String()); diff != "" {
@@ -201,5 +201,19 @@ func TestHeartbeatDuringABuild(t *testing.T) {
 	p.Close()
 	if n := strings.Count(b.String(), "building 2 systems"); n != 2 {
 		t.Errorf("%d lines for two heartbeats:\n%s", n, b.String())
+	}
+}
+
+func TestWaitSaysWhenTheHostRollsBack(t *testing.T) {
+	now := time.Now()
+	p := &progress{now: func() time.Time { return now }, nodes: map[string]*running{}}
+	p.event(step("web", "activate.reconnect"))
+	p.event(tfhosts.Event{Kind: tfhosts.EventWait, Node: "web", Message: "cannot log in", Rollback: now.Add(90 * time.Second)})
+	now = now.Add(50 * time.Second)
+	if text := p.heartbeat(); !strings.Contains(text, "cannot log in") || !strings.Contains(text, "40s") {
+		t.Errorf("during the wait: %q", text)
+	}
+	if p.event(tfhosts.Event{Kind: tfhosts.EventWait, Node: "web"}); strings.Contains(p.heartbeat(), "cannot log in") {
+		t.Errorf("after the wait: %q", p.heartbeat())
 	}
 }

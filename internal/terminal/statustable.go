@@ -103,6 +103,9 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 			break
 		}
 	}
+	if slices.Contains(o.Drift, "activation") {
+		hint = hint.Say("its activation script has failed")
+	}
 	if len(o.FailedUnits) > 0 {
 		hint = hint.Say("failed units: " + strings.Join(o.FailedUnits, " "))
 	}
@@ -122,7 +125,7 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 	case o.Tainted:
 		hint = hint.Say("the next apply deploys the system of your setup")
 	case o.Unknown():
-		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("diff", "--build", o.Node))
+		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", o.Node, "--redeploy", o.Node))
 	case slices.Equal(o.Drift, []string{"keys"}):
 		hint = hint.Advise("to deploy the keys", tfhosts.Cmd("apply", "--on", o.Node))
 	case len(o.Drift) > 0:
@@ -220,35 +223,40 @@ func stepHosts(steps []tfhosts.ObservedStep) []stepHost {
 	return hosts
 }
 
-// stateWord describes a node in a word or two.
+// stateWord describes a node in a word or two. explainState has the details.
 func stateWord(o tfhosts.Observed) string {
+	hasKeys := func(checked bool) bool {
+		return slices.ContainsFunc(o.Keys, func(c tfhosts.KeyChange) bool { return (c.Change != tfhosts.KeyUnchecked) == checked })
+	}
+	andPending := ""
+	if o.Pending != "" {
+		andPending = "; pending"
+	}
 	switch {
-	case o.Off && o.Pending != "":
-		return "off; pending"
 	case o.Off:
-		return "off"
+		return "off" + andPending
 	case o.Status != "":
-		return string(o.Status)
+		return "unreachable"
 	case o.OnTrial:
 		return "on trial"
-	case len(o.Drift) > 0 && o.Pending != "":
-		return "drifted: " + strings.Join(o.Drift, ",") + "; pending"
-	case len(o.Drift) > 0:
-		return "drifted: " + strings.Join(o.Drift, ",")
+	case slices.ContainsFunc(o.Drift, func(part string) bool { return part != "units" }):
+		return "drifted" + andPending
 	case o.New:
-		return "not deployed"
+		return "pending"
 	case len(o.FailedUnits) > 0:
 		return "degraded"
-	case o.Tainted, o.Held:
-		return cmp.Or(o.Reason, "tainted")
-	case o.Wanted == "" && o.Pending != "":
-		return "unknown; pending"
+	case o.Held, o.Reason == "restored":
+		return "restored"
+	case o.Tainted && cmp.Or(o.Reason, "tainted") == "tainted":
+		return "tainted"
+	case o.Tainted:
+		return "failed"
 	case o.Wanted == "":
-		return "unknown"
-	case o.Pending != "" || slices.ContainsFunc(o.Keys, func(c tfhosts.KeyChange) bool { return c.Change != tfhosts.KeyUnchecked }):
+		return "unknown" + andPending
+	case o.Pending != "", hasKeys(true):
 		return "pending"
-	case len(o.Keys) > 0:
-		return "keys not checked"
+	case hasKeys(false):
+		return "unknown"
 	case o.RebootPending, o.NeedsReboot:
 		return "reboot_pending"
 	}

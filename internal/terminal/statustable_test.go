@@ -30,8 +30,8 @@ func TestObservedTable(t *testing.T) {
 	}
 	want := `NODE  STATE                           RUNNING        GEN DEFAULT  BOOTED                       SINCE
 a     reboot_pending                  01234567…-one  7   same     zyxwvuts…-two, needs reboot: kernel  2026-01-02 03:04
-b     drifted: running,units; pending  zyxwvuts…-two  -   -        same                         -
-c     auth_failed                     -              -   -        -                            -
+b     drifted; pending                zyxwvuts…-two  -   -        same                         -
+c     unreachable                     -              -   -        -                            -
 d     tainted                         -              -   -        -                            -
 e     unknown; pending                -              -   -        -                            -
 f     pending                         01234567…-one  -   -        -                            -
@@ -41,7 +41,7 @@ g     unknown                         -              -   -        -             
 	if diff := cmp.Diff(strings.Fields(want), strings.Fields(table)); diff != "" || strings.Contains(b.String(), "\x1b") {
 		t.Errorf("(-want +got):\n%s\n%s", diff, b.String())
 	}
-	if lines := strings.Split(b.String(), "\n"); strings.Index(lines[0], "RUNNING") != len("b      drifted: running,units; pending   ") {
+	if lines := strings.Split(b.String(), "\n"); strings.Index(lines[0], "RUNNING") != len("b      drifted; pending   ") {
 		t.Errorf("the columns are not aligned:\n%s", b.String())
 	}
 	for _, c := range []struct {

@@ -56,13 +56,35 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 			notes = append(notes, t.hint(tfhosts.Advise("  to return to the previous system", tfhosts.Cmd("rollback", v.Node))))
 		}
 	}
-	return t.write(w, rows, notes...)
+	return t.write(w, rows, slices.Concat(t.restarts(all), notes)...)
+}
+
+// restarts names the units that the deploys have restarted. Nodes with the same units share a line.
+func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {
+	nodes := map[string][]string{}
+	for _, name := range tfhosts.SortedNames(all) {
+		if v := all[name]; v.Status == tfhosts.Deployed && len(v.RestartedUnits) > 0 {
+			units := strings.Join(v.RestartedUnits[:min(len(v.RestartedUnits), diffShown)], ", ")
+			if more := len(v.RestartedUnits) - diffShown; more > 0 {
+				units += fmt.Sprintf(" and %d more", more)
+			}
+			nodes[units] = append(nodes[units], name)
+		}
+	}
+	for units, names := range nodes {
+		lines = append(lines, tfhosts.Wrap(tfhosts.SomeOf(names)+": restarted "+units, t.Width()))
+	}
+	slices.Sort(lines)
+	return lines
 }
 
 // urgency is the order of the table: a host that has failed comes before those that it has stopped.
 func urgency(v tfhosts.Verdict) int {
-	if v.Status == tfhosts.StepFailed {
+	switch v.Status {
+	case tfhosts.StepFailed:
 		return tfhosts.Unreachable.ExitCode()
+	case tfhosts.NotStarted:
+		return tfhosts.ExitFailed
 	}
 	return v.ExitCode()
 }
@@ -89,9 +111,20 @@ func (t Tables) explain(v tfhosts.Verdict) []string {
 		}
 	}
 	if v.Hint != "" {
-		lines = append(lines, "  hint: "+v.Hint)
+		lines = append(lines, t.hintOf(v))
 	}
 	return lines
+}
+
+// hintOf returns the hint of a verdict. If that is too long for a line, the command after its colon gets a line of its own, and is not
+// wrapped, so that you can paste it.
+func (t Tables) hintOf(v tfhosts.Verdict) string {
+	const prefix = "  hint: "
+	advice, command, hasCommand := strings.Cut(v.Hint, ": ")
+	if !hasCommand || len(prefix+v.Hint) <= t.Width() {
+		return prefix + v.Hint
+	}
+	return tfhosts.Wrap(prefix+advice+":", t.Width()) + "\n    " + command
 }
 
 func sizeOrDash(bytes int64) string {

@@ -11,6 +11,7 @@ import (
 const (
 	EventStep      = "step"      // an operation has begun
 	EventBytes     = "bytes"     // progress of a copy; done, total and sent have the bytes
+	EventWait      = "wait"      // what a node waits for; without a message, the wait is over
 	EventVerdict   = "verdict"   // a node is finished; verdict has the result
 	EventPhase     = "phase"     // a phase of the run has begun; op has its name
 	EventNotice    = "notice"    // information
@@ -41,9 +42,11 @@ type Event struct {
 	Done  int64 `json:"done,omitempty"`
 	Total int64 `json:"total,omitempty"`
 	// Sent counts the bytes that a copy has needed for Done, which are fewer if it is compressed.
-	Sent    int64    `json:"sent,omitempty"`
-	Verdict *Verdict `json:"verdict,omitempty"`
-	Diff    *Diff    `json:"diff,omitempty"`
+	Sent int64 `json:"sent,omitempty"`
+	// Rollback is when the host of a wait rolls back at the earliest.
+	Rollback time.Time `json:"rollback,omitzero"`
+	Verdict  *Verdict  `json:"verdict,omitempty"`
+	Diff     *Diff     `json:"diff,omitempty"`
 }
 
 // Diff lists the packages that a deploy changes on a node.
@@ -53,7 +56,7 @@ type Diff struct {
 	Old string `json:"old,omitempty"`
 	New string `json:"new,omitempty"`
 	// Reason explains why an unchanged node is deployed: "failed" (the last deploy), "restored" (by a rollback),
-	// "interrupted", "tainted" or "requested".
+	// "interrupted", "tainted", "drifted" or "requested".
 	Reason string `json:"reason,omitempty"`
 	// Unavailable explains why there is no list of packages.
 	Unavailable string `json:"unavailable,omitempty"`
@@ -64,7 +67,7 @@ type Diff struct {
 	Changed []PackageChange `json:"changed,omitempty"`
 	// Rebuilt counts the packages that were built again with the same version.
 	Rebuilt int `json:"rebuilt,omitempty"`
-	// Files are the units and configuration files among them, with the units first.
+	// Files are the units and configuration files that differ, with the units first.
 	Files []string `json:"files,omitempty"`
 	// OldSize and NewSize are the unpacked sizes of the systems in bytes.
 	OldSize   int64 `json:"old_size,omitempty"`

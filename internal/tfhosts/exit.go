@@ -13,7 +13,7 @@ const (
 	// ExitOK: success, or no changes.
 	ExitOK = 0
 	// ExitFailed: the run failed, or you did not confirm it. For doctor: there is a
-	// problem. For host-keys: a key has changed.
+	// problem. For init: a host key has changed.
 	ExitFailed = 1
 	// ExitChanges: with -detailed-exitcode, there are changes. For drift and status: a
 	// host has drifted or has failed units, or a node is tainted. For apply: an unchanged node runs another

@@ -47,7 +47,7 @@ type HistoryEntry struct {
 // Undone reports whether a node was the same after the entry as before it. If a host of a circuit rolls back, it undoes only
 // the steps that can break the login.
 func (e HistoryEntry) Undone() bool {
-	return e.System != "" && (e.Verdict == RolledBack || e.Verdict == CheckRefused || e.Verdict == Locked)
+	return e.System != "" && (e.Verdict == RolledBack || e.Verdict == CheckRefused || e.Verdict == Locked || e.Verdict == NotStarted)
 }
 
 // Explains reports whether the entry is about the systems that a node has. If it is not, something else has changed the node
@@ -71,6 +71,8 @@ type HostHistory struct {
 	Address string `json:"address,omitempty"`
 	// Entries are sorted by time, oldest first.
 	Entries []HistoryEntry `json:"entries"`
+	// Generations has the profile of a node: running, current, and a list with the number, system and time of each generation.
+	Generations Generations `json:"generations,omitzero"`
 	// Error is why the host could not be asked.
 	Error string `json:"error,omitempty"`
 }

@@ -2,6 +2,7 @@ package tfhosts
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -31,6 +32,18 @@ type Node struct {
 
 // OwnLogin is the Username of a node on which everybody logs in as the user that ssh would choose.
 const OwnLogin = "~"
+
+// noAddressSuffix cannot be resolved (RFC 2606).
+const noAddressSuffix = ".local.invalid"
+
+// NoAddress returns the Host of a local node that has no address. It is the same on every machine, as a trigger must be.
+func NoAddress(name string) string { return name + noAddressSuffix }
+
+// IsNoAddress reports whether a host is a result of NoAddress.
+func IsNoAddress(host string) bool { return strings.HasSuffix(host, noAddressSuffix) }
+
+// ErrElsewhere is the reason why another machine cannot reach such a node.
+var ErrElsewhere = errors.New("it has no address, so tf-hosts can deploy it only on the machine itself")
 
 // Login returns the user to log in as, or "" if ssh chooses it.
 func (n Node) Login() string {

@@ -27,10 +27,8 @@ type PlannedNode struct {
 	Unknown bool
 	Diff    Diff
 	// Unbuilt is set if the packages are unknown only because the plan has built nothing.
-	Unbuilt bool
-	// HostBuilds is set if the packages are unknown because the host builds the system.
-	HostBuilds bool
-	BuildErr   error
+	Unbuilt  bool
+	BuildErr error
 	// Keys has a line for each key that changes or was not checked. With OnlyKeys, the system stays.
 	Keys     []string
 	OnlyKeys bool

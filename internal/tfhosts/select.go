@@ -57,11 +57,11 @@ func (c Choices) Select(noun string, patterns []string) ([]string, error) {
 	return selected, nil
 }
 
-// Selectors splits comma-separated selectors.
+// Selectors splits comma-separated selectors. It accepts ".#web1", as for deploy-rs, and "web1/", as a shell completes a directory.
 func Selectors(patterns []string) (words []string) {
 	for _, p := range patterns {
 		for word := range strings.SplitSeq(p, ",") {
-			words = append(words, strings.TrimSpace(word))
+			words = append(words, strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(word), ".#"), "/"))
 		}
 	}
 	return words

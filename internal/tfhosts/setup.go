@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -82,6 +83,24 @@ func (s *Setup) HasUnread() bool {
 
 // InGraph reports whether a node belongs to the graph of the setup.
 func (s *Setup) InGraph(node string) bool { return s.Group == "" || s.Nodes[node].Group == s.Group }
+
+// MayBeOff reports whether a command can do without the host of a node: it is optional, or only a run on itself can reach it. Whoever
+// names it in the selectors of --on wants this very host.
+func (s *Setup) MayBeOff(node string, on []string) bool {
+	n := s.Nodes[node]
+	isElsewhere := IsNoAddress(n.Host) && !n.Runner.Local
+	return (n.Optional || isElsewhere) && !slices.Contains(Selectors(on), node)
+}
+
+// LocalNode returns the node whose host is this machine, or "".
+func (s *Setup) LocalNode() string {
+	for name, n := range s.Nodes {
+		if n.Runner.Local {
+			return name
+		}
+	}
+	return ""
+}
 
 // SetupNode is a node with the settings that are not part of the graph.
 type SetupNode struct {
@@ -192,6 +211,8 @@ type NodeSettings struct {
 	UnguardedReboot *bool `json:"unguarded_reboot,omitempty"`
 	// InstallBootloader installs the boot loader again, even if the system is unchanged. Only --install-bootloader sets it.
 	InstallBootloader bool `json:"-"`
+	// Local is set if the node has the setting "local", and its host is this machine.
+	Local bool `json:"-"`
 	// Install is the node's setting "install", or nil.
 	Install *Install `json:"-"`
 	// AllowRename allows a system with another host name than the host has.

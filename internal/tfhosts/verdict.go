@@ -44,20 +44,18 @@ const (
 	RolledBack Status = "rolled_back"
 	// RollbackFailed: the host could not return to the system that ran before.
 	RollbackFailed Status = "rollback_failed"
-	// Dropped: the run was interrupted before the activation. Nothing was changed.
-	Dropped Status = "dropped"
+	// NotStarted: the run was interrupted or had stopped before the host's turn. Nothing was changed.
+	NotStarted Status = "not_started"
 	// InstallFailed: the installation of NixOS has begun, but the host has not booted the new system. Its disks may be erased.
 	InstallFailed Status = "install_failed"
 )
 
-// The results that only hosts of circuits have. They can also be Deployed, Degraded, Unreachable or RolledBack.
+// The results that only hosts of circuits have. They can also be Deployed, Degraded, Unreachable, RolledBack or NotStarted.
 const (
 	// StepFailed: a step or a handler failed on the host.
 	StepFailed Status = "failed"
 	// Incomplete: some steps have run, but the apply failed elsewhere or was interrupted. Handlers may still be due.
 	Incomplete Status = "incomplete"
-	// NotStarted: nothing was changed, because the apply had stopped.
-	NotStarted Status = "not_started"
 )
 
 // StepCount has the changes that a plan had for a host of a circuit, and how many of them are done.
@@ -85,7 +83,7 @@ func statusCodes() map[Status]int {
 		Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0,
 		Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
 		BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
-		Degraded: 18, RolledBack: 19, RollbackFailed: 20, Dropped: 21, InstallFailed: 22,
+		Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,
 	}
 }
 
@@ -93,7 +91,7 @@ func statusCodes() map[Status]int {
 func Statuses() []Status {
 	return []Status{
 		Unchanged, Deployed, Installed, RebootPending, DryRun, Unreachable, AuthFailed, HostKeyChanged, Locked,
-		BuildFailed, CopyFailed, CheckRefused, Timeout, Degraded, RolledBack, RollbackFailed, Dropped, InstallFailed,
+		BuildFailed, CopyFailed, CheckRefused, Timeout, Degraded, RolledBack, RollbackFailed, NotStarted, InstallFailed,
 	}
 }
 
@@ -126,6 +124,8 @@ type Verdict struct {
 	Specialisation string `json:"specialisation,omitempty"`
 	// FailedUnits lists the units that failed because of this deploy.
 	FailedUnits []string `json:"failed_units,omitempty"`
+	// RestartedUnits lists the units that the activation has started, restarted or reloaded.
+	RestartedUnits []string `json:"restarted_units,omitempty"`
 	// Health has the results of the health checks.
 	Health []HealthResult `json:"health,omitempty"`
 	// Rollback means that "tf-hosts rollback" activated the system, not a deploy.

@@ -3,6 +3,7 @@
 # NixOS VMs (nixos-tests/stage.nix) and with the hosts of the Go tests (nix/scenario_test.go). Both set:
 #
 #   TF_HOSTS              the program
+#   TOFU                  OpenTofu, if the closure of the program lacks it
 #   WORK                  an empty directory
 #   PORT                  a free port of this machine
 #   KEY                   the private key for root on each host
@@ -49,16 +50,14 @@ silent() {
 	fi
 }
 
-# on HOST COMMAND: runs a command as root on a host.
-on() {
-	ssh -q -n -i "$KEY" -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null "root@$1" "$2"
+# feed HOST COMMAND: runs a command as root on a host. With "on", it gets no input.
+feed() {
+	ssh -q -i "$KEY" -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null "root@$1" "$2"
 }
+on() { feed "$@" </dev/null; }
 
 # put HOST FILE PATH: copies a file that only root can read.
-put() {
-	ssh -q -i "$KEY" -o BatchMode=yes -o IdentitiesOnly=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null "root@$1" \
-		"umask 077; mkdir -p '${3%/*}'; cat >'$3'" <"$2"
-}
+put() { feed "$1" "umask 077; mkdir -p '${3%/*}'; cat >'$3'" <"$2"; }
 
 # runs HOST SYSTEM VERSION: the host must run this system and its service.
 runs() {

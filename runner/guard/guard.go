@@ -15,6 +15,8 @@ import (
 	_ "embed" // the scripts
 	"errors"
 	"fmt"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -110,6 +112,8 @@ type Outcome struct {
 
 	watching, crashing string // the keys of the record; see activate.sh
 	onWatch            func() // Activation.Watching
+	// deadline is how long the host waits for the confirmation, or 0 if it does not or no longer.
+	deadline time.Duration
 }
 
 // Kind is a code with which activate.sh classifies the reason for a result.
@@ -264,6 +268,9 @@ func lockWait(l host.Limits) time.Duration { return l.Command + l.Guard }
 // system or makes the host roll back.
 func wait(ctx context.Context, h *host.Host, record string, a Activation, check func(context.Context) error) (Outcome, error) {
 	o, l := Outcome{Record: record, onWatch: a.Watching}, h.Limits
+	if a.Guarded {
+		o.deadline = l.Guard
+	}
 	// Two locks, the checks, the switch, its units, and a rollback with two more switches.
 	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Units + l.Steady + 2*l.Connect
 	if err := o.await(ctx, h, "activate.wait", limit, "confirm", &a); err != nil {
@@ -272,7 +279,9 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	if o.state == "alive" {
 		if err := o.confirm(ctx, h, check); err != nil {
 			h.Warn("activate.confirm", "the new system was not confirmed: "+err.Error())
+			defer h.Waits(loginPatience, "waiting for the host to roll back", time.Time{})()
 		}
+		o.deadline = 0
 		limit := l.Guard + 4*l.Activate + 2*l.Connect + l.Command
 		if err := o.await(ctx, h, "activate.result", limit, "", nil); err != nil {
 			return o, err
@@ -296,12 +305,20 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	return o, nil
 }
 
+// How long a login and an answer of wait.sh can take before the user should know about it.
+const (
+	loginPatience  = 3 * time.Second
+	answerPatience = 12 * time.Second
+)
+
 // confirm logs in over a new connection and runs the checks, for which it renews the deadline. Then it makes the host keep the new
 // system or roll back.
 func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.Context) error) error {
 	deadline := remote.Deadline{Limit: h.Limits.Guard}
 	renewal := time.Now().Add(deadline.Interval())
+	endWait := h.Waits(loginPatience, "cannot log in to the new system", time.Now().Add(h.Limits.Guard))
 	o.LoginFailed = h.Step(ctx, "activate.reconnect", h.Limits.Guard, h.LogInAgain)
+	endWait()
 	if remote.Temporary(o.LoginFailed) {
 		return o.LoginFailed // the guard has expired, and the host cannot be reached
 	}
@@ -414,6 +431,9 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 		known += "c"
 	}
 	script := system.RecordFunctions + "boot_id() (\n" + remote.BootIDScript + ")\n" + waitBody
+	if o.deadline > 0 { // the switch may have cut the network, and ended at once
+		defer h.Waits(answerPatience, "no answer since the switch", time.Now().Add(o.deadline))()
+	}
 	answer, err := h.Ask(ctx, script, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID, known)
 	if err != nil {
 		return err
@@ -500,4 +520,19 @@ func (o Outcome) with(answer host.Answer) (Outcome, error) {
 		}
 	}
 	return o, err
+}
+
+// unitLine matches the lines in which switch-to-configuration names the units that get a new process or configuration.
+var unitLine = regexp.MustCompile(`^(?:(?:starting|restarting|reloading) the following units|the following new units were started): (.*)`)
+
+// Restarts returns the sorted units that an activation with this log has started, restarted or reloaded, without targets.
+func Restarts(log []string) (units []string) {
+	for _, line := range log {
+		if m := unitLine.FindStringSubmatch(line); m != nil {
+			units = append(units, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
+		}
+	}
+	units = slices.DeleteFunc(units, func(unit string) bool { return strings.HasSuffix(unit, ".target") })
+	slices.Sort(units)
+	return slices.Compact(units)
 }

@@ -97,6 +97,11 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 
 // waitForBoot waits until somebody can log in to the next boot, or to the one after it if the next one fails.
 func (o *Outcome) waitForBoot(ctx context.Context, h *host.Host) error {
+	if o.state == "armed" {
+		defer h.Waits(0, "waiting for the host to boot", time.Now().Add(h.Limits.BootGuard))()
+	} else {
+		defer h.Waits(0, "waiting for the host to boot again", time.Time{})()
+	}
 	return h.Step(ctx, "reboot.wait", h.Limits.BootGuard+2*h.Limits.Reboot, func(ctx context.Context) error {
 		return h.WaitForRestart(ctx, o.boot, (*remote.Conn).WaitForLogin)
 	})

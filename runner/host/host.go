@@ -142,8 +142,11 @@ func (h *Host) Conn() *remote.Conn {
 }
 
 // LogInAgain replaces the connection with a new one, to prove that people can log in. It tries that even if
-// the host has refused a login before, because it may have another system now.
+// the host has refused a login before, because it may have another system now. On this machine, a login would prove nothing.
 func (h *Host) LogInAgain(ctx context.Context) error {
+	if h.Settings.Local {
+		return nil
+	}
 	old := h.Conn()
 	target := old.Target()
 	target.RetryRefused = true

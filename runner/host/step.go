@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -27,8 +28,17 @@ type StepError struct {
 }
 
 func (e *StepError) Error() string {
-	if e.Limit > 0 {
+	failed, isDial := errors.AsType[*remote.DialError](e.Err)
+	isLogin := e.Op == "connect" || e.Op == "activate.reconnect" || e.Op == "rollback.login"
+	switch {
+	case isLogin && isDial && !errors.Is(failed, context.DeadlineExceeded): // whoever prints it names the node
+		return fmt.Sprintf("%s: %v", failed.Login, failed.Err)
+	case isLogin && e.Limit > 0:
+		return fmt.Sprintf("no login within %s", e.Limit)
+	case e.Limit > 0:
 		return fmt.Sprintf("%s did not end within %s", e.Op, e.Limit)
+	case errors.Is(e.Err, tfhosts.ErrElsewhere):
+		return tfhosts.ErrElsewhere.Error()
 	}
 	return e.Op + ": " + e.Err.Error()
 }
@@ -94,6 +104,22 @@ func part(op string) string {
 func (h *Host) Event(e tfhosts.Event) {
 	e.Node = h.Name
 	h.Events.Send(e)
+}
+
+// Waits reports what the deploy waits for, if that takes longer than patience. rollback is when the host rolls back by itself, or zero.
+// The caller calls end after the wait.
+func (h *Host) Waits(patience time.Duration, message string, rollback time.Time) (end func()) {
+	reported := make(chan struct{})
+	timer := time.AfterFunc(patience, func() {
+		h.Event(tfhosts.Event{Kind: tfhosts.EventWait, Message: message, Rollback: rollback})
+		close(reported)
+	})
+	return func() {
+		if !timer.Stop() {
+			<-reported
+			h.Event(tfhosts.Event{Kind: tfhosts.EventWait})
+		}
+	}
 }
 
 // Notice reports something that the operator should know.

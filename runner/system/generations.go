@@ -1,30 +1,55 @@
 package system
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"fmt"
-	"strings"
+	"slices"
+	"strconv"
+	"time"
 
+	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
-// listGenerations prints the running system, and then the newest different one that the profile had before,
-// or the one of generation $1.
-//
 //go:embed generations.sh
 var listGenerations string
 
-// Generations returns the running system, and the newest different one that the host had before, or "". If number is
-// not empty, the second one is the system of that generation.
-func Generations(ctx context.Context, h *host.Host, number string) (running, earlier string, err error) {
+// Generations returns the generations of the host's profile.
+func Generations(ctx context.Context, h *host.Host) (all tfhosts.Generations, err error) {
 	err = h.Step(ctx, "rollback.generations", h.Limits.Command, func(ctx context.Context) error {
-		answer, err := h.Ask(ctx, Systems+listGenerations, nil, number)
+		answer, err := h.Ask(ctx, Systems+listGenerations, nil)
+		if err == nil {
+			all, err = parseGenerations(answer)
+		}
 		if err != nil {
 			return fmt.Errorf("listing the systems of the host: %w", err)
 		}
-		running, earlier, _ = strings.Cut(strings.TrimSpace(string(answer)), "\n")
-		return checkSystems(running, earlier)
+		return nil
 	})
-	return running, earlier, err
+	return all, err
+}
+
+// parseGenerations reads the output of generations.sh. It leaves out generations that are not valid.
+func parseGenerations(answer host.Answer) (all tfhosts.Generations, _ error) {
+	facts, err := answer.Facts()
+	for _, fact := range facts {
+		switch fact.Key {
+		case "running":
+			all.Running = fact.Value
+		case "current":
+			all.Current, _ = strconv.Atoi(fact.Value)
+		case "generation":
+			var g tfhosts.Generation
+			var seconds uint32
+			if _, err := fmt.Sscan(fact.Value, &g.Number, &seconds, &g.System); err == nil && g.Number > 0 && nix.IsStorePath(g.System) {
+				g.Time = time.Unix(int64(seconds), 0).UTC()
+				all.List = append(all.List, g)
+			}
+		}
+	}
+	slices.SortFunc(all.List, func(a, b tfhosts.Generation) int { return cmp.Compare(a.Number, b.Number) })
+	return all, cmp.Or(err, checkSystems(all.Running))
 }

@@ -23,7 +23,7 @@ rec {
     "prod.state" = {
       system = nixos ./state.nix;
       host = "192.0.2.10";
-      # host_key = "ssh-ed25519 AAAA…"; # tf-hosts host-keys prints it
+      # host_key = "ssh-ed25519 AAAA…"; # tf-hosts init prints it
       group = "prod";
     };
     "prod.app1" = {

@@ -1,0 +1,61 @@
+package schedule
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func TestThisMachineGoesLast(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(3000) {
+		r := newRandomRun(seed)
+		r.policy.Local, r.policy.MovesState = fmt.Sprint("h", r.IntN(3)), false
+		stages, err := Of(r.p, r.policy)
+		if err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+		isOwn := func(c proposal.Change) bool {
+			return c.Unit == proposal.NodesUnit && c.Host == r.policy.Local && c.Kind != proposal.Machine
+		}
+		isOther := func(c proposal.Change) bool {
+			return c.Host != "" && c.Host != r.policy.Local && c.Kind != proposal.Machine
+		}
+		var all []proposal.Change
+		hasBegun := false
+		for _, st := range stages {
+			all, hasBegun = append(all, st.Changes...), hasBegun || slices.ContainsFunc(st.Changes, isOwn)
+			if hasBegun && slices.ContainsFunc(st.Changes, isOther) {
+				t.Fatalf("seed %d: %s is not last in %q", seed, r.policy.Local, stages)
+			}
+		}
+		if !slices.Equal(addresses(all), addresses(r.p.Pending())) {
+			t.Fatalf("seed %d: %q do not have each change once", seed, stages)
+		}
+	}
+}
+
+func TestOnlyWavesKeepAFailureFromThisMachine(t *testing.T) {
+	t.Parallel()
+	for _, waves := range [][][]string{nil, {{"web"}}} {
+		r := newRandomRun(0)
+		r.p.Changes = nil
+		for _, name := range []string{"desk", "web"} {
+			r.addHost(name, nil)
+		}
+		r.p.Changes = []proposal.Change{proposal.Outside(proposal.Key, "desk", "k", "update", ""), proposal.Outside(proposal.Key, "web", "k", "update", "")}
+		policy := Policy{Local: "desk", Waves: waves}
+		stages, err := Of(r.p, policy)
+		if err != nil || len(stages) != 2 {
+			t.Fatalf("%q, %v", stages, err)
+		}
+		g := NewProgress(r.p, policy)
+		g.NoteVerdicts(stages[0], map[string]tfhosts.Verdict{"web": {Status: tfhosts.RolledBack}})
+		if stops := g.StopsAfter(stages[0], stages[1:]); stops != (waves != nil) {
+			t.Errorf("with the waves %q, the run stops: %t", waves, stops)
+		}
+	}
+}

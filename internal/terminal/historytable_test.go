@@ -1,0 +1,25 @@
+package terminal
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func TestNarrowHistoryHasEveryGeneration(t *testing.T) {
+	t.Parallel()
+	const byHand, deployed = "/nix/store/a-nixos-system-web-26.11.20260715.abc", "/nix/store/b-nixos-system-web-26.11.20260715.abc"
+	at := time.Unix(1e9, 0)
+	var b strings.Builder
+	err := Tables{Columns: func() int { return 80 }}.History(&b, []tfhosts.HostHistory{{
+		Host:        "web",
+		Entries:     []tfhosts.HistoryEntry{{Time: at.Add(time.Hour), System: deployed, Verdict: tfhosts.Deployed, Origin: tfhosts.Origin{Who: "ann@desk", Commit: "0123456789"}}},
+		Generations: tfhosts.Generations{Running: deployed, Current: 8, List: []tfhosts.Generation{{Number: 7, System: byHand, Time: at}, {Number: 8, System: deployed, Time: at.Add(time.Hour)}}},
+	}})
+	if want := regexp.MustCompile(`\nweb .* 7 +- .*\nweb .* 8 < +deployed +ann@desk +01234567 `); err != nil || !want.MatchString(b.String()) {
+		t.Errorf("%v\n%s", err, &b)
+	}
+}
