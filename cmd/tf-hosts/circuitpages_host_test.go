@@ -16,6 +16,18 @@ import (
 	"fediversity.eu/tf-hosts/internal/fleettest"
 )
 
+// howTo returns a how-to page, or only one section for "PAGE#HEADING".
+func howTo(t *testing.T, name string) string {
+	t.Helper()
+	page, heading, isSection := strings.Cut(name, "#")
+	text := readFile(t, filepath.Join(repository, "docs", "how-to", page))
+	if isSection {
+		_, text, _ = strings.Cut(text, "\n## "+heading+"\n")
+		text, _, _ = strings.Cut(text, "\n## ")
+	}
+	return text
+}
+
 // follow does what a how-to page describes, in its own directory. It writes the files whose names
 // follow the language of a code block, runs the commands, and compares their output. The hosts
 // replace 203.0.113.10 and the following addresses.
@@ -26,7 +38,7 @@ func (r *rig) follow(t *testing.T, page string, hosts ...*fleettest.Host) {
 		words = append(words, fmt.Sprintf("203.0.113.%d", 10+i), h.Addr())
 	}
 	read := func(page string) []fence {
-		return fences(t, strings.NewReplacer(words...).Replace(readFile(t, filepath.Join(repository, "docs", "how-to", page))))
+		return fences(t, strings.NewReplacer(words...).Replace(howTo(t, page)))
 	}
 	write := func(b fence) bool {
 		_, name, named := strings.Cut(b.info, " ")
@@ -59,26 +71,7 @@ func (r *rig) follow(t *testing.T, page string, hosts ...*fleettest.Host) {
 		t.Fatal(err)
 	}
 	term := newTerminal(t, r.dir, append(r.environ, "PATH="+filepath.Join(r.dir, "bin")+":"+os.Getenv("PATH"))...)
-	blocks := read(page)
-	ran := 0
-	for i, b := range blocks {
-		switch {
-		case write(b):
-		case b.info == "sh":
-			want := ""
-			if i+1 < len(blocks) && blocks[i+1].info == "text" {
-				want = blocks[i+1].text
-			}
-			term.enter(b.text)
-			term.compare(b.line, pattern(want))
-			ran++
-		case b.info != "text":
-			t.Fatalf("%s:%d: a block of the unknown kind %q", page, b.line, b.info)
-		}
-	}
-	if ran < 2 {
-		t.Errorf("%s has %d blocks of commands", page, ran)
-	}
+	term.follow(read(page), func(b fence) bool { return write(b) || strings.HasPrefix(b.text, "import {") })
 }
 
 // uninstall removes installed packages from a host, and adds them to a repository that the package
@@ -152,7 +145,7 @@ printf '#!/bin/sh\ncat /etc/default/grub /proc/sys/kernel/random/boot_id >>/var/
 chmod 755 /usr/sbin/update-grub`)
 		h := fleet.Host("kernel")
 		boots := h.Boots()
-		newRig(t, fleet).follow(t, "kernel-arguments.md", h)
+		newRig(t, fleet).follow(t, "circuit-recipes.md#Reboot when the kernel arguments change", h)
 		if n := h.Boots() - boots; n != 2 {
 			t.Errorf("%d reboots, want one for each line", n)
 		}
@@ -166,7 +159,7 @@ chmod 755 /usr/sbin/update-grub`)
 		r := newRig(t, fleet)
 		r.writeFile("token", "the-first-token")
 		r.writeFile("token.new", "the-second-token")
-		r.follow(t, "app-secret.md", fleet.Host("app"))
+		r.follow(t, "circuit-recipes.md#Run an app with a secret", fleet.Host("app"))
 		if got, want := shell(t, "app", "cat /run/app/token; stat -c '%a %U' /etc/app.token"), shell(t, "app", "printf the-second-token | sha256sum")+"\n600 app"; got != want {
 			t.Errorf("the app has %q, want %q", got, want)
 		}
@@ -223,7 +216,7 @@ chmod 755 /usr/sbin/update-grub`)
 			t.Fatalf("%v: %s", err, out)
 		}
 		r.environ = append(r.environ, "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://"+filepath.Dir(dir)+"/.insteadOf", "GIT_CONFIG_VALUE_0=https://github.com/conn3xorg/")
-		r.follow(t, "ready-made-circuit.md", fleet.Host("ns1"))
+		r.follow(t, "modules.md#Use a ready-made circuit", fleet.Host("ns1"))
 		if got := shell(t, "ns1", "cat /srv/unbound.conf"); got != "server:" {
 			t.Errorf("the host has %q", got)
 		}
@@ -240,7 +233,7 @@ chmod 755 /usr/sbin/update-grub`)
 
 	t.Run("own-module", func(t *testing.T) {
 		t.Parallel()
-		newRig(t, fleet).follow(t, "own-module.md", fleet.Host("ns1"))
+		newRig(t, fleet).follow(t, "modules.md#Write a module", fleet.Host("ns1"))
 		if got := shell(t, "ns1", "test -e /etc/motd || echo gone"); got != "gone" {
 			t.Error("/etc/motd was not removed")
 		}
@@ -261,7 +254,7 @@ chmod 755 /usr/sbin/update-grub`)
 			r.writeFile("circuits/keys/"+name+".pub", string(public))
 		}
 		h := fleet.Host("base")
-		r.follow(t, "users-and-firewall.md", h)
+		r.follow(t, "circuit-recipes.md#Manage users and a firewall", h)
 		if got := shell(t, "base", "id -nG ada; getent passwd grace || echo gone"); got != "ada sudo\ngone" {
 			t.Errorf("the users are %q", got)
 		}

@@ -236,7 +236,7 @@ func TestCheckCommandLine(t *testing.T) {
 		"apply": true, "state list": true, "plan -detailed-exitcode": true, "plan --target=x --on a": true,
 		"all --group web force-unlock ID": true, "backend serve --dir x": true, "rollback n --to /p": true, "exec --on * -- frob -x": true,
 		"aply": false, "apply --on-faild": false, "plan -detailed-exitcodes": false, "all aply": false, "backend serv": false,
-		"status x": false, "exec --nope": false, "schema x": false, "state-restore --locally": false,
+		"status x": true, "exec --nope": false, "schema x": false, "state-restore --locally": false,
 	} {
 		if err := checkCommandLine(strings.Fields(line)); (err == nil) != fine {
 			t.Errorf("checkCommandLine(%q) = %v, want it to be fine: %v", line, err, fine)

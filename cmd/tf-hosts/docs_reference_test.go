@@ -222,12 +222,40 @@ func fenced(kind, text string) string {
 	return "```" + kind + "\n" + strings.TrimRight(text, "\n") + "\n```\n\n"
 }
 
+// commandsDoc returns the help of each command. Commands with nothing to say beyond their summary share a list.
 func commandsDoc(*testing.T) string {
-	var b strings.Builder
+	var b, others strings.Builder
 	for _, c := range below(documented()) {
-		fmt.Fprintf(&b, "## %s\n\n%s", c.CommandPath(), fenced("text", commandHelp(c, false)))
+		help, _, _ := strings.Cut(commandHelp(c, false), "\nMore flags: ")
+		switch {
+		case c.Long != "":
+			fmt.Fprintf(&b, "## %s\n\n%s", c.CommandPath(), fenced("text", help))
+		case !c.HasSubCommands():
+			usage := strings.NewReplacer("tf-hosts ", "", " [flags]", "").Replace(c.UseLine())
+			others.WriteString(item(usage, nil, c.Short))
+		}
 	}
-	return b.String()
+	return b.String() + "## Other commands\n\n" + others.String()
+}
+
+// item returns an item of a Markdown list that describes a name. Empty notes are left out.
+func item(name string, notes []string, meaning string) string {
+	text := "- " + code(name)
+	if notes = slices.DeleteFunc(notes, func(note string) bool { return note == "" }); len(notes) > 0 {
+		text += " (" + strings.Join(notes, ", ") + ")"
+	}
+	if meaning != "" {
+		text += ": " + meaning
+	}
+	return strings.Join(strings.Fields(text), " ") + "\n"
+}
+
+// labelled returns a value after its label, or "" for an empty value.
+func labelled(label, value string) string {
+	if value == "" {
+		return ""
+	}
+	return label + value
 }
 
 // table returns a Markdown table. Cells can have several lines.

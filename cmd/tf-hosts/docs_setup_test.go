@@ -18,24 +18,15 @@ import (
 )
 
 func variablesDoc(*testing.T) string {
-	var rows [][]string
+	var b strings.Builder
 	for _, v := range setup.Variables() {
-		value := "text"
-		switch {
-		case v.Bool:
-			value = "`1`"
-		case v.List:
-			value = "patterns"
-		case v.Secret:
-			value = "secret"
+		name := v.Name
+		if v.Bool {
+			name += "=1"
 		}
-		flag := ""
-		if v.Flag != "" {
-			flag = code("--" + v.Flag)
-		}
-		rows = append(rows, []string{code(v.Name), flag, value, v.Default, code(strings.TrimPrefix(v.Key, "$.")), v.Doc})
+		b.WriteString(item(name, []string{code(labelled("--", v.Flag)), code(strings.TrimPrefix(v.Key, "$.")), labelled("default ", v.Default)}, v.Doc))
 	}
-	return table([]string{"variable", "flag", "value", "default", "overrides", "meaning"}, rows)
+	return b.String()
 }
 
 // schemaNode has the parts of the JSON Schema that the reference shows.
@@ -54,7 +45,7 @@ type schemaNode struct {
 	Defs                 map[string]schemaNode `json:"$defs"`
 }
 
-// setupDoc returns a table for each object of the setup file.
+// setupDoc returns a list for each object of the setup file.
 func setupDoc(t *testing.T) string {
 	var root schemaNode
 	if err := json.Unmarshal(setup.Schema(), &root); err != nil {
@@ -77,7 +68,6 @@ func setupDoc(t *testing.T) string {
 	}
 	object = func(title string, n schemaNode) {
 		fmt.Fprintf(&b, "## %s\n\n%s\n\n", title, n.Description)
-		var rows [][]string
 		type later struct {
 			title string
 			n     schemaNode
@@ -96,13 +86,13 @@ func setupDoc(t *testing.T) string {
 			if json.Unmarshal(p.AdditionalProperties, &each) == nil && each.Ref != "" {
 				deeper = resolve(each)
 			}
-			if len(deeper.Properties) > 0 && name != "runner" {
-				more = append(more, later{name, deeper})
-			}
-			if name == "runner" {
-				kind = "object, see [runner](#runner)"
-				if title == "The file" {
-					more = append(more, later{"runner", p})
+			if len(deeper.Properties) > 0 {
+				kind = fmt.Sprintf("[%s](#%s)", kind, name)
+				if name != "runner" || title == "The file" {
+					more = append(more, later{name, deeper})
+				}
+				if p.Description == deeper.Description {
+					p.Description = ""
 				}
 			}
 			def := ""
@@ -111,14 +101,14 @@ func setupDoc(t *testing.T) string {
 				if err != nil {
 					t.Fatal(err)
 				}
-				def = code(string(text))
+				def = "default " + code(string(text))
 			}
 			if slices.Contains(n.Required, name) {
 				def = "required"
 			}
-			rows = append(rows, []string{code(name), kind, def, p.Description})
+			b.WriteString(item(name, []string{kind, def}, p.Description))
 		}
-		b.WriteString(table([]string{"key", "value", "default", "meaning"}, rows) + "\n")
+		b.WriteString("\n")
 		for _, m := range more {
 			if m.title != "nodes" && m.title != "ssh" || title == "The file" {
 				object(m.title, m.n)
@@ -264,9 +254,9 @@ func nixosOptionsDoc(t *testing.T) string {
 	if err := json.Unmarshal(out, &options); err != nil {
 		t.Fatal(err)
 	}
-	var rows [][]string
+	var b strings.Builder
 	for _, o := range options {
-		rows = append(rows, []string{code(o.Name), o.Type, code(o.Default), o.Description})
+		b.WriteString(item(o.Name, []string{o.Type, labelled("default ", code(o.Default))}, o.Description))
 	}
-	return table([]string{"option", "value", "default", "meaning"}, rows)
+	return b.String()
 }

@@ -91,7 +91,7 @@ func eventKindsDoc(t *testing.T) string {
 	return table([]string{"kind", "what it is"}, rows)
 }
 
-// fieldsDoc returns a table of the JSON members of a struct.
+// fieldsDoc returns a list of the JSON members of a struct.
 func fieldsDoc(t *testing.T, file, name string, typ reflect.Type) string {
 	var fields *ast.FieldList
 	ast.Inspect(parsed(t, file), func(n ast.Node) bool {
@@ -105,7 +105,7 @@ func fieldsDoc(t *testing.T, file, name string, typ reflect.Type) string {
 		tag, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		return tag
 	}
-	var rows [][]string
+	var b strings.Builder
 	for _, field := range fields.List {
 		for _, ident := range field.Names {
 			if member(ident.Name) == "-" {
@@ -117,10 +117,13 @@ func fieldsDoc(t *testing.T, file, name string, typ reflect.Type) string {
 				text = word.ReplaceAllString(text, code(member(other.Name)))
 			}
 			f, _ := typ.FieldByName(ident.Name)
-			rows = append(rows, []string{code(member(ident.Name)), jsonType(f.Type), text})
+			if text = strings.TrimPrefix(text, code(member(ident.Name))+" is "); ident != field.Names[0] {
+				text = ""
+			}
+			b.WriteString(item(member(ident.Name), []string{jsonType(f.Type)}, text))
 		}
 	}
-	return table([]string{"member", "value", "meaning"}, rows)
+	return b.String()
 }
 
 func jsonType(typ reflect.Type) string {
@@ -136,7 +139,7 @@ func jsonType(typ reflect.Type) string {
 	case typ.Kind() == reflect.Struct:
 		return "object " + typ.Name()
 	case typ.Kind() == reflect.Bool:
-		return "true or false"
+		return "boolean"
 	case typ.Kind() == reflect.String:
 		return "text"
 	}

@@ -47,7 +47,7 @@ func specRows() []string {
 // The page has one line for each requirement of the specification. Each line names a test that
 // "make test" runs. TestDocsNameTestsThatExist checks that the tests exist.
 func TestSpecTableIsComplete(t *testing.T) {
-	text := readFile(t, filepath.Join(repository, "docs", "reference", "spec.md"))
+	text := readFile(t, filepath.Join(repository, "contributing", "spec.md"))
 	row := regexp.MustCompile(`(?m)^\| ([A-Za-z][A-Za-z0-9.-]*) \|.*\| (.*) \|$`)
 	shown := map[string]string{}
 	for _, m := range row.FindAllStringSubmatch(text, -1) {
@@ -78,7 +78,7 @@ func TestSpecTableIsComplete(t *testing.T) {
 
 // Each promise names its tests in the form that TestDocsNameTestsThatExist checks.
 func TestSecurityPromisesNameTests(t *testing.T) {
-	text := readFile(t, filepath.Join(repository, "docs", "explanation", "security.md"))
+	text := readFile(t, filepath.Join(repository, "contributing", "security.md"))
 	_, table, _ := strings.Cut(text, "| promise | checked by |\n|---|---|\n")
 	table, _, _ = strings.Cut(table, "\n\n")
 	const test = `[a-z][a-z0-9/-]* Test[A-Z][^\s,]*`

@@ -10,12 +10,12 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
-// The file in docs/how-to/plain-opentofu.md deploys under tofu, and a rollback fails the apply.
+// The file in docs/how-to/from-opentofu.md#deploy-from-plain-opentofu deploys under tofu, and a rollback fails the apply.
 func TestSlowPlainOpenTofuPage(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r, h := newRig(t, fleet), fleet.Hosts[0]
-	r.writeFile("main.tf", fences(t, readFile(t, filepath.Join(repository, "docs", "how-to", "plain-opentofu.md")))[0].text)
+	r.writeFile("main.tf", fences(t, howTo(t, "from-opentofu.md#Deploy from plain OpenTofu"))[0].text)
 	r.knowHosts() // creates .ssh
 	r.writeFile(".ssh/id_ed25519", readFile(t, fleet.KeyFile()))
 	self, err := os.Executable()

@@ -80,30 +80,60 @@ func TestSlowTutorial(t *testing.T) {
 	checkout := freshCheckout(t)
 	first, second := newTerminal(t, checkout), newTerminal(t, checkout)
 	blocks := fences(t, string(page))
+	first.enter(blocks[0].text)
+	first.await(blocks[0].line, pattern(blocks[1].text))
+	second.follow(blocks[2:], func(fence) bool { return false })
+}
+
+// The first tutorial works as written. The system is a stand-in, which gets the changes that the page shows for NixOS.
+func TestFirstTutorial(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1"}}})
+	n := newNewcomer(t, fleet)
+	hello := []string{"hello-2.12"}
+	changes := []fleettest.ClosureSpec{
+		{Name: "web1"},
+		{Name: "web1", Packages: hello},
+		{Name: "web1", Packages: hello, Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh"}}},
+	}
+	change := func(fence) bool {
+		if _, err := fleettest.NewClosure(filepath.Join(n.repo, "web1"), changes[0]); err != nil {
+			t.Fatal(err)
+		}
+		n.flake(`{ outputs = _: { nixosConfigurations = { web1 = import ./web1; other = { }; }; }; }`)
+		if changes = changes[1:]; len(changes) == 0 {
+			n.types(`sed -i s/"redeploy_drifted"/"limits":{"guard":5},&/ tf-hosts.json`)
+		}
+		return true
+	}
+	change(fence{})
+	page := strings.ReplaceAll(readFile(t, filepath.Join(repository, "docs", "tutorial", "first-deploy.md")), "203.0.113.10", fleet.Hosts[0].Addr())
+	n.environ = append(n.environ, "TERM=xterm")
+	openTerminal(t, n.command("bash", "--norc"), n.repo).follow(fences(t, page), change)
+}
+
+// follow types each "sh" block, and compares its output with the "text" block after it. other acts on the remaining blocks, and reports
+// whether it knows them.
+func (term *shell) follow(blocks []fence, other func(fence) bool) {
+	term.t.Helper()
 	ran := 0
 	for i, b := range blocks {
-		want := ""
-		if i+1 < len(blocks) && blocks[i+1].info == "text" {
-			want = blocks[i+1].text
-		}
-		switch b.info {
-		case "sh first terminal":
-			first.enter(b.text)
-			first.await(b.line, pattern(want))
-		case "sh":
-			second.enter(b.text)
-			second.compare(b.line, pattern(want))
-			ran++
-		case "text":
-			if i == 0 || !strings.HasPrefix(blocks[i-1].info, "sh") {
-				t.Fatalf("line %d: an output without its commands", b.line)
+		switch {
+		case b.info == "sh":
+			want := ""
+			if i+1 < len(blocks) && blocks[i+1].info == "text" {
+				want = blocks[i+1].text
 			}
-		default:
-			t.Fatalf("line %d: a block of the unknown kind %q", b.line, b.info)
+			term.enter(b.text)
+			term.compare(b.line, pattern(want))
+			ran++
+		case b.info == "text" && i > 0 && blocks[i-1].info == "sh":
+		case !other(b):
+			term.t.Fatalf("line %d: a block of the unknown kind %q", b.line, b.info)
 		}
 	}
-	if ran < 10 {
-		t.Errorf("%d blocks of commands were run, want those of the tutorial", ran)
+	if ran < 2 {
+		term.t.Errorf("the page has %d blocks of commands", ran)
 	}
 }
 
@@ -173,6 +203,13 @@ func newTerminal(t *testing.T, dir string, environ ...string) *shell {
 		bash.Env = append(bash.Env, name+"="+values[i])
 	}
 	bash.Env = append(bash.Env, environ...)
+	bash.SysProcAttr = &syscall.SysProcAttr{}
+	return openTerminal(t, bash, home)
+}
+
+// openTerminal starts a shell, which reads its blocks from files in dir.
+func openTerminal(t *testing.T, bash *exec.Cmd, dir string) *shell {
+	t.Helper()
 	stdin, err := bash.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -185,14 +222,14 @@ func newTerminal(t *testing.T, dir string, environ ...string) *shell {
 		t.Fatal(err)
 	}
 	bash.Stdout, bash.Stderr = w, w
-	bash.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	bash.SysProcAttr.Setpgid = true
 	if err := bash.Start(); err != nil {
 		t.Fatal(err)
 	}
 	if err := w.Close(); err != nil { // the shell has its own
 		t.Fatal(err)
 	}
-	term := &shell{t: t, stdin: stdin, lines: make(chan string, 10000), script: filepath.Join(home, "block.sh")}
+	term := &shell{t: t, stdin: stdin, lines: make(chan string, 10000), script: filepath.Join(dir, "block.sh")}
 	read := make(chan struct{})
 	go func() {
 		defer close(read)
@@ -223,7 +260,7 @@ func (term *shell) enter(text string) {
 	term.t.Helper()
 	term.blocks++
 	script := fmt.Sprintf("%s.%d", term.script, term.blocks)
-	if err := os.WriteFile(script, []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(script, []byte(text), 0o644); err != nil {
 		term.t.Fatal(err)
 	}
 	// The shell itself reads the block, so that its directory and variables stay.

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"sort"
 	"strings"
 	"testing"
@@ -23,7 +24,7 @@ var update = flag.Bool("update", false, "rewrite the reference of the provider")
 const (
 	reference = "../../docs/reference/provider"
 	examples  = "testdata/examples"
-	generated = "<!-- Made from the schema by `make update`; do not edit. -->\n\n"
+	generated = "<!-- generated -->\n\n"
 )
 
 // TestReferenceIsCurrent compares docs/reference/provider with the schemas.
@@ -98,8 +99,9 @@ func indexPage() string {
 - ` + "`id`" + `: ` + docID + `
 - ` + "`revision`" + `: ` + docRevision + `
 - ` + "`only_if`" + ` (bool): ` + docOnlyIf + `
+- ` + "`on_remove`" + `, where a type has it: What happens on the host when you remove the step. ` + "`forget`" + ` does not even connect to it. ` + "`restore`" + ` brings back what was there before the first apply, if you have set it before that apply.
 - ` + "`skipped`" + `: ` + docSkipped + `
-- ` + "`ssh`" + `: The [ssh block](ssh.md).
+- ` + "`ssh`" + `: The [ssh block](ssh.md), which the examples leave out. In a circuit, the circuit has it.
 
 If a host does not answer during a refresh, its steps keep their stored state, and you get a warning. Data sources then return the values of the last successful read. They fail if there are none, if the host refuses the login or is too slow, and if the same run has already changed the host.
 
@@ -113,7 +115,7 @@ To detect changes of a file with ` + "`content_wo`" + `, the state contains ` + 
 
 ## Import
 
-The page of each resource has an example. With ` + "`tf-hosts`, run `tf-hosts import` instead of `tofu import`" + `. The last argument is the ` + "`id`" + ` of the step, with the user in front if it is not root. If the configuration has a step on the same host, its login is used. Otherwise, OpenTofu logs in with the keys of your agent or a default key file.
+The page of each resource has an example. Run ` + "`tf-hosts import ADDRESS ID`" + `. The ID is the ` + "`id`" + ` of the step, with the user in front if it is not root. If the configuration has a step on the same host, its login is used. Otherwise, OpenTofu logs in with the keys of your agent or a default key file.
 
 ## Arguments of the provider
 
@@ -146,14 +148,14 @@ func firstSentence(text string) string {
 // the schema.
 func typePage(t *steps.Type, example, notes string) string {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "# conn3x_%s\n\n%s%s\n\n## Example\n\n```hcl\n%s```\n", t.Name, generated, t.Doc, example)
+	fmt.Fprintf(&b, "# conn3x_%s\n\n%s%s\n\n```hcl\n%s```\n", t.Name, generated, t.Doc, withoutLogin(example))
 	writeAttributes(&b, t)
-	b.WriteString("\nLike [every resource](README.md), it also has `id`, `revision` and the [`ssh` block](ssh.md).\n")
+	b.WriteString("\nSee also [the common attributes](README.md#what-every-resource-has).\n")
 	if notes != "" {
 		b.WriteString("\n" + notes)
 	}
 	if !t.Acts {
-		fmt.Fprintf(&b, "\n## Import\n\n```sh\ntofu import conn3x_%s.NAME %s\n```\n", t.Name, importExample(t))
+		fmt.Fprintf(&b, "\n[Import](README.md#import) ID: `%s`\n", importExample(t))
 	}
 	return b.String()
 }
@@ -161,10 +163,15 @@ func typePage(t *steps.Type, example, notes string) string {
 // dataPage is the page of a data source.
 func dataPage(t *steps.Type, example string) string {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "# Data source conn3x_%s\n\n%s%s\n\n## Example\n\n```hcl\n%s```\n", t.Name, generated, t.Doc, example)
+	fmt.Fprintf(&b, "# Data source conn3x_%s\n\n%s%s\n\n```hcl\n%s```\n", t.Name, generated, t.Doc, withoutLogin(example))
 	writeAttributes(&b, t)
 	b.WriteString("\nIt also has the [`ssh` block](ssh.md).\n")
 	return b.String()
+}
+
+// withoutLogin leaves out the ssh blocks of an example. In a circuit, steps have none.
+func withoutLogin(example string) string {
+	return regexp.MustCompile(`(?s)\n+  ssh \{.*?\n  \}`).ReplaceAllString(example, "")
 }
 
 // writeAttributes writes the lists of attributes of a type.
@@ -250,7 +257,7 @@ func importExample(t *steps.Type) string {
 		"ufw_rule":       {"action": "allow", "direction": "in", "port": "80,443/tcp", "from": "any", "to": "any"},
 		"user":           {"name": "ada"},
 	}[t.Name]
-	return "'deploy@203.0.113.10:" + t.Subject(args) + "'"
+	return "deploy@203.0.113.10:" + t.Subject(args)
 }
 
 // TestExamplesAreValid has a real tofu check every example of the reference.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -29,7 +30,7 @@ func TestPicturesGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, file := range files {
+	for _, file := range append(files, filepath.Join(docs, "README.md")) {
 		b, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
@@ -51,7 +52,7 @@ func TestPicturesGolden(t *testing.T) {
 				t.Fatalf("%s: %v", file, err)
 			}
 		}
-		if !strings.Contains(shown, "(../pictures/"+p.name+".svg)") {
+		if !strings.Contains(shown, "pictures/"+p.name+".svg)") {
 			t.Errorf("no page shows %s", file)
 		}
 	}
@@ -66,7 +67,7 @@ func TestPicturesGolden(t *testing.T) {
 	}
 }
 
-// TestLinks requires that all links work, and that README.md lists every page.
+// TestLinks requires that all links work, and that README.md and the navigation list every page.
 func TestLinks(t *testing.T) {
 	s, err := read(docs)
 	if err != nil {
@@ -74,6 +75,10 @@ func TestLinks(t *testing.T) {
 	}
 	if err := s.check(); err != nil {
 		t.Error(err)
+	}
+	config, err := os.ReadFile(filepath.Join(docs, "..", "mkdocs.yml"))
+	if err != nil {
+		t.Fatal(err)
 	}
 	found := s.reachable()
 	listed := map[string]bool{"README.md": true}
@@ -84,8 +89,8 @@ func TestLinks(t *testing.T) {
 		if !found[name] {
 			t.Errorf("there is no link to %s", name)
 		}
-		if strings.Count(name, "/") < 2 && !listed[name] {
-			t.Errorf("README.md does not link to %s", name)
+		if strings.Count(name, "/") < 2 && (!listed[name] || !bytes.Contains(config, []byte("- "+name+"\n"))) {
+			t.Errorf("README.md or the navigation in mkdocs.yml lacks %s", name)
 		}
 		if p.title == "" {
 			t.Errorf("%s has no title", name)
@@ -108,7 +113,7 @@ func TestSlowSite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{`src="../pictures/bootstrap.svg"`, `href="../how-to/bootstrap.html"`} {
+	for _, want := range []string{`src="../pictures/bootstrap.svg"`, `href="../how-to/state-server.html#bootstrap-a-fleet-that-serves-its-own-state"`} {
 		if !strings.Contains(string(b), want) {
 			t.Errorf("the page has no %s", want)
 		}
@@ -117,22 +122,28 @@ func TestSlowSite(t *testing.T) {
 
 // TestLinksOfTheRepository checks the links in pages outside of docs.
 func TestLinksOfTheRepository(t *testing.T) {
-	for _, name := range []string{"README.md", "CONTRIBUTING.md", "CHANGELOG.md"} {
-		s, err := read(docs)
-		if err != nil {
-			t.Fatal(err)
-		}
+	s, err := read(docs)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range []string{
+		"README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md",
+		"contributing/spec.md", "contributing/security.md", "contributing/known-failures.md", "contributing/known-failures-steps.md",
+	} {
 		b, err := os.ReadFile(filepath.Join(docs, "..", name))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, l := range parse(b).links {
-			to := string(l.Destination)
-			inside, ok := strings.CutPrefix(to, "docs/")
-			if ok {
+			if bytes.Contains(l.Destination, []byte("://")) {
+				continue
+			}
+			to := path.Join(path.Dir(name), string(l.Destination))
+			if inside, ok := strings.CutPrefix(to, "docs/"); ok {
 				err = s.resolve("README.md", inside)
-			} else if !strings.Contains(to, "://") {
-				_, err = os.Stat(filepath.Join(docs, "..", to))
+			} else {
+				file, _, _ := strings.Cut(to, "#")
+				_, err = os.Stat(filepath.Join(docs, "..", file))
 			}
 			if err != nil {
 				t.Errorf("%s: the link %q: %v", name, to, err)
@@ -171,5 +182,27 @@ func TestCheckFindsBrokenLinks(t *testing.T) {
 		if !strings.HasPrefix(line, "how-to/bad.md: ") {
 			t.Errorf("a good link is reported: %s", line)
 		}
+	}
+}
+
+// People read documentation that is short. Before you raise a limit, merge or shorten something.
+func TestDocsStayShort(t *testing.T) {
+	s, err := read(docs)
+	if err != nil {
+		t.Fatal(err)
+	}
+	words, howTos := 0, 0
+	for name := range s.pages {
+		b, err := os.ReadFile(filepath.Join(docs, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		words += len(bytes.Fields(b))
+		if path.Dir(name) == "how-to" {
+			howTos++
+		}
+	}
+	if t.Logf("%d words, %d how-to pages", words, howTos); words > 55000 || howTos > 30 {
+		t.Error("want at most 55000 words and 30 how-to pages")
 	}
 }

@@ -6,6 +6,7 @@ func pictures() []*picture {
 		terminalPicture("plan", "A plan on a terminal", ""),
 		terminalPicture("first-apply", "An apply that copies systems to two hosts", "MiB/s"),
 		terminalPicture("apply", "An apply on a terminal", ""),
+		terminalPicture("lockout", "A host locks itself out, and returns", ""),
 	}
 }
 

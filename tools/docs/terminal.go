@@ -15,7 +15,7 @@ var recordings embed.FS
 
 // The size of a terminal that has a recording, and of a character in its picture.
 const (
-	columns    = 100
+	columns    = 80
 	charWidth  = 7.5
 	lineHeight = 18
 	margin     = 16

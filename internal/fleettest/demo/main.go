@@ -1,6 +1,6 @@
 // Command demo shows tf-hosts at work: it boots two systemd hosts and a state
 // server, deploys a system to each host, changes one of the systems and deploys
-// only that one. It fails if a result is not as expected. "make demo" runs it
+// only that one. Then that host locks itself out, and returns. It fails if a result is not as expected. "make demo" runs it
 // from the root of the repository.
 package main
 
@@ -23,6 +23,7 @@ import (
 	"syscall"
 	"time"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/creack/pty"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -54,7 +55,12 @@ type demo struct {
 }
 
 // The versions of the systems, as in the names of NixOS.
-const oldVersion, newVersion = "26.05.20260701", "26.05.20260716"
+const oldVersion, newVersion, badVersion = "26.05.20260701", "26.05.20260716", "26.05.20260720"
+
+func isExit(err error, code int) bool {
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	return ok && exit.ExitCode() == code
+}
 
 func run(ctx context.Context, binary, dir, record string, keep bool) (err error) {
 	d := &demo{confs: map[string]string{}, record: record}
@@ -123,11 +129,21 @@ func run(ctx context.Context, binary, dir, record string, keep bool) (err error)
 	if err := d.expect(ctx, map[string]string{"app1": newVersion, "app2": oldVersion}, "app1"); err != nil {
 		return err
 	}
-	say("done: both applies had the expected result")
+	say("app1 gets a system that stops sshd; it returns to the old one by itself")
+	if err := d.system("app1", badVersion); err != nil {
+		return err
+	}
+	if err := d.showOnTerminal(ctx, "lockout", "apply"); !isExit(err, tfhosts.ExitNodesFailed) {
+		return errors.Join(errors.New("the apply did not report a failed host"), err)
+	}
+	if err := d.expectVersions(ctx, map[string]string{"app1": newVersion, "app2": oldVersion}); err != nil {
+		return err
+	}
+	say("done: each apply had the expected result")
 	fmt.Printf("    setup, states and logs are in %s; \"make clean\" removes them and any host that is left\n", dir)
 	if keep {
 		say("hosts and state server run until Ctrl-C (--keep); in another shell:")
-		fmt.Printf("    export TF_HOSTS_SETUP=%s BOOTSTRAP_STATE_DIR=%s %s\n", filepath.Join(d.dir, tfhostsJSON), filepath.Join(d.dir, "work"), fleettest.NixEnv()[0])
+		fmt.Printf("    export %s\n", shellescape.QuoteCommand(d.environ))
 		<-ctx.Done()
 	}
 	return nil
@@ -179,12 +195,17 @@ func (d *demo) serve(ctx context.Context) (address string, stop func() error, er
 
 // system writes the Nix files of a host's system.
 func (d *demo) system(name, version string) error {
-	packages := []string{"nginx-1.28.0", "openssl-3.5.1", "systemd-257.7"}
-	if version == newVersion {
-		packages = []string{"jq-1.8.1", "nginx-1.28.1", "openssl-3.5.2", "systemd-257.7"}
+	spec := fleettest.ClosureSpec{Name: name, Version: version, PayloadBytes: 8 << 20}
+	switch version {
+	case oldVersion:
+		spec.Packages = []string{"nginx-1.28.0", "openssh-10.2p1", "openssl-3.5.1"}
+	case newVersion:
+		spec.Packages = []string{"jq-1.8.1", "nginx-1.28.1", "openssh-10.2p1", "openssl-3.5.2"}
+	case badVersion:
+		spec.Packages = []string{"jq-1.8.1", "nginx-1.28.1", "openssh-10.3p1", "openssl-3.5.2"}
+		spec.Behaviour = map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh"}}
 	}
-	c, err := fleettest.NewClosure(filepath.Join(d.dir, "systems", name),
-		fleettest.ClosureSpec{Name: name, Version: version, Packages: packages, PayloadBytes: 8 << 20})
+	c, err := fleettest.NewClosure(filepath.Join(d.dir, "systems", name), spec)
 	if err != nil {
 		return err
 	}
@@ -202,7 +223,7 @@ func (d *demo) setup(address string) error {
 		}
 	}
 	b, err := json.MarshalIndent(map[string]any{
-		"version": 1, "nodes": nodes,
+		"version": 1, "nodes": nodes, "runner": map[string]any{"limits": map[string]int{"guard": 15}},
 		"http_backend": map[string]any{"address": address, "username": "demo", "password_file": "password"},
 	}, "", "  ")
 	if err != nil {
@@ -236,25 +257,23 @@ func (d *demo) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// showOnTerminal is show, which also records a terminal with 100 columns if that was requested.
+// showOnTerminal is show, which also records a terminal with 80 columns if that was requested.
 func (d *demo) showOnTerminal(ctx context.Context, name string, args ...string) error {
 	if d.record == "" {
 		return d.show(ctx, args...)
 	}
 	cmd := d.command(ctx, args...)
 	cmd.Env = append(cmd.Env, "TERM=xterm", "NO_COLOR=", "CI=")
-	terminal, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 40, Cols: 100})
+	terminal, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 40, Cols: 80})
 	if err != nil {
 		return fmt.Errorf("running tf-hosts %s on a terminal: %w", args[0], err)
 	}
 	defer terminal.Close()
 	var shown bytes.Buffer
 	fmt.Fprintf(&shown, "$ tf-hosts %s\r\n", strings.Join(args, " "))
-	_, _ = io.Copy(io.MultiWriter(os.Stdout, &shown), terminal) // ends with EIO when the program does
-	if err := cmd.Wait(); err != nil {
-		return fmt.Errorf("running tf-hosts %s on a terminal: %w", args[0], err)
-	}
-	return os.WriteFile(filepath.Join(d.record, name+".txt"), shown.Bytes(), 0o644)
+	_, _ = io.Copy(io.MultiWriter(os.Stdout, &shown), terminal)              // ends with EIO when the program does
+	text := strings.ReplaceAll(shown.String(), " -i "+d.fleet.KeyFile(), "") // a picture has no path of this machine
+	return errors.Join(cmd.Wait(), os.WriteFile(filepath.Join(d.record, name+".txt"), []byte(text), 0o644))
 }
 
 // expect checks what the hosts run, and that the last run deployed exactly the
@@ -277,6 +296,10 @@ func (d *demo) expect(ctx context.Context, versions map[string]string, deployed 
 			return fmt.Errorf("%q ended as %q, expected %q", name, n.Status, tfhosts.Deployed)
 		}
 	}
+	return d.expectVersions(ctx, versions)
+}
+
+func (d *demo) expectVersions(ctx context.Context, versions map[string]string) error {
 	for _, h := range d.fleet.Hosts {
 		got, err := h.System(ctx)
 		if err != nil {
