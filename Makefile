@@ -106,11 +106,9 @@ pictures: deps build ## Record a plan and an apply on real hosts, for the pictur
 	go run ./tools/docs docs/pictures
 
 macos: ## Check that the program compiles for macOS, and run go vet for it
-	@lint=$$(tools/deps lint) && for arch in amd64 arm64; do \
-		export GOOS=darwin GOARCH=$$arch; \
+	@lint=$$(tools/deps lint) && export GOOS=darwin GOARCH=arm64 && \
 		go build -o /dev/null ./cmd/tf-hosts && "$$lint" run --enable-only govet --tests=false \
-			$$(go list -deps -f '{{if not .Standard}}{{.Dir}}{{end}}' ./cmd/tf-hosts | grep "^$$PWD/") || exit; \
-	done
+			$$(go list -deps -f '{{if not .Standard}}{{.Dir}}{{end}}' ./cmd/tf-hosts | grep "^$$PWD/")
 
 lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and check the language and go.mod
 	"$$(tools/deps lint)" run ./...

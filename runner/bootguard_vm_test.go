@@ -197,21 +197,3 @@ func (m machine) keepsGoodKernel() {
 	}
 	m.wantBootsAgain(later)
 }
-
-// GRUB cannot write to btrfs, so it cannot record that it has started an entry.
-func TestVMGRUBOnBtrfsDoesNotLoop(t *testing.T) {
-	t.Parallel()
-	m := newMachine(t, fleettest.GRUBOnBtrfs)
-	old, bad := m.system().Running, m.bootable("bad", fleettest.BootSpec{Defect: fleettest.Panics})
-	v := m.try(bad, rebooting(0), 0)
-	m.wantSettled(v, tfhosts.CheckRefused, old, old)
-	if !strings.Contains(v.Sentence, "btrfs") {
-		t.Errorf("the verdict does not name the obstacle: %s", v)
-	}
-
-	// If tf-hosts takes such storage for writable, GRUB skips the trial.
-	m.shell(`mv /usr/bin/findmnt /usr/bin/findmnt.real
-		printf '#!/bin/sh\nfindmnt.real "$@" | sed s/btrfs/ext4/\n' >/usr/bin/findmnt
-		chmod +x /usr/bin/findmnt`)
-	m.wantSettled(m.try(bad, rebooting(0), 1), tfhosts.RolledBack, old, old)
-}

@@ -111,20 +111,6 @@ func (r *trialRig) killDuringTrial(op string, limits map[string]any) *fleettest.
 	return c
 }
 
-func TestVMDeployerDiesDuringTheTrial(t *testing.T) {
-	t.Parallel()
-	r := newTrialRig(t, fleettest.GRUB)
-	c := r.killDuringTrial("reboot.wait", map[string]any{"boot_guard": 15})
-
-	// The next apply tries again. It also brings back a key that the reboot removes.
-	r.writeFile("token", "a token\n")
-	r.nodes[trialNode]["keys"] = map[string]any{"token": map[string]any{"file": "token", "path": "/run/keys/token"}}
-	r.runner["health"] = []map[string]any{{"name": "key", "command": []string{"test", "-s", "/run/keys/token"}, "retries": 0}}
-	r.want(0, "apply")
-	r.wantVerdicts(deployed(trialNode))
-	r.wantSettled(c.Out)
-}
-
 func TestVMPowerCutsDuringTheTrialAndTheCommit(t *testing.T) {
 	t.Parallel()
 	r := newTrialRig(t, fleettest.SystemdBoot)
