@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"os"
 	"path/filepath"
@@ -35,7 +36,7 @@ func TestApplyDeploysOnlyWhatChanged(t *testing.T) {
 	if diff := cmp.Diff(first.stdout, again.stdout); diff != "" {
 		t.Errorf("the outputs of an apply without changes differ:\n%s", diff)
 	}
-	if !strings.HasPrefix(first.stdout, "{\n") || !strings.Contains(first.stdout, `"prod.app2"`) {
+	if !json.Valid([]byte(first.stdout)) || !strings.Contains(first.stdout, `"prod.app2"`) {
 		t.Errorf("stdout = %s, want the outputs", first.stdout)
 	}
 	r.want(0, "plan", "-detailed-exitcode")
