@@ -306,9 +306,12 @@ func (n *flakeNode) merge(later *flakeNode) *flakeNode {
 		return n
 	case n.ssh.Host == "" && (!later.notNixOS || n.notNixOS):
 		n, later = later, n
-	case later.ssh.Host != "":
+	case later.ssh.Host == "":
+	case later.ssh.Host == n.ssh.Host: // a flake that describes its hosts once, for both tools
 		later.notes = nil
-		n.notef("two entries of nodes_from have this node; its system and address come from the first one")
+	default:
+		later.notes = nil
+		n.notef("two entries of nodes_from give it different addresses; its system and address come from the first one")
 	}
 	n.local = n.local || later.local
 	n.tags, n.notes = append(n.tags, later.tags...), append(n.notes, later.notes...)

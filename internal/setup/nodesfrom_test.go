@@ -348,6 +348,21 @@ func TestSetupFileOverridesTheFlake(t *testing.T) {
 	}
 }
 
+func TestNodeOfBothToolsIsNamedIfItsAddressesDiffer(t *testing.T) {
+	t.Parallel()
+	f := newFlake(t, `
+	colmenaHive = makeHive { same = { }; differs = { }; };
+	deploy.nodes.same = { hostname = "same"; profiles.system.path = activate.nixos (system "same"); };
+	deploy.nodes.differs = { hostname = "192.0.2.3"; profiles.system.path = activate.nixos (system "differs"); };`)
+	s := f.mustPlan(`{"version": 1, "nodes_from": [".#colmenaHive", ".#deploy.nodes"]}`, "*")
+	if host := s.Nodes["differs"].Host; host != "differs" {
+		t.Errorf("the address is %q, want that of the first entry", host)
+	}
+	if f.count("differs: ", "different addresses") != 1 || f.count("other node") != 0 || len(f.messages) != 1 {
+		t.Errorf("warnings: %q", f.messages)
+	}
+}
+
 func TestOnlyNeededNodesAreEvaluated(t *testing.T) {
 	t.Parallel()
 	f := newFlake(t, `colmenaHive = makeHive (builtins.mapAttrs (name: tags: builtins.trace "read ${name}" { inherit name; deployment.tags = tags; }) {
