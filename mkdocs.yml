@@ -13,7 +13,7 @@ theme:
     - navigation.footer
 # In the order of use. TestLinks requires every page, except those that reference/provider/README.md lists.
 nav:
-  - README.md
+  - Overview: README.md
   - Start:
       - how-to/install.md
       - tutorial/first-deploy.md

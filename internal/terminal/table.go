@@ -77,7 +77,7 @@ func (t Tables) write(w io.Writer, rows [][]cell, notes ...string) error {
 			if i == len(widths) {
 				widths = append(widths, 0)
 			}
-			if len(row) > 1 {
+			if i < len(row)-1 { // the end of a short row may be a long remark, which must not push the other rows apart
 				widths[i] = max(widths[i], utf8.RuneCountInString(part.text))
 			}
 		}
@@ -119,11 +119,14 @@ func cut(text string, width int) string {
 	if len(runes) <= width {
 		return text
 	}
-	text = string(runes[:max(0, width-1)])
-	if i := strings.LastIndex(text, ", "); i > 0 {
-		text = text[:i+2]
+	kept := string(runes[:max(0, width-1)])
+	if i := strings.LastIndex(kept, ", "); i > 0 {
+		return kept[:i+2] + "…"
 	}
-	return text + "…"
+	if strings.Contains(text, ", ") && !strings.Contains(kept, " ") { // not even the first item fits
+		return "…"
+	}
+	return kept + "…"
 }
 
 func orDash(text string) string {

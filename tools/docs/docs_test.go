@@ -89,7 +89,7 @@ func TestLinks(t *testing.T) {
 		if !found[name] {
 			t.Errorf("there is no link to %s", name)
 		}
-		if strings.Count(name, "/") < 2 && (!listed[name] || !bytes.Contains(config, []byte("- "+name+"\n"))) {
+		if strings.Count(name, "/") < 2 && (!listed[name] || !bytes.Contains(config, []byte(" "+name+"\n"))) {
 			t.Errorf("README.md or the navigation in mkdocs.yml lacks %s", name)
 		}
 		if p.title == "" {
