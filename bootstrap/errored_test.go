@@ -167,11 +167,12 @@ func TestDiskIsFullAndTheStateIsRefused(t *testing.T) {
 		r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict { fill(); return deploy(ctx, req) }
 		refuse(r)
 		r.wrap = []string{"unshare", "--mount", "sh", "-c", `
-			exec 8<"${1%/*}" 9<"${0%/work}" # which can be in one of these directories
+			exec 7<"${1%/*}" 8<"${2%/*}" 9<"${0%/work}" # which can be in one of these directories
 			for dir in /var/tmp /dev/shm; do mount -t tmpfs -o size=4k tmpfs $dir && echo >$dir/filler || exit 99; done
 			mkdir -p "${0%/work}" && mount --no-canonicalize --rbind /proc/self/fd/9 "${0%/work}" || exit 99
-			mkdir -p "${1%/*}" && mount --no-canonicalize --rbind /proc/self/fd/8 "${1%/*}" || exit 99
-			TMPDIR=$0 exec "$1"`, filepath.Join(r.dir, "work")}
+			mkdir -p "${1%/*}" && mount --no-canonicalize --rbind /proc/self/fd/7 "${1%/*}" || exit 99
+			mkdir -p "${2%/*}" && mount --no-canonicalize --rbind /proc/self/fd/8 "${2%/*}" || exit 99
+			TMPDIR=$0 exec "$2"`, filepath.Join(r.dir, "work"), r.find.Explicit}
 		code, out := r.process(t, "", func(o *order) { o.Verb = "apply" })
 		if code != tfhosts.ExitSalvage {
 			t.Fatalf("apply: code %d, want 7\n%s", code, tail(out))
