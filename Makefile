@@ -27,7 +27,9 @@ test test-slow: export TF_HOSTS_REQUIRE_HOSTS := $(HOSTS)
 # The longest packages come first.
 PACKAGES := ./cmd/tf-hosts ./bootstrap ./runner ./internal/steps ./nix ./internal/provider ./internal/nix ./...
 # Of the slow tests, those of bootstrap wait least, so they keep all cores busy until the end.
-test-slow: PACKAGES := ./cmd/tf-hosts ./runner ./internal/steps ./nix ./internal/provider ./internal/tofu ./bootstrap ./...
+# A package without slow tests is not even linked.
+test-slow: PACKAGES = ./cmd/tf-hosts ./runner ./internal/steps ./nix ./internal/provider ./internal/tofu ./bootstrap \
+	$(sort $(patsubst %/,./%,$(dir $(shell git grep -lE --untracked '^func Test(Slow|.*OnEachHost)' -- '*_test.go'))))
 # These packages assemble scripts for hosts.
 SCRIPTED := ./internal/steps ./runner ./runner/guard
 

@@ -29,15 +29,6 @@ import (
 // another answer. So a new script is covered without a change here, and one run can meet a hundred liars.
 
 // Root on a host gets no command run on the deployer, and nothing from its store but the host's own system.
-func TestSlowLyingHost(t *testing.T) {
-	t.Parallel()
-	r := newLiarRig(t)
-	r.deploy(r.old.Out)
-	apply, rollback := r.recordApply(), r.recordRollback()
-	r.walk(t, apply, slices.Concat(apply.replacing(r.option), apply.replacing(r.storePath)))
-	r.walk(t, rollback, rollback.renaming(r.flake))
-}
-
 func TestSlowLyingHostInEveryVerb(t *testing.T) {
 	t.Parallel()
 	r := newLiarRig(t)
