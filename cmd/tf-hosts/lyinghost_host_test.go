@@ -389,7 +389,7 @@ func (r *liarRig) walk(t *testing.T, v *recording, liars []*liar) {
 			}
 			l.server.start(t)
 		}
-		for round := 1; len(left) > 0; round++ {
+		for len(left) > 0 {
 			now := left
 			if v.oneNode {
 				now = left[:1]
@@ -397,14 +397,10 @@ func (r *liarRig) walk(t *testing.T, v *recording, liars []*liar) {
 			res := r.meet(v, now)
 			before := len(left)
 			left = slices.DeleteFunc(left, (*liar).rewind)
-			if len(left) == 0 || len(left) < before && (v.oneNode || v.stopsEarly) {
-				continue
-			}
-			about := regexp.MustCompile(`(?m)^.*\b`+left[0].name+`\b.*$`).FindAllString(res.stderr, -1)
-			t.Logf("%d hosts were not asked for their answer, such as %s:\n%s", len(left), left[0].name, strings.Join(about, "\n"))
-			// On a busy machine, one of a hundred hosts can miss a time limit. A liar that stops the others leaves more.
-			if round > 1 || len(left) > 2 {
-				t.Fatalf("exit %d\n%s", res.code, endOf(res.stderr))
+			if len(left) == before || len(left) > 0 && !v.oneNode && !v.stopsEarly {
+				about := regexp.MustCompile(`(?m)^.*\b`+left[0].name+`\b.*$`).FindAllString(res.stderr, -1)
+				t.Fatalf("%d hosts were not asked for their answer, such as %s: exit %d\n%s\n…\n%s",
+					len(left), left[0].name, res.code, strings.Join(about, "\n"), endOf(res.stderr))
 			}
 		}
 	})
