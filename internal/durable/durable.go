@@ -13,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/google/renameio/v2"
 )
@@ -35,9 +36,15 @@ func (f Fault) At(op string) error {
 // Replace writes data to path, with the permissions perm. After an error, the file has its old
 // content. The exception is an error of op.dirsync: the file then has its new content, which a
 // power failure can still undo.
+//
+// If perm makes the file a program, it can be run at once. For that, no process starts while it is written, so fault must not start one.
 func Replace(path string, data []byte, perm os.FileMode, op string, fault Fault) error {
 	if err := fault.At(op + ".write"); err != nil {
 		return err
+	}
+	if perm&0o100 != 0 { // a new child has all open files for a moment, and Linux runs no file that is open for writing (go.dev/issue/22315)
+		syscall.ForkLock.RLock()
+		defer syscall.ForkLock.RUnlock()
 	}
 	dir := filepath.Dir(path)
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithPermissions(perm), renameio.IgnoreUmask())

@@ -1,8 +1,11 @@
 package durable
 
 import (
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 )
 
@@ -48,4 +51,25 @@ func TestSweepBesideAReplace(t *testing.T) {
 	}
 	close(stop)
 	<-stopped
+}
+
+func TestProgramRunsWhileOthersStart(t *testing.T) {
+	dir := t.TempDir()
+	var all sync.WaitGroup
+	for i := range 16 {
+		all.Go(func() {
+			program := filepath.Join(dir, fmt.Sprint(i))
+			for range 40 {
+				err := Replace(program, []byte("#!/bin/sh\n"), 0o700, "program", nil)
+				if err == nil {
+					err = exec.Command(program).Run()
+				}
+				if err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	all.Wait()
 }

@@ -14,6 +14,8 @@ import (
 	"sync"
 
 	"al.essio.dev/pkg/shellescape"
+
+	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // WithSSH calls use with a directory for the beginning of PATH. Its program "ssh" reaches only the host of c, whatever its
@@ -112,7 +114,7 @@ func (c *Conn) writeWrapper(ctx context.Context, dir, port string) error {
 	if err := errors.Join(
 		os.WriteFile(config, []byte("User "+strconv.Quote(s.User)+"\n"), 0o600),
 		os.WriteFile(known, []byte("node "+c.hostKey+"\n"), 0o600),
-		os.WriteFile(wrapper, []byte("#!/bin/sh\nexec "+shellescape.QuoteCommand(argv)+" \"$@\"\n"), 0o700),
+		durable.Replace(wrapper, []byte("#!/bin/sh\nexec "+shellescape.QuoteCommand(argv)+" \"$@\"\n"), 0o700, "wrapper", nil),
 	); err != nil {
 		return err
 	}

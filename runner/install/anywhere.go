@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
 )
 
@@ -27,7 +28,7 @@ var plannedFlake []byte
 // is the directory of remote.Conn.WithSSH.
 func (j *Job) prepareAnywhere(dir, phase, user string) (argv []string, bin string, err error) {
 	bin = filepath.Join(dir, "bin")
-	if err := errors.Join(os.Mkdir(bin, 0o700), os.WriteFile(filepath.Join(bin, "ssh"), sshFilter, 0o700)); err != nil {
+	if err := errors.Join(os.Mkdir(bin, 0o700), durable.Replace(filepath.Join(bin, "ssh"), sshFilter, 0o700, "wrapper", nil)); err != nil {
 		return nil, "", fmt.Errorf("preparing ssh: %w", err)
 	}
 	system := []string{"--store-paths", j.Config.Disko, j.System, "--build-on", "local"}
