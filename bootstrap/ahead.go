@@ -203,7 +203,7 @@ func (d *deployer) copyRequests(names []string) (all []runner.Request) {
 		req.Built = d.systems.built[d.nodes[name].ConfigIdentity].Out
 		hasSystem := isAsked && seen.Status == "" && seen.Running != "" && !slices.Contains(d.Install, name)
 		if err == nil && hasSystem && req.Built != "" && req.Built != seen.Running && !isRefused && !d.survey.held[name] {
-			d.allowed.AddTo(&req.Settings, name)
+			d.Allow.With(d.agreed).AddTo(&req.Settings, name)
 			all = append(all, req)
 		}
 	}

@@ -205,6 +205,7 @@ func (r *run) hold(ctx context.Context, p *proposal.Proposal) (isStale bool, err
 // it must do the same.
 func (r *run) afterStale(ctx context.Context, p *proposal.Proposal) (*approval, error) {
 	r.Events.Notice("the state has changed since the plan was made; planning again")
+	r.deployer.agreed = nil // the answers were about another plan
 	if r.args.savedPlan == "" {
 		return nil, nil
 	}

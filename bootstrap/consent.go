@@ -21,6 +21,7 @@ var ErrDeclined = errors.New("not confirmed; nothing was changed")
 // approve gets the consent for a proposal. The first one of a run gets one question, or one refusal that lists everything. A later
 // one needs none if it stays within the approved one.
 func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage, earlier *approval) error {
+	clear(r.deployer.refused)
 	if earlier != nil {
 		d := earlier.proposal.Check(p, earlier.due)
 		if earlier.due.IsStale && len(d.All()) > 0 {
@@ -51,27 +52,26 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 		if err := agree(ask, strings.Join(append(reasonsOf(missing), question), "; ")); err != nil {
 			return err
 		}
+		r.deployer.agreed = append(r.deployer.agreed, missing...)
 	case stopsAll:
 		return tfhosts.WithExit(tfhosts.ExitFailed, allowHint(r.graph, missing), fmt.Errorf("%s: %w", strings.Join(reasonsOf(missing), "; "), ErrDeclined))
 	default:
 		r.deployer.refuse(missing)
-		return nil
 	}
-	r.deployer.allowed = r.deployer.allowed.With(p.Needs)
 	return nil
 }
 
 // missingConsent returns the needs of a proposal that nothing covers. -auto-approve covers the user's resources, as under OpenTofu. A
 // saved plan covers its machines too, because somebody has read it.
 func (r *run) missingConsent(p *proposal.Proposal) []proposal.Need {
-	allowed := slices.Clone(r.deployer.allowed)
+	allowed := slices.Clone(r.Allow)
 	if r.args.autoApprove || r.args.savedPlan != "" {
 		allowed = append(allowed, string(proposal.Destroy))
 	}
 	if r.args.savedPlan != "" {
 		allowed = append(allowed, string(proposal.DestroyMachine), string(proposal.ChangeMachine))
 	}
-	return allowed.Missing(p.Needs)
+	return r.deployer.agreed.Missing(allowed.Missing(p.Needs))
 }
 
 // warnOfNeeds is for the verb plan. It names the needs that the plan itself does not show, and that a saved plan does not cover.
@@ -92,7 +92,7 @@ func reasonsOf(needs []proposal.Need) (reasons []string) {
 // allowHint returns what to check before some needs are allowed, and the command that allows them all.
 func allowHint(g *graph, needs []proposal.Need) (hint tfhosts.Hint) {
 	advice := map[proposal.Consent]string{
-		proposal.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + g.Setup.MachinesFile,
+		proposal.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + cmp.Or(g.Setup.MachinesFile, "your setup file"),
 		proposal.Undo:           "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
 		proposal.ReplaceUnknown: "find out who deployed that system",
 		proposal.Rename:         "check whether the node has the address or the system of another host",

@@ -9,6 +9,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // deployer does the work on the nodes: systems, keys and reboots.
@@ -21,8 +22,8 @@ type deployer struct {
 	copies   *copies
 	// slots has an entry for each host that is being changed.
 	slots chan struct{}
-	// allowed is --allow, and what the user has agreed to since. refused has the verdicts of the nodes that lack consent.
-	allowed proposal.Allowed
+	// agreed has the answers of the user, and refused the verdicts of the nodes that lack consent.
+	agreed  proposal.Agreed
 	refused map[string]tfhosts.Verdict
 
 	mu sync.Mutex // guards nodes while several are deployed
@@ -38,7 +39,7 @@ func newDeployer(r *run) *deployer {
 	return &deployer{
 		graph: r.graph, systems: r.systems, survey: r.survey, machines: r.machines, report: r.report,
 		copies: newCopies(orOwn(r.CopySlots)), slots: orOwn(r.DeploySlots),
-		allowed: r.Allow, refused: map[string]tfhosts.Verdict{},
+		refused: map[string]tfhosts.Verdict{},
 	}
 }
 
@@ -94,11 +95,14 @@ func (d *deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	}
 	built := d.systems.built[node.ConfigIdentity]
 	req.Built, req.BuildErr, req.Restored = built.Out, built.Err, d.survey.held[node.Name]
-	d.allowed.AddTo(&req.Settings, node.Name)
+	if v, isRefused := d.checkAnswers(ctx, req); isRefused {
+		return v
+	}
+	d.Allow.With(d.agreed).AddTo(&req.Settings, node.Name)
 	d.machines.addConsent(&req)
 	req.Copied = d.copies.await(ctx, req)
 	if seen, asked := d.survey.answers[node.Name]; d.Verb.Name == "apply" && (!asked || seen.Status != "") {
-		req.Check = func(seen tfhosts.Observed) error { return d.survey.checkLate(ctx, req, seen, d.allowed) }
+		req.Check = func(seen tfhosts.Observed) error { return d.survey.checkLate(ctx, req, seen, d.agreed) }
 	}
 	return d.Hosts.Deploy(ctx, req)
 }
@@ -117,10 +121,34 @@ func (d *deployer) deployKeys(ctx context.Context, names []string) {
 // refuse makes only the deploys of some nodes fail, because they lack consent.
 func (d *deployer) refuse(needs []proposal.Need) {
 	for _, n := range needs {
-		hint := allowHint(d.graph, []proposal.Need{n})
-		warnAbout(d.Events, n.Host, "will not be deployed: "+n.Why, hint)
-		d.refused[n.Host] = verdictNow(n.Host, tfhosts.CheckRefused, tfhosts.Printable(n.Why)+"; nothing was changed", hint.String())
+		warnAbout(d.Events, n.Host, "will not be deployed: "+n.Why, allowHint(d.graph, []proposal.Need{n}))
+		d.refused[n.Host] = d.refusal(n)
 	}
+}
+
+func (d *deployer) refusal(n proposal.Need) tfhosts.Verdict {
+	hint := allowHint(d.graph, []proposal.Need{n})
+	return verdictNow(n.Host, tfhosts.CheckRefused, tfhosts.Printable(n.Why)+"; nothing was changed", hint.String())
+}
+
+// checkAnswers asks a host again if the user has agreed to replace what it runs. The state does not show that somebody has switched it
+// by hand while the question waited.
+func (d *deployer) checkAnswers(ctx context.Context, req runner.Request) (v tfhosts.Verdict, isRefused bool) {
+	if !d.agreed.Concerns(req.Name) {
+		return v, false
+	}
+	seen := d.Hosts.Observe(ctx, runner.Request{Name: req.Name, Node: req.Node, Settings: req.Settings, PinFile: req.PinFile})
+	if seen.Status != "" {
+		return verdictNow(req.Name, seen.Status, seen.Error, ""), true
+	}
+	needs := d.survey.needsOfHistories(ctx, []hostHistory{{host: req.Name, entries: seen.History, isNode: true}})
+	if !req.OnlyKeys {
+		needs = append(needs, needsOfSystem(req.Name, req.Settings, seen, req.Built)...)
+	}
+	if missing := d.agreed.Missing(d.Allow.Missing(needs)); len(missing) > 0 {
+		return d.refusal(missing[0]), true
+	}
+	return v, false
 }
 
 // startsAfresh returns a function that reports whether the run replaces what is on a node before its steps run.

@@ -35,10 +35,13 @@ func (c *Config) planOutput() io.Writer {
 	return c.Stderr
 }
 
+// buildsSystems reports whether the run builds the systems that it would deploy.
+func (c *Config) buildsSystems() bool { return c.Verb.Name != "plan" || c.BuildPlan || c.WhatRestarts }
+
 // buildAndShow builds the systems of a proposal, and prints its table and the order of its stages. The verb plan builds only if it is
 // asked to.
 func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) (err error) {
-	if r.Verb.Name != "plan" || r.BuildPlan || r.WhatRestarts {
+	if r.buildsSystems() {
 		err = r.systems.build(ctx, r.firstSystems(p, stages))
 	}
 	if r.Verb.Name == "plan" { // also after a failed build, because their derivations are GC roots

@@ -72,11 +72,15 @@ func (o *rollout) applyMachines(ctx context.Context, st schedule.Stage) (fleet.H
 	if err != nil && (!isOnlyTofu(err) || tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed) {
 		return nil, err
 	}
-	if m.failure, o.failure = errors.Join(err, o.failure), nil; m.failure == nil {
+	m.failure = errors.Join(err, o.failure)
+	o.failure = nil
+	if m.failure == nil {
 		m.known().Succeed(now.Plan)
 		if err := o.recordPlan(now.Plan, true); err != nil {
 			return nil, err
 		}
+	} else if err := o.storeRefresh(ctx, now.Scope); err != nil { // after a failure, OpenTofu has not stored the output
+		warn(o.Events, "machines", fmt.Errorf("cannot store which resources are machines, so an older checkout could destroy the new ones: %w", err))
 	}
 	if err := o.Fault.At("machines.read"); err != nil {
 		return nil, err

@@ -127,7 +127,7 @@ func (o *rollout) preparePlans(ctx context.Context, i int) error {
 	if !hasMoves {
 		return nil
 	}
-	return o.storeRefresh(ctx, o.approved.Scope.Only)
+	return o.storeRefresh(ctx, o.approved.Scope)
 }
 
 // continueWithOthers applies the steps of a stage that have only stopped because an independent host has failed.
@@ -359,7 +359,7 @@ func (o *rollout) endPartialPlans(ctx context.Context) error {
 	if err := o.findOutdated(ctx); err != nil || !o.approved.Plan.ChangesOutputs {
 		return err
 	}
-	return o.storeRefresh(ctx, o.approved.Scope.Only)
+	return o.storeRefresh(ctx, o.approved.Scope)
 }
 
 // judge adds the hosts of circuits to the report. Unless this is the end of the run, it leaves out those that have not started.

@@ -217,7 +217,7 @@ func (s *survey) needsAnswer(name string, deploys map[string]tofu.NodeChange) bo
 		return true
 	case s.Verb.Name == "plan":
 		mayHaveNews := func() bool { return c.Reason != "" || s.mayBeElsewhere() || !s.deployedLast(c) }
-		return hasKeys || isDeployed && mayHaveNews()
+		return hasKeys || isDeployed && (s.buildsSystems() || mayHaveNews())
 	}
 	return isDeployed || len(keys.changes) > 0 || s.asksAll()
 }
@@ -293,7 +293,7 @@ func (s *survey) onlyForLoader(name string) bool {
 }
 
 // checkLate is for a host that answers only when it is deployed. The error refuses that deploy.
-func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts.Observed, allowed proposal.Allowed) error {
+func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts.Observed, agreed proposal.Agreed) error {
 	if held := seen.HeldRollback(req.Node.ConfigIdentity); held != nil && !req.OnlyKeys && !s.isRequested(tofu.NodeChange{Name: req.Name}) {
 		return errors.New(describeHold(held))
 	}
@@ -301,7 +301,7 @@ func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts
 	if err := s.checkAddress(histories); err != nil {
 		return err
 	}
-	if missing := allowed.Missing(s.needsOfHistories(ctx, histories)); len(missing) > 0 {
+	if missing := agreed.Missing(s.needsOfHistories(ctx, histories)); len(missing) > 0 {
 		return tfhosts.WithExit(tfhosts.ExitFailed, allowHint(s.graph, missing), errors.New(strings.Join(reasonsOf(missing), "; ")))
 	}
 	return nil
@@ -346,25 +346,30 @@ func (s *survey) findStrayed(ctx context.Context, identities map[string]string) 
 	}
 }
 
-// needsOfSystems returns the need of each node whose new system has another host name, or replaces an unknown one. Its systems must be
-// built.
+// needsOfSystems returns the needs of the systems that a proposal deploys. They must be built.
 func (s *survey) needsOfSystems(p *proposal.Proposal) (needs []proposal.Need) {
 	for _, c := range s.withoutHeld(p.Plan.Nodes) {
 		if !c.Deploys || p.Machines[c.Name].IsNew() || slices.Contains(s.Install, c.Name) {
 			continue
 		}
-		seen, isAllowed := s.answers[c.Name], s.nodes[c.Name].Settings.AllowRename
 		built := s.systems.built[c.After.ConfigIdentity].Out
-		if old, name := runner.Renames(seen, built); old != "" && (isAllowed == nil || !*isAllowed) {
-			why := fmt.Sprintf("the host of %s is named %q, but the system has networking.hostName = %q", c.Name, old, name)
-			needs = append(needs, proposal.Need{Consent: proposal.Rename, Host: c.Name, Why: why, Alone: true})
-		}
-		// Without a local build, the unknown system may be the new one. The deploy then decides.
-		isBuiltHere := built != "" && len(runner.NotInStore(built)) == 0
-		if unknown := runner.NotInStore(seen.Foreign...); len(unknown) > 0 && isBuiltHere {
-			why := fmt.Sprintf("the host of %s has %s, which tf-hosts did not deploy and this machine does not have", c.Name, strings.Join(unknown, " and "))
-			needs = append(needs, proposal.Need{Consent: proposal.ReplaceUnknown, Host: c.Name, Why: why, Alone: true})
-		}
+		needs = append(needs, needsOfSystem(c.Name, s.nodes[c.Name].Settings, s.answers[c.Name], built)...)
+	}
+	return needs
+}
+
+// needsOfSystem returns a need if a built system has another host name than its host, and one if it replaces an unknown system.
+func needsOfSystem(node string, settings tfhosts.NodeSettings, seen tfhosts.Observed, built string) (needs []proposal.Need) {
+	mayRename := settings.AllowRename != nil && *settings.AllowRename
+	if old, name := runner.Renames(seen, built); old != "" && !mayRename {
+		why := fmt.Sprintf("the host of %s is named %q, but the system has networking.hostName = %q", node, old, name)
+		needs = append(needs, proposal.Need{Consent: proposal.Rename, Host: node, Why: why, Alone: true})
+	}
+	// Without a local build, the unknown system may be the new one. The deploy then decides.
+	isBuiltHere := built != "" && len(runner.NotInStore(built)) == 0
+	if unknown := runner.NotInStore(seen.Foreign...); len(unknown) > 0 && isBuiltHere {
+		why := fmt.Sprintf("the host of %s has %s, which tf-hosts did not deploy and this machine does not have", node, strings.Join(unknown, " and "))
+		needs = append(needs, proposal.Need{Consent: proposal.ReplaceUnknown, Host: node, Why: why, Alone: true})
 	}
 	return needs
 }

@@ -230,10 +230,10 @@ func (g *graph) applyEmpty(ctx context.Context, p *proposal.Proposal) error {
 	return err
 }
 
-// storeRefresh stores outputs and moved blocks, and changes nothing else. It keeps to a selection, because outputs must not see nodes
-// that were not evaluated.
-func (g *graph) storeRefresh(ctx context.Context, only *fleet.Selection) error {
-	scope := fleet.Scope{RefreshOnly: true, Only: only}
+// storeRefresh stores outputs and moved blocks, and changes nothing else. It keeps to the hosts of a scope, because outputs must not see
+// nodes that were not evaluated.
+func (g *graph) storeRefresh(ctx context.Context, within fleet.Scope) error {
+	scope := fleet.Scope{RefreshOnly: true, Only: within.Only, Except: within.Except}
 	planned, err := g.plan(ctx, planning{scope: scope, needsDetails: noDetails})
 	if err != nil {
 		return err

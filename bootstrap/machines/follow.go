@@ -44,7 +44,7 @@ func (k Known) Succeed(planned *tofu.Planned) {
 // End drops the notes of Begin after the file was written. If machines are missing, it keeps the resources that are half created.
 func (k Known) End(after *tofu.Planned, o Outcome) {
 	k.Notes.Approved, k.Notes.Destroys = nil, nil
-	tainted := addressesOf(after.Others, func(c tofu.Change) bool { return c.Reason == "tainted" })
+	tainted := addressesOf(after.Others, isTainted)
 	maps.DeleteFunc(k.Notes.Creates, func(address string, _ workdir.Creation) bool {
 		return len(o.Missing) == 0 || !slices.Contains(tainted, address)
 	})

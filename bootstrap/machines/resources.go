@@ -56,6 +56,8 @@ func creates(c tofu.Change) bool {
 	return !fleet.IsStep(c) && (c.Action == "replace" || c.Action == "create" && !c.Imported)
 }
 
+func isTainted(c tofu.Change) bool { return c.Reason == "tainted" }
+
 // Destroys reports whether a change destroys or replaces a resource of the user.
 func Destroys(c tofu.Change) bool {
 	return !fleet.IsStep(c) && (c.Action == "replace" || c.Action == "delete")
@@ -74,7 +76,7 @@ func addressesOf(changes []tofu.Change, is func(tofu.Change) bool) (all []string
 // Lost returns the addresses of the resources that a plan destroys and that are machines, by the name of their entry.
 //
 // A checkout that is out of date lacks the machines of colleagues, so those in the state count, too: the output, and the nodes,
-// because OpenTofu does not store the output of an apply that has failed.
+// in case an apply has removed the output. A machine whose creation has failed is in the output, but has never served a host.
 func Lost(s *tfhosts.Setup, planned *tofu.Planned) map[string][]string {
 	lost := map[string][]string{}
 	add := func(name, id string) {
@@ -87,12 +89,17 @@ func Lost(s *tfhosts.Setup, planned *tofu.Planned) map[string][]string {
 	}
 	stored, _ := planned.Machines.Before.(map[string]any)
 	for name, entry := range stored {
-		if entry, _ := entry.(map[string]any); entry["id"] != nil {
-			add(name, idText(entry["id"]))
+		entry, _ := entry.(map[string]any)
+		if entry["id"] == nil {
+			continue
+		}
+		id := idText(entry["id"])
+		if was, _ := owners(planned, id, false); !allOf(was, isTainted) {
+			add(name, id)
 		}
 	}
 	for _, node := range planned.Nodes {
-		if node.Leaves {
+		if _, inFile := s.Machines[node.Name]; node.Leaves || !inFile {
 			add(node.Name, idOfAlias(planned, node.Before))
 		}
 	}

@@ -109,10 +109,11 @@ func TestAllowed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for need, want := range map[Need]bool{
-		{Consent: Undo, Host: "web1"}: true, {Consent: Undo, Host: "web2"}: false, {Consent: Rename, Host: "web1"}: false,
-		{Consent: ChangeMachine, Host: "db"}: true, {Consent: DestroyMachine, Host: "db"}: false, {Consent: Destroy}: false,
+	for text, want := range map[string]bool{
+		"undo web1": true, "undo web2": false, "rename web1": false, "change-machine db": true, "destroy-machine db": false, "destroy": false,
 	} {
+		kind, host, _ := strings.Cut(text, " ")
+		need := Need{Consent: Consent(kind), Host: host}
 		if got := len(allowed.Missing([]Need{need})) == 0; got != want {
 			t.Errorf("%+v is allowed: %t, want %t", need, got, want)
 		}

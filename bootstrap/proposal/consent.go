@@ -2,6 +2,7 @@ package proposal
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -38,6 +39,35 @@ type Need struct {
 	// Alone is set if only the host vouches for the reason. A host must not be able to stop the others, so without consent only its
 	// own deploy fails.
 	Alone bool
+	// Objects are the addresses and IDs of the resources that are destroyed. Why has only the first few, and no IDs.
+	Objects []string
+}
+
+// isWithin reports whether a need asks for nothing that another one has not shown.
+func (n Need) isWithin(shown Need) bool {
+	if n.Consent != shown.Consent || n.Host != shown.Host {
+		return false
+	}
+	if len(n.Objects) == 0 {
+		return n.Why == shown.Why
+	}
+	return !slices.ContainsFunc(n.Objects, func(object string) bool { return !slices.Contains(shown.Objects, object) })
+}
+
+// Agreed are the needs to which the user has answered "yes". Unlike --allow, an answer covers only what was shown: not another resource,
+// another commit or another name.
+type Agreed []Need
+
+// Missing returns the needs that no answer covers.
+func (a Agreed) Missing(needs []Need) []Need {
+	return slices.DeleteFunc(slices.Clone(needs), func(n Need) bool { return slices.ContainsFunc(a, n.isWithin) })
+}
+
+// Concerns reports whether an answer was about what a host runs. That can change while the question waits.
+func (a Agreed) Concerns(host string) bool {
+	return slices.ContainsFunc(a, func(n Need) bool {
+		return n.Host == host && slices.Contains([]Consent{Undo, Rename, ReplaceUnknown}, n.Consent)
+	})
 }
 
 // Allowed is the value of --allow: KIND for all hosts, or KIND:HOST. The zero value allows nothing.
@@ -67,7 +97,7 @@ func (a Allowed) Has(kind Consent, host string) bool {
 	return slices.Contains(a, string(kind)) || slices.Contains(a, string(kind)+":"+host)
 }
 
-// With returns what is allowed once the user has agreed to some needs.
+// With returns the value that also allows some needs.
 func (a Allowed) With(needs []Need) Allowed {
 	for _, n := range needs {
 		if !a.Has(n.Consent, n.Host) {
@@ -97,26 +127,49 @@ func (a Allowed) String() string { return strings.Join(a, ",") }
 // NeedsOfGraph returns the needs of the machines and of the user's resources. Nodes, steps and handlers have none: replacing them is
 // how they are deployed (spec 004).
 func (p *Proposal) NeedsOfGraph(known machines.Known) (needs []Need) {
-	for _, name := range tfhosts.SortedNames(p.Machines) {
-		switch c := p.Machines[name]; {
+	changes := machines.Changes{}
+	if !p.Scope.Destroy {
+		// The state knows its machines, even if the checkout is older than the setting "machines".
+		for name, addresses := range machines.Lost(known.Setup, p.Plan) {
+			changes[name] = machines.Change{Action: machines.Removed, Loses: addresses}
+		}
+	}
+	maps.Copy(changes, p.Machines)
+
+	var ofMachines []string
+	for _, name := range tfhosts.SortedNames(changes) {
+		c := changes[name]
+		ofMachines = append(ofMachines, c.Loses...)
+		switch {
 		case !known.NeedsConsent(name, c, p.Scope.Replace):
 		case c.Loses != nil:
-			needs = append(needs, Need{Consent: DestroyMachine, Host: name, Why: fmt.Sprintf("the plan destroys the machine of %s (%s)", name, List(c.Loses))})
+			why := fmt.Sprintf("the plan destroys the machine of %s (%s)", name, List(c.Loses))
+			needs = append(needs, Need{Consent: DestroyMachine, Host: name, Why: why, Objects: p.objectsAt(c.Loses)})
 		default:
 			needs = append(needs, Need{Consent: ChangeMachine, Host: name, Why: fmt.Sprintf("the machine of %s %s", name, c)})
 		}
 	}
 	var lost []string
-	for _, c := range p.Changes {
+	for _, c := range p.Of(Resource) {
 		finishesMachine := len(p.Machines) > 0 && known.IsHalfCreated(c.Change)
-		if c.Kind == Resource && machines.Destroys(c.Change) && !c.IsMachine && !finishesMachine {
+		if machines.Destroys(c.Change) && !slices.Contains(ofMachines, c.Address) && !finishesMachine {
 			lost = append(lost, c.Address)
 		}
 	}
 	if len(lost) > 0 {
-		needs = append(needs, Need{Consent: Destroy, Why: "the plan destroys or replaces " + List(lost)})
+		needs = append(needs, Need{Consent: Destroy, Why: "the plan destroys or replaces " + List(lost), Objects: p.objectsAt(lost)})
 	}
 	return needs
+}
+
+// objectsAt returns Need.Objects for the resources at some addresses.
+func (p *Proposal) objectsAt(addresses []string) (objects []string) {
+	for _, c := range p.Of(Resource) {
+		if machines.Destroys(c.Change) && slices.Contains(addresses, c.Address) {
+			objects = append(objects, c.Address+" "+c.Managed())
+		}
+	}
+	return objects
 }
 
 // List returns the first few addresses for a message, with nodes by their names.

@@ -188,6 +188,8 @@ func newPlanned(plan *tfjson.Plan) (*Planned, error) {
 	}
 	if c := plan.OutputChanges["machines"]; c != nil {
 		p.Machines = Output{Planned: !c.Actions.Delete(), Before: c.Before, Value: c.After, Unknown: c.AfterUnknown, Sensitive: marked(c.AfterSensitive)}
+	} else if prior := plan.PriorState; prior != nil && prior.Values != nil && prior.Values.Outputs["machines"] != nil {
+		p.Machines.Before = prior.Values.Outputs["machines"].Value // -target has left it out
 	}
 	for name, c := range plan.OutputChanges {
 		if name != "nodes" && !c.Actions.NoOp() {

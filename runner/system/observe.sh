@@ -32,6 +32,11 @@ running=$base
 say specialisation "$special"
 specialise "$1"
 differs_from_boot "$variant" | while read -r part; do say pending "$part"; done
+for system in $running $profile; do
+	name=
+	[ ! -e "$system/etc/hostname" ] || read -r name <"$system/etc/hostname"
+	say hostname "$name"
+done
 
 # The file that activate.sh leaves beside its records; see its function succeed.
 if [ -e "$BEFORE" ]; then
@@ -61,11 +66,6 @@ observe)
 	say machine "$(uname -m)"
 	! grep -qs '^VARIANT_ID=.\?installer' /etc/os-release || say installer yes
 	read -r boot </proc/sys/kernel/random/boot_id && say boot_id "$boot"
-	for system in $running $profile; do
-		name=
-		[ ! -e "$system/etc/hostname" ] || read -r name <"$system/etc/hostname"
-		say hostname "$name"
-	done
 	[ -d /run/systemd/system ] || say lacks_systemd yes
 	command -v nix-store >/dev/null && say nix yes
 	for program in zstd gzip; do ! command -v "$program" >/dev/null || say unpacker "$program"; done
