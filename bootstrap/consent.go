@@ -122,6 +122,9 @@ func acceptDifferences(ctx context.Context, g *graph, title string, d proposal.D
 		return nil
 	}
 	difference := fmt.Sprintf("%s now differs from the first plan in %s", title, proposal.List(d.All()))
+	if len(d.Edited) > 0 {
+		difference += "; these files have changed since: " + proposal.List(d.Edited)
+	}
 	if ask := g.asker(); ask != nil {
 		ok, err := ask(difference + "; continue?")
 		if err = cmp.Or(tfhosts.Interrupted(ctx, "before "+title), err); ok || err != nil {
@@ -131,8 +134,11 @@ func acceptDifferences(ctx context.Context, g *graph, title string, d proposal.D
 	if g.args.savedPlan != "" {
 		return tfhosts.WithExit(tfhosts.ExitFailed, "check out the commit of the plan, or make and review a new plan", errors.New(difference))
 	}
-	return tfhosts.WithExit(tfhosts.ExitFailed, "the earlier stages are done; to plan the rest, run the same command again, without -replace; "+
-		"if a value differs in every plan, as plantimestamp() does, use ignore_changes, or no waves and batches", errors.New(difference))
+	hint := "the earlier stages are done; to plan the rest, run the same command again, without -replace"
+	if len(d.Edited) == 0 {
+		hint += "; if a value differs in every plan, as plantimestamp() does, use ignore_changes, or no waves and batches"
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(difference))
 }
 
 // agree returns ErrDeclined unless the answer to a question is yes.

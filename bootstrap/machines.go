@@ -121,10 +121,14 @@ func (m *machineFile) addTo(ctx context.Context, p *proposal.Proposal, s *system
 	if err != nil {
 		return err
 	}
+	awaited := tfhosts.SortedNames(changes)
+	if m.Verb.Name == "plan" && m.buildsSystems() { // it checks the systems, perhaps against an empty state that replaces every machine
+		awaited = changes.WithNewValues()
+	}
+	if err := s.evaluationFailure(append(awaited, m.awaiting()...)); err != nil && m.mayChange(p.Scope) {
+		return err
+	}
 	if m.mayChange(p.Scope) && len(changes) == 0 {
-		if err := s.evaluationFailure(m.awaiting()); err != nil {
-			return err
-		}
 		if m.Verb.Name == "apply" && m.args.savedPlan == "" && len(m.notes.Approved)+len(m.notes.Creates) > 0 {
 			if err := m.dropUnfinished(); err != nil {
 				return err
@@ -138,9 +142,7 @@ func (m *machineFile) addTo(ctx context.Context, p *proposal.Proposal, s *system
 	p.AddMachines(m.Setup, changes, unmet)
 	p.Plan.Nodes = asAfterMachines(p, m.nodes, s.unevaluated)
 	p.Needs = p.NeedsOfGraph(m.known())
-	if len(changes)+len(unmet) > 0 || m.isDone {
-		p.Sources = s.sources
-	}
+	p.Sources = s.sources
 	return nil
 }
 
@@ -264,6 +266,35 @@ func (m *machineFile) meet(ctx context.Context, scope fleet.Scope, hosts fleet.H
 		}
 	}
 	return hasPinned, errors.Join(m.writeNotes(), tfhosts.Interrupted(ctx, "while waiting for the machines"))
+}
+
+// awaitUpdated waits until the hosts of proposal.Proposal.Updates answer again. It defers those that do not, and those whose update was not applied.
+func (m *machineFile) awaitUpdated(ctx context.Context, updates map[string][]string, applied map[string]bool, hosts fleet.Hosts) {
+	var requests []runner.Request
+	for name, addresses := range updates {
+		if slices.ContainsFunc(addresses, func(address string) bool { return !applied[address] }) && m.failure != nil {
+			m.deferred[name] = noMachine(name, "its machine could not be changed", "fix the error above, then run the same command again")
+			continue
+		}
+		if _, isNode := m.nodes[name]; !isNode && hostOn(m.Setup.Machines[name], hosts) == nil {
+			continue
+		}
+		req, err := m.request(name, hosts)
+		if err != nil { // it has no address, which its deploy reports
+			continue
+		}
+		if _, isNew := m.notes.New[name]; !isNew && !slices.Contains(m.Install, name) {
+			req.Settings.Install = nil // the user of the installer can no longer log in
+		}
+		requests = append(requests, req)
+	}
+	tfhosts.Each(len(requests), connectsAtOnce, func(i int) {
+		if _, failed := m.Hosts.Meet(ctx, requests[i]); failed != nil {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.deferred[requests[i].Name] = *failed
+		}
+	})
 }
 
 // follow copies the approved entries of the output to the file, given a plan that was made after the machines have changed.

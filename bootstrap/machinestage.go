@@ -26,7 +26,8 @@ func (o *rollout) changeMachines(ctx context.Context, st schedule.Stage) (err er
 	if err := o.leaveSavedPlan(ctx, p); err != nil {
 		return err
 	}
-	hosts, hasChanged := p.Hosts, len(p.Machines) > 0
+	hosts := p.Hosts
+	hasChanged := slices.ContainsFunc(st.Changes, func(c proposal.Change) bool { return c.Kind != proposal.Contact })
 	if hasChanged {
 		if hosts, err = o.applyMachines(ctx, st); err != nil {
 			return errors.Join(m.failure, err)
@@ -34,6 +35,10 @@ func (o *rollout) changeMachines(ctx context.Context, st schedule.Stage) (err er
 		if err := o.reloadSetup(ctx, false); err != nil {
 			return errors.Join(m.failure, err)
 		}
+	}
+	m.awaitUpdated(ctx, p.Updates, o.progress.Applied, hosts)
+	if err := tfhosts.Interrupted(ctx, "while waiting for the machines"); err != nil {
+		return err
 	}
 	hasPinned, err := m.meet(ctx, p.Scope, hosts)
 	if err == nil && hasPinned {
@@ -62,11 +67,15 @@ func (o *rollout) applyMachines(ctx context.Context, st schedule.Stage) (fleet.H
 	if err != nil {
 		return nil, err
 	}
-	m.known().Begin(now.Plan, p.Machines)
-	if err := m.writeNotes(); err != nil {
-		return nil, err
+	if len(p.Machines) > 0 {
+		m.known().Begin(now.Plan, p.Machines)
+		if err := m.writeNotes(); err != nil {
+			return nil, err
+		}
 	}
-	o.Events.Phase("machines", strings.Join(tfhosts.SortedNames(p.Machines), ", "))
+	names := slices.Concat(tfhosts.SortedNames(p.Machines), tfhosts.SortedNames(machines.Updated(o.Setup, now.Plan)))
+	slices.Sort(names)
+	o.Events.Phase("machines", strings.Join(slices.Compact(names), ", "))
 	o.report.Begin(p.Of(proposal.Machine))
 	err = o.applyChanges(ctx, now, nil, provider.Stage{})
 	if err != nil && (!isOnlyTofu(err) || tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed) {
@@ -74,6 +83,9 @@ func (o *rollout) applyMachines(ctx context.Context, st schedule.Stage) (fleet.H
 	}
 	m.failure = errors.Join(err, o.failure)
 	o.failure = nil
+	if len(p.Machines) == 0 { // updates in place, which leave the file as it is
+		return p.Hosts, nil
+	}
 	if m.failure == nil {
 		m.known().Succeed(now.Plan)
 		if err := o.recordPlan(now.Plan, true); err != nil {
@@ -138,6 +150,9 @@ func (r *run) withoutDeferred(scope fleet.Scope) (fleet.Scope, error) {
 // withoutMissing returns a scope and its due changes without the hosts that cannot be set up after the stage of machines.
 func (o *rollout) withoutMissing(ctx context.Context, scope fleet.Scope, due []proposal.Change) (fleet.Scope, []proposal.Change, error) {
 	m, p := o.machines, o.approved
+	if scope.HasUserLimits() && (len(m.deferred) > 0 || m.failure != nil) { // only the plan knows which nodes they cover
+		scope = scope.With(fleet.Selection{Nodes: p.Plan.Covers})
+	}
 	ready, err := o.withoutDeferred(scope)
 	if err == nil {
 		err = checkServerReady(o.graph, m.deferred)
@@ -147,7 +162,7 @@ func (o *rollout) withoutMissing(ctx context.Context, scope fleet.Scope, due []p
 	}
 	missing := map[string]tfhosts.Verdict{} // by host
 	for _, c := range p.Changes {
-		for _, name := range c.Awaits {
+		for _, name := range slices.Concat(c.Awaits, tfhosts.SortedNames(p.Updates)) {
 			if v, isDeferred := m.deferred[name]; isDeferred && c.Kind == proposal.Step && c.IsOn(o.Setup, name) {
 				missing[c.Host] = v
 			}

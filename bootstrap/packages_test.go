@@ -265,7 +265,7 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 	r.buildPlan = true
 	out := r.want(tfhosts.ExitFailed, "plan", "-detailed-exitcode")
 	wantDiffs(t, out, "unknown -> "+nix.ShortPath(systemOf("1"))+": "+failsToBuild)
-	if out.err == nil || !strings.Contains(out.err.Error(), "1 of 1 systems do not build: the log of the build") {
+	if out.err == nil || !strings.Contains(out.err.Error(), "prod.app0: the log of the build") {
 		t.Errorf("error = %v, want the build's", out.err)
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })

@@ -10,6 +10,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -46,6 +47,12 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approval)
 	}
 	if err := r.survey.addTo(ctx, p, r.report.Nodes()); err != nil { // before the build, because a key may need a passphrase
 		return nil, err
+	}
+	if r.machines.isUpdated(scope) && !r.machines.isDone {
+		silent := r.silentHosts()
+		p.AddUpdates(r.Setup, func(name string) bool {
+			return r.survey.answers[name].Status != "" || silent[provider.MachineAddress(r.Setup.Machines[name])]
+		})
 	}
 	r.report.Strayed = tfhosts.SortedNames(r.survey.strayed)
 	if r.args.savedPlan != "" && (earlier == nil || earlier.due.IsStale) {

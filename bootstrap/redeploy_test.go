@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
@@ -38,7 +39,7 @@ func (r *rig) looking(again []string, drifted ...string) {
 
 func wantDeployed(t *testing.T, o outcome, names ...string) {
 	t.Helper()
-	if d := cmp.Diff(names, sorted(o.deployed)); d != "" {
+	if d := cmp.Diff(names, sorted(o.deployed), cmpopts.EquateEmpty()); d != "" {
 		t.Errorf("deployed (-want +got):\n%s\n%s", d, o.stderr)
 	}
 }

@@ -301,6 +301,7 @@ type modelHosts struct {
 	rollback  func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict
 	reboot    func(req runner.Request) tfhosts.Verdict
 	observe   func(req runner.Request) tfhosts.Observed
+	meet      func(name string) *tfhosts.Verdict
 	forward   func(name string) (state.Forward, error)
 	// running has the systems of the hosts that answer, and earlier the ones from before.
 	running, earlier map[string]string
@@ -407,8 +408,11 @@ func (m *modelHosts) Generations(_ context.Context, req runner.Request) (tfhosts
 	return tfhosts.Generations{Running: running, Current: 2, List: []tfhosts.Generation{{Number: 1, System: m.earlier[req.Name]}, {Number: 2, System: running}}}, nil
 }
 
-// Meet finds every machine at once.
+// Meet finds every machine at once, unless meet is set.
 func (m *modelHosts) Meet(_ context.Context, req runner.Request) (string, *tfhosts.Verdict) {
+	if m.meet != nil {
+		return req.Node.HostKey, m.meet(req.Name)
+	}
 	if req.Node.HostKey != "" {
 		return req.Node.HostKey, nil
 	}

@@ -92,7 +92,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	}
 	switch r.Verb.Name {
 	case "plan":
-		return r.apply(ctx, scope)
+		return r.planAndCheck(ctx, scope)
 	case "apply", "reboot":
 		return r.finish(ctx, r.apply(ctx, scope))
 	case "destroy":

@@ -34,9 +34,6 @@ func (r *run) endPlan(p *proposal.Proposal) error {
 			return err
 		}
 	}
-	if err := r.systems.buildFailure(); err != nil {
-		return err
-	}
 	if !p.IsEmpty() && r.args.detailedExitcode {
 		return tfhosts.Exit(tfhosts.ExitChanges)
 	}
@@ -156,7 +153,7 @@ func checkSavedNote(g *graph, p *proposal.Proposal) error {
 	if len(differing) > 0 {
 		return errOutOfDate(g, []string{g.Setup.MachinesFile})
 	}
-	if len(p.Machines) > 0 && g.args.note.Sources != p.Sources { // systems are evaluated again when the machines exist
+	if len(p.Machines) > 0 && g.args.note.Sources != p.Sources.Digest() { // systems are evaluated again when the machines exist
 		return errOtherCheckout(g, "its files")
 	}
 	return nil

@@ -11,27 +11,29 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/history"
 )
 
 // hashSources returns proposal.Proposal.Sources. It is the same in all checkouts of a commit.
-func hashSources(ctx context.Context, c *Config) string {
+func hashSources(ctx context.Context, c *Config) proposal.Sources {
 	dir, names := sourceFiles(ctx, history.GitDir(c.Setup, c.CallerDir))
 	machines, _ := os.Stat(c.Setup.MachinesFile) // a missing file equals no other
-	hash := sha256.New()
+	sources := proposal.Sources{}
 	for _, name := range names {
 		path := filepath.Join(dir, name)
 		info, err := os.Stat(path)
 		if err != nil || !info.Mode().IsRegular() || os.SameFile(info, machines) {
 			continue
 		}
-		hash.Write(fmt.Appendln(nil, name, info.Size()))
+		hash := sha256.New()
 		if file, err := os.Open(path); err == nil { // Nix cannot read it either
 			_, _ = io.Copy(hash, file)
 			_ = file.Close()
 		}
+		sources[name] = fmt.Sprintf("%x", hash.Sum(nil))
 	}
-	return fmt.Sprintf("%x", hash.Sum(nil))
+	return sources
 }
 
 // sourceFiles returns the sorted files that systems may be built from: those that Git tracks, and all files of Nix. The names start in top.

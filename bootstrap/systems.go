@@ -13,6 +13,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -24,7 +25,7 @@ type systems struct {
 	// unevaluated has the failures of evaluations: a system may need a value that the file of the machines does not have yet.
 	unevaluated map[string]error
 	// sources is proposal.Proposal.Sources for the last evaluation.
-	sources string
+	sources proposal.Sources
 	// hasAllNodes is set after the setup was read with the settings of all nodes.
 	hasAllNodes bool
 	built       map[string]nix.BuildResult // by config identity
@@ -67,13 +68,17 @@ func (s *systems) identify(ctx context.Context, names []string, found func(node,
 	return nil
 }
 
-// evaluationFailure returns the error of a run that ends because of unevaluated, or nil. It does not end while the machines of some
-// hosts are missing.
+// evaluationFailure returns the error of a run that ends because of unevaluated, or nil. While the machines of some hosts are missing, it
+// ends only for a mistake that no machine can repair.
 func (s *systems) evaluationFailure(missing []string) error {
-	err := evaluationError(s.nodes, s.unevaluated)
+	failures := maps.Clone(s.unevaluated)
+	if len(missing) > 0 {
+		maps.DeleteFunc(failures, func(_ string, err error) bool { return !nix.IsMistakeInCode(err) })
+	}
+	err := evaluationError(s.nodes, failures)
 	hint := tfhosts.Say("nothing was changed; fix the configuration, then run the same command again")
 	switch {
-	case err == nil, len(missing) > 0:
+	case err == nil:
 		return nil
 	case strings.Contains(err.Error(), "cannot connect to socket at"):
 		hint = tfhosts.Advise("the Nix daemon does not answer on this machine", tfhosts.Shell("systemctl start nix-daemon.socket"))
@@ -133,16 +138,16 @@ func (s *systems) build(ctx context.Context, changes []tofu.NodeChange) error {
 	return nil
 }
 
-// buildFailure returns an error with the systems that do not build, or nil.
-func (s *systems) buildFailure() error {
+// buildFailure returns an error with the nodes whose systems do not build, or nil.
+func (s *systems) buildFailure(changes []tofu.NodeChange) error {
 	var failed []error
-	for _, id := range tfhosts.SortedNames(s.built) {
-		if err := s.built[id].Err; err != nil {
-			failed = append(failed, err)
+	for _, c := range changes {
+		if err := s.built[c.After.ConfigIdentity].Err; err != nil {
+			failed = append(failed, fmt.Errorf("%s: %w", c.Name, err))
 		}
 	}
 	if len(failed) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d of %d systems do not build: %w", len(failed), len(s.built), errors.Join(failed...))
+	return fmt.Errorf("%d of %d systems do not build: %w", len(failed), len(changes), errors.Join(failed...))
 }

@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -53,6 +54,16 @@ func TestOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
 	if out := deploys(app0); !strings.Contains(out.stderr, "skipped") || len(slices.Compact(built)) != 1 {
 		t.Errorf("%v were built, and the output is:\n%s", built, out.stderr)
 	}
+	counting := a.build
+	a.buildPlan = true
+	a.build = func(ids []string) (map[string]nix.BuildResult, error) {
+		return map[string]nix.BuildResult{ids[0]: {Err: errors.New("builder failed")}}, nil
+	}
+	if out := a.want(tfhosts.ExitFailed, "plan"); !strings.Contains(out.err.Error(), laptop) {
+		t.Errorf("plan --build: %v", out.err)
+	}
+	a.buildPlan = false
+	a.build = counting
 	e.versions[app0] = "2"
 	a.want(0, "plan", "-out=saved")
 	deploys(app0, "saved")

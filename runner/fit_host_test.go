@@ -43,6 +43,9 @@ func TestSystemOfAnotherHostIsRefused(t *testing.T) {
 	image, db, web := b.closure(named("nixos", "1")), b.closure(named("db", "1")), b.closure(named("web", "1"))
 	b.want(b.deploy(runner.Request{Built: image.Out}), tfhosts.Deployed, image.Out)
 	b.want(b.deploy(runner.Request{Built: db.Out}), tfhosts.Deployed, db.Out)
+	if old, name := runner.Renames(runner.New(b.cfg).Observe(t.Context(), b.request("")), web.Out); old != "db" || name != "web" {
+		t.Errorf("a plan sees a rename from %q to %q", old, name)
+	}
 	for _, goal := range []string{"switch", "boot", "test"} {
 		v := b.deploy(runner.Request{Built: web.Out, Settings: tfhosts.NodeSettings{Goal: goal}})
 		if b.want(v, tfhosts.CheckRefused, db.Out); v.BytesCopied > 0 {

@@ -58,7 +58,7 @@ func meet(ctx context.Context, h *host.Host, req Request) (hostKey string, _ err
 		return c.hostKey, checkNew(h, req, c)
 	}
 	if step, ok := errors.AsType[*host.StepError](err); ok && step.Limit > 0 {
-		err = fmt.Errorf("no login to the new machine within %s: %w", step.Limit, step.Err)
+		err = fmt.Errorf("no login to the machine within %s: %w", step.Limit, step.Err)
 	}
 	f := failureOf(h, err)
 	switch f.status {
@@ -113,7 +113,7 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact,
 	}
 	target.RetryRefused, target.NewMachine = true, true
 	refusals := 0
-	notice := func(err error) { h.Notice("contact", "waiting for a login to the new machine: "+err.Error()) }
+	notice := func(err error) { h.Notice("contact", "waiting for a login to the machine: "+err.Error()) }
 	err = remote.Redial{While: target.MayBeNew, Notice: notice}.Do(ctx, func() (err error) {
 		target.User = users[refusals%len(users)]
 		c, err = tryLogin(ctx, h, target)

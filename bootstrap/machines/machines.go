@@ -61,6 +61,12 @@ func (c Changes) Gone() []string {
 	return slices.DeleteFunc(tfhosts.SortedNames(c), func(name string) bool { return !c[name].IsGone })
 }
 
+// WithNewValues returns the sorted names of the changes that may add something to the file that a system lacks now. A replaced machine only
+// gets other values.
+func (c Changes) WithNewValues() []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(c), func(name string) bool { return c[name].EndsOld() })
+}
+
 // Known is what a run knows about the machines before it plans.
 type Known struct {
 	Setup *tfhosts.Setup

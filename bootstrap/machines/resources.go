@@ -106,6 +106,19 @@ func Lost(s *tfhosts.Setup, planned *tofu.Planned) map[string][]string {
 	return lost
 }
 
+// Updated returns the addresses of the machines that a plan changes in place, by the name of their entry. To resize a machine, a cloud
+// turns it off.
+func Updated(s *tfhosts.Setup, planned *tofu.Planned) map[string][]string {
+	updated := map[string][]string{}
+	for name, m := range s.Machines {
+		was, _ := owners(planned, m.ID, false)
+		if addresses := addressesOf(was, func(c tofu.Change) bool { return c.Action == "update" }); addresses != nil {
+			updated[name] = addresses
+		}
+	}
+	return updated
+}
+
 // idOfAlias returns the ID of the resource that was the machine of a stored node, or "".
 func idOfAlias(planned *tofu.Planned, node tfhosts.Node) string {
 	options, _ := node.Options() // a state can have anything

@@ -18,6 +18,8 @@ type Differences struct {
 	Omitted []string
 	// Foreign would change a host or a machine that is not due. No consent can allow that.
 	Foreign []string
+	// Edited are the files that somebody has changed during the stage of machines. They only explain the other lists.
+	Edited []string
 }
 
 // All returns all addresses.
@@ -39,11 +41,17 @@ type Due struct {
 func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
 	approved, planned, isDue := byKey(p.Changes), byKey(now.Changes), byKey(due.Changes)
 	revisions, isInScope := importedRevisions(approved, now.Changes), now.inScope()
-	sameSources, sameFiles := p.Sources == now.Sources, p.hasSameFiles(now)
+	var editedSources, editedFiles []string
+	if due.AfterMachines {
+		editedSources = p.editedSources(now)
+		editedFiles = p.editedFiles(now)
+		d.Edited = slices.Concat(editedSources, editedFiles)
+	}
 	mayFollowMachine := func(shown Change) bool {
-		isUnedited := sameFiles
+		isUnedited := len(editedFiles) == 0
 		if shown.Kind == System {
-			isUnedited = sameSources
+			hasOnlyNewMachine := slices.Contains(shown.Awaits, shown.Host) && p.hasSameSystem(now, shown.Host)
+			isUnedited = len(editedSources) == 0 || hasOnlyNewMachine
 		}
 		return due.AfterMachines && len(shown.Awaits) > 0 && !due.Applied[shown.Address] && isUnedited
 	}
@@ -221,14 +229,4 @@ func (p *Proposal) changedInputs(now *Proposal) []string {
 	return slices.DeleteFunc(tfhosts.SortedNames(now.Plan.Inputs), func(name string) bool {
 		return reflect.DeepEqual(now.Plan.Inputs[name], p.Plan.Inputs[name])
 	})
-}
-
-// hasSameFiles reports whether nobody has edited a file that both plans have read. The file of the machines does not count.
-func (p *Proposal) hasSameFiles(now *Proposal) bool {
-	for name, hash := range now.Plan.Files {
-		if then, ok := p.Plan.Files[name]; ok && then != hash && name != p.machinesFile {
-			return false
-		}
-	}
-	return true
 }

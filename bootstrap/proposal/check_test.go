@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -79,8 +80,14 @@ func TestOnlyWhatAwaitsAMachineMayDiffer(t *testing.T) {
 		change  func(approved, now *Proposal, due *Due)
 		differs bool
 	}{
-		"a system":                   {System, replaced, func(_, _ *Proposal, _ *Due) {}, false},
-		"a system with other files":  {System, replaced, func(_, now *Proposal, _ *Due) { now.Sources = "edited" }, true},
+		"a system":                  {System, replaced, func(_, _ *Proposal, _ *Due) {}, false},
+		"a system with other files": {System, replaced, func(_, now *Proposal, _ *Due) { now.Sources = Sources{"a.nix": "2"} }, true},
+		"the same system, other files": {System, replaced, func(p, now *Proposal, _ *Due) {
+			now.Sources = Sources{"notes": "2"}
+			p.Changes[0].Host = "db"
+			p.Plan.Systems = map[string]string{"db": "a.drv"}
+			now.Plan.Systems = p.Plan.Systems
+		}, false},
 		"a node that leaves":         {System, `delete {"v":4} null`, func(_, _ *Proposal, _ *Due) {}, true},
 		"a step":                     {Step, updated, func(_, _ *Proposal, _ *Due) {}, false},
 		"a step with another file":   {Step, updated, func(_, now *Proposal, _ *Due) { edit(now) }, true},
@@ -124,6 +131,31 @@ func TestAllowed(t *testing.T) {
 	for _, text := range []string{"all", "undo:", "destroy:db", "web1"} {
 		if _, err := ParseAllowed(text); tfhosts.ExitCodeOf(err) != tfhosts.ExitUsage {
 			t.Errorf("%q: %v, want a usage error", text, err)
+		}
+	}
+}
+
+func TestFileOfTheGraphIsNotAnEdit(t *testing.T) {
+	for _, row := range []struct {
+		change, command, file string
+		isEdit                bool
+	}{
+		{`create null {"filename":"./inventory"}`, "", "infra/inventory", false},
+		{`create null {"filename":"../hosts/ips.nix"}`, "", "hosts/ips.nix", false},
+		{`create null {"filename":"/home/ann/fleet/hosts/ips.nix"}`, "", "hosts/ips.nix", false},
+		{`delete {"filename":"web.json"} null`, "", "infra/web.json", false},
+		{`create null {"filename":"../a/default.nix"}`, "", "b/default.nix", true},
+		{`no-op {"filename":"inventory"} {"filename":"inventory"}`, "", "infra/inventory", true},
+		{`create null {}`, `echo ${self.id} >inventory`, "infra/inventory", false},
+		{`create null {}`, `echo ${self.id} >inventory`, "hosts/web.nix", true},
+		{`create null {}`, `scan >${path.module}/../keys/${each.key}.pub`, "keys/web.pub", false},
+	} {
+		p := planOf(t, Resource, row.change)
+		text := "resource \"a\" \"b\" {\nprovisioner \"local-exec\" { command = \"" + row.command + "\" }\n}\n"
+		p.Changes[0].Resource = "a.b"
+		p.Plan.Commands = (&circuit.File{Text: []byte(text)}).LocalCommands()
+		if edited := p.editedSources(&Proposal{Sources: Sources{row.file: "new"}}); len(edited) > 0 != row.isEdit {
+			t.Errorf("%+v: the edited files are %q", row, edited)
 		}
 	}
 }

@@ -42,6 +42,31 @@ func (p *Proposal) AddMachines(s *tfhosts.Setup, changes machines.Changes, unmet
 	}
 }
 
+// AddUpdates moves the machines that are updated in place to the stage of machines, if the proposal also changes a host: that host may be on one
+// of them, or behind one. The run then waits for their hosts, except for those that were silent before and have nothing to do.
+func (p *Proposal) AddUpdates(s *tfhosts.Setup, isSilent func(machine string) bool) {
+	work := Where(p.Pending(), func(c Change) bool { return c.changesHost() || !c.InGraph() })
+	if len(work) == 0 {
+		return
+	}
+	p.Updates = map[string][]string{}
+	for name, addresses := range machines.Updated(s, p.Plan) {
+		if p.Machines[name].EndsOld() {
+			continue
+		}
+		for i, c := range p.Changes {
+			if slices.Contains(addresses, c.Address) {
+				p.Changes[i].IsMachine = true
+			}
+		}
+		isOnIt := func(c Change) bool { return c.Host == name || c.IsOn(s, name) }
+		isInRun := slices.ContainsFunc(p.Changes, isOnIt)
+		if slices.ContainsFunc(work, isOnIt) || isInRun && !isSilent(name) {
+			p.Updates[name] = addresses
+		}
+	}
+}
+
 // RepeatedSteps returns the steps that run again because their machine is replaced, whatever OpenTofu has planned for them.
 func (p *Proposal) RepeatedSteps(s *tfhosts.Setup) []Change {
 	return Where(p.Of(Step), func(step Change) bool {
@@ -79,8 +104,15 @@ func (c Change) Placeholder(awaiting []string) string {
 }
 
 // ScopeOfMachines returns the scope of the stage of machines. It has no node, no step, and nothing with the placeholder of a node that
-// awaits its machine. Targeting the machines instead would miss their routes and firewalls.
+// awaits its machine. Targeting the machines instead would miss their routes and firewalls, unless they are only updated in place.
 func (p *Proposal) ScopeOfMachines(awaiting []string) fleet.Scope {
+	if len(p.Machines) == 0 {
+		var only fleet.Selection
+		for _, c := range Where(p.Changes, func(c Change) bool { return c.IsMachine }) {
+			only.Instances = append(only.Instances, c.Address)
+		}
+		return p.Scope.With(only)
+	}
 	except := map[string]bool{NodesUnit: true}
 	for _, c := range p.Changes {
 		if c.Kind == Step {

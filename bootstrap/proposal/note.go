@@ -9,7 +9,7 @@ import (
 // Note is the part of a proposal that OpenTofu's plan does not have. A saved plan carries it, without encryption.
 type Note struct {
 	Scope fleet.Scope `json:"scope"`
-	// State and Sources are as in Proposal.
+	// State is the lineage and serial of the state, and Sources the result of Sources.Digest.
 	State   string  `json:"state"`
 	Sources string  `json:"sources,omitempty"`
 	Changes []Noted `json:"changes,omitempty"`
@@ -42,7 +42,7 @@ const (
 
 // Note returns the note for a saved plan.
 func (p *Proposal) Note() Note {
-	n := Note{Scope: p.Scope, State: p.State, Sources: p.Sources}
+	n := Note{Scope: p.Scope, State: p.State, Sources: p.Sources.Digest()}
 	for _, c := range p.Changes {
 		if !c.InGraph() && c.Kind != Contact { // only one working directory knows which machines are new
 			n.Changes = append(n.Changes, Noted{Kind: c.Kind, Host: c.Host, Address: c.Address, Action: c.Action, Digest: c.Digest})

@@ -44,7 +44,7 @@ type Change struct {
 	Role   Role
 	// Awaits are the machines whose new values may still alter it.
 	Awaits []string
-	// IsMachine is set for a resource that is a machine, and is destroyed.
+	// IsMachine is set for a resource that is a machine, and is destroyed or updated in place.
 	IsMachine bool
 	// WithSystem is set for a key or a reboot that is a part of the deploy of its node.
 	WithSystem bool
@@ -105,13 +105,14 @@ type Proposal struct {
 	Changes  []Change
 	Circuits map[string]Circuit // by unit
 	Machines machines.Changes
+	// Updates has the addresses of the machines that are updated in place, by the names of the hosts that the run then waits for.
+	Updates map[string][]string
 	// Needs are the changes that need consent.
 	Needs []Need
 	// State is the lineage and serial of the state of the plan.
 	State string
-	// Sources is a hash of the files that systems may be built from, without the file of the machines. It is set if a change awaits
-	// a machine.
-	Sources string
+	// Sources is set if the run can change machines.
+	Sources Sources
 	// Dependencies has the units that each unit depends on. It is nil until UseGraph.
 	Dependencies map[string]map[string]bool
 

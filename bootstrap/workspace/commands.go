@@ -140,8 +140,12 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 	if err != nil {
 		return nil, err
 	}
+	planned.Commands = map[string]string{}
 	for _, f := range w.tree.Files().Files {
 		planned.Texts = append(planned.Texts, string(f.Text))
+		for resource, text := range f.LocalCommands() {
+			planned.Commands[resource] += text
+		}
 	}
 	hashes, err := readHashes(file)
 	planned.File, planned.Files = file, map[string]string{}

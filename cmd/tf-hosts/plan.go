@@ -34,7 +34,8 @@ func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 it also reads the hosts. It changes nothing on your hosts. You can run it during
 an apply.
 
-For systems that are not built yet, --build shows which packages change. To
+For systems that are not built yet, --build shows which packages change. It also
+builds the systems of hosts that are off, and fails if one does not build. To
 compare an unchanged node with what its host runs, add --redeploy.`
 	c.Flags().BoolVar(&build, "build", false, "build the new systems, to show which packages change")
 	c.Flags().StringVar(&markdown, "markdown", "", "also write the table to `FILE` as Markdown, for a pull request")

@@ -227,6 +227,9 @@ var (
 	otherPlatform = regexp.MustCompile(`is required to build|Reason: (?:platform mismatch|required system or feature not available|missing system features)`)
 )
 
+// NeedsOtherPlatform reports whether a build has failed because neither this machine nor its builders have the platform or the features for it.
+func NeedsOtherPlatform(err error) bool { return err != nil && otherPlatform.MatchString(err.Error()) }
+
 // FirstError returns the first line of the first error about a derivation in the log of a build, or "".
 func FirstError(log string) string {
 	return strings.TrimPrefix(regexp.MustCompile(`(?m)^error: .*'/nix/store/.*\.drv'.*`).FindString(log), "error: ")

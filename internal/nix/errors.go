@@ -146,3 +146,8 @@ func JoinFailures(failures map[string]error, describe func(node string) string) 
 	}
 	return errors.Join(errs...)
 }
+
+var mistakeInCode = regexp.MustCompile("syntax error|undefined variable|already defined|The option `.*' does not exist")
+
+// IsMistakeInCode reports whether an evaluation would fail with any data, as it does after a syntax error.
+func IsMistakeInCode(err error) bool { return mistakeInCode.MatchString(err.Error()) }

@@ -89,6 +89,8 @@ type Planned struct {
 	Files map[string]string
 	// Texts has NAME=VALUE for each variable of the user that is not sensitive. Callers add the files of the configuration.
 	Texts []string
+	// Commands has the source text of the provisioners "local-exec", by Change.Resource. Callers set it.
+	Commands map[string]string
 
 	// Machines is the output "machines" after the plan.
 	Machines Output

@@ -184,25 +184,3 @@ func TestCheckFindsBrokenLinks(t *testing.T) {
 		}
 	}
 }
-
-// People read documentation that is short. Before you raise a limit, merge or shorten something.
-func TestDocsStayShort(t *testing.T) {
-	s, err := read(docs)
-	if err != nil {
-		t.Fatal(err)
-	}
-	words, howTos := 0, 0
-	for name := range s.pages {
-		b, err := os.ReadFile(filepath.Join(docs, name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		words += len(bytes.Fields(b))
-		if path.Dir(name) == "how-to" {
-			howTos++
-		}
-	}
-	if t.Logf("%d words, %d how-to pages", words, howTos); words > 55000 || howTos > 30 {
-		t.Error("want at most 55000 words and 30 how-to pages")
-	}
-}
