@@ -163,6 +163,9 @@ func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 		tell := func(message string) {
 			r.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: message})
 		}
+		if n.Local = r.nodes[n.Name].Settings.Local; n.Local {
+			tell("is this machine")
+		}
 		if n.Reboot = reboots[n.Name]; n.Reboot != "" {
 			tell("reboots " + n.Reboot)
 		}

@@ -32,6 +32,7 @@ type Node struct {
 	username, keyFile string
 	pinFile           string   // see runner.Request
 	address           *address // nil if it is not known yet
+	localAddress      *address // the address for which the setup has found that it is this machine, or nil
 	unread            error    // see tfhosts.SetupNode
 	awaitsMachine     bool     // its address in a plan is a placeholder
 }
@@ -58,6 +59,9 @@ func Of(s *tfhosts.Setup) Set {
 		if s.Machines[name].HostKey != "" {
 			node.pinFile = s.MachinesFile
 		}
+		if node.Settings.Local {
+			node.localAddress = addressOf(n.Node)
+		}
 		set[name] = node.With(n.Node)
 	}
 	return set
@@ -66,7 +70,16 @@ func Of(s *tfhosts.Setup) Set {
 // With returns the node with the values of an entry, such as the one that OpenTofu hands over for a deploy.
 // The config identity stays, because a provisioner does not get it (spec 004, FR-003).
 func (n Node) With(entry tfhosts.Node) Node {
-	n.NixosConf, n.username, n.keyFile, n.address = entry.NixosConf, entry.Username, entry.KeyFile, addressOf(entry)
+	n.NixosConf = entry.NixosConf
+	n.username = entry.Username
+	n.keyFile = entry.KeyFile
+	return n.at(addressOf(entry))
+}
+
+// at returns the node with an address, which may be nil. If a plan has another address than the setup, the node is not local.
+func (n Node) at(a *address) Node {
+	n.address = a
+	n.Settings.Local = a != nil && n.localAddress != nil && *a == *n.localAddress
 	return n
 }
 
@@ -164,10 +177,11 @@ func (s Set) FollowPlan(changes []tofu.NodeChange) {
 		}
 		n := s[c.Name]
 		n.Name, n.NixosConf, n.ConfigIdentity = c.Name, cmp.Or(c.After.NixosConf, n.NixosConf), cmp.Or(c.After.ConfigIdentity, n.ConfigIdentity)
-		if n.address = addressOf(c.After); c.Unknown {
-			n.address = nil
+		planned := addressOf(c.After)
+		if c.Unknown {
+			planned = nil
 		}
-		s[c.Name] = n
+		s[c.Name] = n.at(planned)
 	}
 }
 

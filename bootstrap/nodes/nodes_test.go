@@ -67,3 +67,17 @@ func TestAddressInTheStateIsOnlyShown(t *testing.T) {
 		t.Errorf("target = %+v, %v; change = %+v", got, err, changes[0])
 	}
 }
+
+func TestAnotherAddressInAPlanIsNotThisMachine(t *testing.T) {
+	own := tfhosts.Node{Host: tfhosts.NoAddress("a"), SSHOpts: "[]"}
+	for _, planned := range []tfhosts.Node{own, {Host: "server.test", SSHOpts: "[]"}, {Host: own.Host, HostKey: "key", SSHOpts: "[]"}} {
+		set := Of(&tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"a": {Node: own, Runner: tfhosts.NodeSettings{Local: true}}}})
+		handedOver := set["a"].With(planned)
+		set.FollowPlan([]tofu.NodeChange{{Name: "a", Deploys: true, After: planned}})
+		for _, node := range []Node{handedOver, set["a"]} {
+			if target, err := node.Target(); err != nil || target.Local != (planned == own) {
+				t.Errorf("target = %+v, %v", target, err)
+			}
+		}
+	}
+}

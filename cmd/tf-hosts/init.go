@@ -43,7 +43,7 @@ changes nothing on your hosts.
 If you deploy with colmena or deploy-rs, the file points to your hive or to
 deploy.nodes, and every run reads the hosts from there. Otherwise, init asks for
 each address that your OpenSSH configuration lacks. In a script, use --host. The
-system with the name of this machine needs none.
+system with the name of this machine is deployed here, unless it has an address.
 
 For the host keys, init uses the SSH options of the flake, which can run
 commands. So only use it for a flake that you trust. It never replaces a key: if
@@ -275,8 +275,9 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 			tfhosts.Advise("to add one", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
 	}
 	for name, node := range draft.Nodes {
-		if node.Local {
-			p.log.Notice(name + " is this machine, so it needs no SSH")
+		if node.Local && !useOpenSSHConfig(name, node) {
+			p.log.Notice(name+" has the name of this machine and no address, so it will be deployed here, without SSH",
+				tfhosts.Say(`if it is another machine, replace its "local" with a "host" in the setup file`)...)
 		}
 	}
 	return completeAddresses(ctx, p, draft, opts.hosts, username)

@@ -27,11 +27,17 @@ func isSet(env setup.Environment, variable string) (bool, error) {
 
 // setupOptions returns the options to read the setup for a verb that needs these nodes of nodes_from.
 func (p *program) setupOptions(need setup.Need) setup.Options {
-	o := setup.Options{Env: p.env, CheckOptions: remote.CheckOptions, Nix: p.nixClient, Need: need, Here: setup.ThisMachine(), Events: p.log.Event}
+	o := setup.Options{Env: p.env, CheckOptions: remote.CheckOptions, Nix: p.nixClient, Need: need, Here: setup.ThisMachine(), IsHere: isHere, Events: p.log.Event}
 	if dir, err := stateDirOf(p.env); err == nil { // verbs that need the directory report the error
 		o.StateDir = dir
 	}
 	return o
+}
+
+// isHere is setup.Options.IsHere.
+func isHere(ctx context.Context, node tfhosts.Node) bool {
+	target, err := remote.TargetOf("", node, tfhosts.NodeSettings{})
+	return err == nil && remote.IsThisMachine(ctx, target, remote.Config{})
 }
 
 func (p *program) loadSetup(ctx context.Context, need setup.Need) (*tfhosts.Setup, error) {

@@ -99,11 +99,8 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	if d.Omissions = found.omissions; len(doc.NodesFrom) == 0 {
 		doc.NodesFrom, d.NodesFrom = found.sets, found.sets
 	}
-	for name, entry := range doc.Nodes {
+	for name := range doc.Nodes {
 		d.Present[name] = &DraftNode{}
-		if entry.Local == nil && !entry.disabled() && isNamedAfter(name, o.Here) {
-			d.Set(name, "local", true)
-		}
 		l.options.Need.On = append(l.options.Need.On, "!"+name)
 	}
 	fromFlake, err := l.readFlake(ctx, doc)
@@ -114,7 +111,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	for _, name := range tfhosts.SortedNames(fromFlake) {
 		from := fromFlake[name]
 		d.renames = d.renames || strings.Contains(from.conf, "#deploy.") && !from.notNixOS && !slices.Contains(systems, name)
-		switch n := (&DraftNode{from: from, Local: isNamedAfter(name, o.Here) && !from.local}); {
+		switch n := (&DraftNode{from: from, Local: l.looksLocal(doc, name, from) && !from.local}); {
 		case d.Present[name] != nil:
 			if entry := doc.Nodes[name]; d.NodesFrom != nil && entry.NixosConf+entry.Host != "" {
 				o.Events.Warn("init", fmt.Sprintf("the setup file overrides what the flake says about %q", name), tfhosts.Say("to follow the flake, keep only host_key there")...)
@@ -139,7 +136,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 		o.Events.Warn("init", err.Error(), tfhosts.Say(`fix the node and run the same command again, or set its "enable" to false in the setup file`)...)
 	}
 	for _, name := range systems {
-		switch n := (&DraftNode{NixosConf: found.systems[name], Local: isNamedAfter(name, o.Here)}); {
+		switch n := (&DraftNode{NixosConf: found.systems[name], Local: l.looksLocal(doc, name, &flakeNode{}) && !d.renames}); {
 		case fromFlake[name] != nil, d.Present[name] != nil:
 		case !nameForm.MatchString(name):
 			o.Events.Warn("init", fmt.Sprintf("%q is left out, because tf-hosts does not support its name", name))
@@ -225,7 +222,7 @@ func (n *DraftNode) setPort(port string) {
 	}
 }
 
-// SetAddress sets the host, and the user and the port if text has them: [USER@]HOST[:PORT].
+// SetAddress sets the host, and the user and the port if text has them: [USER@]HOST[:PORT]. The node is then not local.
 func (n *DraftNode) SetAddress(text string) error {
 	user, host, hasUser := cutUser(strings.TrimPrefix(text, "ssh://"))
 	port := ""
@@ -242,6 +239,7 @@ func (n *DraftNode) SetAddress(text string) error {
 		return fmt.Errorf("invalid address %q: must be [USER@]HOST[:PORT]", text)
 	}
 	n.Host = host
+	n.Local = false
 	if hasUser {
 		n.setUser(user)
 	}

@@ -1,8 +1,12 @@
 package setup
 
 import (
+	"context"
+	"encoding/json"
 	"os"
 	"strings"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // ThisMachine returns the host name of this machine if it runs NixOS, and "" otherwise.
@@ -20,6 +24,31 @@ func isNamedAfter(node, machine string) bool {
 	short, _, _ := strings.Cut(machine, ".")
 	last := node[strings.LastIndexByte(node, '.')+1:]
 	return machine != "" && (strings.EqualFold(node, machine) || strings.EqualFold(last, short))
+}
+
+// isHostOf reports whether this machine is the host of a node. Many machines are named "nixos" or "web", so the name is enough only
+// for a node that has neither an address nor a pinned key.
+func (o Options) isHostOf(ctx context.Context, name string, node tfhosts.Node) bool {
+	switch {
+	case !isNamedAfter(name, o.Here), node.Host == "": // the address is not known yet
+		return false
+	case tfhosts.IsNoAddress(node.Host) && node.HostKey == "":
+		return true
+	}
+	return o.IsHere != nil && o.IsHere(ctx, node)
+}
+
+// looksLocal reports whether init sets "local" for a new node: it has the name of this machine, and nothing gives it an address. A
+// node with an address keeps SSH even on its own host, because a second login guards its deploys.
+func (l *loader) looksLocal(doc document, name string, from *flakeNode) bool {
+	mayGetAddress := doc.Machines != "" || from.unread != nil
+	if mayGetAddress || !isNamedAfter(name, l.options.Here) {
+		return false
+	}
+	var byEnv map[string]sshEntry
+	_ = json.Unmarshal([]byte(l.env.Value("SSH_NODES")), &byEnv) // Load reports an invalid value
+	id := l.identity(doc, name, from, byEnv[name])
+	return id.host.value == "" && id.hostKey.value == ""
 }
 
 // isLocal reports whether a node may be deployed without SSH. The setup file overrides the flake.

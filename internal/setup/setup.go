@@ -56,6 +56,8 @@ type Options struct {
 	Need Need
 	// Here is the result of ThisMachine.
 	Here string
+	// IsHere reports whether the pinned key or the address of a node belongs to this machine. If it is nil, none does.
+	IsHere func(context.Context, tfhosts.Node) bool
 	// StateDir keeps the last good settings of nodes_from. It may be empty.
 	StateDir string
 	// Events gets warnings about nodes_from.
@@ -271,7 +273,7 @@ func (l *loader) load(ctx context.Context, data []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := l.nodes(doc, fromFlake); err != nil {
+	if err := l.nodes(ctx, doc, fromFlake); err != nil {
 		return err
 	}
 	l.backend(ctx, doc.HTTPBackend)

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -89,7 +90,7 @@ func (id *identity) override(e sshEntry, where string) {
 }
 
 // nodes reads the nodes of the file, and those of nodes_from.
-func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
+func (l *loader) nodes(ctx context.Context, doc document, fromFlake map[string]*flakeNode) error {
 	var byEnv map[string]sshEntry
 	where := l.env.source("SSH_NODES")
 	if text := l.env.Value("SSH_NODES"); text != "" {
@@ -116,8 +117,9 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 	for _, name := range tfhosts.SortedNames(all) {
 		from, entry, at := all[name], doc.Nodes[name], member("$.nodes", name)
 		id := l.identity(doc, name, from, byEnv[name])
-		// Without an address, a node of a hive may also wait for its machine.
-		if isLocal(entry, from) && id.host.value == "" && (entry.Local != nil || from.ssh.Host == "") && (from.unread == nil || from.mayGuess) {
+		hasNoAddress := id.host.value == "" && from.unread == nil
+		awaitsMachine := entry.Local == nil && from.ssh.Host != "" // identity has dropped the default address of a hive
+		if isLocal(entry, from) && hasNoAddress && !awaitsMachine {
 			id.host.value = tfhosts.NoAddress(name)
 		}
 		var unread error
@@ -147,19 +149,21 @@ func (l *loader) nodes(doc document, fromFlake map[string]*flakeNode) error {
 		maps.Copy(keys, entry.Keys)
 		settings := mergeSettings(mergeSettings(from.runner, l.setup.Runner.NodeSettings), l.nodeSettings(at+".runner", entry.Runner))
 		settings.Install = l.install(at+".install", entry.Install)
-		if settings.Local = isLocal(entry, from) && isNamedAfter(name, l.options.Here); settings.Local {
+		node := tfhosts.Node{
+			NixosConf:      cmp.Or(entry.NixosConf, from.conf),
+			ConfigIdentity: entry.ConfigIdentity,
+			Username:       id.username.value,
+			Host:           id.host.value,
+			KeyFile:        l.path(id.keyFile.where, id.keyFile.value),
+			HostKey:        strings.TrimSpace(id.hostKey.value), // a final line break must not change the trigger
+			SSHOpts:        tfhosts.EncodeOptions(id.options.options),
+		}
+		settings.Local = isLocal(entry, from) && l.options.isHostOf(ctx, name, node)
+		if settings.Local {
 			here = append(here, name)
 		}
 		l.setup.Nodes[name] = tfhosts.SetupNode{
-			Node: tfhosts.Node{
-				NixosConf:      cmp.Or(entry.NixosConf, from.conf),
-				ConfigIdentity: entry.ConfigIdentity,
-				Username:       id.username.value,
-				Host:           id.host.value,
-				KeyFile:        l.path(id.keyFile.where, id.keyFile.value),
-				HostKey:        strings.TrimSpace(id.hostKey.value), // a final line break must not change the trigger
-				SSHOpts:        tfhosts.EncodeOptions(id.options.options),
-			},
+			Node:          node,
 			Unread:        unread,
 			Deferred:      from.deferred,
 			AwaitsMachine: unread == nil && id.host.value == "",

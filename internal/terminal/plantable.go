@@ -33,7 +33,11 @@ func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 		rows = append(rows, nil)
 	}
 	for _, n := range plan.Nodes {
-		rows = append(rows, planRow(n))
+		row := planRow(n)
+		if n.Local {
+			row[0].text += " (this machine)"
+		}
+		rows = append(rows, row)
 	}
 	if n := len(plan.Unchanged); n > unchangedShown || n > 0 && len(plan.Nodes) == 0 {
 		rows = append(rows, cells(dim, english.Plural(n, "node", "")+" unchanged"))

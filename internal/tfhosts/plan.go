@@ -23,6 +23,8 @@ type PlannedNode struct {
 	Name          string
 	Leaves        bool
 	Before, After Node
+	// Local is set if its host is this machine.
+	Local bool
 	// Unknown is set if the address of After is not known yet.
 	Unknown bool
 	Diff    Diff

@@ -69,6 +69,7 @@ deploys "$APP1_1" true
 begin apply
 typePassword
 end 0
+grep -q '(this machine)' /tmp/screen || fail "the plan does not name this machine"
 runs "$APP1_1" 1 || fail "the first system does not run"
 
 deploys "$APP1_2" false
