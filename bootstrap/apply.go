@@ -101,7 +101,7 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 	}
 	r.report.Skipped = r.args.note.Skipped
 	for _, name := range r.args.note.Off {
-		skipOff(r.Config, r.report, name)
+		skipOff(r.Config, r.report, name, "it was off when the plan was saved")
 	}
 	if err := r.connect(ctx); err != nil || r.args.savedPlan != "" {
 		return scope, err

@@ -61,8 +61,8 @@ func historyOfNode(ctx context.Context, cfg Config, node nodes.Node, on []string
 		return tfhosts.HostHistory{Host: node.Name, Error: err.Error()}
 	}
 	seen := cfg.Hosts.Observe(ctx, req)
-	if seen.Status == tfhosts.Unreachable && cfg.Setup.MayBeOff(node.Name, on) {
-		cfg.Events.Notice(Skipping(cfg.Setup, node.Name))
+	if seen.NoAnswer && cfg.Setup.MayBeOff(node.Name, on) {
+		cfg.Events.Notice(Skipping(cfg.Setup, node.Name, seen.Error))
 		return tfhosts.HostHistory{}
 	}
 	h := tfhosts.HostHistory{Host: node.Name, Entries: seen.History, Error: seen.Error}

@@ -33,7 +33,7 @@ func (r *run) proposeReboots(ctx context.Context, scope fleet.Scope) (*proposal.
 	p := r.proposalOf(scope, &tofu.Planned{Covers: covered})
 	for _, name := range covered {
 		if r.isOff(name, r.survey.answers[name]) {
-			skipOff(r.Config, r.report, name)
+			skipOff(r.Config, r.report, name, r.survey.answers[name].Error)
 			r.report.Skipped = append(r.report.Skipped, name)
 			continue
 		}

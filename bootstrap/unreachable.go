@@ -20,9 +20,9 @@ import (
 // mayBeOff reports whether a run can do without the host of a node.
 func (c *Config) mayBeOff(name string) bool { return c.Setup.MayBeOff(name, c.On) }
 
-// isOff reports whether such a host does not answer. A host that refuses the login or has another key is not off.
+// isOff reports whether nothing answers at the address of such a host. After any other error, it is treated like every host.
 func (c *Config) isOff(name string, seen tfhosts.Observed) bool {
-	return c.mayBeOff(name) && seen.Status == tfhosts.Unreachable
+	return c.mayBeOff(name) && seen.NoAnswer
 }
 
 // hasHostsOff asks the optional nodes of a scope, and reports whether one of them is off.
@@ -65,7 +65,7 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 		seen := r.survey.answers[name]
 		switch {
 		case r.isOff(name, seen):
-			skipOff(r.Config, r.report, name)
+			skipOff(r.Config, r.report, name, seen.Error)
 			delete(dead, name)
 		case r.SkipUnreachable && slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, seen.Status):
 			r.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, seen.Error)))
@@ -86,17 +86,17 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 }
 
 // skipOff reports that the run leaves out a node whose host is off.
-func skipOff(c *Config, report *schedule.Report, name string) {
-	c.Events.Notice(Skipping(c.Setup, name))
+func skipOff(c *Config, report *schedule.Report, name, reason string) {
+	c.Events.Notice(Skipping(c.Setup, name, reason))
 	report.AddOff(name)
 }
 
 // Skipping returns the notice about a node whose host may be off, and is.
-func Skipping(s *tfhosts.Setup, name string) string {
+func Skipping(s *tfhosts.Setup, name, reason string) string {
 	if tfhosts.IsNoAddress(s.Nodes[name].Host) {
 		return fmt.Sprintf("skipping %s: %v", name, tfhosts.ErrElsewhere)
 	}
-	return "skipping " + name + ": it is optional, and does not answer"
+	return "skipping " + name + ": it is optional, and does not answer: " + tfhosts.Printable(reason)
 }
 
 // hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that the run installs.

@@ -20,15 +20,16 @@ func TestOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
 	e := newEvaluator(a.rig)
 	withEvaluation := a.configure
 	a.changeNode(laptop, func(n *tfhosts.SetupNode) { n.Optional = true })
-	var status tfhosts.Status
+	off := tfhosts.Observed{Node: laptop, Status: tfhosts.Unreachable, NoAnswer: true, Error: "no route to host"}
+	var seen tfhosts.Observed
 	a.configure = func(c *Config) {
 		withAnswers(c)
 		withEvaluation(c)
 		hosts := c.Hosts.(*modelHosts)
 		observe := hosts.observe
 		hosts.observe = func(req runner.Request) tfhosts.Observed {
-			if req.Name == laptop && status != "" {
-				return tfhosts.Observed{Node: laptop, Status: status}
+			if req.Name == laptop && seen.Status != "" {
+				return seen
 			}
 			return observe(req)
 		}
@@ -50,7 +51,7 @@ func TestOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
 		return out
 	}
 
-	status = tfhosts.Unreachable
+	seen = off
 	if out := deploys(app0); !strings.Contains(out.stderr, "skipped") || len(slices.Compact(built)) != 1 {
 		t.Errorf("%v were built, and the output is:\n%s", built, out.stderr)
 	}
@@ -77,13 +78,15 @@ func TestOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
 	e.selected = []string{laptop}
 	deploys(laptop)
 	e.selected = nil
-	for i, refusal := range []tfhosts.Status{tfhosts.AuthFailed, tfhosts.HostKeyChanged} {
-		status, e.versions[laptop] = refusal, string(rune('2'+i))
+	for i, refusal := range []tfhosts.Status{tfhosts.Unreachable, tfhosts.HostKeyChanged} {
+		seen = tfhosts.Observed{Node: laptop, Status: refusal}
+		e.versions[laptop] = string(rune('2' + i))
 		deploys(laptop)
 	}
 
-	status, e.versions[laptop] = tfhosts.Unreachable, "9"
+	seen = off
+	e.versions[laptop] = "9"
 	deploys("")
-	status = ""
+	seen = tfhosts.Observed{}
 	deploys(laptop)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/keys"
@@ -18,6 +19,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	defer h.Keep()
 	seen := tfhosts.Observed{Node: req.Name, Wanted: req.Built}
 	err := h.Connect(ctx)
+	seen.NoAnswer = remote.IsOff(err)
 	var s system.State
 	if err == nil && !req.OnlyKeys {
 		s, err = system.Observe(ctx, h, "status.observe", req.Built)

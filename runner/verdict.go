@@ -445,7 +445,12 @@ func statusOf(err error) tfhosts.Status {
 func hintFor(h *host.Host, s tfhosts.Status, err error) string {
 	switch s {
 	case tfhosts.Unreachable:
-		return `an apply of all hosts skips those that are "optional"; to check whether this one can be reached: ` + h.SSH("true")
+		if remote.IsOff(err) {
+			return `an apply of all hosts skips those that are "optional"; to check whether this one can be reached: ` + h.SSH("true")
+		}
+		if host.ExitCode(err) == 0 {
+			return "to check whether the host can be reached: " + h.SSH("true")
+		}
 	case tfhosts.AuthFailed:
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 			return "correct key_file in the setup file, or let your user read that file"

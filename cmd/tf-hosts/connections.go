@@ -104,8 +104,8 @@ type login struct {
 	pool   *remote.Pool
 	target remote.Target
 	err    error // why there is no target
-	// ifOff is the notice with which a command skips the host if it does not answer. It is "" if the host has to answer.
-	ifOff string
+	// ifOff returns the notice with which a command skips the host if it is off. It is nil if the host has to answer.
+	ifOff func(reason error) string
 }
 
 // withLogins calls do with the logins of the selected nodes and hosts of circuits, which are those of an apply.
@@ -139,7 +139,7 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		switch {
 		case h.IsNode:
 			if l.target, l.err = set[h.Name].Target(); s.MayBeOff(h.Name, on) {
-				l.ifOff = bootstrap.Skipping(s, h.Name)
+				l.ifOff = func(reason error) string { return bootstrap.Skipping(s, h.Name, reason.Error()) }
 			}
 		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))

@@ -165,8 +165,8 @@ func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, h
 	res := execResult{Node: host.name}
 	start := time.Now()
 	out, err := runOn(ctx, host, cmd)
-	if host.ifOff != "" && errors.Is(err, remote.ErrUnreachable) {
-		p.log.Notice(host.ifOff)
+	if host.ifOff != nil && remote.IsOff(err) && ctx.Err() == nil {
+		p.log.Notice(host.ifOff(err))
 		return execResult{Code: new(0)}, nil
 	}
 	res.Seconds = time.Since(start).Seconds()

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"regexp"
 	"testing"
 
 	"github.com/tidwall/gjson"
@@ -20,12 +21,21 @@ func TestSlowLaptopGetsItsSystemWhenItIsBack(t *testing.T) {
 	if err := laptop.Cut(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	r.want(0, "apply")
+	if out := r.want(0, "apply").stderr; !regexp.MustCompile(`skipping laptop: .*(within|route)`).MatchString(out) {
+		t.Errorf("the notice has no reason:\n%s", out)
+	}
 	r.wantRuns(server, first, "1")
 	if out := r.want(0, "status", "--json").stdout; !gjson.Get(out, `nodes.#(node=="laptop").off`).Bool() {
 		t.Errorf("status: %s", out)
 	}
 	if err := laptop.Restore(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := laptop.Shell(t.Context(), "ln -s /bin/false /usr/local/bin/systemctl"); err != nil {
+		t.Fatal(err)
+	}
+	r.want(tfhosts.ExitNodesFailed, "status") // the login works, so the host is not off
+	if _, err := laptop.Shell(t.Context(), "rm /usr/local/bin/systemctl"); err != nil {
 		t.Fatal(err)
 	}
 	r.nodes["laptop"]["host_key"] = server.HostKey()

@@ -120,7 +120,7 @@ func (r *run) checkNode(ctx context.Context, name string) {
 		}
 	}
 	if err != nil {
-		n.unused = errors.Is(err, remote.ErrUnreachable) && r.Setup.MayBeOff(name, r.On)
+		n.unused = remote.IsOff(err) && r.Setup.MayBeOff(name, r.On)
 		if n.unused {
 			err = fmt.Errorf("it is optional, and does not answer: %w", err)
 		}

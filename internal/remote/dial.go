@@ -29,7 +29,7 @@ func (p *Pool) Dial(ctx context.Context, t Target) (*Conn, error) {
 	case t.Local:
 		return p.openLocal(t)
 	case tfhosts.IsNoAddress(t.Host):
-		return nil, fmt.Errorf("connecting to %q: %w", t.label(), unreachable{tfhosts.ErrElsewhere})
+		return nil, fmt.Errorf("connecting to %q: %w", t.label(), offError{unreachable{tfhosts.ErrElsewhere}})
 	}
 	s, err := p.resolve(ctx, t)
 	if err != nil {
@@ -118,6 +118,9 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 		return newSSHConn(p, r, client, link, pinText(plainKey(host.shown))), nil
 	}
 	_ = link.Close()
+	if proxy, ok := link.Conn.(*proxyConn); ok && link.heard.Load() == 0 {
+		return nil, proxy.explainSilence(ctx, errors.Is(err, errHungUp))
+	}
 	var mismatch *ssh.AlgorithmNegotiationError
 	reason, hasReason := errors.AsType[bannerError](err)
 	if hasReason {
@@ -182,7 +185,7 @@ func (p *Pool) jumpHost(ctx context.Context, r route) (*Conn, error) {
 	p.mu.Unlock()
 	c, err := conn.wait(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("through the jump host %q (%s): %w", last.Host, s.login(), err)
+		return nil, fmt.Errorf("through the jump host %q (%s): %w", last.Host, s.login(), ofJumpHost(err))
 	}
 	return c, nil
 }
@@ -217,9 +220,10 @@ func joinHops(hops []Hop) string {
 
 // open opens a connection to sshd, and tries as often as ConnectionAttempts allows.
 func (p *Pool) open(ctx context.Context, s Settings, through *Conn) (*wire, error) {
+	var last error
 	for attempt := 1; ; attempt++ {
-		if err := p.waitForTurn(ctx, s.address()); err != nil {
-			return nil, err
+		if err := cmp.Or(p.waitForTurn(ctx, s.address()), context.Cause(ctx)); err != nil {
+			return nil, cmp.Or(last, err)
 		}
 		nc, err := p.openOnce(ctx, s, through)
 		if err == nil {
@@ -228,6 +232,7 @@ func (p *Pool) open(ctx context.Context, s Settings, through *Conn) (*wire, erro
 		if attempt >= s.ConnectionAttempts || ctx.Err() != nil {
 			return nil, err
 		}
+		last = err
 	}
 }
 
@@ -251,9 +256,11 @@ func (p *Pool) openOnce(ctx context.Context, s Settings, through *Conn) (net.Con
 	case err == nil:
 		return nc, nil
 	case ctx.Err() != nil:
-		return nil, context.Cause(ctx)
+		return nil, offError{context.Cause(ctx)}
 	case errors.Is(err, context.DeadlineExceeded), os.IsTimeout(err):
-		return nil, unreachable{fmt.Errorf("%w within %v", errNoAnswer, limit)}
+		return nil, offError{unreachable{fmt.Errorf("%w within %v", errNoAnswer, limit)}}
+	case foundNobody(err):
+		return nil, offError{unreachable{err}}
 	}
 	return nil, unreachable{err}
 }

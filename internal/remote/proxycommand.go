@@ -1,13 +1,18 @@
 package remote
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"net"
 	"os"
 	"os/exec"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // proxyConn is the connection to a ProxyCommand. Closing it ends the command.
@@ -68,4 +73,20 @@ func (p *proxyConn) Close() error {
 		_ = p.cmd.Wait() // it was killed
 	})
 	return p.err
+}
+
+// explainSilence returns the error for a command that has passed on no byte until it ended, or until the time was up. Call it
+// after Close, which waits for the rest of stderr.
+func (p *proxyConn) explainSilence(ctx context.Context, hasEnded bool) error {
+	stderr := strings.TrimSpace(strings.ReplaceAll(string(p.stderr.bytes()), "\r", ""))
+	message := cmp.Or(tfhosts.Printable(strings.Join(tfhosts.LastLines(stderr, 2), "; ")), "it has printed nothing")
+	switch {
+	case hasEnded && proxyFoundNobody(stderr):
+		return offError{unreachable{fmt.Errorf("ProxyCommand has ended without a connection: %s", message)}}
+	case hasEnded:
+		return unreachable{fmt.Errorf("ProxyCommand has failed: %s", message)}
+	case ctx.Err() != nil:
+		return offError{context.Cause(ctx)}
+	}
+	return offError{unreachable{fmt.Errorf("ProxyCommand has not connected in time: %s", message)}}
 }

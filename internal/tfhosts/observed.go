@@ -26,6 +26,8 @@ type Observed struct {
 	Reason string `json:"reason,omitempty"`
 	// Off means that the host of an optional node does not answer.
 	Off bool `json:"off,omitempty"`
+	// NoAnswer means that nothing answers at the address of the host, whether it is optional or not.
+	NoAnswer bool `json:"-"`
 	// Held means that the host is as a rollback has left it. An apply leaves it alone until its system changes.
 	Held bool `json:"held,omitempty"`
 	// RebootPending means that the last deploy left its system for the next boot, and the host has
@@ -135,6 +137,9 @@ func (seen StatusResult) ReportErrors(events func(Event)) {
 			if c.Change == KeyUnchecked {
 				events(Event{Kind: EventError, Node: o.Node, Message: Printable(c.String())})
 			}
+		}
+		if o.Off {
+			events(Event{Kind: EventNotice, Node: o.Node, Message: Printable("off: " + o.Error)})
 		}
 		if o.Status == "" || o.Off {
 			continue
