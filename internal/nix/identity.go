@@ -69,6 +69,7 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 		}
 	}
 	r.findKeys(ctx)
+	r.warnOfUnseenFiles(ctx, r.all) // a change that Nix cannot see always has a cached result
 	missing := r.recall(ctx)
 	for i, s := range systems {
 		if e := evaluations[i]; e != nil && !slices.Contains(missing, e) {
@@ -215,9 +216,6 @@ func (r *identification) evaluate(ctx context.Context, systems []*evaluation) {
 		flakes[flake] = append(flakes[flake], e)
 	}
 	for _, systems := range flakes {
-		if flake := systems[0].attr.flake; flake != "" {
-			running.Go(func() { r.warnUntracked(ctx, flake) })
-		}
 		running.Go(func() { r.evaluateFlake(ctx, systems) })
 	}
 	running.Wait()

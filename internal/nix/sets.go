@@ -207,6 +207,7 @@ func (c *Client) Describe(ctx context.Context, dir, set string, names []string, 
 	}).Stop()
 	r.findKeys(ctx)
 	missing := slices.DeleteFunc(slices.Clone(wanted), func(e *evaluation) bool { return e.err != nil || r.recallDescription(e) })
+	r.warnOfUnseenFiles(ctx, missing)
 	r.evaluate(ctx, missing)
 	for _, e := range missing {
 		if e.err == nil {

@@ -94,6 +94,15 @@ func (c *Client) whyLeftOut(ctx context.Context, top, file string) (reason strin
 	return "", nil
 }
 
+// warnOfUnseenFiles calls warnUntracked for the flakes of some evaluations.
+func (r *identification) warnOfUnseenFiles(ctx context.Context, evaluations []*evaluation) {
+	for _, e := range evaluations {
+		if e.attr.flake != "" {
+			r.warnUntracked(ctx, e.attr.flake)
+		}
+	}
+}
+
 // warnUntracked warns once about files that Nix sees differently than the user, although the evaluation may succeed. Without Git or
 // a repository, there is nothing to warn about.
 func (r *identification) warnUntracked(ctx context.Context, flake string) {
@@ -127,12 +136,13 @@ func (r *identification) warnUntracked(ctx context.Context, flake string) {
 		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix does not see your changes of %s, because git was told to overlook them", file),
 			tfhosts.Advise("to fix this", git(dir, "update-index", "--no-assume-unchanged", file)).Advise("and", git(dir, "update-index", "--no-skip-worktree", file))...)
 	}
-	if attributes, _ := os.ReadFile(filepath.Join(dir, ".gitattributes")); bytes.Contains(attributes, []byte("filter=")) {
-		res, _ := r.runIn(ctx, dir, []string{"git", "ls-files", "-z", "--", ".", ":(exclude,attr:!filter)", ":(exclude,attr:-filter)"}, nil)
-		if files := source.differing(dir, strings.Split(res.stdout, "\x00")); len(files) > 0 {
-			r.cfg.Events.Warn("identify", fmt.Sprintf("Nix sees %s as committed, without the Git filter such as LFS or git-crypt", tfhosts.SomeOf(files)),
-				tfhosts.Say(`to use the files of the work tree, write "path:.#" in place of ".#" in the setup file, which copies all files to the Nix store`)...)
-		}
+	res, err = r.runIn(ctx, dir, []string{"git", "ls-files", "-z", "--", ".", ":(exclude,attr:!filter)", ":(exclude,attr:-filter)"}, nil)
+	if err != nil {
+		return
+	}
+	if files := source.differing(dir, strings.Split(res.stdout, "\x00")); len(files) > 0 {
+		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix sees %s as committed, without the Git filter such as LFS or git-crypt", tfhosts.SomeOf(files)),
+			tfhosts.Say(`to use the files of the work tree, write "path:.#" in place of ".#" in the setup file, which copies all files to the Nix store`)...)
 	}
 }
 

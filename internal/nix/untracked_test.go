@@ -96,3 +96,32 @@ func TestSystemsInAFile(t *testing.T) {
 		}
 	}
 }
+
+func TestCacheHidesNoWarning(t *testing.T) {
+	t.Parallel()
+	c := client(t)
+	c.cfg.CacheDir = t.TempDir()
+	dir := t.TempDir()
+	writeFile(t, dir, "flake.nix", `{ nixConfig.cores = 3; outputs = _: { nixosConfigurations.a = builtins.trace "EVALUATED" `+evaluatedNix+`; }; }`)
+	shell(t, dir, `git init -q; mkdir secrets; echo 'token filter=crypt' >secrets/.gitattributes; echo LOCKED >secrets/token
+		git add .; git -c user.name=a -c user.email=a@b commit -qm x`)
+	identify := func() string {
+		run, events := recorded(c)
+		if _, err := run.Identity(t.Context(), dir, ".#nixosConfigurations.a", ""); err != nil {
+			t.Fatal(err)
+		}
+		return events(tfhosts.EventWarning) + events(tfhosts.EventNotice)
+	}
+	if said := identify(); !strings.Contains(said, "EVALUATED") {
+		t.Fatalf("the first run shows no trace:\n%s", said)
+	}
+	// As "git-crypt unlock" does, this changes the work tree, and Git still finds it clean.
+	shell(t, dir, `git config filter.crypt.smudge 'tr A-Z a-z'; git config filter.crypt.clean 'tr a-z A-Z'
+		rm secrets/token; git checkout -q secrets; touch -t 200001010000 secrets/token; git status -s; echo '{ }' >new.nix`)
+	said := identify()
+	for word, want := range map[string]bool{"EVALUATED": false, "does not track": true, "secrets/token": true, "cores": true} {
+		if strings.Contains(said, word) != want {
+			t.Errorf("%q in the second run: want %t:\n%s", word, want, said)
+		}
+	}
+}
