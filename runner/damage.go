@@ -59,9 +59,11 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 				return err
 			}
 		}
-		options, err := r.cfg.Nix.HostOptions(ctx)
-		if err != nil {
-			return err
+		var options []string
+		if nix.IsDerivation(want.Source) { // the address of a cache may contain a password, which only a host that builds needs
+			if options, err = r.cfg.Nix.HostOptions(ctx); err != nil {
+				return err
+			}
 		}
 		output, err := h.Ask(ctx, `xargs -r nix-store --repair-path "$@" 2>&1 | tail -n 3`, []byte(strings.Join(others, "\n")), options...)
 		if err == nil {

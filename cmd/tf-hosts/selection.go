@@ -2,18 +2,14 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -64,9 +60,19 @@ func cutHosts(verb tfhosts.Verb, args []string) (hosts, others []string) {
 	return hosts, others
 }
 
+// loadForCompletion reads the setup without running any of its code. You may press Tab in a project that you have not read yet.
+func (p *program) loadForCompletion(ctx context.Context) (*tfhosts.Setup, error) {
+	o := p.setupOptions(setup.Need{})
+	o.WithoutSecrets = true
+	o.WithoutEvaluation = true
+	o.IsHere = nil
+	o.Events = nil
+	return setup.Load(ctx, o)
+}
+
 // completeNodes completes the names of nodes in a shell.
 func (p *program) completeNodes(c *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
-	s, err := p.loadWithoutSecrets(c.Context(), setup.Need{})
+	s, err := p.loadForCompletion(c.Context())
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveDefault
 	}
@@ -75,7 +81,7 @@ func (p *program) completeNodes(c *cobra.Command, _ []string, _ string) ([]strin
 
 // completeHosts completes the last selector of a list: nodes, tags, and the hosts of circuits as far as they are known without OpenTofu.
 func (p *program) completeHosts(c *cobra.Command, _ []string, typed string) ([]string, cobra.ShellCompDirective) {
-	s, err := p.loadWithoutSecrets(c.Context(), setup.Need{})
+	s, err := p.loadForCompletion(c.Context())
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveDefault
 	}
@@ -92,32 +98,6 @@ func (p *program) completeHosts(c *cobra.Command, _ []string, typed string) ([]s
 	return tfhosts.SortedNames(words), cobra.ShellCompDirectiveNoFileComp
 }
 
-// completeGenerations completes the generations on the host of the node that a command names.
-func (p *program) completeGenerations(c *cobra.Command, args []string, _ string) (words []string, _ cobra.ShellCompDirective) {
-	const directive = cobra.ShellCompDirectiveNoFileComp | cobra.ShellCompDirectiveKeepOrder
-	name := append(args, c.Flag("on").Value.String())[0]
-	ctx, cancel := context.WithTimeout(c.Context(), 5*time.Second) // under a deadline, nobody is asked for a password
-	defer cancel()
-	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{name}})
-	if err != nil {
-		return nil, directive
-	}
-	req, err := nodes.Of(s)[name].Request()
-	if err != nil {
-		return nil, directive
-	}
-	conns, err := p.newReadOnlyConnections(s, nil)
-	if err != nil {
-		return nil, directive
-	}
-	defer conns.close() // a shell shows no errors
-	all, _ := conns.hosts.Generations(ctx, req)
-	for _, g := range slices.Backward(all.List) {
-		words = append(words, fmt.Sprintf("%d\t%s %s", g.Number, g.Time.Local().Format("2006-01-02 15:04"), nix.ShortPath(g.System)))
-	}
-	return words, directive
-}
-
 // addCompletions completes the values of the flags of all commands.
 func addCompletions(p *program, root *cobra.Command) {
 	oneOf := func(values ...string) cobra.CompletionFunc {
@@ -127,9 +107,6 @@ func addCompletions(p *program, root *cobra.Command) {
 		goals := runGoals[:2]
 		if c.Name() == "run" {
 			goals = runGoals[:]
-		}
-		if c.Name() == "rollback" {
-			_ = c.RegisterFlagCompletionFunc("to", p.completeGenerations) // it has the flag
 		}
 		for flag, complete := range map[string]cobra.CompletionFunc{
 			"format": oneOf("text", "json"), "on": p.completeHosts, "redeploy": p.completeNodes, "install": p.completeNodes,

@@ -161,6 +161,10 @@ func (r *flakeReader) open(ctx context.Context, ref string, names []string, doc 
 
 // describe evaluates nodes of a set.
 func (r *flakeReader) describe(ctx context.Context, set *nodeSet, names []string, withSystems bool) error {
+	if r.WithoutEvaluation {
+		set.failed[nix.WholeSet] = errors.New("it was not evaluated")
+		return nil
+	}
 	described, failed := r.nix.Describe(ctx, r.dir, set.ref, names, withSystems)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)

@@ -507,3 +507,20 @@ func TestInvalidNodesFrom(t *testing.T) {
 		}
 	}
 }
+
+func TestNamesWithoutAnEvaluationAreThoseOfTheLastRun(t *testing.T) {
+	t.Parallel()
+	const text = `{"version": 1, "nodes_from": ".#colmenaHive"}`
+	f := newFlake(t, `colmenaHive = makeHive { old = { }; };`)
+	f.mustPlan(text, "old")
+	f.edit(`colmenaHive = makeHive { new = { }; };`)
+	o := f.options(text, setup.Need{})
+	o.WithoutEvaluation = true
+	s, err := setup.Load(t.Context(), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := tfhosts.SortedNames(s.Nodes); !slices.Equal(got, []string{"old"}) {
+		t.Errorf("nodes = %q", got)
+	}
+}

@@ -45,6 +45,8 @@ type Options struct {
 	// WithoutInvalidHostKeys ignores values of host_key that are not host keys. It is for the verb
 	// that prints the right ones.
 	WithoutInvalidHostKeys bool
+	// WithoutEvaluation does not run Nix. nodes_from then has the nodes that evaluated last, as if it were broken.
+	WithoutEvaluation bool
 	// TrackMachines creates the file of the setting "machines", and adds it to Git.
 	TrackMachines bool
 	// MayBeEmpty accepts a setup without nodes and circuits. It is for verbs that can remove what the state still has.

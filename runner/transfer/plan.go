@@ -129,6 +129,7 @@ func claimsIn(words []string, paths []nix.Info) map[string]string {
 	for _, p := range paths {
 		wanted[family(p.Path)] = true
 	}
+	delete(wanted, "source") // the inputs of flakes, whose hashes anybody can read in flake.lock
 	hashes := map[string]string{}
 	for i, path := range words[:len(words)/2] {
 		if len(hashes) < maxClaims && nix.IsStorePath(path) && wanted[family(nix.Path{Path: path})] {

@@ -19,7 +19,7 @@ func info(generation int, name string, size int64, references ...string) nix.Inf
 func TestBaseIsTheClosestRelative(t *testing.T) {
 	old := []nix.Info{
 		info(0, "openssl-3.5.1", 8000), info(0, "openssl-3.5.1-bin", 2000), info(0, "python3-3.12.1", 1000), info(0, "python3-3.13.1", 1100),
-		info(0, "source", 100), info(1, "source", 90_000),
+		info(0, "data", 100), info(1, "data", 90_000),
 	}
 	for _, tt := range []struct {
 		path nix.Info
@@ -30,7 +30,7 @@ func TestBaseIsTheClosestRelative(t *testing.T) {
 		{info(2, "openssl-3.5.2-dev", 2000), -1},
 		{info(2, "python3-3.12.1", 1090), 2},
 		{info(2, "python3-3.13.2", 1090), 3},
-		{info(2, "source", 80_000), 5},
+		{info(2, "data", 80_000), 5},
 		{info(2, "openssl-3.5.2", 100), -1},
 	} {
 		got := match([]nix.Info{tt.path}, old)[tt.path.Path.Path]
@@ -45,6 +45,13 @@ func TestOnlyRelatedStorePathsAreLookedUp(t *testing.T) {
 	words := strings.Fields(related + " --store " + info(0, "other-1", 0).Path.Path + " /etc/x-app-1 a b c d")
 	if got := claimsIn(words, []nix.Info{info(1, "app-2", 0)}); len(got) != 1 || got[related] != "a" {
 		t.Errorf("claims = %q, want only %s", got, related)
+	}
+}
+
+func TestInputOfAFlakeIsNeverABase(t *testing.T) {
+	claim := []string{info(0, "source", 0).Path.Path, "the hash in flake.lock"}
+	if got := claimsIn(claim, []nix.Info{info(1, "source", 0), info(1, "source-2", 0)}); len(got) > 0 {
+		t.Errorf("claims = %q, want none", got)
 	}
 }
 
