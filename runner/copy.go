@@ -402,7 +402,7 @@ func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
 	if r.cfg.Nix.ShowsBuildLogs() {
 		cmd = host.Command(`nix-store --realise "$@" 2>&1 >/dev/null`, cmd.Args...)
 		cmd.Stdout = lines.New(func(line []byte) error {
-			h.Notice("build.log", nix.WithoutColours(strings.TrimRight(string(line), "\r\n")))
+			h.Notice("build.log", nix.WithoutColours(tfhosts.ShortLine(strings.TrimRight(string(line), "\r\n"))))
 			return nil
 		})
 	}

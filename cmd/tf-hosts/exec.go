@@ -40,7 +40,7 @@ Each line of the output begins with the name of its host. Control characters
 are replaced. With --json, they are kept, and stdout has one object for each
 host: {"node", "code", "stdout", "stderr", "seconds"}, or "error" instead of
 "code" if there is no exit code. Invalid UTF-8 is then replaced, and more than
-64 MiB of output is an error.
+8 MiB of output is an error.
 
 The exit code is the highest exit code of the commands. It is 6 if no command
 failed, but tf-hosts could not log in to a host, lost the connection or reached
@@ -187,7 +187,7 @@ func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, h
 	if err != nil {
 		err = fmt.Errorf("printing the output: %w", err)
 	}
-	return res, err
+	return execResult{Code: res.Code}, err // the output of all hosts may not fit into the memory
 }
 
 func runOn(ctx context.Context, host login, cmd remote.Command) (remote.Result, error) {

@@ -45,7 +45,7 @@ func parseFacts(text string) (facts, error) {
 		switch key {
 		case "now", "store", "boot":
 			if err != nil {
-				return f, fmt.Errorf("parsing the facts of the host: invalid value %q for %q", value, key)
+				return f, fmt.Errorf("parsing the facts of the host: invalid value %.100q for %q", value, key)
 			}
 		}
 		switch key {
@@ -93,14 +93,14 @@ func (n node) checkHost(ctx context.Context, conn *remote.Conn, user string) {
 	cmd := host.Command(system.FailedUnits + factsScript)
 	cmd.Become, cmd.Timeout = root, n.Limit
 	start := time.Now()
-	res, err := conn.Run(asking, cmd)
+	answer, err := host.AnswerOf(conn.Run(asking, cmd))
 	took := time.Since(start)
-	if err == nil && res.Code != 0 {
-		err = fmt.Errorf("reading the facts of the host: exit code %d: %s", res.Code, res.Stderr)
+	if err != nil {
+		err = fmt.Errorf("reading the facts of the host: %w", err)
 	}
 	var f facts
 	if err == nil {
-		f, err = parseFacts(string(res.Stdout))
+		f, err = parseFacts(string(answer))
 	}
 	if err != nil {
 		n.add("system", Fail, err.Error(), "check whether commands work on the host: "+n.ssh("uptime"))
@@ -120,7 +120,7 @@ func (n node) checkBecome(ctx context.Context, conn *remote.Conn, user string) b
 	}
 	res, err := conn.Run(ctx, remote.Command{Script: `id -u`, Become: true, Timeout: n.Limit})
 	if err == nil && (res.Code != 0 || strings.TrimSpace(string(res.Stdout)) != "0") {
-		err = fmt.Errorf("%w: the command runs with user ID %q (exit code %d)", remote.ErrBecome, strings.TrimSpace(string(res.Stdout)), res.Code)
+		err = fmt.Errorf("%w: the command runs with user ID %.100q (exit code %d)", remote.ErrBecome, strings.TrimSpace(string(res.Stdout)), res.Code)
 	}
 	if err != nil {
 		n.add(check, Fail, err.Error(), fmt.Sprintf("as root on the host: echo %s >/etc/sudoers.d/%s (on NixOS: security.sudo.extraRules); or set runner.become_password_file; to see the error of sudo: %s",

@@ -89,7 +89,7 @@ func (p *persistentShell) run(ctx context.Context, c *Conn, cmd Command) (Result
 	}
 	answered := make(chan answer, 1)
 	c.wg.Go(func() {
-		res, err := s.runLine(line, stdoutEnd, stderrEnd)
+		res, err := s.runLine(line, stdoutEnd, stderrEnd, cmd.maxOutput())
 		answered <- answer{res, err}
 	})
 	var got answer
@@ -183,16 +183,16 @@ func shellLine(cmd Command, stdoutEnd, stderrEnd token) (string, error) {
 }
 
 // runLine runs a line of shellLine and reads the answer.
-func (s *Stream) runLine(line string, stdoutEnd, stderrEnd token) (Result, error) {
+func (s *Stream) runLine(line string, stdoutEnd, stderrEnd token, limit int) (Result, error) {
 	failed := Result{Code: -1}
 	if _, err := io.WriteString(s, line+"\n"); err != nil {
 		return failed, fmt.Errorf("%w: %w", ErrLost, err)
 	}
-	stdout, err := s.readUpTo(stdoutEnd)
+	stdout, err := s.readUpTo(stdoutEnd, limit)
 	if err != nil {
 		return failed, err
 	}
-	rest, err := s.readUpTo(stderrEnd)
+	rest, err := s.readUpTo(stderrEnd, limit)
 	if err != nil {
 		return failed, err
 	}
@@ -200,14 +200,13 @@ func (s *Stream) runLine(line string, stdoutEnd, stderrEnd token) (Result, error
 	end := bytes.LastIndexByte(rest, '\n')
 	code, err := strconv.Atoi(string(rest[end+1:]))
 	if err != nil {
-		return failed, fmt.Errorf("%w: got %q instead of an exit code", ErrShell, rest[end+1:])
+		return failed, fmt.Errorf("%w: got %.100q instead of an exit code", ErrShell, rest[end+1:])
 	}
 	return Result{Stdout: stdout, Stderr: rest[:max(end, 0)], Code: code}, nil
 }
 
 // readUpTo returns the stdout before the line of a token.
-func (s *Stream) readUpTo(t token) ([]byte, error) {
-	limit := s.conn.pool.cfg.MaxOutput
+func (s *Stream) readUpTo(t token, limit int) ([]byte, error) {
 	end := []byte(t + "\n")
 	var text []byte
 	for {

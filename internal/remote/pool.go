@@ -50,8 +50,6 @@ type Config struct {
 	// MaxSessions limits the commands that run at a time on one connection (default 10, like
 	// sshd). Further commands wait.
 	MaxSessions int
-	// MaxOutput limits stdout and stderr of a command, each, in bytes (default 64 MiB).
-	MaxOutput int
 }
 
 func (c Config) withDefaults() Config {
@@ -63,7 +61,6 @@ func (c Config) withDefaults() Config {
 	c.KeepAlive = cmp.Or(c.KeepAlive, 15*time.Second)
 	c.DialInterval = cmp.Or(c.DialInterval, time.Second)
 	c.MaxSessions = cmp.Or(c.MaxSessions, 10)
-	c.MaxOutput = cmp.Or(c.MaxOutput, 64<<20)
 	return c
 }
 

@@ -39,7 +39,12 @@ type Command struct {
 	// Timeout limits the run, including the wait for a free session. The default is
 	// Config.CommandTimeout.
 	Timeout time.Duration
+	// MaxOutput limits Result.Stdout and Result.Stderr, each, in bytes. The default is 8 MiB, which is enough for a list of
+	// 50,000 store paths with their hashes.
+	MaxOutput int
 }
+
+func (cmd *Command) maxOutput() int { return cmp.Or(cmd.MaxOutput, 8<<20) }
 
 // Result is the output and the exit code of a Command.
 type Result struct {
@@ -77,8 +82,8 @@ func (c *Conn) run(ctx context.Context, cmd Command, root *rootShell) (Result, e
 	if err != nil {
 		return Result{Code: -1}, err
 	}
-	stdout := &output{to: cmd.Stdout, max: c.pool.cfg.MaxOutput}
-	stderr := &output{to: cmd.Stderr, max: c.pool.cfg.MaxOutput}
+	stdout := &output{to: cmd.Stdout, max: cmd.maxOutput()}
+	stderr := &output{to: cmd.Stderr, max: cmd.maxOutput()}
 	s, err := c.start(ctx, ctx, line, nil, stderr, root)
 	if err != nil {
 		return Result{Code: -1}, err

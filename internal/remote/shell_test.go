@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"errors"
 	"io"
 	"strings"
 	"testing"
@@ -51,18 +52,19 @@ func TestOutputComesWhileTheScriptRuns(t *testing.T) {
 func TestOutputBeyondTheBoundOfAResult(t *testing.T) {
 	t.Parallel()
 	h := startSSHD(t)
-	cfg := testConfig(t)
-	cfg.MaxOutput = 1000
-	c := dial(t, newTestPool(t, cfg), h.target())
+	c := dial(t, newTestPool(t, testConfig(t)), h.target())
 	var out, errs strings.Builder
 	script := `head -c 5000 /dev/zero | tr '\0' x; head -c 5000 /dev/zero | tr '\0' y >&2`
-	if _, err := c.Run(t.Context(), Command{Script: script, Stdout: &out, Stderr: &errs}); err != nil {
+	if _, err := c.Run(t.Context(), Command{Script: script, Stdout: &out, Stderr: &errs, MaxOutput: 1000}); err != nil {
 		t.Fatal(err)
 	}
 	if out.Len() != 5000 || errs.Len() != 5000 {
 		t.Errorf("got %d bytes of stdout and %d of stderr, want 5000 of each", out.Len(), errs.Len())
 	}
-	if _, err := c.Run(t.Context(), Command{Script: script, Stdout: io.Discard}); err == nil {
+	if _, err := c.Run(t.Context(), Command{Script: script, Stdout: io.Discard, MaxOutput: 1000}); err == nil {
 		t.Error("Run with too much stderr succeeded")
+	}
+	if _, err := c.RunInPersistentShell(t.Context(), Command{Script: "head -c 9000000 /dev/zero"}); !errors.Is(err, errOutput) {
+		t.Errorf("9 MB with the default limit: %v", err)
 	}
 }

@@ -216,7 +216,7 @@ func (h *Host) run(ctx context.Context, s script) (remote.Result, error) {
 		if s.ownSession {
 			run = conn.Run
 		}
-		res, err := run(ctx, remote.Command{Script: s.text, Input: s.input, Become: h.cfg.Become, Timeout: s.limit})
+		res, err := run(ctx, remote.Command{Script: s.text, Input: s.input, Become: h.cfg.Become, Timeout: s.limit, MaxOutput: longestOutput})
 		if !s.again || !errors.Is(err, remote.ErrLost) || ctx.Err() != nil {
 			return res, err
 		}
@@ -244,3 +244,6 @@ func (e *ScriptError) Error() string {
 	}
 	return fmt.Sprintf("%s on %q: %s (exit code %d)", e.What, e.Host, e.Output, e.Code)
 }
+
+// longestOutput limits the output of a script, which may contain the files of many steps.
+const longestOutput = 64 << 20

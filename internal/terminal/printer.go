@@ -53,7 +53,7 @@ func NewPrinter(w io.Writer) *Printer {
 	p := &Printer{w: w, progress: &progress{now: time.Now, nodes: map[string]*running{}}}
 	p.Writer = lines.New(func(line []byte) error {
 		line = bytes.Clone(line)
-		p.queue.addAndWait(func() { p.output(line) })
+		p.queue.addAndWait(len(line), func() { p.output(line) })
 		return nil
 	})
 	p.ticker = func(every time.Duration) (<-chan time.Time, func()) {
@@ -116,7 +116,7 @@ func (p *Printer) Event(e tfhosts.Event) {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}
-	p.queue.addAndWait(func() { p.event(e) })
+	p.queue.addAndWait(len(e.Message), func() { p.event(e) })
 }
 
 // Notice prints a message.

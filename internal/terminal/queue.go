@@ -2,12 +2,19 @@ package terminal
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
 // maxWait is how long a caller waits for its job. Usually that keeps stdout and stderr in order on
 // a terminal.
 const maxWait = time.Second
+
+// maxBacklog is how many bytes may wait for a slow reader, because a host can print without end. Each job counts as its text and jobSize.
+const (
+	maxBacklog = 64 << 20
+	jobSize    = 512
+)
 
 // queue runs jobs one after the other, in a goroutine that ends when the queue is empty.
 type queue struct {
@@ -16,6 +23,8 @@ type queue struct {
 	running bool
 	// slow is true after a caller gave up waiting, until the queue is empty.
 	slow bool
+	// backlog is the size of the jobs of addAndWait that have not run yet.
+	backlog atomic.Int64
 }
 
 // add runs job after all earlier ones; done is closed when it has run.
@@ -40,15 +49,26 @@ func (q *queue) run() {
 			return
 		}
 		job := q.jobs[0]
+		q.jobs[0] = nil // the array would keep its text
 		q.jobs = q.jobs[1:]
 		q.mu.Unlock()
 		job()
 	}
 }
 
-// addAndWait adds a job and waits until it has run, but no longer than maxWait.
-func (q *queue) addAndWait(job func()) {
-	done := q.add(job)
+// addAndWait adds a job that prints a text of some length, and waits until it has run. It waits no longer than maxWait, unless
+// the backlog is full.
+func (q *queue) addAndWait(length int, job func()) {
+	size := int64(length + jobSize)
+	isFull := q.backlog.Add(size) > maxBacklog
+	done := q.add(func() {
+		job()
+		q.backlog.Add(-size)
+	})
+	if isFull {
+		<-done
+		return
+	}
 	q.mu.Lock()
 	slow := q.slow
 	q.mu.Unlock()

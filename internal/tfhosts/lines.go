@@ -6,8 +6,16 @@ import (
 	"unicode/utf8"
 )
 
-// longestLine is the length in bytes from which LastLines cuts a line off. A host can send lines of many megabytes.
+// longestLine is the length in bytes from which ShortLine cuts a line off. A host can send lines of many megabytes.
 const longestLine = 4000
+
+// ShortLine returns a line, or its beginning if it is very long.
+func ShortLine(line string) string {
+	if len(line) > longestLine {
+		return strings.ToValidUTF8(line[:longestLine], "") + "…"
+	}
+	return line
+}
 
 // LastLines returns the last n lines of a text, or all of them if there are fewer. Blank
 // lines at both ends do not count, and very long lines are cut off.
@@ -19,10 +27,7 @@ func LastLines(text string, n int) []string {
 	var lines []string
 	for end := len(text); end >= 0 && len(lines) < n; { // from the end, because a host can send millions of lines
 		start := strings.LastIndexByte(text[:end], '\n') + 1
-		line := text[start:end]
-		if len(line) > longestLine {
-			line = strings.ToValidUTF8(line[:longestLine], "") + "…"
-		}
+		line := ShortLine(text[start:end])
 		lines, end = append(lines, strings.Clone(line)), start-1 // the clone does not keep the whole text in memory
 	}
 	slices.Reverse(lines)
@@ -35,10 +40,12 @@ func Wrap(text string, width int) string {
 	const indent = "  "
 	var b strings.Builder
 	column := 0
-	for i, word := range strings.Split(text, " ") {
+	isFirst := true
+	for word := range strings.SplitSeq(text, " ") {
 		length := utf8.RuneCountInString(word)
 		switch {
-		case i == 0:
+		case isFirst:
+			isFirst = false
 		case column+1+length > width:
 			b.WriteString("\n" + indent)
 			column = len(indent)

@@ -525,10 +525,13 @@ func (o Outcome) with(answer host.Answer) (Outcome, error) {
 // unitLine matches the lines in which switch-to-configuration names the units that get a new process or configuration.
 var unitLine = regexp.MustCompile(`^(?:(?:starting|restarting|reloading) the following units|the following new units were started): (.*)`)
 
+// mostUnits limits the names that Restarts collects from the log of a host.
+const mostUnits = 100_000
+
 // Restarts returns the sorted units that an activation with this log has started, restarted or reloaded, without targets.
 func Restarts(log []string) (units []string) {
 	for _, line := range log {
-		if m := unitLine.FindStringSubmatch(line); m != nil {
+		if m := unitLine.FindStringSubmatch(line); m != nil && len(units) < mostUnits {
 			units = append(units, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
 		}
 	}

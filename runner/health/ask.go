@@ -117,9 +117,10 @@ func askHTTP(from string, check tfhosts.HTTPCheck) (question, error) {
 	}
 	return func(ctx context.Context, conn *remote.Conn) (string, error) {
 		transport := &http.Transport{
-			DialContext:       dialer(from, conn),
-			DisableKeepAlives: true,
-			TLSClientConfig:   &tls.Config{RootCAs: roots, InsecureSkipVerify: check.Insecure},
+			DialContext:            dialer(from, conn),
+			DisableKeepAlives:      true,
+			MaxResponseHeaderBytes: maxHeader,
+			TLSClientConfig:        &tls.Config{RootCAs: roots, InsecureSkipVerify: check.Insecure},
 		}
 		if from == "deployer" {
 			transport.Proxy = http.ProxyFromEnvironment
@@ -157,6 +158,9 @@ func get(ctx context.Context, client *http.Client, address string) (*http.Respon
 	}
 	return client.Do(req)
 }
+
+// maxHeader limits the header of a response. With the default of 10 MiB, a host could send a million fields.
+const maxHeader = 256 << 10
 
 // maxBody is how much of a response is searched.
 const maxBody = 1 << 20

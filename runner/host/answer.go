@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,7 +12,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Answer is what a script has printed on stdout. It is data: the host can put anything there.
+// Answer is what a script has printed on stdout. It is data: the host can put anything there. AnswerOf limits its lines and
+// words, so a parser may split it at white space.
 type Answer string
 
 // ScriptError is a script that has ended with another exit code than 0.
@@ -52,10 +54,32 @@ func (h *Host) AskCommand(ctx context.Context, cmd remote.Command) (answer Answe
 
 // AnswerOf returns what Ask does, for a Command that has run in a session of its own.
 func AnswerOf(res remote.Result, err error) (Answer, error) {
+	if hasTooManyParts(res.Stdout) {
+		return "", cmp.Or(err, ErrTooLong)
+	}
 	if err == nil && res.Code != 0 {
-		err = &ScriptError{Code: res.Code, Stderr: res.Stderr}
+		err = &ScriptError{Code: res.Code, Stderr: bytes.Clone(res.Stderr[max(0, len(res.Stderr)-longestText):])}
 	}
 	return Answer(res.Stdout), err
+}
+
+// A parser needs up to 100 bytes for each line or word, however short it is. So a limit for the bytes of an answer is not enough.
+const (
+	mostLines = 1 << 18 // two closures of 65,000 paths, with their sizes
+	mostWords = 1 << 20 // 500 full lines of the log of an activation
+	// longestText is how much is kept of stderr, and of the value of a Fact.
+	longestText = 64 << 10
+)
+
+// ErrTooLong means that an answer has more lines or words than any of our scripts prints.
+var ErrTooLong = errors.New("the output of the host has too many lines or words")
+
+func hasTooManyParts(output []byte) bool {
+	words := 0
+	for range bytes.FieldsSeq(output) {
+		words++
+	}
+	return words > mostWords || bytes.Count(output, []byte("\n")) > mostLines
 }
 
 // Words returns the words of an answer.
@@ -75,7 +99,7 @@ func (a Answer) Facts() ([]Fact, error) {
 		if key == "end" {
 			return facts, nil
 		}
-		facts = append(facts, Fact{key, value})
+		facts = append(facts, Fact{key, value[:min(len(value), longestText)]})
 	}
 	return nil, ErrIncomplete
 }
