@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -67,7 +68,13 @@ func TestDamagedPathsAreSentAgain(t *testing.T) {
 	b.row(t, "the boot default is damaged", func(*testing.T) {
 		b.damage(one)
 		b.shell("true >" + inBoot)
+		b.shell(`printf '#!/bin/sh\necho "$*" >>/root/arguments; exec /usr/bin/xargs "$@"' | install /dev/stdin /usr/local/bin/xargs`)
+		defer b.shell("rm /usr/local/bin/xargs")
+		b.cfg.Nix = nix.New(nix.Config{Options: []string{"--option", "extra-substituters", "http://user:TOKEN@127.0.0.1:1"}})
 		wantInBoot("whole")
+		if got := b.shell("grep repair-path /root/arguments"); strings.Contains(got, "TOKEN") {
+			b.t.Errorf("the host got the password of a cache: %s", got)
+		}
 	})
 	b.row(t, "secrets in the initrd are not damage", func(t *testing.T) {
 		b.shell("printf ' secrets' >>" + inBoot)
