@@ -21,15 +21,11 @@ import (
 func (c *Client) flakeSettings(ctx context.Context) (options []string, err error) {
 	for _, value := range c.sources.Range {
 		f := value.(*flakeSource)
-		f = c.loadFlake(ctx, f.dir, f.ref)
-		root := storeRoot.FindString(f.Path)
-		if _, err := os.Stat(root); err != nil { // with lazy trees, there is no copy
-			root = f.Resolved.local()
-		}
-		if root == "" {
+		dir := c.loadFlake(ctx, f.dir, f.ref).directory()
+		if dir == "" {
 			continue
 		}
-		config, err := c.readFlakeConfig(ctx, filepath.Join(root, f.Resolved.Dir))
+		config, err := c.readFlakeConfig(ctx, dir)
 		if err != nil {
 			return nil, err
 		}
@@ -40,6 +36,41 @@ func (c *Client) flakeSettings(ctx context.Context) (options []string, err error
 		}
 	}
 	return options, nil
+}
+
+// directory returns the directory with the flake.nix that Nix reads, or "".
+func (m metadata) directory() string {
+	root := storeRoot.FindString(m.Path)
+	if _, err := os.Stat(root); err != nil { // with lazy trees, there is no copy
+		root = m.Resolved.local()
+	}
+	if root == "" {
+		return ""
+	}
+	return filepath.Join(root, m.Resolved.Dir)
+}
+
+// configWarning is the key in Client.warned for the nixConfig of a flake.
+type configWarning struct{ flake string }
+
+// warnOfIgnoredConfig warns about a nixConfig that is not accepted. Nix does that itself, but only if it has to evaluate the flake.
+func (r *identification) warnOfIgnoredConfig(ctx context.Context) {
+	for _, e := range r.all {
+		if _, done := r.warned.LoadOrStore(configWarning{e.attr.flake}, true); done || e.attr.flake == "" {
+			continue
+		}
+		dir := r.loadFlake(ctx, r.dir, e.attr.flake).directory()
+		if dir == "" {
+			continue
+		}
+		switch ignored, err := r.Unanswered(ctx, dir); {
+		case err != nil:
+			r.warnOnce(err.Error())
+		case len(ignored) > 0:
+			r.warnOnce("Nix ignores these settings in the nixConfig of the flake: "+strings.Join(tfhosts.SortedNames(ignored), ", "),
+				tfhosts.Say("to trust them, pass --accept-flake-config")...)
+		}
+	}
 }
 
 // nixConfigExpr returns the nixConfig of a flake, with the values that Nix makes of them.

@@ -82,6 +82,7 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 	r.evaluate(ctx, missing)
 	r.remember(ctx, missing)
 	r.reportWarnings()
+	r.warnOfIgnoredConfig(ctx)
 	for i, e := range evaluations {
 		if e != nil {
 			ids[i], errs[i] = e.identity, e.err
@@ -216,6 +217,7 @@ func (r *identification) evaluate(ctx context.Context, systems []*evaluation) {
 		flakes[flake] = append(flakes[flake], e)
 	}
 	for _, systems := range flakes {
+		r.warned.Store(configWarning{systems[0].attr.flake}, true) // Nix warns
 		running.Go(func() { r.evaluateFlake(ctx, systems) })
 	}
 	running.Wait()
