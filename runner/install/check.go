@@ -76,6 +76,11 @@ func (j *Job) checkFiles(ctx context.Context) error {
 		if err := checkFile(file, flag.Name == "--extra-files"); err != nil {
 			return &Refusal{fmt.Sprintf("cannot use %s: %v", flag.Name, err), "create it, or correct install.args; a relative path starts in the directory of the setup"}
 		}
+		if flag.Name == "--disk-encryption-keys" {
+			if err := checkDiskKey(file); err != nil {
+				return &Refusal{fmt.Sprintf("cannot use %s: %v", flag.Name, err), "write the key of the disk to this file"}
+			}
+		}
 		if flag.Name == "--extra-files" {
 			if err := j.checkHostKeys(ctx, file); err != nil {
 				return err
@@ -83,6 +88,19 @@ func (j *Job) checkFiles(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// checkDiskKey fails if a regular file has only white space, which would become the passphrase of the disk.
+func checkDiskKey(file string) error {
+	info, err := os.Stat(file)
+	if err != nil || !info.Mode().IsRegular() {
+		return err
+	}
+	content, err := os.ReadFile(file)
+	if err == nil && strings.TrimSpace(string(content)) == "" {
+		return fmt.Errorf("the key in %q is empty", file)
+	}
+	return err
 }
 
 // checkFile does not open the file, because a named pipe can be read only once.

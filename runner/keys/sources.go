@@ -42,12 +42,25 @@ func (s *Sources) Read(ctx context.Context, node string, keys map[string]tfhosts
 		if f.Text != nil {
 			source = node + " " + name
 		}
-		once, _ := s.results.LoadOrStore(source, sync.OnceValues(func() ([]byte, error) { return s.read(ctx, f, events) }))
+		once, _ := s.results.LoadOrStore(source, sync.OnceValues(func() ([]byte, error) { return refuseEmpty(s.read(ctx, f, events)) }))
 		f.Content, f.Err = once.(func() ([]byte, error))()
 		files = append(files, f)
 	}
 	return files
 }
+
+// refuseEmpty turns a key that has only white space into an error. A failed "sops -d >key" leaves such a file, a pipeline succeeds
+// even if its first command fails, and in CI, a secret that does not exist is empty.
+func refuseEmpty(content []byte, err error) ([]byte, error) {
+	if err == nil && isBlank(content) {
+		return nil, errEmpty
+	}
+	return content, err
+}
+
+var errEmpty = errors.New("the key is empty")
+
+func isBlank(content []byte) bool { return len(bytes.TrimSpace(content)) == 0 }
 
 func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Events) ([]byte, error) {
 	switch {
@@ -61,7 +74,7 @@ func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Ev
 		if value := os.Getenv(f.Env); value != "" {
 			return []byte(value), nil
 		}
-		return nil, fmt.Errorf("the variable %s is not set, or empty", f.Env) // in CI, a secret that does not exist is empty
+		return nil, fmt.Errorf("the variable %s is not set, or empty", f.Env)
 	}
 	s.slots <- struct{}{}
 	defer func() { <-s.slots }()
@@ -85,10 +98,10 @@ func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
 	cmd.WaitDelay = 2 * time.Second // an agent that the command has started may keep the pipes open
 	err := cmd.Run()
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
-		if len(bytes.TrimSpace(stdout.Bytes())) > 0 {
+		if !isBlank(stdout.Bytes()) {
 			return stdout.Bytes(), nil
 		}
-		err = errors.New("it has printed no key") // a pipeline succeeds even if its first command fails
+		err = errEmpty // stderr may have the reason
 	}
 	message := stderr.Bytes()
 	for line := range bytes.Lines(stdout.Bytes()) { // a shell with "set -x" repeats what it prints

@@ -15,12 +15,12 @@ func TestSourcesAreReadOnce(t *testing.T) {
 	dir, texts := t.TempDir(), 0
 	t.Setenv("TOKEN", "from a variable")
 	all := map[string]tfhosts.Key{
-		"command": {Command: []string{"sh", "-c", `echo >>calls; printf 'a\0b\n'`}},
+		"command": {Command: []string{"sh", "-c", `printf x >>calls; printf 'a\0b\n'`}},
 		"env":     {Env: "TOKEN"},
 		"file":    {File: filepath.Join(dir, "calls")},
 		"text":    {Text: func(context.Context) ([]byte, error) { texts++; return []byte("from Nix"), nil }},
 	}
-	want := map[string]string{"command": "a\x00b\n", "env": "from a variable", "file": "\n", "text": "from Nix"}
+	want := map[string]string{"command": "a\x00b\n", "env": "from a variable", "file": "x", "text": "from Nix"}
 	s := keys.NewSources(dir)
 	for _, node := range []string{"a", "a", "b"} {
 		for _, f := range s.Read(t.Context(), node, all, nil) {
@@ -36,12 +36,16 @@ func TestSourcesAreReadOnce(t *testing.T) {
 
 func TestFailedSourcesShowNoSecret(t *testing.T) {
 	t.Setenv("TOKEN", "")
+	t.Setenv("BLANK", "\n")
 	all := map[string]tfhosts.Key{
 		"fails":      {Command: []string{"sh", "-xc", "echo s3cret; false"}},
 		"no program": {Command: []string{"./missing", "s3cret"}},
 		"no output":  {Command: []string{"sh", "-c", "cat /missing | head -n 1"}},
 		"empty line": {Command: []string{"sh", "-c", `echo "$(cat /missing)"`}},
 		"no file":    {File: "/missing"},
+		"empty file": {File: os.DevNull},
+		"empty text": {Text: func(context.Context) ([]byte, error) { return nil, nil }},
+		"blank":      {Env: "BLANK"},
 		"empty":      {Env: "TOKEN"},
 	}
 	for _, f := range keys.NewSources(t.TempDir()).Read(t.Context(), "a", all, nil) {
