@@ -162,6 +162,9 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 			unhealthy = checkHealth(begun, h, tfhosts.HealthAfter, v)
 		}
 	}
+	if after.Running == a.Path { // also if a service has failed, because this may be why
+		keys.WarnOfClosedDirectories(begun, h)
+	}
 	err = judge(h, a, after, outcome, unhealthy, v)
 	if err == nil && len(a.Keys) > 0 {
 		err = verifyKeys(begun, h, after, nil)

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -42,10 +43,11 @@ func (b *bed) wantKeys(keys ...tfhosts.KeyFile) {
 func TestKeys(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	b.shell("ln -sf bash /bin/sh; mkdir -m 750 /run/keys; mount -t ramfs ramfs /run/keys") // as on NixOS
+	b.shell("ln -sf bash /bin/sh; mkdir /run/keys; mount -t ramfs -o mode=750 ramfs /run/keys") // as on NixOS
 	settings := tfhosts.NodeSettings{OnDegraded: "rollback", Limits: tfhosts.Limits{Steady: 1, Units: 1}}
 	owned, late := key("/var/lib/keys/owned", "1"), key("/run/keys/late", "1")
 	owned.Owner, owned.Group, owned.Mode, late.When = "app", "app", "0440", tfhosts.KeyAfter
+	late.Owner = "daemon" // who cannot enter /run/keys
 	odd := []tfhosts.KeyFile{key("/var/lib/keys/empty", ""), key("/srv/a b/binary", strings.Repeat("\x00\x01\xff\n'", 20000))}
 	c := b.closure(fleettest.ClosureSpec{
 		Units:     map[string]string{"0-user.service": addsUser, "app.service": readsKey("app", owned.Path)},
@@ -61,6 +63,12 @@ func TestKeys(t *testing.T) {
 		b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings, Keys: all}), tfhosts.Deployed, c.Out)
 		b.wantKeys(all...)
 		b.shell("systemctl is-active app.service")
+		for k, want := range map[string]bool{owned.Path: false, late.Path: true} {
+			warns := func(e tfhosts.Event) bool { return e.Kind == tfhosts.EventWarning && strings.Contains(e.Message, k) }
+			if got := slices.ContainsFunc(b.events, warns); got != want {
+				t.Errorf("a warning names %s: %t, want %t", k, got, want)
+			}
+		}
 		if during := b.shell("cat /srv/during"); !strings.Contains(during, "owned") || strings.Contains(during, "late") {
 			t.Errorf("during the activation, the host had: %s", during)
 		}

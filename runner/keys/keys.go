@@ -100,7 +100,35 @@ var (
 	programBody string
 	//go:embed stage.sh
 	stageBody string
+	//go:embed reach.sh
+	reachScript string
 )
+
+// WarnOfClosedDirectories warns of each key that its owner cannot reach. That is not an error, because systemd may read the key as
+// root, or give the service another group.
+func WarnOfClosedDirectories(ctx context.Context, h *host.Host) {
+	ctx, cancel := context.WithTimeout(ctx, h.Limits.Command)
+	defer cancel()
+	for _, f := range h.Keys {
+		if f.Owner == "root" {
+			continue
+		}
+		answer, err := h.Ask(ctx, reachScript, nil, f.Owner, f.Path)
+		if err != nil {
+			h.Warn("keys.compare", fmt.Sprintf("could not check whether %s can reach the key %s: %v", f.Owner, f.Path, err))
+			return
+		}
+		group, dir, closed := strings.Cut(strings.TrimSpace(string(answer)), " ")
+		if !closed {
+			continue
+		}
+		advice := "choose another path"
+		if group != "root" {
+			advice = fmt.Sprintf("add the user to the group %.40q, or %s", group, advice)
+		}
+		h.Warn("keys.compare", fmt.Sprintf("the key %s belongs to %s, who cannot enter %.200q; %s", f.Path, f.Owner, dir, advice))
+	}
+}
 
 // Stage copies keys into the memory of a host, for the activation with this record. It changes nothing else.
 func Stage(ctx context.Context, h *host.Host, record string, files []tfhosts.KeyFile) error {
