@@ -149,6 +149,9 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 	case errors.Is(err, ErrBecome):
 		stream, err = c.startWithPerson(ctx, shell, err)
 	}
+	if errors.Is(err, ErrBecome) && shell.password != nil {
+		err = passwordError{err}
+	}
 	if errors.Is(err, ErrTimeout) {
 		err = fmt.Errorf("waiting for %q: %w", shell.argv[0], err)
 	}
@@ -158,6 +161,14 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 	c.root.spare.Store(stream)
 	return shell, nil
 }
+
+// ErrPassword comes with ErrBecome if sudo was allowed to ask for a password. The host may count such attempts, and lock the account.
+var ErrPassword = errors.New("sudo has refused the password")
+
+// passwordError adds ErrPassword to an error, and keeps its text.
+type passwordError struct{ error }
+
+func (e passwordError) Unwrap() []error { return []error{e.error, ErrPassword} }
 
 // withAdvice adds how to give sudo a password to an error.
 func (c *Conn) withAdvice(err error, alternative string) error {

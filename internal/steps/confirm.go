@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -101,10 +102,18 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 	h.cfg.Events.Notice(fmt.Sprintf("%s is rolling back: %s", h.cfg.Name, reasonOf(reason)))
 	g.update(func() { g.refusal = reason })
 	end := time.Now().Add(limit + rollbackLimit)
+	undone := false
 	if h.user() != "" { // the old connection often survives, so the host need not wait for its deadline
-		if _, err := g.ask(ctx, h, "undo"); err == nil {
-			end = time.Now().Add(min(3*limit, rollbackLimit))
-		}
+		_, err := g.ask(ctx, h, "undo")
+		undone = err == nil
+	}
+	// A few wrong passwords can lock the account. So a refused one is repeated only once, after the rollback.
+	wrongPassword := errors.Is(reason, remote.ErrPassword)
+	isFinal := func(err error) bool { return wrongPassword && errors.Is(err, remote.ErrPassword) }
+	if undone {
+		end = time.Now().Add(min(3*limit, rollbackLimit))
+	} else if wrongPassword {
+		_ = tfhosts.Sleep(ctx, limit+cmp.Or(g.loginPause, remote.LoginPause)) // if ctx has ended, the attempt fails
 	}
 	attempt := func() error {
 		for _, h := range slices.Backward(hosts) {
@@ -115,7 +124,7 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 		return nil
 	}
 	// If this succeeds without a lockout, only the answer to the confirmation was lost.
-	if err := g.retry(ctx, end, attempt(), func(error) bool { return false }, attempt); err != nil {
+	if err := g.retry(ctx, end, attempt(), isFinal, attempt); err != nil {
 		g.update(func() { g.trial, g.lockout = "", stillLockedOut(h, g.lockout, err) })
 	}
 }

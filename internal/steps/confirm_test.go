@@ -159,6 +159,39 @@ func TestHostRollsBackIfTheOldConnectionIsLostToo(t *testing.T) {
 	s.wantVerdict(tfhosts.RolledBack)
 }
 
+func TestRefusedPasswordIsRepeatedOnce(t *testing.T) {
+	s := newGuardStand(t, 300*time.Millisecond)
+	s.refuse = func() error { return errors.Join(remote.ErrBecome, remote.ErrPassword) }
+	s.wantVerdict(tfhosts.RollbackFailed)
+	if got := s.logins.Load(); got != 2 {
+		t.Errorf("%d logins, want one before the rollback and one after it", got)
+	}
+}
+
+func TestRollbackKeepsThePasswordOfAPerson(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct{ step, person, want string }{
+		"only the step":   {step: "STEP", want: "*"},
+		"only the person": {person: "PERSON", want: "PERSON"},
+		"both":            {step: "STEP", person: "PERSON", want: "PERSON"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newIdleStand(t, time.Hour)
+			s.write("bin/chpasswd", "#!/bin/sh\nsed 's/$/:1::::::/' >$HOME/etc/shadow\n")
+			script := "receipt() { :; }; entry() { cat etc/$1; }; state_dir=.local/state/tf-hosts name=ci hash=" + row.step + "\n"
+			s.mustApply(standStep{kind: "user", args: Values{"name": "ci"}, script: script + loadScript("user/change.sh")})
+			if row.person != "" {
+				s.shell("echo ci:" + row.person + " | chpasswd")
+			}
+			s.mustApply(writes("home/keys", "bad"))
+			s.wantVerdict(tfhosts.RolledBack)
+			if got := s.read("etc/shadow"); got != "ci:"+row.want+":1::::::" {
+				t.Errorf("shadow has %s, want the password %s", got, row.want)
+			}
+		})
+	}
+}
+
 func TestHostThatAnswersLateKeepsItsChanges(t *testing.T) {
 	s := newGuardStand(t, time.Hour)
 	s.refuse = func() error {

@@ -227,8 +227,11 @@ save_sysctl() { [ ! -f "/proc/sys/$1" ] || ! value=$(cat "/proc/sys/$1" 2>/dev/n
 restore_sysctl() { [ ! -e "$slot" ] || [ "$(cat "$slot")" = "$(cat "/proc/sys/$1")" ] || cat "$slot" >"/proc/sys/$1"; }
 
 # The user $1. Restoring all of /etc/passwd would remove the users that packages have added in the meantime.
+# The file password.NAME has the hash that the step has left; see user/change.sh. Any other hash is that of a person, and stays.
 line_of() { name=$2 awk -F: '$1 == ENVIRON["name"]' "/etc/$1"; }
+hash_of() { line_of shadow "$1" | cut -d: -f2; }
 save_user() {
+	hash_of "$1" >"$entry/password.$1" || return
 	{
 		line_of passwd "$1"
 		line_of shadow "$1"
@@ -239,7 +242,8 @@ restore_user() {
 	{ IFS=: read -r name _ _ gid _ home shell && IFS=: read -r _ hash _ && read -r groups; } <"$slot" || return 0 # not a local user
 	usermod -g "$gid" -G "$groups" -s "$shell" -- "$name" >/dev/null || return
 	[ "$(line_of passwd "$name" | cut -d: -f6)" = "$home" ] || usermod -d "$home" -- "$name" || return
-	[ "$(line_of shadow "$name" | cut -d: -f2)" = "$hash" ] || printf '%s:%s\n' "$name" "$hash" | chpasswd -e
+	if read -r left <"$entry/password.$name" && [ "$(hash_of "$name")" != "$left" ]; then return 0; fi
+	[ "$(hash_of "$name")" = "$hash" ] || printf '%s:%s\n' "$name" "$hash" | chpasswd -e
 }
 
 # The group $1, with its members.
