@@ -5,5 +5,6 @@ stage {
     app1.APP1_1 = "app1";
     app1.APP1_2 = "app2";
     app1.APP1_CUT = "cut";
+    app1.APP1_IMMUTABLE = "immutable";
   };
 }

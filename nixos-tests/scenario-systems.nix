@@ -24,6 +24,7 @@ in
   APP1_2 = build "app1" systems.app2;
   APP1_SLOW = build "app1" systems.slow;
   APP1_CUT = build "app1" systems.cut;
+  APP1_IMMUTABLE = build "app1" systems.immutable;
   APP1_AUDIT = build "app1" systems.audit;
   APP1_OFFLINE = build "app1" systems.offline;
   APP1_SECRET_1 = build "app1" systems.secret1;

@@ -93,6 +93,16 @@ in
     backup
     (secrets "nobody")
   ];
+  # A system that removes all passwords and users that it does not declare.
+  immutable = {
+    imports = [ (demo "immutable") ];
+    users.mutableUsers = false;
+    users.users.admin = {
+      isNormalUser = true;
+      extraGroups = [ "wheel" ];
+      hashedPassword = "$6$salt$declared";
+    };
+  };
   # A system that needs a reboot.
   audit = {
     imports = [ (demo "audit") ];

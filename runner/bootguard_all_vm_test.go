@@ -22,6 +22,7 @@ func TestVMOtherCasesOfTheBootGuard(t *testing.T) {
 			m.row(t, "garbage kernel", func(*testing.T) { m.rollsBack(fleettest.GarbageKernel, 0, "invalid magic number") })
 			m.row(t, "dead network", func(*testing.T) { m.hasNoNetwork() })
 			m.row(t, "two systems that panic", func(*testing.T) { m.survivesTwoBadSystems() })
+			m.row(t, "lost password", func(*testing.T) { m.losesPassword() })
 		} else {
 			m.row(t, "initrd without a disk", func(*testing.T) { m.findsNoDisk() })
 			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })
@@ -35,6 +36,24 @@ func TestVMOtherCasesOfTheBootGuard(t *testing.T) {
 			m.wantSettled(v, tfhosts.Deployed, staged, staged)
 		})
 	})
+}
+
+// losesPassword boots a system that removes the password for sudo.
+func (m machine) losesPassword() {
+	m.shell(`useradd -m ops; echo ops:secret | chpasswd; cp -r /root/.ssh ~ops; chown -R ops ~ops; echo "ops ALL=(ALL) ALL" >/etc/sudoers.d/ops; sync`)
+	old := m.system().Running
+	bad := m.closure(fleettest.ClosureSpec{
+		Boot:  &fleettest.BootSpec{Loader: m.loader, Params: []string{"immutable=1"}},
+		Files: map[string]string{"activation/users": "usermod -p ! ops"},
+	})
+	req := runner.Request{Built: bad.Out, Node: m.node(""), Settings: rebooting(120)}
+	req.Node.Username = "ops"
+	req.Settings.BecomePasswordFile = m.passwordFile("secret")
+	v := m.deploy(req)
+	m.wantSettled(v, tfhosts.RolledBack, old, old)
+	if !strings.Contains(v.Sentence, "sudo:") {
+		m.t.Errorf("the verdict lacks sudo's error: %s", v)
+	}
 }
 
 // countsInsteadOfVariables tries a bad and a good system on a host whose EFI variables are read-only.

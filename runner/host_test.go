@@ -173,7 +173,7 @@ func (b *bed) wantEach(v tfhosts.Verdict, status tfhosts.Status, running, profil
 	}
 	// The unit reports its result before systemd has stopped it.
 	const stopped = "for i in $(seq 300); do systemctl list-units --no-legend --state=deactivating 'tf-hosts-prod*' | grep -q . || break; sleep 0.1; done; "
-	if out, err := b.host.Shell(b.t.Context(), stopped+"ls -d /run/tf-hosts-* /nix/var/tf-hosts-run.* /nix/var/tf-hosts-spare.* /nix/var/tf-hosts-keys.* 2>/dev/null || true; systemctl list-units --plain --no-legend 'tf-hosts-prod*'"); err != nil || out != "" {
+	if out, err := b.host.Shell(b.t.Context(), stopped+"ls -d /run/tf-hosts-* /nix/var/tf-hosts-run.* /nix/var/tf-hosts-spare.* /nix/var/tf-hosts-keys.* /nix/var/tf-hosts-accounts.* 2>/dev/null || true; systemctl list-units --plain --no-legend 'tf-hosts-prod*'"); err != nil || out != "" {
 		b.t.Errorf("the deploy left behind: %s, %v", out, err)
 	}
 }

@@ -230,6 +230,7 @@ func TestInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
 	for word, req := range map[string]runner.Request{
 		"passwordFile":           request("{ askPassword = true; }"),
 		"--disk-encryption-keys": request(`{ settings.keyFile = "/run/disk.key"; }`),
+		"is empty":               request("{ }", "--disk-encryption-keys", "/run/disk.key", b.passwordFile("")),
 		"absent.key":             request("{ }", "--disk-encryption-keys", "/run/disk.key", "absent.key"),
 		"absent-dir":             request("{ }", "--extra-files", "absent-dir"),
 		"absent.tar.gz":          request("{ }", "--kexec", "absent.tar.gz"),

@@ -167,9 +167,9 @@ func TestDeployIsCheapForTheHost(t *testing.T) {
 		what      string
 		got, most int
 	}{
-		{"processes and threads", number("echo $$") - first, 175},
+		{"processes and threads", number("echo $$") - first, 190},
 		{"calls of systemctl", number("wc -l </root/systemctl"), 7},
-		{"calls of sync", number("wc -l </root/sync"), 6}, // the store once, and the record
+		{"calls of sync", number("wc -l </root/sync"), 7}, // the store, the unit for the passwords, and the record
 	} {
 		t.Logf("%d %s", cost.got, cost.what)
 		if cost.got > cost.most {

@@ -72,7 +72,7 @@ func TestSlowRollbackSkipsPreSwitchChecks(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
-	c := b.closure(fleettest.ClosureSpec{Name: "earlier", PreSwitch: "exit 1"})
+	c := b.closure(fleettest.ClosureSpec{Name: "earlier", PreSwitch: "[ $2 != switch ]"})
 	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out}
 	b.want(b.deploy(req), tfhosts.CheckRefused, old)
 	b.want(runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil }), tfhosts.Deployed, c.Out)

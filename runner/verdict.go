@@ -274,6 +274,9 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 			f.status = tfhosts.RollbackFailed
 			f.err = fmt.Errorf("%w, but tf-hosts cannot log in: %w", f.err, o.Stranded)
 			f.hint = "use the host's console to check whether sshd and the network are running"
+			if errors.Is(o.Stranded, remote.ErrBecome) {
+				f.hint = "log in as root, for example on the host's console, and repair sudo for " + h.Node.Username
+			}
 			break
 		}
 		explainRollback(h, o, f)
@@ -301,7 +304,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		f.hint = `set runner.on_inhibitor to "boot" and apply again, then reboot the host: ` + rebootCommand(h)
 	case "check_refused":
 		f.err = errors.New("the pre-switch checks of the new system failed; nothing was changed")
-		f.hint = "see why: " + h.SSHRoot(check) + `; if the system only needs a reboot, set runner.on_inhibitor to "boot" and apply again`
+		f.hint = "see why: " + h.SSHRoot("cat "+guard.SavedLog) + `; if the system only needs a reboot, set runner.on_inhibitor to "boot" and apply again`
 	case "stops_deployer":
 		explainStoppedDeployer(o, f)
 		if unit, _, _ := strings.Cut(o.Reason, " "); slices.ContainsFunc(a.Keys, func(k tfhosts.KeyFile) bool { return slices.Contains(k.Restart, unit) }) {
@@ -374,6 +377,11 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	case o.Late:
 		f.err = fmt.Errorf("%w; the health checks passed, but too late", f.err)
 		f.hint = fmt.Sprintf("the host has heard nothing from tf-hosts for %s; if your link has such gaps, raise runner.limits.guard", h.Limits.Guard)
+	case errors.Is(o.LoginFailed, remote.ErrBecome) && o.Kind != guard.ScriptFailed:
+		if o.Kind != guard.Rejected { // otherwise, it is the reason already
+			f.err = fmt.Errorf("%w; on the new system: %w", f.err, o.LoginFailed)
+		}
+		f.hint = "let " + h.Node.Username + " keep sudo and its password in the new system; to change either, deploy once as another user"
 	case errors.Is(o.LoginFailed, remote.ErrAuth):
 		user := h.Node.Username
 		f.hint = "the new system refuses the login of " + user + ": add your public key to users.users." + user + ".openssh.authorizedKeys.keys"

@@ -10,7 +10,7 @@
 #   STATE_HOST APP1_HOST APP2_HOST           IP addresses
 #   STATE_KEY APP1_KEY APP2_KEY              their public host keys, or empty
 #   STATE_1 APP1_1 APP1_2 APP1_SLOW APP1_CUT APP1_AUDIT APP1_OFFLINE APP1_TLS APP2_1 APP2_TLS
-#   APP1_SECRET_1 APP1_SECRET_2 APP1_FAILING APP1_UNDECRYPTABLE                                systems in this machine's store
+#   APP1_SECRET_1 APP1_SECRET_2 APP1_FAILING APP1_UNDECRYPTABLE APP1_IMMUTABLE                 systems in this machine's store
 # They also provide ssh and openssl.
 set -eu
 cd "$WORK"

@@ -52,14 +52,14 @@
 #   - With keys, each success passes through committed, from which on the new keys stay.
 #   - After a failed trial boot, back-boot replaces back if the system that the host returns to is not its profile and boot default.
 #
-# systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh and
-# boot.sh come before this text.
+# systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
+# boot.sh, bootunit.sh and accounts.sh come before this text.
 #
-# usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD
+# usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD | accounts RECORD
 #
 # "run" activates the system. "settle" ends an activation whose process is gone: it completes it, or rolls back.
 # "settle-held" is the same for a caller that holds the lock. "resume" continues in a trial boot, and "wake" starts
-# "settle" after one; see boot.sh.
+# "settle" after one; see boot.sh. "accounts" restores the passwords at a boot; see accounts.sh.
 #
 # RECORD is the name of a directory in memory; see records.sh. Its file "record" has lines of the form "KEY VALUE", and only
 # grows. Each line also goes to a copy on disk, which survives a reboot. This script has each key as a variable, so a
@@ -67,6 +67,7 @@
 #
 #   new action policy inhibitor rollback        the new system, and how to activate it
 #   keys                                        true if keys come with it; the action "keys" activates the running system
+#   unattended                                  true if the trial needs no confirmation
 #   lacked replaced                             yes if one of these keys was missing; yes if one was different
 #   last_activation                             how the last activation script before this one has ended; see records.sh
 #   install                                     1 if the boot loader is installed again, also by a rollback
@@ -102,6 +103,7 @@
 #   began, status, logged, busy   of the last switch: its start, its exit code, where its output begins, and what has kept it waiting
 #   unchecked, patience           for the next switch: skip its checks, and the seconds to wait for another one
 #   locked, waited, entered       this process has the lock, the seconds until it got it, and the history has its entry
+#   unsynced                      patterns of further files that the next put writes to the disk
 #   default, invoked              before the switch: the boot default, and the last starts of the units
 #   placed, key_error, retried, returned   see keys.sh
 #   reason                        why commit has failed, or why the activation is settled
@@ -129,7 +131,7 @@ profile() { unwrap "$P" && echo "$base"; }
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned=''
+unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned='' unsynced=''
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
@@ -163,10 +165,11 @@ put() {
 	save "$@" || { spare && save "$@"; }
 	saved=$?
 	note "$@"
-	[ "$saved" = 0 ] && unsaved=
+	[ "$saved" = 0 ] && unsaved='' unsynced=''
 }
 
-save() { printf '%s\n%s %s\n' "${unsaved-}" "$1" "$2" >>"$COPY" && keep "$COPY" "${COPY%/*}" ${entered:+"$HISTORY"}; }
+# shellcheck disable=SC2086 # patterns
+save() { printf '%s\n%s %s\n' "${unsaved-}" "$1" "$2" >>"$COPY" && keep "$COPY" "${COPY%/*}" ${entered:+"$HISTORY"} $unsynced; }
 
 # Older versions of sync take no files.
 keep() { sync "$@" 2>/dev/null || sync; }
@@ -192,6 +195,7 @@ finish() { # $1 = WORD REASON
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
 	uncover
 	end_keys "$1"
+	forget_accounts
 	[ -z "$fallback" ] || end_trial "$word"
 	[ -z "$oldboot" ] || end_entry "$word"
 	put verdict "$1"
@@ -223,13 +227,40 @@ printed() { output | grep -q -e "$1"; }
 # failed units, which is long and includes units that had failed before.
 story() { output | sed -E "/$SNIPPET_FAILED|^Failed to run activate script|^warning: the following units failed/q"; }
 
-# script_failed reports whether the activation script has failed in the last switch.
-script_failed() { story | grep -Eq "$SNIPPET_FAILED|^Failed to run activate script"; }
+# script_failed reports whether the activation script has failed in the last switch, or one of activation_units.
+script_failed() { story | grep -Eq "$SNIPPET_FAILED|^Failed to run activate script" || printed "^Failed to restart $REACTIVATION"; }
+
+# complete_switch follows a switch that has activated a system. A switch runs only those activation_units that have changed, so
+# this runs the others if they have read other keys. It fails if any of the units has failed.
+complete_switch() { # $1 = the starts of the units before the switch, if keys have changed
+	local start stale=''
+	for start in ${1:+$(activation_starts)}; do
+		! among "$start" "$1" || stale="$stale ${start%=*}"
+	done
+	if [ -n "$stale" ]; then
+		echo "restarting the following units for the keys:$stale"
+		# shellcheck disable=SC2086 # one argument for each unit
+		timeout "$limit" systemctl restart --job-mode=ignore-requirements -- $stale </dev/null 7>&- || return
+	fi
+	[ "$status" = 0 ] || [ -z "$(activation_units failed)" ]
+}
+
+# activation_starts prints a word UNIT=ID for each active one of activation_units. The ID changes with each start.
+activation_starts() {
+	local unit
+	for unit in $(activation_units active); do printf '%s=%s ' "$unit" "$(systemctl show --property=InvocationID --value -- "$unit")"; done
+}
 
 # was_failing reports whether the activation script of the old system had already failed before this activation.
 was_failing() { same_boot && script_has_failed "$old" "$last_activation"; }
 
-save_cause() { story | tail -n 20 | cut -b 1-4000 >"$D/cause"; }
+save_cause() {
+	local unit
+	{
+		story
+		! script_failed || for unit in $(activation_units failed); do unit_log "$unit"; done
+	} | tail -n 20 | cut -b 1-4000 >"$D/cause"
+}
 
 # drop_loader_leftover removes the file that an interrupted installer of systemd-boot has left, if the last switch has failed
 # because of it. Otherwise, all later ones would fail too.
@@ -244,7 +275,8 @@ drop_loader_leftover() {
 #
 # The exit code is 2 if the activation script has failed. The switch itself overwrites that with 4 if any unit has failed.
 stc() { # $1 = system, $2 = action, $3 = limit in seconds
-	local end other
+	local end other starts=''
+	if [ -n "$lacked$replaced" ] && among "$2" 'test switch'; then starts=$(activation_starts); fi
 	clock
 	busy='' end=$((now + patience))
 	while :; do
@@ -253,6 +285,10 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&-
 		status=$?
 		uncover
+		if among "$2:$status" 'test:0 test:4 switch:0 switch:4' && ! complete_switch "$starts"; then
+			script_failed || echo "Failed to restart $REACTIVATION"
+			status=2
+		fi
 		if [ "$status" = 4 ] && script_failed; then status=2; fi
 		case $2:$status in
 		test:[04] | switch:[04]) mark_activation ok ;;
@@ -284,6 +320,8 @@ ended() { # $1 = what failed, $2 = its exit code
 	*)
 		if printed 'Pre-switch checks failed'; then
 			echo "$1 was refused by the system's pre-switch checks"
+		elif script_failed && unit=$(activation_units failed | paste -sd' ') && [ -n "$unit" ]; then
+			echo "[script] the activation failed in $unit"
 		elif script_failed; then
 			echo "[script] the activation script failed$(story | sed -n "s/.*Activation script snippet \('.*'\) failed.*/ in its snippet \1/p")"
 		else
@@ -414,7 +452,7 @@ restore_running() { # $1 = system
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
 # checks of the old system: a check that needs the network would fail exactly when the new system has cut the network.
 back() { # $1 = reason
-	local last ok
+	local last ok shadow=''
 	unchecked=1 patience=$limit
 	ln -s expired "$D/decision" 2>/dev/null
 	spare
@@ -445,11 +483,13 @@ back() { # $1 = reason
 	*) put phase back ;;
 	esac
 	run_keys back
+	if restore_accounts; then shadow=$(readlink -f "$ETC/shadow"); fi
 	restore_profile
 	[ -z "$fallback" ] || prepare_home
 	if [ "$phase" = back-boot ]; then restore_default || ok=; fi
 	if [ "$action" != boot ] && switches; then restore_running "$old" || ok=; fi
 	restore_profile # again, because the old system may have removed a mount that was in the way
+	restore_accounts_again "$shadow" || ok=
 	[ -z "$returned" ] || { keys_after_switch && run_keys end; } # they stay; see prepare_home
 	run_keys back || ok=
 	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
@@ -514,6 +554,13 @@ reload() {
 	[ -e "$D/record" ] || { cp "$COPY" "$D/record.tmp" && mv "$D/record.tmp" "$D/record"; } || : # the host has rebooted
 }
 
+# deployed_by_reboot reports whether the host has restarted into the new system, which is also its profile. That proves nothing
+# if only the keys are new.
+deployed_by_reboot() {
+	! same_boot && ! in_trial "$record" || return
+	[ "$(cur)" = "$boots" ] && [ "$(profile)" = "$new" ] && [ "$keys $oldbase" != "true $new" ]
+}
+
 # settle ends an activation whose process is gone. The caller holds the lock.
 settle() { # $1 = reason
 	reload || return 0
@@ -535,7 +582,7 @@ settle() { # $1 = reason
 		fi
 		;;
 	esac
-	if ! same_boot && ! in_trial "$record" && [ "$(cur)" = "$boots" ] && [ "$(profile)" = "$new" ] && [ "$keys $oldbase" != "true $new" ]; then
+	if deployed_by_reboot; then
 		finish "deployed by a reboot"
 	else
 		back "$1"
@@ -616,6 +663,7 @@ observe() {
 	old=$(cur) default=$(boot_default) invoked=$(invocations)
 	case $default in '' | unknown) default=$(profile) ;; esac
 	choose_variants
+	read_activation "$old" "$failed"
 	# Otherwise systemd-boot refuses to replace another loader, and GRUB trusts its record of an earlier installation.
 	! changes_loader "$new" || note install 1
 	# If the same system is activated again, the units that failed with it the first time still count as its own.
@@ -629,7 +677,7 @@ observe() {
 	# succeed needs this file, and the disk may be full by then.
 	# shellcheck disable=SC2086 # one line for each unit
 	printf '%s\n' "$new" $failed >"$BEFORE.new" && reserve || return
-	read_activation
+	[ "$action $trial" = 'boot 0' ] || save_accounts || return
 	note last_activation "$last_activation" && note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
 		note olddefault "${default:-$old}" && note oldboot "$boot" || return
 	if add_history "$HISTORY" "$record" - "$oldbase" "$new" "${details:-null}"; then entered=yes; else echo "cannot write $HISTORY"; fi
@@ -652,6 +700,25 @@ inhibitors_differ() {
 	[ -e "$old/switch-inhibitors" ] && [ -e "$runs/switch-inhibitors" ] && ! cmp -s "$old/switch-inhibitors" "$runs/switch-inhibitors"
 }
 
+# find_checks sets checker to the command with the pre-switch checks of the system $1. NixOS names it in the wrapper of the switch.
+find_checks() {
+	checker=$(sed -n "s/^export PRE_SWITCH_CHECK='\(.*\)'\$/\1/p" "$1/bin/switch-to-configuration" 2>/dev/null) && [ -n "$checker" ]
+}
+
+# run_checks runs checker as the switch would, and returns what stc would. The switch cannot do that for us: it would go on with
+# the action, and "switch" and "boot" change the boot default before any trial.
+run_checks() { # $1 = system, $2 = the action that nixos-rebuild would pass
+	local unchecked=1
+	stc "$1" check "$check" || return # only waits for another switch
+	# shellcheck disable=SC2086 # the switch splits it, too
+	timeout -k 5 "$check" $checker "$1" "$2" </dev/null 7>&-
+	case $? in
+	0) ;;
+	124 | 137 | 143) return 124 ;;
+	*) return 1 ;;
+	esac
+}
+
 # checked runs the pre-switch checks of the new system before anything is changed. It fails if that led to a result. The
 # action "boot" runs its own checks, because some of them only forbid to activate the system now.
 #
@@ -663,13 +730,16 @@ checked() {
 		return 0
 	fi
 	[ "$action" != boot ] || return 0
-	stc "$runs" check "$check"
+	if [ "$rollback" = true ]; then
+		stc "$runs" check "$check" && unchecked=1
+	elif find_checks "$runs"; then
+		run_checks "$runs" "$action" && unchecked=1
+	else
+		stc "$runs" check "$check" # the switch repeats the checks with its own action
+	fi
 	code=$?
 	case $code in
-	0)
-		unchecked=1
-		return 0
-		;;
+	0) return 0 ;;
 	124 | 137 | 143) finish check_timeout ;;
 	*)
 		if [ -n "$busy" ]; then
@@ -787,7 +857,7 @@ guarded() {
 		return
 		;;
 	esac
-	if [ "$guard" = 0 ]; then
+	if [ "$guard" = 0 ] || [ "$unattended" = true ]; then
 		# Nobody has to confirm it.
 		if commit; then succeed; else back "$reason"; fi
 	else
@@ -868,6 +938,7 @@ settle)
 	;;
 resume) relock "$wait" && reload && resume ;;
 wake) alive "$record" || { install_program <"$0" && launch "$record" settle; } ;; # each switch starts its unit again
+accounts) accounts_at_boot ;;
 settle-held)
 	locked=yes
 	settle "$reason"

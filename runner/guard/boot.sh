@@ -45,12 +45,18 @@ fallback_parameters() {
 		"$(unit tf-hosts-settle.service "ConditionPathExists=$COPY" '[Service]' Type=oneshot "ExecStart=-/bin/sh $PROGRAM wake $record")"
 }
 
-# may_try reports whether the pre-switch checks allow the trial. Switch inhibitors forbid only a switch, and dry-activate
-# runs all checks except those. If the checks fail, the usual path decides what that means.
+# may_try reports whether the pre-switch checks allow the trial. Switch inhibitors forbid only a switch, so the actions boot
+# and dry-activate run all checks except those. If the checks fail, the usual path decides what that means.
 may_try() {
 	[ "$trial" -gt 0 ] || return
 	[ "$rollback" = true ] || [ "$(profile)" = "$new" ] && return
-	if inhibitors_differ; then stc "$boots" dry-activate "$limit"; else stc "$boots" check "$check"; fi
+	if find_checks "$boots"; then
+		run_checks "$boots" boot
+	elif inhibitors_differ; then
+		stc "$boots" dry-activate "$limit"
+	else
+		stc "$boots" check "$check"
+	fi
 	among "$?" '0 100'
 }
 
@@ -123,7 +129,7 @@ resume() {
 # complete_activation activates the booted system again if its keys were not there at the boot, or if its activation script
 # has failed there. A boot goes on after such a failure.
 complete_activation() {
-	if [ -n "$placed" ] || boot_errors; then
+	if [ -n "$placed" ] || boot_errors || [ -n "$(activation_units failed)" ]; then
 		switch_with_keys test
 		among "$?" '0 4' && [ -z "$key_error" ]
 	else
@@ -151,6 +157,7 @@ leave_trial() { # $1 = reason
 	notify
 	systemd-cat --identifier=tf-hosts <"$D/cause" # the reboot removes the log
 	run_keys back
+	restore_accounts
 	# The firmware may already prefer a new boot loader, which is only half installed and does not have the fallback.
 	[ "$phase $install" != 'back-boot 1' ] || { restore_profile && restore_default; }
 	if find_entries && cancel_trial && { [ "$(boot_default)" = "$fallback" ] || write_fallback "$fallback" "$(fallback_parameters)"; }; then

@@ -24,6 +24,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"
@@ -89,7 +90,7 @@ type Outcome struct {
 	Checked bool
 	// Rejected is why this deploy asked the host to roll back.
 	Rejected error
-	// LoginFailed is why nobody could log in to the new system.
+	// LoginFailed is why nobody could log in to the new system, or become root there.
 	LoginFailed error
 	// Late: the checks passed, but only after the host had begun to roll back.
 	Late bool
@@ -201,6 +202,8 @@ var (
 	entryFunctions string
 	//go:embed boot.sh
 	bootFunctions string
+	//go:embed accounts.sh
+	accountFunctions string
 	//go:embed deployer.sh
 	deployerFunction string
 	//go:embed launch.sh
@@ -223,7 +226,8 @@ const shebang = "#!/bin/sh\n# shellcheck disable=SC3043\n"
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
 	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + remote.LockFunctions +
-		remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions + activateBody)
+		remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions +
+		steps.BootUnitFunctions + accountFunctions + activateBody)
 }
 
 func sentProgram() []byte { return []byte(host.WithoutComments(string(activateScript()))) }
@@ -250,6 +254,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+remote.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
 			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0), "checks "+host.Seconds(health.Limit(h, tfhosts.HealthAfter)),
+			"unattended "+strconv.FormatBool(!needsConfirmation(h)),
 			"install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
 		if failed, ok := errors.AsType[*host.ScriptError](err); ok {
 			o = Outcome{Result: "not_started", Kind: Unwritable, Reason: failed.Error(), Log: tfhosts.LastLines(string(failed.Stderr), 20)}
@@ -258,6 +263,12 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 		return err
 	})
 	return o, err
+}
+
+// needsConfirmation reports whether the deployer has anything to test. On the local machine it has only the health checks, and
+// may not outlive a switch that ends the desktop session.
+func needsConfirmation(h *host.Host) bool {
+	return !h.Conn().Target().Local || health.Limit(h, tfhosts.HealthAfter) > 0
 }
 
 // lockWait is how long the host waits for another activation to end. One whose deployer was

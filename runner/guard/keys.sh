@@ -46,6 +46,7 @@ switch_with_keys() { # $1 = test, switch or boot
 		stc "$runs" "$1" "$limit"
 		switched=$?
 	fi
+	note_tried_accounts
 	if [ "$switched" = 2 ] && rollback_is_useless; then
 		save_cause
 		switched=4

@@ -102,9 +102,10 @@ func (s *stand) write(path, text string) {
 	s.t.Helper()
 	text = strings.ReplaceAll(text, "@root@", s.root)
 	if !strings.Contains(text, s.root) {
-		for _, dir := range []string{"/nix/var/", "/nix/store/", "/run/", "/boot/", "/var/log/tf-hosts"} {
+		for _, dir := range []string{"/nix/var/", "/nix/store/", "/run/", "/boot/", "/var/log/tf-hosts", "/usr/local/lib/"} {
 			text = strings.ReplaceAll(text, dir, s.root+dir)
 		}
+		text = strings.ReplaceAll(text, "ETC=/etc", "ETC="+s.root+"/etc")
 		text = strings.ReplaceAll(text, "/proc/cmdline", s.root+"/cmdline")
 	}
 	syscall.ForkLock.RLock() // a program that another test starts now would inherit the open file, and nobody could run it
@@ -305,6 +306,8 @@ func TestActivateScript(t *testing.T) {
 			},
 		},
 		{name: "plain, and only the boot is refused", record: map[string]string{"guard": "0", "action": "boot"}, before: "echo Pre-switch checks failed; exit 1", verdict: "check_refused", has: asBefore},
+		{name: "nothing to confirm", record: map[string]string{"unattended": "true"}, before: "[ $1 != switch ] || exit 1", verdict: "deployed", has: asWanted},
+		{name: "the checks refuse only a test", before: `[ $1$NIXOS_NO_CHECK != test ] || { echo Pre-switch checks failed; exit 1; }`, verdict: "check_refused", has: asBefore},
 		{name: "plain", record: map[string]string{"guard": "0"}, verdict: "deployed", has: asWanted},
 		{name: "plain, and it fails", record: map[string]string{"guard": "0"}, after: "[ $1 != switch ] || exit 2", verdict: "rolled_back the switch failed with exit code 2", has: asBefore},
 	} {
@@ -340,6 +343,34 @@ func TestActivateScript(t *testing.T) {
 			s.must(s.command("run").Run())
 			if got := s.has(); got != row.has {
 				t.Errorf("a second start changed the host to %q", got)
+			}
+		})
+	}
+}
+
+func TestChecksSeeTheActionOnce(t *testing.T) {
+	t.Parallel()
+	for name, row := range map[string]struct {
+		story
+		refuses, want string
+	}{
+		"switch":      {story: story{word: "confirmed", result: "deployed"}, want: "switch"},
+		"test":        {story: story{record: "action=test guard=0", result: "deployed"}, want: "test"},
+		"trial boot":  {story: story{prepare: (*stand).canBoot, result: "not_started"}, want: "boot"},
+		"refused":     {story: story{result: "check_refused"}, refuses: "switch", want: "switch"},
+		"only a boot": {story: story{record: "inhibitor=boot", result: "reboot_pending"}, refuses: "switch", want: "switch boot"},
+		"rollback":    {story: story{record: "rollback=true guard=0", result: "deployed"}, refuses: "switch"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newStand(t)
+			s.write("checks", "#!/bin/sh\necho $2 >>@root@/run/tf-hosts-run.r/seen\n[ $2 != '"+row.refuses+"' ]\n")
+			s.write("nix/store/new/bin/switch-to-configuration", "#!/bin/sh\nexport PRE_SWITCH_CHECK='@root@/checks'\n"+standSTC)
+			row.before = `[ "$NIXOS_NO_CHECK" = 1 ] || $PRE_SWITCH_CHECK $self $1 || exit 1`
+			row.tell(s)
+			seen := strings.Join(strings.Fields(s.read("seen")), " ")
+			if got := s.outcome().Result; got != row.result || seen != row.want {
+				t.Errorf("%s after checks for %q, want %s after %q\n%s", got, seen, row.result, row.want, s.read("log"))
 			}
 		})
 	}

@@ -2,7 +2,8 @@ package guard
 
 import (
 	"context"
-	_ "embed" // the script
+	_ "embed" // the scripts
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -61,6 +62,9 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 	for range settleTries {
 		err := h.Step(ctx, op, limit, func(ctx context.Context) error { return o.follow(ctx, h, phase) })
 		switch {
+		case errors.Is(err, remote.ErrBecome) && ctx.Err() == nil:
+			o.LoginFailed = errors.Unwrap(err) // without the name of the step
+			err = h.Step(ctx, op, limit+h.Limits.BootGuard, func(ctx context.Context) error { return o.awaitRoot(ctx, h) })
 		case o.boot == "" && remote.Denied(err) && ctx.Err() == nil: // the switch has ended the session
 			until := time.Now().Add(h.Limits.Guard + h.Limits.Connect + remote.LoginPause) // by then, the host has rolled back
 			err = h.Step(ctx, op, limit, func(ctx context.Context) error { return h.AwaitLogin(ctx, until) })
@@ -93,6 +97,42 @@ func (o *Outcome) await(ctx context.Context, h *host.Host, op string, limit time
 		}
 	}
 	return fmt.Errorf("the trial boot does not get beyond the state %q", o.state)
+}
+
+//go:embed progress.sh
+var progressBody string
+
+// awaitRoot waits until sudo works again, or until the activation has ended without bringing it back.
+func (o *Outcome) awaitRoot(ctx context.Context, h *host.Host) error {
+	defer h.Waits(0, "cannot become root; waiting for the host to roll back", time.Time{})()
+	ask := host.Command(system.RecordFunctions+progressBody, o.Record)
+	ask.Become = false
+	refusal := o.LoginFailed
+	var progress host.Answer
+	return remote.Redial{While: func(error) bool { return progress != progressEnded }}.Do(ctx, func() error {
+		if err := h.AwaitLogin(ctx, time.Time{}); err != nil { // a connection tries sudo only once
+			return err
+		}
+		now, err := host.AnswerOf(h.Conn().Run(ctx, ask))
+		if err != nil {
+			return err
+		}
+		if maySudoAgain(refusal, progress, now) {
+			refusal = h.Conn().BecomeRoot(ctx)
+		}
+		progress = now
+		return refusal
+	})
+}
+
+// progressEnded is the last answer of progress.sh.
+const progressEnded = "ended\n"
+
+// maySudoAgain reports whether to try sudo after a refusal. A few wrong passwords can lock the account, so a password is repeated only
+// if the host has moved on. before and now are answers of progress.sh; before is empty at first.
+func maySudoAgain(refusal error, before, now host.Answer) bool {
+	hasMovedOn := now == progressEnded || before != "" && now != before
+	return hasMovedOn || !errors.Is(refusal, remote.ErrPassword)
 }
 
 // waitForBoot waits until somebody can log in to the next boot, or to the one after it if the next one fails.

@@ -7,6 +7,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/host"
 )
 
 // inTrial makes the stand a host that has booted the new system on trial. Its systemctl reboots nothing.
@@ -124,6 +128,39 @@ func TestTrialRebootsUnlessItIsResumed(t *testing.T) {
 			if !slices.Contains(row.has, want) {
 				t.Errorf("%q lacks %s", row.has, want)
 			}
+		}
+	}
+}
+
+func TestMaySudoAgain(t *testing.T) {
+	for _, row := range []struct {
+		refusal     error
+		before, now host.Answer
+		want        bool
+	}{
+		{remote.ErrBecome, "running\n", "running\n", true},
+		{remote.ErrPassword, "", "running\n", false},
+		{remote.ErrPassword, "trial\n", "trial\n", false},
+		{remote.ErrPassword, "trial\n", "running\n", true},
+		{remote.ErrPassword, "", progressEnded, true},
+	} {
+		if got := maySudoAgain(row.refusal, row.before, row.now); got != row.want {
+			t.Errorf("maySudoAgain(%v, %q, %q) = %t", row.refusal, row.before, row.now, got)
+		}
+	}
+}
+
+func TestLocalNodeNeedsAConfirmationOnlyForItsChecks(t *testing.T) {
+	pool := remote.NewPool(remote.Config{})
+	defer pool.Close()
+	h := host.New(host.Config{Dial: pool.Dial})
+	if err := h.ConnectTo(t.Context(), remote.Target{Local: true, Become: remote.Become{Argv: []string{"env"}}}); err != nil {
+		t.Fatal(err)
+	}
+	for when, want := range map[string]bool{tfhosts.HealthBefore: false, tfhosts.HealthAfter: true} {
+		h.Settings.Health = []tfhosts.HealthCheck{{When: when}}
+		if got := needsConfirmation(h); got != want {
+			t.Errorf("with a check %s the switch: %t, want %t", when, got, want)
 		}
 	}
 }

@@ -141,22 +141,24 @@ func (h *Host) Conn() *remote.Conn {
 	return h.conn
 }
 
-// LogInAgain replaces the connection with a new one, to prove that people can log in. It tries that even if
+// LogInAgain replaces the connection with a new one, to prove that people can log in and become root. It tries that even if
 // the host has refused a login before, because it may have another system now. On this machine, a login would prove nothing.
+//
+// If it fails, the old connection stays. Its root shell can still ask for a rollback.
 func (h *Host) LogInAgain(ctx context.Context) error {
-	if h.Settings.Local {
-		return nil
-	}
 	old := h.Conn()
 	target := old.Target()
+	if target.Local {
+		return nil
+	}
 	target.RetryRefused = true
-	return h.replace(ctx, old, target, remote.Redial{While: remote.Temporary})
+	return h.replace(ctx, old, target, remote.Redial{While: remote.Temporary}, (*remote.Conn).BecomeRoot)
 }
 
 // Reconnect logs in again and closes the connection old, unless another caller has already replaced it. It keeps trying until ctx
 // ends, but only if the host cannot be reached.
 func (h *Host) Reconnect(ctx context.Context, old *remote.Conn) error {
-	return h.replace(ctx, old, old.Target(), remote.Redial{While: remote.Temporary})
+	return h.replace(ctx, old, old.Target(), remote.Redial{While: remote.Temporary}, nil)
 }
 
 // AwaitLogin replaces a lost connection to a host that changes its system. Such a host may refuse logins for a while, or until it
@@ -165,24 +167,32 @@ func (h *Host) AwaitLogin(ctx context.Context, until time.Time) error {
 	old := h.Conn()
 	target := old.Target()
 	target.RetryRefused = true
-	return h.replace(ctx, old, target, remote.Redial{While: remote.Starting, Until: until})
+	return h.replace(ctx, old, target, remote.Redial{While: remote.Starting, Until: until}, nil)
 }
 
-func (h *Host) replace(ctx context.Context, old *remote.Conn, target remote.Target, wait remote.Redial) error {
+// replace takes the first new connection that passes the test, which may be nil.
+func (h *Host) replace(ctx context.Context, old *remote.Conn, target remote.Target, wait remote.Redial, test func(*remote.Conn, context.Context) error) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.conn != old {
 		return nil
 	}
 	return wait.Do(ctx, func() error {
-		ctx, cancel := remote.WithLimit(ctx, h.Limits.Connect, context.DeadlineExceeded)
+		limited, cancel := remote.WithLimit(ctx, h.Limits.Connect, context.DeadlineExceeded)
 		defer cancel()
-		conn, err := h.Dial(ctx, target)
-		if err == nil {
-			_ = old.Close() // it is lost, or has nothing under way
-			h.conn = conn
+		conn, err := h.Dial(limited, target)
+		if err != nil {
+			return err
 		}
-		return err
+		if test != nil {
+			if err := test(conn, ctx); err != nil {
+				_ = conn.Close() // nothing has run on it
+				return err
+			}
+		}
+		_ = old.Close() // it is lost, or has nothing under way
+		h.conn = conn
+		return nil
 	})
 }
 

@@ -35,6 +35,8 @@ func (e *StepError) Error() string {
 		return fmt.Sprintf("%s: %v", failed.Login, failed.Err)
 	case isLogin && e.Limit > 0:
 		return fmt.Sprintf("no login within %s", e.Limit)
+	case isLogin && errors.Is(e.Err, remote.ErrBecome):
+		return e.Err.Error()
 	case e.Limit > 0:
 		return fmt.Sprintf("%s did not end within %s", e.Op, e.Limit)
 	case errors.Is(e.Err, tfhosts.ErrElsewhere):

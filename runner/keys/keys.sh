@@ -250,6 +250,8 @@ boot)
 		# The boot has decrypted the secrets with the new keys, or has failed to.
 		if /run/current-system/activate </dev/null; then result=ok; else result=$(readlink -f /run/current-system); fi
 		mark_activation "$result" || :
+		# These units may be ordered after this one, so it must not wait for them.
+		for unit in $(activation_units 'active activating failed'); do systemctl --no-block restart -- "$unit" || failed=1; done
 	fi
 	[ "$failed" = 0 ] && end
 	;;

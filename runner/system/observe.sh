@@ -56,7 +56,7 @@ if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" 
 	steady=$3
 	scan_units '*.service' || exit
 	for unit in $failed; do say failed "$unit"; done
-	read_activation
+	read_activation /run/current-system "$failed"
 	! script_has_failed /run/current-system "$last_activation" || say script_failed yes
 	[ -z "$failed" ] || for unit in $(excusable /run/current-system "${variant:-/run/current-system}" "$failed"); do say excusable "$unit"; done
 fi

@@ -7,6 +7,7 @@ DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has a
 HISTORY=/nix/var/tf-hosts-history # see package history
 ACTIVATED=/run/tf-hosts/activated # "ok", or the system whose script has failed in our last switch; see script_has_failed
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
+REACTIVATION=sysinit-reactivation.target # see activation_units
 
 # load_record sets D to the directory of the record $1, COPY to its copy, and one variable for each of its keys. The last
 # line of a key counts. It fails if there is no such record.
@@ -14,7 +15,7 @@ load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
 	new='' action='' policy='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
-	runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
+	unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
 	# shellcheck disable=SC2034 # for wait.sh
 	kind=''
@@ -29,8 +30,21 @@ load_record() {
 # mark_activation writes $1 to ACTIVATED.
 mark_activation() { { [ -d "${ACTIVATED%/*}" ] || mkdir "${ACTIVATED%/*}"; } && echo "$1" >"$ACTIVATED"; }
 
-# read_activation sets last_activation to the line in ACTIVATED. It is empty until the first switch of a boot.
-read_activation() { { read -r last_activation <"$ACTIVATED"; } 2>/dev/null || last_activation=; }
+# read_activation sets last_activation to the line in ACTIVATED. It is empty until the first switch of a boot. If one of
+# activation_units has failed, it is the running system.
+read_activation() { # $1 = the running system, $2 = its failed units
+	{ read -r last_activation <"$ACTIVATED"; } 2>/dev/null || last_activation=
+	[ -z "$2" ] || [ -z "$(activation_units failed)" ] || last_activation=$1
+}
+
+# activation_units prints the services that count as a part of the activation script, and are in one of the states $1. NixOS
+# is moving that script into such units. For example, with userborn, sops-nix decrypts in one.
+activation_units() {
+	for required in $(systemctl show --property=Requires --value "$REACTIVATION" </dev/null); do
+		case $required in *.service) ;; *) continue ;; esac
+		case " $1 " in *" $(systemctl show --property=ActiveState --value -- "$required" </dev/null) "*) echo "$required" ;; esac
+	done
+}
 
 # in_trial reports whether this boot is the trial boot of the record $1; see boot.sh in package guard.
 in_trial() {

@@ -315,7 +315,7 @@ func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error 
 // FailedAtBoot reports whether the activation script has failed during the host's boot, which goes on nevertheless.
 func FailedAtBoot(ctx context.Context, h *host.Host) (failed bool, err error) {
 	err = h.Step(ctx, "verify", h.Limits.Command, func(ctx context.Context) error {
-		answer, err := h.Ask(ctx, FailedUnits+"! boot_errors >/dev/null || echo failed\n", nil)
+		answer, err := h.Ask(ctx, FailedUnits+RecordFunctions+"boot_errors || activation_units failed\n", nil)
 		failed = answer != ""
 		return err
 	})

@@ -117,6 +117,8 @@ let
       rm -rf /etc/ssh/authorized_keys.d
       mkdir -p /etc/ssh/authorized_keys.d
       ${lib.concatLines (lib.mapAttrsToList user config.users.users)}
+      # update-users-groups.pl: immutable users lose the passwords that were set by hand.
+      ${lib.optionalString (!config.users.mutableUsers) "sed -i 's/:[^:]*/:!/' /etc/shadow"}
       ${lib.optionalString (config.security.sudo.extraRules != [ ]) ''
         cat >/etc/sudoers.d/10-nixos <<'END'
         ${lib.concatMapStringsSep "\n" sudoRule config.security.sudo.extraRules}

@@ -1,0 +1,132 @@
+# These functions are the part of activate.sh that restores passwords, users and groups. They are not part of a system: with
+# users.mutableUsers = false, NixOS removes all that are not declared, and the old system keeps the files as it finds them.
+#
+# The directory $ACCOUNTS$record exists until the activation ends. Only root can read it. It has:
+#
+#   before/       passwd, group and shadow before the activation, and this script for the unit that runs after a power cut
+#   tried/        the three files as the new system has left them
+#   tried/boot    the boot in which that was; it exists once these copies are complete
+#   sealed        exists if the files were read-only mounts, as with userborn and immutable users
+
+ETC=/etc
+ACCOUNTS=/nix/var/tf-hosts-accounts.
+ACCOUNTS_UNIT=tf-hosts-accounts.service
+UNIT_DIRS="$ETC/systemd/system.control /usr/local/lib/systemd/system" # the second is for a read-only /etc
+
+copy_accounts() { cp -pL "$ETC/passwd" "$ETC/group" "$ETC/shadow" "$@"; }
+
+# save_accounts prepares the rollback. The next put writes the copies to the disk. After a power cut, a unit has to restore
+# them, because no deployer can do so without root.
+save_accounts() {
+	local dir="$ACCOUNTS$record" place
+	local program="$dir/before/${0##*/}"
+	[ -e "$ETC/shadow" ] || return 0
+	mkdir -m 700 "$dir" "$dir/before" "$dir/tried" || return
+	copy_accounts "$0" "$dir/before" || return
+	[ -w "$ETC/shadow" ] || true >"$dir/sealed" || return
+	unsynced="$dir $dir/before $dir/before/*"
+	for place in $UNIT_DIRS; do
+		add_boot_unit "$place" "$ACCOUNTS_UNIT" 'restore the passwords of an interrupted deploy' \
+			"ConditionPathExists=!$D" "ConditionPathExists=$program" Before=sysinit.target \
+			"After=local-fs.target systemd-sysusers.service userborn.service tf-hosts-keys-$record.service" \
+			'[Service]' Type=oneshot TimeoutStartSec=60 "ExecStart=/bin/sh $program accounts $record" 2>/dev/null && return
+	done
+	echo "no directory for units is writable, so after a power cut, removed passwords would return only with the next deploy"
+}
+
+# note_tried_accounts copies the files after the new system has written them. Later changes are those of a person.
+note_tried_accounts() {
+	local tried="$ACCOUNTS$record/tried"
+	[ -d "$tried" ] || return 0
+	[ ! -e "$tried/boot" ] || rm "$tried/boot"
+	copy_accounts "$tried" && echo "$boot" >"$tried/boot"
+}
+
+# merge_accounts prints the file $1 with everything that the trial has taken from it. TestRollbackRestoresAccounts has the cases.
+merge_accounts() { # $1 = passwd, group or shadow
+	local dir="$ACCOUNTS$record" tried=/dev/null current=/dev/null tried_in=''
+	if { read -r tried_in <"$dir/tried/boot"; } 2>/dev/null; then tried=$dir/tried/$1; fi
+	[ ! -e "$ETC/$1" ] || current=$ETC/$1
+	awk -F: -v file="$1" -v tried_in="$tried_in" -v boot="$boot" '
+		function password(  old) {
+			if ($2 ~ /^[!*]+$/) return before[$1]
+			if ($1 in tried && $0 != tried[$1]) return $0
+			# passwd writes the day of the change. NixOS keeps the day, or writes 1 for a new user.
+			split(before[$1], old)
+			return ($3 == old[3] || $3 == 1) ? before[$1] : $0
+		}
+		function group(  old, members, n, i) {
+			split(before[$1], old)
+			n = split(old[4], members, ",")
+			for (i = 1; i <= n; i++)
+				if (!index("," $4 ",", "," members[i] ",")) $4 = $4 ($4 == "" ? "" : ",") members[i]
+			return $0
+		}
+		# After a reboot, the change may also be that of the system that has booted.
+		function by_person(name, line) { return tried_in == boot && name in tried && line != tried[name] }
+
+		BEGIN { OFS = ":" }
+		FILENAME == ARGV[1] { before[$1] = $0; names[++count] = $1; next }
+		FILENAME == ARGV[2] { tried[$1] = $0; next }
+		{ present[$1] = 1 }
+		file == "passwd" || !($1 in before) || by_person($1, $0) { print; next }
+		file == "group" { print group() }
+		file == "shadow" { print password() }
+		END {
+			for (i = 1; i <= count; i++)
+				if (!(names[i] in present) && !by_person(names[i], "")) print before[names[i]]
+		}
+	' "$dir/before/$1" "$tried" "$current"
+}
+
+# restore_account_file replaces the file $2 with the result of merge_accounts $1. It gets its old owner and mode.
+restore_account_file() {
+	local saved="$ACCOUNTS$record/before/$1" next="$2.tf-hosts"
+	! cmp -s "$saved" "$2" || return 0
+	cp -p "$saved" "$next" && merge_accounts "$1" >"$next" && keep "$next" && mv "$next" "$2" && keep "${2%/*}" && return
+	rm -f "$next"
+	echo "$2 could not be restored"
+	return 1
+}
+
+# restore_accounts may be repeated. It also removes the read-only mounts of the trial, because a system with mutable users
+# fails on them.
+restore_accounts() {
+	local name path unsealed result=0
+	[ -d "$ACCOUNTS$record" ] || return 0
+	for name in group passwd shadow; do
+		path=$(readlink -f "$ETC/$name") || path=$ETC/$name
+		unsealed=
+		while [ ! -w "$path" ] && umount -l "$path" 2>/dev/null; do unsealed=yes; done
+		restore_account_file "$name" "$path" || result=1
+		if [ -n "$unsealed" ] && [ -e "$ACCOUNTS$record/sealed" ]; then mount --bind -o ro "$path" "$path" || result=1; fi
+	done
+	return "$result"
+}
+
+# restore_accounts_again follows the switch of a rollback, if the old system keeps the files in another place, or if they
+# could not be written before.
+restore_accounts_again() { # $1 = the shadow file that was restored, or nothing
+	[ "$1" != "$(readlink -f "$ETC/shadow")" ] || return 0
+	rm -f "$ACCOUNTS$record/tried/boot"
+	restore_accounts
+}
+
+# forget_accounts removes the copies, also those of an activation whose record was lost.
+forget_accounts() {
+	local place
+	[ -d "$ACCOUNTS$record" ] || return 0
+	rm -rf "$ACCOUNTS"*
+	for place in $UNIT_DIRS; do [ ! -e "$place/$ACCOUNTS_UNIT" ] || remove_boot_unit "$place" "$ACCOUNTS_UNIT"; done
+}
+
+# accounts_at_boot runs early in each boot during an activation.
+accounts_at_boot() {
+	if in_trial "$record"; then
+		[ -e "$ACCOUNTS$record/tried/boot" ] || note_tried_accounts
+	elif [ -z "$phase" ] || deployed_by_reboot || restore_accounts; then
+		forget_accounts
+	else
+		return 1
+	fi
+}
