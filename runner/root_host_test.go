@@ -59,7 +59,7 @@ func TestSlowRollbackReturnsTheWayToRoot(t *testing.T) {
 		})
 	}
 	b.row(t, "power cut", func(t *testing.T) {
-		b.shell("mount -t tmpfs -o ro tmpfs /etc/systemd/system.control") // as in a read-only /etc
+		b.shell("mount --mkdir -t tmpfs -o ro tmpfs /etc/systemd/system.control") // as in a read-only /etc
 		b.failAt("activate.wait")
 		deploy(3600, "")
 		b.shell("until grep -qs '^phase confirm' /run/tf-hosts-run.*/record; do sleep 0.1; done")

@@ -117,7 +117,11 @@ forget_accounts() {
 	local place
 	[ -d "$ACCOUNTS$record" ] || return 0
 	rm -rf "$ACCOUNTS"*
-	for place in $UNIT_DIRS; do [ ! -e "$place/$ACCOUNTS_UNIT" ] || remove_boot_unit "$place" "$ACCOUNTS_UNIT"; done
+	for place in $UNIT_DIRS; do
+		[ -e "$place/$ACCOUNTS_UNIT" ] || continue
+		remove_boot_unit "$place" "$ACCOUNTS_UNIT"
+		rmdir "$place/sysinit.target.wants" "$place" 2>/dev/null || : # they may have other units
+	done
 }
 
 # accounts_at_boot runs early in each boot during an activation.

@@ -81,9 +81,9 @@ func TestRollbackRestoresAccounts(t *testing.T) {
 		"set on the same day":   {trial: locksAll, later: passwords("root:!:200:: ann:P:200::"), want: "root:R:200:: ann:P:200::"},
 		"locked by a person":    {trial: ":", later: passwords("root:R:200:: ann:!:200:: bob:B:201::"), want: "root:R:200:: ann:!:200:: bob:B:201::"},
 
-		"set before a power cut":       {powerCut: true, trial: locksAll, later: passwords("root:!:200:: ann:P:200::"), want: "root:R:200:: ann:P:200::"},
-		"the boot creates a user anew": {powerCut: true, trial: removesAnn, later: "echo ann:INITIAL:1:: >>shadow"},
-		"an older system boots":        {powerCut: true, trial: ":", later: locksAll + "; " + removesAnn},
+		"set before a power cut":    {powerCut: true, trial: locksAll, later: passwords("root:!:200:: ann:P:200::"), want: "root:R:200:: ann:P:200::"},
+		"the boot recreates a user": {powerCut: true, trial: removesAnn, later: "echo ann:INITIAL:1:: >>shadow"},
+		"an older system boots":     {powerCut: true, trial: ":", later: locksAll + "; " + removesAnn},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
