@@ -14,7 +14,7 @@
           system: f nixpkgs.legacyPackages.${system}
         );
       library = import ./nix/lib {
-        # The library adds its own OpenTofu, with providers.
+        # The library adds the wrapper itself.
         packageFor = system: self.packages.${system}.tf-hosts-unwrapped;
       };
     in
@@ -24,7 +24,16 @@
 
       packages = eachSystem (pkgs: rec {
         tf-hosts-unwrapped = pkgs.callPackage ./nix/package.nix { };
-        tf-hosts = pkgs.callPackage ./nix/wrapper.nix { inherit tf-hosts-unwrapped; };
+        tf-hosts =
+          let
+            package = tf-hosts-unwrapped;
+            wrapper = import ./nix/wrapper.nix { inherit pkgs package; };
+          in
+          pkgs.runCommand package.name { inherit (package) pname version meta; } ''
+            mkdir -p "$out/bin"
+            cp ${wrapper}/bin/tf-hosts "$out/bin"
+            ln -s ${package}/share "$out/share"
+          '';
         default = tf-hosts;
       });
 

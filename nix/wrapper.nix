@@ -1,21 +1,22 @@
-# The program with OpenTofu from the store, and zstd for deltas. TF_HOSTS_TOFU and PATH take precedence.
+# The script that the package and the apps run. It adds OpenTofu, the provider external, and zstd for deltas. The user's
+# variables and PATH take precedence. When the program starts itself, for example as a provider, it skips this script.
 {
-  runCommand,
-  writeShellScriptBin,
-  opentofu,
-  zstd,
-  tf-hosts-unwrapped,
+  pkgs,
+  package,
+  opentofu ? pkgs.opentofu,
+  # Shell commands that run before the program.
+  prelude ? "",
 }:
 let
-  # When the program starts itself, for example as a provider, it runs the binary and not this script.
-  script = writeShellScriptBin "tf-hosts" ''
-    export TF_HOSTS_TOFU="''${TF_HOSTS_TOFU:-${opentofu}/bin/tofu}"
-    export PATH="$PATH:${zstd}/bin"
-    exec ${tf-hosts-unwrapped}/bin/tf-hosts "$@"
-  '';
+  # Use only its directory of providers. Its `tofu` can install nothing from a registry or a mirror.
+  withExternal = pkgs.opentofu.withPlugins (plugins: [
+    (plugins.hashicorp_external or plugins.external)
+  ]);
 in
-runCommand tf-hosts-unwrapped.name { inherit (tf-hosts-unwrapped) pname version meta; } ''
-  mkdir -p "$out/bin"
-  cp ${script}/bin/tf-hosts "$out/bin"
-  ln -s ${tf-hosts-unwrapped}/share "$out/share"
+pkgs.writeShellScriptBin "tf-hosts" ''
+  export TF_HOSTS_TOFU="''${TF_HOSTS_TOFU:-${opentofu}/bin/tofu}"
+  export TF_HOSTS_EXTERNAL_MIRROR="''${TF_HOSTS_EXTERNAL_MIRROR-${withExternal}/libexec/terraform-providers}"
+  export PATH="$PATH:${pkgs.zstd}/bin"
+  ${prelude}
+  exec ${package}/bin/tf-hosts "$@"
 ''

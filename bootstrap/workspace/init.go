@@ -75,7 +75,9 @@ func (w *Workspace) initProviders(ctx context.Context, call tofu.Call, upgrade b
 		return err
 	}
 	cached := func(pinned []byte) string {
-		return w.cached("providers", slices.Concat([]string{w.engine.Fingerprint, string(pinned)}, call.Flags, w.shape())...)
+		// Another checkout may have installed another build of the same version.
+		external := fmt.Sprint(w.externalMirror(pinned), externalLinks(shared))
+		return w.cached("providers", slices.Concat([]string{w.engine.Fingerprint, string(pinned), external}, call.Flags, w.shape())...)
 	}
 	if chosen, err := os.ReadFile(cached(pinned)); err == nil && !upgrade && isInstalled(shared, chosen) {
 		return w.useLock(chosen)
@@ -88,6 +90,11 @@ func (w *Workspace) initProviders(ctx context.Context, call tofu.Call, upgrade b
 			return err
 		}
 	}
+	sources, err := w.offerExternal(w.externalMirror(pinned), shared)
+	if err != nil {
+		return err
+	}
+	call.Env = append(call.Env, sources...)
 	w.cfg.Events.Step("init", "installing providers")
 	err = w.runQuietly(ctx, "init", call, func(c tofu.Call) error { return w.runner.InitProviders(ctx, c, upgrade) })
 	if err != nil && len(pinned) > 0 {

@@ -33,6 +33,7 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_SETUP", Flag: "setup", Value: "FILE", Default: "the nearest tf-hosts.json", Doc: "the setup file"},
 		{Name: "TF_HOSTS_TOFU", Default: "tofu on PATH, otherwise a download", Doc: "the OpenTofu program, 1.12.0 or newer"},
 		{Name: "TF_HOSTS_NO_DOWNLOAD", Bool: true, Doc: "do not download OpenTofu if it is missing or too old"},
+		{Name: "TF_HOSTS_EXTERNAL_MIRROR", Doc: "a mirror of the provider hashicorp/external, for read-only projects that do not pin it; the Nix package sets it"},
 		{Name: "TF_HOSTS_CACHE", Default: "$XDG_CACHE_HOME/tf-hosts", Doc: "cache directory"},
 		{Name: "TF_HOSTS_SOCK", Doc: "socket of the tf-hosts process that deploys a node; tf-hosts sets it"},
 		{Name: "TF_HOSTS_NODE_SETTINGS", Doc: "settings of a node for \"tf-hosts run\", as in runner"},

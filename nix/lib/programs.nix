@@ -6,8 +6,7 @@
 let
   systemOf = pkgs: pkgs.stdenv.hostPlatform.system;
 
-  # A script that runs tf-hosts with a setup file and OpenTofu from the store. TF_HOSTS_SETUP and
-  # TF_HOSTS_TOFU take precedence, and so does a nixos-anywhere on PATH.
+  # The wrapper with a setup file. TF_HOSTS_SETUP takes precedence, and so does a nixos-anywhere on PATH.
   program =
     {
       pkgs,
@@ -16,24 +15,17 @@ let
       setupFile,
       installs,
     }:
-    pkgs.writeShellScriptBin "tf-hosts" ''
-      ${
-        if setupFile == null then
-          ""
-        else
-          ''export TF_HOSTS_SETUP="''${TF_HOSTS_SETUP:-${setupFile}}"''
-      }
-      export TF_HOSTS_TOFU="''${TF_HOSTS_TOFU:-${opentofu}/bin/tofu}"
-      ${if installs then ''export PATH="$PATH:${pkgs.nixos-anywhere}/bin:${pkgs.openssh}/bin"'' else ""}
-      # Without arguments and TF_VERB, apply.
-      if [ $# = 0 ] && [ -z "''${TF_VERB:-}" ]; then
-        set -- apply
-      fi
-      exec ${package}/bin/tf-hosts "$@"
-    '';
-
-  defaultOpentofu =
-    pkgs: pkgs.opentofu.withPlugins (plugins: [ (plugins.hashicorp_external or plugins.external) ]);
+    import ../wrapper.nix {
+      inherit pkgs package opentofu;
+      prelude = ''
+        ${if setupFile == null then "" else ''export TF_HOSTS_SETUP="''${TF_HOSTS_SETUP:-${setupFile}}"''}
+        ${if installs then ''export PATH="$PATH:${pkgs.nixos-anywhere}/bin:${pkgs.openssh}/bin"'' else ""}
+        # Without arguments and TF_VERB, apply.
+        if [ $# = 0 ] && [ -z "''${TF_VERB:-}" ]; then
+          set -- apply
+        fi
+      '';
+    };
 
   app = description: path: {
     type = "app";
@@ -93,7 +85,7 @@ rec {
 
   /*
     Returns a package with a `tf-hosts` for one fleet. It contains the setup file, OpenTofu and the provider
-    hashicorp/external, so it needs no registry.
+    hashicorp/external. OpenTofu installs other providers as usual.
 
     Most arguments are those of setupOf. `setup` replaces the setup, and `opentofu` and `package` replace
     the programs.
@@ -108,7 +100,7 @@ rec {
     {
       pkgs,
       package ? packageFor (systemOf pkgs),
-      opentofu ? defaultOpentofu pkgs,
+      opentofu ? pkgs.opentofu,
       setup ? null,
       ...
     }@args:
@@ -163,7 +155,7 @@ rec {
     {
       pkgs,
       package ? packageFor (systemOf pkgs),
-      opentofu ? defaultOpentofu pkgs,
+      opentofu ? pkgs.opentofu,
       ...
     }@args:
     let
@@ -197,7 +189,7 @@ rec {
     program {
       inherit pkgs;
       package = packageFor (systemOf pkgs);
-      opentofu = defaultOpentofu pkgs;
+      inherit (pkgs) opentofu;
       setupFile = null;
       installs = true; # any setup may need it
     };

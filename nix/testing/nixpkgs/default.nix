@@ -1,4 +1,4 @@
-# The packages. Each is built by the machine's own /bin/sh, without a sandbox.
+# The packages. Each is built by the machine's own bash, without a sandbox.
 {
   system ? builtins.currentSystem,
   ...
@@ -12,10 +12,13 @@ let
     derivation (
       {
         inherit name system;
-        builder = "/bin/sh";
+        builder = "/bin/bash";
         args = [
+          "-o"
+          "pipefail"
           "-euc"
-          script
+          # Otherwise bash execs the last command, and Nix kills a builder that closes its output, as ln does.
+          "${script}\nexit"
         ];
         PATH = machine.path;
       }
@@ -28,14 +31,13 @@ let
     drv // { meta = meta; } // extra;
 
   pkgs = {
-    inherit lib system;
+    inherit lib;
     path = ./.;
     stdenv = {
       hostPlatform = {
         inherit system;
         isLinux = system != "aarch64-darwin";
       };
-      inherit mkDerivation;
     };
 
     runNamed = run;
@@ -53,6 +55,7 @@ let
 
     writeText =
       name: text:
+      assert builtins.isString text;
       run name {
         inherit text;
         passAsFile = [ "text" ];
@@ -85,7 +88,6 @@ let
     curl = linkTo "curl" "/usr/bin/curl" "curl";
     go = linkTo "go" "/usr/local/go/bin/go" "go";
     golangci-lint = linkTo "golangci-lint" "/bin/false" "golangci-lint";
-    gofumpt = linkTo "gofumpt" "/bin/false" "gofumpt";
     shellcheck = linkTo "shellcheck" "/usr/bin/shellcheck" "shellcheck";
     openssh = linkTo "openssh" "/usr/bin/ssh" "ssh";
     nixos-anywhere = linkTo "nixos-anywhere" "/bin/false" "nixos-anywhere";
@@ -94,30 +96,47 @@ let
     nix = linkTo "nix" "/usr/bin/nix" "nix";
     zstd = linkTo "zstd" "/usr/bin/zstd" "zstd";
 
-    # The real one finds its plugins by a variable of nixpkgs' own, this one by a folder
-    # in which every tofu looks.
+    # As in pkgs/by-name/op/opentofu of nixpkgs, whose patch adds -plugin-dir to every init: an OpenTofu with plugins
+    # has no other source of providers.
     opentofu = linkTo "opentofu" machine.tofu "tofu" // {
       withPlugins =
         choose:
         let
           plugins = choose {
-            hashicorp_external = run "terraform-provider-external" { } ''
-              mkdir -p "$out/share/terraform"
-              cp -r ${machine.plugins} "$out/share/terraform/plugins"
-            '';
+            hashicorp_external = run "terraform-provider-external" { } ''cp -r ${machine.plugins} "$out"'';
           };
         in
-        run "opentofu-with-plugins" { } ''
-          mkdir -p "$out/bin"
+        run "opentofu-with-plugins" { inherit plugins; } ''
+          providers=$out/libexec/terraform-providers
+          mkdir -p "$out/bin" "$providers"
+          for plugin in $plugins; do cp -r "$plugin"/* "$providers"; done
           cat >"$out/bin/tofu" <<END
           #!/bin/sh
-          XDG_DATA_DIRS=${lib.concatMapStringsSep ":" (p: "${p}/share") plugins} exec ${machine.tofu} "\$@"
+          TF_CLI_ARGS_init="\$TF_CLI_ARGS_init -plugin-dir=$providers" exec ${machine.tofu} "\$@"
           END
           chmod 555 "$out/bin/tofu"
         '';
     };
 
-    installShellFiles = run "install-shell-files" { } ''mkdir "$out"'';
+    # Its functions exist only in builds that have it in nativeBuildInputs.
+    installShellFiles = pkgs.writeText "install-shell-files" ''
+      installManPage() { mkdir -p "$out/share/man/man1"; cp "$@" "$out/share/man/man1"; }
+      installShellCompletion() {
+        [ "$1" = --cmd ] && cmd=$2 && shift 2
+        while [ $# -gt 0 ]; do
+          case $1 in
+          --bash) to=$out/share/bash-completion/completions/$cmd.bash ;;
+          --fish) to=$out/share/fish/vendor_completions.d/$cmd.fish ;;
+          --zsh) to=$out/share/zsh/site-functions/_$cmd ;;
+          *) return 1 ;;
+          esac
+          test -s "$2"
+          mkdir -p "''${to%/*}"
+          cp "$2" "$to"
+          shift 2
+        done
+      }
+    '';
 
     buildGoModule =
       arg:
@@ -136,21 +155,7 @@ let
             // args.env or { }
           )
           ''
-            # Of installShellFiles.
-            installManPage() { mkdir -p "$out/share/man/man1"; cp "$@" "$out/share/man/man1"; }
-            installShellCompletion() {
-              [ "$1" = --cmd ] && cmd=$2 && shift 2
-              while [ $# -gt 0 ]; do
-                case $1 in
-                --bash) to=$out/share/bash-completion/completions/$cmd.bash ;;
-                --fish) to=$out/share/fish/vendor_completions.d/$cmd.fish ;;
-                --zsh) to=$out/share/zsh/site-functions/_$cmd ;;
-                esac
-                mkdir -p "''${to%/*}"
-                cp "$2" "$to"
-                shift 2
-              done
-            }
+            for hook in ${toString args.nativeBuildInputs or [ ]}; do . "$hook"; done
             export HOME="''${TMPDIR:-/tmp}" # a home that Nix invents must not exist after the build
             cd "$src"
             for package in $subPackages; do
@@ -160,6 +165,8 @@ let
             ${args.postInstall or ""}
           '';
       in
+      assert !(args ? CGO_ENABLED); # it belongs into env
+      assert builtins.isList args.ldflags;
       package drv (args.meta or { }) {
         inherit (args) pname version;
         overrideAttrs = f: pkgs.buildGoModule (args // f args);
@@ -188,7 +195,5 @@ let
       mkdir -p "$out/bin"
       ln -s ${target} "$out/bin/${program}"
     '') { mainProgram = program; } { };
-
-  mkDerivation = args: run args.name (removeAttrs args [ "name" "buildCommand" ]) args.buildCommand;
 in
 pkgs
