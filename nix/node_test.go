@@ -1,20 +1,14 @@
 package nix_test
 
 import (
-	"os"
 	"strings"
 	"testing"
 )
 
 // TestNodeModuleBesideCommonSettings evaluates a host with settings that many hosts have.
-// It uses the replacement for nixpkgs, and also the nixpkgs in TF_HOSTS_NIXPKGS, which needs Nix 2.18 or newer.
 func TestNodeModuleBesideCommonSettings(t *testing.T) {
 	t.Parallel()
 	requireNix(t)
-	nixpkgs := map[string]string{"stand-in": "./testing/nixpkgs"}
-	if path := os.Getenv("TF_HOSTS_NIXPKGS"); path != "" {
-		nixpkgs["nixpkgs"] = path
-	}
 	for _, row := range []struct{ name, settings, holds string }{
 		{"sudo-rs", `security.sudo-rs.enable = true;`, `mayUse security.sudo-rs && !security.sudo.enable`},
 		{"doas", `security.sudo.enable = false; security.doas.enable = true;`, `!security.sudo.enable`},
@@ -23,7 +17,7 @@ func TestNodeModuleBesideCommonSettings(t *testing.T) {
 		{"a normal user", `users.users.deploy = { isNormalUser = true; extraGroups = [ "audio" ]; };`, `user.group == "users" && user.home == "/home/deploy" && user.openssh.authorizedKeys.keys != [ ]`},
 		{"a rule with a password", `security.sudo.extraRules = [ { groups = [ "wheel" ]; commands = [ { command = "ALL"; } ]; } ];`, `mayUse security.sudo`},
 	} {
-		for name, path := range nixpkgs {
+		for name, path := range allNixpkgs() {
 			t.Run(row.name+"/"+name, func(t *testing.T) {
 				// sudo uses the last matching rule.
 				got := must(t, ".", "nix-instantiate", "--eval", "--strict", "-E", `

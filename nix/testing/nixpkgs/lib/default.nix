@@ -1,5 +1,6 @@
 # As much of nixpkgs' lib as this flake uses, by our own hand.
 let
+  chars = text: builtins.genList (i: builtins.substring i 1 text) (builtins.stringLength text);
   lib = rec {
     inherit (builtins)
       attrNames
@@ -33,7 +34,6 @@ let
     concatMapAttrs = f: attrs: builtins.foldl' (a: b: a // b) { } (mapAttrsToList f attrs);
     toUpper =
       replaceStrings (chars "abcdefghijklmnopqrstuvwxyz") (chars "ABCDEFGHIJKLMNOPQRSTUVWXYZ");
-    chars = text: builtins.genList (i: builtins.substring i 1 text) (builtins.stringLength text);
     mapAttrs' = f: attrs: listToAttrs (mapAttrsToList f attrs);
     filterAttrs = keep: attrs: removeAttrs attrs (filter (name: !keep name attrs.${name}) (attrNames attrs));
     optional = yes: value: if yes then [ value ] else [ ];
@@ -42,10 +42,22 @@ let
     optionalString = yes: text: if yes then text else "";
     concatMapStringsSep = sep: f: list: concatStringsSep sep (map f list);
     concatLines = concatMapStringsSep "" (line: line + "\n");
-    fileContents = file: builtins.head (builtins.match "(.*[^\n]|)\n*" (builtins.readFile file));
+    # It removes only one newline.
+    fileContents =
+      file:
+      let
+        text = builtins.readFile file;
+        line = builtins.match "(.*)\n" text;
+      in
+      if line == null then text else head line;
     hasPrefix = prefix: text: builtins.substring 0 (builtins.stringLength prefix) text == prefix;
-    hasInfix = infix: text: builtins.length (builtins.split (builtins.replaceStrings [ "." ] [ "\\." ] infix) text) > 1;
-    escapeShellArg = text: "'" + replaceStrings [ "'" ] [ "'\\''" ] (toString text) + "'";
+    hasInfix = infix: text: replaceStrings [ infix ] [ "" ] text != text || infix == "";
+    escapeShellArg =
+      value:
+      if builtins.match "[[:alnum:],._+:@%/-]+" (toString value) != null then
+        toString value
+      else
+        "'" + replaceStrings [ "'" ] [ "'\\''" ] (toString value) + "'";
     escapeShellArgs = concatMapStringsSep " " escapeShellArg;
     getExe = package: getExe' package package.meta.mainProgram;
     getExe' = package: name: "${package}/bin/${name}";

@@ -140,38 +140,36 @@ let
         inherit config options;
         lib = import ./.;
       };
+      # As in nixpkgs, imports are loaded breadth first, and the definitions of the last module come first.
       load =
-        seen: list:
-        builtins.foldl' (
-          acc: m:
-          let
-            file = isPath m || builtins.isString m;
-            key = if file then toString m else null;
-            value = if file then import m else m;
-            body = if isFunction value then value args else value;
-            normal =
-              if body ? options || body ? config || body ? imports && attrNames (removeAttrs body [ "imports" "_file" "key" ]) == [ ] then
-                body
-              else
-                {
-                  imports = body.imports or [ ];
-                  config = removeAttrs body [
-                    "imports"
-                    "_file"
-                    "key"
-                  ];
-                };
-            deeper = load (acc.seen ++ [ key ]) (normal.imports or [ ]);
-          in
-          if key != null && elem key acc.seen then
-            acc
-          else
-            {
-              seen = deeper.seen ++ [ key ];
-              all = acc.all ++ deeper.all ++ [ normal ];
-            }
-        ) { inherit seen; all = [ ]; } list;
-      all = (load [ ] modules).all;
+        seen: queue:
+        let
+          module = builtins.head queue;
+          rest = builtins.tail queue;
+          file = if isPath module || builtins.isString module then toString module else null;
+          value = if file != null then import module else module;
+          body = if isFunction value then value args else value;
+          own = removeAttrs body [
+            "imports"
+            "_file"
+            "key"
+          ];
+          stray = attrNames (removeAttrs own [ "options" "config" ]);
+          normal =
+            if !(own ? options || own ? config) then
+              { config = own; }
+            else if stray == [ ] then
+              own
+            else
+              throw "A module has an unsupported attribute `${builtins.head stray}'";
+        in
+        if queue == [ ] then
+          [ ]
+        else if file != null && elem file seen then
+          load seen rest
+        else
+          load (seen ++ [ file ]) (rest ++ body.imports or [ ]) ++ [ normal ];
+      all = load [ ] modules;
       options = builtins.foldl' mergeOptions { } (map (m: m.options or { }) all);
       defs = concatMap (m: pushDown (m.config or { })) all;
       wrong = undeclared prefix options defs;
@@ -210,7 +208,9 @@ let
     package = simple "package" (v: isAttrs v && v ? outPath);
     raw = {
       name = "raw";
-      merge = path: last;
+      merge =
+        path: values:
+        if builtins.length values == 1 then last values else throw "The option `${show path}' is defined multiple times";
     };
     anything = {
       name = "anything";
@@ -222,12 +222,14 @@ let
           ) (builtins.foldl' (a: b: a // b) { } values)
         else if builtins.all builtins.isList values then
           builtins.concatLists values
+        else if builtins.length values == 1 then
+          last values
         else
-          last values;
+          (simple "anything" (_: true)).merge path values;
     };
     lines = {
       name = "lines";
-      merge = path: builtins.concatStringsSep "\n";
+      merge = path: values: builtins.concatStringsSep "\n" (map (v: str.merge path [ v ]) values);
     };
     enum = values: simple "one of ${builtins.toJSON values}" (v: elem v values);
     nullOr = type: {
@@ -290,7 +292,21 @@ let
 in
 {
   inherit evalModules types;
-  mkOption = attrs: { _type = "option"; type = types.raw; } // attrs;
+  mkOption =
+    {
+      type ? types.raw,
+      default ? null,
+      defaultText ? null,
+      example ? null,
+      description ? null,
+      apply ? null,
+      internal ? null,
+    }@attrs:
+    attrs
+    // {
+      _type = "option";
+      inherit type;
+    };
   mkEnableOption = what: {
     _type = "option";
     type = types.bool;
@@ -329,5 +345,5 @@ in
     order = 1500;
     inherit content;
   };
-  literalExpression = text: { inherit text; };
+  literalExpression = text: assert builtins.isString text; { inherit text; };
 }

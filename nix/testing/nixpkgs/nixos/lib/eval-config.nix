@@ -5,7 +5,6 @@
   system ? null,
   specialArgs ? { },
   pkgs ? import ../../. (if system == null then { } else { inherit system; }),
-  ...
 }:
 let
   lib = import ../../lib;
