@@ -142,6 +142,16 @@ rpm -e r-app 2>/dev/null || :`)
 	twice(t, b.Host, absent(pkg("pacman", "c-app", nil)))
 	run(t, b.Host, pkg("pacman", "c-mod", nil), Converged)
 
+	// The mirror has moved the file that the lists name.
+	b.shell(`sed -i 's|file:///srv/rpms|http://127.0.0.1:8099|' /etc/yum.repos.d/test.repo /etc/zypp/repos.d/test.repo
+dnf -q makecache; zypper -n -q refresh; cd /srv/rpms; mv noarch moved; createrepo_c --quiet .
+cd /srv/pacman; rm -f /var/cache/pacman/pkg/c-app*; mv c-app-1.0-1-any.pkg.tar.gz moved.pkg.tar.gz; repo-add -q test.db.tar.gz moved.pkg.tar.gz`)
+	for manager, name := range map[string]string{"dnf": "r-app", "zypper": "r-app", "pacman": "c-app"} {
+		fails(t, b.Host, pkg(manager, name, Values{"update_cache": "never"}))
+		run(t, b.Host, pkg(manager, name, nil), Changed)
+		run(t, b.Host, absent(pkg(manager, name, nil)), Changed)
+	}
+
 	if got := b.shell("rpm -qa | grep ^r-; pacman -Qq"); got != "r-stays-1-1.noarch\nc-mod" {
 		t.Errorf("left: %q", got)
 	}

@@ -29,7 +29,7 @@ func packageType() *Type {
 			{Name: "install_recommends", Type: Bool, Inert: true, Doc: "Install recommended packages too (apt). If it is not set, the configuration of the host decides."},
 			{Name: "target_release", Type: String, Inert: true, check: matches(`^[A-Za-z0-9][A-Za-z0-9._=,/-]*$`, "%q is not the name of a release"), Doc: `The release to install from, for example "bookworm-backports" (apt).`},
 			{Name: "enable_repositories", Type: StringList, Inert: true, check: checkRepository, Doc: "Repositories to enable for this installation (dnf)."},
-			{Name: "update_cache", Type: String, Default: "auto", Inert: true, OneOf: []string{"auto", "always", "never"}, Doc: "When to update the package lists before the package is installed or upgraded. auto updates them if the package or the version is unknown, or if they are older than a day."},
+			{Name: "update_cache", Type: String, Default: "auto", Inert: true, OneOf: []string{"auto", "always", "never"}, Doc: "When to update the package lists before the package is installed or upgraded. auto updates them once if a download fails. With apt, it also does so if the package, its version or a dependency is unknown, or if the lists are older than a day. With pacman, an update can lead to a partial upgrade; never prevents that."},
 			{Name: "lock_timeout", Type: String, Default: "5m", Inert: true, check: checkDuration, Doc: "How long to wait for another run of the package manager."},
 			onRemove("uninstalls the package, if the step installed it. With apt, it stays if a package that was installed on request depends on it"),
 			{Name: "installed_version", Type: String, Computed: true, Doc: "The installed version."},
@@ -357,6 +357,6 @@ func (s *Step) packageScript(manager, do, hold, installs string) string {
 		"down":       flag((args.Has("version") || args.Has("source")) && (!set || allow), "d"),
 		"recommends": recommends, "source": args.Text("source"), "sum": strings.ToLower(args.Text("source_sha256")), "file": "",
 		"release": args.Text("target_release"), "repositories": strings.Join(args.List("enable_repositories"), " "),
-		"update": args.Text("update_cache"), "wait": strconv.Itoa(s.seconds("lock_timeout")),
+		"update": s.text("update_cache"), "wait": strconv.Itoa(s.seconds("lock_timeout")),
 	}) + changePackage
 }

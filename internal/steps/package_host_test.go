@@ -62,6 +62,17 @@ func TestPackageOnEachHost(t *testing.T) {
 		if r.Values["installed_version"] != "2.0" || r.Values["manager_used"] != "apt" {
 			t.Errorf("reading = %v", r.Values)
 		}
+		// The mirror has replaced the version that the lists name.
+		publish := func(version string) {
+			b.shell(`mkdir -p /srv/moved/d/DEBIAN; cd /srv/moved; rm -f *.deb; v=` + version + `
+printf 'Package: p-moved\nVersion: %s\nArchitecture: all\nMaintainer: a <a@example.org>\nDescription: a\n' $v | tee Packages >d/DEBIAN/control
+dpkg-deb -b d $v.deb; printf 'Filename: ./%s.deb\nSize: %s\nSHA256: %.64s\n' $v $(wc -c <$v.deb) "$(sha256sum $v.deb)" >>Packages`)
+		}
+		publish("1.1")
+		b.shell("touch -d yesterday /srv/moved/Packages; echo 'deb [trusted=yes] copy:/srv/moved ./' >>/etc/apt/sources.list; apt-get update")
+		publish("1.2")
+		fails(t, b.Host, pkg(Values{"name": "p-moved", "update_cache": "never"}), "1.1.deb")
+		run(t, b.Host, pkg(Values{"name": "p-moved", "version": "1"}), Changed)
 		// ansible 29451, 65325: an older version than the installed one, held or not.
 		twice(t, b.Host, pkg(Values{"name": "p-app", "version": "1.0", "hold": true}))
 		b.shell("apt-get -y -q upgrade >/dev/null")

@@ -6,7 +6,7 @@ export DEBIAN_FRONTEND=noninteractive NEEDRESTART_MODE=l NEEDRESTART_SUSPEND=1 A
 [ -z "$installs" ] || record_absence
 # Without this option, apt takes an unknown name with a dot or a plus for a regular expression.
 exact=-oAPT::Cmd::Pattern-Only=true
-aptget() { apt-get "$exact" -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit $code; }; }
+aptget() { apt-get "$exact" -y -q -o DPkg::Lock::Timeout="$wait" -o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@" </dev/null || { code=$?; holder >&2; exit "$code"; }; }
 # holder prints which process holds the lock of dpkg.
 holder() {
 	for f in /var/lib/dpkg/lock-frontend /var/lib/dpkg/lock; do
@@ -41,19 +41,26 @@ complete_version() {
 }
 stamp=$state_dir/apt-updated
 are_old() { [ -z "$(find /var/lib/apt/lists /var/lib/apt/periodic/update-success-stamp "$stamp" -maxdepth 0 -mmin -1440 2>/dev/null)" ]; }
+updated=
 update_lists() {
-	fetch || return
-	mkdir -p "$state_dir"
-	: >"$stamp"
-}
-# find_package updates the package lists if that is necessary, and ends the script if they do not have the package.
-find_package() {
-	complete_version
-	case $update in
-	always) update_lists ;;
-	never) ;;
-	*) if ! known || are_old; then update_lists || :; fi ;;
+	updated=y
+	case $m in
+	apt) fetch && mkdir -p "$state_dir" && : >"$stamp" ;;
+	dnf) dnf -q --enablerepo='*' clean expire-cache ;;
+	zypper) ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet refresh --force ;;
+	apk) apk update --wait "$wait" ;;
+	pacman) pacman -Syy --noconfirm ;;
 	esac
+}
+# needs_lists reports whether the package lists have to be updated before the first attempt. Only apt is asked: dnf, zypper
+# and apk update old lists by themselves.
+needs_lists() (
+	[ "$m" = apt ] || exit
+	complete_version
+	! known || are_old
+)
+# find_package completes $version, and ends the script if the lists of apt do not have the package.
+find_package() {
 	[ -z "$source" ] || return 0
 	complete_version
 	known && return
@@ -89,15 +96,7 @@ copy_source() {
 	[ "$is" = "$name" ] || fail "$source contains the package $is, not $name"
 	[ "$1" = deb ] || version=$(rpm -qp --qf '%{VERSION}-%{RELEASE}' "$file")
 }
-if [ -n "$source" ] && [ "$do" = install ]; then
-	case $m in
-	apt) copy_source deb ;;
-	dnf) copy_source rpm ;;
-	*) fail "source needs apt or dnf" ;;
-	esac
-fi
-case $m.$do in
-apt.install)
+install_with_apt() {
 	find_package
 	receipt
 	set -- install
@@ -107,15 +106,9 @@ apt.install)
 	case $recommends in true) set -- "$@" --install-recommends ;; false) set -- "$@" --no-install-recommends ;; esac
 	was=$(dpkg-query -W -f='${db:Status-Want}' "$name" 2>/dev/null || :)
 	aptget "$@" "${file:-$name${version:+=$version}}"
-	[ -n "$hold" ] || [ "$was" != hold ] || hold=true # apt removes the hold, which nobody asked for
-	;;
-apt.hold) receipt ;;
-apt.remove)
-	[ -n "$absent" ] || spare_others
-	receipt
-	aptget remove --allow-change-held-packages "$name"
-	;;
-dnf.install)
+	[ -n "$hold" ] || [ "$was" != hold ] || apt-mark hold "$name" >/dev/null # apt removes the hold, which nobody asked for
+}
+install_with_dnf() {
 	receipt
 	set --
 	for one in $repositories; do set -- "$@" "--enablerepo=$one"; done
@@ -126,9 +119,8 @@ dnf.install)
 	elif ! dnf -y -q "$@" install "$what" || ! rpm -q "$name-${version#*:}" >/dev/null 2>&1; then dnf -y -q "$@" downgrade "$what"
 	fi
 	[ -z "$latest" ] || dnf -y -q "$@" upgrade "$name"
-	;;
-dnf.remove) receipt; dnf -y -q --setopt=clean_requirements_on_remove=False remove "$name" ;; # other steps may want them
-zypper.install)
+}
+install_with_zypper() {
 	receipt
 	set -- -n --quiet install
 	[ "$down" != d ] || set -- "$@" --oldpackage
@@ -136,23 +128,81 @@ zypper.install)
 	[ -z "$version" ] || pick $(ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet search -s --match-exact -t package "$name" | tr -d ' ' | cut -d'|' -f4)
 	ZYPP_LOCK_TIMEOUT=$wait zypper "$@" "$name${version:+=$version}" || {
 		code=$?
-		case $code in 10[012367]) ;; *) exit $code ;; esac # only advice; 104 is "not found", 105 "interrupted"
+		case $code in 10[012367]) ;; *) exit "$code" ;; esac # only advice; 104 is "not found", 105 "interrupted"
 	}
-	;;
-zypper.remove) receipt; ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet remove "$name" ;;
-apk.install) receipt; apk add --wait "$wait" "$name${version:+=~$version}" ;;
-apk.remove) receipt; apk del --wait "$wait" "$name" ;;
-pacman.install)
+}
+install_with_pacman() {
 	[ -z "$version" ] || fail "pacman only installs the version in its package lists"
 	receipt
 	pacman -S --noconfirm --needed "$name"
-	;;
-pacman.remove) receipt; pacman -R --noconfirm "$name" ;;
-nix.install)
+}
+install_with_nix() {
 	[ -z "$version" ] || fail "nix only installs the version in nixpkgs"
 	receipt
 	nix --extra-experimental-features 'nix-command flakes' profile install "nixpkgs#$name"
+}
+install_with_apk() {
+	receipt
+	apk add --wait "$wait" "$name${version:+=~$version}"
+}
+# attempt installs the package, and sets $code and $said. The errors go to a file, because a daemon that the package starts
+# would keep a pipe open. A subshell in a condition would ignore "set -e".
+attempt() {
+	errors=$(mktemp)
+	set +e
+	(set -e; "install_with_$m") 2>"$errors"
+	code=$?
+	set -e
+	said=$(cat "$errors")
+	rm -f "$errors"
+}
+# blames_lists reports whether old package lists can be the cause of the errors in $said.
+blames_lists() {
+	case $m in
+	apt) set -- 'Failed to fetch|Unable to correct problems|Unable to satisfy dependencies' ;;
+	dnf) set -- 'Error downloading packages|Failed to download|Error opening|incorrect checksum' ;;
+	zypper) set -- 'not found on medium|Failed to provide|Download .*error|Installation has been aborted' ;;
+	apk) set -- 'apk update|BAD signature|HTTP 404' ;;
+	pacman) set -- 'failed retrieving file' ;;
+	*) return 1 ;;
+	esac
+	printf '%s\n' "$said" | grep -qE "$1"
+}
+# install_package updates the package lists at most once. With auto, it ignores a failed update, because the package can
+# come from another source than the broken one.
+install_package() {
+	case $update in
+	always) update_lists ;;
+	auto) if needs_lists; then update_lists || :; fi ;;
+	esac
+	attempt
+	[ "$code" != 0 ] || return 0
+	if [ "$update" = auto ] && [ -z "$updated" ] && blames_lists; then
+		update_lists || :
+		attempt
+	fi
+	printf '%s\n' "$said" >&2
+	return "$code"
+}
+if [ -n "$source" ] && [ "$do" = install ]; then
+	case $m in
+	apt) copy_source deb ;;
+	dnf) copy_source rpm ;;
+	*) fail "source needs apt or dnf" ;;
+	esac
+fi
+case $m.$do in
+*.install) install_package ;;
+apt.hold) receipt ;;
+apt.remove)
+	[ -n "$absent" ] || spare_others
+	receipt
+	aptget remove --allow-change-held-packages "$name"
 	;;
+dnf.remove) receipt; dnf -y -q --setopt=clean_requirements_on_remove=False remove "$name" ;; # other steps may want them
+zypper.remove) receipt; ZYPP_LOCK_TIMEOUT=$wait zypper -n --quiet remove "$name" ;;
+apk.remove) receipt; apk del --wait "$wait" "$name" ;;
+pacman.remove) receipt; pacman -R --noconfirm "$name" ;;
 nix.remove)
 	receipt
 	# By store path: the meaning of a name depends on the version of nix. Each attrPath comes before its store paths.
