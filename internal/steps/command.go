@@ -103,7 +103,7 @@ func checkCommand(args Values, errs *ArgumentErrors) {
 
 // Reading
 
-var readGuards = loadScript("command/read.sh")
+var readGuards = execAsFunction + loadScript("command/read.sh")
 
 // guardArguments returns the arguments for readGuards.
 func guardArguments(s *Step) []string {
@@ -117,27 +117,22 @@ func guardArguments(s *Step) []string {
 // shellScript returns a script that runs a command with the environment, the working directory and the user of
 // the step.
 func (s *Step) shellScript(command string) string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "cd %s || exit 93\numask 022\n", quote(cmp.Or(s.Args.Text("working_dir"), "/")))
-	user := s.Args.Text("run_as")
-	if user != "" {
-		b.WriteString("set -- " + quote(user) + "\n" + becomeUser)
-	}
+	var exports strings.Builder
 	for _, name := range []string{"environment", "environment_wo"} {
 		env := s.Args.Map(name)
 		for _, k := range tfhosts.SortedNames(env) {
-			fmt.Fprintf(&b, "export %s=%s\n", k, quote(env[k]))
+			fmt.Fprintf(&exports, "export %s=%s\n", k, quote(env[k]))
 		}
 	}
-	if user == "" {
-		b.WriteString("exec " + command + "\n")
-	} else {
-		fmt.Fprintf(&b, "if command -v runuser >/dev/null; then exec runuser -m -u \"$1\" -- %s; else exec su -m -s /bin/sh -c %s \"$1\"; fi\n", command, quote("exec "+command))
-	}
-	return b.String()
+	dir := cmp.Or(s.Args.Text("working_dir"), "/")
+	return fmt.Sprintf("cd %s || exit 93\nexec_as %s %s %s\n", quote(dir), quote(s.Args.Text("run_as")), quote(exports.String()), command)
 }
 
-var becomeUser = entryFunction + loadScript("command/user.sh")
+var (
+	environmentFunction = loadScript("command/environment.sh")
+	newLogin            = environmentFunction + loadScript("command/login.sh")
+	execAsFunction      = entryFunction + declare(map[string]string{"new_login": newLogin}) + loadScript("command/user.sh")
+)
 
 // limited returns a command that runs argv for at most some seconds.
 func limited(seconds int, argv ...string) string {

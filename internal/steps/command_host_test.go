@@ -114,6 +114,10 @@ func TestSecretsAreInNoProcessListOnEachHost(t *testing.T) {
 		if got := run(t, b.Host, s, Changed).Values["stdout"]; got != "0\n" {
 			t.Errorf("%s processes show the secret", got)
 		}
+		s.Args["run_as"] = "daemon"
+		if got := run(t, b.Host, s, Changed).Values["stdout"]; got != "0\n" {
+			t.Errorf("with run_as, %s processes show the secret", got)
+		}
 		f := newStep(t, "file", Values{"path": "/tmp/p-secret", "content_wo": secret, "validate": "(" + look + ") >/tmp/p-count; test -s %s"})
 		run(t, b.Host, f, Changed)
 		if got := b.shell("cat /tmp/p-count; stat -c %a /tmp/p-secret"); got != "0\n600" {
@@ -171,4 +175,49 @@ func TestSudoWithAndWithoutAPassword(t *testing.T) {
 	}
 	twice(t, plain, newStep(t, "file", Values{"path": "/home/plain/x", "content": "mine\n"}))
 	fails(t, plain, newStep(t, "file", Values{"path": "/etc/x-plain", "content": "not mine\n"}), "/etc/")
+}
+
+// ansible 50272: a command has the variables that ssh gives to its user, and none of root or of our scripts.
+func TestCommandsHaveTheEnvironmentOfTheirUser(t *testing.T) {
+	t.Parallel()
+	b := realHost(t, "sudo")
+	b.shell(`printf '# a\nSITE="a $b"\nTZ=Asia/Tokyo\n' >/etc/environment; echo LANG=C.UTF-8 >/etc/default/locale`)
+	// Each session has its own values of these, and sshd has a PATH compiled in.
+	const show = `env | grep -vE '^(SSH_|SUDO_COMMAND|MOTD_|PWD=|SHLVL=|_=|TF_HOSTS_NEW=)' | sed 's|:/usr/games||; s|:/run/current-system/sw/bin||' | sort`
+	ofLogin := func(h *Host) string {
+		res, err := h.run(t.Context(), script{text: show, limit: readLimit})
+		if err != nil || !strings.Contains(string(res.Stdout), "Tokyo") {
+			t.Fatalf("the login has %q: %v", res.Stdout, err)
+		}
+		return string(res.Stdout)
+	}
+	for _, row := range []struct{ login, runAs string }{{"root", ""}, {"deploy", ""}, {"plain", ""}, {"root", "plain"}, {"deploy", "plain"}} {
+		h := b.as(row.login, remote.Become{})
+		want := ofLogin(h)
+		file := "/tmp/env-" + row.login + row.runAs
+		record := show + " >" + file
+		places := []*Step{newStep(t, "command", Values{"command": record}), newStep(t, "command", Values{"command": "false", "unless": record})}
+		if row.runAs != "" {
+			want = ofLogin(b.as(row.runAs, remote.Become{}))
+			for _, s := range places {
+				s.Args["run_as"] = row.runAs
+			}
+		} else {
+			places = append(places,
+				newStep(t, "wait_for", Values{"command": record}),
+				newStep(t, "file", Values{"path": file + ".a", "content": "a", "validate": record + " # %s"}),
+				newStep(t, "file", Values{"path": file + ".b", "content": "a", "reload": record}),
+				commandData().New(Values{"command": record}))
+		}
+		for _, s := range places {
+			if err := h.Converge(t.Context(), s).Err; err != nil {
+				t.Fatal(err)
+			}
+			if got := b.shell("cat "+file+"; rm "+file) + "\n"; got != want {
+				t.Errorf("%v, %s:\n%s\nwant:\n%s", row, s.Title(), got, want)
+			}
+		}
+	}
+	b.shell("install -d -o daemon /run/user/1")
+	run(t, b.Host, newStep(t, "command", Values{"command": `test "$XDG_RUNTIME_DIR" = /run/user/1`, "run_as": "daemon"}), Changed)
 }

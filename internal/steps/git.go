@@ -106,7 +106,7 @@ func checkGit(args Values, errs *ArgumentErrors) {
 
 var (
 	gitProgram   = loadScript("git/program.sh")
-	gitFunctions = declare(map[string]string{"program": gitProgram, "limit": limitTime}) + loadScript("git/functions.sh")
+	gitFunctions = execAsFunction + declare(map[string]string{"program": gitProgram, "limit": limitTime}) + loadScript("git/functions.sh")
 	readGit      = gitFunctions + loadScript("git/read.sh")
 	changeGit    = gitFunctions + loadScript("git/change.sh")
 )

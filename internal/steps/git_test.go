@@ -23,7 +23,7 @@ func TestGitArguments(t *testing.T) {
 
 func TestGitThatHangsNamesItsTimeLimit(t *testing.T) {
 	t.Parallel()
-	out, err := exec.Command("sh", "-c", gitFunctions+`
+	out, err := exec.Command("sh", "-c", preamble+gitFunctions+`
 program='sleep 600' user=
 run 1 || echo "$? $why"`).Output()
 	if got := string(out); err != nil || !strings.HasPrefix(got, "124 ") || !strings.Contains(got, " 1 seconds") {

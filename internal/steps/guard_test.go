@@ -34,7 +34,7 @@ type guardStand struct {
 // onStand runs a script of a Host with the paths of the stand $0.
 const onStand = `export HOME=$0
 script=$(sed -E -e "s,([ '\"])/(etc|run)/,\1$0/\2/,g" -e "s|` + stateDir + `|$0/.local/state/tf-hosts|g" -e "s|/proc/uptime|$0/uptime|" \
-	-e "s| PATH=/usr/local/sbin| PATH=$0/bin:/usr/local/sbin|" -e "s|^is_root\(\) .*|is_root() { [ ! -e $0/unprivileged ]; }|" <&3)
+	-e "s|^login_path=|&$0/bin:|" -e "s| PATH=/usr/local/sbin| PATH=$0/bin:/usr/local/sbin|" -e "s|^is_root\(\) .*|is_root() { [ ! -e $0/unprivileged ]; }|" <&3)
 exec 3<&-
 eval "$script"`
 

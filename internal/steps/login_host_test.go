@@ -36,7 +36,7 @@ done`)
 			}
 			twice(t, h, s)
 		}
-		if got := b.shell("cat /srv/l/file; stat -c '%a %U %G' /srv/l/file; cat /srv/l/month"); got != "of "+user+"\n644 "+user+" daemon\nMarch\nroot\n/" {
+		if got := b.shell("cat /srv/l/file; stat -c '%a %U %G' /srv/l/file; cat /srv/l/month"); got != "of "+user+"\n644 "+user+" daemon\nMärz\nroot\n/" {
 			t.Errorf("%s left %q", user, got)
 		}
 		fails(t, h, newStep(t, "service", Values{"name": "s-none", "state": "started"}), "s-none")

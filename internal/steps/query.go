@@ -219,7 +219,7 @@ type section struct {
 	stdin  bool // the section gets the stdin of the batch
 }
 
-var preamble = "state_dir=" + stateDir + "\n" + loadScript("preamble.sh") + pathScript + loadScript("receipt/load.sh")
+var preamble = "state_dir=" + stateDir + "\n" + environmentFunction + loadScript("preamble.sh") + pathScript + loadScript("receipt/load.sh")
 
 func newBatch() *batch {
 	b := &batch{mark: rand.Text()}

@@ -51,7 +51,7 @@ func rebootType() *Type {
 
 var readBoot = "(" + remote.BootIDScript + ") || exit\n" + loadScript("reboot/read.sh")
 
-var startReboot = "receipt\n" + withoutComments(remote.RestartScript)
+var startReboot = "receipt\nlogin_environment\n" + withoutComments(remote.RestartScript)
 
 func applyReboot(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
 	if h.cfg.Dial == nil {
@@ -91,7 +91,7 @@ func (h *Host) awaitSettled(ctx context.Context, s *Step) error {
 	check := s.Args.Text("settle_command")
 	for check != "" {
 		b := newBatch()
-		b.add(section{script: "timeout 60 /bin/sh -c " + quote(check) + " 2>&1"})
+		b.add(section{script: "login_environment\ntimeout 60 /bin/sh -c " + quote(check) + " 2>&1"})
 		answers, _, err := b.run(ctx, h, script{limit: 2 * time.Minute, again: true})
 		if err == nil && answers[0].code == 0 {
 			return nil

@@ -154,14 +154,14 @@ func TestScriptsForShellcheck(t *testing.T) {
 	t.Parallel()
 	scripts := map[string][]string{
 		"preview":             {preamble + readTrials + publicFunction},
-		"passed as arguments": {limitTime, closeFiles, gitProgram, (&Step{Args: Values{"run_as": "ada"}}).shellScript("true")},
+		"passed as arguments": {limitTime, closeFiles, gitProgram, newLogin},
 		"guard":               {guardProgram, preamble + readTrials + runReload},
 		"receipts":            {preamble + receiptsSince},
 	}
 	for _, kind := range slices.Concat(Types(), DataTypes()) {
 		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)
 	}
-	comments := []string{quote(gitProgram), "program", quote(limitTime), "limit"} // these are checked on their own
+	comments := []string{quote(gitProgram), "program", quote(limitTime), "limit", quote(newLogin), "login"} // these are checked on their own
 	comments = append(comments, withoutComments(remote.LockFunctions), remote.LockFunctions)
 	everything := fmt.Sprint(scripts)
 	for name, source := range scriptSources(t) {

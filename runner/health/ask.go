@@ -50,7 +50,7 @@ var commandScript string
 func askCommand(argv []string) question {
 	return func(ctx context.Context, conn *remote.Conn) (string, error) {
 		limit := host.TimeoutSeconds(ctx)
-		cmd := host.Command(commandScript, append([]string{strconv.Itoa(limit)}, argv...)...)
+		cmd := remote.Command{Script: commandScript, Args: append([]string{strconv.Itoa(limit)}, argv...), Become: true}
 		cmd.Timeout = host.Remaining(ctx)
 		res, err := conn.Run(ctx, cmd)
 		switch {

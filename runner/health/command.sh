@@ -1,3 +1,5 @@
+# The command is the user's, so the PATH of the login comes first.
+export PATH="$PATH:/run/current-system/sw/bin:/nix/var/nix/profiles/default/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 limit=$1
 shift
 # The new system may have filled /tmp, or made it read-only.

@@ -2,7 +2,7 @@
 
 look() {
 	printf '='
-	(cd / && umask 022 && exec /bin/sh -c "$1") >"$tmp/out" 2>"$tmp/err" </dev/null
+	(cd / && login_environment && exec /bin/sh -c "$1") >"$tmp/out" 2>"$tmp/err" </dev/null
 	(captured 'head -c 65536' 'head -c 65536')
 	echo
 }

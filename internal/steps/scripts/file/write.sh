@@ -37,7 +37,7 @@ if [ -n "$check" ]; then
 		read -r self _ </proc/self/stat
 		checked=/proc/$self/fd/9
 	fi
-	said=$(TF_HOSTS_NEW=$checked /bin/sh -c "$check" </dev/null 2>&1) || {
+	said=$(login_environment && TF_HOSTS_NEW=$checked /bin/sh -c "$check" </dev/null 2>&1) || {
 		[ -z "$secret" ] || said="its output is hidden, because it could contain the secret"
 		fail "validate refused the new file; the old one is unchanged: ${said:-the command printed no reason}"
 	}

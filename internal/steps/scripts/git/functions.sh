@@ -30,13 +30,7 @@ run() {
 	local code seconds
 	seconds=$1
 	shift
-	set -- /bin/sh -c "$limit" sh "$seconds" /bin/sh -c "$program" git "$@"
-	# shellcheck disable=SC2016 # the inner shell expands it
-	if [ -z "$user" ]; then :
-	elif command -v runuser >/dev/null; then set -- runuser -u "$user" -- "$@"
-	else set -- su -s /bin/sh -c 'exec "$@"' -- "$user" sh "$@"
-	fi
-	said=$("$@" 2>&1 </dev/null) && code=0 || code=$?
+	said=$(exec_as "$user" '' /bin/sh -c "$limit" sh "$seconds" /bin/sh -c "$program" git "$@" 2>&1 </dev/null) && code=0 || code=$?
 	said=$(printf '%s\n' "$said" | tr -d '\r' | sed -e '/^$/d' -e 's|\(https*://\)[^/ ]*@|\1|g' | tail -n 20)
 	[ "$code" != 124 ] || said="git did not finish within $seconds seconds"
 	why="${said:-git ended with exit code $code}${user:+ (git ran as $user, who can change $at)}"

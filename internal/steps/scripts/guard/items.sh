@@ -170,7 +170,7 @@ start_sshd() {
 }
 
 # The command line $1, which loads the first file of the entry. It may fail if there was no such file.
-start_reload() { (umask 022 && limited /bin/sh -c "$1") >/dev/null 2>&1 7<&- || [ -e "$entry/1.none" ]; }
+start_reload() { (login_environment && limited /bin/sh -c "$1") >/dev/null 2>&1 7<&- || [ -e "$entry/1.none" ]; }
 
 # The network, which a command can change without its unit. With $1, netplan generates its configuration.
 stamp_network() { { ip -o address | awk '{ print $2, $4 }' && ip -4 route; } 2>/dev/null | sha256sum; }

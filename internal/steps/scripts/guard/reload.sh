@@ -2,7 +2,7 @@
 # daemon that the command starts would keep a pipe open.
 
 out=$(mktemp) || exit
-(umask 022 && exec /bin/sh -c "$1") </dev/null >"$out" 2>&1 && code=0 || code=$?
+(login_environment && exec /bin/sh -c "$1") </dev/null >"$out" 2>&1 && code=0 || code=$?
 said=$(tail -n 20 "$out")
 rm -f "$out"
 [ -z "$2" ] || said="its output is hidden, because it could contain the secret"

@@ -43,7 +43,7 @@ launch() {
 		systemd-run --quiet --collect --unit="tf-hosts-guard-$trial-$$" --description="tf-hosts: guard of the login" \
 			-p Restart=on-abnormal -p KillMode=process /bin/sh "$guard/guard.sh" watch "$trial" || return
 	else
-		setsid /bin/sh "$guard/guard.sh" watch "$trial" </dev/null >/dev/null 2>&1 6<&- &
+		(login_environment && exec setsid /bin/sh "$guard/guard.sh" watch "$trial") </dev/null >/dev/null 2>&1 6<&- &
 	fi
 	read_clock
 	end=$((now + 60))

@@ -19,7 +19,7 @@ holds() {
 	else printf '0 %s\n' "$why" # the file may become readable while the step waits
 	fi
 }
-check() { if timeout 60 /bin/sh -c "$1" >/dev/null 2>&1 </dev/null; then echo 1; else echo 0; fi; }
+check() { if (login_environment && exec timeout 60 /bin/sh -c "$1") >/dev/null 2>&1 </dev/null; then echo 1; else echo 0; fi; }
 # answers asks the URL $1 for one of the status codes $2 and the text $3. With $4, it accepts any certificate.
 answers() (
 	codes=$2 text=$3
