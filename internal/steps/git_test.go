@@ -69,6 +69,80 @@ func (g gitBed) expect(dir, script, want string) {
 	}
 }
 
+// These filters pass the dry run, and then fail or kill the step while git writes files.
+const (
+	inCheckout   = `grep -qa checkout.-[qf] /proc/$PPID/cmdline || exec cat; `
+	failCheckout = inCheckout + "false"
+	killCheckout = inCheckout + "kill -KILL 0"
+)
+
+func TestGitSurvivesABadCommit(t *testing.T) {
+	t.Parallel()
+	const (
+		change    = "echo 2 | tee a added m.bin z; git rm -qr gone dir; echo 2 >dir; git add .; git commit -qm bad; "
+		inSub     = "(cd ../sub; " + change + "); git -C sub pull -q; echo 2 >a; git commit -qam bad"
+		newSub    = "git submodule -q add ../sub new; git commit -qm bad"
+		unpushed  = "git -C sub commit -q --allow-empty -m a; " + change
+		newFilter = "echo 'z filter=f' >.gitattributes; git commit -qam a; echo 2 | tee a z; git commit -qam bad"
+		outside   = `git reset -q --soft $(git commit-tree -p @ -m bad $(printf '040000 tree %s\t..\n' $(git rev-parse @:dir) | git mktree))`
+		files     = "find app file -name .git -prune -o -type f -exec grep -H . {} + | sort"
+	)
+	for name, row := range map[string]struct {
+		commit, filter, option string
+	}{
+		"a broken filter":       {change, "false", ""},
+		"a failure":             {change, failCheckout, ""},
+		"a failure with force":  {change, failCheckout, "force"},
+		"new attributes":        {newFilter, "test -e z && cat", ""},
+		"a kill":                {change, killCheckout, ""},
+		"a kill with force":     {change, killCheckout, "force"},
+		"a path outside":        {outside, "cat", ""},
+		"a failed submodule":    {inSub, failCheckout, "submodules"},
+		"a killed submodule":    {inSub, killCheckout, "submodules"},
+		"a new submodule":       {newSub, failCheckout, "submodules"},
+		"an unpushed submodule": {unpushed, "cat", "submodules"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			h := NewHost(Config{})
+			h.shell = []string{"env", "HOME=" + dir, "/bin/sh"}
+			shell := func(script string) string {
+				t.Helper()
+				out, err := exec.Command("env", "HOME="+dir, "sh", "-ec", "cd; "+script).CombinedOutput()
+				if err != nil {
+					t.Fatalf("%s: %v: %s", script, err, out)
+				}
+				return string(out)
+			}
+			shell(`printf '[user]\nname=a\nemail=a@example.org\n[protocol "file"]\nallow=always\n[filter "f"]\nrequired\nclean=cat\nsmudge=cat\n' >.gitconfig
+git init -q repo; cd repo; mkdir dir; echo 1 | tee a conf gone dir/file m.bin z ../file; echo '*.bin filter=f' >.gitattributes; git add .; git commit -qm a`)
+			s := newStep(t, "git", Values{"repo": dir + "/repo", "dest": dir + "/app", "force": row.option == "force", "submodules": row.option == "submodules"})
+			if row.option == "submodules" {
+				shell("git clone -q repo sub; cd repo; git submodule -q add ../sub sub; git commit -qm a")
+			}
+			run(t, h, s, Changed)
+			live := shell("echo mine >app/untracked; " + flag(row.option != "force", "echo mine >app/conf; ") + files)
+
+			shell("cd repo; git tag good; " + row.commit + "\ngit tag bad; git config --global filter.f.smudge " + quote(row.filter))
+			fails(t, h, s)
+			if got := shell(files); (got == live) == (row.filter == killCheckout) {
+				t.Errorf("after the bad commit:\n%s\nbefore:\n%s", got, live)
+			}
+			shell("cd repo; git reset -q --soft $(git commit-tree -p @ -m revert good:)")
+			run(t, h, s, Changed)
+			if got := shell(files); got != live {
+				t.Errorf("after the revert:\n%s\nwant:\n%s", got, live)
+			}
+			if row.commit == newSub {
+				shell("git config --global filter.f.smudge cat; git -C repo reset -q --soft bad")
+				run(t, h, s, Changed)
+				shell("test -e app/new/z")
+			}
+		})
+	}
+}
+
 func TestSlowGitRefs(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
@@ -146,10 +220,10 @@ func TestGitKeepsEditsOnEachHost(t *testing.T) {
 		twice(t, b.Host, s)
 		g.expect("app", "cat version conf .env", "three ours secret")
 
-		// git is killed after it has written some files.
+		// The step is killed after git has written some files.
 		g.in("repo", "git rm -q gone; echo new >added; echo 'version filter=kill' >.gitattributes")
 		g.commit("four")
-		g.in("app", `git config filter.kill.smudge 'kill -KILL $PPID'`)
+		g.in("app", "git config filter.kill.smudge "+quote(killCheckout))
 		fails(t, b.Host, s)
 		g.in("app", "test -e added; git config --unset filter.kill.smudge")
 		twice(t, b.Host, s)
