@@ -163,7 +163,7 @@ func parseKeysOfUser(s *Step, out string) Reading {
 	wanted := keysOf(s.Args)
 	var found []string
 	for lines := strings.Split(out, "\n"); out != "-" && out != "" && len(lines) > 0; lines = lines[2:] {
-		content, err := parseContent(lines[0])
+		content, err := parseContent(lines[0], maxContent)
 		if len(lines) < 2 || err != nil && lines[0] != "x" {
 			return Reading{Err: errAnswer}
 		}
@@ -175,11 +175,17 @@ func parseKeysOfUser(s *Step, out string) Reading {
 		if file.unread {
 			found = append(found, "(any keys in "+file.path+", which is a link or too large)")
 		}
-		for _, got := range parseKeys(file.content) {
+		for got := range keysIn(file.content) {
+			if len(found) > maxKeys {
+				break
+			}
 			if s.Args.Flag("exclusive") || indexOfKey(wanted, got, s.Args.IsAbsent()) >= 0 {
 				found = append(found, got.line)
 			}
 		}
+	}
+	if len(found) > maxKeys { // not an error, with which a user could keep a key from being revoked
+		found = append(found[:maxKeys], "(more keys)")
 	}
 	if r.Exists = len(found) > 0; r.Exists {
 		r.Values = Values{"state": "present", "key": strings.ToValidUTF8(strings.Join(found, "\n"), "?")}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -72,7 +71,7 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 "*) ;; *) exit ` + strconv.Itoa(codeFound) + " ;; esac\n"
 	}
 	entry := flag(action != "receipt", h.beginEntry())
-	b.add(section{script: guard + entry + s.receiptFunctions() + c.script, args: c.args, stdin: true})
+	b.add(section{script: guard + entry + s.receiptFunctions() + c.script, args: c.args, stdin: true, raw: c.output == nil})
 	queries := b.addQueries([]*Step{s})
 	answers, res, err := b.run(ctx, h, script{input: c.input, limit: c.limit, ownSession: c.ownSession})
 	if err != nil {
@@ -96,9 +95,10 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 		after.Err = fmt.Errorf("%s was replaced with a symbolic link right after it was written", s.Name)
 	}
 	if code != 0 {
-		output := tfhosts.LastLines(string(res.Stderr), math.MaxInt)
-		if len(output) > 21 {
-			output = append(output[:1], output[len(output)-20:]...) // what failed, and how it ended
+		stderr := strings.TrimSpace(string(res.Stderr))
+		output := tfhosts.LastLines(stderr, 21)
+		if first, _, more := strings.Cut(stderr, "\n"); more {
+			output[0] = endOf(first, 1) // what failed, and then how it ended
 		}
 		return after, &ScriptError{Host: h.cfg.Name, What: op, Code: code, Output: strings.Join(output, "\n")}
 	}

@@ -207,6 +207,9 @@ func applyCommand(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Re
 
 // parseOutput parses what captured prints. The host can print any sizes.
 func parseOutput(output string) (code int, stdout, stderr string, err error) {
+	if len(output) > 3*maxCaptured { // both outputs, and their sizes
+		return 0, "", "", errTooLarge
+	}
 	var out, errs int
 	sizes, rest, _ := strings.Cut(output, "\n")
 	if _, err := fmt.Sscanf(sizes, "%d %d %d", &code, &out, &errs); err != nil || out < 0 || out > len(rest) || errs < 0 || errs > len(rest)-out {

@@ -196,7 +196,7 @@ func cronVariables(text string) map[string]string {
 
 func parseCron(s *Step, out string) Reading {
 	line, facts, _ := strings.Cut(out, "\n")
-	content, err := parseContent(line)
+	content, err := parseContent(line, maxSettings)
 	if err != nil || content == nil {
 		return Reading{Err: err}
 	}

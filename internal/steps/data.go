@@ -2,6 +2,7 @@ package steps
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -84,6 +85,7 @@ func commandData() *Type {
 			{Name: "stdout", Type: String, Computed: true, Sensitive: true, Doc: "The first 64 KiB of the output. Invalid UTF-8 is replaced."},
 			{Name: "stderr", Type: String, Computed: true, Sensitive: true, Doc: "The first 64 KiB of the error output."},
 		},
+		printsRaw: true,
 		observe: each(readCommandData, func(s *Step) []string { return []string{s.Args.Text("command")} }, func(_ *Step, out string) Reading {
 			code, stdout, stderr, err := parseOutput(out)
 			return Reading{Exists: true, Values: Values{"exit_code": int64(code), "stdout": stdout, "stderr": stderr}, Err: err}
@@ -108,18 +110,23 @@ func fileData() *Type {
 			{Name: "owner", Type: String, Computed: true, Doc: "The name of the owner."},
 			{Name: "group", Type: String, Computed: true, Doc: "The name of the group."},
 		},
-		subject: func(args Values) string { return args.Text("path") },
-		paths:   pathArgument,
+		subject:   func(args Values) string { return args.Text("path") },
+		paths:     pathArgument,
+		printsRaw: true,
 		observe: each(readFileData, func(s *Step) []string {
-			limit, _ := s.Args["max_size"].(int64)
-			return []string{s.Args.Text("path"), strconv.FormatInt(cmp.Or(limit, 1<<20), 10)}
+			return []string{s.Args.Text("path"), strconv.FormatInt(maxSize(s.Args), 10)}
 		}, parseFileData),
 	}
 }
 
 var readFileData = loadScript("data/file.sh")
 
-func parseFileData(_ *Step, out string) Reading {
+func maxSize(args Values) int64 {
+	limit, _ := args["max_size"].(int64)
+	return cmp.Or(limit, 1<<20)
+}
+
+func parseFileData(s *Step, out string) Reading {
 	if out == "-" {
 		return Reading{Values: Values{"exists": false}}
 	}
@@ -127,6 +134,9 @@ func parseFileData(_ *Step, out string) Reading {
 	words := strings.SplitN(line, "/", 4) // names can contain spaces
 	if len(words) != 4 {
 		return Reading{Err: errAnswer}
+	}
+	if len(line) > maxText || int64(len(content)) > maxSize(s.Args) {
+		return Reading{Err: fmt.Errorf("%w: max_size is %d", errTooLarge, maxSize(s.Args))}
 	}
 	values := Values{"exists": true, "size": int64(len(content)), "mode": fourDigits(words[1]), "owner": words[2], "group": words[3], "sha256": sumOf(content)}
 	if utf8.ValidString(content) {

@@ -324,7 +324,7 @@ var errLink = errors.New("the path is a symbolic link, and the step has no conte
 
 // parseFiles parses what readFiles prints for n files.
 func parseFiles(out string, n int) ([]Reading, error) {
-	lines := strings.Split(strings.TrimSuffix(out, "\n"), "\n")
+	lines := strings.SplitN(strings.TrimSuffix(out, "\n"), "\n", 3*n+1) // a file has at most three
 	if len(lines) < n {
 		return nil, errAnswer
 	}
@@ -422,6 +422,7 @@ func (h *Host) fetchContents(ctx context.Context, steps []*Step, readings []Read
 		b.add(section{
 			script: `locate "$1" "$2" && [ -f "./$base" ] && [ ! -L "./$base" ] && open_file && cat <&8`,
 			args:   []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f")},
+			raw:    true,
 		})
 	}
 	if len(wanted) == 0 {
@@ -432,7 +433,7 @@ func (h *Host) fetchContents(ctx context.Context, steps []*Step, readings []Read
 		return err
 	}
 	for i, r := range wanted {
-		if answers[i].code != 0 {
+		if answers[i].code != 0 || len(answers[i].out) > maxContent {
 			return errAnswer // the file was removed or replaced, so it is read again
 		}
 		r.Content = []byte(answers[i].out)

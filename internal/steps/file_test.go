@@ -89,7 +89,7 @@ func TestContentThatCannotBeRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if text, err := parseContent(strings.TrimSpace(answers[0].out)); err == nil || errors.Is(err, errAnswer) {
+	if text, err := parseContent(strings.TrimSpace(answers[0].out), maxEncoded); err == nil || errors.Is(err, errAnswer) {
 		t.Errorf("%q, %v, want why it cannot be read", text, err)
 	}
 }

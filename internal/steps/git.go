@@ -134,7 +134,7 @@ func parseGit(s *Step, out string) Reading {
 	case kind == "missing" && isCommit(wanted):
 		return Reading{Values: Values{"remote_commit": wanted}}
 	case kind != "found" || !isCommit(wanted) || !isCommit(commit):
-		return Reading{Err: fmt.Errorf("unexpected output of git: %q", out)}
+		return Reading{Err: fmt.Errorf("unexpected output of git: %q", endOf(out, 1))}
 	case wanted == anyCommit && s.Args.IsUnknown("commit"):
 		wanted = commit
 	}

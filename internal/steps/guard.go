@@ -328,7 +328,11 @@ func (h *Host) runGuard(ctx context.Context, verb string, args ...string) (repor
 	if err == nil && res.Code != 0 {
 		err = &ScriptError{Host: h.cfg.Name, What: op, Code: res.Code, Output: endOf(string(res.Stderr), 5)}
 	}
-	return parseReport(string(res.Stdout)), err
+	out := string(res.Stdout)
+	if tooLarge := checkSize(out); tooLarge != nil {
+		return nil, fmt.Errorf("%s on %q: %w", op, h.cfg.Name, tooLarge)
+	}
+	return parseReport(out), err
 }
 
 // ask runs a verb for the current trial, and records what has become of the trial.

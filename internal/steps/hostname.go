@@ -28,7 +28,7 @@ func hostnameType() *Type {
 content /etc/hostname f
 `, func(_ *Step, out string) Reading {
 			running, file, _ := strings.Cut(out, "\n")
-			text, err := parseContent(file)
+			text, err := parseContent(file, maxSettings)
 			name, _, _ := strings.Cut(string(text), "\n")
 			return Reading{Exists: true, Values: Values{"name": strings.TrimSpace(name), "running": running}, Err: err}
 		}),

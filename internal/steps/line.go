@@ -147,7 +147,7 @@ func parseLine(s *Step, out string) Reading {
 	if out == "-" {
 		return Reading{Values: Values{"present": false}}
 	}
-	content, err := parseContent(out)
+	content, err := parseContent(out, maxEncoded)
 	if err != nil {
 		return Reading{Err: err}
 	}

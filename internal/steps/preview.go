@@ -154,7 +154,7 @@ func (s *Step) texts(files []string) (before, after string, ok bool) {
 	if !s.showsText() {
 		return "", "", false
 	}
-	old, err := parseContent(files[0][1:])
+	old, err := parseContent(files[0][1:], maxContent)
 	if err != nil {
 		return "", "", false
 	}

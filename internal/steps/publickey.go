@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/base64"
 	"encoding/binary"
+	"iter"
 	"regexp"
 	"slices"
 	"strings"
@@ -26,15 +27,19 @@ type publicKey struct {
 const certAuthority = "cert-authority"
 
 // parseKeys returns the keys in a text. Empty lines and comments are left out.
-func parseKeys(text string) []publicKey {
-	var keys []publicKey
-	for line := range strings.Lines(text) {
-		line, _, _ = strings.Cut(line, "\x00") // sshd reads no further
-		if line = strings.TrimLeft(strings.TrimRight(line, " \t\r\n"), " \t"); line != "" && line[0] != '#' {
-			keys = append(keys, parseKey(line))
+func parseKeys(text string) []publicKey { return slices.Collect(keysIn(text)) }
+
+// keysIn is parseKeys for a text of a host, which can have very many lines.
+func keysIn(text string) iter.Seq[publicKey] {
+	return func(yield func(publicKey) bool) {
+		for line := range strings.Lines(text) {
+			line, _, _ = strings.Cut(line, "\x00") // sshd reads no further
+			line = strings.TrimLeft(strings.TrimRight(line, " \t\r\n"), " \t")
+			if line != "" && line[0] != '#' && !yield(parseKey(line)) {
+				return
+			}
 		}
 	}
-	return keys
 }
 
 var keyWords = regexp.MustCompile(`^[ \t]*([^ \t"]+)[ \t]+([^ \t]+)(.*)$`)

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"al.essio.dev/pkg/shellescape"
+	"github.com/dustin/go-humanize"
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -53,7 +54,7 @@ func each(script string, ask func(s *Step) []string, parse func(s *Step, out str
 			b.WriteString("look " + quoteAll(words) + "\nend\n")
 		}
 		return query{script: b.String(), read: func(out string) ([]Reading, error) {
-			answers := strings.Split(out, end+"\n")
+			answers := strings.SplitN(out, end+"\n", len(steps)+2)
 			if len(answers) != len(steps)+1 {
 				return nil, errAnswer
 			}
@@ -86,12 +87,15 @@ func readingsOf(steps []*Step, answers []string, parse func(s *Step, out string)
 
 // unreadableIn returns the first reason that the shell function unreadable printed, or nil.
 func unreadableIn(out string) error {
-	_, rest, found := strings.Cut("\n"+out, "\nr ")
+	rest, found := strings.CutPrefix(out, "r ")
+	if !found {
+		_, rest, found = strings.Cut(out, "\nr ")
+	}
 	if !found {
 		return nil
 	}
 	reason, _, _ := strings.Cut(rest, "\n")
-	return errors.New(reason)
+	return errors.New(endOf(reason, 1))
 }
 
 // parseExists is for a script that prints 1 if the target is on the host as wanted, and 0 if it is not.
@@ -103,7 +107,7 @@ func parseExists(_ *Step, out string) Reading {
 }
 
 // parseContent returns the text that the shell function content printed. It is nil only if nothing is at the path.
-func parseContent(line string) ([]byte, error) {
+func parseContent(line string, limit int) ([]byte, error) {
 	if err := unreadableIn(line); err != nil || line == "-" {
 		return nil, err
 	}
@@ -111,6 +115,9 @@ func parseContent(line string) ([]byte, error) {
 	text, err := base64.StdEncoding.DecodeString(rest)
 	if err != nil || kind != "f" {
 		return nil, errAnswer
+	}
+	if len(text) > limit {
+		return nil, fmt.Errorf("the file has more than %s", humanize.IBytes(uint64(limit)))
 	}
 	return append([]byte{}, text...), nil
 }
@@ -149,7 +156,7 @@ func (b *batch) addQueries(steps []*Step) []query {
 			q := some[0].Type.observe(some)
 			q.steps = indexes
 			queries = append(queries, q)
-			b.add(section{script: `[ -n "$allowed" ] || exit` + "\n" + q.script, args: q.args})
+			b.add(section{script: `[ -n "$allowed" ] || exit` + "\n" + q.script, args: q.args, raw: some[0].Type.printsRaw})
 		}
 	}
 	keys := make([]string, len(steps))
@@ -208,7 +215,7 @@ func parseReceipts(out string, steps []*Step) (readings []Reading, err error) {
 // batch is one script of several sections. A random mark separates their answers.
 type batch struct {
 	mark string
-	n    int
+	raw  []bool // for each section
 	text strings.Builder
 }
 
@@ -217,6 +224,7 @@ type section struct {
 	script string
 	args   []string
 	stdin  bool // the section gets the stdin of the batch
+	raw    bool // its output is never split, so checkSize does not apply
 }
 
 var preamble = "state_dir=" + stateDir + "\n" + environmentFunction + loadScript("preamble.sh") + pathScript + loadScript("receipt/load.sh")
@@ -233,7 +241,7 @@ func (b *batch) add(s section) {
 		b.text.WriteString(" </dev/null")
 	}
 	fmt.Fprintf(&b.text, "\nprintf '\\n%%s %%s\\n' %s $?\n", b.mark)
-	b.n++
+	b.raw = append(b.raw, s.raw)
 }
 
 func quote(s string) string { return shellescape.Quote(s) }
@@ -256,18 +264,24 @@ func (b *batch) run(ctx context.Context, h *Host, s script) ([]answer, remote.Re
 		return nil, res, err
 	}
 	if pids, busy := bytes.CutPrefix(res.Stdout, []byte(b.mark+" ")); busy {
-		return nil, res, fmt.Errorf("%w (process IDs: %s)", errBusy, bytes.TrimSpace(pids))
+		return nil, res, fmt.Errorf("%w (process IDs: %s)", errBusy, endOf(string(pids), 1))
 	}
-	answers := make([]answer, 0, b.n)
+	answers := make([]answer, 0, len(b.raw))
 	rest := res.Stdout
-	for range b.n {
+	for _, raw := range b.raw {
 		out, after, ok := bytes.Cut(rest, []byte("\n"+b.mark+" "))
 		code, after, ok2 := bytes.Cut(after, []byte("\n"))
 		n, err := strconv.Atoi(string(code))
 		if !ok || !ok2 || err != nil {
 			return nil, res, fmt.Errorf("%w: %s", errAnswer, endOf(string(res.Stderr), 3))
 		}
-		answers = append(answers, answer{string(out), n})
+		text := string(out)
+		if !raw {
+			if err := checkSize(text); err != nil {
+				return nil, res, err
+			}
+		}
+		answers = append(answers, answer{text, n})
 		rest = after
 	}
 	return answers, res, nil

@@ -91,7 +91,7 @@ func (h *Host) awaitSettled(ctx context.Context, s *Step) error {
 	check := s.Args.Text("settle_command")
 	for check != "" {
 		b := newBatch()
-		b.add(section{script: "login_environment\ntimeout 60 /bin/sh -c " + quote(check) + " 2>&1"})
+		b.add(section{script: "login_environment\ntimeout 60 /bin/sh -c " + quote(check) + " 2>&1", raw: true})
 		answers, _, err := b.run(ctx, h, script{limit: 2 * time.Minute, again: true})
 		if err == nil && answers[0].code == 0 {
 			return nil

@@ -118,8 +118,8 @@ func parseRepository(s *Step, out string) Reading {
 	if manager != "apt" && manager != "dnf" {
 		return Reading{Err: fmt.Errorf("a repository needs apt or dnf, and the package manager of the host is %s", manager)}
 	}
-	source, err := parseContent(lines[1])
-	key, err2 := parseContent(lines[2])
+	source, err := parseContent(lines[1], maxSettings)
+	key, err2 := parseContent(lines[2], maxContent)
 	if source == nil || err2 != nil {
 		return Reading{Err: errors.Join(err, err2)}
 	}

@@ -136,7 +136,7 @@ var readSysctl = loadScript("sysctl/read.sh")
 func parseSysctl(s *Step, out string) Reading {
 	r := Reading{Exists: true, Values: Values{"persisted": nil, "overridden_by": nil}}
 	file, out, _ := strings.Cut(out, "\n")
-	text, err := parseContent(file)
+	text, err := parseContent(file, maxSettings)
 	if err != nil {
 		return Reading{Err: err}
 	}

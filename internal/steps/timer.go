@@ -101,8 +101,8 @@ var readTimer = systemdAnswers + loadScript("timer/read.sh")
 
 func parseTimer(s *Step, out string) Reading {
 	lines := append(strings.Split(out, "\n"), "")
-	is, err := parseContent(lines[0])
-	isTimer, err2 := parseContent(lines[1])
+	is, err := parseContent(lines[0], maxSettings)
+	isTimer, err2 := parseContent(lines[1], maxSettings)
 	if err = errors.Join(err, err2); err != nil {
 		return Reading{Err: err}
 	}

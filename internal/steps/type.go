@@ -69,6 +69,8 @@ type Type struct {
 	// dashIfMissing is set if that script prints "-" for a target that does not exist. A new step then needs no reading
 	// before the change.
 	dashIfMissing bool
+	// printsRaw is set if that script prints data of the user as it is. The type then limits the size itself.
+	printsRaw bool
 	// needsText reports whether the text of a file has to be read, too.
 	needsText func(args Values, r Reading) bool
 	// textFile is the function TextFile.
