@@ -160,9 +160,19 @@ func (c Change) isWithin(shown Change, revisions map[string]any, inDestroy bool)
 	if c.Action == "create" && shown.Action == "replace" { // an apply has failed after the removal
 		return true
 	}
+	if c.Action == "create" && shown.mayMeetNewMachine() {
+		return true
+	}
 	isLess := c.Action == "" || c.Action == "update" && shown.Action == "replace" // once a value is known, less may be needed
 	isSame := c.Action == shown.Action && c.CreatesFirst == shown.CreatesFirst
 	return (isLess || isSame) && reflect.DeepEqual(c.Before, shown.Before)
+}
+
+// mayMeetNewMachine reports whether a plan runs a step again with another login, such as a host key that is not known yet. If an
+// earlier stage replaces the machine, the next refresh drops the step.
+func (c Change) mayMeetNewMachine() bool {
+	runsAgain := c.Kind == Step && c.Action == "update" && c.Unknown["revision"] == true
+	return runsAgain && (c.Unknown["ssh"] == true || !reflect.DeepEqual(c.Before["ssh"], c.After["ssh"]))
 }
 
 // losesMoreThan reports whether a change removes a node or destroys a resource of the user, and the shown one does not.

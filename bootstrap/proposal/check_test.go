@@ -71,6 +71,28 @@ func TestPlanAgainstTheApprovedOne(t *testing.T) {
 	}
 }
 
+func TestStepWithAnotherLoginMayBecomeNew(t *testing.T) {
+	for name, row := range map[string]struct {
+		shown   string
+		unknown map[string]any
+		beyond  bool
+	}{
+		"an unknown login": {`update {"ssh":1,"v":1} {"v":1}`, map[string]any{"ssh": true, "revision": true}, false},
+		"another login":    {`update {"ssh":1,"v":1} {"ssh":2,"v":1}`, map[string]any{"revision": true}, false},
+		"only recorded":    {`update {"ssh":1,"v":1} {"ssh":2,"v":1}`, nil, true},
+		"the same login":   {`update {"ssh":2,"v":0} {"ssh":2,"v":1}`, map[string]any{"revision": true}, true},
+		"another argument": {`update {"ssh":1,"v":0} {"ssh":2,"v":0}`, map[string]any{"revision": true}, true},
+	} {
+		approved := planOf(t, Step, row.shown)
+		approved.Changes[0].Unknown = row.unknown
+		approved.Changes[0].UnknownParts = row.unknown
+		d := approved.Check(planOf(t, Step, `create null {"ssh":2,"v":1}`), Due{Changes: approved.Changes})
+		if beyond := len(d.All()) > 0; beyond != row.beyond {
+			t.Errorf("%s: %+v, want a difference: %v", name, d, row.beyond)
+		}
+	}
+}
+
 func TestOnlyWhatAwaitsAMachineMayDiffer(t *testing.T) {
 	const unchanged, updated, replaced = `no-op {"v":4} {"v":4}`, `update {"v":4} {"v":5}`, `delete,create {"v":4} {"v":5}`
 	edit := func(p *Proposal) { p.Plan.Files["motd"] = "2" }

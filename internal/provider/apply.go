@@ -78,10 +78,10 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 	at.step.Revision, at.step.Triggered = revision, triggered(r.kind, planned, state)
 	_, disturbed := r.hosts.Verifier.disturbed.Load(at.login.address())
 	at.step.Reviewed = state != nil && !p.unread && !disturbed && sameHost(planned, state) && sameSSH(planned, state, "ssh_config_file")
-	r.hosts.Conns.host(at.login).changing.Store(true)
 	if state == nil && r.hosts.stage.isNewHost(at.login) {
 		r.hosts.Conns.expectNew(at.login)
 	}
+	r.hosts.Conns.host(at.login).changing.Store(true)
 	res := r.hosts.units.inTurn(ctx, at, func() steps.Result { return r.hosts.converge(ctx, at) })
 	if res.Began && r.kind.ChangesOtherTargets() {
 		r.hosts.Verifier.disturbed.Store(at.login.address(), true)
@@ -256,18 +256,19 @@ type private struct {
 	receipt string
 	// unread is set if the last refresh could not compare the step, although its host answered: see planUnread.
 	unread bool
-	// hostKey is the key that the host has shown in the last apply.
-	hostKey string
+	// hostKey and machineID are those that the host has shown in the last apply.
+	hostKey, machineID string
 	// movedTo is set by a plan that replaces the step only because its machine has this new address: see moves.
 	movedTo string
 }
 
 // storedPrivate is private in the state. Each value is JSON, encoded in base64.
 type storedPrivate struct {
-	Unread  []byte `json:"unread,omitempty"`
-	Receipt []byte `json:"receipt,omitempty"`
-	HostKey []byte `json:"host_key,omitempty"`
-	MovedTo []byte `json:"moved_to,omitempty"`
+	Unread    []byte `json:"unread,omitempty"`
+	Receipt   []byte `json:"receipt,omitempty"`
+	HostKey   []byte `json:"host_key,omitempty"`
+	MachineID []byte `json:"machine_id,omitempty"`
+	MovedTo   []byte `json:"moved_to,omitempty"`
 }
 
 func readPrivate(text []byte) (p private) {
@@ -277,6 +278,7 @@ func readPrivate(text []byte) (p private) {
 	}
 	p.receipt, p.unread = onlyHex(p.receipt), stored.Unread != nil
 	_ = json.Unmarshal(stored.HostKey, &p.hostKey) // these are optional
+	_ = json.Unmarshal(stored.MachineID, &p.machineID)
 	_ = json.Unmarshal(stored.MovedTo, &p.movedTo)
 	return p
 }
@@ -286,7 +288,7 @@ func (p private) bytes() []byte {
 		return nil
 	}
 	var stored storedPrivate
-	for to, value := range map[*[]byte]string{&stored.Receipt: p.receipt, &stored.HostKey: p.hostKey, &stored.MovedTo: p.movedTo} {
+	for to, value := range map[*[]byte]string{&stored.Receipt: p.receipt, &stored.HostKey: p.hostKey, &stored.MachineID: p.machineID, &stored.MovedTo: p.movedTo} {
 		if value != "" {
 			*to, _ = json.Marshal(value) // never fails for a string
 		}

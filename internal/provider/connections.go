@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net"
 	"os"
@@ -50,8 +51,13 @@ func (a *arrival) isNew() bool { return a.expected.Load() && !a.met.Load() }
 
 // expectNew makes the first login to a machine wait as for a new one.
 func (c *Connections) expectNew(l login) {
-	if a := c.host(l).arrival; a.expected.CompareAndSwap(false, true) {
+	a := c.host(l).arrival
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if a.expected.CompareAndSwap(false, true) {
 		a.met.Store(false) // the refresh may have met the machine that had this address before
+		// The plan may have tried too early.
+		maps.DeleteFunc(c.hosts, func(_ string, one *host) bool { return one.arrival == a && one.failed != nil })
 	}
 }
 
@@ -351,13 +357,13 @@ func isSilent(err error) bool {
 	return errors.Is(err, remote.ErrUnreachable) && !errors.Is(err, remote.ErrDropped) || errors.Is(err, remote.ErrLost)
 }
 
-// hostKeyOf returns the key that the host of a step has shown, or "" if there is no connection.
-func (c *Connections) hostKeyOf(step object) string {
-	l, err := readLogin(step)
-	if step == nil || err != nil {
-		return ""
+// withMachineOf returns p with the host key and the machine ID that the host of a step has shown, if it was contacted.
+func (c *Connections) withMachineOf(step object, p private) private {
+	if l, err := readLogin(step); step != nil && err == nil {
+		p.hostKey = cmp.Or(c.host(l).HostKey(), p.hostKey)
+		p.machineID = cmp.Or(c.host(l).MachineID(), p.machineID)
 	}
-	return c.host(l).HostKey()
+	return p
 }
 
 // recordedKeys returns the fingerprints that are pinned or known for a login. An invalid login has none, and fails when it

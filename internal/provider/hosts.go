@@ -69,6 +69,7 @@ type Hosts struct {
 	reader     *reader
 	handlers   handlers
 	moves      moves
+	replaced   replacements
 	units      serialUnits
 	order      serialOrder
 	written    sync.Map // by address and path: the SHA-256 that this walk plans for a file, or ""

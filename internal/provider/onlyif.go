@@ -71,7 +71,7 @@ func (o object) neverRan() bool { return o.is(attrSkipped, true) && o.isNull(att
 
 // handlers are the handlers that OpenTofu has deleted in this walk.
 type handlers struct {
-	skippedOn sync.Map // addresses of hosts where only_if skipped a step
+	skippedOn sync.Map // addresses of hosts where a planned change was not needed, for example because of only_if
 	mu        sync.Mutex
 	deleted   []object
 }

@@ -1,7 +1,6 @@
 package provider
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -251,6 +250,9 @@ func (p *protocol) PlanResourceChange(ctx context.Context, req *tfprotov6.PlanRe
 			diags = append(diags, r.planUnread(ctx, config, planned, state, private)...)
 			r.planOnlyIf(config, state, planned)
 			r.noteWritten(planned)
+			if len(replace) == 0 {
+				diags = append(diags, r.planForEitherMachine(ctx, config, planned, state, private)...)
+			}
 			r.notePlanned(config, planned, state, private)
 			resp.PlannedState = r.encode(planned)
 			diags = append(diags, r.refuseRebootOfNode(planned)...)
@@ -288,13 +290,25 @@ func (p *protocol) ApplyResourceChange(ctx context.Context, req *tfprotov6.Apply
 			}
 			state, diags = r.delete(ctx, prior, private)
 		default:
-			state, diags = r.update(ctx, config, planned, prior, &private)
+			var isNew bool
+			planned, isNew, diags = r.planForActualMachine(ctx, config, planned, prior, private)
+			switch {
+			case diags.failed():
+				return diags
+			case isNew:
+				state, diags = r.createAgain(ctx, config, planned, prior, &private)
+			default:
+				state, diags = r.update(ctx, config, planned, prior, &private)
+			}
 		}
 		if !diags.failed() {
 			r.noteApplied(config, planned, prior, state, private)
 		}
 		private.unread = private.unread && diags.failed()
-		private.hostKey, private.movedTo = cmp.Or(p.hosts.Conns.hostKeyOf(state), private.hostKey), ""
+		private.movedTo = ""
+		if !diags.failed() && !config.is(attrOnlyIf, false) { // otherwise the step may be missing on this machine
+			private = p.hosts.Conns.withMachineOf(state, private)
+		}
 		resp.NewState, resp.Private = r.encode(state), private.bytes()
 		return diags
 	}, req.Config, req.PlannedState, req.PriorState)

@@ -30,9 +30,6 @@ const (
 // answer, it returns the stored one, with one warning for all steps of the host. If only this step cannot be read, it
 // returns the stored one and sets p.unread: an error would keep the user from correcting or removing the step.
 func (r *resource) refresh(ctx context.Context, state object, p *private) (_ object, diags diagnostics) {
-	if r.kind.OnlyNew {
-		return state, nil
-	}
 	at, err := r.storedInstance(state, *p)
 	if err != nil {
 		diags.fail("reading the state of a "+r.kind.Name, err.Error())
@@ -46,8 +43,14 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 			at.step.Args[attrContent], at.step.Args[attrSHA256] = "", "imported" // so that the content is read
 		}
 		reading, err = r.hosts.Conns.host(at.login).Read(ctx, at.step)
-	} else {
+	} else if !r.kind.OnlyNew {
 		reading, err = r.hosts.reader.read(ctx, at.login, at.step)
+	}
+	if err == nil && reading.Revision == "" && !imported {
+		var gone bool
+		if gone, err = r.wentWithMachine(ctx, at.login, state, *p); gone {
+			return nil, nil
+		}
 	}
 	if reading.Obstacle != "" && at.step.Args.IsAbsent() {
 		reading.Err = fmt.Errorf("%w: %s", steps.ErrObstacle, reading.Obstacle)
@@ -58,6 +61,8 @@ func (r *resource) refresh(ctx context.Context, state object, p *private) (_ obj
 		return nil, diags
 	case err != nil:
 		return state, r.unreadable(at, err)
+	case r.kind.OnlyNew:
+		return state, nil
 	case reading.Err != nil:
 		p.unread = true
 		if !errors.Is(reading.Err, errNoCheck) { // most often, somebody has just changed or removed the check

@@ -80,6 +80,7 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 	if c.output != nil {
 		*c.output = answers[0].out
 	}
+	h.noteMachineID(answers[1+len(queries)].out)
 	var after *Reading
 	if readings, err := readAnswers(queries, answers[1:], []*Step{s}); err == nil {
 		after = &readings[0]

@@ -56,6 +56,7 @@ type Host struct {
 	trips        atomic.Int64
 	entered      atomic.Bool                            // this run has an entry in the history
 	history      atomic.Pointer[[]tfhosts.HistoryEntry] // nil until it is read
+	machineID    atomic.Value                           // see MachineID
 	readReceipts sync.Map                               // see HasRead
 
 	mu       sync.Mutex

@@ -171,6 +171,7 @@ func (h *Host) readOnce(ctx context.Context, steps []*Step) ([]Reading, error) {
 	if h.cfg.Guard != nil {
 		h.cfg.Guard.notice(h, answers[0].out)
 	}
+	h.noteMachineID(answers[1+len(queries)].out)
 	readings, err := readAnswers(queries, answers[1:], steps)
 	if errors.Is(err, ErrNoReceipt) {
 		return readings, h.readOthers(ctx, steps, readings)

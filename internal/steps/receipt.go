@@ -152,6 +152,31 @@ func (h *Host) ReceiptsSince(ctx context.Context, since time.Time) (map[string]s
 	return titles, err
 }
 
+// LacksReceipt reports whether the host has no receipt for a step, although this login could have written one.
+func (h *Host) LacksReceipt(ctx context.Context, s *Step) (bool, error) {
+	b := newBatch()
+	b.add(section{script: `missing "$state_dir/receipts/${1:-none}" && { [ "$login_id" = 0 ] || [ -w "$HOME" ]; }`, args: []string{s.receiptKey()}})
+	b.add(section{script: receiptsScript})
+	answers, _, err := b.run(ctx, h, script{limit: readLimit, again: true})
+	if err != nil {
+		return false, fmt.Errorf("reading a receipt on %q: %w", h.cfg.Name, err)
+	}
+	h.noteMachineID(answers[1].out)
+	return answers[0].code == 0, nil
+}
+
+// MachineID returns a hash of /etc/machine-id, which is confidential. It returns "" if the host has none, or no receipt was read yet.
+func (h *Host) MachineID() string {
+	id, _ := h.machineID.Load().(string)
+	return id
+}
+
+// noteMachineID takes the ID from the output of receiptsScript.
+func (h *Host) noteMachineID(out string) {
+	_, id, _ := strings.Cut(out, "\nmachine ")
+	h.machineID.Store(flag(id != "", sumOf("tf-hosts " + id)[:16]))
+}
+
 // HasRead reports whether this run has read the step that has a receipt. Every change begins with a reading.
 func (h *Host) HasRead(receipt string) bool {
 	_, ok := h.readReceipts.Load(receipt)
