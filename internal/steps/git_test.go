@@ -76,7 +76,11 @@ const (
 	killCheckout = inCheckout + "kill -KILL 0"
 )
 
-func TestGitSurvivesABadCommit(t *testing.T) {
+func TestGitSurvivesABadCommit(t *testing.T) { badCommits(t, false) }
+
+func TestSlowGitSurvivesABadSubmodule(t *testing.T) { badCommits(t, true) }
+
+func badCommits(t *testing.T, submodules bool) {
 	t.Parallel()
 	const (
 		change    = "echo 2 | tee a added m.bin z; git rm -qr gone dir; echo 2 >dir; git add .; git commit -qm bad; "
@@ -85,7 +89,7 @@ func TestGitSurvivesABadCommit(t *testing.T) {
 		unpushed  = "git -C sub commit -q --allow-empty -m a; " + change
 		newFilter = "echo 'z filter=f' >.gitattributes; git commit -qam a; echo 2 | tee a z; git commit -qam bad"
 		outside   = `git reset -q --soft $(git commit-tree -p @ -m bad $(printf '040000 tree %s\t..\n' $(git rev-parse @:dir) | git mktree))`
-		files     = "find app file -name .git -prune -o -type f -exec grep -H . {} + | sort"
+		files     = "find app -name .git -prune -o -type f -exec grep -H . {} + | sort"
 	)
 	for name, row := range map[string]struct {
 		commit, filter, option string
@@ -102,6 +106,9 @@ func TestGitSurvivesABadCommit(t *testing.T) {
 		"a new submodule":       {newSub, failCheckout, "submodules"},
 		"an unpushed submodule": {unpushed, "cat", "submodules"},
 	} {
+		if submodules != (row.option == "submodules") {
+			continue
+		}
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
@@ -116,9 +123,9 @@ func TestGitSurvivesABadCommit(t *testing.T) {
 				return string(out)
 			}
 			shell(`printf '[user]\nname=a\nemail=a@example.org\n[protocol "file"]\nallow=always\n[filter "f"]\nrequired\nclean=cat\nsmudge=cat\n' >.gitconfig
-git init -q repo; cd repo; mkdir dir; echo 1 | tee a conf gone dir/file m.bin z ../file; echo '*.bin filter=f' >.gitattributes; git add .; git commit -qm a`)
-			s := newStep(t, "git", Values{"repo": dir + "/repo", "dest": dir + "/app", "force": row.option == "force", "submodules": row.option == "submodules"})
-			if row.option == "submodules" {
+git init -q repo; cd repo; mkdir dir; echo 1 | tee a conf gone dir/file m.bin z; echo '*.bin filter=f' >.gitattributes; git add .; git commit -qm a`)
+			s := newStep(t, "git", Values{"repo": dir + "/repo", "dest": dir + "/app", "force": row.option == "force", "submodules": submodules})
+			if submodules {
 				shell("git clone -q repo sub; cd repo; git submodule -q add ../sub sub; git commit -qm a")
 			}
 			run(t, h, s, Changed)
@@ -129,9 +136,9 @@ git init -q repo; cd repo; mkdir dir; echo 1 | tee a conf gone dir/file m.bin z 
 			if got := shell(files); (got == live) == (row.filter == killCheckout) {
 				t.Errorf("after the bad commit:\n%s\nbefore:\n%s", got, live)
 			}
-			shell("cd repo; git reset -q --soft $(git commit-tree -p @ -m revert good:)")
+			shell("touch file; cd repo; git reset -q --soft $(git commit-tree -p @ -m revert good:)")
 			run(t, h, s, Changed)
-			if got := shell(files); got != live {
+			if got := shell("test -e file; " + files); got != live {
 				t.Errorf("after the revert:\n%s\nwant:\n%s", got, live)
 			}
 			if row.commit == newSub {

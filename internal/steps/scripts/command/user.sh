@@ -2,21 +2,22 @@
 # ours. $1 is a name, an ID, or empty for this login. The script $2 runs right before them. It can have secrets, so it never
 # becomes an argument of a program. $new_login is command/login.sh.
 exec_as() {
-	local account script start one
+	local name start one
 	if [ -z "$1" ]; then
 		login_environment
 		eval "shift 2; $2"
 		exec "$@"
 	fi
-	account=$(entry passwd "$1") || fail "there is no user $1"
-	script="$new_login$2"
+	TF_HOSTS_ACCOUNT=$(entry passwd "$1") || fail "there is no user $1"
+	export TF_HOSTS_ACCOUNT TF_HOSTS_LOGIN="$new_login$2"
 	shift 2
 	for one in $(env | sed -n 's/^\([A-Za-z_][A-Za-z0-9_]*\)=.*/\1/p'); do
-		[ "$one" = PATH ] || command unset "$one" 2>/dev/null || : # bash has read-only variables
+		case $one in PATH | TF_HOSTS_ACCOUNT | TF_HOSTS_LOGIN) continue ;; esac
+		command unset "$one" 2>/dev/null || : # bash has read-only variables
 	done
-	export TF_HOSTS_LOGIN="$script" TF_HOSTS_ACCOUNT="$account"
+	name=${TF_HOSTS_ACCOUNT%%:*}
 	# shellcheck disable=SC2016 # the inner shell expands it
 	start='eval "$TF_HOSTS_LOGIN"; exec "$@"'
-	if command -v runuser >/dev/null; then exec runuser -m -u "${account%%:*}" -- /bin/sh -c "$start" sh "$@"; fi
-	exec su -m -s /bin/sh -c "$start" -- "${account%%:*}" sh "$@"
+	if command -v runuser >/dev/null; then exec runuser -m -u "$name" -- /bin/sh -c "$start" sh "$@"; fi
+	exec su -m -s /bin/sh -c "$start" -- "$name" sh "$@"
 }
