@@ -161,7 +161,7 @@ blames_lists() {
 	case $m in
 	apt) set -- 'Failed to fetch|Unable to correct problems|Unable to satisfy dependencies' ;;
 	dnf) set -- 'Error downloading packages|Failed to download|Error opening|incorrect checksum' ;;
-	zypper) set -- 'not found on medium|Failed to provide|Download .*error|Installation has been aborted' ;;
+	zypper) set -- 'not found on medium|Failed to provide|Download .*error' ;;
 	apk) set -- 'mentioned in index not found|BAD signature|HTTP 404' ;;
 	pacman) set -- 'failed retrieving file' ;;
 	*) return 1 ;;
