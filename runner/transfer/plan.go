@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -129,14 +130,24 @@ func claimsIn(words []string, paths []nix.Info) map[string]string {
 	for _, p := range paths {
 		wanted[family(p.Path)] = true
 	}
-	delete(wanted, "source") // the inputs of flakes, whose hashes anybody can read in flake.lock
 	hashes := map[string]string{}
 	for i, path := range words[:len(words)/2] {
-		if len(hashes) < maxClaims && nix.IsStorePath(path) && wanted[family(nix.Path{Path: path})] {
+		isRelated := nix.IsStorePath(path) && wanted[family(nix.Path{Path: path})]
+		if len(hashes) < maxClaims && isRelated && !mayBePrivateInput(path) {
 			hashes[path] = words[len(words)/2+i]
 		}
 	}
 	return hashes
+}
+
+// mayBePrivateInput reports whether a path may be an input of a flake other than nixpkgs. Its hash proves nothing, because anybody can read it in
+// flake.lock. nixpkgs is public, and most systems contain it, so it is worth a delta.
+func mayBePrivateInput(path string) bool {
+	if family(nix.Path{Path: path}) != "source" {
+		return false
+	}
+	_, err := os.Stat(path + "/pkgs/top-level/all-packages.nix")
+	return err != nil
 }
 
 // match chooses a base for each path among those of its family, by size; the same version counts as closer. A path that

@@ -3,6 +3,8 @@ package transfer
 import (
 	"fmt"
 	"math"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -52,6 +54,10 @@ func TestInputOfAFlakeIsNeverABase(t *testing.T) {
 	claim := []string{info(0, "source", 0).Path.Path, "the hash in flake.lock"}
 	if got := claimsIn(claim, []nix.Info{info(1, "source", 0), info(1, "source-2", 0)}); len(got) > 0 {
 		t.Errorf("claims = %q, want none", got)
+	}
+	nixpkgs := filepath.Join(t.TempDir(), filepath.Base(claim[0]))
+	if err := os.MkdirAll(nixpkgs+"/pkgs/top-level/all-packages.nix", 0o700); err != nil || mayBePrivateInput(nixpkgs) {
+		t.Errorf("nixpkgs counts as private (%v)", err)
 	}
 }
 
