@@ -260,3 +260,33 @@ func nixosOptionsDoc(t *testing.T) string {
 	}
 	return b.String()
 }
+
+// The job that checks a pull request has no password, so its jq has to remove every setting that names a shared state.
+func TestCheckOfAPullRequestNeedsNoState(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../../docs/how-to/ci.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	filters := regexp.MustCompile(`jq 'del\((.*)\)'`).FindAllStringSubmatch(string(page), -1)
+	if len(filters) == 0 {
+		t.Fatal("the page has no filter")
+	}
+	for _, filter := range filters {
+		file := map[string]any{
+			"version": 1, "nodes": map[string]any{"a": map[string]any{"nixos_conf": ".#a", "host": "a.test"}},
+			"state": "s3://bucket/key", "bootstrap": true, "self_backend": map[string]any{"node": "a"},
+			"http_backend": map[string]any{"username": "ci", "password_file": "missing"},
+		}
+		for key := range strings.SplitSeq(filter[1], ", ") {
+			delete(file, strings.TrimPrefix(key, "."))
+		}
+		text, err := json.Marshal(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if s, err := setup.Load(t.Context(), setup.Options{Path: filepath.Join(t.TempDir(), "check.json"), Text: text}); err != nil || !s.IsLocal() {
+			t.Errorf("after %s, the state is not local: %v", filter[0], err)
+		}
+	}
+}
