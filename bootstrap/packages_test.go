@@ -270,7 +270,9 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })
 	out = r.want(0, "plan")
-	wantDiffs(t, out, "unknown -> "+nix.ShortPath(systemOf("1"))+": "+hostBuilds)
+	if !out.warns() {
+		t.Error("the plan does not warn that it has not built the system")
+	}
 	if !strings.Contains(out.stdout, hostBuilds) {
 		t.Errorf("the plan does not say why it lists no packages:\n%s", out.stdout)
 	}
