@@ -125,7 +125,11 @@ func (m *machineFile) addTo(ctx context.Context, p *proposal.Proposal, s *system
 	if m.Verb.Name == "plan" && m.buildsSystems() { // it checks the systems, perhaps against an empty state that replaces every machine
 		awaited = changes.WithNewValues()
 	}
-	if err := s.evaluationFailure(append(awaited, m.awaiting()...)); err != nil && m.mayChange(p.Scope) {
+	awaited = append(awaited, m.awaiting()...)
+	if m.Verb.Name == "plan" && m.buildsSystems() && lacksOtherAttribute(s.unevaluated, p, awaited) {
+		awaited = nil
+	}
+	if err := s.evaluationFailure(awaited); err != nil && m.mayChange(p.Scope) {
 		return err
 	}
 	if m.mayChange(p.Scope) && len(changes) == 0 {

@@ -82,8 +82,10 @@ func TestPlanChecksSystemsBeforeTheirMachines(t *testing.T) {
 	}
 	failWith("syntax error, unexpected end of file")
 	r.do(tfhosts.ExitFailed, "plan")
-	failWith("attribute 'ipv6' missing")
-	if out, _ := r.do(0, "plan"); !out.says("ipv6") {
+	failWith("attribute 'ngnix' missing")
+	r.do(tfhosts.ExitFailed, "plan")
+	failWith("attribute 'host_key' missing")
+	if out, _ := r.do(0, "plan"); !out.says("host_key") {
 		t.Error("the plan hides why it has not built the system")
 	}
 	if err := os.WriteFile(r.setup.MachinesFile, []byte(`{"prod.app0": {"id": "1", "host": "prod.app0.test"}}`), 0o600); err != nil {

@@ -3,9 +3,12 @@ package bootstrap
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -61,11 +64,25 @@ func (r *run) checkSystems(ctx context.Context, scope fleet.Scope) error {
 	}
 	var checked []tofu.NodeChange
 	for _, c := range changes {
-		if nix.NeedsOtherPlatform(r.systems.built[c.After.ConfigIdentity].Err) && slices.Contains(r.report.Off, c.Name) {
+		if nix.NeedsOtherPlatform(r.systems.built[c.After.ConfigIdentity].Err) && r.mayBeOff(c.Name) {
 			notChecked(c.Name, "this machine cannot build for its platform") // its owner deploys it from another one
 			continue
 		}
 		checked = append(checked, c)
 	}
 	return r.systems.buildFailure(checked)
+}
+
+// lacksOtherAttribute reports whether an evaluation has failed for an attribute that the entries of some awaited machines are not going to have,
+// such as a mistyped package.
+func lacksOtherAttribute(failures map[string]error, p *proposal.Proposal, awaited []string) bool {
+	words := fmt.Sprint("id host host_key port values", awaited, p.Plan.Machines.Value, p.Plan.Machines.Unknown, p.Plan.Texts)
+	for _, err := range failures {
+		attribute := nix.MissingAttribute(err)
+		namesMachine := slices.ContainsFunc(awaited, func(name string) bool { return strings.HasPrefix(attribute, name) })
+		if attribute != "" && !namesMachine && !strings.Contains(words, attribute) {
+			return true
+		}
+	}
+	return false
 }

@@ -3,7 +3,9 @@ package runner
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"slices"
 	"strings"
@@ -32,7 +34,8 @@ func oldName(names []string, name string) string {
 // does not have the system.
 func Renames(seen tfhosts.Observed, path string) (old, name string) {
 	text, err := os.ReadFile(path + "/etc/hostname")
-	if err != nil || path == "" {
+	isNameless := errors.Is(err, fs.ErrNotExist) && len(NotInStore(path)) == 0
+	if err != nil && !isNameless || path == "" {
 		return "", ""
 	}
 	name = strings.TrimSpace(string(text))

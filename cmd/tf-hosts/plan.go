@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -28,7 +30,24 @@ func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			return tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("creating the file of --markdown: %w", err))
 		}
 		cfg.Display = withMarkdown{cfg.Display, file}
-		return errors.Join(run(ctx, cfg), file.Close())
+		var mu sync.Mutex // groups run at the same time
+		var notes []string
+		events := cfg.Events
+		cfg.Events = func(e tfhosts.Event) {
+			if e.Kind == tfhosts.EventWarning && e.Op == "build" && e.Node != "" {
+				mu.Lock()
+				notes = append(notes, e.Node+": "+e.Message)
+				mu.Unlock()
+			}
+			events.Send(e)
+		}
+		err = run(ctx, cfg)
+		if err != nil && tfhosts.ExitCodeOf(err) != tfhosts.ExitChanges {
+			first, _, _ := strings.Cut(err.Error(), "\n")
+			notes = append(notes, "The plan has failed: "+first)
+		}
+		_, unwritten := file.WriteString(terminal.CodeBlock(notes))
+		return errors.Join(err, unwritten, file.Close())
 	})
 	c.Long = `Compares your setup with the state, and shows what apply would do. For circuits,
 it also reads the hosts. It changes nothing on your hosts. You can run it during

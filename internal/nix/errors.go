@@ -151,3 +151,13 @@ var mistakeInCode = regexp.MustCompile("syntax error|undefined variable|already 
 
 // IsMistakeInCode reports whether an evaluation would fail with any data, as it does after a syntax error.
 func IsMistakeInCode(err error) bool { return mistakeInCode.MatchString(err.Error()) }
+
+var missingAttribute = regexp.MustCompile(`attribute '"?([^'"]+)"?' missing`)
+
+// MissingAttribute returns the attribute whose lack has failed an evaluation, or "".
+func MissingAttribute(err error) string {
+	if m := missingAttribute.FindStringSubmatch(err.Error()); m != nil {
+		return m[1]
+	}
+	return ""
+}

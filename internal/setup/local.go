@@ -38,6 +38,14 @@ func (o Options) isHostOf(ctx context.Context, name string, node tfhosts.Node) b
 	return o.IsHere != nil && o.IsHere(ctx, node)
 }
 
+// whyNotLocal returns the notice about a node that has "local" and the name of this machine, but is another host.
+func whyNotLocal(name string, node tfhosts.Node) string {
+	if node.HostKey != "" {
+		return name + " is not this machine, which does not have its host_key; if you have reinstalled it, update that key"
+	}
+	return name + " is not this machine, because its address does not lead to port 22 here; if it is, pin its host_key"
+}
+
 // looksLocal reports whether init sets "local" for a new node: it has the name of this machine, and nothing gives it an address. A
 // node with an address keeps SSH even on its own host, because a second login guards its deploys.
 func (l *loader) looksLocal(doc document, name string, from *flakeNode) bool {

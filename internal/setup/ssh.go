@@ -161,6 +161,8 @@ func (l *loader) nodes(ctx context.Context, doc document, fromFlake map[string]*
 		settings.Local = isLocal(entry, from) && l.options.isHostOf(ctx, name, node)
 		if settings.Local {
 			here = append(here, name)
+		} else if isLocal(entry, from) && node.Host != "" && isNamedAfter(name, l.options.Here) {
+			l.options.Events.Notice(whyNotLocal(name, node))
 		}
 		l.setup.Nodes[name] = tfhosts.SetupNode{
 			Node:          node,

@@ -104,6 +104,7 @@ func badCommits(t *testing.T, submodules bool) {
 		"a failed submodule":    {inSub, failCheckout, "submodules"},
 		"a killed submodule":    {inSub, killCheckout, "submodules"},
 		"a new submodule":       {newSub, failCheckout, "submodules"},
+		"a moved submodule":     {"git mv sub moved; git submodule -q add ../sub new; git -C new commit -q --allow-empty -m a; git commit -qam bad", "cat", "submodules"},
 		"an unpushed submodule": {unpushed, "cat", "submodules"},
 	} {
 		if submodules != (row.option == "submodules") {

@@ -46,13 +46,19 @@ func Markdown(w io.Writer, plan tfhosts.Plan) error {
 		b.WriteString(english.Plural(n, "node", "") + " unchanged.\n\n")
 	}
 	plan.Others = "" // the table has them
-	if notes := (Tables{}).inGroup(plan.Group).planNotes(plan); len(notes) > 0 {
-		b.WriteString("    " + strings.ReplaceAll(tfhosts.Printable(strings.Join(notes, "\n")), "\n", "\n    ") + "\n\n") // a code block that no text can end
-	}
+	b.WriteString(CodeBlock((Tables{}).inGroup(plan.Group).planNotes(plan)))
 	if _, err := io.WriteString(w, b.String()); err != nil {
 		return fmt.Errorf("writing the plan as Markdown: %w", err)
 	}
 	return nil
+}
+
+// CodeBlock returns some lines as a block of Markdown that no text in them can end, or "" if there are none.
+func CodeBlock(lines []string) string {
+	if len(lines) == 0 {
+		return ""
+	}
+	return "    " + strings.ReplaceAll(tfhosts.Printable(strings.Join(lines, "\n")), "\n", "\n    ") + "\n\n"
 }
 
 // markdownTable writes a table with the columns that its rows use, unless it has no rows.

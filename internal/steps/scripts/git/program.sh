@@ -112,15 +112,28 @@ restore_files() (
 	git update-index -q --refresh || exit
 	restore_paths "$1" "$2" --
 )
+list_submodules() { git ls-tree -r -z "$1" | tr '\n\0' '?\n' | grep '^160000 '; }
 undo_submodules() {
-	git ls-tree -r -z "$2" | tr '\n\0' '?\n' | grep '^160000 ' | while read -r _ _ wanted path; do
+	list_submodules "$2" | while read -r _ _ wanted path; do
 		undo_submodule "$path" "$(git rev-parse -q --verify "$1:$path")" "$wanted" || exit
+	done
+}
+# reconnect_submodules gives the submodules of the commit $1 their repositories back, if a checkout has moved those to other paths.
+reconnect_submodules() {
+	list_submodules "$1" | while read -r _ _ was path; do
+		(
+			place=$(pwd -P)/$path
+			[ -f "$place/.git" ] && cd -P "$place" && [ "$PWD" = "$place" ] || exit 0
+			[ "$(git rev-parse --show-toplevel 2>/dev/null)" != "$place" ] || exit 0
+			git --work-tree=. config core.worktree "$place" && git update-ref --no-deref HEAD "$was" && git reset -q
+		) || exit
 	done
 }
 # undo takes back a checkout of the commit $2 over $1, however far it has come. It keeps the edits of other files.
 undo() (
 	failed=
 	[ -z "$submodules" ] || undo_submodules "$1" "$2" || failed=y
+	[ -z "$submodules" ] || reconnect_submodules "$1" || failed=y
 	restore_files "$1" "$2" && [ -z "$failed" ] || exit
 	git read-tree --reset "$1" && git update-index -q --refresh || exit
 	case $1 in
