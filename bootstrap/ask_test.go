@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -39,7 +39,7 @@ func withHistories(r *rig) *askedHosts {
 	r.configure = func(c *Config) {
 		a.asked, c.Origin, c.Redeploy = nil, a.origin, a.redeploy
 		if a.allowUndo {
-			c.Allow = proposal.Allowed{"undo"}
+			c.Allow = consent.Allowed{"undo"}
 		}
 		c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
 			seen := a.host(req.Name)

@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/provider"
@@ -75,7 +75,7 @@ type Config struct {
 	// Install names nodes whose disks may be erased to install NixOS, unless they have it. They are deployed in any case.
 	Install []string
 	// Allow is the consent that the user has given in advance.
-	Allow proposal.Allowed
+	Allow consent.Allowed
 	// Goal replaces the goal of all nodes, unless it is "". Reboot reboots all selected nodes, even unchanged ones.
 	Goal   string
 	Reboot bool

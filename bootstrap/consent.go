@@ -10,6 +10,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -45,7 +46,7 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 		question = fmt.Sprintf("%s not build; %s the rest as planned above?", english.Plural(unbuilt, "system does", "systems do"), r.Verb.Name)
 	}
 	missing, ask := r.missingConsent(p), r.asker()
-	stopsAll := slices.ContainsFunc(missing, func(n proposal.Need) bool { return !n.Alone })
+	stopsAll := slices.ContainsFunc(missing, func(n consent.Need) bool { return !n.Alone })
 	switch {
 	case len(missing) == 0 && (earlier != nil || r.Ask == nil || ask == nil):
 	case ask != nil:
@@ -63,26 +64,26 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 
 // missingConsent returns the needs of a proposal that nothing covers. -auto-approve covers the user's resources, as under OpenTofu. A
 // saved plan covers its machines too, because somebody has read it.
-func (r *run) missingConsent(p *proposal.Proposal) []proposal.Need {
+func (r *run) missingConsent(p *proposal.Proposal) []consent.Need {
 	allowed := slices.Clone(r.Allow)
 	if r.args.autoApprove || r.args.savedPlan != "" {
-		allowed = append(allowed, string(proposal.Destroy))
+		allowed = append(allowed, string(consent.Destroy))
 	}
 	if r.args.savedPlan != "" {
-		allowed = append(allowed, string(proposal.DestroyMachine), string(proposal.ChangeMachine))
+		allowed = append(allowed, string(consent.DestroyMachine), string(consent.ChangeMachine))
 	}
 	return r.deployer.agreed.Missing(allowed.Missing(p.Needs))
 }
 
 // warnOfNeeds is for the verb plan. It names the needs that the plan itself does not show, and that a saved plan does not cover.
 func (r *run) warnOfNeeds(p *proposal.Proposal) {
-	needs := slices.DeleteFunc(r.missingConsent(p), func(n proposal.Need) bool { return n.Consent != proposal.Undo && !n.Alone })
+	needs := slices.DeleteFunc(r.missingConsent(p), func(n consent.Need) bool { return n.Kind != consent.Undo && !n.Alone })
 	if len(needs) > 0 {
 		warnAbout(r.Events, "", "an apply would stop: "+strings.Join(reasonsOf(needs), "; "), allowHint(r.graph, needs))
 	}
 }
 
-func reasonsOf(needs []proposal.Need) (reasons []string) {
+func reasonsOf(needs []consent.Need) (reasons []string) {
 	for _, n := range needs {
 		reasons = append(reasons, tfhosts.Printable(n.Why))
 	}
@@ -90,17 +91,17 @@ func reasonsOf(needs []proposal.Need) (reasons []string) {
 }
 
 // allowHint returns what to check before some needs are allowed, and the command that allows them all.
-func allowHint(g *graph, needs []proposal.Need) (hint tfhosts.Hint) {
-	advice := map[proposal.Consent]string{
-		proposal.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + cmp.Or(g.Setup.MachinesFile, "your setup file"),
-		proposal.Undo:           "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
-		proposal.ReplaceUnknown: "find out who deployed that system",
-		proposal.Rename:         "check whether the node has the address or the system of another host",
+func allowHint(g *graph, needs []consent.Need) (hint tfhosts.Hint) {
+	advice := map[consent.Kind]string{
+		consent.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + cmp.Or(g.Setup.MachinesFile, "your setup file"),
+		consent.Undo:           "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
+		consent.ReplaceUnknown: "find out who deployed that system",
+		consent.Rename:         "check whether the node has the address or the system of another host",
 	}
-	advice[proposal.ChangeMachine] = advice[proposal.DestroyMachine]
+	advice[consent.ChangeMachine] = advice[consent.DestroyMachine]
 	for _, n := range needs {
-		if !slices.Contains(hint, tfhosts.Advice{Text: advice[n.Consent]}) {
-			hint = hint.Say(advice[n.Consent])
+		if !slices.Contains(hint, tfhosts.Advice{Text: advice[n.Kind]}) {
+			hint = hint.Say(advice[n.Kind])
 		}
 	}
 	verb, args := "apply", []string{"--allow", g.Allow.With(needs).String()}

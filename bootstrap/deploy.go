@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
@@ -23,7 +24,7 @@ type deployer struct {
 	// slots has an entry for each host that is being changed.
 	slots chan struct{}
 	// agreed has the answers of the user, and refused the verdicts of the nodes that lack consent.
-	agreed  proposal.Agreed
+	agreed  consent.Agreed
 	refused map[string]tfhosts.Verdict
 
 	mu sync.Mutex // guards nodes while several are deployed
@@ -119,15 +120,15 @@ func (d *deployer) deployKeys(ctx context.Context, names []string) {
 }
 
 // refuse makes only the deploys of some nodes fail, because they lack consent.
-func (d *deployer) refuse(needs []proposal.Need) {
+func (d *deployer) refuse(needs []consent.Need) {
 	for _, n := range needs {
-		warnAbout(d.Events, n.Host, "will not be deployed: "+n.Why, allowHint(d.graph, []proposal.Need{n}))
+		warnAbout(d.Events, n.Host, "will not be deployed: "+n.Why, allowHint(d.graph, []consent.Need{n}))
 		d.refused[n.Host] = d.refusal(n)
 	}
 }
 
-func (d *deployer) refusal(n proposal.Need) tfhosts.Verdict {
-	hint := allowHint(d.graph, []proposal.Need{n})
+func (d *deployer) refusal(n consent.Need) tfhosts.Verdict {
+	hint := allowHint(d.graph, []consent.Need{n})
 	return verdictNow(n.Host, tfhosts.CheckRefused, tfhosts.Printable(n.Why)+"; nothing was changed", hint.String())
 }
 

@@ -10,7 +10,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -197,7 +196,7 @@ func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 			continue
 		case c.Deploys:
 			event.Kind, event.Diff = tfhosts.EventDiff, &d
-			event.Message = cmp.Or(nix.ShortPath(d.Old), "unknown") + " -> " + cmp.Or(nix.ShortPath(d.New), "unknown")
+			event.Message = cmp.Or(tfhosts.ShortPath(d.Old), "unknown") + " -> " + cmp.Or(tfhosts.ShortPath(d.New), "unknown")
 			if c.Reason != "" {
 				event.Message += " (" + c.Reason + ")"
 			}

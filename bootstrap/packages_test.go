@@ -105,7 +105,7 @@ func wantDiffs(t *testing.T, out outcome, want ...string) {
 func TestSlowPackageListsOutliveTheStore(t *testing.T) {
 	t.Parallel()
 	r := newDiffRig(t)
-	short := func(v string) string { return nix.ShortPath(systemOf(v)) }
+	short := func(v string) string { return tfhosts.ShortPath(systemOf(v)) }
 	wantDiffs(t, r.want(0, "plan"), "unknown -> "+short("1")+": "+notBuilt)
 	wantDiffs(t, r.want(0, "apply"), "unknown -> "+short("1")+": "+unknownOld)
 	wantDiffs(t, r.want(0, "plan"))
@@ -264,15 +264,13 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 	}
 	r.buildPlan = true
 	out := r.want(tfhosts.ExitFailed, "plan", "-detailed-exitcode")
-	wantDiffs(t, out, "unknown -> "+nix.ShortPath(systemOf("1"))+": "+failsToBuild)
+	wantDiffs(t, out, "unknown -> "+tfhosts.ShortPath(systemOf("1"))+": "+failsToBuild)
 	if out.err == nil || !strings.Contains(out.err.Error(), "prod.app0: the log of the build") {
 		t.Errorf("error = %v, want the build's", out.err)
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })
 	out = r.want(0, "plan")
-	if !out.warns() {
-		t.Error("the plan does not warn that it has not built the system")
-	}
+	wantDiffs(t, out, "unknown -> "+tfhosts.ShortPath(systemOf("1"))+": "+hostBuilds)
 	if !strings.Contains(out.stdout, hostBuilds) {
 		t.Errorf("the plan does not say why it lists no packages:\n%s", out.stdout)
 	}

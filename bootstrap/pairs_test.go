@@ -9,7 +9,7 @@ import (
 
 	"github.com/tidwall/sjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -94,7 +94,7 @@ func TestOneRefusalListsEverything(t *testing.T) {
 	r.expect(0, "a! b!", "apply")
 	changes := []string{"-var=image=2", "-var=note=new"}
 	_, flag, _ := strings.Cut(hintOf(r.expect(tfhosts.ExitFailed, "", "apply", changes...).err), "--allow ")
-	allowed, err := proposal.ParseAllowed(flag)
+	allowed, err := consent.ParseAllowed(flag)
 	if err != nil || !slices.Contains(allowed, "destroy-machine:a") || !slices.Contains(allowed, "destroy") {
 		t.Fatalf("the hint allows %q: %v", flag, err)
 	}

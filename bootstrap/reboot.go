@@ -10,7 +10,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -64,7 +63,7 @@ func (s *survey) whyReboot(name string) string {
 	case seen.OnTrial:
 		return proposal.RebootIfNeeded + "; it is in a trial boot"
 	case len(seen.RebootFor) > 0 && seen.Booted != "" && seen.Booted != seen.Running:
-		return tfhosts.Printable(fmt.Sprintf("for: %s; it last booted %s", strings.Join(seen.RebootFor, ", "), nix.ShortPath(seen.Booted)))
+		return tfhosts.Printable(fmt.Sprintf("for: %s; it last booted %s", strings.Join(seen.RebootFor, ", "), tfhosts.ShortPath(seen.Booted)))
 	case len(seen.RebootFor) > 0:
 		return "for: " + tfhosts.Printable(strings.Join(seen.RebootFor, ", "))
 	}

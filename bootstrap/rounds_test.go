@@ -12,7 +12,7 @@ import (
 
 	"github.com/tidwall/sjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -34,8 +34,8 @@ output "machines" {
 }
 `
 
-func allowMachines() proposal.Allowed {
-	return proposal.Allowed{string(proposal.DestroyMachine), string(proposal.ChangeMachine)}
+func allowMachines() consent.Allowed {
+	return consent.Allowed{string(consent.DestroyMachine), string(consent.ChangeMachine)}
 }
 
 // roundsRig runs verbs as the command does: it loads the setup again when the machines have changed.

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -113,7 +114,7 @@ func (c *Config) checkNames(names []string) (map[string]bool, error) {
 	case len(unknown) > 0:
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "correct published_names_expr, or add these nodes to the setup",
 			fmt.Errorf("published_names_expr returned nodes that are not in the setup: %s", strings.Join(unknown, ", ")))
-	case len(names) == 0 && !c.Allow.Has(proposal.Empty, ""):
+	case len(names) == 0 && !c.Allow.Has(consent.Empty, ""):
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "to turn off all nodes: --allow empty",
 			errors.New("DEPLOYMENT turns off every node"))
 	case self != nil && !kept[self.Node] && (len(names) > 0 || c.Bootstrap):

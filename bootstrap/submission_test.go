@@ -12,7 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -72,7 +72,7 @@ func TestDeploymentTurnsNodesOff(t *testing.T) {
 	}
 	// All nodes can be turned off with --allow empty, and the state still counts as that of this
 	// setup.
-	if out := r.submitted("apply", `{}`, func(c *Config) { c.Allow = proposal.Allowed{"empty"} }); out.code != 0 {
+	if out := r.submitted("apply", `{}`, func(c *Config) { c.Allow = consent.Allowed{"empty"} }); out.code != 0 {
 		t.Errorf("apply of none: code %d (%v), want 0", out.code, out.err)
 	}
 	if out := r.want(0, "state-list"); out.stdout != "" {
@@ -98,10 +98,10 @@ func TestDeploymentRefuses(t *testing.T) {
 		"empty":               {submission: `{"keep": []}`, want: "every node"},
 		"without the backend": {submission: `{"keep": ["prod.app1"]}`, want: `"prod.app0"`},
 		"without the backend, though empty is allowed": {
-			submission: `{"keep": ["prod.app1"]}`, change: func(c *Config) { c.Allow = proposal.Allowed{"empty"} }, want: `"prod.app0"`,
+			submission: `{"keep": ["prod.app1"]}`, change: func(c *Config) { c.Allow = consent.Allowed{"empty"} }, want: `"prod.app0"`,
 		},
 		"empty in a bootstrap": {
-			submission: `{}`, change: func(c *Config) { c.Allow, c.Bootstrap = proposal.Allowed{"empty"}, true }, want: `"prod.app0"`,
+			submission: `{}`, change: func(c *Config) { c.Allow, c.Bootstrap = consent.Allowed{"empty"}, true }, want: `"prod.app0"`,
 		},
 		"no expression": {
 			submission: `{}`, want: "DEPLOYMENT",

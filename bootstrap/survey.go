@@ -11,11 +11,11 @@ import (
 	"strings"
 	"sync"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
@@ -293,7 +293,7 @@ func (s *survey) onlyForLoader(name string) bool {
 }
 
 // checkLate is for a host that answers only when it is deployed. The error refuses that deploy.
-func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts.Observed, agreed proposal.Agreed) error {
+func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts.Observed, agreed consent.Agreed) error {
 	if held := seen.HeldRollback(req.Node.ConfigIdentity); held != nil && !req.OnlyKeys && !s.isRequested(tofu.NodeChange{Name: req.Name}) {
 		return errors.New(describeHold(held))
 	}
@@ -308,7 +308,7 @@ func (s *survey) checkLate(ctx context.Context, req runner.Request, seen tfhosts
 }
 
 func describeHold(e *tfhosts.HistoryEntry) string {
-	return fmt.Sprintf("%s rolled it back to %s; it stays there until its system changes", describeRun(e), nix.ShortPath(e.System))
+	return fmt.Sprintf("%s rolled it back to %s; it stays there until its system changes", describeRun(e), tfhosts.ShortPath(e.System))
 }
 
 // withoutHeld returns the changes of the nodes that no rollback holds.
@@ -341,13 +341,13 @@ func (s *survey) findStrayed(ctx context.Context, identities map[string]string) 
 			// The next boot starts it.
 		default:
 			s.strayed[name] = true
-			warnAbout(s.Events, name, fmt.Sprintf("runs %s instead of %s", nix.ShortPath(seen.Running), nix.ShortPath(want)), nil)
+			warnAbout(s.Events, name, fmt.Sprintf("runs %s instead of %s", tfhosts.ShortPath(seen.Running), tfhosts.ShortPath(want)), nil)
 		}
 	}
 }
 
 // needsOfSystems returns the needs of the systems that a proposal deploys. They must be built.
-func (s *survey) needsOfSystems(p *proposal.Proposal) (needs []proposal.Need) {
+func (s *survey) needsOfSystems(p *proposal.Proposal) (needs []consent.Need) {
 	for _, c := range s.withoutHeld(p.Plan.Nodes) {
 		if !c.Deploys || p.Machines[c.Name].IsNew() || slices.Contains(s.Install, c.Name) {
 			continue
@@ -359,17 +359,17 @@ func (s *survey) needsOfSystems(p *proposal.Proposal) (needs []proposal.Need) {
 }
 
 // needsOfSystem returns a need if a built system has another host name than its host, and one if it replaces an unknown system.
-func needsOfSystem(node string, settings tfhosts.NodeSettings, seen tfhosts.Observed, built string) (needs []proposal.Need) {
+func needsOfSystem(node string, settings tfhosts.NodeSettings, seen tfhosts.Observed, built string) (needs []consent.Need) {
 	mayRename := settings.AllowRename != nil && *settings.AllowRename
 	if old, name := runner.Renames(seen, built); old != "" && !mayRename {
 		why := fmt.Sprintf("the host of %s is named %q, but the system has networking.hostName = %q", node, old, name)
-		needs = append(needs, proposal.Need{Consent: proposal.Rename, Host: node, Why: why, Alone: true})
+		needs = append(needs, consent.Need{Kind: consent.Rename, Host: node, Why: why, Alone: true})
 	}
 	// Without a local build, the unknown system may be the new one. The deploy then decides.
 	isBuiltHere := built != "" && len(runner.NotInStore(built)) == 0
 	if unknown := runner.NotInStore(seen.Foreign...); len(unknown) > 0 && isBuiltHere {
 		why := fmt.Sprintf("the host of %s has %s, which tf-hosts did not deploy and this machine does not have", node, strings.Join(unknown, " and "))
-		needs = append(needs, proposal.Need{Consent: proposal.ReplaceUnknown, Host: node, Why: why, Alone: true})
+		needs = append(needs, consent.Need{Kind: consent.ReplaceUnknown, Host: node, Why: why, Alone: true})
 	}
 	return needs
 }

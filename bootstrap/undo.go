@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/history"
@@ -74,14 +75,14 @@ func (s *survey) checkAddress(histories []hostHistory) error {
 
 // needsOfHistories returns a need for each host whose last deploy came from a commit that the checkout does not contain. If the clone
 // does not have that commit at all, only the host vouches for it.
-func (s *survey) needsOfHistories(ctx context.Context, histories []hostHistory) (needs []proposal.Need) {
+func (s *survey) needsOfHistories(ctx context.Context, histories []hostHistory) (needs []consent.Need) {
 	if s.Origin.Commit == "" {
 		return nil
 	}
 	git := checkout{dir: history.GitDir(s.Setup, s.CallerDir), head: s.Origin.Commit}
 	relations := map[string]relation{}
 	for _, h := range histories {
-		if s.Allow.Has(proposal.Undo, h.host) {
+		if s.Allow.Has(consent.Undo, h.host) {
 			continue
 		}
 		for _, last := range lastDeploys(h.entries, s.Origin.State) {
@@ -101,7 +102,7 @@ func (s *survey) needsOfHistories(ctx context.Context, histories []hostHistory) 
 				warnAbout(s.Events, h.host, deploy+" with another state; your clone does not have it, so it counts as another project", nil)
 			case r == missing:
 				why := fmt.Sprintf("your checkout does not contain the last deploy of %s: %s", h.host, deploy)
-				needs = append(needs, proposal.Need{Consent: proposal.Undo, Host: h.host, Why: why, Alone: h.isNode && !git.has(ctx, last.Commit)})
+				needs = append(needs, consent.Need{Kind: consent.Undo, Host: h.host, Why: why, Alone: h.isNode && !git.has(ctx, last.Commit)})
 			case r == cutOff:
 				warnAbout(s.Events, h.host, deploy+"; cannot check whether your checkout contains it, because it is not a full clone", tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
 			case last.Dirty && last.Who != s.Origin.Who:
@@ -150,7 +151,7 @@ func describeRun(e *tfhosts.HistoryEntry) string {
 // stepHistories returns the histories of the hosts on which a proposal changes steps. The refresh has read most of them. A machine that
 // is going to change has no history to lose.
 func (s *survey) stepHistories(ctx context.Context, p *proposal.Proposal) (histories []hostHistory) {
-	checksCommits := s.Origin.Commit != "" && !s.Allow.Has(proposal.Undo, "")
+	checksCommits := s.Origin.Commit != "" && !s.Allow.Has(consent.Undo, "")
 	if isNeeded := checksCommits || s.startsSharedState(); !isNeeded || !s.tofu.ServesSteps() {
 		return nil
 	}

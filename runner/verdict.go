@@ -13,7 +13,6 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
@@ -266,7 +265,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	switch o.Result {
 	case "rolled_back":
 		f.status = tfhosts.RolledBack
-		f.err = fmt.Errorf("%s; the host rolled back to %s", o.Reason, nix.ShortPath(old))
+		f.err = fmt.Errorf("%s; the host rolled back to %s", o.Reason, tfhosts.ShortPath(old))
 		if v.Rollback {
 			f.err = fmt.Errorf("the earlier system could not be restored: %s; the host runs %s again", o.Reason, old)
 		}

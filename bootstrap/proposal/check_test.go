@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
@@ -126,33 +125,6 @@ func TestOnlyWhatAwaitsAMachineMayDiffer(t *testing.T) {
 		row.change(approved, now, &due)
 		if d := approved.Check(now, due); (len(d.All()) > 0) != row.differs {
 			t.Errorf("%s: %+v, want a difference: %t", name, d, row.differs)
-		}
-	}
-}
-
-func TestAllowed(t *testing.T) {
-	if none, err := ParseAllowed(""); err != nil || len(none) > 0 {
-		t.Errorf("without a value: %q, %v", none, err)
-	}
-	allowed, err := ParseAllowed("undo:web1, change-machine")
-	if err != nil {
-		t.Fatal(err)
-	}
-	for text, want := range map[string]bool{
-		"undo web1": true, "undo web2": false, "rename web1": false, "change-machine db": true, "destroy-machine db": false, "destroy": false,
-	} {
-		kind, host, _ := strings.Cut(text, " ")
-		need := Need{Consent: Consent(kind), Host: host}
-		if got := len(allowed.Missing([]Need{need})) == 0; got != want {
-			t.Errorf("%+v is allowed: %t, want %t", need, got, want)
-		}
-		if again, err := ParseAllowed(allowed.With([]Need{need}).String()); err != nil || !again.Has(need.Consent, need.Host) {
-			t.Errorf("the hint for %+v gives %q, %v", need, again, err)
-		}
-	}
-	for _, text := range []string{"all", "undo:", "destroy:db", "web1"} {
-		if _, err := ParseAllowed(text); tfhosts.ExitCodeOf(err) != tfhosts.ExitUsage {
-			t.Errorf("%q: %v, want a usage error", text, err)
 		}
 	}
 }

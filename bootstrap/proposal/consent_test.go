@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -22,16 +23,16 @@ func destroying(resources ...string) *tofu.Planned {
 }
 
 // needsOf returns the needs of a plan in a checkout without the setting "machines".
-func needsOf(scope fleet.Scope, plan *tofu.Planned) []Need {
+func needsOf(scope fleet.Scope, plan *tofu.Planned) []consent.Need {
 	return New(scope, plan, nil, nil).NeedsOfGraph(machines.Known{Setup: &tfhosts.Setup{}, Notes: &workdir.Machines{}})
 }
 
 func TestAnswerCoversWhatWasShown(t *testing.T) {
-	destroy := func(resources ...string) Need { return needsOf(fleet.Scope{}, destroying(resources...))[0] }
-	undo := Need{Consent: Undo, Host: "web", Why: "commit 1"}
-	agreed := Agreed{destroy("a=1", "b=2"), undo}
+	destroy := func(resources ...string) consent.Need { return needsOf(fleet.Scope{}, destroying(resources...))[0] }
+	undo := consent.Need{Kind: consent.Undo, Host: "web", Why: "commit 1"}
+	agreed := consent.Agreed{destroy("a=1", "b=2"), undo}
 	for name, row := range map[string]struct {
-		need      Need
+		need      consent.Need
 		isCovered bool
 	}{
 		"the same resources":          {destroy("a=1", "b=2"), true},
@@ -39,11 +40,11 @@ func TestAnswerCoversWhatWasShown(t *testing.T) {
 		"one more":                    {destroy("a=1", "b=2", "c=3"), false},
 		"a new object at the address": {destroy("a=1", "b=9"), false},
 		"the same commit":             {undo, true},
-		"another commit":              {Need{Consent: Undo, Host: "web", Why: "commit 2"}, false},
-		"another host":                {Need{Consent: Undo, Host: "db", Why: "commit 1"}, false},
-		"another kind":                {Need{Consent: Rename, Host: "web", Why: "commit 1"}, false},
+		"another commit":              {consent.Need{Kind: consent.Undo, Host: "web", Why: "commit 2"}, false},
+		"another host":                {consent.Need{Kind: consent.Undo, Host: "db", Why: "commit 1"}, false},
+		"another kind":                {consent.Need{Kind: consent.Rename, Host: "web", Why: "commit 1"}, false},
 	} {
-		if got := len(agreed.Missing([]Need{row.need})) == 0; got != row.isCovered {
+		if got := len(agreed.Missing([]consent.Need{row.need})) == 0; got != row.isCovered {
 			t.Errorf("%s is covered: %t, want %t", name, got, row.isCovered)
 		}
 	}
@@ -72,7 +73,7 @@ func TestStateDecidesWhatIsAMachine(t *testing.T) {
 	} {
 		plan := destroying("vm=1")
 		row.stored(plan)
-		if got := (Allowed{}).With(needsOf(row.scope, plan)).String(); got != row.want {
+		if got := (consent.Allowed{}).With(needsOf(row.scope, plan)).String(); got != row.want {
 			t.Errorf("%s needs %q, want %q", name, got, row.want)
 		}
 	}

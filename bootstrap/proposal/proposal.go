@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/internal/circuit"
@@ -108,7 +109,7 @@ type Proposal struct {
 	// Updates has the addresses of the machines that are updated in place, by the names of the hosts that the run then waits for.
 	Updates map[string][]string
 	// Needs are the changes that need consent.
-	Needs []Need
+	Needs []consent.Need
 	// State is the lineage and serial of the state of the plan.
 	State string
 	// Sources is set if the run can change machines.

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -110,7 +110,7 @@ func addCompletions(p *program, root *cobra.Command) {
 		}
 		for flag, complete := range map[string]cobra.CompletionFunc{
 			"format": oneOf("text", "json"), "on": p.completeHosts, "redeploy": p.completeNodes, "install": p.completeNodes,
-			"goal": oneOf(goals...), "strategy": oneOf(tfhosts.PerHost, tfhosts.Lockstep), "allow": oneOf(proposal.Consents()...),
+			"goal": oneOf(goals...), "strategy": oneOf(tfhosts.PerHost, tfhosts.Lockstep), "allow": oneOf(consent.Kinds()...),
 		} {
 			_ = c.RegisterFlagCompletionFunc(flag, complete) // it fails if the command lacks the flag, or shares it with an earlier one
 		}

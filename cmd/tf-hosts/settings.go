@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -142,7 +142,7 @@ func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
 			}
 		}
 	}
-	allowed, err := proposal.ParseAllowed(env.Value("TF_HOSTS_ALLOW"))
+	allowed, err := consent.ParseAllowed(env.Value("TF_HOSTS_ALLOW"))
 	for name, node := range s.Nodes {
 		allowed.AddTo(&node.Runner, name)
 		s.Nodes[name] = node

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/history"
@@ -181,7 +181,7 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 			return cfg, err
 		}
 	}
-	if cfg.Allow, err = proposal.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")); err != nil {
+	if cfg.Allow, err = consent.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")); err != nil {
 		return cfg, err
 	}
 	if cfg.Bootstrap && !cfg.SelfBackend {

@@ -2,7 +2,6 @@ package nix
 
 import (
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -93,14 +92,4 @@ func SizeDelta(n int64) string {
 		return "-" + humanize.IBytes(uint64(-n))
 	}
 	return "+" + humanize.IBytes(uint64(n))
-}
-
-// ShortPath shortens a store path to the start of its hash and its name.
-func ShortPath(path string) string {
-	base := filepath.Base(path)
-	hash, name, ok := strings.Cut(base, "-")
-	if path == "" || !ok || len(hash) < 8 {
-		return path
-	}
-	return hash[:8] + "…-" + name
 }

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -44,7 +43,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 		generation := generationWord(o.Generation, o.Running == o.Profile)
 		details := cells("", orDash(versionOf(o.Running)), generation, clock(o.Since), notes(o))
 		if t.Verbose {
-			details = cells("", orDash(nix.ShortPath(o.Running)), generation, besideRunning(o, o.Default), bootedWord(o), clock(o.Since))
+			details = cells("", orDash(tfhosts.ShortPath(o.Running)), generation, besideRunning(o, o.Default), bootedWord(o), clock(o.Since))
 		}
 		row := append([]cell{{o.Node, bold}, {stateWord(o), green}}, details...)
 		if hasHistory {
@@ -268,7 +267,7 @@ func besideRunning(o tfhosts.Observed, path string) string {
 	if path != "" && path == o.Running {
 		return "same"
 	}
-	return orDash(nix.ShortPath(path))
+	return orDash(tfhosts.ShortPath(path))
 }
 
 func bootedWord(o tfhosts.Observed) string {
