@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"fediversity.eu/tf-hosts/bootstrap/deploy"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -55,7 +56,7 @@ func TestSystemsTravelAhead(t *testing.T) {
 		withAnswers(c)
 		withEvaluation(c)
 		s, c.Ask = &story{t: t}, ask
-		c.Hosts.(*modelHosts).copyAhead = func(_ context.Context, req runner.Request) runner.Copied {
+		c.Driver.(*modelHosts).copyAhead = func(_ context.Context, req runner.Request) runner.Copied {
 			s.add("copy " + req.Name)
 			return runner.Copied{Sent: 1}
 		}
@@ -130,9 +131,9 @@ func TestGroupsShareTheLimitOfCopies(t *testing.T) {
 		}}
 		slots := make(chan struct{}, 2)
 		for _, name := range []string{"a", "b", "c"} {
-			group := newCopies(slots)
-			t.Cleanup(group.close)
-			group.add(t.Context(), hosts, runner.Request{Name: name}, nil)
+			group := deploy.NewCopies(slots)
+			t.Cleanup(group.Close)
+			group.Add(t.Context(), hosts, runner.Request{Name: name}, nil)
 		}
 		if synctest.Wait(); running.Load() != 2 {
 			t.Errorf("%d copies run at once, want 2", running.Load())

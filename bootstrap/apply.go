@@ -7,8 +7,11 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/rollout"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // apply is the verbs apply, destroy and reboot. The verb plan is its first half.
@@ -20,7 +23,7 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 	if err != nil {
 		return err
 	}
-	var earlier *approval
+	var earlier *approved
 	for !r.isOver(scope) {
 		p, err := r.propose(ctx, scope, earlier) // plan, and ask the hosts
 		if err != nil {
@@ -33,8 +36,8 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 		if err := r.buildAndShow(ctx, p, stages); err != nil {
 			return err
 		}
-		if r.Verb.Name == "plan" {
-			return r.endPlan(p)
+		if r.req.Verb.Name == "plan" {
+			return r.endPlan(p, stages)
 		}
 		if err := r.approve(ctx, p, stages, earlier); err != nil { // one question, or the check against what was approved
 			return err
@@ -56,57 +59,57 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 			continue
 		}
 
-		r.deployer.copyApproved(ctx, stages) // in the background
+		r.copyAhead(ctx, p, schedule.DeployedFirst(stages)) // in the background
 		out := r.newRollout(p, stages)
 		for i, stage := range stages {
-			err := out.begin(ctx, i)
+			err := out.Begin(ctx, i)
 			if err == nil {
 				switch stage.Kind {
 				case schedule.Hosts:
-					err = out.changeHosts(ctx, i) // resources, systems and steps; logins and health; keys and reboots
+					err = out.ChangeHosts(ctx, i) // resources, systems and steps; logins and health; keys and reboots
 				case schedule.Machines:
-					err = out.changeMachines(ctx, stage) // write the file, pin the host keys, evaluate again
+					err = r.changeMachines(ctx, out, p, stage) // write the file, pin the host keys, evaluate again
 				case schedule.Move:
-					err = out.moveState(ctx) // [wait], [migrate], [cycle 2/2]
+					err = r.endFirstCycle(ctx, out, p) // [wait], [migrate], [cycle 2/2]
 				}
 			}
 			later := stages[i+1:]
 			if err == nil && stage.RenewsProposal() {
 				break
 			}
-			if err != nil || len(later) == 0 || out.progress.StopsAfter(stage, later) {
-				return out.end(ctx, stage, later, err)
+			if err != nil || len(later) == 0 || out.Progress.StopsAfter(stage, later) {
+				return out.End(ctx, stage, later, err)
 			}
 		}
-		if scope, earlier, err = out.rest(ctx); err != nil {
+		if scope, earlier, err = r.rest(ctx, out, p, stages[0].Kind == schedule.Machines); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// approval is a proposal that had consent, and what is left of it.
-type approval struct {
+// approved is a proposal that had consent, and what is left of it.
+type approved struct {
 	proposal *proposal.Proposal
 	due      proposal.Due
 }
 
 // beginApply connects OpenTofu, and returns the whole scope of the run.
 func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope, err error) {
-	if r.Verb.Name == "reboot" { // it needs OpenTofu only if a reboot fails
+	if r.req.Verb.Name == "reboot" { // it needs OpenTofu only if a reboot fails
 		return scope, nil
 	}
-	if scope, err = beginCycles(ctx, r.graph, scope); err != nil {
+	if scope, err = beginCycles(ctx, r, scope); err != nil {
 		return scope, err
 	}
 	r.report.Skipped = r.args.note.Skipped
 	for _, name := range r.args.note.Off {
-		skipOff(r.Config, r.report, name, "it was off when the plan was saved")
+		r.skipOff(name, "it was off when the plan was saved")
 	}
-	if err := r.connect(ctx); err != nil || r.args.savedPlan != "" {
+	if err := r.session.Connect(ctx); err != nil || r.args.savedPlan != "" {
 		return scope, err
 	}
-	if r.Verb.Name == "apply" && !scope.HasResources() { // no machine is going to help
+	if r.req.Verb.Name == "apply" && !scope.HasResources() { // no machine is going to help
 		if scope, err = r.withoutDeferred(scope); err != nil {
 			return scope, err
 		}
@@ -120,28 +123,28 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 // isOver reports whether a scope is empty because its hosts have failed or were skipped.
 func (r *run) isOver(scope fleet.Scope) bool {
 	isEmpty := scope.Only != nil && len(scope.Only.Nodes)+len(scope.Only.Instances) == 0
-	return isEmpty && (len(r.machines.deferred) > 0 || r.machines.failure != nil || len(r.report.Skipped) > 0)
+	return isEmpty && (len(r.machines.Deferred) > 0 || r.machines.Failure != nil || len(r.report.Skipped) > 0)
 }
 
 // policy returns how the stages of a proposal are ordered.
 func (r *run) policy(p *proposal.Proposal) schedule.Policy {
 	policy := schedule.Policy{
-		Waves: r.args.waves, Rollout: r.Rollout, HasHealthCheck: r.HealthCheck != "", HasMachines: r.Setup.MachinesFile != "",
+		Waves: r.args.waves, Rollout: r.req.Rollout, HasHealthCheck: r.req.HealthCheck != "", HasMachines: r.loaded.Setup.MachinesFile != "",
 		// A selection has checked the waves against all hosts. The tags of nodes that were not read are unknown.
-		KnowsAllHosts: p.Plan.IsComplete && !p.Scope.IsLimited() && !r.Setup.HasUnread(),
-		Local:         r.Setup.LocalNode(),
+		KnowsAllHosts: p.Plan.IsComplete && !p.Scope.IsLimited() && !r.loaded.Setup.HasUnread(),
+		Local:         r.loaded.Setup.LocalNode(),
 		MovesState:    r.state.Place == state.NoBackend,
-		Bare:          slices.Concat(r.Install, r.machines.newOnes()),
+		Bare:          slices.Concat(r.req.Install, r.machines.NewOnes()),
 	}
-	if r.Setup.Self != nil {
-		policy.Server = r.Setup.Self.Node
+	if r.loaded.Setup.Self != nil {
+		policy.Server = r.loaded.Setup.Self.Node
 	}
 	return policy
 }
 
 // schedule returns the stages of a proposal, after it has added the facts that their order depends on.
 func (r *run) schedule(ctx context.Context, p *proposal.Proposal) ([]schedule.Stage, error) {
-	silent := r.silentHosts()
+	silent := r.session.SilentHosts()
 	for _, h := range p.Hosts.WithSteps() {
 		h.Silent = silent[h.Address]
 	}
@@ -153,7 +156,7 @@ func (r *run) schedule(ctx context.Context, p *proposal.Proposal) ([]schedule.St
 		}
 	}
 	if wantsHealth {
-		if err := r.survey.findFailed(ctx, p); err != nil {
+		if err := r.findFailed(ctx, p); err != nil {
 			return nil, err
 		}
 	}
@@ -168,11 +171,11 @@ func (r *run) readDependencies(ctx context.Context, p *proposal.Proposal) error 
 	if err := r.leaveSavedPlan(ctx, p); err != nil {
 		return err
 	}
-	graph, err := r.tofu.Graph(ctx)
+	graph, err := r.session.Graph(ctx)
 	if err == nil {
 		p.UseGraph(graph)
 	}
-	return r.explain(ctx, err)
+	return err
 }
 
 // lock is hold before the first change. Unless the proposal is stale, it notes what a kill must not lose.
@@ -180,37 +183,58 @@ func (r *run) lock(ctx context.Context, p *proposal.Proposal) (isStale bool, err
 	if isStale, err := r.hold(ctx, p); isStale || err != nil {
 		return isStale, err
 	}
-	if err := r.machines.noteTargets(p); err != nil {
+	if err := r.machines.NoteTargets(p); err != nil {
 		return false, err
 	}
-	return false, r.recordPlan(p.Plan, false)
+	return false, r.session.RecordPlan(p.Plan, false)
 }
 
 // hold takes the lock for the rest of the run. It reports whether the state has changed since the proposal was made.
 func (r *run) hold(ctx context.Context, p *proposal.Proposal) (isStale bool, err error) {
-	if err := r.connect(ctx); err != nil {
+	if err := r.session.Connect(ctx); err != nil {
 		return false, err
 	}
-	hold := state.Hold{Wait: r.args.wait, Lost: r.abort, CheckEvery: r.LockCheck}
-	if r.Verb.Name == "reboot" { // after another run, the answers of the hosts would be out of date
+	hold := state.Hold{Wait: r.args.wait, Lost: r.abort, CheckEvery: r.env.LockCheck}
+	if r.req.Verb.Name == "reboot" { // after another run, the answers of the hosts would be out of date
 		hold.Wait = 0
 	}
 	if err := r.state.Hold(ctx, hold); err != nil {
 		return false, err
 	}
-	return p.State != "" && p.State != version(r.state.Served()), nil
+	return p.State != "" && p.State != r.session.Version(), nil
 }
 
 // afterStale prepares a new proposal in place of one whose state has changed. Nobody has reviewed the one that replaces a saved plan, so
 // it must do the same.
-func (r *run) afterStale(ctx context.Context, p *proposal.Proposal) (*approval, error) {
-	r.Events.Notice("the state has changed since the plan was made; planning again")
-	r.deployer.agreed = nil // the answers were about another plan
+func (r *run) afterStale(ctx context.Context, p *proposal.Proposal) (*approved, error) {
+	r.env.Events.Notice("the state has changed since the plan was made; planning again")
+	r.approver.Forget()
+	r.restartSurvey()
 	if r.args.savedPlan == "" {
 		return nil, nil
 	}
 	if p.Plan.File != r.args.savedPlan {
-		return nil, fmt.Errorf("planning under the lock: %w", errStale)
+		return nil, fmt.Errorf("planning under the lock: %w", session.ErrStale)
 	}
-	return &approval{proposal: p, due: proposal.Due{Changes: p.Pending(), IsStale: true}}, r.leaveSavedPlan(ctx, p)
+	return &approved{proposal: p, due: proposal.Due{Changes: p.Pending(), IsStale: true}}, r.leaveSavedPlan(ctx, p)
+}
+
+// rest returns the scope that is left after a stage that renews the proposal, and what is approved in it.
+func (r *run) rest(ctx context.Context, out *rollout.Rollout, p *proposal.Proposal, afterMachines bool) (fleet.Scope, *approved, error) {
+	scope := p.ScopeAfter(out.Progress.Applied)
+	due := out.Progress.Open(p.Pending())
+	if !afterMachines {
+		out.AddVerdicts(false)
+		return scope, &approved{proposal: p, due: proposal.Due{Changes: due}}, nil
+	}
+	scope, due, err := r.withoutMissing(ctx, out, p, scope, due)
+	return scope, &approved{proposal: p, due: proposal.Due{Changes: due, AfterMachines: true, Applied: out.Progress.Applied}}, err
+}
+
+// copyAhead begins to copy the systems of some nodes of a proposal, and ends all other copies.
+func (r *run) copyAhead(ctx context.Context, p *proposal.Proposal, names []string) {
+	r.newDeployer(p).CopyAhead(ctx, names, func(req *runner.Request) bool {
+		r.approver.AddTo(&req.Settings, req.Name)
+		return r.approver.Refusal(req.Name, nil) == nil && !slices.Contains(r.req.Install, req.Name)
+	})
 }

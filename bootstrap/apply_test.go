@@ -10,14 +10,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
 )
 
@@ -97,23 +95,6 @@ func TestFailedBuildFailsOnlyItsNode(t *testing.T) {
 	r.want(tfhosts.ExitNodesFailed, "apply")
 	if seen["prod.app0"] == nil || seen["prod.app1"] != nil {
 		t.Errorf("build errors that reached the deploys: %v", seen)
-	}
-}
-
-func TestBuildHasATimeLimit(t *testing.T) {
-	t.Parallel()
-	for seconds, want := range map[int]string{0: "2h0m0s", 1: "1s"} {
-		synctest.Test(t, func(t *testing.T) {
-			cfg := &Config{Setup: &tfhosts.Setup{}, Hosts: &modelHosts{build: func(ctx context.Context, _ []string) (map[string]nix.BuildResult, error) {
-				<-ctx.Done()
-				return nil, context.Cause(ctx)
-			}}}
-			cfg.Setup.Runner.Limits.Build = seconds
-			err := newSystems(&graph{Config: cfg}).build(t.Context(), []tofu.NodeChange{{Name: "a", Deploys: true}})
-			if tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed || !strings.Contains(err.Error(), want) {
-				t.Errorf("build = %v, want an error with the limit %s", err, want)
-			}
-		})
 	}
 }
 
@@ -238,104 +219,4 @@ func TestBackendFailuresHaveTheirExitCodes(t *testing.T) {
 	r.setup.Backend.Address = "http://127.0.0.1:1/state/test/graph"
 	r.want(tfhosts.ExitUnreachable, "apply")
 	r.want(tfhosts.ExitUnreachable, "plan")
-}
-
-func TestRootsOfAppliedAndSupersededSystemsAreReleased(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 2)
-	var released []string
-	r.release = func(paths []string) error { released = append(released, paths...); return nil }
-	bad := true
-	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		if req.Name == "prod.app1" && bad {
-			return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Unreachable}
-		}
-		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
-	}
-	first := r.setup.Nodes["prod.app1"].ConfigIdentity
-	r.want(tfhosts.ExitNodesFailed, "apply")
-	if slices.Contains(released, first) || !slices.Contains(released, r.setup.Nodes["prod.app0"].ConfigIdentity+"-out") {
-		t.Errorf("after a failed node: released %q", released)
-	}
-	bad, released = false, nil
-	r.changeNode("prod.app1", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "/nix/store/fixed.drv" })
-	r.want(0, "apply")
-	wantReleased := func(paths ...string) {
-		t.Helper()
-		for _, path := range paths {
-			if !slices.Contains(released, path) {
-				t.Errorf("%s is not released: %q", path, released)
-			}
-		}
-	}
-	wantReleased(first, first+"-out", "/nix/store/fixed.drv", "/nix/store/fixed.drv-out")
-
-	// A plan without changes protects the systems again, and nothing releases them until they change.
-	r.want(0, "plan")
-	released = nil
-	r.changeNode("prod.app1", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "/nix/store/next.drv" })
-	r.want(0, "apply")
-	wantReleased("/nix/store/fixed.drv", "/nix/store/next.drv")
-	if slices.Contains(released, r.setup.Nodes["prod.app0"].ConfigIdentity) {
-		t.Errorf("the system of a node that did not change is released: %q", released)
-	}
-}
-
-func TestRootsOfAPlanThatWasNotAppliedAreReleased(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 2)
-	var released []string
-	r.release = func(paths []string) error { released = append(released, paths...); return nil }
-	r.want(0, "apply")
-	identity := func(node, id string) {
-		r.changeNode(node, func(n *tfhosts.SetupNode) { n.ConfigIdentity = id })
-	}
-	planned := func() int {
-		files, err := filepath.Glob(filepath.Join(r.workDir(), "planned", "*"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return len(files)
-	}
-	r.buildPlan = true
-	identity("prod.app0", "/nix/store/planned0.drv")
-	identity("prod.app1", "/nix/store/planned1.drv")
-	r.want(0, "plan")
-	r.buildPlan = false
-	if planned() != 1 {
-		t.Fatalf("%d plans are on record, want one", planned())
-	}
-
-	// One of the two nodes is applied now, and the other one later.
-	released = nil
-	r.want(0, "apply", "-target="+tfhosts.NodeAddress("prod.app0"))
-	if !slices.Contains(released, "/nix/store/planned0.drv-out") || slices.Contains(released, "/nix/store/planned1.drv-out") || planned() != 1 {
-		t.Errorf("released %q, %d plans on record; want what was applied, and the plan kept for the rest", released, planned())
-	}
-	released = nil
-	identity("prod.app1", "/nix/store/other1.drv")
-	r.want(0, "apply")
-	for _, path := range []string{"/nix/store/planned1.drv", "/nix/store/planned1.drv-out", "/nix/store/other1.drv"} {
-		if !slices.Contains(released, path) {
-			t.Errorf("%s is not released: %q", path, released)
-		}
-	}
-	if planned() != 0 {
-		t.Errorf("%d plans are on record, want none", planned())
-	}
-}
-
-// A plan was killed while it wrote which systems it had built, or is writing that now.
-func TestRootsAreReleasedBesideAnUnfinishedPlan(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 1)
-	var released []string
-	r.release = func(paths []string) error { released = append(released, paths...); return nil }
-	planned := plannedDir(r.workDir())
-	if err := errors.Join(workdir.MakePrivate(planned), os.WriteFile(filepath.Join(planned, ".unfinished.json1234567890"), nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if out := r.want(0, "apply"); out.warns() || !slices.Contains(released, r.setup.Nodes["prod.app0"].ConfigIdentity) {
-		t.Errorf("released %q: %+v", released, out.eventsOfTheRun)
-	}
 }

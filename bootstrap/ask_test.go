@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/checkout/checkouttest"
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
@@ -30,7 +31,8 @@ type askedHosts struct {
 func withHistories(r *rig) *askedHosts {
 	a, deploy := &askedHosts{rig: r, hosts: map[string]tfhosts.Observed{}}, r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		if req.Check != nil && req.Check(a.host(req.Name)) != nil {
+		hasChanged := req.Expected == "" || req.Expected != a.host(req.Name).Running
+		if hasChanged && req.Check != nil && req.Check(a.host(req.Name)) != nil {
 			return tfhosts.Verdict{Node: req.Name, Status: tfhosts.CheckRefused}
 		}
 		a.activate(req.Name, tfhosts.HistoryEntry{Origin: req.Origin, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: tfhosts.Deployed})
@@ -41,7 +43,7 @@ func withHistories(r *rig) *askedHosts {
 		if a.allowUndo {
 			c.Allow = consent.Allowed{"undo"}
 		}
-		c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
+		c.Driver.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
 			seen := a.host(req.Name)
 			a.hostsMu.Lock()
 			then := a.afterAnswer
@@ -52,9 +54,6 @@ func withHistories(r *rig) *askedHosts {
 			}
 			if req.Name == a.silent {
 				return tfhosts.Observed{Node: req.Name, Status: tfhosts.Unreachable}
-			}
-			if seen.Node = req.Name; req.Built != "" && req.Built != seen.Running {
-				seen.Drift = []string{"running"}
 			}
 			return seen
 		}
@@ -136,7 +135,7 @@ func TestSlowRollbackHolds(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 1))
 	rollBack := func() {
-		a.want(0, "taint", app0)
+		a.want(0, "taint", app0) // as after a deploy that has failed
 		a.activate(app0, tfhosts.HistoryEntry{Rollback: true, System: "/nix/store/earlier", Identity: a.setup.Nodes[app0].ConfigIdentity, Verdict: tfhosts.Deployed})
 	}
 	a.deploys(0, app0)
@@ -146,7 +145,7 @@ func TestSlowRollbackHolds(t *testing.T) {
 	if a.silent = ""; a.host(app0).Running != "/nix/store/earlier" {
 		t.Fatal("the rollback of a host that answered late was undone")
 	}
-	if !a.want(0, "plan", "-out=plan").warns() {
+	if !a.want(0, "plan", "-out=plan", "-detailed-exitcode").warns() {
 		t.Error("the plan does not name the rollback")
 	}
 	a.deploys(0, "", "plan")
@@ -186,8 +185,8 @@ func TestInstallBootloaderDeploysUnchangedNodes(t *testing.T) {
 func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))
-	older := inGit(t, a.dir, "git init -q; c older; git rev-parse HEAD")
-	newer := inGit(t, a.dir, "c newer; git rev-parse HEAD")
+	older := checkouttest.Run(t, a.dir, "git init -q; c older; git rev-parse HEAD")
+	newer := checkouttest.Run(t, a.dir, "c newer; git rev-parse HEAD")
 	a.origin.Commit = older
 	a.deploys(0, app0+" "+app1)
 	ann := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Who: "ann", Commit: newer}, System: a.host(app1).Running, Verdict: tfhosts.Deployed}
@@ -233,7 +232,7 @@ func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 func TestSlowUnknownCommitFailsOnlyItsNode(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))
-	a.origin.Commit = inGit(t, a.dir, "git init -q; c first; git rev-parse HEAD")
+	a.origin.Commit = checkouttest.Run(t, a.dir, "git init -q; c first; git rev-parse HEAD")
 	a.deploys(0, app0+" "+app1)
 	a.activate(app1, tfhosts.HistoryEntry{Origin: tfhosts.Origin{Who: "ann", Commit: strings.Repeat("a", 40)}, System: a.host(app1).Running, Verdict: tfhosts.Deployed})
 	for _, name := range []string{app0, app1} {

@@ -121,7 +121,13 @@ func (c *Config) checkCount(operands []string) error {
 
 // checkSavedPlan refuses flags and options that would change a saved plan.
 func (c *Config) checkSavedPlan(args *arguments) error {
-	if args.savedPlan == "" {
+	installsLoader := slices.ContainsFunc(slices.Collect(maps.Values(c.Setup.Nodes)), func(n tfhosts.SetupNode) bool { return n.Runner.InstallBootloader })
+	switch {
+	case args.out != "" && installsLoader:
+		return tfhosts.WithExit(tfhosts.ExitUsage, "apply without a saved plan", errors.New("a saved plan cannot have --install-bootloader"))
+	case args.out != "" && c.HealthCheck != "": // it may contain a token, and the notes of a plan are not encrypted
+		return tfhosts.WithExit(tfhosts.ExitUsage, "use it when you apply the plan", errors.New("a saved plan cannot have --health-check"))
+	case args.savedPlan == "":
 		return nil
 	}
 	refuse := func(option string, again ...string) error {
@@ -133,7 +139,7 @@ func (c *Config) checkSavedPlan(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd("plan", "--on", "NODES", out)).Say("then apply that plan"), fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
 	case len(c.Redeploy) > 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --redeploy, or apply without the saved plan", fmt.Errorf("--redeploy cannot change the saved plan %q", args.operands[0]))
-	case slices.ContainsFunc(slices.Collect(maps.Values(c.Setup.Nodes)), func(n tfhosts.SetupNode) bool { return n.Runner.InstallBootloader }):
+	case installsLoader:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --install-bootloader, or apply without the saved plan", fmt.Errorf("--install-bootloader cannot change the saved plan %q", args.operands[0]))
 	case c.OnFailed:
 		return refuse("--on-failed", "--on-failed", out)
@@ -164,7 +170,7 @@ func (c *Config) checkSelection(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove "+option, fmt.Errorf("%s cannot be used with %s", option, c.Verb.Command()))
 	case narrower >= 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", fmt.Errorf("%s cannot be combined with %s", option, args.ofScope[narrower]))
-	case len(c.On) == 0, c.selectsHosts(args.scope): // only OpenTofu knows the hosts of circuits
+	case len(c.On) == 0, c.selectsHosts(c.Setup, args.scope): // only OpenTofu knows the hosts of circuits
 		return nil
 	}
 	_, err := SelectNodes(c.Setup, c.On)

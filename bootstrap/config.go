@@ -13,36 +13,20 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// Config is what a run needs. Setup, Verb, StateDir, Executable, Environ, Display and Hosts are required.
+// Config is what a run needs. Setup, Driver, Verb, StateDir, Executable, Environ and Display are required.
 type Config struct {
-	Setup *tfhosts.Setup
-	Verb  tfhosts.Verb
+	Request
+	Environment
+	Loaded
+}
+
+// Request is what the user has asked for. It does not change once a run has begun.
+type Request struct {
+	Verb tfhosts.Verb
 	// Args are the words after the verb: flags of OpenTofu and operands.
 	Args []string
 	// Origin is where the run comes from. It is set for the verbs that plan or change hosts.
 	Origin tfhosts.Origin
-	// StateDir is BOOTSTRAP_STATE_DIR. The working directory is in it.
-	StateDir string
-	// CallerDir is the directory of relative paths in Args.
-	CallerDir string
-	// Executable is the command "tf-hosts run", for provisioners.
-	Executable []string
-	Engine     tofu.FindConfig
-	// Environ is the environment of the caller.
-	Environ []string
-	// Stdout receives the result of the verb, and Stderr the messages of OpenTofu.
-	Stdout, Stderr io.Writer
-	Stdin          io.Reader
-	// Color keeps the colours of OpenTofu.
-	Color bool
-	// Verbose passes on the whole text of OpenTofu. Otherwise, its text about nodes and steps is left out.
-	Verbose bool
-	// Display prints the tables.
-	Display Display
-	// Ask confirms every plan. AskIfNeeded confirms only plans that need consent; without either, these are refused. Both
-	// may be nil.
-	Ask, AskIfNeeded func(question string) (bool, error)
-	Events           tfhosts.Events
 
 	// Bootstrap is BOOTSTRAP=1, AllowLost BOOTSTRAP_ALLOW_LOST_STATE=1, ReclaimOwnLock
 	// TF_RECLAIM_OWN_LOCK=1, and SelfBackend BOOTSTRAP_SELF_BACKEND=1: the graph deploys the
@@ -83,6 +67,39 @@ type Config struct {
 	// them to the hosts, to list what their activation would restart.
 	BuildPlan, WhatRestarts bool
 
+	// kept are the nodes that the submission keeps; nil is all.
+	kept map[string]bool
+	// reboots has the reboots that a saved plan has shown; see decide.RebootAlways.
+	reboots map[string]string
+	// upgrades is set for "init -upgrade".
+	upgrades bool
+}
+
+// Environment is where a run keeps its files, and how it reaches the user.
+type Environment struct {
+	// StateDir is BOOTSTRAP_STATE_DIR. The working directory is in it.
+	StateDir string
+	// CallerDir is the directory of relative paths in Args.
+	CallerDir string
+	// Executable is the command "tf-hosts run", for provisioners.
+	Executable []string
+	Engine     tofu.FindConfig
+	// Environ is the environment of the caller.
+	Environ []string
+	// Stdout receives the result of the verb, and Stderr the messages of OpenTofu.
+	Stdout, Stderr io.Writer
+	Stdin          io.Reader
+	// Color keeps the colours of OpenTofu.
+	Color bool
+	// Verbose passes on the whole text of OpenTofu. Otherwise, its text about nodes and steps is left out.
+	Verbose bool
+	// Display prints the tables.
+	Display Display
+	// Ask confirms every plan. AskIfNeeded confirms only plans that need consent; without either, these are refused. Both
+	// may be nil.
+	Ask, AskIfNeeded func(question string) (bool, error)
+	Events           tfhosts.Events
+
 	// Wait is how long to wait for a backend; zero is 10 minutes.
 	Wait time.Duration
 	// LockCheck is how often a run checks that it still has its lock; zero is 10 seconds.
@@ -90,10 +107,6 @@ type Config struct {
 	// Reload reads the setup again, after the run has changed the file of the machines. With allNodes, it also reads the settings of the
 	// nodes that On does not select, from then on. It must not read a pipe again, and must keep the earlier connections open.
 	Reload func(ctx context.Context, allNodes bool) (Loaded, error)
-	// Hosts does the work on the nodes.
-	Hosts Hosts
-	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
-	Steps *provider.Hosts
 	// Verdicts receives the verdicts of the nodes; nil prints them as a table.
 	Verdicts func(map[string]tfhosts.Verdict)
 	// DeploySlots limits how many deploys run at once, together with other runs that have the same
@@ -104,17 +117,14 @@ type Config struct {
 	CopySlots chan struct{}
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
-
-	// kept are the nodes that the submission keeps; nil is all.
-	kept map[string]bool
-	// reboots has the reboots that a saved plan has shown; see proposal.RebootAlways.
-	reboots map[string]string
 }
 
-// Loaded is a setup with its connections, as in Config.
+// Loaded is a setup with its connections.
 type Loaded struct {
 	Setup *tfhosts.Setup
-	Hosts Hosts
+	// Driver does the work on the nodes.
+	Driver Driver
+	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
 	Steps *provider.Hosts
 }
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/checkout/checkouttest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -40,7 +41,7 @@ func TestAnswerDoesNotOutliveItsPlan(t *testing.T) {
 func TestSlowAnswerCoversOneCommit(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 1))
-	a.origin.Commit = inGit(t, a.dir, "git init -q; c first; git rev-parse HEAD")
+	a.origin.Commit = checkouttest.Run(t, a.dir, "git init -q; c first; git rev-parse HEAD")
 	deployByAnn := func(digit string) {
 		origin := tfhosts.Origin{Who: "ann", Commit: strings.Repeat(digit, 40)}
 		a.activate(app0, tfhosts.HistoryEntry{Origin: origin, System: "/nix/store/other", Verdict: tfhosts.Deployed})

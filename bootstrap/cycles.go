@@ -10,6 +10,8 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/rollout"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -19,47 +21,47 @@ import (
 // interrupt, the same command continues where it stopped.
 
 // beginCycles begins or continues a bootstrap, and returns the scope with the node of the state server. It does nothing in other runs.
-func beginCycles(ctx context.Context, g *graph, scope fleet.Scope) (fleet.Scope, error) {
-	if g.state.Place == state.Unmoved { // the first cycle is done
-		return scope, moveState(ctx, g, nil)
+func beginCycles(ctx context.Context, r *run, scope fleet.Scope) (fleet.Scope, error) {
+	if r.state.Place == state.Unmoved { // the first cycle is done
+		return scope, moveState(ctx, r, nil)
 	}
-	if g.state.Place != state.NoBackend {
+	if r.state.Place != state.NoBackend {
 		return scope, nil
 	}
-	g.Events.Phase("cycle 1/2", "applying with a local state")
-	isResumed, err := g.state.BeginFirstCycle()
-	if err != nil || g.Setup.Self == nil {
+	r.env.Events.Phase("cycle 1/2", "applying with a local state")
+	isResumed, err := r.state.BeginFirstCycle()
+	if err != nil || r.loaded.Setup.Self == nil {
 		return scope, err
 	}
-	server := g.Setup.Self.Node
+	server := r.loaded.Setup.Self.Node
 	if !scope.HasResources() {
-		if err := checkServerReady(g, nil); err != nil {
+		if err := checkServerReady(r, nil); err != nil {
 			return scope, err
 		}
 	}
-	if !isResumed || g.args.savedPlan != "" {
+	if !isResumed || r.args.savedPlan != "" {
 		return scope, nil
 	}
-	stored, err := g.storedNodes(ctx)
+	stored, err := r.session.StoredNodes(ctx)
 	if err != nil {
 		return scope, err
 	}
-	if n, isStored := stored[server]; !isStored || n.Tainted || n.Triggers.ConfigIdentity != g.nodes[server].ConfigIdentity {
+	if n, isStored := stored[server]; !isStored || n.Tainted || n.Triggers.ConfigIdentity != r.nodes[server].ConfigIdentity {
 		return scope, nil
 	}
-	if answers, err := g.state.BackendAnswers(ctx); err != nil || answers {
+	if answers, err := r.state.BackendAnswers(ctx); err != nil || answers {
 		return scope, err
 	}
-	g.Events.Notice("the state server does not answer, although its node has been deployed; deploying the node again")
+	r.env.Events.Notice("the state server does not answer, although its node has been deployed; deploying the node again")
 	return scope.Replacing(tfhosts.NodeAddress(server)), nil
 }
 
 // withServer returns a scope with the node of the state server, if a bootstrap has to deploy it.
-func withServer(g *graph, scope fleet.Scope) fleet.Scope {
-	if g.state.Place != state.NoBackend || g.Setup.Self == nil {
+func withServer(r *run, scope fleet.Scope) fleet.Scope {
+	if r.state.Place != state.NoBackend || r.loaded.Setup.Self == nil {
 		return scope
 	}
-	server := g.Setup.Self.Node
+	server := r.loaded.Setup.Self.Node
 	if scope.Only != nil && !slices.Contains(scope.Only.Nodes, server) {
 		return scope.With(fleet.Selection{Nodes: append(slices.Clip(scope.Only.Nodes), server)})
 	}
@@ -70,51 +72,51 @@ func withServer(g *graph, scope fleet.Scope) fleet.Scope {
 }
 
 // checkServerReady returns an error if cycle 1 cannot deploy the state server, because its machine is missing or silent.
-func checkServerReady(g *graph, deferred map[string]tfhosts.Verdict) error {
-	self := g.Setup.Self
-	if self == nil || g.state.Place != state.NoBackend {
+func checkServerReady(r *run, deferred map[string]tfhosts.Verdict) error {
+	self := r.loaded.Setup.Self
+	if self == nil || r.state.Place != state.NoBackend {
 		return nil
 	}
-	if _, isDeferred := deferred[self.Node]; !isDeferred && !g.Setup.Nodes[self.Node].AwaitsMachine {
+	if _, isDeferred := deferred[self.Node]; !isDeferred && !r.loaded.Setup.Nodes[self.Node].AwaitsMachine {
 		return nil
 	}
 	hint := tfhosts.Advise("the state is safe on this machine; to continue", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).Advise("to remove the machines", tfhosts.Cmd("destroy"))
 	return tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("no node was deployed, because the machine of %q, which runs the state server, is not ready", self.Node))
 }
 
-// moveState applies a stage of the kind Move.
-func (o *rollout) moveState(ctx context.Context) error {
-	if err := o.leaveSavedPlan(ctx, o.approved); err != nil {
+// endFirstCycle applies a stage of the kind Move.
+func (r *run) endFirstCycle(ctx context.Context, out *rollout.Rollout, p *proposal.Proposal) error {
+	if err := r.leaveSavedPlan(ctx, p); err != nil {
 		return err
 	}
-	deployed := o.approved.ScopeAfter(o.progress.Applied)
-	if o.Setup.Self != nil {
-		deployed = deployed.With(fleet.Selection{Nodes: []string{o.Setup.Self.Node}})
-	} else if err := o.endPartialPlans(ctx); err != nil {
+	deployed := p.ScopeAfter(out.Progress.Applied)
+	if r.loaded.Setup.Self != nil {
+		deployed = deployed.With(fleet.Selection{Nodes: []string{r.loaded.Setup.Self.Node}})
+	} else if err := out.EndPartialPlans(ctx); err != nil {
 		return err
 	}
-	if err := o.disconnect(); err != nil {
+	if err := r.session.Disconnect(); err != nil {
 		return err
 	}
-	if err := o.state.AwaitBackend(ctx); err != nil {
+	if err := r.state.AwaitBackend(ctx); err != nil {
 		return err
 	}
-	return moveState(ctx, o.graph, &deployed)
+	return moveState(ctx, r, &deployed)
 }
 
 // moveState moves the state to its backend. If deployed is not nil, the plan of that scope must be as empty there as it was here.
-func moveState(ctx context.Context, g *graph, deployed *fleet.Scope) error {
-	if err := g.state.SendToBackend(ctx); err != nil {
+func moveState(ctx context.Context, r *run, deployed *fleet.Scope) error {
+	if err := r.state.SendToBackend(ctx); err != nil {
 		return err
 	}
-	if err := g.connect(ctx); err != nil {
+	if err := r.session.Connect(ctx); err != nil {
 		return err
 	}
 	if deployed != nil {
-		if err := g.Fault.At("migrate.plan"); err != nil {
+		if err := r.env.Fault.At("migrate.plan"); err != nil {
 			return err
 		}
-		planned, err := g.plan(ctx, planning{scope: *deployed, text: g.Stderr, needsDetails: noDetails})
+		planned, err := r.session.Plan(ctx, session.Planning{Scope: *deployed, Text: r.env.Stderr, NeedsDetails: session.NoDetails})
 		if err != nil {
 			return err
 		}
@@ -123,25 +125,25 @@ func moveState(ctx context.Context, g *graph, deployed *fleet.Scope) error {
 				errors.New("the plan was empty before the state moved to the backend, but now shows changes"))
 		}
 	}
-	if err := g.state.FinishMove(); err != nil {
+	if err := r.state.FinishMove(); err != nil {
 		return err
 	}
-	g.Events.Phase("cycle 2/2", "applying with the state on "+g.state.Address())
+	r.env.Events.Phase("cycle 2/2", "applying with the state on "+r.state.Address())
 	return nil
 }
 
 // checkServerMachine refuses a plan that replaces or removes the machine of the state server. names are the nodes whose
 // machines the plan replaces or removes. Until the state has moved there, the machine is like any other, so that a
 // bootstrap can replace one that does not boot.
-func checkServerMachine(g *graph, names []string) error {
-	switch self := g.Setup.Self; {
-	case g.state.Place == state.NoBackend, g.state.Place == state.InFile:
+func checkServerMachine(r *run, names []string) error {
+	switch self := r.loaded.Setup.Self; {
+	case r.state.Place == state.NoBackend, r.state.Place == state.InFile:
 	case self != nil && slices.Contains(names, self.Node):
 		return tfhosts.WithExit(tfhosts.ExitUsage,
 			tfhosts.Advise("undo the change; to replace the machine, first destroy it, which moves the state to this machine", tfhosts.Cmd("destroy", "-target=ADDRESS")).
 				Advise("then", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
 			fmt.Errorf("the plan replaces or removes the machine of %q, which runs the state server", self.Node))
-	case self == nil && g.SelfBackend && len(names) > 0:
+	case self == nil && r.req.SelfBackend && len(names) > 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "set self_backend to the node that runs the state server",
 			fmt.Errorf("the plan replaces or removes the machine of %s, which may run the state server", proposal.List(names)))
 	}
@@ -150,14 +152,14 @@ func checkServerMachine(g *graph, names []string) error {
 
 // checkSecondFleet refuses an empty state if the file has machines: their state is with a colleague whose bootstrap has
 // not finished, or on a server that does not answer. An apply would create them again, and a destroy would forget them.
-func checkSecondFleet(ctx context.Context, g *graph) error {
-	if len(g.Setup.Machines) == 0 || !g.servesItself() || g.AllowLost || g.state.Place == state.InFile || g.Verb.Name != "apply" && g.Verb.Name != "destroy" {
+func checkSecondFleet(ctx context.Context, r *run) error {
+	if len(r.loaded.Setup.Machines) == 0 || !r.servesItself() || r.req.AllowLost || r.state.Place == state.InFile || r.req.Verb.Name != "apply" && r.req.Verb.Name != "destroy" {
 		return nil
 	}
-	body, err := g.readableState(ctx)
+	body, err := r.session.ReadableState(ctx)
 	if err != nil || gjson.GetBytes(body, "resources.#").Int() > 0 || gjson.GetBytes(body, "outputs.machines").Exists() {
 		return err
 	}
 	return tfhosts.WithExit(tfhosts.ExitLostState, "finish the bootstrap on the machine that began it; if these machines no longer exist, delete the file",
-		fmt.Errorf("refusing to run %s: found no state for the machines in %s", g.Verb.Name, g.Setup.MachinesFile))
+		fmt.Errorf("refusing to run %s: found no state for the machines in %s", r.req.Verb.Name, r.loaded.Setup.MachinesFile))
 }

@@ -5,12 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
-	"github.com/tidwall/gjson"
-
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -19,53 +18,47 @@ import (
 // destroy removes a scope. If the backend of the state may go with it, the state leaves the backend first.
 func (r *run) destroy(ctx context.Context, scope fleet.Scope) (err error) {
 	mayLose := r.servesItself() && r.state.CanDetach()
-	if r.state.Place == state.InFile || mayLose && (r.Setup.Self == nil || !scope.IsLimited()) {
+	if r.state.Place == state.InFile || mayLose && (r.loaded.Setup.Self == nil || !scope.IsLimited()) {
 		return r.destroyWithBackend(ctx, scope, false)
 	}
 	if !mayLose {
 		return r.applyDestroy(ctx, scope)
 	}
 	// Only a plan knows what depends on the targets. Any resource of the user may be the server's machine, disk or route.
-	if err := r.connect(ctx); err != nil {
+	if err := r.session.Connect(ctx); err != nil {
 		return err
 	}
 	var planned *tofu.Planned
 	if r.args.savedPlan != "" {
 		planned, err = r.tofu.ReadPlan(ctx, r.args.savedPlan)
 	} else {
-		planned, err = r.plan(ctx, planning{scope: scope})
+		planned, err = r.session.Plan(ctx, session.Planning{Scope: scope})
 	}
 	if err != nil {
-		return r.explain(ctx, err)
+		return r.session.Explain(ctx, err)
 	}
-	if !removesServer(r.Setup, planned) && !slices.ContainsFunc(planned.Others, machines.Destroys) {
+	if !removesServer(r.loaded.Setup, planned) && !slices.ContainsFunc(planned.Others, machines.Destroys) {
 		return r.applyDestroy(ctx, scope)
 	}
-	if err := r.disconnect(); err != nil {
+	if err := r.session.Disconnect(); err != nil {
 		return err
 	}
-	return r.destroyWithBackend(ctx, scope, !removesServer(r.Setup, planned))
+	return r.destroyWithBackend(ctx, scope, !removesServer(r.loaded.Setup, planned))
 }
 
 func (r *run) applyDestroy(ctx context.Context, scope fleet.Scope) error {
-	err := r.apply(ctx, scope)
-	if r.isConnected && !errors.Is(err, ErrDeclined) {
-		err = errors.Join(err, r.machines.afterDestroy(context.WithoutCancel(ctx)))
-	}
-	return r.finish(ctx, err)
-}
-
-// destroysMoved reports whether a destroy plan has a resource at an address that the state does not have. Unlike other plans,
-// it does not name the old address.
-func destroysMoved(planned *tofu.Planned, state []byte) bool {
-	stored := map[string]bool{}
-	for _, r := range gjson.GetBytes(state, "resources").Array() {
-		name := strings.TrimPrefix(r.Get("module").Str+"."+r.Get("type").Str+"."+r.Get("name").Str, ".")
-		for _, i := range r.Get("instances").Array() {
-			stored[strings.TrimSuffix(name+"["+i.Get("index_key").Raw+"]", "[]")] = true
+	var before []byte
+	var err error
+	if len(r.loaded.Setup.Machines) > 0 {
+		if before, err = r.session.ReadableState(ctx); err != nil {
+			return err
 		}
 	}
-	return slices.ContainsFunc(planned.Resources(), func(c tofu.Change) bool { return !stored[c.Address] })
+	err = r.apply(ctx, scope)
+	if r.session.IsConnected() && !errors.Is(err, approval.ErrDeclined) {
+		err = errors.Join(err, r.machines.AfterDestroy(context.WithoutCancel(ctx), before))
+	}
+	return r.finish(ctx, err)
 }
 
 // destroyWithBackend destroys a graph together with the backend of its state. The state is moved to
@@ -78,17 +71,17 @@ func (r *run) destroyWithBackend(ctx context.Context, scope fleet.Scope, nodeSta
 			return err
 		}
 	}
-	before := r.Setup.Machines
+	before := r.loaded.Setup.Machines
 	err = r.applyDestroy(ctx, scope)
 	// A cloud may take some time to stop a machine that it has deleted.
-	if self := r.Setup.Self; self != nil && before[self.Node].ID != r.Setup.Machines[self.Node].ID {
+	if self := r.loaded.Setup.Self; self != nil && before[self.Node].ID != r.loaded.Setup.Machines[self.Node].ID {
 		nodeStays = false
 	}
-	if errors.Is(err, ErrDeclined) && detaches {
+	if errors.Is(err, approval.ErrDeclined) && detaches {
 		err, nodeStays = errors.Join(err, r.state.Reattach()), false
 	}
 	if uerr := unlock(); uerr != nil {
-		r.Events.Notice(fmt.Sprintf("could not release the lock on the backend, which is normal if the backend no longer runs: %v", uerr))
+		r.env.Events.Notice(fmt.Sprintf("could not release the lock on the backend, which is normal if the backend no longer runs: %v", uerr))
 	} else if nodeStays { // even after a failure, because colleagues would go on with the old copy
 		return errors.Join(err, r.returnState(context.WithoutCancel(ctx)))
 	}
@@ -100,7 +93,7 @@ func (r *run) destroyWithBackend(ctx context.Context, scope fleet.Scope, nodeSta
 
 // returnState moves the state back to a backend that has survived a destroy.
 func (r *run) returnState(ctx context.Context) error {
-	err := r.disconnect()
+	err := r.session.Disconnect()
 	if err == nil {
 		_, err = r.state.BeginFirstCycle() // so that a bootstrap can finish an interrupted move
 	}

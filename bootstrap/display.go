@@ -7,9 +7,11 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -27,47 +29,48 @@ type Display interface {
 
 // planOutput returns the writer for the description of a plan. It is the result of the verb plan, unless -json
 // asks for OpenTofu's objects. For other verbs it is a message.
-func (c *Config) planOutput() io.Writer {
-	if c.Verb.Name == "plan" && !IsFlagOn(c.Args, "json", false) {
-		return c.Stdout
+func (r *run) planOutput() io.Writer {
+	if r.req.Verb.Name == "plan" && !IsFlagOn(r.req.Args, "json", false) {
+		return r.env.Stdout
 	}
-	return c.Stderr
+	return r.env.Stderr
 }
 
 // buildsSystems reports whether the run builds the systems that it would deploy.
-func (c *Config) buildsSystems() bool { return c.Verb.Name != "plan" || c.BuildPlan || c.WhatRestarts }
+func (req *Request) buildsSystems() bool {
+	return req.Verb.Name != "plan" || req.BuildPlan || req.WhatRestarts
+}
 
 // buildAndShow builds the systems of a proposal, and prints its table and the order of its stages. The verb plan builds only if it is
 // asked to.
-func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) (err error) {
-	if r.buildsSystems() {
-		err = r.systems.build(ctx, r.firstSystems(p, stages))
+func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) error {
+	if r.req.buildsSystems() {
+		if err := r.systems.Build(ctx, r.nodes.Only(firstSystems(p, stages)), r.loaded.Setup.Runner.Limits.Build); err != nil {
+			return err
+		}
 	}
-	if r.Verb.Name == "plan" { // also after a failed build, because their derivations are GC roots
-		warn(r.Events, "roots", r.systems.savePlanned(p.Plan.Nodes))
-	}
-	if err != nil {
+	p.Needs = append(p.Needs, r.needsOfSystems(p)...)
+	if err := r.env.Display.Plan(r.planOutput(), r.table(ctx, p)); err != nil {
 		return err
 	}
-	p.Needs = append(p.Needs, r.survey.needsOfSystems(p)...)
-	if err := r.Display.Plan(r.planOutput(), r.table(ctx, p)); err != nil {
-		return err
+	if r.req.WhatRestarts {
+		if err := r.env.Fault.At("plan.restarts"); err != nil {
+			return err
+		}
+		r.copyAhead(ctx, p, p.Deployed())
+		r.newDeployer(p).ShowRestarts(ctx, p.Deployed())
 	}
-	if err := r.deployer.showRestarts(ctx, r.survey.withoutHeld(p.Plan.Nodes)); err != nil {
-		return err
-	}
-	showOrder(r.Config, p, stages)
+	showOrder(r, p, stages)
 	return nil
 }
 
-// firstSystems returns the changes of the nodes whose systems are built before the question. The first cycle of a bootstrap does not
-// wait for the builds of the second.
-func (r *run) firstSystems(p *proposal.Proposal, stages []schedule.Stage) []tofu.NodeChange {
-	changes := r.survey.withoutHeld(p.Plan.Nodes)
+// firstSystems returns the nodes whose systems are built before the question. The first cycle of a bootstrap does not wait for the builds of
+// the second.
+func firstSystems(p *proposal.Proposal, stages []schedule.Stage) []string {
 	if len(stages) < 2 || stages[1].Kind != schedule.Move {
-		return changes
+		return p.Deployed()
 	}
-	return slices.DeleteFunc(changes, func(c tofu.NodeChange) bool { return !slices.Contains(proposal.HostsOf(stages[0].Changes), c.Name) })
+	return slices.DeleteFunc(p.Deployed(), func(name string) bool { return !slices.Contains(proposal.HostsOf(stages[0].Changes), name) })
 }
 
 // checkBuilds returns how many systems do not build. It ends the run if nothing else is left, or if a machine would be lost for them.
@@ -76,9 +79,9 @@ func (r *run) checkBuilds(ctx context.Context, p *proposal.Proposal, stages []sc
 		return 0, err
 	}
 	var failed []string
-	for _, c := range r.firstSystems(p, stages) {
-		if c.Deploys && r.systems.built[c.After.ConfigIdentity].Err != nil {
-			failed = append(failed, c.Name)
+	for _, name := range firstSystems(p, stages) {
+		if r.systems.Built(r.nodes[name].ConfigIdentity).Err != nil {
+			failed = append(failed, name)
 		}
 	}
 	canSucceed := func(c proposal.Change) bool {
@@ -94,7 +97,7 @@ func (r *run) checkBuilds(ctx context.Context, p *proposal.Proposal, stages []sc
 		}
 	}
 	for _, name := range failed { // they get their verdicts; applying the plan would only taint them
-		r.report.AddNode(r.deployer.activate(ctx, r.nodes[name], proposal.System))
+		r.newDeployer(p).System(ctx, r.nodes[name])
 	}
 	if len(failed) == 0 {
 		return 0, nil
@@ -103,9 +106,9 @@ func (r *run) checkBuilds(ctx context.Context, p *proposal.Proposal, stages []sc
 }
 
 // showOrder prints the order of waves and batches, and the hosts on which all steps run again.
-func showOrder(c *Config, p *proposal.Proposal, stages []schedule.Stage) {
-	if again := p.RepeatedSteps(c.Setup); len(again) > 0 {
-		c.Events.Notice("all steps run again on the new machine of " + proposal.List(proposal.HostsOf(again)))
+func showOrder(r *run, p *proposal.Proposal, stages []schedule.Stage) {
+	if again := p.RepeatedSteps(r.loaded.Setup); len(again) > 0 {
+		r.env.Events.Notice("all steps run again on the new machine of " + proposal.List(proposal.HostsOf(again)))
 	}
 	var titles []string
 	for _, st := range stages {
@@ -116,12 +119,12 @@ func showOrder(c *Config, p *proposal.Proposal, stages []schedule.Stage) {
 	if len(titles) == 0 {
 		return
 	}
-	c.Events.Notice("order: " + strings.Join(titles, ", then "))
-	unchecked := slices.DeleteFunc(proposal.HostsOf(proposal.Where(p.Changes, runsHandler)), func(name string) bool {
-		return slices.ContainsFunc(p.Hosts[name].Steps, isWait)
+	r.env.Events.Notice("order: " + strings.Join(titles, ", then "))
+	unchecked := slices.DeleteFunc(proposal.HostsOf(proposal.Where(p.Changes, proposal.Change.RunsHandler)), func(name string) bool {
+		return slices.ContainsFunc(p.Hosts[name].Steps, fleet.IsWait)
 	})
-	if len(unchecked) > 0 && c.HealthCheck == "" && stages[len(stages)-1].ChecksHealth {
-		c.Events.Send(tfhosts.Event{
+	if len(unchecked) > 0 && r.req.HealthCheck == "" && stages[len(stages)-1].ChecksHealth {
+		r.env.Events.Send(tfhosts.Event{
 			Kind: tfhosts.EventWarning, Op: "health", Message: "nothing checks that the services are ready after their handlers on " + proposal.List(unchecked),
 			Hint: tfhosts.Say("add a wait_for step to the circuit, or use --health-check"),
 		})
@@ -131,7 +134,7 @@ func showOrder(c *Config, p *proposal.Proposal, stages []schedule.Stage) {
 // table returns the table of a proposal, and sends its rows as events.
 func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 	plan := tfhosts.Plan{
-		Group: r.Setup.Group, Nodes: r.rowsOfSystems(ctx, p), IfEmpty: describeEmpty(r.graph, p),
+		Group: r.loaded.Setup.Group, Nodes: r.rowsOfSystems(ctx, p), IfEmpty: describeEmpty(r, p),
 		ChangesOthers: p.Plan.ChangesOthers(), Others: schedule.CountResources(p.Plan.Others, false), Actions: map[string]string{}, OnHost: map[string]string{},
 	}
 	for _, c := range p.Plan.Others {
@@ -147,20 +150,27 @@ func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 			plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: c.Host, OnlyKeys: c.Kind == proposal.Key, OnlyReboot: c.Kind == proposal.Reboot})
 		}
 	}
+	for _, name := range r.report.Skipped {
+		if p.Decisions[name].Pending != "" {
+			plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: name, Skipped: true})
+		}
+	}
 	plan.Nodes = r.withMachines(plan.Nodes, p)
 	covered, _ := p.Scope.Nodes(tfhosts.SortedNames(r.nodes))
 	plan.Unchanged = slices.DeleteFunc(covered, hasRow)
 
 	reboots := map[string]string{}
 	for _, c := range p.Of(proposal.Reboot) {
-		if reboots[c.Host] = c.Digest; !c.WithSystem {
-			reboots[c.Host] = r.survey.whyReboot(c.Host)
-		}
+		reboots[c.Host] = p.Decisions[c.Host].Reboot
+	}
+	keys := map[string][]string{}
+	for _, c := range p.Changes {
+		keys[c.Host] = append(keys[c.Host], c.Lines...)
 	}
 	for i := range plan.Nodes {
 		n := &plan.Nodes[i]
 		tell := func(message string) {
-			r.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: message})
+			r.env.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: message})
 		}
 		if n.Local = r.nodes[n.Name].Settings.Local; n.Local {
 			tell("is this machine")
@@ -168,12 +178,12 @@ func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 		if n.Reboot = reboots[n.Name]; n.Reboot != "" {
 			tell("reboots " + n.Reboot)
 		}
-		consent := r.machines.installConsent(n.Name)
+		consent := r.machines.InstallConsent(n.Name)
 		mayErase := !n.Leaves && r.nodes[n.Name].Settings.Install != nil && (consent.Requested || consent.IsRecent())
 		if n.Installs = n.Installs || mayErase; n.Installs {
 			tell("erases the disks and installs NixOS, unless it is installed")
 		}
-		n.Keys = r.survey.keys[n.Name].describe()
+		n.Keys = keys[n.Name]
 		for _, line := range n.Keys {
 			tell(line)
 		}
@@ -183,15 +193,22 @@ func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 
 // rowsOfSystems returns a row for each node whose resource changes.
 func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []tfhosts.PlannedNode) {
-	diffs, lost := r.systems.diffs(ctx, r.survey.withoutHeld(p.Plan.Nodes), r.survey.answers), machines.Lost(r.Setup, p.Plan)
+	old := map[string]systems.Old{}
+	for _, c := range p.Plan.Nodes {
+		was := systems.Old{Running: p.Decisions[c.Name].Running}
+		if c.Reason != "tainted" {
+			was.Identity = c.Before.ConfigIdentity
+		}
+		old[c.Name] = was
+	}
+	diffs := r.systems.Diffs(ctx, r.nodes.Only(p.Deployed()), old, r.survey.Closures)
+	lost := machines.Lost(r.loaded.Setup, p.Plan)
 	for _, c := range p.Plan.Nodes {
 		d := diffs[c.Name]
-		if r.survey.drifted[c.Name] && d.Reason == "requested" {
-			d.Reason = "drifted"
-		}
+		d.Reason = cmp.Or(p.Decisions[c.Name].Again, c.Reason)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan"}
 		switch {
-		case r.survey.held[c.Name]:
+		case p.Decisions[c.Name].Held:
 			rows = append(rows, tfhosts.PlannedNode{Name: c.Name, Held: true})
 			continue
 		case c.Deploys:
@@ -206,11 +223,11 @@ func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 			event.Message = "will be removed from the state; the host keeps running"
 		}
 		if event.Message != "" {
-			r.Events.Send(event)
+			r.env.Events.Send(event)
 		}
 		rows = append(rows, tfhosts.PlannedNode{
 			Name: c.Name, Leaves: c.Leaves, LosesMachine: lost[c.Name] != nil, Before: c.Before, After: c.After, Unknown: c.Unknown, Diff: d,
-			Unbuilt: d.Unavailable == notBuilt, BuildErr: r.systems.built[c.After.ConfigIdentity].Err,
+			Unbuilt: d.Unavailable == systems.NotBuilt, BuildErr: r.systems.Built(c.After.ConfigIdentity).Err,
 		})
 	}
 	return rows
@@ -219,8 +236,8 @@ func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 // withMachines adds the machines to the rows of a table, and the nodes that wait for them.
 func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []tfhosts.PlannedNode {
 	waiting := tfhosts.SortedNames(p.Machines)
-	if r.Verb.Name == "plan" || len(waiting) > 0 {
-		waiting = append(waiting, tfhosts.SortedNames(r.systems.unevaluated)...)
+	if r.req.Verb.Name == "plan" || len(waiting) > 0 {
+		waiting = append(waiting, tfhosts.SortedNames(r.systems.Unevaluated())...)
 	}
 	for _, name := range waiting {
 		m := p.Machines[name]
@@ -228,7 +245,7 @@ func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []t
 		if i < 0 {
 			isLost := m.Action == machines.Removed && m.Loses != nil
 			i, rows = len(rows), append(rows, tfhosts.PlannedNode{Name: name, AfterMachines: !isLost, Leaves: isLost, LosesMachine: isLost})
-		} else if rows[i].OnlyKeys && (r.systems.unevaluated[name] != nil || m.Action == machines.Created) {
+		} else if rows[i].OnlyKeys && (r.systems.Unevaluated()[name] != nil || m.Action == machines.Created) {
 			rows[i].AfterMachines, rows[i].OnlyKeys = true, false
 		}
 		if m.Action != "" {
@@ -240,19 +257,21 @@ func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []t
 }
 
 // describeEmpty returns what it means if a proposal changes no resource.
-func describeEmpty(g *graph, p *proposal.Proposal) tfhosts.Hint {
+func describeEmpty(r *run, p *proposal.Proposal) tfhosts.Hint {
 	switch {
-	case g.Verb.Name == "reboot":
+	case r.req.Verb.Name == "reboot":
 		return tfhosts.Say("There is no node to reboot.")
-	case g.Verb.Name == "destroy" && p.Scope.IsLimited():
+	case r.req.Verb.Name == "destroy" && p.Scope.IsLimited():
 		return tfhosts.Say("There is nothing to remove.")
-	case g.Verb.Name == "destroy":
+	case r.req.Verb.Name == "destroy":
 		return tfhosts.Say("There is nothing to remove: the state is empty.")
 	case slices.ContainsFunc(p.Plan.Others, func(c tofu.Change) bool { return c.Imported }):
 		return tfhosts.Say("Only the state changes. Your hosts stay as they are.")
 	case slices.ContainsFunc(p.Plan.Others, func(c tofu.Change) bool { return c.Was != "" }):
 		return tfhosts.Say("Only addresses in the state change. Your hosts stay as they are.")
-	case len(g.nodes) > 0:
+	case len(r.machines.Deferred) > 0:
+		return tfhosts.Say("Nothing else has changed, but these hosts wait for their machines: " + proposal.List(tfhosts.SortedNames(r.machines.Deferred)))
+	case len(r.nodes) > 0:
 		return tfhosts.Advise("No node has changed since the last apply. To look at the hosts", tfhosts.Cmd("status"))
 	}
 	return tfhosts.Say("No resource has changed since the last apply.") // an output may have changed

@@ -17,6 +17,7 @@ import (
 	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -146,7 +147,7 @@ func TestDeclinedDestroyKeepsTheStateOnTheBackend(t *testing.T) {
 	v, _ := tfhosts.LookupVerb("destroy")
 	cfg := s.config(v, nil, nil, nil)
 	cfg.Ask = func(string) (bool, error) { return false, nil }
-	if err := Run(context.Background(), cfg); tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed || !errors.Is(err, ErrDeclined) {
+	if err := Run(context.Background(), cfg); tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed || !errors.Is(err, approval.ErrDeclined) {
 		t.Fatalf("declined destroy: %v", err)
 	}
 	if s.has("terraform.tfstate") || !s.has("terraform.tfstate.migrated") {

@@ -296,11 +296,8 @@ func (r *rig) runAny(verb string, args ...string) outcome {
 			return errors.Join(err, tfhosts.Exit(seen.Code()), cfg.Display.Status(cfg.Stdout, seen))
 		})
 	case "rollback":
-		return r.runBy(VerbRollback(), args, func(ctx context.Context, cfg Config) error {
-			cfg.Hosts.(*modelHosts).rollback = func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
-				if err := changing(ctx); err != nil {
-					return tfhosts.Verdict{Node: req.Name, Status: tfhosts.CheckRefused, Rollback: true}
-				}
+		return r.runBy(tfhosts.Verb{Name: verb}, args, func(ctx context.Context, cfg Config) error {
+			cfg.Driver.(*modelHosts).rollback = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 				return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, NewPath: req.Built}
 			}
 			return Rollback(ctx, cfg, "prod.app1", rolledBackTo)

@@ -36,7 +36,7 @@ func newEvaluator(r *rig) *evaluator {
 		r.changeNode(name, func(n *tfhosts.SetupNode) { n.ConfigIdentity = "" })
 	}
 	r.configure = func(c *Config) {
-		hosts := c.Hosts.(*modelHosts)
+		hosts := c.Driver.(*modelHosts)
 		c.On, e.evaluated, hosts.identities = e.selected, nil, e.identities
 		e.more(hosts)
 	}
@@ -112,19 +112,6 @@ func TestBootstrapEvaluatesTheStateServer(t *testing.T) {
 	e := newEvaluator(newSelfRig(t, 2))
 	e.boot, e.selected, e.versions["prod.app1"] = true, []string{"prod.app0"}, ""
 	e.expect("prod.app0 prod.state", "apply")
-}
-
-func TestSelectionKeepsTheRootsOfOtherPlans(t *testing.T) {
-	t.Parallel()
-	e := newEvaluator(newRig(t, 2))
-	var released []string
-	e.release = func(paths []string) error { released = append(released, paths...); return nil }
-	e.want(0, "plan")
-	e.selected = []string{"prod.app0"}
-	e.want(0, "apply")
-	if !slices.Contains(released, e.identity("prod.app0")) || slices.Contains(released, e.identity("prod.app1")) {
-		t.Errorf("released %q, want only the system that was deployed", released)
-	}
 }
 
 func TestChangedSystemsBuildDuringTheEvaluation(t *testing.T) {

@@ -10,19 +10,21 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/approval"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // forget removes everything that the state has for some hosts, in one write. It does not connect to them.
-func forget(ctx context.Context, g *graph) error {
-	stored, err := storedInstances(ctx, g)
+func forget(ctx context.Context, r *run) error {
+	stored, err := storedInstances(ctx, r)
 	if err != nil {
 		return err
 	}
 	dropped := map[string]provider.StoredInstance{}
-	for _, name := range g.args.operands {
+	for _, name := range r.args.operands {
 		found, err := instancesOn(name, stored)
 		if err != nil {
 			return err
@@ -33,54 +35,54 @@ func forget(ctx context.Context, g *graph) error {
 	}
 	addresses := tfhosts.SortedNames(dropped)
 	for _, address := range addresses {
-		if _, err := fmt.Fprintln(g.Stdout, tfhosts.Printable("  - "+address+" on "+dropped[address].Host)); err != nil {
+		if _, err := fmt.Fprintln(r.env.Stdout, tfhosts.Printable("  - "+address+" on "+dropped[address].Host)); err != nil {
 			return err
 		}
 	}
-	warnConfigured(ctx, g, slices.Collect(maps.Values(dropped)))
-	if IsFlagOn(g.args.flags, "dry-run", false) {
+	warnConfigured(ctx, r, slices.Collect(maps.Values(dropped)))
+	if IsFlagOn(r.args.flags, "dry-run", false) {
 		return nil
 	}
-	hosts, count := strings.Join(g.args.operands, ", "), english.Plural(len(addresses), "resource", "")
-	if err := confirmForget(g, fmt.Sprintf("remove these %s from the state, and leave %s unchanged?", count, hosts)); err != nil {
+	hosts, count := strings.Join(r.args.operands, ", "), english.Plural(len(addresses), "resource", "")
+	if err := confirmForget(r, fmt.Sprintf("remove these %s from the state, and leave %s unchanged?", count, hosts)); err != nil {
 		return err
 	}
-	if err := g.Fault.At("verb.forget"); err != nil {
+	if err := r.env.Fault.At("verb.forget"); err != nil {
 		return err
 	}
-	err = g.tofu.RunVerb(ctx, g.args.scope, g.args.flags, addresses, 0, nil)
-	if err := g.state.SaveRejected(); err != nil {
+	err = r.tofu.RunVerb(ctx, r.args.scope, r.args.flags, addresses, 0, nil)
+	if err := r.state.SaveRejected(); err != nil {
 		return err
 	}
 	if err != nil {
-		return g.explain(ctx, err)
+		return r.session.Explain(ctx, err)
 	}
-	if stored, err = storedInstances(ctx, g); err != nil {
+	if stored, err = storedInstances(ctx, r); err != nil {
 		return err
 	}
-	for _, name := range g.args.operands { // the lock was taken only after the question
+	for _, name := range r.args.operands { // the lock was taken only after the question
 		if left, _ := instancesOn(name, stored); len(left) > 0 {
-			return tfhosts.WithExit(tfhosts.ExitFailed, staleHint, fmt.Errorf("the state still has %s", left[0].Address))
+			return tfhosts.WithExit(tfhosts.ExitFailed, session.StaleHint, fmt.Errorf("the state still has %s", left[0].Address))
 		}
 	}
-	g.Events.Notice(fmt.Sprintf("forgot %s: removed %s from the state", hosts, count))
+	r.env.Events.Notice(fmt.Sprintf("forgot %s: removed %s from the state", hosts, count))
 	return nil
 }
 
-func confirmForget(g *graph, question string) error {
-	if g.args.autoApprove {
+func confirmForget(r *run, question string) error {
+	if r.args.autoApprove {
 		return nil
 	}
-	ask := g.asker()
+	ask := r.asker()
 	if ask == nil {
-		return tfhosts.WithExit(tfhosts.ExitFailed, "if you want that, run the same command on a terminal or with -auto-approve", ErrDeclined)
+		return tfhosts.WithExit(tfhosts.ExitFailed, "if you want that, run the same command on a terminal or with -auto-approve", approval.ErrDeclined)
 	}
-	return agree(ask, question)
+	return approval.Agree(ask, question)
 }
 
 // storedInstances returns the steps, handlers, data sources and nodes of the state.
-func storedInstances(ctx context.Context, g *graph) ([]provider.StoredInstance, error) {
-	body, err := g.readableState(ctx)
+func storedInstances(ctx context.Context, r *run) ([]provider.StoredInstance, error) {
+	body, err := r.session.ReadableState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -132,39 +134,39 @@ func instancesOn(name string, all []provider.StoredInstance) ([]provider.StoredI
 }
 
 // warnConfigured warns about the hosts that the next apply would set up again.
-func warnConfigured(ctx context.Context, g *graph, dropped []provider.StoredInstance) {
+func warnConfigured(ctx context.Context, r *run, dropped []provider.StoredInstance) {
 	const effect = ", so the next apply treats it as new; if it is gone, remove it there too"
 	hosts := map[string]bool{}
 	for _, i := range dropped {
-		if _, isInSetup := g.Setup.Nodes[i.Key]; i.IsNode && isInSetup {
-			g.Events.Warn("forget", fmt.Sprintf("the setup still has the node %s%s", i.Key, effect))
+		if _, isInSetup := r.loaded.Setup.Nodes[i.Key]; i.IsNode && isInSetup {
+			r.env.Events.Warn("forget", fmt.Sprintf("the setup still has the node %s%s", i.Key, effect))
 		} else if !i.IsNode {
 			hosts[i.Host] = true
 		}
 	}
-	if len(hosts) == 0 || !mayHaveSteps(g.Setup) {
+	if len(hosts) == 0 || !mayHaveSteps(r.loaded.Setup) {
 		return
 	}
-	cfg := *g.Config
-	cfg.Args, cfg.Stderr, cfg.Events = g.args.variables, nil, nil
+	cfg := Config{Request: r.req, Environment: r.env, Loaded: r.loaded}
+	cfg.Args, cfg.Stderr, cfg.Events = r.args.variables, nil, nil
 	set, err := cfg.planHosts(ctx, false)
 	if err != nil {
-		g.Events.Warn("forget", "if the configuration still has the host, the next apply treats it as new; that could not be checked: "+err.Error())
+		r.env.Events.Warn("forget", "if the configuration still has the host, the next apply treats it as new; that could not be checked: "+err.Error())
 		return
 	}
 	for _, h := range set.WithSteps() {
 		if hosts[h.Address] {
-			g.Events.Warn("forget", fmt.Sprintf("a circuit still has the host %s (%s)%s", h.Name, h.Address, effect))
+			r.env.Events.Warn("forget", fmt.Sprintf("a circuit still has the host %s (%s)%s", h.Name, h.Address, effect))
 		}
 	}
 }
 
 // checkEmptySetup refuses a setup without nodes and circuits, unless that removes the last steps of a state.
-func checkEmptySetup(ctx context.Context, g *graph) error {
-	if !g.Setup.IsEmpty || !g.Verb.NeedsNodes || g.Verb.Name == "destroy" {
+func checkEmptySetup(ctx context.Context, r *run) error {
+	if !r.loaded.Setup.IsEmpty || !r.req.Verb.NeedsNodes || r.req.Verb.Name == "destroy" {
 		return nil
 	}
-	body, err := g.readableState(ctx)
+	body, err := r.session.ReadableState(ctx)
 	if err != nil {
 		return err
 	}

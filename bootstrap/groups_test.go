@@ -11,9 +11,11 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"fediversity.eu/tf-hosts/bootstrap/deploy"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -76,20 +78,32 @@ func TestAllSharesOneLimit(t *testing.T) {
 				setup.Nodes[fmt.Sprint("app", i)] = tfhosts.SetupNode{Group: fmt.Sprint("g", i%3)}
 			}
 			verb, _ := tfhosts.LookupVerb("apply")
-			cfg := Config{Setup: setup, Verb: verb, Args: row.args, StateDir: t.TempDir(), Hosts: &modelHosts{
-				deploy: func(_ context.Context, req runner.Request) tfhosts.Verdict {
-					running.Add(1)
-					<-enough
-					return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
+			cfg := Config{
+				Loaded: Loaded{
+					Setup: setup,
+					Driver: &modelHosts{
+						deploy: func(_ context.Context, req runner.Request) tfhosts.Verdict {
+							running.Add(1)
+							<-enough
+							return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
+						},
+					},
 				},
-			}}
+				Request:     Request{Verb: verb, Args: row.args},
+				Environment: Environment{StateDir: t.TempDir()},
+			}
 			cfg.Display = terminal.Tables{}
 			done := make(chan error, 1)
 			go func() {
 				done <- RunGroups(t.Context(), cfg, nil, func(ctx context.Context, cfg Config) error {
-					f := newRun(&graph{Config: &cfg, args: &arguments{}, nodes: cfg.graphNodes()}, &schedule.Report{}).deployer
-					names := tfhosts.SortedNames(f.nodes)
-					tfhosts.Each(len(names), len(names), func(i int) { f.deploy(ctx, names[i], tfhosts.Node{Host: names[i]}) })
+					set := cfg.graphNodes(cfg.Setup)
+					d := deploy.New(deploy.Config{
+						Runner: cfg.Driver, Nodes: set, Slots: cfg.DeploySlots, Copies: deploy.NewCopies(cfg.CopySlots), Report: &schedule.Report{},
+						Built:     func(string) nix.BuildResult { return nix.BuildResult{} },
+						Authorize: func(context.Context, *runner.Request) *tfhosts.Verdict { return nil },
+					})
+					names := tfhosts.SortedNames(set)
+					tfhosts.Each(len(names), len(names), func(i int) { d.HandedOver(ctx, names[i], tfhosts.Node{Host: names[i]}) })
 					return nil
 				})
 			}()
@@ -142,10 +156,6 @@ func TestSlowAddressIsUsedPlainOrByAll(t *testing.T) {
 	var exit *tfhosts.ExitError
 	if out := r.want(tfhosts.ExitUsage, "state-list"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "tf-hosts all state list") {
 		t.Errorf("%v; the hint has no command to paste", out.err)
-	}
-	err = state.CheckNoGroups(r.stateDir(), r.setup.Backend.Address, VerbRollback())
-	if !errors.As(err, &exit) || !strings.Contains(exit.Hint.String(), "apply") || strings.Contains(exit.Hint.String(), "rollback") {
-		t.Errorf("%v; rollback does not work with groups, so the hint must not suggest it", err)
 	}
 	for _, verb := range []string{"apply", "plan"} {
 		if out := r.want(tfhosts.ExitUsage, verb); len(out.deployed) != 0 || !strings.Contains(out.err.Error(), `"g0"`) {

@@ -60,43 +60,16 @@ func historyOfNode(ctx context.Context, cfg Config, node nodes.Node, on []string
 	if err != nil {
 		return tfhosts.HostHistory{Host: node.Name, Error: err.Error()}
 	}
-	seen := cfg.Hosts.Observe(ctx, req)
+	seen := cfg.Driver.Observe(ctx, req)
 	if seen.NoAnswer && cfg.Setup.MayBeOff(node.Name, on) {
 		cfg.Events.Notice(Skipping(cfg.Setup, node.Name, seen.Error))
 		return tfhosts.HostHistory{}
 	}
 	h := tfhosts.HostHistory{Host: node.Name, Entries: seen.History, Error: seen.Error}
 	if seen.Status == "" && seen.Running != "" {
-		if h.Generations, err = cfg.Hosts.Generations(ctx, req); err != nil {
+		if h.Generations, err = cfg.Driver.Generations(ctx, req); err != nil {
 			h.Error = err.Error()
 		}
 	}
 	return h
-}
-
-// lastOfSystem returns the newest entry of a deploy or a rollback that the state knows about, or nil.
-func lastOfSystem(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
-	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		changed := e.Verdict.ExitCode() != 0 && e.Verdict != tfhosts.CheckRefused && e.Verdict != tfhosts.Locked && e.Verdict != tfhosts.NotStarted
-		return !e.OnlyKeys && !e.Test && (!e.OnlyReboot || changed) // only a failed reboot changes what the node has
-	})
-}
-
-// causeOnHost returns why a node with this identity in the state is tainted, in the words of tfhosts.Observed. It returns ""
-// if the host does not know that, as after "tf-hosts taint".
-func causeOnHost(history []tfhosts.HistoryEntry, identity string) string {
-	switch e := lastOfSystem(history); {
-	case e == nil:
-	case e.Identity != identity && !e.OnlyReboot: // the deploy has not come as far as the activation
-		return "failed"
-	case e.Verdict == "":
-		return "interrupted"
-	case e.Verdict == tfhosts.RolledBack:
-		return string(tfhosts.RolledBack)
-	case e.Verdict.ExitCode() != 0 && !e.Tolerated:
-		return "failed"
-	case e.Rollback:
-		return "restored"
-	}
-	return ""
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // checkInstall refuses --install unless the plan is going to deploy all its nodes, and they have the setting "install".
@@ -37,30 +36,4 @@ func (c *Config) checkInstall(args *arguments) error {
 		}
 	}
 	return nil
-}
-
-// installConsent returns why the disks of a node may be erased.
-func (m *machineFile) installConsent(name string) tfhosts.InstallConsent {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return tfhosts.InstallConsent{Requested: slices.Contains(m.Install, name), OwnMachine: m.notes.New[name].OwnMachine}
-}
-
-// addConsent lets a request use and update the note about its machine.
-func (m *machineFile) addConsent(req *runner.Request) {
-	req.Install = m.installConsent(req.Name)
-	req.Remember = func(own tfhosts.OwnMachine) error { return m.remember(req.Name, own) }
-}
-
-// remember is runner.Request.Remember. The machine stays new, so the next run waits for it, in case it is rebooting.
-func (m *machineFile) remember(name string, own tfhosts.OwnMachine) error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	note := m.notes.New[name]
-	if note.Created.IsZero() || !m.Verb.Writes {
-		return nil
-	}
-	note.OwnMachine, note.Met = own, false
-	m.notes.New[name] = note
-	return m.writeNotes()
 }

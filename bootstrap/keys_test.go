@@ -34,7 +34,7 @@ func withKeys(r *rig) *keyHosts {
 	}
 	r.configure = func(cfg *Config) {
 		k.read = nil
-		cfg.Hosts.(*modelHosts).observe = func(req runner.Request) (seen tfhosts.Observed) {
+		cfg.Driver.(*modelHosts).observe = func(req runner.Request) (seen tfhosts.Observed) {
 			if len(req.Keys) == 0 {
 				return seen
 			}

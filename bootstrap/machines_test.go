@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -40,7 +41,7 @@ func TestSlowResizeEndsBeforeTheDeploy(t *testing.T) {
 	var silence *tfhosts.Verdict
 	var metWith string
 	r.configure = func(c *Config) {
-		c.Hosts.(*modelHosts).meet = func(string) *tfhosts.Verdict {
+		c.Driver.(*modelHosts).meet = func(string) *tfhosts.Verdict {
 			size, _ := os.ReadFile(filepath.Join(r.dir, "size.nix")) // it is compared below
 			metWith = strings.TrimSpace(string(size))
 			return silence
@@ -56,7 +57,7 @@ func TestSlowResizeEndsBeforeTheDeploy(t *testing.T) {
 	if metWith != "medium" {
 		t.Errorf("the run waited for the machine at the size %q", metWith)
 	}
-	silence = new(noMachine(app0, "no login", ""))
+	silence = new(machinefile.NotReady(app0, "no login", ""))
 	wantDeployed(t, resize(tfhosts.ExitNodesFailed, "large", "-exclude=terraform_data.other"))
 	silence = nil
 	wantDeployed(t, resize(tfhosts.ExitNodesFailed, "huge"))

@@ -9,6 +9,7 @@ import (
 
 	"github.com/tidwall/sjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
@@ -41,7 +42,7 @@ func TestSlowPlanOfASelectionShowsNoOtherReboot(t *testing.T) {
 	r.changeNode("prod.app1", func(n *tfhosts.SetupNode) { n.Runner.RebootIfNeeded = new(true) })
 	r.configure = func(c *Config) {
 		c.On = []string{"prod.app0"}
-		c.Hosts.(*modelHosts).observe = func(runner.Request) tfhosts.Observed { return tfhosts.Observed{Status: tfhosts.Unreachable} }
+		c.Driver.(*modelHosts).observe = func(runner.Request) tfhosts.Observed { return tfhosts.Observed{Status: tfhosts.Unreachable} }
 	}
 	r.want(0, "plan", "-detailed-exitcode")
 }
@@ -84,7 +85,7 @@ func TestSlowOldCheckoutKeepsTheMachineOfAFailedApply(t *testing.T) {
 	r.write("tf-hosts.json", old)
 	r.work = "runner"
 	r.allowLost = true // it has none of the nodes
-	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-auto-approve"); !errors.Is(o.err, ErrDeclined) {
+	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-auto-approve"); !errors.Is(o.err, approval.ErrDeclined) {
 		t.Fatal(o.err)
 	}
 }

@@ -53,6 +53,7 @@ func (r *rig) onTerminalBy(t *testing.T, code int, columns, rows int, verb strin
 	p.Brief()
 	r.onEvent = p.Event
 	r.configure = func(cfg *Config) {
+		cfg.Driver.(*modelHosts).observe = r.observe
 		cfg.Stdout, cfg.Stderr, cfg.Color, cfg.Verbose = p, p, true, false
 		cfg.Display = terminal.Tables{Columns: terminal.Columns(screen), Colour: true, FoldOutputs: true}
 	}

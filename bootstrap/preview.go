@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
@@ -16,20 +15,24 @@ import (
 
 // showCircuits prints what a proposal changes in the circuits. It first reads the new steps on their hosts.
 // That is not part of OpenTofu's plan, so the planned values do not depend on whether a host has answered.
-func showCircuits(ctx context.Context, g *graph, proposed *proposal.Proposal, startsAfresh func(node string) bool) error {
+func showCircuits(ctx context.Context, r *run, proposed *proposal.Proposal) error {
+	startsAfresh := func(node string) bool { // the run replaces what is on the node before its steps run
+		install := r.machines.InstallConsent(node)
+		return proposed.Machines[node].IsNew() || install.Requested || !install.Created.IsZero()
+	}
 	planned := proposed.Plan
 	var changes []*tofu.Change
 	var created []provider.NewStep
 	for i, c := range planned.Others {
-		if isNewOnHost(c) && g.tofu.ServesSteps() {
-			changes, created = append(changes, &planned.Others[i]), append(created, newStep(c))
+		if isNewOnHost(c) && r.tofu.ServesSteps() {
+			changes, created = append(changes, &planned.Others[i]), append(created, fleet.NewStep(c))
 		}
 	}
 	var previews []tfhosts.Preview
 	if proposed.Scope.SkipRefresh {
 		previews = slices.Repeat([]tfhosts.Preview{{Finding: tfhosts.HostNotRead, Detail: "-refresh=false"}}, len(created))
 	} else if len(created) > 0 {
-		previews = g.Steps.Previews.Of(ctx, created, startsAfresh)
+		previews = r.loaded.Steps.Previews.Of(ctx, created, startsAfresh)
 	}
 	if err := tfhosts.Interrupted(ctx, "while reading the hosts"); err != nil {
 		return err
@@ -44,7 +47,7 @@ func showCircuits(ctx context.Context, g *graph, proposed *proposal.Proposal, st
 		path, _ := c.After["path"].(string)
 		c.OnHost = withoutSecrets(p, *c, secret[path])
 	}
-	if err := g.tofu.ShowCircuits(g.planOutput(), withReplaced(planned, proposed.RepeatedSteps(g.Setup))); err != nil {
+	if err := r.tofu.ShowCircuits(r.planOutput(), withReplaced(planned, proposed.RepeatedSteps(r.loaded.Setup))); err != nil {
 		return err
 	}
 	return errors.Join(refusals...)
@@ -60,13 +63,6 @@ func withReplaced(planned *tofu.Planned, steps []proposal.Change) *tofu.Planned 
 		}
 	}
 	return &shown
-}
-
-// newStep returns a step that a plan creates or replaces.
-func newStep(c tofu.Change) provider.NewStep {
-	kind, _, _ := strings.Cut(c.Resource, ".")
-	id, _ := c.Before["id"].(string)
-	return provider.NewStep{Type: kind, Attributes: c.After, Unknown: c.Unknown, Replaces: id}
 }
 
 // isNewOnHost reports whether a plan applies a step to a target that the state knows nothing about.

@@ -157,24 +157,6 @@ func TestSlowDestroyOfAnOwnResourceMovesTheStateFirst(t *testing.T) {
 	}
 }
 
-func TestSlowRollbackWithAnEncryptionBlock(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 1)
-	r.running = map[string]string{}
-	r.inProject("main.tf", "terraform {\nencryption {\n"+strings.TrimPrefix(encryption(rightPassphrase), "TF_ENCRYPTION=")+"\n}\n}\n")
-	r.want(0, "apply")
-	r.rollBack(0, rolledBackTo)
-}
-
-func TestRollbackWhileTheProjectIsBroken(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 1)
-	r.running = map[string]string{}
-	r.want(0, "apply")
-	r.inProject("main.tf", "resource {")
-	r.rollBack(0, rolledBackTo)
-}
-
 // OpenTofu writes errored.tfstate where it runs, and the file has secrets.
 func TestSlowErroredStateLeavesTheProject(t *testing.T) {
 	t.Parallel()
@@ -214,7 +196,7 @@ func TestEvaluationSeesNoGeneratedFiles(t *testing.T) {
 	if files, _ := os.ReadDir(root); len(files) < 2 {
 		t.Fatalf("the killed run left only %v", files)
 	}
-	hosts := NewHosts(HostsConfig{RootModule: root, Nix: nix.New(nix.Config{})})
+	hosts := NewDriver(DriverConfig{RootModule: root, Nix: nix.New(nix.Config{})})
 	hosts.Identities(t.Context(), nil, nil)
 	r.wantProject(t, "main.tf")
 

@@ -95,7 +95,7 @@ func TestSlowStateCannotInstallAProvider(t *testing.T) {
 			g.add(evil, "1.0.0")
 			r.configure = func(c *Config) {
 				c.Environ = append(c.Environ, g.env())
-				c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed { return tfhosts.Observed{Node: req.Name} }
+				c.Driver.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed { return tfhosts.Observed{Node: req.Name} }
 				if encrypted {
 					c.Environ = append(c.Environ, encryption(rightPassphrase))
 				}

@@ -10,7 +10,6 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -94,30 +93,24 @@ func (c Config) planHosts(ctx context.Context, withState bool) (_ fleet.Hosts, e
 	if c.Args, err = WithEnvArgs(c.Verb, c.Args, c.Environ, c.Setup.RootModule); err != nil {
 		return nil, err
 	}
-	c.Args = onlyVariables(c.Args)
-	g, err := openGraph(ctx, &c, nil)
+	c.Args = append(onlyVariables(c.Args), "-refresh=false") // so that nobody connects ahead
+	r, err := open(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, g.close()) }()
-	if withState {
-		g.state, err = state.Open(ctx, g.dir, g.stateConfig())
-	} else {
-		g.state, err = state.OpenLocal(g.dir, g.stateConfig())
-	}
-	if err != nil {
+	defer func() { err = errors.Join(err, r.close()) }()
+	if err := r.openState(ctx, !withState); err != nil {
 		return nil, err
 	}
-	g.args.scope.SkipRefresh = true // so that nobody connects ahead
-	if err := g.connect(ctx); err != nil {
+	if err := r.session.Connect(ctx); err != nil {
 		return nil, err
 	}
-	listed, err := g.list(ctx, g.args.scope)
+	listed, err := r.session.List(ctx, r.args.scope)
 	if err != nil {
 		return nil, err
 	}
 	configured := slices.DeleteFunc(listed.Plan.Others, func(c tofu.Change) bool { return c.After == nil })
-	return fleet.Of(g.Setup, configured, g.Steps.NodeOf), nil
+	return fleet.Of(r.loaded.Setup, configured, r.loaded.Steps.NodeOf), nil
 }
 
 // onlyVariables returns the flags -var and -var-file. Other flags of TF_CLI_ARGS_plan are for real plans.

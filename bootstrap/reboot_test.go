@@ -44,7 +44,7 @@ func withReboots(r *rig) *rebootHosts {
 	}
 	r.configure = func(cfg *Config) {
 		b.rebooted, cfg.On = nil, b.on
-		m := cfg.Hosts.(*modelHosts)
+		m := cfg.Driver.(*modelHosts)
 		m.observe = func(req runner.Request) tfhosts.Observed {
 			seen := tfhosts.Observed{Node: req.Name, Running: strings.TrimSuffix(r.setup.Nodes[req.Name].ConfigIdentity, ".drv")}
 			if b.ends[req.Name] == tfhosts.Unreachable {
@@ -211,26 +211,4 @@ func TestRebootsOfAFleetThatServesItsState(t *testing.T) {
 	}
 	b.want([]string{"prod.state"}, 0, "reboot")
 	r.whole(t)
-}
-
-// A reboot comes from any checkout and deploys nothing, so it must not hide the deploy or the rollback before it.
-func TestRebootsInTheHistory(t *testing.T) {
-	t.Parallel()
-	deploy := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: "new"}, System: "b", Identity: "id", Verdict: tfhosts.Deployed}
-	rollback := tfhosts.HistoryEntry{Rollback: true, System: "a", Identity: "id", Verdict: tfhosts.Deployed}
-	reboot := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: "old"}, OnlyReboot: true, System: "a", Verdict: tfhosts.Deployed}
-	seen := tfhosts.Observed{Running: "a", Profile: "a", History: []tfhosts.HistoryEntry{deploy, rollback, reboot}}
-	if seen.HeldRollback("id") == nil || causeOnHost(seen.History, "id") != "restored" {
-		t.Error("the reboot has ended the rollback")
-	}
-	if last := lastDeploys(seen.History, ""); len(last) != 1 || last[0].Commit != "new" {
-		t.Errorf("the last deploys are %+v", last)
-	}
-	reboot.Verdict = tfhosts.RolledBack
-	if cause := causeOnHost([]tfhosts.HistoryEntry{deploy, reboot}, "id"); cause != string(tfhosts.RolledBack) {
-		t.Errorf("after a failed trial, the cause is %q", cause)
-	}
-	if keys := (tfhosts.HistoryEntry{OnlyKeys: true}); !didNotBoot([]tfhosts.HistoryEntry{deploy, reboot, keys}) || didNotBoot([]tfhosts.HistoryEntry{reboot, deploy}) {
-		t.Error("a plan must warn about a system that did not boot, until the next deploy")
-	}
 }

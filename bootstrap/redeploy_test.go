@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -12,10 +11,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"fediversity.eu/tf-hosts/bootstrap/nodes"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -27,10 +22,10 @@ func (r *rig) looking(again []string, drifted ...string) {
 		if c.Verb.Name == "apply" {
 			c.Redeploy = again
 		}
-		c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
-			o := tfhosts.Observed{Node: req.Name, Wanted: req.Built, Running: req.Built}
-			if req.Built != "" && slices.Contains(drifted, req.Name) {
-				o.Running, o.Drift = "/nix/store/other", []string{"running"}
+		c.Driver.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
+			o := r.observe(req)
+			if o.Running != "" && slices.Contains(drifted, req.Name) {
+				o.Running = "/nix/store/other"
 			}
 			return o
 		}
@@ -57,7 +52,7 @@ func TestStatusOfGroups(t *testing.T) {
 		}
 		states := map[string]string{}
 		for _, o := range seen.Nodes {
-			states[o.Node] = stateWord(t, o)
+			states[o.Node] = string(o.Condition)
 		}
 		want := map[string]string{
 			"prod.app0": "ok", "prod.app1": "ok", "prod.app2": "ok", "prod.app3": "ok", "prod.app4": "drifted", "prod.app5": "ok",
@@ -67,49 +62,6 @@ func TestStatusOfGroups(t *testing.T) {
 		}
 		if code := seen.Code(); code != tfhosts.ExitChanges {
 			t.Errorf("exit %d, want %d", code, tfhosts.ExitChanges)
-		}
-	}
-}
-
-// TestRestartedHostDoesNotComeBack: later runs and status explain this, instead of only printing
-// "connection refused".
-func TestRestartedHostDoesNotComeBack(t *testing.T) {
-	t.Parallel()
-	dir, err := workdir.Open(t.Context(), t.TempDir(), workdir.Options{Verb: "apply"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	const since = "nobody has reached it since"
-	cfg := &Config{Setup: &tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"a": {Node: tfhosts.Node{Host: "a.test"}}}}, Hosts: &modelHosts{observe: func(runner.Request) tfhosts.Observed {
-		return tfhosts.Observed{Status: tfhosts.Unreachable, Error: "connection refused"}
-	}}}
-	for _, run := range []struct {
-		ends tfhosts.Verdict
-		says bool
-	}{
-		{tfhosts.Verdict{Status: tfhosts.Unreachable}, false},
-		{tfhosts.Verdict{Status: tfhosts.Timeout, NewPath: "/nix/store/new", Seconds: map[string]float64{"reboot": 600}}, false},
-		{tfhosts.Verdict{Status: tfhosts.Unreachable}, true},
-		{tfhosts.Verdict{Status: tfhosts.Unreachable}, true},
-		{tfhosts.Verdict{Status: tfhosts.CopyFailed, OldPath: "/nix/store/old", NewPath: "/nix/store/old"}, false},
-		{tfhosts.Verdict{Status: tfhosts.Unreachable}, false},
-	} {
-		f := newRun(&graph{Config: cfg, args: &arguments{}, dir: dir, nodes: cfg.graphNodes()}, &schedule.Report{})
-		run.ends.Node = "a"
-		f.report.AddNode(run.ends)
-		if err := f.record(tfhosts.ExitNodesFailed); err != nil {
-			t.Fatal(err)
-		}
-		if got := f.report.Nodes()["a"].Sentence; strings.Contains(got, since) != run.says {
-			t.Errorf("%s: the verdict says %q", run.ends.Status, got)
-		}
-		record, err := workdir.ReadRecord(dir.Path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		seen := cfg.observe(t.Context(), nodes.Of(cfg.Setup), []string{"a"}, map[string]wanted{"a": {last: record.Nodes["a"]}})
-		if strings.Contains(seen[0].Error, since) != (run.says || run.ends.Status == tfhosts.Timeout) {
-			t.Errorf("after %s, status says %q", run.ends.Status, seen[0].Error)
 		}
 	}
 }
@@ -125,7 +77,7 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 		t.Fatal(err)
 	}
 	seen, err := Status(t.Context(), cfg, tfhosts.SortedNames(r.setup.Nodes))
-	if err == nil || len(seen.Nodes) != 1 || stateWord(t, seen.Nodes[0]) != "unknown" {
+	if err == nil || len(seen.Nodes) != 1 || string(seen.Nodes[0].Condition) != "unknown" {
 		t.Errorf("status = %+v, %v", seen, err)
 	}
 }
@@ -154,7 +106,7 @@ func TestAllDrift(t *testing.T) {
 	for line := range strings.Lines(r.wantAll(tfhosts.ExitChanges, "drift", "-json").stdout) {
 		var doc struct {
 			Group string
-			Nodes []tfhosts.Observed
+			Nodes []tfhosts.NodeStatus
 		}
 		if err := json.Unmarshal([]byte(line), &doc); err != nil {
 			t.Fatalf("%s: %v", line, err)
@@ -255,14 +207,4 @@ func TestDriftWithoutNodes(t *testing.T) {
 	if out := r.want(0, "drift"); strings.Contains(out.stdout, "NODE") || !strings.Contains(out.stdout, "No changes") {
 		t.Errorf("want the text of OpenTofu without a table:\n%s", out.stdout)
 	}
-}
-
-// stateWord returns the column STATE of a node.
-func stateWord(t *testing.T, o tfhosts.Observed) string {
-	t.Helper()
-	var b strings.Builder
-	if err := (terminal.Tables{}).Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.Observed{o}}); err != nil {
-		t.Fatal(err)
-	}
-	return regexp.MustCompile(`  +`).Split(strings.Split(b.String(), "\n")[1], -1)[1]
 }

@@ -30,6 +30,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -54,7 +55,7 @@ func TestMain(m *testing.M) {
 		os.Exit(processMain())
 	}
 	if os.Getenv(asRun) == "1" {
-		v, err := HandOver(context.Background(), os.Getenv("TF_HOSTS_SOCK"), os.Getenv("node"), tfhosts.Node{
+		v, err := session.HandOver(context.Background(), os.Getenv("TF_HOSTS_SOCK"), os.Getenv("node"), tfhosts.Node{
 			NixosConf: os.Getenv("nixos_conf"), Username: os.Getenv("username"), Host: os.Getenv("host"),
 			KeyFile: os.Getenv("key_file"), HostKey: os.Getenv("host_key"), SSHOpts: os.Getenv("ssh_opts"),
 		})
@@ -82,8 +83,8 @@ const statePath = "/state/prod/fleet"
 // rig runs verbs with a real tofu and a real state server, or a model of another one. Only the
 // hosts are models.
 type rig struct {
-	// history is that of the host of newRollbackRig.
-	history []tfhosts.HistoryEntry
+	// changed has a tfhosts.Observed for each host that a deploy in this process has changed. The hosts report it after a call of looking.
+	changed *sync.Map
 
 	tb    testing.TB
 	dir   string
@@ -98,9 +99,8 @@ type rig struct {
 	storeFault atomic.Pointer[func(op string) error]
 
 	// deploy and build define what the model hosts do.
-	deploy  func(context.Context, runner.Request) tfhosts.Verdict
-	build   func([]string) (map[string]nix.BuildResult, error)
-	release func([]string) error
+	deploy func(context.Context, runner.Request) tfhosts.Verdict
+	build  func([]string) (map[string]nix.BuildResult, error)
 	// closures lists the packages of systems; nil knows none.
 	closures func(systems []string) (map[string][]nix.Path, error)
 	// running has the systems of the hosts that answer.
@@ -138,7 +138,7 @@ func newSelfRig(tb testing.TB, nodes int) *rig { return newFaultRig(tb, ours, no
 
 func newFaultRig(tb testing.TB, kind string, nodes int, self bool) *rig {
 	tb.Helper()
-	r := &rig{tb: tb, dir: tb.TempDir(), find: findConfig(tofutest.Engine(tb).Path), kind: kind}
+	r := &rig{tb: tb, dir: tb.TempDir(), find: findConfig(tofutest.Engine(tb).Path), kind: kind, changed: &sync.Map{}}
 	open := r.openStates
 	r.forget = r.forgetLock
 	switch kind {
@@ -199,7 +199,7 @@ func findConfig(path string) tofu.FindConfig {
 func (r *rig) onMachine(name string) *rig {
 	return &rig{
 		tb: r.tb, dir: r.dir, setup: r.setup, find: r.find, kind: r.kind, host: r.host, forget: r.forget, work: name,
-		deploy: r.deploy, build: r.build, environ: r.environ,
+		deploy: r.deploy, build: r.build, environ: r.environ, changed: r.changed,
 	}
 }
 
@@ -286,7 +286,7 @@ func (r *rig) waiting(t testing.TB) []string {
 	return report.Waiting
 }
 
-// modelHosts implements Hosts without hosts and without Nix. Functions that are nil do nothing.
+// modelHosts implements Driver without hosts and without Nix. Functions that are nil do nothing.
 type modelHosts struct {
 	// identities replaces the default, which returns the config_identity of each node.
 	identities func(set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error)
@@ -295,10 +295,9 @@ type modelHosts struct {
 	build     func(ctx context.Context, ids []string) (map[string]nix.BuildResult, error)
 	outputs   func(ids []string) map[string]string
 	closures  func(systems []string) (map[string][]nix.Path, error)
-	release   func(paths []string) error
 	copyAhead func(ctx context.Context, req runner.Request) runner.Copied
 	deploy    func(ctx context.Context, req runner.Request) tfhosts.Verdict
-	rollback  func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict
+	rollback  func(ctx context.Context, req runner.Request) tfhosts.Verdict
 	reboot    func(req runner.Request) tfhosts.Verdict
 	observe   func(req runner.Request) tfhosts.Observed
 	meet      func(name string) *tfhosts.Verdict
@@ -307,7 +306,7 @@ type modelHosts struct {
 	running, earlier map[string]string
 }
 
-func (m *modelHosts) With(func(tfhosts.Event)) Hosts { return m }
+func (m *modelHosts) With(func(tfhosts.Event)) Driver { return m }
 
 func (m *modelHosts) Identities(_ context.Context, set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error) {
 	if m.identities != nil {
@@ -340,7 +339,10 @@ func (m *modelHosts) Outputs(_ context.Context, ids []string) (map[string]string
 	}
 	outs := map[string]string{}
 	for _, id := range ids {
-		outs[id] = strings.TrimSuffix(id, ".drv")
+		outs[id] = id + "-out" // as in newFaultRig
+		if nix.IsStorePath(id) {
+			outs[id] = strings.TrimSuffix(id, ".drv")
+		}
 	}
 	return outs, nil
 }
@@ -352,12 +354,9 @@ func (m *modelHosts) Closures(_ context.Context, systems []string) (map[string][
 	return m.closures(systems)
 }
 
-func (m *modelHosts) Release(paths ...string) error {
-	if m.release == nil {
-		return nil
-	}
-	return m.release(paths)
-}
+func (*modelHosts) Release(...string) error { return nil }
+
+func (*modelHosts) RootsBefore(time.Time) ([]string, error) { return nil, nil }
 
 func (m *modelHosts) ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile {
 	return keys.NewSources("").Read(ctx, node.Name, node.Keys, nil)
@@ -367,8 +366,8 @@ func (m *modelHosts) Deploy(ctx context.Context, req runner.Request) tfhosts.Ver
 	return m.deploy(ctx, req)
 }
 
-func (m *modelHosts) Rollback(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
-	return m.rollback(ctx, req, changing)
+func (m *modelHosts) Rollback(ctx context.Context, req runner.Request) tfhosts.Verdict {
+	return m.rollback(ctx, req)
 }
 
 func (m *modelHosts) Reboot(_ context.Context, req runner.Request) tfhosts.Verdict {
@@ -377,7 +376,7 @@ func (m *modelHosts) Reboot(_ context.Context, req runner.Request) tfhosts.Verdi
 
 func (m *modelHosts) Observe(_ context.Context, req runner.Request) tfhosts.Observed {
 	if m.observe == nil {
-		return tfhosts.Observed{Node: req.Name}
+		return tfhosts.Observed{Node: req.Name, Running: m.running[req.Name], Profile: m.running[req.Name]}
 	}
 	return m.observe(req)
 }
@@ -503,28 +502,50 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 		r.tb.Fatal(err)
 	}
 	cfg := Config{
-		Setup: r.setup, Verb: v, Args: args, StateDir: r.stateDir(), CallerDir: r.dir,
-		Bootstrap: r.boot, AllowLost: r.allowLost, ReclaimOwnLock: r.reclaim, Fault: r.fault, Wait: 20 * time.Second,
-		Executable: []string{self}, Engine: r.find, Environ: append(append(os.Environ(), asRun+"=1"), r.environ...),
-		Stdout: stdout, Stderr: stderr, Display: terminal.Tables{}, Verbose: true, Ask: r.ask, BuildPlan: r.buildPlan,
-		Events: func(e tfhosts.Event) {
-			r.mu.Lock()
-			r.events = append(r.events, e)
-			on := r.onEvent
-			r.mu.Unlock()
-			if on != nil {
-				on(e)
-			}
+		Loaded: Loaded{
+			Setup: r.setup,
+			Driver: &modelHosts{
+				build: func(_ context.Context, ids []string) (map[string]nix.BuildResult, error) { return r.build(ids) }, closures: r.closures,
+				running: r.running,
+				deploy: func(ctx context.Context, req runner.Request) tfhosts.Verdict {
+					v := r.deploy(ctx, req)
+					r.remember(req, v)
+					r.mu.Lock()
+					defer r.mu.Unlock()
+					r.deployed = append(r.deployed, req.Name)
+					return v
+				},
+			},
 		},
-		Hosts: &modelHosts{
-			build: func(_ context.Context, ids []string) (map[string]nix.BuildResult, error) { return r.build(ids) }, release: r.release, closures: r.closures,
-			running: r.running,
-			deploy: func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-				v := r.deploy(ctx, req)
+		Request: Request{
+			Verb:           v,
+			Args:           args,
+			Bootstrap:      r.boot,
+			AllowLost:      r.allowLost,
+			ReclaimOwnLock: r.reclaim,
+			BuildPlan:      r.buildPlan,
+		},
+		Environment: Environment{
+			StateDir:   r.stateDir(),
+			CallerDir:  r.dir,
+			Fault:      r.fault,
+			Wait:       20 * time.Second,
+			Executable: []string{self},
+			Engine:     r.find,
+			Environ:    append(append(os.Environ(), asRun+"=1"), r.environ...),
+			Stdout:     stdout,
+			Stderr:     stderr,
+			Display:    terminal.Tables{},
+			Verbose:    true,
+			Ask:        r.ask,
+			Events: func(e tfhosts.Event) {
 				r.mu.Lock()
-				defer r.mu.Unlock()
-				r.deployed = append(r.deployed, req.Name)
-				return v
+				r.events = append(r.events, e)
+				on := r.onEvent
+				r.mu.Unlock()
+				if on != nil {
+					on(e)
+				}
 			},
 		},
 	}
@@ -532,6 +553,28 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 		r.configure(&cfg)
 	}
 	return cfg
+}
+
+// remember changes a model host and its history, as activate.sh does.
+func (r *rig) remember(req runner.Request, v tfhosts.Verdict) {
+	seen := r.observe(req)
+	e := tfhosts.HistoryEntry{Rollback: v.Rollback, Before: seen.Running, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: v.Status}
+	switch v.Status {
+	case tfhosts.Deployed, tfhosts.Degraded:
+		seen.Running = req.Built
+		seen.Profile = req.Built
+	case tfhosts.RolledBack:
+	default:
+		return
+	}
+	seen.History = append(slices.Clip(seen.History), e)
+	r.changed.Store(req.Name, seen)
+}
+
+// observe returns what remember has left on a host.
+func (r *rig) observe(req runner.Request) tfhosts.Observed {
+	seen, _ := r.changed.LoadOrStore(req.Name, tfhosts.Observed{Node: req.Name})
+	return seen.(tfhosts.Observed)
 }
 
 func (r *rig) want(code int, verb string, args ...string) outcome {
@@ -832,9 +875,9 @@ func processMain() int {
 			return v
 		},
 		// In the order of the runner, with its operations.
-		rollback: func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
+		rollback: func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 			v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.CheckRefused}
-			if fault("rollback.taint") == nil && changing(ctx) == nil && fault("activate.start") == nil {
+			if fault("activate.start") == nil {
 				post("/deploy", []string{req.Name, req.Built}, &v.Status)
 			}
 			return v
@@ -842,10 +885,22 @@ func processMain() int {
 	}
 	environ := slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, asProcess+"=") })
 	cfg := Config{
-		Setup: o.Setup, StateDir: o.StateDir, CallerDir: o.Dir, Executable: []string{self}, Engine: findConfig(o.Tofu),
-		Environ: append(environ, asRun+"=1"), Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim, Wait: 20 * time.Second,
-		Stdout: os.Stdout, Stderr: os.Stderr, Display: terminal.Tables{}, Verbose: true, Fault: fault, Hosts: hosts,
-		Events: func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "event:", e.Kind, e.Node, e.Op, e.Message) },
+		Loaded: Loaded{Setup: o.Setup, Driver: hosts},
+		Environment: Environment{
+			StateDir:   o.StateDir,
+			CallerDir:  o.Dir,
+			Executable: []string{self},
+			Engine:     findConfig(o.Tofu),
+			Environ:    append(environ, asRun+"=1"),
+			Wait:       20 * time.Second,
+			Stdout:     os.Stdout,
+			Stderr:     os.Stderr,
+			Display:    terminal.Tables{},
+			Verbose:    true,
+			Fault:      fault,
+			Events:     func(e tfhosts.Event) { fmt.Fprintln(os.Stderr, "event:", e.Kind, e.Node, e.Op, e.Message) },
+		},
+		Request: Request{Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim},
 	}
 	if o.Setup.RootModule != "" {
 		cfg.Steps = provider.NewHosts(provider.HostsConfig{})

@@ -3,64 +3,38 @@ package bootstrap
 import (
 	"context"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"testing"
 
-	"fediversity.eu/tf-hosts/bootstrap/nodes"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
 )
 
-// rollBack runs "tf-hosts rollback prod.app0" on hosts that remember what they run.
+// rollBack runs "tf-hosts rollback prod.app0".
 func (r *rig) rollBack(code int, to string) outcome {
 	r.tb.Helper()
-	r.configure = func(c *Config) {
-		c.Hosts.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
-			return tfhosts.Observed{Node: req.Name, Running: r.running[req.Name], History: r.history}
-		}
-		c.Hosts.(*modelHosts).rollback = func(ctx context.Context, req runner.Request, changing func(context.Context) error) tfhosts.Verdict {
-			if err := changing(ctx); err != nil {
-				return tfhosts.Verdict{Node: req.Name, Status: tfhosts.CheckRefused, Rollback: true, Sentence: err.Error()}
-			}
-			v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, OldPath: r.running[req.Name], NewPath: req.Built}
-			r.running[req.Name] = req.Built
-			r.addToHistory(req, v)
+	out := r.runBy(tfhosts.Verb{}, nil, func(ctx context.Context, cfg Config) error {
+		hosts := cfg.Driver.(*modelHosts)
+		hosts.observe = r.observe
+		hosts.rollback = func(_ context.Context, req runner.Request) tfhosts.Verdict {
+			v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, OldPath: r.observe(req).Running, NewPath: req.Built}
+			r.remember(req, v)
 			return v
 		}
-	}
-	defer func() { r.configure = nil }()
-	out := r.runBy(VerbRollback(), nil, func(ctx context.Context, cfg Config) error { return Rollback(ctx, cfg, "prod.app0", to) })
+		return Rollback(ctx, cfg, app0, to)
+	})
 	if out.code != code {
 		r.tb.Fatalf("rollback: code %d (%v), want %d\n%s", out.code, out.err, code, tail(out.stderr))
 	}
 	return out
 }
 
-func (r *rig) addToHistory(req runner.Request, v tfhosts.Verdict) {
-	r.history = append(r.history, tfhosts.HistoryEntry{
-		Rollback: v.Rollback, Before: v.OldPath, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: v.Status,
-	})
-}
-
-// newRollbackRig returns a host that ran version 1, and then got version 2 with the given result.
-func newRollbackRig(t *testing.T, result tfhosts.Status) *diffRig {
-	t.Helper()
-	r := newDiffRig(t)
-	r.running = map[string]string{}
-	r.deploy = func(_ context.Context, req runner.Request) tfhosts.Verdict {
-		v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, OldPath: r.running[req.Name], NewPath: req.Built}
-		if req.Built == systemOf("2") {
-			v.Status = result
-		}
-		r.running[req.Name] = req.Built
-		r.addToHistory(req, v)
-		return v
-	}
-	r.want(0, "apply")
-	r.version("2")
-	r.want(map[bool]int{true: 0, false: tfhosts.ExitNodesFailed}[result == tfhosts.Deployed], "apply")
+// newRollbackRig returns a host that ran version 1, and then got version 2 with the given result. It has neither a state nor an OpenTofu.
+func newRollbackRig(t *testing.T, result tfhosts.Status) *rig {
+	r := &rig{tb: t, dir: t.TempDir(), changed: &sync.Map{}}
+	r.setup = &tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{app0: {Node: tfhosts.Node{Host: "app0.test"}}}}
+	r.remember(runner.Request{Name: app0, Built: systemOf("1")}, tfhosts.Verdict{Status: tfhosts.Deployed})
+	r.remember(runner.Request{Name: app0, Built: systemOf("2")}, tfhosts.Verdict{Status: result})
 	return r
 }
 
@@ -70,8 +44,8 @@ func TestRollbackToABrokenSystem(t *testing.T) {
 	r := newRollbackRig(t, tfhosts.Degraded)
 	runs := func(version string) {
 		t.Helper()
-		if r.running["prod.app0"] != systemOf(version) {
-			t.Errorf("the host runs %q, want version %s", r.running["prod.app0"], version)
+		if got := r.observe(runner.Request{Name: app0}).Running; got != systemOf(version) {
+			t.Errorf("the host runs %q, want version %s", got, version)
 		}
 	}
 	r.rollBack(0, "")
@@ -93,117 +67,27 @@ func TestTerminalGoldenOfARollback(t *testing.T) {
 	golden(t, "rollback", r.rollBack(0, "").stderr)
 }
 
-// A plan gives the true reason why it deploys a node again.
-func TestReasonOfARedeploy(t *testing.T) {
+func TestCanaryThatWasRolledBackStopsTheNextApply(t *testing.T) {
 	t.Parallel()
-	reason := func(t *testing.T, r *diffRig, want string, args ...string) {
-		t.Helper()
-		got := "no diff"
-		for _, e := range r.want(0, "plan", args...).eventsOfTheRun {
-			if e.Kind == tfhosts.EventDiff {
-				got = e.Diff.Reason
-			}
-		}
-		if got != want {
-			t.Errorf("reason %q, want %q", got, want)
-		}
-	}
-	r := newRollbackRig(t, tfhosts.Deployed)
-	reason(t, r, "requested", "-replace=prod.app0")
-	r.want(0, "taint", "prod.app0")
-	reason(t, r, "tainted")
+	r := newDiffRig(t)
+	r.setup.Runner.Waves = [][]string{{app0}}
+	r.looking(nil)
+	r.remember(runner.Request{Name: app0, Built: systemOf("0")}, tfhosts.Verdict{Status: tfhosts.Deployed})
+	r.want(0, "apply")
 	r.rollBack(0, "")
-	r.rollBack(0, "")
-	if r.running["prod.app0"] != systemOf("2") {
-		t.Errorf("after two rollbacks, the host runs %q", r.running["prod.app0"])
-	}
-	reason(t, r, "restored")
-	reason(t, newRollbackRig(t, tfhosts.Degraded), "failed")
-}
 
-func TestStatusAfterADeploy(t *testing.T) {
-	t.Parallel()
-	for result, want := range map[tfhosts.Status]string{tfhosts.RolledBack: "failed", tfhosts.Timeout: "failed"} {
-		r := newRollbackRig(t, result)
-		for _, machine := range []struct{ work, want string }{{"", want}, {"other-machine", "tainted"}} {
-			r.work = machine.work
-			r.looking(nil)
-			seen, err := Status(t.Context(), r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil), []string{"prod.app0"})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if got := stateWord(t, seen.Nodes[0]); got != machine.want || seen.Code() != tfhosts.ExitChanges {
-				t.Errorf("after %s, on %q: %s and exit %d, want %s and 2", result, r.work, got, seen.Code(), machine.want)
-			}
-		}
+	r.setup.Nodes[app1] = tfhosts.SetupNode{Node: tfhosts.Node{ConfigIdentity: systemOf("1") + ".drv", NixosConf: "a.nix", Host: "app1.test", SSHOpts: "[]"}}
+	r.work = "fresh"
+	out := r.want(tfhosts.ExitNodesFailed, "apply", "-refresh=false")
+	if len(out.deployed) > 0 || !strings.Contains(out.err.Error(), app0) || !strings.Contains(hintOf(out.err), "--no-waves") {
+		t.Errorf("deployed %q: %v, with the hint %q", out.deployed, out.err, hintOf(out.err))
 	}
-}
 
-// A fresh machine has the derivation of the deployed system only after it has evaluated the setup.
-func TestStatusOnAFreshMachine(t *testing.T) {
-	t.Parallel()
-	r := newRollbackRig(t, tfhosts.Deployed)
-	r.work = "other-machine"
-	r.looking(nil, "prod.app0")
-	cfg := r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil)
-	cfg.Hosts = &freshHosts{Hosts: cfg.Hosts}
-	if seen, err := Status(t.Context(), cfg, []string{"prod.app0"}); err != nil || seen.Code() != tfhosts.ExitChanges {
-		t.Errorf("status = %+v, %v; want drift", seen, err)
+	looking := r.configure
+	r.configure = func(c *Config) {
+		looking(c)
+		c.NoWaves = c.Verb.Name == "plan"
 	}
-}
-
-// A machine that has neither verdicts nor derivations takes the deployed system and the cause of a taint from the host.
-func TestStatusFromTheHistory(t *testing.T) {
-	t.Parallel()
-	for result, want := range map[tfhosts.Status]string{tfhosts.Deployed: "ok", tfhosts.RolledBack: "failed", tfhosts.Degraded: "failed", tfhosts.CopyFailed: "failed"} {
-		r := newRollbackRig(t, result)
-		if result == tfhosts.CopyFailed { // the host has no entry for it
-			r.history = r.history[:1]
-		}
-		r.work = "other-machine"
-		cfg := r.config(tfhosts.Verb{Name: "status"}, nil, nil, nil)
-		cfg.Hosts = &modelHosts{
-			outputs: func([]string) map[string]string { return nil },
-			observe: func(req runner.Request) tfhosts.Observed {
-				return tfhosts.Observed{Node: req.Name, Wanted: req.Built, History: r.history}
-			},
-		}
-		seen, err := Status(t.Context(), cfg, []string{"prod.app0"})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := stateWord(t, seen.Nodes[0]); got != want {
-			t.Errorf("after %s: %s, want %s", result, got, want)
-		}
-	}
-}
-
-// freshHosts has no derivations before the first evaluation, like an empty Nix store.
-type freshHosts struct {
-	Hosts
-	evaluated atomic.Bool
-}
-
-func (h *freshHosts) Identities(ctx context.Context, set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error) {
-	defer h.evaluated.Store(true)
-	return h.Hosts.Identities(ctx, set, found)
-}
-
-func (h *freshHosts) Outputs(_ context.Context, identities []string) (map[string]string, error) {
-	if !h.evaluated.Load() {
-		return map[string]string{}, nil
-	}
-	return map[string]string{identities[0]: strings.TrimSuffix(identities[0], ".drv")}, nil
-}
-
-func TestReasonAfterAFailedRollback(t *testing.T) {
-	t.Parallel()
-	record := &workdir.Record{Nodes: map[string]workdir.NodeRecord{"a": {Verdict: tfhosts.Verdict{Status: tfhosts.CheckRefused, Rollback: true}}}}
-	if got := reason(tofu.NodeChange{Name: "a", Reason: "tainted"}, nil, record); got != "failed" {
-		t.Errorf("reason %q, want failed", got)
-	}
-	history := []tfhosts.HistoryEntry{{Rollback: true, Verdict: tfhosts.RolledBack}}
-	if got := reason(tofu.NodeChange{Name: "a", Reason: "tainted"}, history, &workdir.Record{}); got != "failed" {
-		t.Errorf("on another machine: reason %q, want failed", got)
-	}
+	r.want(0, "plan", "-out=saved")
+	wantDeployed(t, r.want(0, "apply", "saved"), app1)
 }

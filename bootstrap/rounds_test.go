@@ -12,6 +12,7 @@ import (
 
 	"github.com/tidwall/sjson"
 
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -91,7 +92,7 @@ func (r *roundsRig) expect(code int, deployed string, verb string, args ...strin
 			if err == nil {
 				s.Backend, s.LocalAddress = r.setup.Backend, ""
 			}
-			return Loaded{Setup: s, Hosts: cfg.Hosts}, err
+			return Loaded{Setup: s, Driver: cfg.Driver}, err
 		}
 		first, err := cfg.Reload(ctx, false)
 		if err != nil {
@@ -135,7 +136,7 @@ func TestRoundsNeedConsentForExistingMachines(t *testing.T) {
 
 	file := r.read("machines.json")
 	for _, args := range [][]string{{"-var=image=2", "-auto-approve"}, {"-var=note=new"}} {
-		if o := r.expect(tfhosts.ExitFailed, "", "apply", args...); !errors.Is(o.err, ErrDeclined) || r.read("machines.json") != file {
+		if o := r.expect(tfhosts.ExitFailed, "", "apply", args...); !errors.Is(o.err, approval.ErrDeclined) || r.read("machines.json") != file {
 			t.Fatalf("apply %q: %v", args, o.err)
 		}
 	}
@@ -216,7 +217,7 @@ func TestSlowOldCheckoutKeepsTheMachineOfAColleague(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.write("machines.json", file)
-	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-auto-approve"); !errors.Is(o.err, ErrDeclined) {
+	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-auto-approve"); !errors.Is(o.err, approval.ErrDeclined) {
 		t.Fatal(o.err)
 	}
 	r.on = []string{"a"}

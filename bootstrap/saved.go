@@ -8,12 +8,15 @@ import (
 	"fmt"
 	"io/fs"
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -25,22 +28,29 @@ import (
 const noteEntry = "tf-hosts-proposal"
 
 // endPlan ends the verb plan.
-func (r *run) endPlan(p *proposal.Proposal) error {
-	r.warnOfNeeds(p)
+func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
+	r.approver.Warn(p.Needs)
+	if i := slices.IndexFunc(stages, func(st schedule.Stage) bool { return st.IsBlocked(0) }); i >= 0 {
+		why, hint := schedule.Blocked(p, stages[i:])
+		r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
+	}
 	if r.args.out != "" && workspace.IsFile(r.args.out) {
 		note := p.Note()
 		note.Skipped, note.Off = r.report.Skipped, r.report.Off
+		note.Goal = r.req.Goal
+		note.Rollout = r.req.Rollout
+		note.NoWaves = r.req.NoWaves
 		if err := r.tofu.AddNote(r.args.out, noteEntry, note); err != nil {
 			return err
 		}
 	}
-	if !p.IsEmpty() && r.args.detailedExitcode {
+	if p.HasChanges() && r.args.detailedExitcode {
 		return tfhosts.Exit(tfhosts.ExitChanges)
 	}
 	return nil
 }
 
-// followSavedPlan gives a run the scope, the installations and the reboots of its saved plan. The apply of a saved destroy of machines
+// followSavedPlan gives a run the scope, the order, the installations and the reboots of its saved plan. The apply of a saved destroy of machines
 // becomes a destroy, which moves the state first and keeps the order.
 func followSavedPlan(c *Config, args *arguments) error {
 	if args.savedPlan == "" {
@@ -56,7 +66,11 @@ func followSavedPlan(c *Config, args *arguments) error {
 			return tfhosts.WithExit(tfhosts.ExitFailed, "make a new plan", fmt.Errorf("the saved plan installs %q, which no longer has the setting \"install\"", name))
 		}
 	}
-	if args.scope.Destroy {
+	c.Goal = cmp.Or(c.Goal, args.note.Goal)
+	c.Rollout.Strategy = cmp.Or(c.Rollout.Strategy, args.note.Rollout.Strategy)
+	c.Rollout.BatchSize = cmp.Or(c.Rollout.BatchSize, args.note.Rollout.BatchSize)
+	c.Rollout.MaxFailures = cmp.Or(c.Rollout.MaxFailures, args.note.Rollout.MaxFailures)
+	if args.scope.Destroy || args.note.NoWaves {
 		args.waves = nil
 	}
 	if args.scope.Destroy && c.Setup.MachinesFile != "" {
@@ -67,18 +81,18 @@ func followSavedPlan(c *Config, args *arguments) error {
 }
 
 // readSavedPlan returns the changes of the saved plan.
-func readSavedPlan(ctx context.Context, g *graph, scope fleet.Scope) (*proposal.Proposal, error) {
-	file := g.args.savedPlan
-	if err := errors.Join(g.tofu.CheckReads(file), g.tofu.RecallLogins()); err != nil {
+func readSavedPlan(ctx context.Context, r *run, scope fleet.Scope) (*proposal.Proposal, error) {
+	file := r.args.savedPlan
+	if err := errors.Join(r.tofu.CheckReads(file), r.tofu.RecallLogins()); err != nil {
 		return nil, err
 	}
-	planned, err := g.tofu.ReadPlan(ctx, file)
+	planned, err := r.tofu.ReadPlan(ctx, file)
 	if err != nil {
-		return nil, g.explain(ctx, err)
+		return nil, r.session.Explain(ctx, err)
 	}
 	planned.HasChanges = true
-	p := g.proposalOf(scope, planned)
-	p.State = cmp.Or(stateOfPlan(file), g.args.note.State)
+	p := r.session.ProposalOf(scope, planned)
+	p.State = cmp.Or(stateOfPlan(file), r.args.note.State)
 	return p, nil
 }
 
@@ -93,7 +107,7 @@ func stateOfPlan(file string) string {
 	if err != nil {
 		return ""
 	}
-	return version(state)
+	return session.VersionOf(state)
 }
 
 // checkSavedNodes evaluates the nodes that a saved plan deploys, which also creates their derivations on another machine.
@@ -105,15 +119,15 @@ func (r *run) checkSavedNodes(ctx context.Context, p *proposal.Proposal) error {
 			names = append(names, c.Name)
 		}
 	}
-	if err := r.systems.identify(ctx, names, nil); err != nil {
+	if err := r.identify(ctx, names, nil); err != nil {
 		return err
 	}
-	if err := r.systems.evaluationFailure(nil); err != nil {
+	if err := r.systems.EvaluationFailure(r.nodes, nil); err != nil {
 		return err
 	}
 	for _, c := range p.Plan.Nodes {
 		now, err := r.nodes[c.Name].Entry() // it is empty if the node has left the setup
-		if c.Deploys && r.Setup.Nodes[c.Name].Unread != nil {
+		if c.Deploys && r.loaded.Setup.Nodes[c.Name].Unread != nil {
 			return err
 		}
 		if c.Deploys && !c.Unknown && !reflect.DeepEqual(now.Triggers(), c.After.Triggers()) {
@@ -121,22 +135,22 @@ func (r *run) checkSavedNodes(ctx context.Context, p *proposal.Proposal) error {
 		}
 	}
 	if len(changed) > 0 {
-		return errOtherCheckout(r.graph, proposal.List(changed))
+		return errOtherCheckout(r.args, proposal.List(changed))
 	}
 	return nil
 }
 
-func errOtherCheckout(g *graph, what string) error {
+func errOtherCheckout(args *arguments, what string) error {
 	return tfhosts.WithExit(tfhosts.ExitFailed,
-		tfhosts.Advise("check out the commit of the plan, or make and review a new plan", tfhosts.Cmd("plan", "-out="+g.args.operands[0])),
+		tfhosts.Advise("check out the commit of the plan, or make and review a new plan", tfhosts.Cmd("plan", "-out="+args.operands[0])),
 		fmt.Errorf("the saved plan was made from another configuration: this checkout differs in %s", what))
 }
 
 // checkSavedNote refuses a saved plan if the keys, reboots or machines are no longer as it has shown them.
-func checkSavedNote(g *graph, p *proposal.Proposal) error {
+func checkSavedNote(r *run, p *proposal.Proposal) error {
 	differing := map[proposal.Kind][]string{}
-	for _, c := range g.args.note.Check(p) {
-		if err := g.nodes[c.Host].Unread(); err != nil {
+	for _, c := range r.args.note.Check(p) {
+		if err := r.nodes[c.Host].Unread(); err != nil {
 			return err
 		}
 		_, name, _ := strings.Cut(c.Address, " ")
@@ -151,38 +165,36 @@ func checkSavedNote(g *graph, p *proposal.Proposal) error {
 			fmt.Errorf("the saved plan does not show the reboot of %s", strings.Join(hosts, ", ")))
 	}
 	if len(differing) > 0 {
-		return errOutOfDate(g, []string{g.Setup.MachinesFile})
+		return errOutOfDate(r.args, []string{r.loaded.Setup.MachinesFile})
 	}
-	if len(p.Machines) > 0 && g.args.note.Sources != p.Sources.Digest() { // systems are evaluated again when the machines exist
-		return errOtherCheckout(g, "its files")
+	if len(p.Machines) > 0 && r.args.note.Sources != p.Sources.Digest() { // systems are evaluated again when the machines exist
+		return errOtherCheckout(r.args, "its files")
 	}
 	return nil
 }
 
 // errOutOfDate returns the error for a saved plan in which some resources are no longer right.
-func errOutOfDate(g *graph, addresses []string) error {
-	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one, with the same flags as before", tfhosts.Cmd("plan", "-out="+g.args.operands[0])),
+func errOutOfDate(args *arguments, addresses []string) error {
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one, with the same flags as before", tfhosts.Cmd("plan", "-out="+args.operands[0])),
 		fmt.Errorf("the saved plan is out of date, and a new one differs in %s", proposal.List(addresses)))
 }
 
 // leaveSavedPlan makes further plans possible after a saved one, with its variables. The saved file cannot be applied afterwards.
 func (r *run) leaveSavedPlan(ctx context.Context, p *proposal.Proposal) error {
-	if !r.nodesInPlan {
+	if !r.session.UsesSavedPlan() {
 		return nil
 	}
-	if err := r.tofu.UseVariablesOf(p.Plan); err != nil {
+	if err := r.session.LeaveSavedPlan(p.Plan); err != nil {
 		return err
 	}
-	r.nodesInPlan = false
-	r.survey.asking.Wait()
 	r.resetNodes()
 	if err := r.evaluate(ctx, p.Scope, false); err != nil {
 		return err
 	}
 	if len(r.args.note.Digests(proposal.Machine)) == 0 {
-		if err := r.systems.evaluationFailure(r.machines.awaiting()); err != nil {
+		if err := r.systems.EvaluationFailure(r.nodes, r.machines.Awaiting()); err != nil {
 			return err
 		}
 	}
-	return r.connect(ctx)
+	return r.session.Connect(ctx)
 }

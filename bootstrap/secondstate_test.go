@@ -54,7 +54,7 @@ func (r *rig) bootstrapThrough(wait time.Duration, nodes map[string]func() (stat
 	defer func() { r.boot, r.configure = false, nil }()
 	r.configure = func(c *Config) {
 		c.SelfBackend, c.Wait = true, wait
-		c.Hosts.(*modelHosts).forward = func(name string) (state.Forward, error) {
+		c.Driver.(*modelHosts).forward = func(name string) (state.Forward, error) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			if !slices.Contains(asked, name) {

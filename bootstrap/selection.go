@@ -1,21 +1,17 @@
 package bootstrap
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -92,79 +88,76 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 func (r *run) selectNodes(ctx context.Context) (scope fleet.Scope, some bool, err error) {
 	scope = r.args.scope
 	// A selection never changes a machine, so with machines even '*' is less than everything.
-	selectsAll := len(r.On) == 0 || slices.Equal(tfhosts.Selectors(r.On), []string{"*"}) && r.Setup.MachinesFile == ""
-	if selectsAll && !r.OnFailed {
-		return withServer(r.graph, scope), true, nil
+	selectsAll := len(r.req.On) == 0 || slices.Equal(tfhosts.Selectors(r.req.On), []string{"*"}) && r.loaded.Setup.MachinesFile == ""
+	if selectsAll && !r.req.OnFailed {
+		return withServer(r, scope), true, nil
 	}
-	names := slices.DeleteFunc(tfhosts.SortedNames(r.Setup.Nodes), func(name string) bool { return !r.Setup.InGraph(name) })
-	if len(r.On) > 0 {
-		on := tfhosts.Matching(r.Setup.Nodes, r.On) // checkSelection or selectHosts refuses unknown names
-		names = slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(on, name) })
-	}
-	mayHaveHosts := r.selectsHosts(scope)
-	if r.OnFailed {
-		var hostsFailed bool
-		if names, hostsFailed, err = failedNodes(ctx, r.graph, names); err != nil {
+	names := r.req.selectedNodes(r.loaded.Setup)
+	if r.req.OnFailed {
+		decisions, err := r.askAndJudge(ctx, names, onlyLooks)
+		if err != nil {
 			return scope, false, err
 		}
-		mayHaveHosts = mayHaveHosts && hostsFailed
+		for _, name := range names {
+			if d := decisions[name]; !d.FailedLast && d.Status != "" && !r.loaded.Setup.MayBeOff(name, r.req.On) {
+				r.env.Events.WarnAbout(name, d.Warning, nil)
+			}
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { return !decisions[name].FailedLast })
 	}
-	if len(names) == 0 && !mayHaveHosts {
-		r.Events.Notice("no host failed in its last deploy: nothing to do")
+	if len(names) == 0 && !r.req.selectsHosts(r.loaded.Setup, scope) {
+		r.env.Events.Notice("no host failed in its last deploy: nothing to do")
 		return scope, false, nil
 	}
 	for _, address := range scope.Replace {
-		if tfhosts.NodeOf(address) == address && r.Setup.MachinesFile != "" {
+		if tfhosts.NodeOf(address) == address && r.loaded.Setup.MachinesFile != "" {
 			return scope, false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on", fmt.Errorf("a selection of nodes never changes a machine, so it cannot replace %s", address))
 		}
 	}
-	return withServer(r.graph, scope.With(fleet.Selection{Nodes: names})), true, nil
+	return withServer(r, scope.With(fleet.Selection{Nodes: names})), true, nil
 }
 
-// failedNodes returns those of some nodes whose last deploy has failed, and whether that is so for a host of a circuit.
-func failedNodes(ctx context.Context, g *graph, names []string) (failed []string, hostsFailed bool, err error) {
-	record, err := workdir.ReadRecord(g.dir.Path)
-	if err != nil {
-		return nil, false, tfhosts.WithExit(tfhosts.ExitFailed, "run it without --on-failed: the next apply writes a new file", err)
+// selectedNodes returns the sorted nodes of the graph that --on selects. checkSelection or selectHosts refuses unknown names.
+func (req *Request) selectedNodes(s *tfhosts.Setup) []string {
+	names := tfhosts.SortedNames(s.Nodes)
+	if len(req.On) > 0 {
+		names = tfhosts.Matching(s.Nodes, req.On)
 	}
-	body, err := g.readableState(ctx)
-	if err != nil {
-		return nil, false, err
+	return slices.DeleteFunc(names, func(name string) bool { return !s.InGraph(name) })
+}
+
+// failedHosts returns those of some hosts of a listing whose last apply of steps has failed. A host that cannot be asked may have failed, too.
+func (r *run) failedHosts(ctx context.Context, listed *proposal.Proposal, names []string) []string {
+	names = slices.DeleteFunc(names, func(name string) bool { return len(listed.Hosts[name].Steps) == 0 })
+	if len(names) == 0 {
+		return nil
 	}
-	stored, err := state.Nodes(body)
-	if err != nil {
-		return nil, false, err
-	}
-	failed = slices.DeleteFunc(names, func(name string) bool {
-		last, tried := record.Nodes[name] // the state does not show failures of keys, or that all builds failed
-		return !stored[name].Tainted && (!tried || !last.Failed())
+	unread := r.loaded.Steps.History.ReadAll(ctx, func(address string) bool {
+		return slices.ContainsFunc(names, func(name string) bool { return listed.Hosts[name].Address == address })
 	})
-	if record.Run == "" && bytes.Contains(body, []byte(provider.Source)) {
-		const unknown = "--on-failed cannot find the failed hosts of circuits, because no apply has run on this machine"
-		if len(failed) == 0 {
-			return nil, false, tfhosts.WithExit(tfhosts.ExitUsage, "run it without --on-failed: an apply does only what is left", errors.New(unknown))
-		}
-		g.Events.Warn("steps", unknown+"; selecting only the failed nodes")
-	}
-	return failed, schedule.CountFailed(record.Hosts) > 0, nil
+	histories := r.loaded.Steps.History.All()
+	return slices.DeleteFunc(names, func(name string) bool {
+		address := listed.Hosts[name].Address
+		return unread[address] == nil && !decide.StepsFailed(histories[address], r.req.Origin.State)
+	})
 }
 
 // selectsHosts reports whether a selection may cover hosts of circuits. OpenTofu cannot destroy the steps of only one host.
-func (c *Config) selectsHosts(scope fleet.Scope) bool {
-	return len(c.Setup.Circuits) > 0 && slices.Contains([]string{"apply", "plan", "refresh"}, c.Verb.Name) && !scope.Destroy
+func (req *Request) selectsHosts(s *tfhosts.Setup, scope fleet.Scope) bool {
+	return len(s.Circuits) > 0 && slices.Contains([]string{"apply", "plan", "refresh"}, req.Verb.Name) && !scope.Destroy
 }
 
 // selectHosts adds the steps of the hosts of --on and --on-failed to a scope, and leaves out the hosts that are off and those of
 // --skip-unreachable.
 func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
-	isSelection, skips := scope.Only != nil && (len(r.On) > 0 || r.OnFailed), r.SkipUnreachable && !scope.Destroy
-	if !skips && (r.Verb.Name == "apply" || r.Verb.Name == "plan") {
+	isSelection, skips := scope.Only != nil && (len(r.req.On) > 0 || r.req.OnFailed), r.req.SkipUnreachable && !scope.Destroy
+	if !skips && (r.req.Verb.Name == "apply" || r.req.Verb.Name == "plan") {
 		var err error
-		if skips, err = r.survey.hasHostsOff(ctx, scope); err != nil {
+		if skips, err = r.hasHostsOff(ctx, scope); err != nil {
 			return scope, err
 		}
 	}
-	if !skips && (!isSelection || !r.selectsHosts(scope)) {
+	if !skips && (!isSelection || !r.req.selectsHosts(r.loaded.Setup, scope)) {
 		return scope, nil
 	}
 	listed, names, err := r.listSelected(ctx, scope, skips)
@@ -183,7 +176,7 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 	s := proposal.Selecting{KeepsMachines: isSelection}
 	var skipped []string
 	for _, c := range listed.Changes {
-		_, isDeferred := r.machines.deferred[c.Host]
+		_, isDeferred := r.machines.Deferred[c.Host]
 		switch {
 		case c.Kind == proposal.Step && slices.Contains(r.report.Skipped, c.Host):
 			skipped = append(skipped, c.ResourceAddress())
@@ -192,8 +185,8 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 		}
 	}
 	if len(s.Changes) > 0 {
-		if s.Graph, err = r.tofu.Graph(ctx); err != nil {
-			return scope, r.explain(ctx, err)
+		if s.Graph, err = r.session.Graph(ctx); err != nil {
+			return scope, err
 		}
 	}
 	only := listed.Select(s)
@@ -220,38 +213,34 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 func (r *run) listSelected(ctx context.Context, scope fleet.Scope, skips bool) (listed *proposal.Proposal, names []string, err error) {
 	whole := scope
 	whole.Only = nil
-	listed = r.proposalOf(whole, &tofu.Planned{})
-	if r.tofu.HasCircuits() || skips && (len(r.Setup.Circuits) > 0 || scope.Only == nil) {
-		if listed, err = r.list(ctx, whole); err != nil {
+	listed = r.session.ProposalOf(whole, &tofu.Planned{})
+	if r.tofu.HasCircuits() || skips && (len(r.loaded.Setup.Circuits) > 0 || scope.Only == nil) {
+		if listed, err = r.session.List(ctx, whole); err != nil {
 			return nil, nil, err
 		}
 	}
 	for i, patterns := range r.args.waves {
-		if _, err := listed.Hosts.Select(patterns); err != nil && !r.Setup.HasUnread() && r.Verb.Name == "apply" {
+		if _, err := listed.Hosts.Select(patterns); err != nil && !r.loaded.Setup.HasUnread() && r.req.Verb.Name == "apply" {
 			return nil, nil, fmt.Errorf("runner.waves[%d]: %w", i, err)
 		}
 	}
 	names = tfhosts.SortedNames(listed.Hosts)
-	if len(r.On) > 0 {
-		if names, err = listed.Hosts.Select(r.On); err != nil {
+	if len(r.req.On) > 0 {
+		if names, err = listed.Hosts.Select(r.req.On); err != nil {
 			return nil, nil, err
 		}
 	}
-	if r.OnFailed {
-		record, err := workdir.ReadRecord(r.dir.Path)
-		if err != nil {
-			return nil, nil, err
-		}
-		names = slices.DeleteFunc(names, func(name string) bool { last, tried := record.Hosts[name]; return !tried || !last.Failed() })
+	if r.req.OnFailed {
+		names = r.failedHosts(ctx, listed, names)
 	}
 	needsNode := func(name string) bool { return len(listed.Hosts[name].Steps) > 0 && r.nodes[name].Unread() != nil }
-	if !slices.ContainsFunc(names, needsNode) || r.systems.hasAllNodes {
+	if !slices.ContainsFunc(names, needsNode) || r.hasAllNodes {
 		return listed, names, nil
 	}
 	if err := r.readAllNodes(ctx, scope); err != nil {
 		return nil, nil, err
 	}
-	if err := errors.Join(r.evaluateFirst(ctx, scope), r.connect(ctx)); err != nil {
+	if err := errors.Join(r.evaluateFirst(ctx, scope), r.session.Connect(ctx)); err != nil {
 		return nil, nil, err
 	}
 	return r.listSelected(ctx, scope, skips)
@@ -262,8 +251,8 @@ const redeployDrifted = "drifted"
 
 // withRedeploys returns a scope that also replaces its nodes of --install, --redeploy and --install-bootloader.
 func (r *run) withRedeploys(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
-	for _, name := range r.Install {
-		if _, inGraph := r.nodes[name]; !inGraph && r.Setup.InGraph(name) {
+	for _, name := range r.req.Install {
+		if _, inGraph := r.nodes[name]; !inGraph && r.loaded.Setup.InGraph(name) {
 			return scope, tfhosts.WithExit(tfhosts.ExitUsage, "", fmt.Errorf("--install: DEPLOYMENT turns off %q", name))
 		}
 	}
@@ -271,59 +260,46 @@ func (r *run) withRedeploys(ctx context.Context, scope fleet.Scope) (fleet.Scope
 	if scope.Only != nil {
 		members, _ = scope.Nodes(members)
 	}
-	again := slices.Concat(r.Install, r.Redeploy)
-	bySetup := r.Setup.Runner.RedeployDrifted && scope.Updates() && !scope.SkipRefresh
-	if bySetup || slices.Contains(r.Redeploy, redeployDrifted) {
-		drifted, err := driftedNodes(ctx, r.survey, members)
+	again := slices.Concat(r.req.Install, r.req.Redeploy)
+	if r.redeploysDrifted(scope) {
+		drifted, err := r.driftedNodes(ctx, members)
 		if err != nil {
 			return scope, err
 		}
 		again = append(again, drifted...)
 	}
 	for _, name := range members {
-		if slices.Contains(again, name) || r.Setup.Nodes[name].Runner.InstallBootloader {
+		if slices.Contains(again, name) || r.loaded.Setup.Nodes[name].Runner.InstallBootloader {
 			scope = scope.Replacing(tfhosts.NodeAddress(name))
 		}
 	}
 	return scope, nil
 }
 
-// driftedNodes returns the nodes whose hosts have drifted. It warns about hosts that it cannot look at.
-func driftedNodes(ctx context.Context, s *survey, names []string) ([]string, error) {
-	s.Events.Step("observe", "checking the hosts for drift")
-	if err := s.askHosts(ctx, names); err != nil { // with the short limits for a host that is down
-		return nil, err
-	}
-	if s.Verb.Name == "plan" {
-		for _, name := range names {
-			if seen := s.answers[name]; seen.Status != "" && !s.isOff(name, seen) {
-				warnAbout(s.Events, name, fmt.Sprintf("cannot check for drift: %s: %s", seen.Status, seen.Error), nil)
-			}
-		}
-	}
-	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return s.answers[name].Status != "" }) // addTo warns
-	body, err := s.currentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	seen, err := compareNodes(ctx, s.graph, names, body)
+// redeploysDrifted reports whether a flag or the setup asks to deploy the drifted nodes of a scope again.
+func (r *run) redeploysDrifted(scope fleet.Scope) bool {
+	bySetup := r.loaded.Setup.Runner.RedeployDrifted && scope.Updates() && !scope.SkipRefresh
+	return bySetup || slices.Contains(r.req.Redeploy, redeployDrifted)
+}
+
+// driftedNodes returns the nodes that are deployed again because their hosts have drifted.
+func (r *run) driftedNodes(ctx context.Context, names []string) ([]string, error) {
+	r.env.Events.Step("observe", "checking the hosts for drift")
+	decisions, err := r.askAndJudge(ctx, names, func(string) decide.Request { return decide.Request{RedeployDrifted: true} })
 	if err != nil {
 		return nil, err
 	}
 	var drifted, fields []string
-	for _, o := range seen {
-		switch {
-		case o.Status != "":
-			s.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: o.Node, Message: tfhosts.Printable(fmt.Sprintf("cannot check for drift: %s: %s", o.Status, o.Error))})
-		case len(o.Drift) > 0 && !o.Held:
-			drifted, s.drifted[o.Node] = append(drifted, o.Node), true
-			fields = append(fields, fmt.Sprintf("%s (%s)", o.Node, strings.Join(o.Drift, ", ")))
+	for _, name := range names {
+		if d := decisions[name]; d.Action == decide.Deploy {
+			drifted = append(drifted, name)
+			fields = append(fields, fmt.Sprintf("%s (%s)", name, strings.Join(d.Drift, ", ")))
 		}
 	}
 	if len(drifted) > 0 {
-		s.Events.Notice("these hosts have drifted and will be deployed again: " + strings.Join(fields, "; "))
-	} else if slices.Contains(s.Redeploy, redeployDrifted) {
-		s.Events.Notice("no host has drifted; deploying only the planned changes")
+		r.env.Events.Notice("these hosts have drifted and will be deployed again: " + strings.Join(fields, "; "))
+	} else if slices.Contains(r.req.Redeploy, redeployDrifted) {
+		r.env.Events.Notice("no host has drifted; deploying only the planned changes")
 	}
 	return drifted, nil
 }

@@ -63,7 +63,7 @@ func TestOnTakesANodeThatIsTurnedOff(t *testing.T) {
 	r.setup.PublishedNamesExpr = "x"
 	r.configure = func(c *Config) {
 		c.On, c.Deployment = []string{"prod.app0", "prod.app2"}, "{}"
-		c.Hosts.(*modelHosts).names = func(context.Context, string, string) ([]string, error) { return []string{"prod.app2"}, nil }
+		c.Driver.(*modelHosts).names = func(context.Context, string, string) ([]string, error) { return []string{"prod.app2"}, nil }
 	}
 	if out := r.want(0, "apply"); len(out.deployed) != 0 {
 		t.Errorf("deployed %q", out.deployed)

@@ -92,7 +92,7 @@ func (r cloudRig) do(code int, verb string, args ...string) (outcome, []string) 
 		defer r.load()
 		cfg.Reload = func(context.Context, bool) (Loaded, error) {
 			r.load()
-			return Loaded{Setup: r.setup, Hosts: cfg.Hosts, Steps: cfg.Steps}, nil
+			return Loaded{Setup: r.setup, Driver: cfg.Driver, Steps: cfg.Steps}, nil
 		}
 		return Run(ctx, cfg)
 	})
@@ -221,7 +221,7 @@ func TestSlowNoSecondFleetBesideAnUnfinishedBootstrap(t *testing.T) {
 	r.host.Stop()
 	r.logs(nil, tfhosts.ExitLostState, "bootstrap", "-auto-approve")
 	r.configure = func(c *Config) {
-		c.Hosts.(*modelHosts).forward = func(string) (state.Forward, error) { return dials("", errors.New("no answer"))() }
+		c.Driver.(*modelHosts).forward = func(string) (state.Forward, error) { return dials("", errors.New("no answer"))() }
 	}
 	r.logs(nil, tfhosts.ExitUnreachable, "bootstrap", "-auto-approve")
 

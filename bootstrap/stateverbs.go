@@ -20,11 +20,11 @@ func Migrate(ctx context.Context, cfg Config) (err error) {
 			return err
 		}
 	}
-	g, err := openGraph(ctx, &cfg, nil)
+	r, err := open(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	return errors.Join(state.Migrate(ctx, g.dir, g.stateConfig(), cfg.MoveFrom), g.close())
+	return errors.Join(state.Migrate(ctx, r.dir, r.stateConfig(), cfg.MoveFrom), r.close())
 }
 
 // VerbRestore is the verb "state-restore". It does not run OpenTofu.
@@ -34,9 +34,9 @@ func VerbRestore() tfhosts.Verb { return tfhosts.Verb{Name: "state-restore", Wri
 // working directory instead, for a backend whose machine is gone.
 func Restore(ctx context.Context, cfg Config, local bool) error {
 	cfg.Verb, cfg.Deployment = VerbRestore(), ""
-	g, err := openGraph(ctx, &cfg, nil)
+	r, err := open(ctx, cfg)
 	if err != nil {
 		return err
 	}
-	return errors.Join(state.Restore(ctx, g.dir, g.stateConfig(), local), g.close())
+	return errors.Join(state.Restore(ctx, r.dir, r.stateConfig(), local), r.close())
 }

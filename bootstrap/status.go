@@ -7,72 +7,49 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
-	"strings"
 	"sync"
 
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/bootstrap/survey"
+	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// wanted is what a node should run.
-type wanted struct {
-	state.Node
-	// system is the store path, or "" if this machine does not know it.
-	system string
-	last   workdir.NodeRecord
-	// reason is why the node is tainted, and group the group of its state.
-	reason, group string
-}
-
-// waitsForBoot reports whether a host is still as a deploy for its next boot has left it.
-func (w wanted) waitsForBoot(o tfhosts.Observed) bool {
-	e := lastOfSystem(o.History)
-	return e != nil && e.Verdict == tfhosts.RebootPending && !e.Rollback && e.Identity == w.Triggers.ConfigIdentity &&
-		o.Running == e.Before && !o.BootedAt.After(e.Time)
-}
-
 // Status compares nodes with the state, and also the host steps of the state. It takes no lock and
 // changes nothing. If the state cannot be read, it returns that error together with what the hosts run.
 func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResult, error) {
-	all, body, unread := cfg.wantedNow(ctx, names)
-	if all == nil {
-		return tfhosts.StatusResult{}, unread
-	}
-	set := nodes.Of(cfg.Setup)
-	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !slices.Contains(names, name) })
+	stored, body, isGrouped, unread := cfg.readStored(ctx, names)
+	set := nodes.Of(cfg.Setup).Only(names)
 	var identities map[string]string
 	var failures map[string]error
 	var evaluating sync.WaitGroup
-	evaluating.Go(func() { identities, failures = cfg.Hosts.Identities(ctx, set, nil) })
-	for name, w := range all {
-		if w.system == "" && !w.Tainted { // a fresh machine gets the derivation from the evaluation
-			evaluating.Wait()
-			w.system = cfg.systemOf(ctx, w.last, w.Triggers.ConfigIdentity)
-			all[name] = w
-		}
-	}
-	seen := tfhosts.StatusResult{Nodes: cfg.observe(ctx, set, names, all)}
+	evaluating.Go(func() { identities, failures = cfg.Driver.Identities(ctx, set, nil) })
+	facts := survey.New(cfg.Driver, cfg.Setup.Runner.AtOnce(), nil).Inspect(ctx, set)
 	evaluating.Wait()
 	if ctx.Err() != nil {
 		return tfhosts.StatusResult{}, context.Cause(ctx)
 	}
 	maps.DeleteFunc(failures, func(name string, _ error) bool { return set[name].AwaitsMachine() })
-	if err := evaluationError(set, failures); err != nil {
+	if err := systems.JoinFailures(set, failures); err != nil {
 		cfg.Events.Warn("identify", fmt.Sprintf("cannot check whether a deploy is pending: %v", err))
 	}
+	for name, n := range set {
+		n.ConfigIdentity = identities[name]
+		set[name] = n
+	}
+	decisions := judgeNodes(ctx, systems.New(cfg.Driver, nil), set, stored, facts, cfg.looking(cfg.Setup), true)
+	seen := tfhosts.StatusResult{Nodes: rowsOf(decisions, cfg.Setup, isGrouped)}
 	if unread != nil {
 		return seen, unread
 	}
-	cfg.addPending(ctx, seen.Nodes, all, identities)
 	if cfg.Steps != nil && !gjson.GetBytes(body, "resources").Exists() {
 		seen.Steps = cfg.Steps.Status.Unchecked("the state is missing; try tf-hosts drift")
 		return seen, nil
@@ -88,25 +65,38 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	return seen, err
 }
 
-// wantedNow returns what nodes should run according to the state, and the state. If "tf-hosts all"
-// uses the address, it reads the states of the groups.
-func (c *Config) wantedNow(ctx context.Context, names []string) (map[string]wanted, []byte, error) {
-	plain, grouped, err := state.AddressesInUse(c.Setup, c.StateDir)
-	if err != nil {
-		all, err := c.wanted(ctx, names, nil, err)
-		return all, nil, err
+// looking returns the request of status and drift.
+func (req *Request) looking(s *tfhosts.Setup) func(node string) decide.Request {
+	return func(node string) decide.Request { return decide.Request{MayBeOff: s.MayBeOff(node, req.On)} }
+}
+
+// rowsOf returns the rows of a status, sorted by node.
+func rowsOf(decisions map[string]decide.Decision, s *tfhosts.Setup, isGrouped bool) []tfhosts.NodeStatus {
+	rows := []tfhosts.NodeStatus{}
+	for _, name := range tfhosts.SortedNames(decisions) {
+		row := decisions[name].NodeStatus
+		if isGrouped {
+			row.Group = s.Nodes[name].Group
+		}
+		rows = append(rows, row)
 	}
-	if !grouped {
-		body, err := c.readState(ctx)
-		if ctx.Err() != nil {
-			return nil, nil, context.Cause(ctx)
-		}
-		// If this machine has deployed nothing, use the states of the groups only if there is no
-		// other state.
-		if _, groupErr := setup.Groups(c.Setup); plain || body != nil || err != nil && !errors.Is(err, api.ErrNotFound) || groupErr != nil {
-			all, err := c.wanted(ctx, names, body, err)
-			return all, body, err
-		}
+	return rows
+}
+
+// readStored returns some nodes as the state has them, and that state. If "tf-hosts all" uses the address, it reads the states of the groups
+// instead. The nodes of a state that cannot be read are unknown, and err says why.
+func (c *Config) readStored(ctx context.Context, names []string) (stored map[string]decide.Stored, body []byte, isGrouped bool, err error) {
+	isPlain, isGrouped, err := state.AddressesInUse(c.Setup, c.StateDir)
+	if err == nil && !isGrouped {
+		body, err = c.readState(ctx)
+		// If this machine has deployed nothing, use the states of the groups only if there is no other state.
+		isMissing := body == nil && (err == nil || errors.Is(err, api.ErrNotFound))
+		_, lacksGroups := setup.Groups(c.Setup)
+		isGrouped = !isPlain && isMissing && lacksGroups == nil
+	}
+	if !isGrouped {
+		stored, err = storedOrUnknown(names, body, err)
+		return stored, body, false, err
 	}
 	members := map[string][]string{}
 	for _, name := range names {
@@ -115,40 +105,51 @@ func (c *Config) wantedNow(ctx context.Context, names []string) (map[string]want
 		}
 	}
 	groups := tfhosts.SortedNames(members)
-	found, errs := make([]map[string]wanted, len(groups)), make([]error, len(groups))
+	found := make([]map[string]decide.Stored, len(groups))
+	errs := make([]error, len(groups))
 	tfhosts.Each(len(groups), c.Setup.Runner.AtOnce(), func(i int) {
-		found[i], errs[i] = c.wantedInGroup(ctx, groups[i], members[groups[i]])
+		body, err := c.readStateOfGroup(ctx, groups[i])
+		found[i], errs[i] = storedOrUnknown(members[groups[i]], body, err)
 	})
-	all := map[string]wanted{}
-	for _, wanted := range found {
-		maps.Copy(all, wanted)
+	stored = map[string]decide.Stored{}
+	for _, ofGroup := range found {
+		maps.Copy(stored, ofGroup)
 	}
-	return all, nil, cmp.Or(errs...)
+	return stored, nil, true, cmp.Or(errs...)
 }
 
-// wantedInGroup returns what the nodes of a group should run according to the state of the group.
-func (c *Config) wantedInGroup(ctx context.Context, group string, names []string) (map[string]wanted, error) {
+// storedOrUnknown returns some nodes of a state. err is why the state could not be read.
+func storedOrUnknown(names []string, body []byte, err error) (map[string]decide.Stored, error) {
+	var all map[string]decide.Stored
+	if err == nil {
+		all, err = storedIn(body)
+	}
+	stored := map[string]decide.Stored{}
+	for _, name := range names {
+		n := all[name]
+		n.Unknown = err != nil
+		stored[name] = n
+	}
+	return stored, err
+}
+
+func (c *Config) readStateOfGroup(ctx context.Context, group string) (_ []byte, err error) {
 	own := *c
 	own.Events = func(e tfhosts.Event) {
 		e.Group = group
 		c.Events.Send(e)
 	}
-	var err error
 	if own.Setup, err = setup.ForGroup(c.Setup, group); err != nil {
 		return nil, err
 	}
-	body, err := own.readState(ctx)
-	if ctx.Err() != nil {
-		return nil, context.Cause(ctx)
-	}
-	return own.wanted(ctx, names, body, err)
+	return own.readState(ctx)
 }
 
 // readState reads the state without the lock of the working directory. If no backend answers, it reads
 // the state in the working directory, if there is one.
 func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 	e, err := state.Examine(ctx, state.Config{
-		Setup: c.Setup, Nodes: c.graphNodes().KnownEntries(), StateDir: c.StateDir, Forward: c.forward, Events: c.Events, Fault: c.Fault,
+		Setup: c.Setup, Nodes: c.graphNodes(c.Setup).KnownEntries(), StateDir: c.StateDir, Forward: c.forward, Events: c.Events, Fault: c.Fault,
 		Readable: c.Readable,
 	})
 	c.warnIfLocked(ctx, e.Client)
@@ -186,130 +187,40 @@ func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error
 	if !workspace.NeedsTofu(c.Setup, c.Environ, body) {
 		return body, nil
 	}
+	// Neither the executable nor the steps are used, but the configuration names them.
 	own := Config{
-		Setup: c.Setup, StateDir: c.StateDir, CallerDir: c.CallerDir, Engine: c.Engine, Environ: c.Environ, Stderr: c.Stderr, Events: c.Events,
-		Executable: []string{"false"}, Steps: provider.NewHosts(provider.HostsConfig{}), // neither is used, but the configuration names them
+		Loaded: Loaded{Setup: c.Setup, Steps: provider.NewHosts(provider.HostsConfig{})},
+		Environment: Environment{
+			StateDir: c.StateDir, CallerDir: c.CallerDir, Engine: c.Engine, Environ: c.Environ, Stderr: c.Stderr, Events: c.Events, Executable: []string{"false"},
+		},
 	}
 	defer func() { err = errors.Join(err, own.Steps.Close()) }()
 	own.Verb, _ = tfhosts.LookupVerb("state-pull")
 	if own.Args, err = WithEnvArgs(own.Verb, c.Args, c.Environ, c.Setup.RootModule); err != nil {
 		return nil, err
 	}
-	g, err := openGraph(ctx, &own, nil)
+	r, err := open(ctx, own)
 	if err != nil {
 		return nil, err
 	}
-	body, err = g.tofu.Readable(ctx, body)
-	return body, errors.Join(err, g.close())
+	body, err = r.tofu.Readable(ctx, body)
+	return body, errors.Join(err, r.close())
 }
 
-// wanted returns what nodes should run according to a state. If the state cannot be read (err), that is unknown for all of
-// them, and wanted also returns the error.
-func (c *Config) wanted(ctx context.Context, names []string, body []byte, err error) (map[string]wanted, error) {
-	record, rerr := workdir.ReadRecord(workdir.Path(c.StateDir, c.Setup.Backend.Address))
-	if rerr != nil {
-		return nil, rerr
-	}
-	var stored map[string]state.Node
-	if err == nil {
-		stored, err = state.Nodes(body)
-	}
-	all := map[string]wanted{}
-	for _, name := range names {
-		if n, ok := stored[name]; ok || err != nil {
-			w := wanted{Node: n, last: record.Nodes[name], group: c.Setup.Group}
-			if !n.Tainted {
-				w.system = c.systemOf(ctx, w.last, n.Triggers.ConfigIdentity)
-			} else if w.reason = whyTainted(name, n.Triggers.ConfigIdentity, record); w.reason == "failed" && w.last.Status == tfhosts.RolledBack {
-				w.reason = string(tfhosts.RolledBack)
-			}
-			all[name] = w
-		}
-	}
-	return all, err
-}
-
-// systemOf returns the store path of the system with a config identity: from the last verdict, or
-// from Nix. It is "" if this machine does not know it.
-func (c *Config) systemOf(ctx context.Context, last workdir.NodeRecord, identity string) string {
-	switch {
-	case identity != "" && last.Identity == identity && last.Built != "":
-		return last.Built
-	case !strings.HasSuffix(identity, ".drv"):
-		return identity
-	}
-	outs, err := c.Hosts.Outputs(ctx, []string{identity})
-	if err != nil {
-		return "" // there is no Nix
-	}
-	return outs[identity]
-}
-
-// observe checks nodes, several at the same time.
-func (c *Config) observe(ctx context.Context, set nodes.Set, names []string, all map[string]wanted) []tfhosts.Observed {
-	seen, files := make([]tfhosts.Observed, len(names)), c.readKeys(ctx, set, names)
-	tfhosts.Each(len(names), c.Setup.Runner.AtOnce(), func(i int) {
-		w, deployed := all[names[i]]
-		if req, err := set[names[i]].Request(); err != nil {
-			seen[i] = tfhosts.Observed{Node: names[i], Status: tfhosts.Unreachable, Error: err.Error()}
-		} else {
-			req.Built, req.Keys = w.system, files[i]
-			seen[i] = c.Hosts.Observe(ctx, req)
-			if e := seen[i].DeployOf(w.Triggers.ConfigIdentity); e != nil && w.system == "" && !w.Tainted { // Nix does not have it here
-				req.Built = e.System
-				seen[i] = c.Hosts.Observe(ctx, req)
-			}
-		}
-		if w.Tainted {
-			w.reason = cmp.Or(causeOnHost(seen[i].History, w.Triggers.ConfigIdentity), w.reason)
-		}
-		seen[i].Tainted, seen[i].Reason, seen[i].New, seen[i].Group = w.Tainted, w.reason, !deployed, w.group
-		if seen[i].RebootPending = w.waitsForBoot(seen[i]); seen[i].RebootPending {
-			seen[i].Drift = slices.DeleteFunc(seen[i].Drift, func(part string) bool { return part == "running" })
-		}
-		if seen[i].Held = deployed && seen[i].HeldRollback(w.Triggers.ConfigIdentity) != nil; seen[i].Held {
-			seen[i].Reason, seen[i].Drift = "restored", nil
-		}
-		if deployed && slices.ContainsFunc(seen[i].Keys, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
-			seen[i].Drift = append(seen[i].Drift, "keys")
-		}
-		seen[i].Off = c.isOff(names[i], seen[i])
-		if seen[i].Status == tfhosts.Unreachable {
-			seen[i].Error += w.last.NotBack()
-		}
-	})
-	return seen
-}
-
-// addPending adds the systems that the next apply would deploy. identities are those of the setup.
-func (c *Config) addPending(ctx context.Context, seen []tfhosts.Observed, all map[string]wanted, identities map[string]string) {
-	for i := range seen {
-		id := identities[seen[i].Node]
-		if seen[i].Tainted && slices.Contains([]string{"failed", "interrupted", string(tfhosts.RolledBack)}, seen[i].Reason) && seen[i].Runs(id) {
-			seen[i].Tainted, seen[i].Reason, seen[i].Wanted = false, "", seen[i].Running // only the state remembers that run
-			continue
-		}
-		if id == "" || id == all[seen[i].Node].Triggers.ConfigIdentity && !seen[i].Tainted {
-			continue
-		}
-		seen[i].Pending = cmp.Or(c.systemOf(ctx, workdir.NodeRecord{}, id), id)
-	}
-}
-
-func (c *Config) observeSteps(ctx context.Context, body []byte) ([]tfhosts.ObservedStep, error) {
-	if c.Steps == nil || !bytes.Contains(body, []byte(provider.Source)) {
+func (l *Loaded) observeSteps(ctx context.Context, body []byte) ([]tfhosts.ObservedStep, error) {
+	if l.Steps == nil || !bytes.Contains(body, []byte(provider.Source)) {
 		return nil, nil
 	}
-	return c.Steps.Status.FindDrift(ctx, body)
+	return l.Steps.Status.FindDrift(ctx, body)
 }
 
 // lastApplies returns the last entry of each host whose steps this run has read.
-func (c *Config) lastApplies() map[string]tfhosts.HistoryEntry {
-	if c.Steps == nil {
+func (l *Loaded) lastApplies() map[string]tfhosts.HistoryEntry {
+	if l.Steps == nil {
 		return nil
 	}
 	all := map[string]tfhosts.HistoryEntry{}
-	for address, history := range c.Steps.History.All() {
+	for address, history := range l.Steps.History.All() {
 		if len(history) > 0 {
 			all[address] = tfhosts.LastChange(history)
 		}

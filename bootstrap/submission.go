@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/consent"
+	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -65,7 +65,7 @@ func (c *Config) publishedNames(ctx context.Context) ([]string, error) {
 		return nil, fmt.Errorf("copying DEPLOYMENT: %w", err)
 	}
 	c.Events.Step("deployment", "reading which nodes DEPLOYMENT keeps")
-	names, err := c.Hosts.Names(ctx, c.Setup.PublishedNamesExpr, path)
+	names, err := c.Driver.Names(ctx, c.Setup.PublishedNamesExpr, path)
 	if err == nil {
 		return names, nil
 	}
@@ -125,18 +125,18 @@ func (c *Config) checkNames(names []string) (map[string]bool, error) {
 }
 
 // graphNodes returns the nodes that are in the graph, with the settings of this run.
-func (c *Config) graphNodes() nodes.Set {
-	set := nodes.Of(c.Setup)
-	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !c.Setup.InGraph(name) || c.kept != nil && !c.kept[name] })
+func (req *Request) graphNodes(s *tfhosts.Setup) nodes.Set {
+	set := nodes.Of(s)
+	maps.DeleteFunc(set, func(name string, _ nodes.Node) bool { return !s.InGraph(name) || req.kept != nil && !req.kept[name] })
 	for name, n := range set {
 		// As in colmena, the goal of a reboot is boot, unless --goal changes it.
-		if c.Reboot || c.reboots[name] == proposal.RebootAlways && !n.Settings.Reboot {
+		if req.Reboot || req.reboots[name] == decide.RebootAlways && !n.Settings.Reboot {
 			n.Settings.Reboot, n.Settings.Goal = true, "boot"
 		}
-		if c.reboots[name] == proposal.RebootIfNeeded || c.Verb.Name == "reboot" {
+		if req.reboots[name] == decide.RebootIfNeeded || req.Verb.Name == "reboot" {
 			n.Settings.RebootIfNeeded = new(true)
 		}
-		n.Settings.Goal = cmp.Or(c.Goal, n.Settings.Goal)
+		n.Settings.Goal = cmp.Or(req.Goal, n.Settings.Goal)
 		set[name] = n
 	}
 	return set

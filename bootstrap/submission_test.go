@@ -26,7 +26,7 @@ func (r *rig) submitted(verb, submission string, change func(*Config), args ...s
 	}
 	return r.runBy(v, args, func(ctx context.Context, cfg Config) error {
 		cfg.Deployment = submission
-		cfg.Hosts.(*modelHosts).names = func(_ context.Context, expr, path string) ([]string, error) {
+		cfg.Driver.(*modelHosts).names = func(_ context.Context, expr, path string) ([]string, error) {
 			text, err := os.ReadFile(path)
 			if err != nil || expr != r.setup.PublishedNamesExpr {
 				r.tb.Errorf("names of %q by %q: %v", path, expr, err)
@@ -114,13 +114,13 @@ func TestDeploymentRefuses(t *testing.T) {
 		"expression fails": {
 			submission: `{}`, want: "not a list",
 			change: func(c *Config) {
-				c.Hosts.(*modelHosts).names = func(context.Context, string, string) ([]string, error) { return nil, errors.New("not a list") }
+				c.Driver.(*modelHosts).names = func(context.Context, string, string) ([]string, error) { return nil, errors.New("not a list") }
 			},
 		},
 		"no nix": {
 			submission: `{}`, want: "not installed", code: tfhosts.ExitFailed,
 			change: func(c *Config) {
-				c.Hosts.(*modelHosts).names = func(context.Context, string, string) ([]string, error) {
+				c.Driver.(*modelHosts).names = func(context.Context, string, string) ([]string, error) {
 					return nil, tfhosts.WithExit(tfhosts.ExitFailed, "", errors.New("nix is not installed"))
 				}
 			},

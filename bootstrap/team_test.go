@@ -6,7 +6,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -116,21 +115,6 @@ func TestSavedPlanInAnotherCheckout(t *testing.T) {
 	r.change()
 	if out := r.onMachine("runner").want(tfhosts.ExitFailed, "apply", "saved"); len(out.deployed) > 0 || !strings.Contains(hintOf(out.err), "commit") {
 		t.Errorf("deployed %q: %v, with the hint %q", out.deployed, out.err, hintOf(out.err))
-	}
-}
-
-func TestFreshRunnerListsPackages(t *testing.T) {
-	t.Parallel()
-	r := newRollbackRig(t, tfhosts.Deployed)
-	r.version("1")
-	for _, r.work = range []string{"plan", "apply"} {
-		r.buildPlan = r.work == "plan"
-		events := r.want(0, r.work).eventsOfTheRun
-		if !slices.ContainsFunc(events, func(e tfhosts.Event) bool {
-			return e.Diff != nil && e.Diff.Old == systemOf("2") && e.Diff.Unavailable == ""
-		}) {
-			t.Errorf("%s has not compared the packages: %+v", r.work, events)
-		}
 	}
 }
 

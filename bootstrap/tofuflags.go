@@ -191,7 +191,6 @@ type arguments struct {
 	json             bool
 	out              string // absolute path of -out
 	jsonInto         string // absolute path of -json-into, if the verb plans
-	upgrade          bool   // of tf-hosts init
 }
 
 // parseArguments parses the words after a verb. It refuses flags that would bypass the relay or

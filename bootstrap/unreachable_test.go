@@ -25,7 +25,7 @@ func TestOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
 	a.configure = func(c *Config) {
 		withAnswers(c)
 		withEvaluation(c)
-		hosts := c.Hosts.(*modelHosts)
+		hosts := c.Driver.(*modelHosts)
 		observe := hosts.observe
 		hosts.observe = func(req runner.Request) tfhosts.Observed {
 			if req.Name == laptop && seen.Status != "" {

@@ -153,9 +153,8 @@ type scenario struct {
 	// all lists prefixes of operations to stop at, even if an earlier scenario has stopped at them,
 	// too.
 	all []string
-	// tainted is the node that must be tainted at the end. after has more commands to run.
-	tainted string
-	after   func(*testing.T, *walker)
+	// after has more commands to run.
+	after func(*testing.T, *walker)
 }
 
 func scenarios() []scenario {
@@ -270,7 +269,7 @@ func scenarios() []scenario {
 			run:     func(o *order) { o.Verb, o.RestoreLocal = "state-restore", true },
 		},
 		{
-			name: "rollback", nodes: 3, tainted: rolledBack, prepare: bootstrapped,
+			name: "rollback", nodes: 3, prepare: bootstrapped,
 			run: func(o *order) { o.Verb = "rollback" },
 			after: func(t *testing.T, w *walker) {
 				t.Helper()
@@ -278,7 +277,7 @@ func scenarios() []scenario {
 					t.Errorf("%s runs %s", rolledBack, got)
 				}
 				code, out := w.walk(t, func(o *order) { o.Verb = "apply" })
-				if want := w.setup.Nodes[rolledBack].ConfigIdentity; code != 0 || w.running[rolledBack] != want {
+				if want := rolledBackTo; code != 0 || w.running[rolledBack] != want {
 					t.Errorf("the next apply: %d, %s runs %s, want %s\n%s", code, rolledBack, w.running[rolledBack], want, out)
 				}
 			},
@@ -410,8 +409,8 @@ func (w *walker) check(t *testing.T, sc scenario) {
 	names := map[string]bool{}
 	for _, i := range instances {
 		names[i.Get("index_key").Str] = true
-		if name, tainted := i.Get("index_key").Str, i.Get("status").Str == "tainted"; tainted != (name == sc.tainted) {
-			t.Errorf("%s is tainted: %v", name, tainted)
+		if i.Get("status").Str == "tainted" {
+			t.Errorf("%s is tainted", i.Get("index_key").Str)
 		}
 	}
 	if len(instances) != sc.nodes || len(names) != sc.nodes {

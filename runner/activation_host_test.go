@@ -1,9 +1,7 @@
 package runner_test
 
 import (
-	"context"
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 
@@ -70,8 +68,8 @@ func TestKeysThatUnlockSecrets(t *testing.T) {
 		for range 2 {
 			b.want(onlyKeys(key(path, "wrong")), tfhosts.Degraded, first)
 		}
-		if drift := b.status(runner.Request{Built: first}).Drift; !slices.Contains(drift, "activation") {
-			t.Errorf("drift = %q, want the failed activation", drift)
+		if seen := b.status(runner.Request{}); !seen.ScriptFailed {
+			t.Errorf("the host does not report its failed script: %+v", seen)
 		}
 		b.want(onlyKeys(one), tfhosts.Deployed, first)
 		b.wantSecret(one)
@@ -223,7 +221,7 @@ func TestSlowVerdictsAfterEarlierFailures(t *testing.T) {
 		strict := tfhosts.NodeSettings{Health: failingCheck(), OnDegraded: "rollback", Limits: quickLimits()}
 		rollback := func(system string) tfhosts.Verdict {
 			req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: system, Settings: strict, Origin: tfhosts.Origin{Who: "bob"}}
-			return runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil })
+			return runner.New(b.cfg).Rollback(t.Context(), req)
 		}
 		b.want(rollback(base), tfhosts.Deployed, base)
 		if !b.warned(`"never" failed`) {

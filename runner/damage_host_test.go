@@ -1,7 +1,6 @@
 package runner_test
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"slices"
@@ -100,7 +99,7 @@ func TestSlowDamageInEveryKindOfDeploy(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "kinds", Bare: true, PayloadPaths: 3, PayloadBytes: 100_000})
 	rollback := func(to string) tfhosts.Verdict {
 		req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: to}
-		v := runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil })
+		v := runner.New(b.cfg).Rollback(t.Context(), req)
 		b.t.Log(v, v.Log)
 		return v
 	}

@@ -227,10 +227,10 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			return system.State{}, err
 		}
 	}
-	if err := checkHistory(ctx, h); err != nil {
-		return system.State{}, err
-	}
 	s, err := system.Observe(ctx, h, "observe", want.Path)
+	if err == nil && (h.Expected == "" || s.Running != h.Expected) {
+		err = checkHistory(ctx, h)
+	}
 	if err == nil {
 		var changed bool
 		if changed, err = guard.FinishEarlier(ctx, h, want, s.Activations); err == nil && changed {

@@ -1,7 +1,6 @@
 package runner_test
 
 import (
-	"context"
 	"slices"
 	"strings"
 	"testing"
@@ -16,7 +15,7 @@ func (b *bed) request(system string) runner.Request {
 }
 
 func (b *bed) rollback(system string) tfhosts.Verdict {
-	v := runner.New(b.cfg).Rollback(b.t.Context(), b.request(system), func(context.Context) error { return nil })
+	v := runner.New(b.cfg).Rollback(b.t.Context(), b.request(system))
 	b.t.Log(v)
 	return v
 }
@@ -88,7 +87,7 @@ func TestHostStaysInItsSpecialisation(t *testing.T) {
 
 	// The host boots the base system.
 	b.shell(one + "/specialisation/gpu/bin/switch-to-configuration test")
-	if seen := runner.New(b.cfg).Observe(t.Context(), b.request(one)); len(seen.Drift) > 0 || seen.Running != one || seen.Specialisation != "gpu" {
+	if seen := runner.New(b.cfg).Observe(t.Context(), b.request(one)); !isAllOn(seen, one) || seen.Specialisation != "gpu" {
 		t.Errorf("Observe = %+v, want the specialisation and no drift", seen)
 	}
 	b.wantEach(b.deploy(runner.Request{Built: one}), tfhosts.Unchanged, oneGPU, one, one)
@@ -157,7 +156,7 @@ func TestGenerationsOfDeployRS(t *testing.T) {
 	one, two := b.closure(named("db", "1")).Out, b.closure(named("db", "2")).Out
 	oneWrapped, twoWrapped := b.asDeployRS(one), b.asDeployRS(two)
 	r := runner.New(b.cfg)
-	if seen := r.Observe(t.Context(), b.request(two)); len(seen.Drift) > 0 || seen.Profile != two {
+	if seen := r.Observe(t.Context(), b.request(two)); !isAllOn(seen, two) {
 		t.Errorf("Observe = %+v, want no drift", seen)
 	}
 	b.wantEach(b.deploy(runner.Request{Built: two}), tfhosts.Unchanged, two, twoWrapped, two)
@@ -199,4 +198,12 @@ func TestUnknownSystemIsNotReplaced(t *testing.T) {
 	want("the old system was taken over", remote("a", careful), tfhosts.Deployed)
 	b.shell("rm /nix/var/tf-hosts-deployed")
 	want("forced", remote("b", tfhosts.NodeSettings{ReplaceUnknown: new(true)}), tfhosts.Deployed)
+}
+
+// isAllOn reports whether a host runs a system without failures, and has it as its profile and boot default.
+func isAllOn(seen tfhosts.Observed, system string) bool {
+	bootsIt := seen.Default == "" || seen.Default == system
+	isWell := len(seen.FailedUnits) == 0 && !seen.ScriptFailed
+	runsIt := seen.Running == system && seen.Profile == system
+	return runsIt && bootsIt && isWell
 }

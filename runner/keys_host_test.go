@@ -1,7 +1,6 @@
 package runner_test
 
 import (
-	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -133,7 +132,7 @@ func TestSlowKeysReturnAfterAReboot(t *testing.T) {
 	two := b.closure(spec)
 	b.want(b.deploy(runner.Request{Built: two.Out, Settings: settings, Keys: []tfhosts.KeyFile{k, onDisk}}), tfhosts.Deployed, two.Out)
 	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: one.Out, Settings: settings, Keys: []tfhosts.KeyFile{k, key(onDisk.Path, "2")}}
-	b.want(runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil }), tfhosts.Deployed, one.Out)
+	b.want(runner.New(b.cfg).Rollback(t.Context(), req), tfhosts.Deployed, one.Out)
 	b.wantKeys(k, onDisk)
 }
 

@@ -24,7 +24,7 @@ func runOnHost(verb string) {
 	r := runner.New(runner.Config{Dial: pool.Dial})
 	var v tfhosts.Verdict
 	if verb == "rollback" {
-		v = r.Rollback(context.Background(), req, func(context.Context) error { return nil })
+		v = r.Rollback(context.Background(), req)
 	} else {
 		v = r.Deploy(context.Background(), req)
 	}

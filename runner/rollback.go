@@ -14,14 +14,13 @@ import (
 // named that system. Health checks and pre-switch checks before the activation are skipped, because the current
 // system may be unhealthy. The health checks and on_degraded belong to the system in the setup, so they do not
 // make the host return to the system that it leaves. Otherwise it is like Deploy.
-//
-// announce is called right before the host is changed. If it fails, nothing is changed.
-func (r *Runner) Rollback(ctx context.Context, req Request, announce func(context.Context) error) tfhosts.Verdict {
+func (r *Runner) Rollback(ctx context.Context, req Request) tfhosts.Verdict {
 	h := r.host(req)
 	defer h.Close()
 	h.Entry.Rollback = true
+	h.Entry.Identity = ""
 	v := tfhosts.Verdict{Node: req.Name, Rollback: true, Started: time.Now()}
-	err := onEarlierSystem(ctx, h, &v, func() error { return r.rollback(ctx, h, req, announce, &v) })
+	err := onEarlierSystem(ctx, h, &v, func() error { return r.rollback(ctx, h, req, &v) })
 	return finish(ctx, h, v, err)
 }
 
@@ -55,7 +54,7 @@ func splitChecks(all []tfhosts.HealthCheck) (server, others []tfhosts.HealthChec
 	return server, others
 }
 
-func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announce func(context.Context) error, v *tfhosts.Verdict) error {
+func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, v *tfhosts.Verdict) error {
 	want := system.Wanted{Path: req.Built, Goal: goalOf(req.Settings)}
 	h.Settings.AllowRename = new(true) // a rollback also undoes a rename
 	before, err := observe(ctx, h, want, v)
@@ -88,24 +87,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, announ
 	if err := syncAndCheck(ctx, h, want, before); err != nil {
 		return err
 	}
-	if err := announceChange(ctx, h, announce); err != nil {
-		return err
-	}
 	a := activationOf(h, want, before, false)
 	a.Rollback = true
 	return activateOrBoot(ctx, h, a, before, v)
-}
-
-// announceChange has no time limit, because another run may hold the lock of the state for a while.
-func announceChange(ctx context.Context, h *host.Host, announce func(context.Context) error) error {
-	const forever = 1 << 62
-	return h.Step(ctx, "rollback.taint", forever, func(ctx context.Context) error {
-		if err := announce(ctx); err != nil {
-			return &failure{
-				status: tfhosts.CheckRefused, err: fmt.Errorf("nothing was changed on the host: %w", err),
-				hint: "fix the error, then roll back again",
-			}
-		}
-		return nil
-	})
 }

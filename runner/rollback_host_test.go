@@ -1,7 +1,6 @@
 package runner_test
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -26,7 +25,7 @@ func newDeployer(t testing.TB, fault func(string) error) (*runner.Runner, *remot
 var errKilled = errors.New("the deployer was killed")
 
 // TestSlowRollbackKilled kills the deployer at each step of a rollback. The host must not change before the
-// change was announced, must have one of the two systems everywhere, and must go back if nobody confirms
+// activation has begun, must have one of the two systems everywhere, and must go back if nobody confirms
 // the rollback. The next deploy must report what it finds.
 func TestSlowRollbackKilled(t *testing.T) {
 	t.Parallel()
@@ -59,7 +58,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 	wg.Wait()
 
 	// rollback kills the deployer at a step, unless the step is "".
-	rollback := func(b *bed, at string) (v tfhosts.Verdict, ops []string, announced bool) {
+	rollback := func(b *bed, at string) (v tfhosts.Verdict, ops []string, begun bool) {
 		var killed atomic.Bool
 		var pool *remote.Pool
 		var r *runner.Runner
@@ -80,17 +79,14 @@ func TestSlowRollbackKilled(t *testing.T) {
 		if at == "" {
 			req.Settings.Limits = tfhosts.Limits{}
 		}
-		v = r.Rollback(t.Context(), req, func(context.Context) error {
-			announced = true
-			return nil
-		})
-		return v, ops, announced
+		v = r.Rollback(t.Context(), req)
+		return v, ops, slices.Contains(ops, "activate.start")
 	}
-	v, ops, announced := rollback(beds[0], "")
-	if v.Status != tfhosts.Deployed || !announced || v.OldPath != two.Out || v.NewPath != one.Out {
+	v, ops, begun := rollback(beds[0], "")
+	if v.Status != tfhosts.Deployed || !begun || v.OldPath != two.Out || v.NewPath != one.Out {
 		t.Fatalf("an undisturbed rollback: %+v", v)
 	}
-	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check rollback.taint activate.start activate.wait activate.reconnect activate.confirm activate.result verify root.release health.after")
+	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check activate.start activate.wait activate.reconnect activate.confirm activate.result verify root.release health.after")
 	if !slices.Equal(ops, want) {
 		t.Errorf("operations = %v, want %v", ops, want)
 	}
@@ -103,12 +99,12 @@ func TestSlowRollbackKilled(t *testing.T) {
 			for n := i; n < len(ops); n += hosts {
 				op := ops[n]
 				began := slices.Index(ops, "activate.start")
-				v, _, announced := rollback(b, op)
+				v, _, begun := rollback(b, op)
 				if !v.Failed() && n < slices.Index(ops, "root.release") { // the later steps only warn
 					t.Errorf("killed at %s: %s", op, v)
 				}
-				if announced != (n > slices.Index(ops, "rollback.taint")) {
-					t.Errorf("killed at %s: announced is %v", op, announced)
+				if begun != (n > slices.Index(ops, "rollback.taint")) {
+					t.Errorf("killed at %s: begun is %v", op, begun)
 				}
 				if err := b.host.WaitForUnits(t.Context(), "tf-hosts-prod*"); err != nil {
 					t.Error(err)

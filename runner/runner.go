@@ -104,8 +104,10 @@ type Request struct {
 	Remember func(tfhosts.OwnMachine) error `json:"-"`
 	// Origin is for the history of the host.
 	Origin tfhosts.Origin
-	// Check gets the running system and the history of the host. Its error refuses the deploy. It may be nil.
-	Check func(tfhosts.Observed) error `json:"-"`
+	// Check gets the running system and the history of the host, unless the host still runs the system Expected, which may be "". Its error
+	// refuses the deploy. It may be nil.
+	Expected string
+	Check    func(tfhosts.Observed) error `json:"-"`
 	// Dial replaces Config.Dial, for a machine that only circuits use. It can be nil.
 	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error) `json:"-"`
 	// PinFile is the file of the machines, if the host key of the node comes from there. It is for hints.
@@ -130,7 +132,7 @@ func (r *Runner) host(req Request) *host.Host {
 	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
+		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
 	})
 }
 

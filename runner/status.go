@@ -11,23 +11,23 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// Observe reports what the host of a node runs, and how that differs from req.Built. It takes no
+// Observe reports what the host of a node runs, and how its keys differ from req.Keys. It takes no
 // lock and changes nothing on the host. If the host cannot be checked, Status, Error and Hint
 // explain why.
 func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	h := r.host(req)
 	defer h.Keep()
-	seen := tfhosts.Observed{Node: req.Name, Wanted: req.Built}
+	seen := tfhosts.Observed{Node: req.Name}
 	err := h.Connect(ctx)
 	seen.NoAnswer = remote.IsOff(err)
 	var s system.State
 	if err == nil && !req.OnlyKeys {
-		s, err = system.Observe(ctx, h, "status.observe", req.Built)
+		s, err = system.Observe(ctx, h, "status.observe", "")
 	}
 	if err == nil {
 		seen.Keys, err = keys.Compare(ctx, h)
 	}
-	if err == nil && req.Built == "" && !req.OnlyKeys { // a deploy may follow
+	if err == nil && !req.OnlyKeys {
 		seen.Foreign, err = unknownSystems(ctx, h, s, "")
 	}
 	if err != nil {
@@ -43,18 +43,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	if last := tfhosts.LastChange(s.History); last.Explains(s.Running, s.Profile) {
 		seen.Last = last
 	}
-	if req.Built == "" {
-		return seen
-	}
-	goal := req.Settings.Goal
-	for _, d := range s.Differences(system.Wanted{Path: req.Built, Goal: goal}) {
-		seen.Drift = append(seen.Drift, d.Part)
-	}
-	if len(s.Failed) > 0 && goal != system.Boot {
-		seen.Drift = append(seen.Drift, "units")
-	}
-	if s.ScriptFailed && goal != system.Boot {
-		seen.Drift = append(seen.Drift, "activation")
+	seen.ScriptFailed = s.ScriptFailed
+	if s.Unproven == s.Running {
+		seen.BrokenUnits = s.FailedSince(s.FailedBefore)
 	}
 	return seen
 }

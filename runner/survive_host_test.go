@@ -48,7 +48,7 @@ func (b *bed) status(req runner.Request) tfhosts.Observed {
 // wantSettled requires that status and another deploy find nothing to do.
 func (b *bed) wantSettled(system string) {
 	b.t.Helper()
-	if seen := b.status(runner.Request{Built: system}); seen.Error != "" || len(seen.Drift) > 0 {
+	if seen := b.status(runner.Request{Built: system}); seen.Error != "" || !isAllOn(seen, system) {
 		b.t.Errorf("status = %+v, want no drift", seen)
 	}
 	b.want(b.deploy(runner.Request{Built: system}), tfhosts.Unchanged, system)

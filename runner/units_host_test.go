@@ -1,7 +1,6 @@
 package runner_test
 
 import (
-	"context"
 	"slices"
 	"testing"
 
@@ -75,5 +74,5 @@ func TestSlowRollbackSkipsPreSwitchChecks(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "earlier", PreSwitch: "[ $2 != switch ]"})
 	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out}
 	b.want(b.deploy(req), tfhosts.CheckRefused, old)
-	b.want(runner.New(b.cfg).Rollback(t.Context(), req, func(context.Context) error { return nil }), tfhosts.Deployed, c.Out)
+	b.want(runner.New(b.cfg).Rollback(t.Context(), req), tfhosts.Deployed, c.Out)
 }

@@ -27,7 +27,7 @@ type Host struct {
 	Steps []tofu.Change
 
 	// Silent is set if its steps could not be read, because it does not answer. Unhealthy is set if it fails a health check, and
-	// FailedBefore if its last change has failed. The last two are known only if the order of the hosts depends on them.
+	// FailedBefore if the last apply of its steps has failed. The last two are known only if the order of the hosts depends on them.
 	Silent, Unhealthy, FailedBefore bool
 }
 

@@ -15,6 +15,7 @@ import (
 	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -104,8 +105,8 @@ func (g *group) run(ctx context.Context, cfg bootstrap.Config, run func(context.
 		e.Group = cmp.Or(e.Group, g.name)
 		events.Send(e)
 	}
-	if cfg.Hosts != nil {
-		cfg.Hosts = cfg.Hosts.With(cfg.Events)
+	if cfg.Driver != nil {
+		cfg.Driver = cfg.Driver.With(cfg.Events)
 	}
 	if ask != nil {
 		cfg.Ask = func(question string) (bool, error) { return ask("[" + g.name + "] " + question) }
@@ -264,7 +265,7 @@ func confirmDestroy(cfg *bootstrap.Config, groups []*group) error {
 	}
 	ok, err := ask(fmt.Sprintf("destroy the groups %s, as shown by tf-hosts all plan -destroy?", strings.Join(names, ", ")))
 	if err == nil && !ok {
-		err = bootstrap.ErrDeclined
+		err = approval.ErrDeclined
 	}
 	return err
 }

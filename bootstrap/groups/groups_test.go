@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/internal/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -39,8 +40,8 @@ func newRig(t *testing.T) *rig {
 		nodes[group+"1"], nodes[group+"2"] = tfhosts.SetupNode{Group: group}, tfhosts.SetupNode{Group: group}
 	}
 	r.cfg = bootstrap.Config{
-		Setup: &tfhosts.Setup{Nodes: nodes, Backend: tfhosts.HTTPBackend{Address: "http://h/s"}}, StateDir: t.TempDir(),
-		Stdout: &r.stdout, Stderr: &r.stderr, Display: terminal.Tables{},
+		Loaded:      bootstrap.Loaded{Setup: &tfhosts.Setup{Nodes: nodes, Backend: tfhosts.HTTPBackend{Address: "http://h/s"}}},
+		Environment: bootstrap.Environment{StateDir: t.TempDir(), Stdout: &r.stdout, Stderr: &r.stderr, Display: terminal.Tables{}},
 	}
 	return r
 }
@@ -269,7 +270,7 @@ func TestDestroyAsksOnce(t *testing.T) {
 			return nil
 		}
 		err := r.verb(tt.verb, tt.names...)
-		if errors.Is(err, bootstrap.ErrDeclined) != (tt.groups == 0) || len(r.calls) != tt.groups {
+		if errors.Is(err, approval.ErrDeclined) != (tt.groups == 0) || len(r.calls) != tt.groups {
 			t.Errorf("%s %q: ran %q, %v", tt.verb, tt.names, r.calls, err)
 		}
 		if len(questions) > 1 || !strings.Contains(strings.Join(questions, ""), tt.asked) {
@@ -280,19 +281,19 @@ func TestDestroyAsksOnce(t *testing.T) {
 
 // namesOnly is Hosts that can only evaluate a submission.
 type namesOnly struct {
-	bootstrap.Hosts
+	bootstrap.Driver
 	names func() []string
 }
 
 func (h namesOnly) Names(context.Context, string, string) ([]string, error) { return h.names(), nil }
 
-func (h namesOnly) With(func(tfhosts.Event)) bootstrap.Hosts { return h }
+func (h namesOnly) With(func(tfhosts.Event)) bootstrap.Driver { return h }
 
 func TestDeploymentIsReadOnce(t *testing.T) {
 	r := newRig(t)
 	asked := 0
 	r.cfg.Setup.PublishedNamesExpr, r.cfg.Deployment = "s: s.keep", `{"keep": []}`
-	r.cfg.Hosts = namesOnly{names: func() []string {
+	r.cfg.Driver = namesOnly{names: func() []string {
 		asked++
 		return []string{"a1"}
 	}}

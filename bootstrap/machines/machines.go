@@ -61,6 +61,11 @@ func (c Changes) Gone() []string {
 	return slices.DeleteFunc(tfhosts.SortedNames(c), func(name string) bool { return !c[name].IsGone })
 }
 
+// Ending returns the sorted names of the changes for which EndsOld is true.
+func (c Changes) Ending() []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(c), func(name string) bool { return !c[name].EndsOld() })
+}
+
 // WithNewValues returns the sorted names of the changes that may add something to the file that a system lacks now. A replaced machine only
 // gets other values.
 func (c Changes) WithNewValues() []string {

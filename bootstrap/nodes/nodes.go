@@ -145,6 +145,17 @@ func (n Node) Request() (runner.Request, error) {
 	return runner.Request{Name: n.Name, Node: entry, Settings: n.Settings, PinFile: n.pinFile}, err
 }
 
+// Only returns the nodes of a set that have one of these names.
+func (s Set) Only(names []string) Set {
+	some := Set{}
+	for _, name := range names {
+		if n, ok := s[name]; ok {
+			some[name] = n
+		}
+	}
+	return some
+}
+
 // KnownEntries returns the entries of the nodes whose addresses are known.
 func (s Set) KnownEntries() map[string]tfhosts.Node {
 	entries := make(map[string]tfhosts.Node, len(s))

@@ -3,7 +3,9 @@ package proposal
 import (
 	"slices"
 
+	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Note is the part of a proposal that OpenTofu's plan does not have. A saved plan carries it, without encryption.
@@ -16,6 +18,10 @@ type Note struct {
 	// Skipped are the hosts that are not in the scope because they did not answer, and Off the optional nodes among them.
 	Skipped []string `json:"skipped,omitempty"`
 	Off     []string `json:"off,omitempty"`
+	// Goal, Rollout and NoWaves are the flags of the plan that decide how it is applied.
+	Goal    string          `json:"goal,omitempty"`
+	Rollout tfhosts.Rollout `json:"rollout,omitzero"`
+	NoWaves bool            `json:"no_waves,omitempty"`
 }
 
 // Noted is a change outside the graph.
@@ -26,12 +32,6 @@ type Noted struct {
 	Action  string `json:"action,omitempty"`
 	Digest  string `json:"digest,omitempty"`
 }
-
-// The digests of reboots are how the settings of a node allow them, in the words of a plan.
-const (
-	RebootAlways   = "as requested"
-	RebootIfNeeded = "if needed"
-)
 
 // The actions of keys.
 const (
@@ -91,7 +91,7 @@ func (c Noted) isWithin(shown Noted) bool {
 		sameContent := c.Digest == shown.Digest || c.Digest == "" || shown.Digest == ""
 		return sameContent && (c.Action != KeyDiffers || shown.Action != "")
 	case Reboot:
-		return c.Digest == shown.Digest || shown.Digest == RebootAlways
+		return c.Digest == shown.Digest || shown.Digest == decide.RebootAlways
 	}
 	return c.Digest == shown.Digest
 }

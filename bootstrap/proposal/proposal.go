@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/consent"
+	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/internal/circuit"
@@ -42,7 +43,9 @@ type Change struct {
 	tofu.Change
 	// Digest stands for the content of a change outside the graph.
 	Digest string
-	Role   Role
+	// Lines describe the keys of a node in a plan. Its first key has them.
+	Lines []string
+	Role  Role
 	// Awaits are the machines whose new values may still alter it.
 	Awaits []string
 	// IsMachine is set for a resource that is a machine, and is destroyed or updated in place.
@@ -80,6 +83,9 @@ func (c Change) Deploys() bool {
 	return c.Kind == System && (c.Action == "create" || c.Action == "replace")
 }
 
+// RunsHandler reports whether the change is a handler that is going to run.
+func (c Change) RunsHandler() bool { return c.Role.RunsHandler }
+
 // Part names the changes that succeed or fail together: those of a circuit on one host, of a node, or of a resource.
 type Part struct{ Unit, Host string }
 
@@ -108,6 +114,8 @@ type Proposal struct {
 	Machines machines.Changes
 	// Updates has the addresses of the machines that are updated in place, by the names of the hosts that the run then waits for.
 	Updates map[string][]string
+	// Decisions has the judgement of each node in the scope, and of those that the scope leaves out although the user has not.
+	Decisions map[string]decide.Decision
 	// Needs are the changes that need consent.
 	Needs []consent.Need
 	// State is the lineage and serial of the state of the plan.
@@ -211,6 +219,30 @@ func (p *Proposal) Of(kind Kind) []Change {
 // IsEmpty reports whether there is nothing to apply, not even an output.
 func (p *Proposal) IsEmpty() bool {
 	return !p.Plan.HasChanges && !slices.ContainsFunc(p.Changes, Change.IsPending)
+}
+
+// IsHeld reports whether a change only lets the state catch up with a node that a rollback holds. OpenTofu stores the node as deployed, which
+// ends its taint, and the host stays as it is.
+func (p *Proposal) IsHeld(c Change) bool { return c.Deploys() && p.Decisions[c.Host].Held }
+
+// HasChanges reports whether the proposal changes anything for the user, as -detailed-exitcode asks.
+func (p *Proposal) HasChanges() bool {
+	pending := p.Pending()
+	held := Where(pending, p.IsHeld)
+	if len(held) == 0 {
+		return !p.IsEmpty()
+	}
+	return len(pending) > len(held) || p.Plan.ChangesOutputs || p.HasMoves()
+}
+
+// Deployed returns the sorted nodes that get a system.
+func (p *Proposal) Deployed() (names []string) {
+	for _, c := range p.Plan.Nodes {
+		if c.Deploys && !p.Decisions[c.Name].Held {
+			names = append(names, c.Name)
+		}
+	}
+	return names
 }
 
 // HasMoves reports whether a moved block renames a resource. Until that is stored, OpenTofu refuses to plan only some hosts.

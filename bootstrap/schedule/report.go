@@ -29,8 +29,12 @@ type Report struct {
 	// InLockstep is set if a step that fails has ended the whole apply.
 	InLockstep bool
 	// NotBegun are the nodes of the stages that did not begin. Skipped are the hosts that were left out because they do not answer, Off the
-	// optional nodes among them, and Strayed the unchanged nodes that run another system.
-	NotBegun, Skipped, Off, Strayed []string
+	// optional nodes among them, and Drifted the unchanged nodes that run another system.
+	NotBegun, Skipped, Off, Drifted []string
+	// Held are the nodes that stay as a rollback has left them.
+	Held []string
+	// OwnReboot is the node of this machine if the user has asked for its reboot, which no run can do.
+	OwnReboot string
 	// LeftOnHosts counts the removed steps whose targets had to stay, and WithoutReceipt those of them that should have gone.
 	LeftOnHosts, WithoutReceipt int
 
@@ -75,8 +79,8 @@ func (r *Report) HasFailed(node string) bool {
 	return ok && v.Failed()
 }
 
-// AddHost records the verdict of the steps on a host, and returns it as the table shows it.
-func (r *Report) AddHost(name string, isNode bool, v tfhosts.Verdict) tfhosts.Verdict {
+// AddHost records the verdict of the steps on a host, and returns its event.
+func (r *Report) AddHost(name string, isNode bool, v tfhosts.Verdict) tfhosts.Event {
 	v.Node, v.Code, v.Steps = name, v.ExitCode(), cmp.Or(v.Steps, &tfhosts.StepCount{})
 	if isNode { // "deployed" must not look like a new system
 		v.Node += " (steps)"
@@ -85,7 +89,7 @@ func (r *Report) AddHost(name string, isNode bool, v tfhosts.Verdict) tfhosts.Ve
 		r.Hosts = map[string]tfhosts.Verdict{}
 	}
 	r.Hosts[name] = v
-	return v
+	return tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence}
 }
 
 // Begin records that the apply of some changes begins.
@@ -132,19 +136,25 @@ func (r *Report) Err(failure error, detailed bool) error {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, `see the warnings above; to remove a target, use a step with state = "absent"`,
 			fmt.Errorf("%s left the state, but may still be on a host that has no receipt", english.Plural(r.WithoutReceipt, "step", ""))))
 	}
-	if detailed && len(r.Begun) > 0 {
+	isChange := func(c proposal.Change) bool { return !c.Deploys() || !slices.Contains(r.Held, c.Host) }
+	if detailed && slices.ContainsFunc(r.Begun, isChange) {
 		errs = append(errs, tfhosts.Exit(tfhosts.ExitChanges))
 	}
 	return errors.Join(errs...)
 }
 
-// StrayedErr returns the error for Strayed, or nil.
-func (r *Report) StrayedErr() error {
-	if len(r.Strayed) == 0 {
-		return nil
+// LeftErr returns the error for what the run has left to the user: Drifted and OwnReboot. It has the exit code 2, and may be nil.
+func (r *Report) LeftErr() error {
+	var errs []error
+	if len(r.Drifted) > 0 {
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, RedeployHint(r.Drifted...),
+			fmt.Errorf("not deployed, because their setup has not changed, but these nodes run another system: %s", strings.Join(r.Drifted, ", "))))
 	}
-	return tfhosts.WithExit(tfhosts.ExitChanges, RedeployHint(r.Strayed...),
-		fmt.Errorf("not deployed, because their setup has not changed, but these nodes run another system: %s", strings.Join(r.Strayed, ", ")))
+	if r.OwnReboot != "" {
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, tfhosts.Advise("when you are ready", tfhosts.Shell("sudo systemctl reboot")),
+			fmt.Errorf("%s was not rebooted, because tf-hosts runs on it", r.OwnReboot)))
+	}
+	return errors.Join(errs...)
 }
 
 // RedeployHint returns the command that deploys unchanged nodes.
@@ -299,4 +309,15 @@ func CountResources(others []tofu.Change, applied bool) string {
 		}
 	}
 	return strings.Join(parts, ", ")
+}
+
+// Untouched returns the verdict of a node on which nothing was done.
+func Untouched(node string, status tfhosts.Status, sentence, hint string) tfhosts.Verdict {
+	now := time.Now()
+	return tfhosts.Verdict{Node: node, Status: status, Code: status.ExitCode(), Sentence: sentence, Hint: hint, Started: now, Ended: now}
+}
+
+// Dropped is the verdict of a node whose deploy did not begin.
+func Dropped(node string) tfhosts.Verdict {
+	return Untouched(node, tfhosts.NotStarted, "interrupted before its deploy began", "run the same command again")
 }

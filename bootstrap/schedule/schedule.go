@@ -40,6 +40,8 @@ type Stage struct {
 	ChecksHealth bool
 	// Series is equal for the stages whose failures count together, and MaxFailures is their limit.
 	Series, MaxFailures int
+	// Blockers are the nodes of earlier waves that are held or broken, if the stage brings a release. They count as failures.
+	Blockers []string
 }
 
 func (st Stage) String() string {
@@ -49,6 +51,18 @@ func (st Stage) String() string {
 // RenewsProposal reports whether OpenTofu sees something else after the stage. The later stages then only show the order: the rest is
 // proposed and scheduled again, within what was approved.
 func (st Stage) RenewsProposal() bool { return st.Kind == Machines || st.Kind == Move }
+
+// DeployedFirst returns the nodes that some stages deploy, in their order. It stops at a blocked stage, and at a new proposal, which may have other
+// systems and machines.
+func DeployedFirst(stages []Stage) (names []string) {
+	for _, st := range stages {
+		if st.RenewsProposal() || st.IsBlocked(0) {
+			break
+		}
+		names = append(names, proposal.HostsOf(proposal.Where(st.Changes, proposal.Change.Deploys))...)
+	}
+	return names
+}
 
 // Policy is how the user wants changes to be applied.
 type Policy struct {
@@ -96,6 +110,9 @@ func Of(p *proposal.Proposal, policy Policy) (stages []Stage, err error) {
 	if first := &stages[0]; first.Kind == Hosts {
 		isLater := func(st Stage) bool { return st.Kind == Hosts }
 		first.IsWhole = !slices.ContainsFunc(stages[1:], isLater)
+	}
+	for i := range stages {
+		stages[i].Blockers = policy.blockersOf(p, stages[i])
 	}
 	return stages, checkRunOnce(p, stages)
 }

@@ -188,7 +188,7 @@ func rank(p *proposal.Proposal, host string, changes []proposal.Change) int {
 		return 0
 	case h != nil && h.Unhealthy:
 		return 1
-	case h != nil && h.FailedBefore:
+	case h != nil && h.FailedBefore, p.Decisions[host].FailedLast:
 		return 2
 	}
 	return 3

@@ -47,9 +47,6 @@ func CheckNoGroups(stateDir, address string, verb tfhosts.Verb) error {
 		return err
 	}
 	hint := tfhosts.Advise("for all groups", tfhosts.Cmd("all "+verb.Command())).Advise("for one group", tfhosts.Cmd(verb.Command()))
-	if verb.Name == "rollback" { // does not work with groups
-		hint = tfhosts.Advise("undo the change in your configuration, then deploy it", tfhosts.Cmd("apply"))
-	}
 	return tfhosts.WithExit(tfhosts.ExitUsage, hint.In(tfhosts.Scope{Group: used[0]}),
 		fmt.Errorf(`the fleet at %s is deployed with "tf-hosts all" (group %q); without "all", its nodes would be in two states`, address, used[0]))
 }

@@ -1,19 +1,17 @@
 package workdir
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
+	"os"
 	"path/filepath"
 	"time"
-
-	"al.essio.dev/pkg/shellescape"
 
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Record is verdict.json: the last verdict of every node.
+// Record is verdict.json: the last verdict of every node. It is a report for people and scripts, and no run decides anything from it.
 type Record struct {
 	Version int `json:"version"`
 	// Run, Verb and ExitCode are those of the last run that could deploy.
@@ -37,39 +35,7 @@ type NodeRecord struct {
 	// Identity is the config identity that the run deployed, and Built its system.
 	Identity string `json:"identity,omitempty"`
 	Built    string `json:"built,omitempty"`
-	// System is the system that a run last found on the host.
-	System string `json:"system,omitempty"`
-	// Restarted is when a run restarted the host, if no run has reached it since.
-	Restarted time.Time `json:"restarted,omitzero"`
 	tfhosts.Verdict
-}
-
-// RunningSystem returns the system that runs on the host, as far as the verdicts show.
-func (n NodeRecord) RunningSystem() string {
-	return cmp.Or(n.System, n.NewPath)
-}
-
-// Next returns the record that follows n after a new verdict. The caller adds what the run
-// deployed.
-func (n NodeRecord) Next(run string, v tfhosts.Verdict) NodeRecord {
-	next := NodeRecord{Run: run, Verdict: v, System: v.NewPath}
-	seen := v.OldPath != "" || v.NewPath != ""
-	if !seen {
-		next.System, next.Restarted = n.RunningSystem(), n.Restarted
-	}
-	if v.Seconds["reboot"] > 0 && v.Failed() && v.Status != tfhosts.Degraded { // the host did not come back
-		next.Restarted = time.Now()
-	}
-	return next
-}
-
-// NotBack is a part of the error about a host that was restarted and did not come back. It is
-// empty for other hosts.
-func (n NodeRecord) NotBack() string {
-	if n.Restarted.IsZero() {
-		return ""
-	}
-	return "; a deploy restarted the host on " + n.Restarted.Format(time.RFC1123) + ", and nobody has reached it since: check its console"
 }
 
 // RecordPath returns the path of verdict.json.
@@ -80,8 +46,7 @@ func ReadRecord(path string) (*Record, error) {
 	file := RecordPath(path)
 	r := Record{Version: 1}
 	if _, err := ReadJSON(file, &r); err != nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("the next apply writes a new file; to continue without it", tfhosts.Shell("mv "+shellescape.Quote(file)+" /tmp")),
-			fmt.Errorf("reading the verdicts: %w", err))
+		return nil, fmt.Errorf("reading the verdicts: %w", err)
 	}
 	if r.Nodes == nil {
 		r.Nodes = map[string]NodeRecord{}
@@ -96,4 +61,20 @@ func (r *Record) Write(path string, fault durable.Fault) error {
 		return fmt.Errorf("encoding the verdicts: %w", err)
 	}
 	return durable.Replace(RecordPath(path), append(b, '\n'), 0o600, "verdict", fault)
+}
+
+// UpdateRecord lets change add the verdicts of a run to verdict.json. A damaged file is renamed, with a warning.
+func UpdateRecord(path string, events tfhosts.Events, fault durable.Fault, change func(*Record)) error {
+	record, err := ReadRecord(path)
+	if err != nil {
+		events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
+		if err := os.Rename(RecordPath(path), RecordPath(path)+".broken"); err != nil {
+			return fmt.Errorf("renaming the damaged verdict.json: %w", err)
+		}
+		record = &Record{Version: 1, Nodes: map[string]NodeRecord{}}
+	}
+	record.Ended = time.Now()
+	record.NotBegun = nil
+	change(record)
+	return record.Write(path, fault)
 }

@@ -35,7 +35,7 @@ func TestSweep(t *testing.T) {
 		return d.RunPath
 	}
 	run(old+"dead", &dead)
-	run(newRunID(time.Now().Add(-2*runsKept)), &dead)
+	run(NewRunID(time.Now().Add(-2*runsKept)), &dead)
 	run(old+"living", &living)
 	run(old+"unknown", nil)
 	errored := filepath.Join(run(old+"errored", &dead), ErroredState)
@@ -87,7 +87,7 @@ func TestRunIDsSortByTime(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for range 20 {
 		next := now.Add(time.Millisecond)
-		if a, b := newRunID(now), newRunID(next); a >= b {
+		if a, b := NewRunID(now), NewRunID(next); a >= b {
 			t.Errorf("%s is not before %s", a, b)
 		}
 		now = next

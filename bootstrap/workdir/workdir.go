@@ -60,9 +60,6 @@ func Roots(path string) string { return filepath.Join(path, "roots") }
 // Journal returns the directory of the journal.
 func Journal(path string) string { return filepath.Join(path, "journal") }
 
-// Packages returns the directory of the package lists.
-func Packages(path string) string { return filepath.Join(path, "packages") }
-
 // Inits returns the directory of the cached results of "tofu init".
 func Inits(path string) string { return filepath.Join(path, "init") }
 
@@ -122,7 +119,7 @@ type Options struct {
 // lock of the directory and returns an error with the exit code 4 if it does not get it.
 func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 	now := time.Now()
-	run, err := ThisRun(newRunID(now))
+	run, err := ThisRun(NewRunID(now))
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +143,7 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 	if d.lock, err = takeLock(ctx, path, run, now, opts); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
-	for _, dir := range []string{path, Journal(path), Packages(path)} {
+	for _, dir := range []string{path, Journal(path)} {
 		if err := durable.Sweep(dir); err != nil {
 			return nil, errors.Join(err, d.Close())
 		}
@@ -199,8 +196,8 @@ func (d *Dir) Close() error {
 // runStamp is the time in a run ID.
 const runStamp = "20060102T150405.000Z"
 
-// newRunID returns a unique ID. IDs sort by time, even those of two runs in one second.
-func newRunID(now time.Time) string {
+// NewRunID returns a unique ID. IDs sort by time, even those of two runs in one second.
+func NewRunID(now time.Time) string {
 	return now.UTC().Format(runStamp) + "-" + strings.ToLower(rand.Text()[:8])
 }
 

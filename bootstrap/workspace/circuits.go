@@ -48,7 +48,7 @@ func CircuitSources(s *tfhosts.Setup, callerDir string) ([]circuit.Source, error
 }
 
 // readCircuits reads and checks the user's files. It returns nil if the verb only works on the state, and that needs
-// nothing from them. So a rollback works while they are broken.
+// nothing from them. So such verbs work while they are broken.
 func (w *Workspace) readCircuits() (*circuit.Program, error) {
 	if len(w.cfg.Setup.Circuits) == 0 {
 		return nil, nil

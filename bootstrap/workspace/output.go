@@ -32,7 +32,7 @@ type flusher interface {
 
 // isBrief reports whether the text of a command about nodes and steps is left out.
 func (w *Workspace) isBrief(name string) bool {
-	return !w.cfg.Verbose && (name == "plan" || name == "apply" || name == "taint") // a rollback taints its node
+	return !w.cfg.Verbose && (name == "plan" || name == "apply" || name == "taint") // a failed reboot taints its node
 }
 
 // explained returns a writer to out for the output of a command of OpenTofu. It replaces places in

@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,16 +12,10 @@ import (
 
 func newApplyCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
-	var rollout tfhosts.Rollout
-	var healthCheck string
-	var healthTimeout time.Duration
-	ask, goal := false, ""
+	ask := false
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
-		planning.set(&cfg)
-		cfg.Goal = goal
-		cfg.Rollout, cfg.HealthCheck, cfg.HealthTimeout = rollout, healthCheck, healthTimeout
-		if goal != "" && goal != "switch" && goal != "boot" {
-			return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(goal, cfg.On), fmt.Errorf("invalid goal %q: must be switch or boot", goal))
+		if err := planning.set(&cfg.Request); err != nil {
+			return err
 		}
 		if ask || planning.whatRestarts {
 			cfg.Ask = p.ask(ctx)
@@ -74,12 +66,6 @@ of its deploy. The others then reboot one at a time, as in "tf-hosts reboot".
 
 PLAN-FILE is a plan that "tf-hosts plan -out=PLAN-FILE" has saved.`
 	c.Flags().BoolVar(&ask, "ask", false, "show the plan and ask before anything is deployed")
-	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
-	c.Flags().StringVar((*string)(&rollout.BatchSize), "batch-size", "", "change only `N` hosts at a time, or a percentage such as 20%")
-	c.Flags().StringVar((*string)(&rollout.MaxFailures), "max-failures", "", "continue with the next batch or wave until more than `N` hosts have failed (default 0)")
-	c.Flags().StringVar(&rollout.Strategy, "strategy", "", "with the `NAME` per_host, the other hosts of a circuit finish when one fails; with lockstep, they stop")
-	c.Flags().StringVar(&healthCheck, "health-check", "", "after the handlers, wait on each host of a circuit until `CHECK` succeeds: a command, or a URL")
-	c.Flags().DurationVar(&healthTimeout, "health-timeout", 0, "wait this `DURATION` for --health-check (default 5m)")
 	planning.addFlags(c, "then ask before anything is deployed")
 	addVerbose(c, &p.verbose)
 	return c

@@ -77,7 +77,7 @@ func separateTofuFlags(root *cobra.Command, args []string) []string {
 			continue
 		}
 		rest := slices.Concat(chdir, args[i+1:])
-		if _, ok := tofuVerb(c); ok || c.Name() == "rollback" {
+		if _, ok := tofuVerb(c); ok {
 			ours, tofus := split(c, rest)
 			if rest = ours; len(tofus) > 0 {
 				rest = slices.Concat(ours, []string{"--"}, tofus)

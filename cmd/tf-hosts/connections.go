@@ -21,9 +21,9 @@ import (
 
 // connections are those of a verb: to the nodes, and for the host steps. close must be called.
 type connections struct {
-	pool  *remote.Pool
-	hosts bootstrap.Hosts
-	steps *provider.Hosts
+	pool   *remote.Pool
+	driver bootstrap.Driver
+	steps  *provider.Hosts
 	// temporary is a directory to remove, or "".
 	temporary string
 }
@@ -43,7 +43,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 	}
 	return &connections{
 		pool: pool,
-		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{
+		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
 			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
 		}),
@@ -79,7 +79,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person})
 	return &connections{
 		pool: pool, temporary: temporary,
-		hosts: bootstrap.NewHosts(bootstrap.HostsConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
+		driver: bootstrap.NewDriver(bootstrap.DriverConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
 		steps: provider.NewHosts(provider.HostsConfig{
 			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),
@@ -89,7 +89,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 // lookConfig returns the configuration for a verb that deploys nothing, but may run OpenTofu to find the hosts of circuits.
 func (p *program) lookConfig(s *tfhosts.Setup, conns *connections, variables []string) (bootstrap.Config, error) {
 	cfg, err := p.baseConfig(s)
-	cfg.Args, cfg.Hosts, cfg.Steps = variables, conns.hosts, conns.steps
+	cfg.Args, cfg.Driver, cfg.Steps = variables, conns.driver, conns.steps
 	return cfg, err
 }
 
@@ -123,7 +123,7 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 	}
 	conns := p.newConnections(s, workDir, tfhosts.Origin{})
 	defer func() { err = errors.Join(err, conns.close()) }()
-	cfg := bootstrap.Config{Setup: s}
+	cfg := bootstrap.Config{Loaded: bootstrap.Loaded{Setup: s}}
 	if !bootstrap.SelectsOnlyNodes(s, on) {
 		if cfg, err = p.lookConfig(s, conns, variables); err != nil {
 			return err

@@ -44,7 +44,8 @@ func TestReferenceGolden(t *testing.T) {
 			return fieldsDoc(t, "internal/tfhosts/health.go", "HealthResult", reflect.TypeFor[tfhosts.HealthResult]())
 		},
 		"observed": func(t *testing.T) string {
-			return fieldsDoc(t, "internal/tfhosts/observed.go", "Observed", reflect.TypeFor[tfhosts.Observed]())
+			return fieldsDoc(t, "internal/tfhosts/observed.go", "Observed", reflect.TypeFor[tfhosts.Observed]()) +
+				fieldsDoc(t, "internal/tfhosts/observed.go", "NodeStatus", reflect.TypeFor[tfhosts.NodeStatus]())
 		},
 		"observed-step": func(t *testing.T) string {
 			return fieldsDoc(t, "internal/tfhosts/observed.go", "ObservedStep", reflect.TypeFor[tfhosts.ObservedStep]())

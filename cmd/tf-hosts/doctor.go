@@ -49,7 +49,11 @@ func runDoctor(ctx context.Context, p *program, format string, variables []strin
 		return err
 	}
 	cfg.Readable = func(ctx context.Context, s *tfhosts.Setup, state []byte) ([]byte, error) {
-		reader := bootstrap.Config{Setup: s, StateDir: cfg.StateDir, Args: variables, CallerDir: p.dir, Engine: cfg.Engine, Environ: p.environ, Stderr: p.log}
+		reader := bootstrap.Config{
+			Loaded:      bootstrap.Loaded{Setup: s},
+			Environment: bootstrap.Environment{StateDir: cfg.StateDir, CallerDir: p.dir, Engine: cfg.Engine, Environ: p.environ, Stderr: p.log},
+			Request:     bootstrap.Request{Args: variables},
+		}
 		return reader.Readable(ctx, state)
 	}
 	results := doctor.Run(ctx, cfg)

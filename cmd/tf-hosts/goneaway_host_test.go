@@ -29,7 +29,7 @@ func TestForwardSurvivesItsConnection(t *testing.T) {
 	conns := p.newConnections(&tfhosts.Setup{Dir: dir}, dir, tfhosts.Origin{})
 	defer conns.close()
 	ctx := context.Background()
-	f, err := conns.hosts.Forward(ctx, nodes.Node{Name: "prod.state"}.With(tfhosts.Node{
+	f, err := conns.driver.Forward(ctx, nodes.Node{Name: "prod.state"}.With(tfhosts.Node{
 		Host: h.Addr(), Username: "root", KeyFile: fleet.KeyFile(), HostKey: h.HostKey(), SSHOpts: "[]",
 	}))
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -20,7 +21,9 @@ func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	var planning planningOptions
 	build, markdown := false, ""
 	c := newTofuCommand(p, verb, func(ctx context.Context, cfg bootstrap.Config) error {
-		planning.set(&cfg)
+		if err := planning.set(&cfg.Request); err != nil {
+			return err
+		}
 		cfg.BuildPlan = build
 		if markdown == "" {
 			return run(ctx, cfg)
@@ -55,7 +58,10 @@ an apply.
 
 For systems that are not built yet, --build shows which packages change. It also
 builds the systems of hosts that are off, and fails if one does not build. To
-compare an unchanged node with what its host runs, add --redeploy.`
+compare an unchanged node with what its host runs, add --redeploy.
+
+It takes the flags of apply that change what happens, such as --goal and
+--batch-size. A plan that you save with -out keeps them.`
 	c.Flags().BoolVar(&build, "build", false, "build the new systems, to show which packages change")
 	c.Flags().StringVar(&markdown, "markdown", "", "also write the table to `FILE` as Markdown, for a pull request")
 	planning.addFlags(c, "restarts nothing")
@@ -77,6 +83,9 @@ func (d withMarkdown) Plan(w io.Writer, plan tfhosts.Plan) error {
 type planningOptions struct {
 	whatRestarts, skipUnreachable, onFailed, reboot bool
 	install, redeploy                               []string
+	goal, healthCheck                               string
+	healthTimeout                                   time.Duration
+	rollout                                         tfhosts.Rollout
 }
 
 func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
@@ -86,9 +95,27 @@ func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
 	c.Flags().StringSliceVar(&o.redeploy, "redeploy", nil, "deploy `NODE` even if it has not changed; \"drifted\" selects all nodes whose hosts have drifted")
 	c.Flags().BoolVar(&o.onFailed, "on-failed", false, "select the hosts whose last deploy failed")
 	c.Flags().BoolVar(&o.reboot, "reboot", false, "reboot all selected nodes, even unchanged ones; the default goal is then boot")
+	c.Flags().StringVar(&o.goal, "goal", "", "deploy with this `GOAL`, switch or boot, instead of the one in the setup file")
+	c.Flags().StringVar((*string)(&o.rollout.BatchSize), "batch-size", "", "change only `N` hosts at a time, or a percentage such as 20%")
+	c.Flags().StringVar((*string)(&o.rollout.MaxFailures), "max-failures", "", "continue with the next batch or wave until more than `N` hosts have failed (default 0)")
+	c.Flags().StringVar(&o.rollout.Strategy, "strategy", "", "with the `NAME` per_host, the other hosts of a circuit finish when one fails; with lockstep, they stop")
+	c.Flags().StringVar(&o.healthCheck, "health-check", "", "after the handlers, wait on each host of a circuit until `CHECK` succeeds: a command, or a URL")
+	c.Flags().DurationVar(&o.healthTimeout, "health-timeout", 0, "wait this `DURATION` for --health-check (default 5m)")
 }
 
-func (o *planningOptions) set(cfg *bootstrap.Config) {
-	cfg.WhatRestarts, cfg.SkipUnreachable, cfg.OnFailed, cfg.Install = o.whatRestarts, o.skipUnreachable, o.onFailed, o.install
-	cfg.Reboot, cfg.Redeploy = o.reboot, o.redeploy
+func (o *planningOptions) set(req *bootstrap.Request) error {
+	if o.goal != "" && o.goal != "switch" && o.goal != "boot" {
+		return tfhosts.WithExit(tfhosts.ExitUsage, bootstrap.GoalHint(o.goal, req.On), fmt.Errorf("invalid goal %q: must be switch or boot", o.goal))
+	}
+	req.WhatRestarts = o.whatRestarts
+	req.SkipUnreachable = o.skipUnreachable
+	req.OnFailed = o.onFailed
+	req.Install = o.install
+	req.Reboot = o.reboot
+	req.Redeploy = o.redeploy
+	req.Goal = o.goal
+	req.Rollout = o.rollout
+	req.HealthCheck = o.healthCheck
+	req.HealthTimeout = o.healthTimeout
+	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -26,12 +28,12 @@ refuses that if the last deploy of that system failed. To go further back, use
 --to.
 
 The host keeps the restored system until the system in your setup changes, or
-"tf-hosts apply --redeploy NODE" names it. Until the next apply, OpenTofu calls
-the node "tainted", unless the host has refused the rollback.
+"tf-hosts apply --redeploy NODE" names it. The host records this itself, so
+it also holds for the applies of your colleagues and of CI. If the node is in a
+wave, later waves get no new systems or keys meanwhile.
 
-If the encryption of your state needs variables, add -var or -var-file.
-
-You cannot roll back nodes that you deploy with "tf-hosts all".`,
+A rollback needs only SSH: no state, no lock, no OpenTofu and no evaluation of
+a system.`,
 		Args: cobra.ArbitraryArgs, ValidArgsFunction: p.completeNodes,
 		RunE: func(c *cobra.Command, args []string) error { return runRollback(c.Context(), p, to, args) },
 	}
@@ -40,23 +42,27 @@ You cannot roll back nodes that you deploy with "tf-hosts all".`,
 	return c
 }
 
-func runRollback(ctx context.Context, p *program, to string, args []string) error {
-	var names, variables []string // an encryption block can need variables
-	for _, a := range bootstrap.SplitArguments(args) {
-		if a.Flag == "var" || a.Flag == "var-file" {
-			variables = append(variables, a.String())
-		} else {
-			names = append(names, a.String())
-		}
-	}
+func runRollback(ctx context.Context, p *program, to string, names []string) error {
 	if len(names) != 1 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("rollback", "NODE")), errors.New("rollback needs the name of one node"))
 	}
-	return runGraph(ctx, p, bootstrap.VerbRollback(), setup.Need{On: names}, variables, func(ctx context.Context, cfg bootstrap.Config) error {
-		if _, err := bootstrap.NodeNamed(cfg.Setup, names[0]); err != nil {
-			return err
-		}
-		cfg.Stdout = p.log // OpenTofu's message about the taint is not a result
-		return bootstrap.Rollback(ctx, cfg, names[0], to)
-	})
+	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: names})
+	if err != nil {
+		return err
+	}
+	if err := setDeployFlags(p.env, s); err != nil {
+		return err
+	}
+	cfg, err := p.baseConfig(s)
+	if err != nil {
+		return err
+	}
+	cfg.Verb.Name = "rollback"
+	p.setDisplay(&cfg)
+	cfg.Fault = p.runFault
+	cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
+	cfg.Origin.State = "" // it uses none
+	conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
+	cfg.Driver = conns.driver
+	return errors.Join(bootstrap.Rollback(ctx, cfg, names[0], to), conns.close())
 }

@@ -12,6 +12,8 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/session"
+	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -92,7 +94,7 @@ func runNode(ctx context.Context, p *program, goal string) error {
 			errors.New("--goal cannot be used in an apply, which records what it deploys"))
 	default:
 		// Ignore interrupts here: the apply gets them too, and decides whether to stop the deploy.
-		verdict, err = bootstrap.HandOver(context.WithoutCancel(ctx), socket, cmp.Or(p.env.Getenv("node"), node.Host), node)
+		verdict, err = session.HandOver(context.WithoutCancel(ctx), socket, cmp.Or(p.env.Getenv("node"), node.Host), node)
 	}
 	if err != nil {
 		return err
@@ -118,7 +120,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	if err != nil {
 		return err
 	}
-	verdict, err := buildAndDeploy(ctx, conns.hosts, node, history.Origin(ctx, s, p.dir, p.environ))
+	verdict, err := buildAndDeploy(ctx, conns.driver, node, history.Origin(ctx, s, p.dir, p.environ))
 	if err := errors.Join(err, conns.close()); err != nil {
 		return err
 	}
@@ -168,12 +170,12 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 		return verdict, err
 	}
 	conns := p.newConnections(s, workDir, tfhosts.Origin{})
-	verdict, err = buildAndDeploy(ctx, conns.hosts, nodes.Of(s)[node.Host], history.Origin(ctx, s, p.dir, p.environ))
+	verdict, err = buildAndDeploy(ctx, conns.driver, nodes.Of(s)[node.Host], history.Origin(ctx, s, p.dir, p.environ))
 	return verdict, errors.Join(err, conns.close())
 }
 
 // buildAndDeploy deploys one node. An interrupt stops it, unless the activation has begun.
-func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node, origin tfhosts.Origin) (tfhosts.Verdict, error) {
+func buildAndDeploy(ctx context.Context, hosts bootstrap.Driver, node nodes.Node, origin tfhosts.Origin) (tfhosts.Verdict, error) {
 	req, err := node.Request()
 	if err != nil {
 		return tfhosts.Verdict{}, err
@@ -181,7 +183,7 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Hosts, node nodes.Node,
 	if node.Settings.Goal != "dry-activate" {
 		req.Keys = hosts.ReadKeys(ctx, node)
 	}
-	identity, err := bootstrap.Identity(ctx, hosts, node)
+	identity, err := systems.Identity(ctx, hosts, node)
 	var built map[string]nix.BuildResult
 	if err == nil && node.Settings.BuildOn != "target" {
 		built, err = hosts.Build(ctx, []string{identity})

@@ -38,14 +38,14 @@ func (r *rig) ownFiles() string {
 }
 
 // observed returns the nodes of status --json.
-func (r *rig) observed(code int, args ...string) map[string]tfhosts.Observed {
+func (r *rig) observed(code int, args ...string) map[string]tfhosts.NodeStatus {
 	r.t.Helper()
 	res := r.want(code, append([]string{"status", "--json"}, args...)...)
-	var doc struct{ Nodes []tfhosts.Observed }
+	var doc struct{ Nodes []tfhosts.NodeStatus }
 	if err := json.Unmarshal([]byte(res.stdout), &doc); err != nil {
 		r.t.Fatalf("stdout of status --json: %v\n%s", err, res.stdout)
 	}
-	seen := map[string]tfhosts.Observed{}
+	seen := map[string]tfhosts.NodeStatus{}
 	for _, o := range doc.Nodes {
 		seen[o.Node] = o
 	}
@@ -122,9 +122,9 @@ func TestStatus(t *testing.T) {
 
 	all := r.observed(tfhosts.ExitNodesFailed)
 	out := closures["prod.good"].Out
-	want := tfhosts.Observed{
-		Node: "prod.good", Wanted: out, Running: out, Profile: out, Default: all["prod.good"].Default,
-		Booted: old.Booted, Generation: all["prod.good"].Generation, NeedsReboot: false,
+	want := tfhosts.NodeStatus{
+		Observed:  tfhosts.Observed{Node: "prod.good", Running: out, Profile: out, Default: all["prod.good"].Default, Booted: old.Booted, Generation: all["prod.good"].Generation, NeedsReboot: false},
+		Condition: tfhosts.ConditionOK, Wanted: out,
 	}
 	if diff := cmp.Diff(want, all["prod.good"], cmpopts.IgnoreFields(tfhosts.Observed{}, "Since", "BootedAt", "Last")); diff != "" {
 		t.Errorf("prod.good (-want +got):\n%s", diff)

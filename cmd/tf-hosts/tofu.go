@@ -111,17 +111,16 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if p.env.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
 	}
-	if verb.NeedsNodes || verb.Name == "rollback" || verb.Name == "reboot" {
+	if verb.NeedsNodes || verb.Name == "reboot" {
 		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
 	}
 	var all []*connections // the tunnel to the state server may use the first ones until the end
 	connect := func(s *tfhosts.Setup) bootstrap.Loaded {
 		conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
 		all = append(all, conns)
-		return bootstrap.Loaded{Setup: s, Hosts: conns.hosts, Steps: conns.steps}
+		return bootstrap.Loaded{Setup: s, Driver: conns.driver, Steps: conns.steps}
 	}
-	first := connect(s)
-	cfg.Hosts, cfg.Steps = first.Hosts, first.Steps
+	cfg.Loaded = connect(s)
 	cfg.Reload = func(ctx context.Context, allNodes bool) (bootstrap.Loaded, error) {
 		if p.nix = nil; allNodes { // the client remembers the sources of flakes
 			o.Need = setup.Need{On: []string{"*"}, IfBroken: setup.Fail}
@@ -144,7 +143,8 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 
 // baseConfig returns the settings that every run of OpenTofu needs.
 func (p *program) baseConfig(s *tfhosts.Setup) (cfg bootstrap.Config, err error) {
-	cfg = bootstrap.Config{Setup: s, CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event}
+	cfg.Setup = s
+	cfg.Environment = bootstrap.Environment{CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event}
 	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
 		return cfg, err
 	}

@@ -50,7 +50,6 @@ func isOfSteps(e tfhosts.HistoryEntry) bool { return e.System == "" }
 func Parse(output string) []tfhosts.HistoryEntry {
 	var all []tfhosts.HistoryEntry
 	index := map[string]int{}
-	identity := ""
 	for line := range strings.Lines(output[max(0, len(output)-longestOutput):]) {
 		words := strings.SplitN(strings.TrimSuffix(line, "\n"), " ", 7)
 		if len(words) < 3 || words[0] != "history" {
@@ -60,11 +59,6 @@ func Parse(output string) []tfhosts.HistoryEntry {
 		if i, known := index[words[1]]; known && e.Verdict != "" {
 			all[i].Verdict, all[i].Tolerated = e.Verdict, e.Tolerated
 		} else if complete && !known {
-			if e.Rollback && e.Identity == "" {
-				e.Identity = identity
-			} else if !isOfSteps(e) && !e.OnlyKeys && !e.Test && !e.OnlyReboot {
-				identity = e.Identity
-			}
 			index[words[1]], all = len(all), append(all, e)
 		}
 	}

@@ -9,6 +9,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // newRoot returns the path of a new root. The garbage collector remembers this path, so the root cannot
@@ -109,4 +112,17 @@ func (c *Client) Release(storePaths ...string) error {
 		errs = append(errs, removeLinks(p, links[p]))
 	}
 	return errors.Join(errs...)
+}
+
+// RootsBefore returns the sorted store paths whose roots were all added before a time.
+func (c *Client) RootsBefore(t time.Time) ([]string, error) {
+	if c.cfg.RootsDir == "" {
+		return nil, nil
+	}
+	links, err := rootsIn(c.cfg.RootsDir)
+	isNewer := func(link string) bool {
+		info, err := os.Lstat(link)
+		return err == nil && !info.ModTime().Before(t)
+	}
+	return slices.DeleteFunc(tfhosts.SortedNames(links), func(path string) bool { return slices.ContainsFunc(links[path], isNewer) }), err
 }

@@ -165,6 +165,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	if c.AfterMachines {
 		return []cell{{c.Name, bold}, {"is planned after the machines have changed", yellow}}
 	}
+	if c.Skipped {
+		return []cell{{c.Name, bold}, {"is skipped; its new system stays pending", yellow}}
+	}
 	if c.Held {
 		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}
 	}

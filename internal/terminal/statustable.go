@@ -21,7 +21,7 @@ func (t Tables) Status(w io.Writer, seen tfhosts.StatusResult) error {
 }
 
 // writeNodes prints the nodes that need attention first. The explanations are below the table, where nothing is cut off.
-func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
+func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 	if len(nodes) == 0 {
 		return nil
 	}
@@ -29,7 +29,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 	if t.Verbose {
 		rows[0] = cells(dim, "NODE", "STATE", "RUNNING", "GEN", "DEFAULT", "BOOTED", "SINCE")
 	}
-	hasHistory := slices.ContainsFunc(nodes, func(o tfhosts.Observed) bool { return o.Last.Who != "" })
+	hasHistory := slices.ContainsFunc(nodes, func(o tfhosts.NodeStatus) bool { return o.Last.Who != "" })
 	by := len(rows[0]) - 1 // before the notes
 	if t.Verbose {
 		by = len(rows[0])
@@ -69,7 +69,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.Observed) error {
 }
 
 // notes returns what a person should know about the next boot of a node.
-func notes(o tfhosts.Observed) string {
+func notes(o tfhosts.NodeStatus) string {
 	var notes []string
 	if o.Specialisation != "" {
 		notes = append(notes, "specialisation "+o.Specialisation)
@@ -84,13 +84,13 @@ func notes(o tfhosts.Observed) string {
 }
 
 // explainState returns what is wrong with a node in plain words, and what to do about it.
-func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
+func explainState(o tfhosts.NodeStatus) (hint tfhosts.Hint) {
 	words := map[string]string{
 		"failed":      "the last deploy or rollback failed",
 		"rolled_back": "the last deploy, reboot or rollback failed, and the host has undone it",
 		"restored":    "a rollback has restored an earlier system",
 		"interrupted": "the last apply was interrupted",
-		"tainted":     "a deploy failed, or somebody restored an earlier system or tainted the node",
+		"tainted":     "its last deploy did not reach the host or was interrupted, or somebody tainted the node",
 		"running":     "it runs another system than the one that was deployed",
 		"default":     "its next boot starts another system than the one that was deployed",
 		"profile":     "its newest generation is not the system that was deployed",
@@ -121,7 +121,7 @@ func explainState(o tfhosts.Observed) (hint tfhosts.Hint) {
 		hint = hint.Advise("it stays until its system changes; to deploy it anyway", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
 		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
-	case o.Tainted:
+	case o.Tainted, o.Reason == tfhosts.ReasonRestored:
 		hint = hint.Say("the next apply deploys the system of your setup")
 	case o.Unknown():
 		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", o.Node, "--redeploy", o.Node))
@@ -222,55 +222,24 @@ func stepHosts(steps []tfhosts.ObservedStep) []stepHost {
 	return hosts
 }
 
-// stateWord describes a node in a word or two. explainState has the details.
-func stateWord(o tfhosts.Observed) string {
-	hasKeys := func(checked bool) bool {
-		return slices.ContainsFunc(o.Keys, func(c tfhosts.KeyChange) bool { return (c.Change != tfhosts.KeyUnchecked) == checked })
+// stateWord returns the condition of a node, and whether a deploy is pending if the condition does not imply that. explainState has the details.
+func stateWord(o tfhosts.NodeStatus) string {
+	hidesPending := []tfhosts.Condition{tfhosts.ConditionOff, tfhosts.ConditionDrifted, tfhosts.ConditionUnknown}
+	if o.Pending != "" && slices.Contains(hidesPending, o.Condition) {
+		return string(o.Condition) + "; pending"
 	}
-	andPending := ""
-	if o.Pending != "" {
-		andPending = "; pending"
-	}
-	switch {
-	case o.Off:
-		return "off" + andPending
-	case o.Status != "":
-		return "unreachable"
-	case o.OnTrial:
-		return "on trial"
-	case slices.ContainsFunc(o.Drift, func(part string) bool { return part != "units" }):
-		return "drifted" + andPending
-	case o.New:
-		return "pending"
-	case len(o.FailedUnits) > 0:
-		return "degraded"
-	case o.Held, o.Reason == "restored":
-		return "restored"
-	case o.Tainted && cmp.Or(o.Reason, "tainted") == "tainted":
-		return "tainted"
-	case o.Tainted:
-		return "failed"
-	case o.Wanted == "":
-		return "unknown" + andPending
-	case o.Pending != "", hasKeys(true):
-		return "pending"
-	case hasKeys(false):
-		return "unknown"
-	case o.RebootPending, o.NeedsReboot:
-		return "reboot_pending"
-	}
-	return "ok"
+	return string(o.Condition)
 }
 
 // besideRunning returns "same" for the path of the running system, and shortens others.
-func besideRunning(o tfhosts.Observed, path string) string {
+func besideRunning(o tfhosts.NodeStatus, path string) string {
 	if path != "" && path == o.Running {
 		return "same"
 	}
 	return orDash(tfhosts.ShortPath(path))
 }
 
-func bootedWord(o tfhosts.Observed) string {
+func bootedWord(o tfhosts.NodeStatus) string {
 	word := besideRunning(o, o.Booted)
 	if o.NeedsReboot {
 		word += ", needs reboot: " + strings.Join(o.RebootFor, ", ")

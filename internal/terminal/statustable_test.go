@@ -15,14 +15,35 @@ import (
 func TestObservedTable(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 0, 0, time.Local)
 	const one, two = "/nix/store/0123456789abcdefghijklmnopqrstuv-one", "/nix/store/zyxwvutsrqponmlkjihgfedcba987654-two"
-	seen := []tfhosts.Observed{
-		{Node: "a", Wanted: one, Running: one, Profile: one, Generation: 7, Default: one, Booted: two, NeedsReboot: true, RebootFor: []string{"kernel"}, Since: at},
-		{Node: "b", Wanted: one, Running: two, Profile: one, Generation: 7, Booted: two, Drift: []string{"running", "units"}, FailedUnits: []string{"x.service", "y\x1b.service"}, Pending: two},
-		{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
-		{Node: "d", Tainted: true, Pending: one},
-		{Node: "e", Pending: one},
-		{Node: "f", Wanted: one, Running: one, Pending: two},
-		{Node: "g"},
+	seen := []tfhosts.NodeStatus{
+		{
+			Observed:  tfhosts.Observed{Node: "a", Running: one, Profile: one, Generation: 7, Default: one, Booted: two, NeedsReboot: true, RebootFor: []string{"kernel"}, Since: at},
+			Condition: tfhosts.ConditionRebootPending, Wanted: one,
+		},
+		{
+			Observed:  tfhosts.Observed{Node: "b", Running: two, Profile: one, Generation: 7, Booted: two, FailedUnits: []string{"x.service", "y\x1b.service"}},
+			Condition: tfhosts.ConditionDrifted, Wanted: one, Drift: []string{"running", "units"}, Pending: two,
+		},
+		{
+			Observed:  tfhosts.Observed{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
+			Condition: tfhosts.ConditionUnreachable,
+		},
+		{
+			Observed:  tfhosts.Observed{Node: "d"},
+			Condition: tfhosts.ConditionTainted, Tainted: true, Pending: one, Reason: tfhosts.ReasonTainted,
+		},
+		{
+			Observed:  tfhosts.Observed{Node: "e"},
+			Condition: tfhosts.ConditionUnknown, Pending: one,
+		},
+		{
+			Observed:  tfhosts.Observed{Node: "f", Running: one},
+			Condition: tfhosts.ConditionPending, Wanted: one, Pending: two,
+		},
+		{
+			Observed:  tfhosts.Observed{Node: "g"},
+			Condition: tfhosts.ConditionUnknown,
+		},
 	}
 	var b bytes.Buffer
 	if err := (Tables{Verbose: true}).Status(&b, tfhosts.StatusResult{Nodes: seen}); err != nil {
@@ -45,7 +66,7 @@ g     unknown                         -              -   -        -             
 		t.Errorf("the columns are not aligned:\n%s", b.String())
 	}
 	for _, c := range []struct {
-		of   []tfhosts.Observed
+		of   []tfhosts.NodeStatus
 		want int
 	}{
 		{seen, tfhosts.ExitNodesFailed},
@@ -53,7 +74,10 @@ g     unknown                         -              -   -        -             
 		{seen[3:4], tfhosts.ExitChanges},
 		{seen[4:], tfhosts.ExitNodesFailed},
 		{seen[5:6], tfhosts.ExitOK},
-		{[]tfhosts.Observed{{Wanted: one, Running: one, OnTrial: true}}, tfhosts.ExitChanges},
+		{[]tfhosts.NodeStatus{{
+			Observed:  tfhosts.Observed{Running: one, OnTrial: true},
+			Condition: tfhosts.ConditionOnTrial, Wanted: one,
+		}}, tfhosts.ExitChanges},
 		{nil, tfhosts.ExitOK},
 	} {
 		if got := (tfhosts.StatusResult{Nodes: c.of}).Code(); got != c.want {
@@ -69,8 +93,11 @@ g     unknown                         -              -   -        -             
 func TestNarrowStatusKeepsUnitsAndCommands(t *testing.T) {
 	units := []string{"nginx.service", "postgresql.service", "acme-example.org.service"}
 	var b strings.Builder
-	err := Tables{Columns: func() int { return 40 }, Scope: tfhosts.Scope{Setup: "a.json"}}.Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.Observed{
-		{Node: "a", Group: "web", Wanted: "/w", Drift: []string{"default", "profile", "running", "units"}, FailedUnits: units},
+	err := Tables{Columns: func() int { return 40 }, Scope: tfhosts.Scope{Setup: "a.json"}}.Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.NodeStatus{
+		{
+			Observed:  tfhosts.Observed{Node: "a", FailedUnits: units},
+			Condition: tfhosts.ConditionDrifted, Group: "web", Wanted: "/w", Drift: []string{"default", "profile", "running", "units"},
+		},
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -83,7 +110,10 @@ func TestNarrowStatusKeepsUnitsAndCommands(t *testing.T) {
 }
 
 func TestObservedSteps(t *testing.T) {
-	seen := tfhosts.StatusResult{Nodes: []tfhosts.Observed{{Node: "a", New: true}}, Steps: []tfhosts.ObservedStep{
+	seen := tfhosts.StatusResult{Nodes: []tfhosts.NodeStatus{{
+		Observed:  tfhosts.Observed{Node: "a"},
+		Condition: tfhosts.ConditionPending, New: true,
+	}}, Steps: []tfhosts.ObservedStep{
 		{Address: `conn3x_file.web__x["deb1/a"]`, Host: "h1", Drift: []string{"mode", "sha256"}, Summary: "/etc/x: content and mode have changed"},
 		{Address: "conn3x_file.y\x1b", Host: "h2"},
 		{Address: "conn3x_file.z", Host: "h1", Error: "nobody answers"},

@@ -1,6 +1,8 @@
 package tfhosts
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -136,4 +138,16 @@ func SomeOf(names []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:3], ", "), len(names)-3)
 	}
 	return strings.Join(names, ", ")
+}
+
+// WarnOf reports an error that does not stop the run. It ignores nil, and errors that come from an interrupt.
+func (f Events) WarnOf(op string, err error) {
+	if err != nil && !errors.Is(err, context.Canceled) {
+		f.Warn(op, err.Error())
+	}
+}
+
+// WarnAbout reports a warning whose text may come from a host. node and hint may be empty.
+func (f Events) WarnAbout(node, message string, hint Hint) {
+	f.Send(Event{Kind: EventWarning, Node: node, Op: "ask", Message: Printable(message), Hint: hint})
 }

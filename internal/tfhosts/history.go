@@ -1,6 +1,9 @@
 package tfhosts
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // Origin says where a run comes from. Each host that the run changes stores it in its history.
 type Origin struct {
@@ -31,7 +34,7 @@ type HistoryEntry struct {
 	// OnlyReboot means that the run rebooted the host into a system that it already had. It has no Identity either.
 	OnlyReboot bool `json:"only_reboot,omitempty"`
 	// System is the store path that was activated, and Before the one that ran until then. Identity is the config identity
-	// of System, or for a rollback the one in the state. All are empty for the steps of circuits.
+	// of System; a rollback has none. All are empty for the steps of circuits.
 	System   string `json:"system,omitempty"`
 	Before   string `json:"before,omitempty"`
 	Identity string `json:"identity,omitempty"`
@@ -75,4 +78,28 @@ type HostHistory struct {
 	Generations Generations `json:"generations,omitzero"`
 	// Error is why the host could not be asked.
 	Error string `json:"error,omitempty"`
+}
+
+// LastEntry returns the newest entry of a history that matches, or nil.
+func LastEntry(history []HistoryEntry, matches func(HistoryEntry) bool) *HistoryEntry {
+	for _, e := range slices.Backward(history) {
+		if matches(e) {
+			return &e
+		}
+	}
+	return nil
+}
+
+// DeployOf returns the newest deploy of the system with a config identity that the host has not undone, or nil.
+func (o Observed) DeployOf(identity string) *HistoryEntry {
+	return LastEntry(o.History, func(e HistoryEntry) bool {
+		return e.Identity == identity && identity != "" && e.System != "" && !e.Rollback && !e.Undone()
+	})
+}
+
+// Runs reports whether a deploy of the system with a config identity has succeeded, and the host is still as that has left it.
+func (o Observed) Runs(identity string) bool {
+	e := o.DeployOf(identity)
+	hasSucceeded := e != nil && (e.Verdict == Deployed || e.Verdict == Unchanged || e.Tolerated)
+	return hasSucceeded && e.System == o.Running && e.System == o.Profile && !o.OnTrial
 }

@@ -6,33 +6,9 @@ import (
 	"time"
 )
 
-// Observed describes what a node runs, and how that differs from the last deploy. It is a
-// row of "tf-hosts status".
+// Observed is what the host of a node reports.
 type Observed struct {
 	Node string `json:"node"`
-	// Group is the group whose state has the node, if you deploy with "tf-hosts all".
-	Group string `json:"group,omitempty"`
-	// Wanted is the system that was deployed last, if the state contains it. Pending is the
-	// system in the setup, if it is a different one: a store path or a derivation.
-	Wanted  string `json:"wanted,omitempty"`
-	Pending string `json:"pending,omitempty"`
-	// Tainted means that the next apply deploys the node again: the last deploy failed, or
-	// somebody rolled back or tainted the node. New means that the node is not in the state.
-	Tainted bool `json:"tainted,omitempty"`
-	New     bool `json:"new,omitempty"`
-	// Reason is why the node is tainted: "failed" (the last deploy or rollback), "rolled_back" (it
-	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
-	// neither the host nor this machine has a record of the cause.
-	Reason string `json:"reason,omitempty"`
-	// Off means that the host of an optional node does not answer.
-	Off bool `json:"off,omitempty"`
-	// NoAnswer means that nothing answers at the address of the host, whether it is optional or not.
-	NoAnswer bool `json:"-"`
-	// Held means that the host is as a rollback has left it. An apply leaves it alone until its system changes.
-	Held bool `json:"held,omitempty"`
-	// RebootPending means that the last deploy left its system for the next boot, and the host has
-	// not booted since.
-	RebootPending bool `json:"reboot_pending,omitempty"`
 	// Running, Profile, Default and Booted are the store paths of the running system, the
 	// profile, the boot default and the system that the host has booted. Default is empty if
 	// there is no boot loader.
@@ -60,9 +36,10 @@ type Observed struct {
 	FailedUnits []string `json:"failed_units,omitempty"`
 	// Keys are the keys that differ from the setup, or could not be checked.
 	Keys []KeyChange `json:"keys,omitempty"`
-	// Drift lists what has changed since the last deploy: running, profile, default, units, activation (its script has failed),
-	// keys (one is missing).
-	Drift []string `json:"drift,omitempty"`
+	// BrokenUnits are those of FailedUnits that a deploy has broken, and that have not recovered since.
+	BrokenUnits []string `json:"broken_units,omitempty"`
+	// ScriptFailed means that the activation script of the running system has failed.
+	ScriptFailed bool `json:"-"`
 	// Last is the last change in the history of the host: who deployed which commit. It is empty if another tool has
 	// changed the system since.
 	Last HistoryEntry `json:"last,omitzero"`
@@ -71,13 +48,76 @@ type Observed struct {
 	// Status is the reason why the host could not be checked: unreachable, auth_failed,
 	// host_key_changed or timeout. It is empty if the check worked.
 	Status Status `json:"status,omitempty"`
+	// NoAnswer means that nothing answers at the address of the host, whether it is optional or not.
+	NoAnswer bool `json:"-"`
 	// Error and Hint explain Status.
 	Error string `json:"error,omitempty"`
 	Hint  string `json:"hint,omitempty"`
 }
 
+// Condition describes a node in a word or two. The help of "tf-hosts status" explains each.
+type Condition string
+
+// The conditions.
+const (
+	ConditionOK            Condition = "ok"
+	ConditionPending       Condition = "pending"
+	ConditionRebootPending Condition = "reboot_pending"
+	ConditionDrifted       Condition = "drifted"
+	ConditionDegraded      Condition = "degraded"
+	ConditionFailed        Condition = "failed"
+	ConditionRestored      Condition = "restored"
+	ConditionTainted       Condition = "tainted"
+	ConditionOnTrial       Condition = "on trial"
+	ConditionOff           Condition = "off"
+	ConditionUnreachable   Condition = "unreachable"
+	ConditionUnknown       Condition = "unknown"
+)
+
+// The values of NodeStatus.Reason and Diff.Reason.
+const (
+	ReasonFailed      = "failed"
+	ReasonRolledBack  = "rolled_back"
+	ReasonRestored    = "restored"
+	ReasonInterrupted = "interrupted"
+	ReasonTainted     = "tainted"
+	ReasonRequested   = "requested"
+	ReasonDrifted     = "drifted"
+)
+
+// NodeStatus is what a node runs, and how that differs from the last deploy. It is a row of "tf-hosts status".
+type NodeStatus struct {
+	Observed
+	// Condition is the word in the column STATE.
+	Condition Condition `json:"condition"`
+	// Group is the group whose state has the node, if you deploy with "tf-hosts all".
+	Group string `json:"group,omitempty"`
+	// Wanted is the system that was deployed last, if the state contains it. Pending is the
+	// system in the setup, if it is a different one: a store path or a derivation.
+	Wanted  string `json:"wanted,omitempty"`
+	Pending string `json:"pending,omitempty"`
+	// Tainted means that the next apply deploys the node again: the last deploy failed, or
+	// somebody tainted the node. New means that the node is not in the state.
+	Tainted bool `json:"tainted,omitempty"`
+	New     bool `json:"new,omitempty"`
+	// Reason is why the node is tainted or held: "failed" (the last deploy or rollback), "rolled_back" (it
+	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
+	// the host has no record of the cause.
+	Reason string `json:"reason,omitempty"`
+	// Off means that the host of an optional node does not answer.
+	Off bool `json:"off,omitempty"`
+	// Held means that the host is as a rollback has left it. An apply leaves it alone until its system changes.
+	Held bool `json:"held,omitempty"`
+	// RebootPending means that the last deploy left its system for the next boot, and the host has
+	// not booted since.
+	RebootPending bool `json:"reboot_pending,omitempty"`
+	// Drift lists what has changed since the last deploy: running, profile, default, units, activation (its script has failed),
+	// keys (one is missing).
+	Drift []string `json:"drift,omitempty"`
+}
+
 // Unknown reports whether this machine does not know which system the last deploy left on the host.
-func (o Observed) Unknown() bool { return o.Wanted == "" && !o.New && !o.Tainted }
+func (o NodeStatus) Unknown() bool { return o.Wanted == "" && !o.New && o.Reason == "" }
 
 // ObservedStep describes how a host step differs from the last apply.
 type ObservedStep struct {
@@ -98,7 +138,7 @@ type ObservedStep struct {
 
 // StatusResult is what the verbs status and drift have found.
 type StatusResult struct {
-	Nodes []Observed `json:"nodes"`
+	Nodes []NodeStatus `json:"nodes"`
 	// Steps are the host steps of the state.
 	Steps []ObservedStep `json:"steps,omitempty"`
 	// LastApplies has the last entry in the history of each host of Steps, by address.
@@ -121,7 +161,9 @@ func (seen StatusResult) Code() int {
 		if o.Off {
 			continue
 		}
-		add(o.Status != "" || o.Unknown() || slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked }), len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted || o.Held || o.OnTrial)
+		hasUncheckedKey := slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked })
+		isWrong := len(o.Drift)+len(o.FailedUnits) > 0 || o.Reason != "" || o.OnTrial
+		add(o.Status != "" || o.Unknown() || hasUncheckedKey, isWrong)
 	}
 	for _, o := range seen.Steps {
 		add(o.Error != "", len(o.Drift) > 0)

@@ -37,3 +37,6 @@ func Sleep(ctx context.Context, d time.Duration) error {
 		return context.Cause(ctx)
 	}
 }
+
+// LoginsAtOnce is the number of hosts to connect to at the same time, for work that changes no system.
+const LoginsAtOnce = 32

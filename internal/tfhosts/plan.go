@@ -46,4 +46,6 @@ type PlannedNode struct {
 	AfterMachines bool
 	// Held is set if the host keeps the system that a rollback has restored.
 	Held bool
+	// Skipped is set if its change stays pending, because the host does not answer.
+	Skipped bool
 }

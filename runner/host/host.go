@@ -36,8 +36,9 @@ type Config struct {
 	// Kept has an open connection for each name of a node, from Keep until Close. Several Hosts may use it at once. Their pool closes
 	// those that are left. It may be nil.
 	Kept *sync.Map
-	// Check is runner.Request.Check.
-	Check func(tfhosts.Observed) error
+	// Check can refuse a deploy to a host that does not run the system Expected. It may be nil.
+	Expected string
+	Check    func(tfhosts.Observed) error
 	// Events is called from several goroutines.
 	Events tfhosts.Events
 	// Fault is called before each step, and its error fails the step. It is for tests.

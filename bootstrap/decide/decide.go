@@ -1,0 +1,100 @@
+// Package decide judges hosts. Host returns the condition of a node and what a run does with it, from four values: what the setup wants, what
+// the state has, what the host reports, and what the user has asked for. Every verb calls it, and no file on the deployer is among its inputs,
+// so all verbs on all machines agree.
+//
+// host.go answers why a node is skipped, held or deployed again. The package does no I/O.
+package decide
+
+import "fediversity.eu/tf-hosts/internal/tfhosts"
+
+// Wanted is a node as the setup describes it.
+type Wanted struct {
+	Name string
+	// Identity is the config identity of its system, or "" if the run has not evaluated it. System is its store path. It may be "" unless
+	// Facts.NeedsPaths is true.
+	Identity, System string
+	Settings         tfhosts.NodeSettings
+	HasKeys          bool
+}
+
+// Stored is a node as the state has it. The zero value is a node that is not in the state.
+type Stored struct {
+	// Unknown is set if the state could not be read.
+	Unknown         bool
+	Exists, Tainted bool
+	// Identity and System are as in Wanted, for the last deploy that OpenTofu has begun.
+	Identity, System string
+}
+
+// Facts are what a host reports. The zero value is a host that was not asked. A host may lie, so its facts can stop or repeat a deploy, but
+// never choose what is deployed.
+type Facts struct {
+	Asked bool
+	tfhosts.Observed
+}
+
+// Answered reports whether the facts describe the host, and not only an error.
+func (f Facts) Answered() bool { return f.Asked && f.Status == "" }
+
+// NeedsPaths reports whether Host needs the store paths of the wanted and the stored system. They cost a start of Nix, and the history
+// usually has them.
+func (f Facts) NeedsPaths(stored Stored) bool {
+	lacksStored := stored.Exists && !stored.Tainted && f.DeployOf(stored.Identity) == nil
+	return f.Answered() && (lacksStored || holdOf(f.Observed) != nil)
+}
+
+// Request is what the user and OpenTofu ask for a node. The zero value only looks at it.
+type Request struct {
+	// Planned is set if OpenTofu creates or replaces its resource: a trigger has changed, it is tainted, or -replace names it.
+	Planned bool
+	// Redeploy is set if --redeploy, -replace or --install names it. RedeployDrifted is "--redeploy drifted" or its setting.
+	Redeploy, RedeployDrifted bool
+	// MayBeOff is set for an optional node that the user has not named. SkipUnreachable is --skip-unreachable.
+	MayBeOff, SkipUnreachable bool
+	// NewMachine is set if the run creates, replaces or installs its machine. The facts are then about the old one.
+	NewMachine bool
+}
+
+// Action is what an apply does with a node.
+type Action string
+
+// The actions.
+const (
+	Nothing    Action = ""
+	Skip       Action = "skip"
+	Deploy     Action = "deploy" // its system, and its keys
+	DeployKeys Action = "keys"
+)
+
+// How the settings of a node allow a reboot, in the words of a plan.
+const (
+	RebootAlways   = "as requested"
+	RebootIfNeeded = "if needed"
+)
+
+// Decision is the judgement of a node.
+type Decision struct {
+	// NodeStatus has the facts and the condition, as "tf-hosts status" shows them.
+	tfhosts.NodeStatus
+	// Answered is false if the host was not asked, or could not be checked.
+	Answered bool
+
+	Action Action
+	// Again is why a deploy is due even if the setup has not changed, in the words of tfhosts.Diff.Reason, or "".
+	Again string
+	// IsRelease is set if the action brings a system or a key that the host does not have.
+	IsRelease bool
+	// RetriesKeys is set if the keys are deployed again although the host has them, because they have broken it.
+	RetriesKeys bool
+	// Reboot is why the host reboots, or "".
+	Reboot string
+
+	// FailedLast is set if its last change has failed. --on-failed selects it, and it goes first in its wave.
+	FailedLast bool
+	// Blocks is why later waves must not get a release, or "".
+	Blocks string
+	// RunsOther is set if it is not deployed, although it runs another system than the state has.
+	RunsOther bool
+	// Warning is for a plan or an apply. It may be "", and may have text from the host.
+	Warning string
+}

@@ -1,0 +1,188 @@
+package decide
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// after returns the facts of a host after some events. The system N has the config identity "N.drv".
+//
+//	N, N:VERDICT   a deploy           <N, <N:VERDICT   a rollback            =N   a switch by another tool
+//	keys:VERDICT   a deploy of keys   reboot:VERDICT   a reboot              other words: see below
+func after(events string) Facts {
+	f := Facts{Asked: true}
+	set := map[string]func(){
+		"silent":  func() { f.Observed = tfhosts.Observed{Status: tfhosts.Unreachable, NoAnswer: true} },
+		"refuses": func() { f.Observed = tfhosts.Observed{Status: tfhosts.AuthFailed} },
+		"backup":  func() { f.FailedUnits = []string{"backup.service"} },
+		"broken": func() {
+			f.FailedUnits = []string{"app.service"}
+			f.BrokenUnits = f.FailedUnits
+		},
+		"script":    func() { f.ScriptFailed = true },
+		"loader":    func() { f.Default = "0" },
+		"tolerated": func() { f.History[len(f.History)-1].Tolerated = true },
+		"trial":     func() { f.OnTrial = true },
+		"booted":    func() { f.BootedAt = time.Unix(1, 0) },
+		"kernel": func() {
+			f.NeedsReboot = true
+			f.RebootFor = []string{"kernel"}
+		},
+		"newkey":    func() { f.Keys = []tfhosts.KeyChange{{Change: tfhosts.KeyContent}} },
+		"lostkey":   func() { f.Keys = []tfhosts.KeyChange{{Change: tfhosts.KeyMissing}} },
+		"unreadkey": func() { f.Keys = []tfhosts.KeyChange{{Change: tfhosts.KeyUnchecked}} },
+	}
+	for event := range strings.FieldsSeq(events) {
+		if do := set[event]; do != nil {
+			do()
+			continue
+		}
+		what, verdict, hasVerdict := strings.Cut(event, ":")
+		e := tfhosts.HistoryEntry{Before: f.Running, System: strings.TrimLeft(what, "<="), Rollback: what[0] == '<', OnlyKeys: what == "keys", OnlyReboot: what == "reboot", Verdict: tfhosts.Deployed}
+		if hasVerdict {
+			e.Verdict = tfhosts.Status(verdict)
+		}
+		if !changesSystem(e) {
+			e.System = f.Running
+		} else if !e.Rollback {
+			e.Identity = e.System + ".drv"
+		}
+		if !e.Undone() {
+			f.Profile = e.System
+		}
+		if !e.Undone() && e.Verdict != tfhosts.RebootPending {
+			f.Running = e.System
+		}
+		if what[0] != '=' {
+			f.History = append(f.History, e)
+		}
+	}
+	return f
+}
+
+// summary returns the condition of a decision, and a word for each other result.
+func summary(d Decision) string {
+	words := []string{string(d.Condition), string(d.Action)}
+	if d.Again != "" {
+		words = append(words, "again:"+d.Again)
+	}
+	flags := map[string]bool{
+		"blocks": d.Blocks != "", "first": d.FailedLast, "held": d.Held, "other": d.RunsOther, "reboots": d.Reboot != "", "release": d.IsRelease, "warns": d.Warning != "",
+	}
+	for _, flag := range tfhosts.SortedNames(flags) {
+		if flags[flag] {
+			words = append(words, flag)
+		}
+	}
+	return strings.Join(strings.Fields(strings.Join(words, " ")), " ")
+}
+
+func TestHost(t *testing.T) {
+	// stored is "" for a new node, "?" for a state that cannot be read, and ends with "!" for a taint.
+	for _, row := range []struct{ name, wanted, stored, events, flags, want string }{
+		{"unchanged", "1", "1", "1", "", "ok"},
+		{"new", "1", "", "=0", "", "pending deploy release"},
+		{"changed", "2", "1", "1", "", "pending deploy release"},
+		{"named", "1", "1", "1", "redeploy", "ok deploy again:requested"},
+		{"tainted by hand", "1", "1!", "1", "", "tainted deploy again:tainted first"},
+		{"no state", "1", "?", "1", "", "unknown warns"},
+		{"only the history knows the system", "1", "1", "1", "nopaths", "ok"},
+		{"nobody knows the system", "1", "1", "=1", "nopaths", "unknown warns"},
+
+		{"switched by hand", "1", "1", "1 =0", "", "drifted other warns"},
+		{"switched by hand, and repaired", "1", "1", "1 =0", "drifted", "drifted deploy again:drifted release"},
+		{"another boot default", "1", "1", "1 loader", "", "drifted"},
+		{"failed activation script", "1", "1", "1 script", "drifted", "drifted deploy again:drifted"},
+		{"waits for its boot", "2", "2", "1 2:reboot_pending", "drifted", "reboot_pending"},
+		{"has booted the old system", "2", "2", "1 2:reboot_pending booted", "", "drifted other warns"},
+		{"in a trial boot", "1", "1", "1 =2 trial", "", "on trial warns"},
+
+		{"failed in the copy", "2", "2!", "1", "", "failed deploy again:failed first release"},
+		{"rolled back by its guard", "2", "2!", "1 2:rolled_back", "", "failed deploy again:failed first release"},
+		{"interrupted", "2", "2!", "1 2:", "", "failed deploy again:interrupted first"},
+		{"degraded", "2", "2!", "1 2:degraded broken", "", "degraded deploy again:failed first"},
+		{"the failed release was reverted", "1", "2!", "1 2:rolled_back", "", "ok deploy again:failed first"},
+		{"broken without a taint", "2", "2", "1 2:degraded broken", "", "degraded blocks first warns"},
+		{"broken, and tolerated", "2", "2", "1 2:degraded tolerated broken", "", "degraded"},
+		{"a backup has failed", "1", "1", "1 backup", "", "degraded"},
+		{"a colleague has repaired it", "3", "3", "1 2:degraded 3", "", "ok"},
+
+		{"held", "2", "2", "1 2 <1", "drifted", "restored blocks held warns"},
+		{"held and tainted", "2", "2!", "1 2:degraded <1", "", "restored blocks first held warns"},
+		{"held after a killed job", "2", "1", "1 2 <1", "", "restored blocks held warns"},
+		{"held for an empty state", "2", "", "1 2 <1", "", "restored blocks held warns"},
+		{"held after another tool's deploy", "2", "", "=1 =2 <1", "", "restored blocks held warns"},
+		{"held although the old system is degraded", "2", "2", "1 2 <1:degraded", "", "restored blocks first held warns"},
+		{"held until its boot", "2", "2", "1 2 <1:reboot_pending", "", "restored blocks held warns"},
+		{"held after a reboot and new keys", "2", "2", "1 2 <1 reboot keys", "", "restored blocks held warns"},
+		{"held two generations back", "3", "3", "1 2 3 <2 <1", "", "restored blocks held warns"},
+		{"held against a fix that failed before", "3", "3!", "1 2 3:rolled_back <1", "", "restored blocks first held warns"},
+		{"still held after a fix has failed", "2", "3!", "1 2 <1 3:rolled_back", "", "restored blocks first held warns"},
+		{"held, with a new key", "2", "2", "1 2 <1 newkey", "", "restored keys blocks held release warns"},
+		{"a new system ends the hold", "3", "2", "1 2 <1", "", "restored deploy again:restored release"},
+		{"a revert ends the hold", "1", "2", "1 2 <1", "", "restored deploy again:restored"},
+		{"--redeploy ends the hold", "2", "2", "1 2 <1", "redeploy", "restored deploy again:requested release"},
+		{"a new machine ends the hold", "2", "2!", "1 2 <1", "machine", "restored deploy again:restored first release"},
+		{"a second rollback ends the hold", "2", "2", "1 2 <1 <2", "", "ok"},
+		{"a switch by hand ends the hold", "2", "2", "1 2 <1 =0", "", "drifted other warns"},
+		{"a failed rollback holds nothing", "2", "2", "1 2 <1:rolled_back", "", "ok first"},
+
+		{"a new key", "1", "1", "1 newkey", "", "pending keys release"},
+		{"a lost key", "1", "1", "1 lostkey", "drifted", "drifted keys release"},
+		{"a key that cannot be read", "1", "1", "1 unreadkey", "", "unknown keys release"},
+		{"a bad key that has stayed", "1", "1", "1 keys:degraded broken", "", "degraded keys first"},
+		{"a bad key that was repaired", "1", "1", "1 keys:degraded keys", "", "ok"},
+
+		{"down", "1", "1", "silent", "", "unreachable warns"},
+		{"down and changed", "2", "1", "silent", "", "unreachable deploy release"},
+		{"down and skipped", "2", "1", "silent", "skip", "unreachable skip"},
+		{"off", "2", "1", "silent", "optional", "off skip"},
+		{"optional, but refuses the login", "2", "1", "refuses", "optional skip", "unreachable deploy release"},
+		{"off, but gets a new machine", "2", "1", "silent", "optional skip machine", "unreachable deploy release"},
+
+		{"needs no reboot", "1", "1", "1", "ifneeded", "ok"},
+		{"needs a reboot", "1", "1", "1 kernel", "ifneeded", "reboot_pending reboots"},
+		{"may need a reboot", "1", "1", "silent", "ifneeded", "unreachable reboots warns"},
+		{"a reboot would not help", "1", "1", "1 =0", "reboot", "drifted other warns"},
+		{"did not boot", "1", "1!", "1 reboot:rolled_back =0", "", "failed deploy again:failed first release warns"},
+	} {
+		has := func(flag string) bool { return slices.Contains(strings.Fields(row.flags), flag) }
+		wanted := Wanted{Identity: row.wanted + ".drv", System: row.wanted, HasKeys: true}
+		wanted.Settings = tfhosts.NodeSettings{Reboot: has("reboot"), RebootIfNeeded: new(has("ifneeded"))}
+		stored := Stored{Unknown: row.stored == "?"}
+		if system, isTainted := strings.CutSuffix(row.stored, "!"); system != "" && !stored.Unknown {
+			stored = Stored{Exists: true, Tainted: isTainted, Identity: system + ".drv", System: system}
+		}
+		facts := after(row.events)
+		if has("nopaths") || !facts.NeedsPaths(stored) {
+			wanted.System = ""
+			stored.System = ""
+		}
+		request := Request{
+			Planned: row.stored != row.wanted && !stored.Unknown, Redeploy: has("redeploy"), RedeployDrifted: has("drifted"),
+			MayBeOff: has("optional"), SkipUnreachable: has("skip"), NewMachine: has("machine"),
+		}
+		if got := summary(Host(wanted, stored, facts, request)); got != row.want {
+			t.Errorf("%s: %q, want %q", row.name, got, row.want)
+		}
+	}
+}
+
+func TestTargetOfARollback(t *testing.T) {
+	for events, want := range map[string]string{
+		"1 2": "1", "1 2 keys 3:rolled_back": "1", "1 2:reboot_pending": "1", "1 2 <1": "2", "1 2:degraded <1": "2 is bad", "1 2 =3": "", "=1": "",
+	} {
+		facts := after(events)
+		got := SystemBefore(facts.Observed)
+		if IsBadSystem(facts.History, got) {
+			got += " is bad"
+		}
+		if got != want {
+			t.Errorf("after %s: %q, want %q", events, got, want)
+		}
+	}
+}

@@ -1,0 +1,440 @@
+// Package rollout applies the stages of an approved proposal.
+//
+// OpenTofu starts a step only after the one before it has succeeded on all hosts (spec 000). So for waves and batches, and to let hosts finish
+// after another has failed, a rollout plans some hosts again, checks that plan against the approved one, and applies it.
+package rollout
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/tidwall/gjson"
+
+	"fediversity.eu/tf-hosts/bootstrap/approval"
+	"fediversity.eu/tf-hosts/bootstrap/deploy"
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/session"
+	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/durable"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// Config has what a rollout works with.
+type Config struct {
+	Setup    *tfhosts.Setup
+	State    *state.State
+	Deployer *deploy.Deployer
+	Approver *approval.Approver
+	// Steps is nil if the run has no steps. HealthCheck has the arguments of a wait_for step for each of their hosts, or is nil.
+	Steps       *provider.Hosts
+	HealthCheck steps.Values
+	// OnlyReboots is set for the verb reboot.
+	OnlyReboots bool
+
+	// FromSavedPlan is set if the run applies a saved plan, and IsSaved if the proposal still has that plan. LeaveSavedPlan makes other plans
+	// possible.
+	FromSavedPlan, IsSaved bool
+	LeaveSavedPlan         func(context.Context) error
+	// ReadDependencies sets the Dependencies of the proposal.
+	ReadDependencies func(context.Context) error
+
+	// Report receives the result, and Stderr the text of a plan that differs from the approved one.
+	Report *schedule.Report
+	Stderr io.Writer
+	Events tfhosts.Events
+	Fault  durable.Fault
+}
+
+// Rollout is the apply of one proposal.
+type Rollout struct {
+	// Progress has what was applied so far.
+	Progress *schedule.Progress
+
+	cfg      Config
+	session  *session.Session
+	approved *proposal.Proposal
+	stages   []schedule.Stage
+	// failure is the first error of OpenTofu that only concerns some parts.
+	failure error
+	// isPartial is set if a plan of the whole scope could repeat a step, or could have more than the saved plan.
+	isPartial bool
+}
+
+// New returns the rollout of a proposal whose stages were made with a policy.
+func New(cfg Config, s *session.Session, p *proposal.Proposal, stages []schedule.Stage, policy schedule.Policy) *Rollout {
+	return &Rollout{Progress: schedule.NewProgress(p, policy), cfg: cfg, session: s, approved: p, stages: stages}
+}
+
+// TakeFailure returns the error of OpenTofu that ApplyChanges has kept back, and forgets it.
+func (o *Rollout) TakeFailure() error {
+	failure := o.failure
+	o.failure = nil
+	return failure
+}
+
+func (o *Rollout) addHostVerdict(name string, v tfhosts.Verdict) {
+	_, isNode := o.cfg.Setup.Nodes[name]
+	o.cfg.Events.Send(o.cfg.Report.AddHost(name, isNode, v))
+}
+
+// Begin announces a stage, unless the run must not begin anything new.
+func (o *Rollout) Begin(ctx context.Context, i int) error {
+	st := o.stages[i]
+	if i > 0 || len(o.cfg.Report.Begun) > 0 {
+		if err := cmp.Or(tfhosts.Interrupted(ctx, "before "+cmp.Or(st.Title, "the next stage")), o.cfg.State.CheckLock(ctx)); err != nil {
+			return err
+		}
+	}
+	if st.IsBlocked(o.Progress.FailedHosts()) {
+		return schedule.ErrBlocked(o.approved, o.stages[i:])
+	}
+	if o.approved.Scope.Destroy && !st.IsWhole {
+		return o.cfg.Fault.At("destroy.round")
+	}
+	if st.Title == "" {
+		return nil
+	}
+	if err := o.cfg.Fault.At("wave.begin"); err != nil {
+		return err
+	}
+	o.cfg.Events.Phase(st.Title, cmp.Or(strings.Join(st.Hosts, ", "), "the rest of the plan"))
+	return nil
+}
+
+// ChangeHosts applies a stage of the kind Hosts.
+func (o *Rollout) ChangeHosts(ctx context.Context, i int) error {
+	st, started := o.stages[i], time.Now()
+	o.session.SetStage(o.approved.Scope, o.stageOfSteps(st)) // for the health checks, even if nothing is applied
+	failures := o.Progress.FailedParts()
+	err := o.applyGraph(ctx, i)
+	stopsOthers := func(c proposal.Change) bool {
+		return o.Progress.HasFailed(c.Part()) && o.Progress.IsIndependent(c.Part())
+	}
+	for err == nil && o.Progress.FailedParts() > failures && slices.ContainsFunc(st.Changes, stopsOthers) {
+		failures = o.Progress.FailedParts()
+		err = o.continueWithOthers(ctx, st)
+	}
+	err = o.verify(ctx, st, started, err)
+	err = o.runJobs(ctx, st, err)
+	o.Progress.NoteVerdicts(st, o.cfg.Report.Nodes())
+	return err
+}
+
+// applyGraph applies the resources, systems and steps of a stage.
+func (o *Rollout) applyGraph(ctx context.Context, i int) error {
+	st, p := o.stages[i], o.approved
+	isLast := !slices.ContainsFunc(o.stages[i+1:], func(later schedule.Stage) bool { return later.Kind == schedule.Hosts })
+	if p.Plan.File == "" || !p.Plan.HasChanges && o.stages[len(o.stages)-1].Kind == schedule.Move {
+		return nil
+	}
+	isStillValid := !o.cfg.IsSaved || o.session.UsesSavedPlan() // a saved plan cannot be applied after another plan
+	if st.IsWhole && isStillValid {
+		return o.ApplyChanges(ctx, p, st.Changes, o.stageOfSteps(st))
+	}
+	if err := o.PreparePlans(ctx, i); err != nil {
+		return err
+	}
+	o.isPartial = o.isPartial || o.cfg.IsSaved && !p.Scope.Destroy
+	todo, err := o.ready(ctx, st.Changes)
+	switch {
+	case err != nil:
+		return err
+	case isLast && !o.isPartial && o.Progress.FailedParts() == 0:
+		return o.planAndApply(ctx, st, p.ScopeAfter(o.Progress.Applied), todo, o.stageOfSteps(st))
+	case len(todo) == 0:
+		return nil
+	}
+	scope, err := o.scopeOf(ctx, todo)
+	if err != nil {
+		return err
+	}
+	return o.planAndApply(ctx, st, scope, todo, o.stageOfSteps(st))
+}
+
+// PreparePlans makes plans of only some hosts possible before the first stage.
+func (o *Rollout) PreparePlans(ctx context.Context, i int) error {
+	if err := o.cfg.LeaveSavedPlan(ctx); err != nil || i > 0 {
+		return err
+	}
+	hasMoves := o.approved.HasMoves()
+	if o.approved.Scope.Destroy {
+		body, err := o.session.ReadableState(ctx)
+		if err != nil {
+			return err
+		}
+		hasMoves = destroysMoved(o.approved.Plan, body)
+	}
+	if !hasMoves {
+		return nil
+	}
+	return o.session.StoreRefresh(ctx, o.approved.Scope)
+}
+
+// continueWithOthers applies the steps of a stage that have only stopped because an independent host has failed.
+func (o *Rollout) continueWithOthers(ctx context.Context, st schedule.Stage) error {
+	todo, err := o.ready(ctx, st.Changes)
+	if todo = proposal.Where(todo, func(c proposal.Change) bool { return c.Part().HasSteps() }); err != nil || len(todo) == 0 {
+		return err
+	}
+	if err := cmp.Or(o.cfg.Fault.At("hosts.continue"), o.cfg.LeaveSavedPlan(ctx)); err != nil {
+		return err
+	}
+	o.cfg.Events.Notice("continuing with the hosts that have not failed")
+	scope, err := o.scopeOf(ctx, todo)
+	if err != nil {
+		return err
+	}
+	steps := o.stageOfSteps(st)
+	scope.SkipRefresh, steps.Continues = true, true // the apply has stored what its plan had read
+	return o.planAndApply(ctx, st, scope, todo, steps)
+}
+
+// ready returns the changes in the graph that can still be applied.
+func (o *Rollout) ready(ctx context.Context, changes []proposal.Change) ([]proposal.Change, error) {
+	if o.Progress.FailedParts() > 0 {
+		if err := o.cfg.ReadDependencies(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return o.Progress.Ready(proposal.Where(changes, proposal.Change.InGraph)), nil
+}
+
+// scopeOf returns the scope of a plan with only some changes.
+func (o *Rollout) scopeOf(ctx context.Context, todo []proposal.Change) (fleet.Scope, error) {
+	p := o.approved
+	s := proposal.Selecting{Changes: todo, Applied: o.Progress.Applied}
+	if !p.Scope.Destroy { // a destroy goes the other way: it takes with it what depends on its targets
+		// Planning unchanged steps again would take most of the time of a batch. After a saved plan it is needed, because this
+		// process has not seen them, and could not check them.
+		s.Changes, s.MayLackHosts = p.WithUnchanged(todo, o.cfg.IsSaved), o.cfg.FromSavedPlan
+		o.isPartial = o.isPartial || slices.ContainsFunc(todo, func(c proposal.Change) bool { return c.Kind == proposal.Step })
+		if proposal.NeedsGraph(todo) {
+			var err error
+			if s.Graph, err = o.session.Graph(ctx); err != nil {
+				return fleet.Scope{}, err
+			}
+		}
+	}
+	return p.ScopeAfter(o.Progress.Applied).With(p.Select(s)), nil
+}
+
+// PlanStage plans a scope, and checks that this does the changes that are due.
+func (o *Rollout) PlanStage(ctx context.Context, title string, scope fleet.Scope, due []proposal.Change, steps provider.Stage) (*proposal.Proposal, error) {
+	var text bytes.Buffer
+	planned, err := o.session.Plan(ctx, session.Planning{
+		Scope: scope, Stage: steps, Text: &text,
+		NeedsDetails: func(hasChanges bool) bool { return hasChanges || len(due) > 0 },
+		GoneMachines: func(*tofu.Planned) []string { return o.approved.Machines.Gone() },
+	})
+	if err != nil {
+		_, unprinted := text.WriteTo(o.cfg.Stderr)
+		return nil, errors.Join(err, unprinted)
+	}
+	now := o.session.ProposalOf(scope, planned)
+	now.State = o.session.Version()
+	d := o.approved.Check(now, proposal.Due{Changes: due})
+	if len(d.All()) > 0 && len(d.Foreign) == 0 {
+		if _, err := text.WriteTo(o.cfg.Stderr); err != nil {
+			return nil, err
+		}
+		if err := o.session.ShowCircuits(o.cfg.Stderr, planned); err != nil {
+			return nil, err
+		}
+	}
+	return now, o.cfg.Approver.AcceptDifferences(ctx, title, d)
+}
+
+func (o *Rollout) planAndApply(ctx context.Context, st schedule.Stage, scope fleet.Scope, due []proposal.Change, steps provider.Stage) error {
+	now, err := o.PlanStage(ctx, cmp.Or(st.Title, "the rest"), scope, due, steps)
+	if err != nil {
+		return err
+	}
+	if !now.Plan.HasChanges {
+		o.markApplied(due)
+		return nil
+	}
+	return o.ApplyChanges(ctx, now, due, steps)
+}
+
+func (o *Rollout) markApplied(changes []proposal.Change) {
+	for _, c := range proposal.Where(changes, proposal.Change.InGraph) {
+		o.Progress.Applied[c.Address] = true
+	}
+}
+
+// ApplyChanges applies the plan of now, which has the changes that are due. If OpenTofu fails only because of parts, it records them and
+// returns nil.
+func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due []proposal.Change, steps provider.Stage) error {
+	changes := proposal.Where(now.Pending(), proposal.Change.InGraph)
+	o.cfg.Report.Begin(changes)
+	steps.TakenOver, steps.Doomed = o.approved.Plan.TakenOver(), machines.Doomed(o.cfg.Setup, now.Plan)
+	for _, c := range o.approved.Of(proposal.Step) {
+		if c.Action == "create" || c.Action == "replace" {
+			steps.Created = append(steps.Created, fleet.NewStep(c.Change))
+		}
+	}
+	progress, err := o.session.Apply(ctx, now, steps, o.cfg.Deployer.HandedOver)
+	if err == nil {
+		o.markApplied(slices.Concat(changes, due))
+		return nil
+	}
+	for _, c := range changes {
+		action, isDone := progress.Done[c.Address]
+		isHalfReplaced := action == "delete" && c.Action != "delete"
+		if isDone && !isHalfReplaced && !progress.Failed[c.Address] {
+			o.Progress.Applied[c.Address] = true
+		}
+	}
+	known, silent := o.Progress.FailedParts(), o.session.SilentHosts()
+	for _, c := range o.approved.Changes {
+		if !c.InGraph() || !progress.Failed[c.Address] {
+			continue
+		}
+		o.Progress.Fail(c.Part())
+		if c.Part().HasSteps() {
+			o.Progress.Blame(c.Host, o.stepFailure(ctx, c, silent))
+		}
+	}
+	if !session.IsOnlyTofu(err) || o.Progress.FailedParts() == known {
+		return err
+	}
+	o.failure = cmp.Or(o.failure, err)
+	return nil
+}
+
+// stepFailure returns the verdict of a host on which a step has failed. OpenTofu has printed the error.
+func (o *Rollout) stepFailure(ctx context.Context, c proposal.Change, silent map[string]bool) tfhosts.Verdict {
+	if ctx.Err() != nil {
+		return tfhosts.Verdict{Status: tfhosts.Incomplete}
+	}
+	if silent[o.approved.Hosts[c.Host].Address] {
+		return noAnswer()
+	}
+	what, circuit := c.Address, o.approved.Circuits[c.Unit].Name
+	if _, name, _ := strings.Cut(c.Resource, "__"); c.Role.RunsHandler {
+		what = fmt.Sprintf("handler %q of circuit %s", name, circuit)
+	} else if c.Role.Position > 0 {
+		what = fmt.Sprintf("step %q of circuit %s", name, circuit)
+	}
+	return tfhosts.Verdict{Status: tfhosts.StepFailed, Sentence: what + "; its error is above"}
+}
+
+func noAnswer() tfhosts.Verdict {
+	return tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+}
+
+// runJobs deploys the keys and does the reboots of a stage, after its graph has ended with failure. A resource that has failed does not
+// hold keys back, but an apply that could not begin does. No host goes down after anything has failed.
+func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error) error {
+	jobs := proposal.Where(st.Changes, proposal.Change.IsJob)
+	keys := proposal.Where(jobs, func(c proposal.Change) bool { return c.Kind == proposal.Key })
+	reboots := proposal.Where(jobs, func(c proposal.Change) bool { return c.Kind == proposal.Reboot })
+	hasBegun := errors.As(failure, new(*tofu.ExitError)) && o.cfg.State.StoredCount() > 0
+	if failure == nil || hasBegun || ctx.Err() != nil {
+		o.cfg.Report.Begin(keys)
+		o.cfg.Deployer.Keys(ctx, proposal.HostsOf(keys))
+	}
+	if len(reboots) == 0 || failure != nil || o.failure != nil || len(o.Progress.Blamed()) > 0 || schedule.CountFailed(o.cfg.Report.Nodes()) > 0 {
+		return failure
+	}
+	o.cfg.Report.Begin(reboots)
+	return o.reboot(ctx, proposal.HostsOf(reboots))
+}
+
+// End ends the rollout after a stage, and adds it to the report. later are the stages that do not begin.
+func (o *Rollout) End(ctx context.Context, st schedule.Stage, later []schedule.Stage, failure error) error {
+	hasStopped := failure != nil || len(later) > 0 || o.Progress.FailedParts() > 0 || o.Progress.FailedHosts() > 0
+	switch {
+	case failure != nil && ctx.Err() != nil:
+		o.cfg.Report.Begin(proposal.Where(o.approved.Changes, proposal.Change.Deploys)) // finish adds their verdicts
+		o.AddVerdicts(true)
+		return failure // the interrupt replaces an earlier error of OpenTofu
+	case hasStopped:
+		o.noteNotBegun(st, later)
+	default:
+		failure = o.EndPartialPlans(ctx)
+	}
+	o.AddVerdicts(true)
+	isExplained := len(o.Progress.Blamed()) > 0 && !o.cfg.Report.InLockstep && !o.Progress.ResourceFailed() // by the verdicts
+	if !isExplained {
+		failure = errors.Join(failure, o.failure)
+	}
+	if failure != nil || len(o.Progress.Blamed()) > 0 {
+		return failure
+	}
+	return o.session.RecordPlan(o.approved.Plan, true)
+}
+
+// noteNotBegun warns about the stages and the reboots that do not begin after a failure.
+func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
+	var titles []string
+	var changes []proposal.Change
+	for _, st := range later {
+		if changes = append(changes, st.Changes...); st.Title != "" {
+			titles = append(titles, st.String())
+		}
+	}
+	if len(titles) > 0 && failed.Title != "" && !failed.IsBlocked(0) && !o.cfg.OnlyReboots {
+		o.cfg.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.Title, strings.Join(titles, ", ")))
+	}
+	verdicts := o.cfg.Report.Nodes()
+	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool { return c.IsJob() && !verdicts[c.Host].OnlyReboot })
+	o.cfg.Report.NotBegun = proposal.HostsOf(append(proposal.Where(changes, func(c proposal.Change) bool { return c.Unit == proposal.NodesUnit }), reboots...))
+	if len(reboots) > 0 {
+		warnNotRebooted(o.cfg.Events, reboots)
+	}
+}
+
+// EndPartialPlans does what no plan of only some hosts can do.
+func (o *Rollout) EndPartialPlans(ctx context.Context) error {
+	if !o.isPartial {
+		return nil
+	}
+	if err := o.findOutdated(ctx); err != nil || !o.approved.Plan.ChangesOutputs {
+		return err
+	}
+	return o.session.StoreRefresh(ctx, o.approved.Scope)
+}
+
+// AddVerdicts adds the hosts of circuits to the report. Unless this is the end of the run, it leaves out those that have not started.
+func (o *Rollout) AddVerdicts(isEnd bool) {
+	verdicts, settled := o.Progress.Judge()
+	for _, name := range tfhosts.SortedNames(verdicts) {
+		v := verdicts[name]
+		if !slices.Contains(o.cfg.Report.Skipped, name) && (isEnd || v.Status != tfhosts.NotStarted) {
+			o.addHostVerdict(name, v)
+		}
+	}
+	for _, name := range settled {
+		if _, hasVerdict := o.cfg.Report.Hosts[name]; !hasVerdict {
+			o.cfg.Report.Settled = append(o.cfg.Report.Settled, name)
+		}
+	}
+	o.cfg.Report.InLockstep = o.Progress.InLockstep(o.stages)
+}
+
+// destroysMoved reports whether a destroy plan has a resource at an address that the state does not have. Unlike other plans,
+// it does not name the old address.
+func destroysMoved(planned *tofu.Planned, state []byte) bool {
+	stored := map[string]bool{}
+	for _, r := range gjson.GetBytes(state, "resources").Array() {
+		name := strings.TrimPrefix(r.Get("module").Str+"."+r.Get("type").Str+"."+r.Get("name").Str, ".")
+		for _, i := range r.Get("instances").Array() {
+			stored[strings.TrimSuffix(name+"["+i.Get("index_key").Raw+"]", "[]")] = true
+		}
+	}
+	return slices.ContainsFunc(planned.Resources(), func(c tofu.Change) bool { return !stored[c.Address] })
+}

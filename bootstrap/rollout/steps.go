@@ -1,0 +1,166 @@
+package rollout
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// stageOfSteps returns what is different for the provider in a stage:
+//
+//   - The waits at the end of a circuit move behind its handlers: in batches, and if they were met before but are not now.
+//     Otherwise, a version that never gets ready would also keep its successor from being started.
+//   - Independent hosts do not wait for one that has not answered, unless the plan may start it.
+//   - A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
+func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
+	config, open := provider.Stage{GiveUp: map[string]bool{}}, o.Progress.Open(st.Changes)
+	changesOthers := slices.ContainsFunc(o.approved.Pending(), func(c proposal.Change) bool { return !c.Part().HasSteps() })
+	inStage, hasHandler := map[proposal.Part]bool{}, map[proposal.Part]bool{}
+	for _, c := range st.Changes {
+		inStage[c.Part()] = true
+		if o.Progress.IsIndependent(c.Part()) && o.approved.Hosts[c.Host].Silent && !changesOthers {
+			config.GiveUp[o.approved.Hosts[c.Host].Machine] = true
+		}
+	}
+	for _, c := range proposal.Where(open, proposal.Change.RunsHandler) {
+		hasHandler[c.Part()] = true
+	}
+	for _, c := range open {
+		if c.Role.EndsCircuit && hasHandler[c.Part()] && (st.ChecksHealth || c.Before["satisfied"] == false) {
+			config.Postponed = append(config.Postponed, c.After)
+		}
+	}
+	isOnly := !slices.ContainsFunc(o.stages, func(other schedule.Stage) bool { return other.Series == st.Series && other.Title != st.Title })
+	for _, c := range o.Progress.Open(o.approved.Pending()) {
+		if isOnly && fleet.IsWait(c.Change) && !inStage[c.Part()] {
+			config.Later = append(config.Later, c.After)
+		}
+	}
+	return config
+}
+
+// verify ends the graph of a stage, whose applies have returned failure. It confirms the logins, and checks the hosts that are complete.
+func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Time, failure error) error {
+	p := o.approved
+	if len(p.Circuits) == 0 {
+		o.ConfirmSteps(ctx, failure == nil && o.failure == nil)
+		return failure
+	}
+	unfinished := map[string]bool{} // by machine
+	for _, c := range st.Changes {
+		if c.Part().HasSteps() && (o.Progress.HasFailed(c.Part()) || !o.Progress.Applied[c.Address]) {
+			unfinished[p.Hosts[c.Host].Machine] = true
+		}
+	}
+	changing := proposal.HostsOf(st.Changes)
+	for _, name := range st.Hosts {
+		if h := p.Hosts[name]; h != nil && h.Silent && !slices.Contains(changing, name) && !o.Progress.HasBegun(name) {
+			o.Progress.Blame(name, noAnswer())
+		}
+	}
+	o.Progress.EndTurn(st, started, time.Now(), false)
+	isComplete := func(machine string) bool { return failure == nil && !unfinished[machine] && !unfinished[""] }
+	for _, v := range o.cfg.Steps.Conns.Confirm(ctx, isComplete) {
+		o.failHost(st, func(h *fleet.Host) bool { return h.Address == v.Node }, v)
+	}
+	if failure != nil {
+		return failure
+	}
+
+	checks := provider.Checks{Except: unfinished, Waits: map[string]bool{}, Extra: o.cfg.HealthCheck}
+	restarted, blamed := proposal.HostsOf(proposal.Where(p.Changes, proposal.Change.RunsHandler)), o.Progress.Blamed()
+	for _, name := range st.Hosts {
+		h := p.Hosts[name]
+		if h == nil || len(h.Steps) == 0 {
+			continue
+		}
+		if st.ChecksHealth || slices.Contains(restarted, name) && slices.ContainsFunc(h.Steps, fleet.IsWait) {
+			checks.Waits[h.Machine] = true
+		}
+		if slices.Contains(blamed, name) {
+			checks.Except[h.Machine] = true
+		}
+	}
+	if len(checks.Waits) > 0 {
+		if err := o.cfg.Fault.At("hosts.health"); err != nil {
+			return err
+		}
+		o.cfg.Events.Step("health", "checking the health of the hosts")
+	}
+	failures := o.cfg.Steps.Verifier.Verify(ctx, checks)
+	if err := tfhosts.Interrupted(ctx, "while checking the hosts"); err != nil && len(failures) > 0 {
+		return err
+	}
+	for machine, v := range failures {
+		o.failHost(st, func(h *fleet.Host) bool { return h.Machine == machine }, v)
+	}
+	o.Progress.EndTurn(st, started, time.Now(), true)
+	return nil
+}
+
+// failHost gives a verdict to the hosts of a stage for which is returns true. A host whose address was not known keeps the name in v.
+func (o *Rollout) failHost(st schedule.Stage, is func(*fleet.Host) bool, v tfhosts.Verdict) {
+	found := false
+	for _, h := range o.approved.Hosts.WithSteps() {
+		if !is(h) || !slices.Contains(st.Hosts, h.Name) {
+			continue
+		}
+		found = true
+		o.Progress.FailHost(st, h.Name, v)
+	}
+	if !found {
+		o.Progress.Blame(v.Node, v)
+	}
+}
+
+// findOutdated counts the steps as due whose arguments have changed since their stage, because they read a host of a later one.
+func (o *Rollout) findOutdated(ctx context.Context) error {
+	readsResult := func(c proposal.Change) bool { // the triggers of a handler are on its own host
+		return c.Part().HasSteps() && !c.Role.RunsHandler && hasArgument(c.Change, func(name string) bool { return c.Unknown[name] != nil })
+	}
+	if len(o.approved.Hosts.WithSteps()) < 2 || !slices.ContainsFunc(o.approved.Changes, readsResult) {
+		return nil
+	}
+	now, err := o.session.List(ctx, o.approved.ScopeAfter(o.Progress.Applied))
+	if err != nil {
+		return err
+	}
+	for _, c := range now.Changes {
+		differs := func(name string) bool { // an unknown value can change in every plan
+			return c.Unknown[name] == nil && !reflect.DeepEqual(c.Before[name], c.After[name])
+		}
+		if c.Part().HasSteps() && o.Progress.Applied[c.Address] && c.Before != nil && hasArgument(c.Change, differs) {
+			delete(o.Progress.Applied, c.Address)
+			o.Progress.Blame(c.Host, tfhosts.Verdict{Status: tfhosts.Incomplete, Sentence: c.Address + " uses a result that a later batch or wave has changed"})
+		}
+	}
+	return nil
+}
+
+// hasArgument reports whether a step that stays has an argument for which is returns true.
+func hasArgument(c tofu.Change, is func(name string) bool) bool {
+	name, _, _ := strings.Cut(strings.TrimPrefix(c.Resource, steps.ResourcePrefix), ".")
+	kind, err := steps.Lookup(name)
+	return err == nil && c.After != nil && slices.ContainsFunc(kind.Attributes, func(a steps.Attribute) bool { return !a.Computed && is(a.Name) })
+}
+
+// ConfirmSteps logs in again on the hosts that steps have changed, which confirms their trials. complete is set if the
+// apply has succeeded.
+func (o *Rollout) ConfirmSteps(ctx context.Context, complete bool) {
+	if o.cfg.Steps == nil {
+		return
+	}
+	for _, v := range o.cfg.Steps.Conns.Confirm(ctx, func(string) bool { return complete }) {
+		o.addHostVerdict(v.Node, v)
+	}
+}

@@ -1,0 +1,110 @@
+package bootstrap
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"al.essio.dev/pkg/shellescape"
+
+	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// An apply also learns something about the hosts that it does not change. If a host is as the checkout wants it, the checkout has
+// everything that was deployed, whatever Git says: the branch may have been squashed.
+
+// addUnchanged adds this run to the histories of the hosts that are as it wants them, if its checkout does not contain their last
+// deploys. Their next change then needs no consent.
+func (r *run) addUnchanged(ctx context.Context, p *proposal.Proposal) error {
+	isCommitted := r.req.Origin.Commit != "" && !r.req.Origin.Dirty
+	if !r.asksAll() || !isCommitted || r.args.savedPlan != "" {
+		return nil
+	}
+	unchanged := unchangedNodes(p, r.nodes)
+	if r.tofu.ServesSteps() && !p.Scope.IsLimited() {
+		unchanged = append(unchanged, unchangedSteps(p, r.loaded.Steps.History.All())...)
+	}
+	diverged := r.histories.Diverged(ctx, unchanged)
+	if len(diverged) == 0 {
+		return nil
+	}
+	if isStale, err := r.hold(ctx, p); isStale || err != nil {
+		return err
+	}
+	tfhosts.Each(len(diverged), tfhosts.LoginsAtOnce, func(i int) {
+		if h := diverged[i]; h.IsNode {
+			r.addUnchangedNode(ctx, h.Host)
+		} else {
+			r.env.Events.WarnOf("history.write", r.loaded.Steps.History.AddUnchanged(ctx, h.Host))
+		}
+	})
+	return nil
+}
+
+// addUnchangedNode adds this run to the history of a node that has answered.
+func (r *run) addUnchangedNode(ctx context.Context, name string) {
+	req, err := r.nodes[name].Request()
+	if err != nil {
+		return
+	}
+	keys, _ := r.survey.Keys(name)
+	req.Origin = r.req.Origin
+	req.Built = r.survey.Facts(name).Running
+	req.Keys = keys.Files
+	r.loaded.Driver.AddUnchanged(ctx, req)
+}
+
+// unchangedNodes returns the histories of the nodes that are as a proposal wants them.
+func unchangedNodes(p *proposal.Proposal, set nodes.Set) (all []decide.History) {
+	changing := proposal.HostsOf(proposal.Where(p.Pending(), func(c proposal.Change) bool { return c.Kind != proposal.Step }))
+	for _, name := range p.Plan.Covers {
+		if d := p.Decisions[name]; d.Runs(set[name].ConfigIdentity) && !slices.Contains(changing, name) {
+			all = append(all, decide.History{Host: name, Entries: d.History, IsNode: true})
+		}
+	}
+	return all
+}
+
+// unchangedSteps does the same for the steps, whose histories are by address.
+func unchangedSteps(p *proposal.Proposal, byAddress map[string][]tfhosts.HistoryEntry) (all []decide.History) {
+	for _, c := range p.Of(proposal.Step) {
+		delete(byAddress, provider.Address(c.Before["ssh"]))
+		delete(byAddress, provider.Address(c.After["ssh"]))
+	}
+	for _, address := range tfhosts.SortedNames(byAddress) {
+		all = append(all, decide.History{Host: address, Entries: byAddress[address]})
+	}
+	return all
+}
+
+// warnOfLeftKeys names the keys that hosts had in their last deploys, and that have left the setup. They stay, because an earlier
+// generation may need them. Each is named once, because this run then is the last one in the history. A run that has failed or was refused
+// leaves the histories of the other nodes alone: its state may be the wrong one.
+func (r *run) warnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
+	var unchanged []string
+	verdicts := r.report.Nodes()
+	for _, name := range r.survey.Asked() {
+		node := r.nodes[name]
+		keys, isCompared := r.survey.Keys(name)
+		knowsKeys := node.Unread() == nil && (isCompared || len(node.Keys) == 0)
+		_, hasEntry := verdicts[name]
+		if !knowsKeys || !hasEntry && !hasSucceeded {
+			continue
+		}
+		facts := r.survey.Facts(name)
+		left := decide.LeftKeys(facts.History, tfhosts.PathsOf(keys.Files))
+		if len(left) == 0 {
+			continue
+		}
+		r.env.Events.WarnAbout(name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
+			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(left))))
+		if !hasEntry && facts.Runs(node.ConfigIdentity) && ctx.Err() == nil {
+			unchanged = append(unchanged, name)
+		}
+	}
+	tfhosts.Each(len(unchanged), tfhosts.LoginsAtOnce, func(i int) { r.addUnchangedNode(ctx, unchanged[i]) })
+}
