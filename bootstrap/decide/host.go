@@ -195,7 +195,10 @@ func whyAgain(stored Stored, facts Facts, request Request, isRestored, repairsDr
 
 // systemOf returns the store path of a stored system, or "" if neither Nix nor the host knows it.
 func systemOf(stored Stored, facts Facts) string {
-	if e := facts.DeployOf(stored.Identity); e != nil && stored.System == "" {
+	e := tfhosts.LastEntry(facts.History, func(e tfhosts.HistoryEntry) bool {
+		return e.Identity != "" && e.Identity == stored.Identity && !e.Rollback
+	})
+	if e != nil && stored.System == "" {
 		return e.System
 	}
 	return stored.System

@@ -43,6 +43,9 @@ a system.`,
 }
 
 func runRollback(ctx context.Context, p *program, to string, names []string) error {
+	if err := checkBootstrap(p.env, "rollback"); err != nil {
+		return err
+	}
 	if len(names) != 1 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("rollback", "NODE")), errors.New("rollback needs the name of one node"))
 	}

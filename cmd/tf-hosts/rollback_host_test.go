@@ -51,15 +51,14 @@ func TestGoalsAndGenerations(t *testing.T) {
 	status(tfhosts.ExitChanges, "degraded", "3.0")
 
 	r.want(tfhosts.ExitFailed, "rollback", "app", "--to", "99")
-	res := r.want(0, "rollback", "app", "--to", first)
+	res := r.with("TF_HOSTS_TOFU=/nonexistent").want(0, "rollback", "app", "--to", first)
 	r.wantRuns(h, one, "one")
 	restored := strconv.Itoa(r.record().Nodes["app"].Generation)
 	wantInOrder(t, res.stderr, "RESULT", "restored", " 1.0 ", restored)
 	status(tfhosts.ExitChanges, "restored", "1.0", restored)
 }
 
-// A rollback activates the previous system and taints the node. An apply deploys it again
-// only on request. If the host refuses before it changes anything, the node is not tainted.
+// A rollback activates the previous system. An apply deploys the newer one again only on request.
 func TestSlowRollbackNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "app", NetAdmin: true}}})
@@ -101,8 +100,7 @@ func TestSlowRollbackNode(t *testing.T) {
 	if !strings.Contains(res.stderr, "--redeploy") || res.stdout != "" {
 		t.Errorf("stdout %q, stderr:\n%s", res.stdout, res.stderr)
 	}
-	r.wantPlan(2)
-	r.want(0, "plan", "-lock=true", "-lock-timeout=0s") // nobody holds the lock
+	r.wantPlan(0)
 
 	// A rollback to the running system changes nothing. A second rollback returns to the newer one.
 	r.want(0, "rollback", "prod.app", "--to", one.Out)
@@ -122,7 +120,7 @@ func TestSlowRollbackNode(t *testing.T) {
 	r.wantPlan(0)
 
 	// The system to which the host should return cuts off the network. So the guard expires, the
-	// host returns to the system from before the rollback, and the node is tainted.
+	// host returns to the system from before the rollback.
 	r.system("prod.app", fleettest.ClosureSpec{Version: "3", Marker: "three", Behaviour: map[string]fleettest.Behaviour{
 		"test": {Shell: "[ ! -e /root/cut ] || ip link set eth0 down"},
 	}})
@@ -138,18 +136,15 @@ func TestSlowRollbackNode(t *testing.T) {
 	res = r.want(tfhosts.ExitNodesFailed, "rollback", "--verbose", "prod.app")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.RolledBack})
 	r.wantRuns(h, four, "four")
-	for _, text := range []string{four.Out, `"prod.app"`, "the next apply"} {
+	for _, text := range []string{four.Out, `"prod.app"`} {
 		if !strings.Contains(res.stderr, text) {
 			t.Errorf("stderr does not say %q:\n%s", text, res.stderr)
 		}
 	}
-	r.wantPlan(2)
-	r.want(0, "apply")
-	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.Unchanged})
-	r.wantPlan(0)
+	r.want(0, "status")
 }
 
-// The rollback restarts the server of the state. Neither the taint nor the lock is lost.
+// The rollback restarts the server of the state. The state is not lost.
 func TestSlowRollbackOfTheBackendNode(t *testing.T) {
 	t.Parallel()
 	st := buildStage(t)
@@ -173,7 +168,7 @@ func TestSlowRollbackOfTheBackendNode(t *testing.T) {
 	if !strings.Contains(res.stderr, "--redeploy") {
 		t.Errorf("stderr:\n%s", res.stderr)
 	}
-	s.wantNodes(s.served(), stateNode+" (tainted)")
+	s.wantNodes(s.served(), stateNode)
 	s.want(0, "plan", "-lock=true", "-lock-timeout=0s") // nobody holds the lock
 	s.want(0, "apply", "--redeploy", stateNode)
 	s.wantVerdicts(deployed(stateNode))

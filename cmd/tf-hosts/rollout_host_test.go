@@ -325,7 +325,7 @@ output "sums" { value = [for name in ["web1", "web2"] : conn3x_file.app__version
 	r.want(0, "plan", "--on", "@app", "-out=saved")
 	r.wantResults(r.want(someFailed, append([]string{"apply", "saved"}, check...)...), notStarted, tfhosts.Degraded, "")
 	r.onFreshRunner()
-	r.want(tfhosts.ExitUsage, "apply", "--on-failed")
+	r.wantResults(r.want(someFailed, append([]string{"apply", "--on-failed"}, check...)...), "", tfhosts.Degraded, "")
 	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...), notStarted, tfhosts.Degraded, "")
 	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app", "--max-failures", "1"}, check...)...), tfhosts.Degraded, tfhosts.Degraded, "")
 	r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...) // nothing is left to change, and still nothing works

@@ -71,7 +71,7 @@ func TestHistoriesStopAnApply(t *testing.T) {
 	r.wantRuns(r.hosts["app"], older, "1")
 
 	r.want(0, "rollback", "app")
-	for range 2 { // the first ends the taint
+	for range 2 {
 		r.elsewhere("runner").want(0, "apply", "--redeploy", "drifted")
 		r.wantRuns(r.hosts["app"], system, "2")
 		if o := r.elsewhere("runner").observed(tfhosts.ExitChanges, "--on", "app")["app"]; o.Reason != "restored" {

@@ -14,6 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -37,6 +38,8 @@ type yearStep struct {
 	killAt string
 	// atDesk adds an apply on the machine of the local node.
 	atDesk bool
+	// incident is a bad release of the nodes after the step, and what people do before they fix it. It may be empty.
+	incident []string
 }
 
 // uniform draws one of some values. SampledFrom prefers the first ones.
@@ -69,6 +72,16 @@ func drawYear(t *rapid.T) (y year) {
 	for i := range y.steps {
 		y.steps[i].atDesk = y.shape.local && uniform(t, false, false, false, true)
 	}
+	for i := range y.steps {
+		if uniform(t, 0, 1, 2, 3, 4, 5, 6, 7) > 0 && i < len(y.steps)-1 {
+			continue
+		}
+		incident := []string{uniform(t, "bad system", "bad key"), uniform(t, "apply", "kill")}
+		for range uniform(t, 2, 3) {
+			incident = append(incident, uniform(t, "commit", "commit", "rollback", "rollback", "apply", "kill"))
+		}
+		y.steps[i].incident = incident
+	}
 	return y
 }
 
@@ -80,6 +93,8 @@ func drawYear(t *rapid.T) (y year) {
 //  4. A bad version reaches only one batch.
 //  5. --on changes no machine and no other host.
 //  6. Without that flag, neither does an optional host that is off, nor a local one that is elsewhere. Each gets its system later.
+//  7. No host of a later wave gets a release that is bad on an earlier one, whatever people try.
+//  8. plan and status answer the same from an empty working directory.
 //
 // It allows two detours. After a kill, the same person runs the command again, with --reclaim-own-lock. And while the removal of a
 // machine is pending, --on may be refused for a host of the circuit, because OpenTofu cannot leave that removal out of its plan.
@@ -163,6 +178,87 @@ func (e *estate) takeStep(i int, s yearStep) {
 		e.applyAtTheDesk()
 	}
 	e.wantConverged(res)
+	if s.incident != nil {
+		e.goThrough(s.incident, who)
+	}
+}
+
+// goThrough gives all nodes a release that breaks a unit. It stays bad during some events, and is then fixed. n1 is the canary.
+func (e *estate) goThrough(incident []string, who *rig) {
+	e.t.Helper()
+	e.t.Logf("incident: %s", strings.Join(incident, ", "))
+	names := slices.DeleteFunc(e.names(), func(name string) bool { return !isNode(name) })
+	commit := func(unit string) {
+		for _, name := range names {
+			e.systems[name] = e.system(name, fleettest.ClosureSpec{Version: e.next(), Units: map[string]string{"app.service": unit}})
+		}
+	}
+	const good = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c '! grep -s " + badVersion + " /var/lib/token'\n"
+	e.runner["waves"] = [][]string{{"n1"}}
+	unit := fleettest.FailingUnit()
+	if incident[0] == "bad key" && e.shape.keys {
+		unit = good
+		commit(good)
+		e.restartWithKey("app.service")
+		who.want(0, "apply")
+		e.key = badVersion
+		e.write()
+	} else {
+		commit(unit)
+	}
+
+	applyAfresh := func() result {
+		res := e.freshRunner().tfHosts("apply")
+		isOnlyHeld := res.code == 0 && len(names) == 1
+		if res.code != tfhosts.ExitNodesFailed && !isOnlyHeld {
+			e.t.Fatalf("exit %d during an incident\n%s", res.code, res.stderr)
+		}
+		return res
+	}
+	for _, event := range append(incident[1:], "apply") {
+		e.wantOnly("n1", func() result {
+			switch event {
+			case "commit":
+				commit(unit)
+			case "rollback": // it is refused if the system before is bad, too
+				return e.freshRunner().tfHosts("rollback", "n1")
+			case "kill":
+				e.applyUntil(who, "apply.done", []string{"apply"})
+				return who.want(0, "refresh", "--reclaim-own-lock")
+			}
+			return applyAfresh()
+		})
+	}
+	for _, args := range [][]string{{"plan", "-detailed-exitcode"}, {"status"}} {
+		own := who.tfHosts(args...)
+		if fresh := e.freshRunner().tfHosts(args...); own.code != fresh.code || own.stdout != fresh.stdout {
+			e.t.Fatalf("%s: exit %d\n%s\nbut from an empty working directory, exit %d\n%s", args[0], own.code, own.stdout, fresh.code, fresh.stdout)
+		}
+	}
+
+	e.rotateKey()
+	e.restartWithKey()
+	for _, name := range names {
+		e.changeSystem(name)
+	}
+	e.converge("apply")
+	if !e.shape.waves {
+		delete(e.runner, "waves")
+	}
+}
+
+// freshRunner returns the rig with an empty working directory.
+func (e *estate) freshRunner() *rig {
+	return e.with("BOOTSTRAP_STATE_DIR=" + filepath.Join(e.t.TempDir(), "work"))
+}
+
+// restartWithKey sets the units that a new key restarts.
+func (e *estate) restartWithKey(units ...string) {
+	for _, node := range e.nodes {
+		if keys, ok := node["keys"].(map[string]any); ok {
+			keys["token"].(map[string]any)["restart"] = append([]string{}, units...)
+		}
+	}
 }
 
 // happen lets an event happen to one of the hosts, and returns its name. The first node and one host of the circuit always stay.

@@ -96,7 +96,7 @@ func (e *estate) next() string {
 func (e *estate) addHost(name string) {
 	e.t.Helper()
 	e.changes++
-	m := cloudMachine{address: 11 + e.changes, keyInOutput: e.shape.keysInGraph}
+	m := cloudMachine{address: 11 + e.changes%240, keyInOutput: e.shape.keysInGraph}
 	if !isNode(name) {
 		m.image, e.machines[name] = "debian", &m
 	} else if e.systems[name] = e.add(name, m); e.shape.keys {
