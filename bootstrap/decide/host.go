@@ -80,6 +80,8 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	switch {
 	case d.Held:
 		d.Blocks = DescribeRun(&hold.rollback) + " rolled it back"
+	case hasRejected(facts, wanted.Identity) && d.Action != Deploy:
+		d.Blocks = "the last deploy of its system has failed"
 	case isBroken(facts) && d.Action == Nothing:
 		d.Blocks = "a deploy has broken " + strings.Join(facts.BrokenUnits[:min(len(facts.BrokenUnits), 5)], ", ")
 	}
@@ -136,6 +138,12 @@ func (h *hold) covers(identity, system string) bool {
 // those that on_degraded = "warn" has accepted.
 func isBroken(facts Facts) bool {
 	return len(facts.BrokenUnits) > 0 && !tfhosts.LastChange(facts.History).Tolerated
+}
+
+// hasRejected reports whether a host lacks a system because it has undone its deploy. The node is then tainted, unless somebody has untainted it.
+func hasRejected(facts Facts, identity string) bool {
+	last := tfhosts.LastEntry(facts.History, func(e tfhosts.HistoryEntry) bool { return e.Identity != "" && e.Identity == identity })
+	return last != nil && last.Undone() && last.System != facts.Profile
 }
 
 // keysFailed reports whether a host has kept keys whose deploy has failed. The state does not show that, because keys are not in the graph.

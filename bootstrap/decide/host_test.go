@@ -107,6 +107,7 @@ func TestHost(t *testing.T) {
 		{"degraded", "2", "2!", "1 2:degraded broken", "", "degraded deploy again:failed first"},
 		{"the failed release was reverted", "1", "2!", "1 2:rolled_back", "", "ok deploy again:failed first"},
 		{"broken without a taint", "2", "2", "1 2:degraded broken", "", "degraded blocks first warns"},
+		{"rolled back by its guard, and untainted", "2", "2", "1 2:rolled_back", "nopaths", "drifted blocks first other warns"},
 		{"broken, and tolerated", "2", "2", "1 2:degraded tolerated broken", "", "degraded"},
 		{"a backup has failed", "1", "1", "1 backup", "", "degraded"},
 		{"a colleague has repaired it", "3", "3", "1 2:degraded 3", "", "ok"},
