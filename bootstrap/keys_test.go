@@ -36,7 +36,7 @@ func withKeys(r *rig) *keyHosts {
 		k.read = nil
 		cfg.Driver.(*modelHosts).observe = func(req runner.Request) (seen tfhosts.Observed) {
 			if len(req.Keys) == 0 {
-				return seen
+				return r.observe(req)
 			}
 			if has, ok := k.has.Load(req.Name); !ok {
 				seen.Keys = []tfhosts.KeyChange{{Name: "k", Change: tfhosts.KeyMissing}}
@@ -93,9 +93,15 @@ func TestKeysFollowThePlan(t *testing.T) {
 	// The keys of a wave wait for those of the wave before.
 	k.rotate("3", a, b)
 	r.setup.Runner.Waves = [][]string{{b}}
-	fix := r.failing(b)
+	deploy := r.deploy
+	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
+		v := deploy(ctx, req)
+		v.Status = tfhosts.Degraded
+		return v
+	}
 	k.want([]string{b}, tfhosts.ExitNodesFailed, "apply")
-	fix()
+	r.deploy = deploy
+	r.work = "fresh" // only the host knows that the key has failed
 	k.want([]string{b, a}, 0, "apply")
 	if now := r.onBackend().Get("resources").Raw; now != resources {
 		t.Errorf("keys have changed the resources of the state:\n%s\nwere\n%s", now, resources)

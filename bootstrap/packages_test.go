@@ -98,7 +98,9 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })
 	out = r.want(0, "plan")
-	wantDiffs(t, out, "unknown -> "+tfhosts.ShortPath(systemOf("1"))+": "+systems.HostBuilds)
+	if !out.warns() {
+		t.Error("the plan does not warn that it has not built the system")
+	}
 	if !strings.Contains(out.stdout, systems.HostBuilds) {
 		t.Errorf("the plan does not say why it lists no packages:\n%s", out.stdout)
 	}

@@ -46,7 +46,7 @@ func withReboots(r *rig) *rebootHosts {
 		b.rebooted, cfg.On = nil, b.on
 		m := cfg.Driver.(*modelHosts)
 		m.observe = func(req runner.Request) tfhosts.Observed {
-			seen := tfhosts.Observed{Node: req.Name, Running: strings.TrimSuffix(r.setup.Nodes[req.Name].ConfigIdentity, ".drv")}
+			seen := tfhosts.Observed{Node: req.Name, Running: r.setup.Nodes[req.Name].ConfigIdentity + "-out"}
 			if b.ends[req.Name] == tfhosts.Unreachable {
 				return tfhosts.Observed{Node: req.Name, Status: tfhosts.Unreachable}
 			} else if slices.Contains(b.needs, req.Name) {

@@ -559,10 +559,13 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 func (r *rig) remember(req runner.Request, v tfhosts.Verdict) {
 	seen := r.observe(req)
 	e := tfhosts.HistoryEntry{Rollback: v.Rollback, Before: seen.Running, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: v.Status}
+	if req.OnlyKeys {
+		e = tfhosts.HistoryEntry{OnlyKeys: true, Before: seen.Running, System: seen.Running, Verdict: v.Status}
+	}
 	switch v.Status {
 	case tfhosts.Deployed, tfhosts.Degraded:
-		seen.Running = req.Built
-		seen.Profile = req.Built
+		seen.Running = e.System
+		seen.Profile = e.System
 	case tfhosts.RolledBack:
 	default:
 		return

@@ -15,15 +15,21 @@ import (
 
 // blockersOf returns Stage.Blockers.
 func (policy Policy) blockersOf(p *proposal.Proposal, st Stage) []string {
-	if len(policy.Waves) == 0 {
+	var blocking []string
+	for name := range p.Decisions {
+		if p.Decisions[name].Blocks != "" {
+			blocking = append(blocking, name)
+		}
+	}
+	if len(blocking) == 0 {
 		return nil
 	}
 	released := proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool {
 		startsServer := policy.MovesState && c.Host == policy.Server
 		return c.Unit == proposal.NodesUnit && p.Decisions[c.Host].IsRelease && !startsServer
 	}))
-	earlier := policy.Before(p, released, tfhosts.SortedNames(p.Decisions))
-	return slices.DeleteFunc(earlier, func(name string) bool { return p.Decisions[name].Blocks == "" })
+	slices.Sort(blocking)
+	return policy.Before(p, released, blocking)
 }
 
 // Before returns those of some candidates that are in an earlier wave than one of the hosts.

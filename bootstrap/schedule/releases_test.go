@@ -167,6 +167,12 @@ func live(events []string) error {
 	return nil
 }
 
+// TestMain lets the heap grow, because the random tests would otherwise spend half of their time collecting garbage.
+func TestMain(m *testing.M) {
+	debug.SetGCPercent(1000)
+	m.Run()
+}
+
 func TestNoSequenceOfRunsPassesABadRelease(t *testing.T) {
 	t.Parallel()
 	sequences := 100_000

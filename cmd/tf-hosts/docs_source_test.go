@@ -160,7 +160,7 @@ func operationsDoc(t *testing.T) string {
 			}
 		}
 	}
-	for _, folder := range []string{"bootstrap", "runner", "runner/*", "backend/relay", "internal/remote", "bootstrap/workspace", "internal/nix"} {
+	for _, folder := range []string{"bootstrap", "bootstrap/*", "runner", "runner/*", "backend/relay", "internal/remote", "internal/nix"} {
 		files, err := filepath.Glob(filepath.Join(repository, folder, "*.go"))
 		if err != nil {
 			t.Fatal(err)
