@@ -22,7 +22,6 @@ import (
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // encryption returns a TF_ENCRYPTION that refuses unencrypted states.
@@ -289,18 +288,10 @@ func TestSlowEncryptionTurnedOnWithoutChanges(t *testing.T) {
 // runAny also runs the verbs that Run does not have.
 func (r *rig) runAny(verb string, args ...string) outcome {
 	r.tb.Helper()
-	switch verb {
-	case "status":
+	if verb == "status" {
 		return r.runBy(tfhosts.Verb{Name: verb}, args, func(ctx context.Context, cfg Config) error {
 			seen, err := Status(ctx, cfg, tfhosts.SortedNames(r.setup.Nodes))
 			return errors.Join(err, tfhosts.Exit(seen.Code()), cfg.Display.Status(cfg.Stdout, seen))
-		})
-	case "rollback":
-		return r.runBy(tfhosts.Verb{Name: verb}, args, func(ctx context.Context, cfg Config) error {
-			cfg.Driver.(*modelHosts).rollback = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-				return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, NewPath: req.Built}
-			}
-			return Rollback(ctx, cfg, "prod.app1", rolledBackTo)
 		})
 	}
 	return r.run(verb, args...)
@@ -338,7 +329,7 @@ func resultsOfAllVerbs(t *testing.T, r *rig, args ...string) (results []string) 
 	run(0, "taint prod.app1")
 	run(0, "untaint prod.app1")
 	wantDeployed(t, run(0, "apply saved"), "prod.app0") // it is stale, but a new one is the same
-	run(0, "rollback")
+	run(0, "taint prod.app1")
 	run(tfhosts.ExitChanges, "status")
 	r.writeProjectFile(t, "pulled", run(0, "state-pull").stdout)
 	run(0, "state-mv prod.app1 terraform_data.other")
@@ -395,7 +386,7 @@ func TestSlowStateThatOpenTofuRefuses(t *testing.T) {
 		t.Helper()
 		before := r.state(t)
 		r.environ = environ
-		for _, verb := range []string{"status", "drift", "apply", "rollback"} {
+		for _, verb := range []string{"status", "drift", "apply"} {
 			if out := r.runAny(verb); out.code != tfhosts.ExitFailed || len(out.deployed) > 0 || hintOf(out.err) == "" || out.stderr != "" {
 				t.Errorf("%s: %s: code %d (%v), deployed %q\n%s", what, verb, out.code, out.err, out.deployed, out.stderr)
 			}

@@ -35,7 +35,7 @@ func judgeNodes(ctx context.Context, sys *systems.Systems, set nodes.Set, stored
 	paths := sys.Paths(ctx, identities)
 	decisions := map[string]decide.Decision{}
 	for name, n := range set {
-		wanted := decide.Wanted{Name: name, Identity: n.ConfigIdentity, System: paths[n.ConfigIdentity], Settings: n.Settings, HasKeys: len(n.Keys) > 0}
+		wanted := decide.Wanted{Name: name, Identity: n.ConfigIdentity, System: paths[n.ConfigIdentity], Settings: n.Settings, Keys: n.Keys}
 		inState := stored[name]
 		inState.System = paths[inState.Identity]
 		decisions[name] = decide.Host(wanted, inState, facts[name], request(name))
@@ -129,8 +129,7 @@ func hasJobs(n nodes.Node) bool { return len(n.Keys) > 0 || decide.RebootMode(n.
 func (r *run) requestIn(p *proposal.Proposal, name string) decide.Request {
 	i := slices.IndexFunc(p.Plan.Nodes, func(c tofu.NodeChange) bool { return c.Name == name && c.Deploys })
 	if i < 0 {
-		isSkipped := slices.Contains(r.report.Skipped, name)
-		return decide.Request{MayBeOff: slices.Contains(r.report.Off, name), SkipUnreachable: isSkipped}
+		return decide.Request{MayBeOff: r.loaded.Setup.MayBeOff(name, r.req.On), SkipUnreachable: r.req.SkipUnreachable}
 	}
 	isReplaced := p.Plan.Nodes[i].Reason == "requested" || p.Scope.Replaces(name)
 	onlyForLoader := r.loaded.Setup.Nodes[name].Runner.InstallBootloader && !slices.Contains(r.req.Redeploy, name)
@@ -231,7 +230,7 @@ func (r *run) reportDecisions(p *proposal.Proposal, names []string) error {
 	for _, name := range names {
 		d := p.Decisions[name]
 		var hint tfhosts.Hint
-		if d.Blocks != "" {
+		if d.Blocks != "" && d.Answered {
 			hint = schedule.RedeployHint(name)
 		}
 		if d.Held && r.loaded.Setup.Nodes[name].Runner.InstallBootloader {

@@ -14,7 +14,7 @@ type Wanted struct {
 	// Facts.NeedsPaths is true.
 	Identity, System string
 	Settings         tfhosts.NodeSettings
-	HasKeys          bool
+	Keys             map[string]tfhosts.Key
 }
 
 // Stored is a node as the state has it. The zero value is a node that is not in the state.

@@ -57,17 +57,17 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 
 	// What happens to it.
 	repairsDrift := request.RedeployDrifted && hasDrifted
-	d.RetriesKeys = wanted.HasKeys && keysFailed(facts.History)
+	d.RetriesKeys = len(wanted.Keys) > 0 && keysFailed(facts.History)
 	switch {
 	case d.Off, request.SkipUnreachable && isUnreachable(facts) && !request.NewMachine:
 		d.Action = Skip
 	case !d.Held && (request.Planned || request.Redeploy || repairsDrift):
 		d.Action = Deploy
 		d.Again = whyAgain(stored, facts, request, isRestored, repairsDrift)
-		d.IsRelease = request.NewMachine || !hasSystem(facts, wanted.Identity) || hasNewKeys(facts)
+		d.IsRelease = request.NewMachine || !hasSystem(facts, wanted.Identity) || hasNewKeys(facts, wanted.Keys)
 	case len(facts.Keys) > 0, d.RetriesKeys:
 		d.Action = DeployKeys
-		d.IsRelease = hasNewKeys(facts)
+		d.IsRelease = hasNewKeys(facts, wanted.Keys)
 	}
 	if d.Action == Skip {
 		return d
@@ -80,8 +80,11 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	switch {
 	case d.Held:
 		d.Blocks = DescribeRun(&hold.rollback) + " rolled it back"
-	case hasRejected(facts, wanted.Identity) && d.Action != Deploy:
-		d.Blocks = "the last deploy of its system has failed"
+	case d.Action == Deploy:
+	case facts.Status != "":
+		d.Blocks = "it cannot be asked whether it is well"
+	case hasRejected(facts, wanted.Identity):
+		d.Blocks = "its system has failed, or was rolled back"
 	case isBroken(facts) && d.Action == Nothing:
 		d.Blocks = "a deploy has broken " + strings.Join(facts.BrokenUnits[:min(len(facts.BrokenUnits), 5)], ", ")
 	}
@@ -140,10 +143,17 @@ func isBroken(facts Facts) bool {
 	return len(facts.BrokenUnits) > 0 && !tfhosts.LastChange(facts.History).Tolerated
 }
 
-// hasRejected reports whether a host lacks a system because it has undone its deploy. The node is then tainted, unless somebody has untainted it.
+// hasRejected reports whether a host has tried a system and left it: by its guard, or after a failure or a rollback by any means. The state may have
+// lost the taint, and a switch by hand ends a hold.
 func hasRejected(facts Facts, identity string) bool {
-	last := tfhosts.LastEntry(facts.History, func(e tfhosts.HistoryEntry) bool { return e.Identity != "" && e.Identity == identity })
-	return last != nil && last.Undone() && last.System != facts.Profile
+	for i, e := range slices.Backward(facts.History) {
+		if e.Identity == "" || e.Identity != identity {
+			continue
+		}
+		wasRolledBack := slices.ContainsFunc(facts.History[i:], func(later tfhosts.HistoryEntry) bool { return later.Rollback && !later.Undone() })
+		return e.System != facts.Profile && (hasFailed(e) || wasRolledBack)
+	}
+	return false
 }
 
 // keysFailed reports whether a host has kept keys whose deploy has failed. The state does not show that, because keys are not in the graph.
@@ -222,8 +232,14 @@ func hasKey(facts Facts, change string) bool {
 	return slices.ContainsFunc(facts.Keys, func(c tfhosts.KeyChange) bool { return c.Change == change })
 }
 
-// hasNewKeys reports whether a key differs, or may differ because it could not be compared.
-func hasNewKeys(facts Facts) bool { return len(facts.Keys) > 0 }
+// hasNewKeys reports whether a key differs, or may differ because it could not be compared. A key that the host has only lost, as in a reboot, is
+// not new: its services are down until it returns.
+func hasNewKeys(facts Facts, wanted map[string]tfhosts.Key) bool {
+	had := LeftKeys(facts.History, nil)
+	return slices.ContainsFunc(facts.Keys, func(c tfhosts.KeyChange) bool {
+		return c.Change != tfhosts.KeyMissing || !slices.Contains(had, wanted[c.Name].Path)
+	})
+}
 
 // waitsForBoot reports whether a host is still as a deploy for its next boot has left it.
 func waitsForBoot(facts Facts, identity string) bool {
@@ -345,6 +361,7 @@ func warningOf(d Decision, h *hold, isSameSystem bool) string {
 	case d.Status != "" && d.Action == Nothing: // a deploy would report the error
 		return fmt.Sprintf("%s%s: %s", unchecked, d.Status, d.Error)
 	case !d.Answered:
+		return ""
 	case d.Held:
 		return fmt.Sprintf("%s to %s; it stays there until its system changes", d.Blocks, tfhosts.ShortPath(h.rollback.System))
 	case d.Action == Deploy && isSameSystem && didNotBoot(d.History):

@@ -34,6 +34,7 @@ func after(events string) Facts {
 		},
 		"newkey":    func() { f.Keys = []tfhosts.KeyChange{{Change: tfhosts.KeyContent}} },
 		"lostkey":   func() { f.Keys = []tfhosts.KeyChange{{Change: tfhosts.KeyMissing}} },
+		"addedkey":  func() { f.Keys = []tfhosts.KeyChange{{Name: "added", Change: tfhosts.KeyMissing}} },
 		"unreadkey": func() { f.Keys = []tfhosts.KeyChange{{Change: tfhosts.KeyUnchecked}} },
 	}
 	for event := range strings.FieldsSeq(events) {
@@ -43,6 +44,7 @@ func after(events string) Facts {
 		}
 		what, verdict, hasVerdict := strings.Cut(event, ":")
 		e := tfhosts.HistoryEntry{Before: f.Running, System: strings.TrimLeft(what, "<="), Rollback: what[0] == '<', OnlyKeys: what == "keys", OnlyReboot: what == "reboot", Verdict: tfhosts.Deployed}
+		e.Keys = "/k"
 		if hasVerdict {
 			e.Verdict = tfhosts.Status(verdict)
 		}
@@ -129,16 +131,17 @@ func TestHost(t *testing.T) {
 		{"--redeploy ends the hold", "2", "2", "1 2 <1", "redeploy", "restored deploy again:requested release"},
 		{"a new machine ends the hold", "2", "2!", "1 2 <1", "machine", "restored deploy again:restored first release"},
 		{"a second rollback ends the hold", "2", "2", "1 2 <1 <2", "", "ok"},
-		{"a switch by hand ends the hold", "2", "2", "1 2 <1 =0", "", "drifted other warns"},
+		{"a switch by hand ends the hold", "2", "2", "1 2 <1 =0", "", "drifted blocks other warns"},
 		{"a failed rollback holds nothing", "2", "2", "1 2 <1:rolled_back", "", "ok first"},
 
 		{"a new key", "1", "1", "1 newkey", "", "pending keys release"},
-		{"a lost key", "1", "1", "1 lostkey", "drifted", "drifted keys release"},
+		{"a lost key", "1", "1", "1 lostkey", "drifted", "drifted keys"},
+		{"one more key", "1", "1", "1 addedkey", "", "drifted keys release"},
 		{"a key that cannot be read", "1", "1", "1 unreadkey", "", "unknown keys release"},
 		{"a bad key that has stayed", "1", "1", "1 keys:degraded broken", "", "degraded keys first"},
 		{"a bad key that was repaired", "1", "1", "1 keys:degraded keys", "", "ok"},
 
-		{"down", "1", "1", "silent", "", "unreachable warns"},
+		{"down", "1", "1", "silent", "", "unreachable blocks warns"},
 		{"down and changed", "2", "1", "silent", "", "unreachable deploy release"},
 		{"down and skipped", "2", "1", "silent", "skip", "unreachable skip"},
 		{"off", "2", "1", "silent", "optional", "off skip"},
@@ -147,12 +150,12 @@ func TestHost(t *testing.T) {
 
 		{"needs no reboot", "1", "1", "1", "ifneeded", "ok"},
 		{"needs a reboot", "1", "1", "1 kernel", "ifneeded", "reboot_pending reboots"},
-		{"may need a reboot", "1", "1", "silent", "ifneeded", "unreachable reboots warns"},
+		{"may need a reboot", "1", "1", "silent", "ifneeded", "unreachable blocks reboots warns"},
 		{"a reboot would not help", "1", "1", "1 =0", "reboot", "drifted other warns"},
 		{"did not boot", "1", "1!", "1 reboot:rolled_back =0", "", "failed deploy again:failed first release warns"},
 	} {
 		has := func(flag string) bool { return slices.Contains(strings.Fields(row.flags), flag) }
-		wanted := Wanted{Identity: row.wanted + ".drv", System: row.wanted, HasKeys: true}
+		wanted := Wanted{Identity: row.wanted + ".drv", System: row.wanted, Keys: map[string]tfhosts.Key{"": {Path: "/k"}, "added": {Path: "/added"}}}
 		wanted.Settings = tfhosts.NodeSettings{Reboot: has("reboot"), RebootIfNeeded: new(has("ifneeded"))}
 		stored := Stored{Unknown: row.stored == "?"}
 		if system, isTainted := strings.CutSuffix(row.stored, "!"); system != "" && !stored.Unknown {

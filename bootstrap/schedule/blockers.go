@@ -58,9 +58,13 @@ func Blocked(p *proposal.Proposal, stages []Stage) (why string, hint tfhosts.Hin
 	for _, st := range stages {
 		waiting = append(waiting, st.Changes...)
 	}
-	why = fmt.Sprintf("not deploying %s, because an earlier wave has not recovered (%s)", proposal.List(proposal.HostsOf(waiting)), proposal.List(causes))
-	hint = tfhosts.Advise("fix the release and apply it; to try the same one again", tfhosts.Cmd("apply", "--redeploy", strings.Join(blockers, ","))).
-		Advise("to deploy the other hosts anyway", tfhosts.Cmd("apply", "--no-waves"))
+	why = fmt.Sprintf("not deploying %s, because of an earlier wave (%s)", proposal.List(proposal.HostsOf(waiting)), proposal.List(causes))
+	if slices.ContainsFunc(blockers, func(name string) bool { return !p.Decisions[name].Answered }) {
+		hint = tfhosts.Advise("to leave out the hosts that do not answer", tfhosts.Cmd("apply", "--skip-unreachable"))
+	} else {
+		hint = tfhosts.Advise("fix or revert the release, and apply; to try the same one again", tfhosts.Cmd("apply", "--redeploy", strings.Join(blockers, ",")))
+	}
+	hint = hint.Advise("to give the release to the other hosts anyway", tfhosts.Cmd("apply", "--no-waves"))
 	return tfhosts.Printable(why), hint
 }
 

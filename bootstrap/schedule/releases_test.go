@@ -68,7 +68,7 @@ func (w *world) facts(name string) decide.Facts {
 func (w *world) propose() (*proposal.Proposal, error) {
 	p := &proposal.Proposal{Plan: &tofu.Planned{}, Hosts: fleet.Hosts{}, Decisions: map[string]decide.Decision{}}
 	for name, stored := range w.stored {
-		wanted := decide.Wanted{Name: name, Identity: strconv.Itoa(w.system), HasKeys: true}
+		wanted := decide.Wanted{Name: name, Identity: strconv.Itoa(w.system), Keys: map[string]tfhosts.Key{"k": {}}}
 		request := decide.Request{Planned: stored.Tainted || stored.Identity != wanted.Identity}
 		d := decide.Host(wanted, stored, w.facts(name), request)
 		p.Hosts[name] = &fleet.Host{Name: name, IsNode: true}

@@ -40,7 +40,7 @@ type Stage struct {
 	ChecksHealth bool
 	// Series is equal for the stages whose failures count together, and MaxFailures is their limit.
 	Series, MaxFailures int
-	// Blockers are the nodes of earlier waves that are held or broken, if the stage brings a release. They count as failures.
+	// Blockers are the nodes of earlier waves that are held, broken or silent, if the stage brings a release. They count as failures.
 	Blockers []string
 }
 
