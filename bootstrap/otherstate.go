@@ -12,12 +12,12 @@ import (
 
 // mayBeElsewhere reports whether the state of the hosts may be at another address.
 func (r *run) mayBeElsewhere() bool {
-	return r.state.Acquaintance != state.KnowsHosts && !r.req.AllowLost
+	return r.state.Coverage != state.HasHosts && !r.req.AllowLost
 }
 
 // startsSharedState reports whether the histories of steps count for checkAddress. Several projects can have steps on one host.
 func (r *run) startsSharedState() bool {
-	return r.mayBeElsewhere() && r.state.Acquaintance == state.IsNew && r.req.Origin.State != ""
+	return r.mayBeElsewhere() && r.state.Coverage == state.IsNew && r.req.Origin.State != ""
 }
 
 // checkAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address. The verb plan
@@ -31,7 +31,7 @@ func (r *run) checkAddress(histories []decide.History) error {
 		here = "on this machine"
 	}
 	found := "there is no state " + here
-	if r.state.Acquaintance == state.LacksNodes {
+	if r.state.Coverage == state.LacksNodes {
 		found = "the state " + here + " has none of your nodes"
 	}
 	if !r.startsSharedState() {

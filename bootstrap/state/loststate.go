@@ -72,32 +72,32 @@ func (sit situation) withNodes(body []byte, ours map[string]tfhosts.SetupNode) s
 	return sit
 }
 
-// Acquaintance is how well a state knows the hosts of a run when the verb begins. Where it does not know them, the address may be
+// Coverage is whether a state has the hosts of a run when the verb begins. If it does not have them, the address may be
 // mistyped, and only their histories can tell.
-type Acquaintance int
+type Coverage int
 
-// The degrees of acquaintance.
+// The kinds of coverage.
 const (
-	// KnowsHosts is also for a state that was destroyed, or cannot be read.
-	KnowsHosts Acquaintance = iota
+	// HasHosts is also for a state that was destroyed, or cannot be read.
+	HasHosts Coverage = iota
 	// LacksNodes means that the state has resources, but none of the nodes at their addresses.
 	LacksNodes
 	// IsNew means that there is no state yet.
 	IsNew
 )
 
-func (sit situation) acquaintanceWith(ours map[string]tfhosts.Node) Acquaintance {
+func (sit situation) coverageOf(ours map[string]tfhosts.Node) Coverage {
 	switch {
 	case sit.local != nil:
-		return KnowsHosts
+		return HasHosts
 	case sit.backend == nil && !sit.ledger.known():
 		return IsNew
 	case sit.backend == nil, sit.nodes == nil, len(sit.nodes) == 0 && sit.backend.Resources == 0:
-		return KnowsHosts
+		return HasHosts
 	}
 	for name, stored := range sit.nodes {
 		if n, ok := ours[name]; ok && Machine(n) == Machine(stored.Triggers) {
-			return KnowsHosts
+			return HasHosts
 		}
 	}
 	return LacksNodes

@@ -78,7 +78,7 @@ func (s *State) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.Acquaintance = sit.acquaintanceWith(s.Nodes)
+	s.Coverage = sit.coverageOf(s.Nodes)
 	if s.Place, err = s.carryOut(sit, d); err != nil {
 		return err
 	}

@@ -172,7 +172,7 @@ func (p Project) isSetup(path string) bool {
 }
 
 // CheckPlan refuses a plan that would create the resources of another state on this machine again. Hosts name the shared state
-// that has changed them (see Acquaintance), but none knows the user's own resources, or whether two local states are one project. A
+// that has changed them (see Coverage), but none knows the user's own resources, or whether two local states are one project. A
 // plan of only nodes creates nothing twice.
 //
 // It needs a plan, because only OpenTofu knows the resources of a configuration and the content of an encrypted state.

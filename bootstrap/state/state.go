@@ -20,8 +20,8 @@ import (
 // State is the state of one graph, as one run uses it.
 type State struct {
 	location
-	Place        Place
-	Acquaintance Acquaintance
+	Place    Place
+	Coverage Coverage
 
 	dir   *workdir.Dir
 	locks *locks

@@ -29,24 +29,24 @@ func fleetState(t *testing.T, hosts map[string]string) []byte {
 	return b
 }
 
-func TestAcquaintance(t *testing.T) {
+func TestCoverage(t *testing.T) {
 	ours := map[string]tfhosts.Node{"a": {Host: "a.test"}, "b": {Host: "b.test"}}
 	for _, row := range []struct {
 		name  string
 		state []byte
 		local *api.Meta
-		want  Acquaintance
+		want  Coverage
 	}{
 		{name: "no state", want: IsNew},
-		{name: "an interrupted bootstrap", local: &api.Meta{Lineage: "l"}, want: KnowsHosts},
-		{name: "a node is new", state: fleetState(t, map[string]string{"a": "a.test"}), want: KnowsHosts},
-		{name: "destroyed", state: fleetState(t, nil), want: KnowsHosts},
-		{name: "encrypted", state: []byte(`{"serial":3,"lineage":"l","encrypted_data":"x"}`), want: KnowsHosts},
+		{name: "an interrupted bootstrap", local: &api.Meta{Lineage: "l"}, want: HasHosts},
+		{name: "a node is new", state: fleetState(t, map[string]string{"a": "a.test"}), want: HasHosts},
+		{name: "destroyed", state: fleetState(t, nil), want: HasHosts},
+		{name: "encrypted", state: []byte(`{"serial":3,"lineage":"l","encrypted_data":"x"}`), want: HasHosts},
 		{name: "another fleet", state: fleetState(t, map[string]string{"web": "w.test"}), want: LacksNodes},
 		{name: "the test environment", state: fleetState(t, map[string]string{"a": "a.staging.test", "b": "b.staging.test"}), want: LacksNodes},
 	} {
 		sit := situation{ledger: &Ledger{}, local: row.local}.withBackend(&server{body: row.state}, nil)
-		if got := sit.acquaintanceWith(ours); got != row.want {
+		if got := sit.coverageOf(ours); got != row.want {
 			t.Errorf("%s: %d, want %d", row.name, got, row.want)
 		}
 	}
