@@ -25,7 +25,7 @@ type Request struct {
 	Verb tfhosts.Verb
 	// Args are the words after the verb: flags of OpenTofu and operands.
 	Args []string
-	// Origin is where the run comes from. It is set for the verbs that plan or change hosts.
+	// Origin is where the run comes from. It is set for status, and for the verbs that plan or change hosts.
 	Origin tfhosts.Origin
 
 	// Bootstrap is BOOTSTRAP=1, AllowLost BOOTSTRAP_ALLOW_LOST_STATE=1, ReclaimOwnLock

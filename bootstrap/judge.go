@@ -200,12 +200,13 @@ func (r *run) addDecisions(ctx context.Context, p *proposal.Proposal) (err error
 	return tfhosts.Interrupted(ctx, "while reading the histories; nothing was changed")
 }
 
-// checkHistories refuses a proposal if its hosts belong to another state, and adds the consent that their last deploys call for.
+// checkHistories refuses a proposal if its hosts belong to a lost state or to another one, and adds the consent that their last deploys call for.
 func (r *run) checkHistories(ctx context.Context, p *proposal.Proposal, open []string) error {
 	var changed []decide.History
 	if r.tofu.ServesSteps() {
 		if r.histories.ChecksCommits() || r.startsSharedState() {
-			changed = r.histories.OfSteps(ctx, r.loaded.Steps.History, p, r.loaded.Setup, r.req.Verb.Name != "plan")
+			connects := r.req.Verb.Name != "plan" || r.mayBeLost()
+			changed = r.histories.OfSteps(ctx, r.loaded.Steps.History, p, r.loaded.Setup, connects)
 		}
 		if r.asksAll() && !p.Scope.IsLimited() && r.args.savedPlan == "" {
 			r.histories.NoteCutOff(r.loaded.Steps.History)
@@ -217,6 +218,9 @@ func (r *run) checkHistories(ctx context.Context, p *proposal.Proposal, open []s
 		}
 	}
 	if err := r.checkAddress(changed); err != nil {
+		return err
+	}
+	if err := r.checkLost(ctx, changed); err != nil {
 		return err
 	}
 	p.Needs = append(p.Needs, r.histories.Needs(ctx, changed...)...)

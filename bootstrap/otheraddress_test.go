@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -102,16 +103,23 @@ func TestStateMovedToAnotherAddress(t *testing.T) {
 	}
 }
 
-// A node is moved from one group to another. Each group has its own state.
+// A node is moved from one group to another. Each group has its own state, which can be lost.
 func TestNodeMovedToAnotherGroup(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
+	r := withHistories(newRig(t, 2))
+	r.atAddress(r.setup.Backend.Address)
 	for name, group := range map[string]string{"prod.app0": "one", "prod.app1": "one"} {
 		r.changeNode(name, func(n *tfhosts.SetupNode) { n.Group = group })
 	}
 	r.wantAll(0, "apply")
 	r.changeNode("prod.app1", func(n *tfhosts.SetupNode) { n.Group = "two" })
 	r.wantAll(0, "apply")
+
+	if err := os.RemoveAll(filepath.Join(r.statesDir(), "prod", "fleet-two")); err != nil {
+		t.Fatal(err)
+	}
+	r.work = "fresh"
+	r.wantGroup(tfhosts.ExitLostState, "two", "apply")
 }
 
 // A plan over a lost state wants to create everything. A script that checks the exit
@@ -129,8 +137,71 @@ func TestScriptPlansOverALostState(t *testing.T) {
 		t.Errorf("no way out: %v", out.err)
 	}
 	r.want(0, "plan")
+	r.want(tfhosts.ExitLostState, "drift")
 	if code, err := r.restore(false); code != 0 {
 		t.Fatalf("state-restore: %d, %v", code, err)
 	}
 	r.want(0, "plan", "-detailed-exitcode")
+}
+
+// Only the history of one node shows that there was a state. It may as well be a lie.
+func TestFreshRunnerFindsALostState(t *testing.T) {
+	t.Parallel()
+	a := withHistories(newRig(t, 2))
+	a.atAddress(a.setup.Backend.Address)
+	a.activate(app1, tfhosts.HistoryEntry{Origin: a.origin, System: "/nix/store/other", Verdict: tfhosts.Deployed})
+
+	if out := a.deploys(tfhosts.ExitLostState, ""); !strings.Contains(out.err.Error(), app1) {
+		t.Errorf("the error does not name the host: %v", out.err)
+	}
+	a.deploys(tfhosts.ExitLostState, "", "-target="+tfhosts.NodeAddress(app0))
+	a.want(tfhosts.ExitLostState, "plan", "-detailed-exitcode")
+	a.want(tfhosts.ExitLostState, "drift")
+	a.want(tfhosts.ExitLostState, "refresh")
+	if !a.want(0, "plan").warns() {
+		t.Error("the plan does not warn")
+	}
+	status := a.runBy(tfhosts.Verb{Name: "status"}, nil, func(ctx context.Context, cfg Config) error {
+		_, err := Status(ctx, cfg, []string{app0, app1})
+		return err
+	})
+	if status.code != tfhosts.ExitLostState {
+		t.Errorf("status: exit %d: %v", status.code, status.err)
+	}
+	if a.stored(a.setup.Backend.Address) != nil {
+		t.Error("a refused run has stored a state")
+	}
+	a.allowLost = true
+	a.deploys(0, app0+" "+app1)
+}
+
+func TestStoppedServerIsNotANewFleet(t *testing.T) {
+	t.Parallel()
+	a := withHistories(newSelfRig(t, 1))
+	a.origin.State = "node://prod.state/fleet"
+	a.bootstrap(0)
+	a.rig.host.Stop()
+	a.work = "fresh"
+	out := a.bootstrap(tfhosts.ExitUnreachable)
+	if len(out.deployed) > 0 || !strings.Contains(hintOf(out.err), "systemctl start") {
+		t.Errorf("deployed %q, with the hint %s", out.deployed, hintOf(out.err))
+	}
+	a.rig.host.Start()
+	a.deploys(0, "")
+}
+
+func TestFirstApplyEndsBeforeItStoresAState(t *testing.T) {
+	t.Parallel()
+	a := withHistories(newRig(t, 1))
+	a.atAddress(a.setup.Backend.Address)
+	a.fault = func(op string) error {
+		if op != "apply" {
+			return nil
+		}
+		a.activate(app0, tfhosts.HistoryEntry{Origin: a.origin, System: "/nix/store/other", Verdict: tfhosts.Deployed})
+		return errors.New("killed")
+	}
+	a.deploys(tfhosts.ExitFailed, "")
+	a.fault = nil
+	a.deploys(0, app0)
 }

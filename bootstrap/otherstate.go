@@ -20,8 +20,8 @@ func (r *run) startsSharedState() bool {
 	return r.mayBeElsewhere() && r.state.Coverage == state.IsNew && r.req.Origin.State != ""
 }
 
-// checkAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address. The verb plan
-// only warns, unless a script reads its exit code. The other address comes from a host, so it is in no command.
+// checkAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address.
+// The other address comes from a host, so it is in no command.
 func (r *run) checkAddress(histories []decide.History) error {
 	if !r.mayBeElsewhere() {
 		return nil
@@ -37,21 +37,22 @@ func (r *run) checkAddress(histories []decide.History) error {
 	if !r.startsSharedState() {
 		histories = slices.DeleteFunc(slices.Clone(histories), func(h decide.History) bool { return !h.IsNode })
 	}
-	for _, name := range r.survey.Asked() {
-		histories = append(slices.Clip(histories), decide.History{Host: name, Entries: r.survey.Facts(name).History})
-	}
-	for _, h := range histories {
+	for _, h := range slices.Concat(histories, r.survey.Histories()) {
 		e := decide.OtherState(h.Entries, r.req.Origin.State)
 		if e == nil {
 			continue
 		}
 		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to use this one anyway`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
-		why := tfhosts.Printable(fmt.Sprintf("%s, but %s changed %q with the state at %s", found, decide.DescribeRun(e), h.Host, e.State))
-		if r.req.Verb.Name == "plan" && !r.args.detailedExitcode {
-			r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
-			return nil
-		}
-		return tfhosts.WithExit(tfhosts.ExitLostState, hint, errors.New(why))
+		return r.refuseState(fmt.Sprintf("%s, but %s", found, decide.StateUse{Host: h.Host, Entry: e}), hint)
 	}
 	return nil
+}
+
+// refuseState returns an error with the exit code 3. The verb plan only warns, unless a script reads its exit code.
+func (r *run) refuseState(why string, hint tfhosts.Hint) error {
+	if r.req.Verb.Name == "plan" && !r.args.detailedExitcode {
+		r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitLostState, hint, errors.New(why))
 }

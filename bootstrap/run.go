@@ -65,6 +65,11 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := r.session.Connect(ctx); err != nil {
 		return err
 	}
+	if r.req.Verb.NeedsNodes { // drift would find nothing, and import and refresh would store a new state
+		if err := r.checkLostWithoutProposal(ctx); err != nil {
+			return err
+		}
+	}
 	switch r.req.Verb.Name {
 	case "drift":
 		return drift(ctx, r, scope)
@@ -86,6 +91,11 @@ func (r *run) checkState(ctx context.Context) error {
 	if r.req.Verb.Name == "reboot" && r.state.Place != state.OnBackend {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("deploy the backend first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")),
 			errors.New("the state is not on the backend"))
+	}
+	if r.state.Place == state.NoBackend { // before cycle 1 records anything
+		if err := r.checkLost(ctx, nil); err != nil {
+			return err
+		}
 	}
 	if err := checkSecondFleet(ctx, r); err != nil {
 		return err

@@ -26,14 +26,18 @@ import (
 // Status compares nodes with the state, and also the host steps of the state. It takes no lock and
 // changes nothing. If the state cannot be read, it returns that error together with what the hosts run.
 func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResult, error) {
-	stored, body, isGrouped, unread := cfg.readStored(ctx, names)
 	set := nodes.Of(cfg.Setup).Only(names)
 	var identities map[string]string
 	var failures map[string]error
 	var evaluating sync.WaitGroup
 	evaluating.Go(func() { identities, failures = cfg.Driver.Identities(ctx, set, nil) })
 	facts := survey.New(cfg.Driver, cfg.Setup.Runner.AtOnce(), nil).Inspect(ctx, set)
+	var histories []decide.History
+	for _, name := range tfhosts.SortedNames(facts) {
+		histories = append(histories, decide.History{Host: name, Entries: facts[name].History, IsNode: true})
+	}
 	evaluating.Wait()
+	stored, body, isGrouped, unread := cfg.readStored(ctx, names, histories)
 	if ctx.Err() != nil {
 		return tfhosts.StatusResult{}, context.Cause(ctx)
 	}
@@ -85,10 +89,10 @@ func rowsOf(decisions map[string]decide.Decision, s *tfhosts.Setup, isGrouped bo
 
 // readStored returns some nodes as the state has them, and that state. If "tf-hosts all" uses the address, it reads the states of the groups
 // instead. The nodes of a state that cannot be read are unknown, and err says why.
-func (c *Config) readStored(ctx context.Context, names []string) (stored map[string]decide.Stored, body []byte, isGrouped bool, err error) {
+func (c *Config) readStored(ctx context.Context, names []string, histories []decide.History) (stored map[string]decide.Stored, body []byte, isGrouped bool, err error) {
 	isPlain, isGrouped, err := state.AddressesInUse(c.Setup, c.StateDir)
 	if err == nil && !isGrouped {
-		body, err = c.readState(ctx)
+		body, err = c.readState(ctx, histories)
 		// If this machine has deployed nothing, use the states of the groups only if there is no other state.
 		isMissing := body == nil && (err == nil || errors.Is(err, api.ErrNotFound))
 		_, lacksGroups := setup.Groups(c.Setup)
@@ -108,7 +112,7 @@ func (c *Config) readStored(ctx context.Context, names []string) (stored map[str
 	found := make([]map[string]decide.Stored, len(groups))
 	errs := make([]error, len(groups))
 	tfhosts.Each(len(groups), c.Setup.Runner.AtOnce(), func(i int) {
-		body, err := c.readStateOfGroup(ctx, groups[i])
+		body, err := c.readStateOfGroup(ctx, groups[i], histories)
 		found[i], errs[i] = storedOrUnknown(members[groups[i]], body, err)
 	})
 	stored = map[string]decide.Stored{}
@@ -133,7 +137,7 @@ func storedOrUnknown(names []string, body []byte, err error) (map[string]decide.
 	return stored, err
 }
 
-func (c *Config) readStateOfGroup(ctx context.Context, group string) (_ []byte, err error) {
+func (c *Config) readStateOfGroup(ctx context.Context, group string, histories []decide.History) (_ []byte, err error) {
 	own := *c
 	own.Events = func(e tfhosts.Event) {
 		e.Group = group
@@ -142,12 +146,12 @@ func (c *Config) readStateOfGroup(ctx context.Context, group string) (_ []byte, 
 	if own.Setup, err = setup.ForGroup(c.Setup, group); err != nil {
 		return nil, err
 	}
-	return own.readState(ctx)
+	return own.readState(ctx, histories)
 }
 
 // readState reads the state without the lock of the working directory. If no backend answers, it reads
-// the state in the working directory, if there is one.
-func (c *Config) readState(ctx context.Context) (body []byte, err error) {
+// the state in the working directory, if there is one. The histories of the nodes show whether a missing state is lost.
+func (c *Config) readState(ctx context.Context, histories []decide.History) (body []byte, err error) {
 	e, err := state.Examine(ctx, state.Config{
 		Setup: c.Setup, Nodes: c.graphNodes(c.Setup).KnownEntries(), StateDir: c.StateDir, Forward: c.forward, Events: c.Events, Fault: c.Fault,
 		Readable: c.Readable,
@@ -160,6 +164,8 @@ func (c *Config) readState(ctx context.Context) (body []byte, err error) {
 		err = tfhosts.WithExit(tfhosts.ExitLostState, e.LostHint, fmt.Errorf("there is %w at %s", api.ErrNotFound, c.Setup.Backend.Address))
 	case err == nil && e.Lost != "":
 		err = tfhosts.WithExit(tfhosts.ExitLostState, e.LostHint, errors.New(e.Lost))
+	case err == nil && e.IsUnused:
+		err = c.checkUnused(ctx, histories)
 	}
 	if err = errors.Join(cmp.Or(err, e.Unreadable), e.Close()); err != nil {
 		return nil, err

@@ -97,6 +97,7 @@ func (g *group) run(ctx context.Context, cfg bootstrap.Config, run func(context.
 	events, ask := cfg.Events, cfg.Ask
 	stderr := lines.Prefix(cfg.Stderr, "["+g.name+"] ")
 	cfg.Setup, cfg.Args, cfg.Stderr = g.setup, g.args, stderr
+	cfg.Origin.Group = g.name
 	cfg.Environ = slices.Clip(cfg.Environ) // so that groups do not append to the same array
 	cfg.SelfBackend = g.setup.Self != nil && g.setup.InGraph(g.setup.Self.Node)
 	cfg.Bootstrap = cfg.Bootstrap && cfg.SelfBackend

@@ -70,13 +70,18 @@ func (e *stoppedError) Error() string {
 
 func (e *stoppedError) Unwrap() error { return e.err }
 
+// StartHint returns how to start the state server on a node.
+func StartHint(node string) tfhosts.Hint {
+	return tfhosts.Advise("start it", tfhosts.Cmd("ssh", node, "--", "systemctl", "start", tfhosts.StateServerUnit))
+}
+
 // unreachableError explains that no backend answers (exit code 5). known is set if this machine
 // ever had a state.
 func (c Config) unreachableError(err error, known bool) error {
-	if down, ok := errors.AsType[*stoppedError](err); ok && !c.Bootstrap {
-		hint := tfhosts.Advise("the first apply starts it", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
+	if down, ok := errors.AsType[*stoppedError](err); ok && (known || !c.Bootstrap) {
+		hint := StartHint(down.node).Advise("if you have not deployed it yet", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 		if known {
-			hint = tfhosts.Advise("start it", tfhosts.Cmd("ssh", down.node, "--", "systemctl", "start", tfhosts.StateServerUnit)).
+			hint = StartHint(down.node).
 				Advise("if that unit no longer exists", tfhosts.Cmd("state restore", "--local")).
 				Advise("then", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
 		}

@@ -27,6 +27,8 @@ type Examination struct {
 	LostHint tfhosts.Hint
 	// IsNew is set if the reason is only that nobody has created the state in a store yet.
 	IsNew bool
+	// IsUnused is the same as State.IsUnused.
+	IsUnused bool
 
 	server *server
 }
@@ -65,6 +67,7 @@ func Examine(ctx context.Context, cfg Config) (*Examination, error) {
 	if err != nil {
 		return e, err
 	}
+	e.IsUnused = sit.coverageOf(l.Nodes) == IsNew && !l.records.FirstApply
 	if e.IsNew = l.needsNewState(sit, d); e.IsNew {
 		d = l.noState()
 	}

@@ -52,6 +52,9 @@ func (s *State) Hold(ctx context.Context, h Hold) error {
 			}
 		}
 	})
+	if s.Verb.Name == "apply" && s.Served() == nil {
+		s.records.beginFirstApply()
+	}
 	return s.records.markLock(info.ID, false)
 }
 

@@ -35,6 +35,9 @@ type Ledger struct {
 	Mode    Mode     `json:"mode,omitempty"`
 	State   api.Meta `json:"state,omitzero"`
 	Project Project  `json:"project,omitzero"`
+	// FirstApply is set from the moment when an apply without a state may change hosts, until there is a state. If that apply is killed,
+	// the histories of the hosts name a state that was never stored.
+	FirstApply bool `json:"first_apply,omitempty"`
 	// Sent is the local state that was sent to the backend. From then on the backend may have it,
 	// so cycle 1 never starts again.
 	Sent *api.Meta `json:"sent,omitempty"`
@@ -228,6 +231,13 @@ func (l *ledger) markLock(id string, inUse bool) error {
 	}
 	l.mu.Unlock()
 	return l.save()
+}
+
+// beginFirstApply sets FirstApply. The ledger is saved with the next change.
+func (l *ledger) beginFirstApply() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.FirstApply = true
 }
 
 // leaveLock records that the run could not release a lock.

@@ -103,6 +103,12 @@ func (sit situation) coverageOf(ours map[string]tfhosts.Node) Coverage {
 	return LacksNodes
 }
 
+// IsUnused reports whether there is still no state, and no apply from this working directory has begun to change hosts.
+func (s *State) IsUnused() bool {
+	hasState := s.Coverage != IsNew || s.records.known() || s.Served() != nil
+	return !hasState && !s.records.FirstApply
+}
+
 // hasLineage reports whether a lineage is that of the state here.
 func (sit situation) hasLineage(lineage string) bool {
 	return lineage != "" && (lineage == sit.ledger.State.Lineage || sit.backend != nil && lineage == sit.backend.Lineage)
@@ -330,6 +336,8 @@ func (c Config) runsOnLostState(sit situation, d decision) bool {
 	switch c.Verb.Name {
 	case "plan":
 		return !c.ExitCodeMatters || c.AllowLost
+	case "drift": // it would compare nothing, and succeed
+		return c.AllowLost
 	case forceUnlock: // writes no state
 		return true
 	case "apply", "import", "refresh", "reboot", migrate:

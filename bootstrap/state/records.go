@@ -92,6 +92,7 @@ func (r *records) remember(body []byte) error {
 		return err
 	}
 	r.State = meta
+	r.FirstApply = false
 	return r.save()
 }
 

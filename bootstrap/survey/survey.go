@@ -128,6 +128,14 @@ func (s *Survey) Facts(node string) (facts decide.Facts) {
 	return facts
 }
 
+// Histories returns the histories of the hosts that were asked, sorted by node.
+func (s *Survey) Histories() (all []decide.History) {
+	for _, name := range s.Asked() {
+		all = append(all, decide.History{Host: name, Entries: s.Facts(name).History, IsNode: true})
+	}
+	return all
+}
+
 // Keys returns the result of CompareKeys for a node.
 func (s *Survey) Keys(node string) (keys Keys, isCompared bool) {
 	keys, isCompared = s.keys[node]

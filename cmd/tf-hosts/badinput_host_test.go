@@ -58,7 +58,7 @@ func TestSlowOneBadNode(t *testing.T) {
 		},
 	} {
 		t.Run(row.name, func(t *testing.T) {
-			r := newRig(t, fleet)
+			r := newRig(t, fleet).with("BOOTSTRAP_ALLOW_LOST_STATE=1") // the hosts know the state of the row before
 			r.onHost("prod.good", good)
 			r.onHost("prod.bad", row.host)
 			version := fmt.Sprint(i + 1)

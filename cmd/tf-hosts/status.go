@@ -10,6 +10,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -93,6 +94,7 @@ func runStatus(ctx context.Context, p *program, variables []string) error {
 	if err != nil {
 		return errors.Join(err, conns.close())
 	}
+	cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
 	out := p.stdout
 	if !p.verbose && !p.json {
 		out = p.brief()

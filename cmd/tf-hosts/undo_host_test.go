@@ -47,6 +47,12 @@ func TestHistoriesStopAnApply(t *testing.T) {
 	fresh.address += "-typo"
 	fresh.want(tfhosts.ExitLostState, "apply")
 
+	lost := r.elsewhere("lost")
+	lost.address = newRig(t, nil).address // an empty server; a history does not have the port of a tunnel
+	for _, command := range []string{"status", "drift", "plan -detailed-exitcode", "apply"} {
+		lost.want(tfhosts.ExitLostState, strings.Fields(command)...)
+	}
+
 	r.onHost("app", r.hosts["app"])
 	system := r.system("app", fleettest.ClosureSpec{Version: "2"})
 	r.want(0, "apply")

@@ -89,6 +89,7 @@ var (
 // clean returns an entry whose values are safe to print, and to pass to Git and Nix.
 func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Who, e.State, e.Link, e.Commit = oneLine(e.Who, 80), oneLine(e.State, 300), linkForm.FindString(e.Link), commitForm.FindString(e.Commit)
+	e.Group = oneLine(e.Group, 300)
 	e.Tree = commitForm.FindString(e.Tree)
 	paths := strings.Split(e.Keys, "\n")
 	e.Keys = strings.Join(slices.DeleteFunc(paths, func(p string) bool { return !strings.HasPrefix(p, "/") || p != oneLine(p, 300) }), "\n")

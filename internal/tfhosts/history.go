@@ -17,6 +17,8 @@ type Origin struct {
 	Tree string `json:"tree,omitempty"`
 	// State is the address of a shared state without credentials, or "" for a local one.
 	State string `json:"state,omitempty"`
+	// Group is the group of "tf-hosts all", which has its own state next to that address.
+	Group string `json:"group,omitempty"`
 }
 
 // HistoryEntry is an entry in the history of a host. The host may lie, so a history can inform or stop a run, but never

@@ -7,6 +7,8 @@ rm -r states/test/fleet
 run 3 apply
 says err 'has no state'
 says err BOOTSTRAP_ALLOW_LOST_STATE=1
+BOOTSTRAP_STATE_DIR="$WORK/fresh" run 3 apply
+says err prod.app1
 run 0 plan
 says err 'has no state'
 run 0 state-restore

@@ -1,0 +1,40 @@
+package decide
+
+import (
+	"testing"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func TestUsedState(t *testing.T) {
+	type entries = []tfhosts.HistoryEntry
+	const here = "s3://bucket/fleet"
+	origin := tfhosts.Origin{State: here}
+	with := func(state, group string) tfhosts.HistoryEntry {
+		return tfhosts.HistoryEntry{Origin: tfhosts.Origin{State: state, Group: group}, Verdict: tfhosts.Deployed}
+	}
+	for _, row := range []struct {
+		name, address, group string
+		history              entries
+		want                 bool
+	}{
+		{"a new host", here, "", nil, false},
+		{"deployed", here, "", entries{with(here, "")}, true},
+		{"some steps have failed", here, "", entries{{Origin: origin, Verdict: tfhosts.Incomplete}}, true},
+		{"another state", here, "", entries{with("s3://other", "")}, false},
+		{"another project came later", here, "", entries{with(here, ""), with("s3://other", ""), with("", "")}, true},
+		{"a second worktree with a local state", "", "", entries{with("", "")}, false},
+		{"the first apply was killed", here, "", entries{{Origin: origin}}, false},
+		{"the first apply was not confirmed", here, "", entries{{Origin: origin, System: "s", Verdict: tfhosts.RolledBack}}, false},
+		{"a later apply was killed", here, "", entries{with(here, ""), {Origin: origin}}, true},
+		{"only tested", here, "", entries{{Origin: origin, Test: true, Verdict: tfhosts.Deployed}}, false},
+		{"a group", here, "web", entries{with(here, "web")}, true},
+		{"moved to a new group", here, "db", entries{with(here, "web")}, false},
+		{"the fleet has groups now", here, "", entries{with(here, ""), with(here, "web")}, false},
+	} {
+		uses := UsedState([]History{{Host: "new"}, {Host: "a", Entries: row.history}}, row.address, row.group)
+		if got := len(uses) > 0; got != row.want || got && uses[0].Host != "a" {
+			t.Errorf("%s: %v, want a use: %t", row.name, uses, row.want)
+		}
+	}
+}
