@@ -205,7 +205,7 @@ func (r *run) checkHistories(ctx context.Context, p *proposal.Proposal, open []s
 	var changed []decide.History
 	if r.tofu.ServesSteps() {
 		if r.histories.ChecksCommits() || r.startsSharedState() {
-			connects := r.req.Verb.Name != "plan" || r.mayBeLost()
+			connects := r.req.Verb.Name != "plan" || r.mayBeLost() && !p.Scope.SkipRefresh
 			changed = r.histories.OfSteps(ctx, r.loaded.Steps.History, p, r.loaded.Setup, connects)
 		}
 		if r.asksAll() && !p.Scope.IsLimited() && r.args.savedPlan == "" {
