@@ -186,6 +186,9 @@ func TestStoppedServerIsNotANewFleet(t *testing.T) {
 	if len(out.deployed) > 0 || !strings.Contains(hintOf(out.err), "systemctl start") {
 		t.Errorf("deployed %q, with the hint %s", out.deployed, hintOf(out.err))
 	}
+	if l, err := state.ReadLedger(a.workDir()); l != nil || err != nil {
+		t.Errorf("the refused bootstrap has left the ledger %+v: %v", l, err)
+	}
 	a.rig.host.Start()
 	a.deploys(0, "")
 }

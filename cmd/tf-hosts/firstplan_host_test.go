@@ -41,7 +41,7 @@ for f in private closed/file wo sensitive local; do echo SECRET-old >$f; done
 for f in privatelines sensitivelines; do echo a=SECRET-old >$f; done
 chmod 600 private privatelines; chmod 700 closed`)
 	circuit := func(t *testing.T, text string) *circuitRig {
-		r.on("web1", "rm -f /var/lib/tf-hosts/history") // each row has a new state
+		r.on("web1", "rm -f /nix/var/tf-hosts-history") // each row has a new state
 		own := &circuitRig{rig: newRig(t, r.fleet), hosts: r.hosts}
 		own.knowHosts()
 		own.more = r.more
