@@ -249,13 +249,13 @@ func TestSlowUnitsThatFailAgainOrLater(t *testing.T) {
 	v := b.deploy(runner.Request{Built: c.Out})
 	b.want(v, tfhosts.Degraded, c.Out)
 
-	// A unit that had failed before does not make the host degraded.
+	// The unit still counts after the next commit.
 	next := b.closure(fleettest.ClosureSpec{Name: "units", Version: "1b", Units: unit})
 	for range 2 {
 		v = b.deploy(runner.Request{Built: next.Out})
-		b.want(v, tfhosts.Deployed, next.Out)
+		b.want(v, tfhosts.Degraded, next.Out)
 		if !strings.Contains(v.Sentence, "bad.service") {
-			t.Errorf("sentence = %q, want the unit that had failed before", v.Sentence)
+			t.Errorf("sentence = %q, want the broken unit", v.Sentence)
 		}
 	}
 

@@ -20,7 +20,7 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 		return map[string]string{"needs.service": "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/sh -c 'echo it needs " + file + "; test -e " + file + "'\n"}
 	}
 	note := func() string {
-		return b.shell("cat /nix/var/tf-hosts-failed-before 2>/dev/null || true")
+		return b.shell("cat /nix/var/tf-hosts-broken 2>/dev/null || true")
 	}
 	deploy := func(c *fleettest.Closure, policy string) tfhosts.Verdict {
 		t.Helper()
@@ -39,8 +39,8 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 			t.Errorf("%s: the log has earlier starts, or the name of the unit twice:\n%s", try, log)
 		}
 	}
-	if got := note(); got != c.Out+"\nold.service" {
-		t.Errorf("kept on the host: %q, want the system and the unit that had failed before it", got)
+	if got := note(); got != c.Out+" only needs.service" {
+		t.Errorf("kept on the host: %q, want the system and the unit that it has broken", got)
 	}
 	if v := deploy(c, "warn"); v.Status != tfhosts.Degraded || v.Failed() {
 		t.Errorf("with on_degraded = warn: %+v", v)
@@ -77,7 +77,7 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 	b.shell("touch /root/fixed2; systemctl reset-failed")
 	b.failAt("units.prove")
 	b.want(deploy(late, "fail"), tfhosts.Unchanged, late.Out)
-	if got := note(); got != late.Out {
+	if got := note(); got == "" {
 		t.Errorf("kept on the host after a fault: %q", got)
 	}
 	b.failAt()

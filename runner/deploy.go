@@ -169,10 +169,11 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	if err == nil && len(a.Keys) > 0 {
 		err = verifyKeys(begun, h, after, nil)
 	}
-	guard.Release(begun, h, outcome.Record, guard.Settled{
-		Rooted:  a.Goal != system.Test,
-		Healthy: v.Status == tfhosts.Deployed && (outcome.Rebooted || rebootReason(h, a.Goal, after.Pending, false) == ""),
-	})
+	settled := guard.Settled{Rooted: a.Goal != system.Test, System: a.Path}
+	if failed := failedWith(outcome, after); after.Running == a.Path && len(failed) > len(outcome.FailedNew) {
+		settled.Broken = failed
+	}
+	guard.Release(begun, h, outcome.Record, settled)
 	if err == nil && outcome.Rebooted && !outcome.Checked { // the firmware has skipped the trial
 		err = activateAfterReboot(begun, h, a.Path, outcome.FailedBefore, v.Rollback)
 	}
@@ -293,11 +294,11 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 		}
 		return false, unhealthyHost(err, "already runs this system")
 	}
-	if failed := s.FailedSince(s.FailedBefore); s.Unproven == want.Path && len(failed) > 0 { // only with the goal boot, see deploy
-		return false, degraded(h, failed, "already runs this system")
+	if s.BrokenOutdated {
+		guard.RecordBroken(ctx, h, s.Running, s.Broken)
 	}
-	if s.Unproven != "" {
-		guard.ForgetFailures(ctx, h)
+	if len(s.Broken) > 0 { // only with the goal boot or in a rollback, see deploy
+		return false, degraded(h, s.Broken, "already runs this system")
 	}
 	v.Status, v.Sentence = tfhosts.Unchanged, "already runs this system"
 	mentionRestart(h, want, s, v)

@@ -48,8 +48,7 @@ func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 	if err != nil {
 		return err
 	}
-	failedWithKeys := before.Unproven == before.Running && len(before.FailedSince(before.FailedBefore)) > 0
-	if len(changes) == 0 && !failedWithKeys && !before.ScriptFailed {
+	if len(changes) == 0 && len(before.Broken) == 0 && !before.ScriptFailed {
 		if again, err := checkExisting(ctx, h, system.Wanted{Path: before.Running, Goal: system.Test}, before, v); !again {
 			return err
 		}
@@ -122,7 +121,7 @@ func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedB
 		again, err = system.FailedAtBoot(ctx, h)
 	}
 	if err == nil && again {
-		guard.RememberFailures(ctx, h, path, failedBefore) // all other failed units are failures of this boot
+		guard.RecordReboot(ctx, h, path, failedBefore) // all other failed units are failures of this boot
 		var o guard.Outcome
 		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true, Rollback: onlyMissing}
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {

@@ -153,7 +153,7 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 	if boot.Obstacle != "" {
 		h.Warn("reboot.start", "rebooting although the host cannot roll back if the boot fails: "+boot.Obstacle)
 	}
-	bootID, err := reboot(ctx, h)
+	bootID, err := reboot(ctx, h, want.Path, failedBefore)
 	if err == nil {
 		v.Sentence = "runs the new system, rebooted for: " + reason
 		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, failedBefore, v)
@@ -177,7 +177,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 		return err
 	}
 	var after system.State
-	err = system.WatchUnits(ctx, h, failedBefore)
+	err = system.WatchUnits(ctx, h, path, failedBefore)
 	if err == nil {
 		after, err = system.Observe(ctx, h, "verify", path)
 	}
@@ -189,6 +189,9 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	}
 	v.NewPath, v.Generation, v.Specialisation = after.Running, after.Generation, after.Specialisation
 	failed := after.FailedSince(failedBefore)
+	if after.BrokenOutdated || len(failed) > len(after.Broken) {
+		guard.RecordBroken(ctx, h, after.Running, failed)
+	}
 	if wrong := after.Differences(system.Wanted{Path: path, Goal: system.Switch}); len(wrong) > 0 {
 		return &failure{
 			status: tfhosts.Degraded, err: errors.New("the host has rebooted, but not into the new system: " + joined(wrong)),
@@ -196,13 +199,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 		}
 	}
 	if len(failed) > 0 {
-		if after.Unproven != path {
-			guard.RememberFailures(ctx, h, path, failedBefore)
-		}
 		return degraded(h, failed, "the host has rebooted into the new system")
-	}
-	if after.Unproven != "" {
-		guard.ForgetFailures(ctx, h)
 	}
 	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil {
 		return unhealthyHost(err, "the host has rebooted into the new system")
@@ -214,8 +211,8 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	return nil
 }
 
-// reboot restarts the host, and returns the boot that it ends.
-func reboot(ctx context.Context, h *host.Host) (bootID string, _ error) {
+// reboot restarts the host into the system at path, and returns the boot that it ends.
+func reboot(ctx context.Context, h *host.Host, path string, failedBefore []string) (bootID string, _ error) {
 	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) error {
 		err := h.WithConn(ctx, func(conn *remote.Conn) (err error) {
 			bootID, err = conn.PrepareRestart(ctx, true)
@@ -224,6 +221,7 @@ func reboot(ctx context.Context, h *host.Host) (bootID string, _ error) {
 		if err != nil {
 			return err
 		}
+		guard.RecordReboot(ctx, h, path, failedBefore)
 		return h.Conn().Restart(ctx)
 	}); err != nil {
 		return "", &failure{

@@ -101,6 +101,16 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	b.shell("systemctl reset-failed")
 	b.want(b.deploy(runner.Request{Built: failing.Out, Settings: boot}), tfhosts.Unchanged, failing.Out)
 
+	// A unit that fails in our reboot counts even if the deployer does not see the end of the boot.
+	again := runner.Request{Built: failing.Out, Settings: boot}
+	again.Settings.Reboot = true
+	b.failAt("verify")
+	b.deploy(again)
+	b.failAt()
+	if got := b.status(again).BrokenUnits; !slices.Equal(got, []string{"broken.service"}) {
+		t.Errorf("broken units after an unchecked reboot = %v, want broken.service", got)
+	}
+
 	other := b.closure(fleettest.ClosureSpec{Name: "other"})
 	b.cfg.Fault = func(op string) error {
 		if op == "reboot.start" {

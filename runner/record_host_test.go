@@ -49,11 +49,11 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 	b.want(b.deploy(runner.Request{Built: one.Out}), tfhosts.Deployed, one.Out)
 	check()
 
-	// For a degraded system, there is a list of the units that had failed before, until all units are well.
+	// For a degraded system, there is a list of the units that it has broken, until all units are well.
 	bad := b.closure(fleettest.ClosureSpec{Name: "bad", Units: map[string]string{"bad.service": fleettest.FailingUnit()}})
 	b.want(b.deploy(runner.Request{Built: bad.Out}), tfhosts.Degraded, bad.Out)
 	well := want
-	want = slices.Sorted(slices.Values(append(slices.Clone(want), "/nix/var/nix/profiles/system-3-link", "/nix/var/tf-hosts-failed-before")))
+	want = slices.Sorted(slices.Values(append(slices.Clone(want), "/nix/var/nix/profiles/system-3-link", "/nix/var/tf-hosts-broken")))
 	check()
 	b.shell("systemctl reset-failed")
 	b.want(b.deploy(runner.Request{Built: one.Out}), tfhosts.Deployed, one.Out)

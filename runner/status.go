@@ -44,9 +44,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 		seen.Last = last
 	}
 	seen.ScriptFailed = s.ScriptFailed
-	if s.Unproven == s.Running {
-		seen.BrokenUnits = s.FailedSince(s.FailedBefore)
-	}
+	seen.BrokenUnits = s.Broken
 	return seen
 }
 

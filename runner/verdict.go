@@ -57,9 +57,7 @@ const printSystems = "readlink -f /run/current-system /nix/var/nix/profiles/syst
 // judge compares the host after an activation with the wanted system, and fills in the verdict if
 // everything is as wanted. unhealthy is the error of the health checks after the activation.
 func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome, unhealthy error, v *tfhosts.Verdict) error {
-	failed := slices.Concat(o.FailedNew, after.FailedSince(o.FailedBefore))
-	slices.Sort(failed)
-	failed = slices.Compact(failed)
+	failed := failedWith(o, after)
 	staged := a.Goal == system.Boot && after.Running != a.Path
 	if staged { // whatever has failed belongs to the old system
 		failed = nil
@@ -109,6 +107,13 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
 	return nil
+}
+
+// failedWith returns the sorted units that have failed during an activation or since, and that count as its failures.
+func failedWith(o guard.Outcome, after system.State) []string {
+	failed := slices.Concat(o.FailedNew, after.FailedSince(o.FailedBefore))
+	slices.Sort(failed)
+	return slices.Compact(failed)
 }
 
 // warnOfFailures names what still fails although the host has its keys. It may need a key, or may have nothing to do with one.

@@ -76,6 +76,7 @@
 #   guard limit check units steady wait checks  times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
 #   failed_before                               profile, the boot default, the boot, and the failed units that stay as they are
+#   failed_old                                  the failed units that no deploy had broken, also those that the new system changes
 #   runs boots                                  what to run and to boot: the new system, or its specialisation with the
 #                                               name of the one that the host ran or booted by default
 #   oldbase                                     the old system, or its parent if it is a specialisation
@@ -107,9 +108,6 @@
 #   default, invoked              before the switch: the boot default, and the last starts of the units
 #   placed, key_error, retried, returned   see keys.sh
 #   reason                        why commit has failed, or why the activation is settled
-#
-# The file BEFORE has the running system, and the units that had failed before that system was
-# activated. It stays until a deploy finds that no unit of the system has failed; see succeed.
 #
 # Processes are the most expensive part of an activation for the host, so the usual path starts few of them.
 set -u
@@ -192,7 +190,7 @@ finish() { # $1 = WORD REASON
 		note kind "${text%%\] *}"
 		set -- "$word ${text#*\] }"
 	fi
-	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BEFORE.new"
+	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BROKEN.new"
 	uncover
 	end_keys "$1"
 	forget_accounts
@@ -449,6 +447,19 @@ restore_running() { # $1 = system
 	esac
 }
 
+# save_broken records the units $2 of the running system $1 as broken. They count for each later deploy, until they have recovered.
+save_broken() { write_broken "$1" only "$2" || { spare && write_broken "$1" only "$2"; } || echo "cannot write $BROKEN"; }
+
+# save_unrecovered adds the units that have failed with the new system, and that the rollback has not repaired.
+save_unrecovered() {
+	local recovered
+	[ -n "$failed_new" ] && scan_units '*.service' || return 0
+	recovered=$(without "$failed_new" "$failed")
+	read_broken
+	find_broken "$oldbase"
+	save_broken "$oldbase" "$(without "$broken $failed_new" "$recovered $failed_old")"
+}
+
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
 # checks of the old system: a check that needs the network would fail exactly when the new system has cut the network.
 back() { # $1 = reason
@@ -495,6 +506,7 @@ back() { # $1 = reason
 	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
 	if switches; then run_keys restart; else run_keys restart $failed_new; fi
 	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$oldgen" ] || ok=
+	save_unrecovered
 	if [ -n "$ok" ]; then finish "rolled_back $1"; else finish "rollback_failed $1"; fi
 }
 
@@ -529,17 +541,9 @@ remember() {
 	fi
 }
 
-# succeed writes the result for a system that stays. It also records which units had failed before the activation, so that
-# the next deploy of the same system reports the same units as new failures. Entries that start with "!" are managers of
-# users whose activation failed, because systemd does not list those as failed.
+# succeed writes the result for a system that stays.
 succeed() {
-	local unit
-	if [ "$action" != boot ] && ! waits_for_boot && [ -e "$BEFORE.new" ]; then
-		for unit in $failed_new; do
-			case $unit in user@*) echo "!$unit" ;; esac
-		done >>"$BEFORE.new"
-		keep "$BEFORE.new" && mv "$BEFORE.new" "$BEFORE"
-	fi
+	[ "$action" = boot ] || waits_for_boot || save_broken "$new" "$failed_new"
 	[ "$action" = keys ] || remember
 	case $code in
 	100) finish "reboot_pending the init interface changed (exit 100)" ;;
@@ -583,6 +587,7 @@ settle() { # $1 = reason
 		;;
 	esac
 	if deployed_by_reboot; then
+		[ -z "$failed_new" ] || save_broken "$new" "$failed_new"
 		finish "deployed by a reboot"
 	else
 		back "$1"
@@ -612,6 +617,7 @@ invocations() { ls -l /run/systemd/units 2>/dev/null; }
 uneventful() {
 	local unit word
 	[ "$code" = 0 ] && [ "$policy" != rollback ] || return
+	[ ! -e "$BROKEN" ] || return # a service in a crash loop may be between two crashes
 	case $invoked in *invocation:*) ;; *) return 1 ;; esac
 	unit=
 	set --
@@ -666,17 +672,16 @@ observe() {
 	read_activation "$old" "$failed"
 	# Otherwise systemd-boot refuses to replace another loader, and GRUB trusts its record of an earlier installation.
 	! changes_loader "$new" || note install 1
-	# If the same system is activated again, the units that failed with it the first time still count as its own.
-	if [ "$oldbase" = "$new" ] && [ "$(head -n 1 "$BEFORE" 2>/dev/null)" = "$new" ]; then
-		failed=$(sed '1d; /^!/d' "$BEFORE" | paste -sd' ')
-	fi
+	read_broken
+	find_broken "$oldbase"
+	[ ! -e "$BROKEN" ] || save_broken "$oldbase" "$broken"
+	note failed_old "$excused"
+	failed=$excused
 	[ -z "$failed" ] || failed=$(excusable "$old" "$runs" "$failed" "$(run_keys due)")
 	# Another activation may have changed the running system since the deployer made this root.
 	# shellcheck disable=SC3013 # see uncover
 	[ -z "$old" ] || [ "$old" -ef "$ROOTS/old" ] || ln -sfn "$old" "$ROOTS/old" || return
-	# succeed needs this file, and the disk may be full by then.
-	# shellcheck disable=SC2086 # one line for each unit
-	printf '%s\n' "$new" $failed >"$BEFORE.new" && reserve || return
+	reserve || return
 	[ "$action $trial" = 'boot 0' ] || save_accounts || return
 	note last_activation "$last_activation" && note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
 		note olddefault "${default:-$old}" && note oldboot "$boot" || return

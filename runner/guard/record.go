@@ -93,12 +93,13 @@ func FinishEarlier(ctx context.Context, h *host.Host, want system.Wanted, earlie
 	return changed, err
 }
 
-// Settled describes what the host no longer needs when an activation has ended.
+// Settled is what the deployer has found after an activation.
 type Settled struct {
 	// Rooted: the new system needs no garbage collector root, because the profile is one.
 	Rooted bool
-	// Healthy: no unit has failed, so it does not matter which had failed before.
-	Healthy bool
+	// Broken are the units that have failed with System, if there are more than the host has recorded.
+	Broken []string
+	System string
 }
 
 //go:embed release.sh
@@ -118,7 +119,7 @@ func Release(ctx context.Context, h *host.Host, record string, s Settled) {
 // release removes the record and all others that nobody reads, and reports what the others say.
 func release(ctx context.Context, h *host.Host, record string, s Settled) error {
 	word := map[bool]string{true: "yes", false: "no"}
-	answer, err := h.Ask(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], word[s.Healthy])
+	answer, err := h.Ask(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], s.System, strings.Join(s.Broken, " "))
 	if err != nil {
 		return err
 	}
@@ -134,27 +135,23 @@ func release(ctx context.Context, h *host.Host, record string, s Settled) error 
 	return err
 }
 
-// rememberScript writes the file that activate.sh writes after a switch.
-const rememberScript = `printf '%s\n' "$@" >"$BEFORE.tmp" && mv "$BEFORE.tmp" "$BEFORE"`
+// RecordReboot makes every failed unit count as broken, except those in failedBefore. That lasts until a deploy has checked the host,
+// so a reboot cannot pass as healthy because its deployer was killed.
+func RecordReboot(ctx context.Context, h *host.Host, path string, failedBefore []string) {
+	writeBroken(ctx, h, path, "except", failedBefore)
+}
 
-// RememberFailures records on the host which units had failed before a system was activated. The
-// next deploy of the same system reads this, and reports all other failed units as its failures.
-func RememberFailures(ctx context.Context, h *host.Host, path string, failedBefore []string) {
-	updateFailures(ctx, h, func(ctx context.Context) error {
-		_, err := h.Ask(ctx, system.RecordFunctions+rememberScript, nil, append([]string{path}, failedBefore...)...)
+// RecordBroken replaces the host's list of the units that deploys have broken. path is the running system.
+func RecordBroken(ctx context.Context, h *host.Host, path string, units []string) {
+	writeBroken(ctx, h, path, "only", units)
+}
+
+func writeBroken(ctx context.Context, h *host.Host, path, rule string, units []string) {
+	err := h.Step(ctx, "units.prove", h.Limits.Command, func(ctx context.Context) error {
+		_, err := h.Ask(ctx, system.RecordFunctions+`write_broken "$@"`, nil, path, rule, strings.Join(units, " "))
 		return err
 	})
-}
-
-// ForgetFailures removes the record of RememberFailures, because no unit of the system has failed.
-func ForgetFailures(ctx context.Context, h *host.Host) {
-	updateFailures(ctx, h, func(ctx context.Context) error {
-		return release(ctx, h, "", Settled{Healthy: true})
-	})
-}
-
-func updateFailures(ctx context.Context, h *host.Host, update func(context.Context) error) {
-	if err := h.Step(ctx, "units.prove", h.Limits.Command, update); err != nil {
-		h.Warn("units.prove", "could not update the list of previously failed units on the host: "+err.Error())
+	if err != nil {
+		h.Warn("units.prove", "could not update the list of broken units on the host: "+err.Error())
 	}
 }

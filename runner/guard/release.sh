@@ -4,7 +4,7 @@
 # $1 = the name of the record, or nothing
 # $2 = the name of the deploy that has read it
 # $3 = yes: the new system is in the profile, and needs no garbage collector root. The old one keeps its own.
-# $4 = yes: all units are well, so it does not matter any more which had failed before
+# $4, $5 = the running system and its broken units, or nothing to leave their list as it is
 
 L=/var/log/tf-hosts
 # systemd may open the log again for the last process of the unit while the directory is being removed.
@@ -35,6 +35,6 @@ for other in "$COPIES"*; do
 	[ -e "$D/read" ] || printf 'left %s: %s\n' "$who" "$verdict"
 	remove
 done
-[ "$4" != yes ] || rm -f "$BEFORE"
 [ "$3" != yes ] || rm -f /nix/var/nix/gcroots/tf-hosts/new
+[ -z "$5" ] || write_broken "$4" only "$5" || exit
 echo end yes

@@ -605,7 +605,7 @@ func TestTwoReadersLeaveNoRecord(t *testing.T) {
 		s.write("run/tf-hosts-run.r/log", "done\n")
 		for _, reader := range []string{"a", "b"} {
 			both.Go(func() {
-				_ = exec.Command("sh", s.root+"/release", "r", reader, "yes", "yes").Run() // nobody asks for its exit code
+				_ = exec.Command("sh", s.root+"/release", "r", reader, "yes").Run() // nobody asks for its exit code
 			})
 		}
 		both.Wait()

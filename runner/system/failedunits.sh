@@ -1,10 +1,34 @@
 # Which units have failed. observe.sh and activate.sh both use this, so that they agree. Units that had failed before a deploy do
-# not fail it, unless it changes them: see excusable, and new_failures in activate.sh.
+# not fail it, unless it changes them or an earlier deploy has broken them: see excusable, find_broken, and new_failures in activate.sh.
 
 SNIPPET_FAILED="Activation script snippet '.*' failed" # as the activation script of NixOS prints it
 
 # among reports whether the word $1 is one of the words $2.
 among() { case " $2 " in *" $1 "*) ;; *) return 1 ;; esac; }
+
+# without prints the words $1 that are not among the words $2.
+without() (
+	list=
+	for word in $1; do among "$word" "$2 $list" || list="$list $word"; done
+	printf '%s\n' "${list# }"
+)
+
+# find_broken sets broken to the units in $failed that a deploy has broken, and excused to the units whose failure is not our fault.
+# It needs read_broken in records.sh.
+find_broken() { # $1 = the running system
+	broken=
+	excused=$failed
+	case $broken_rule in
+	only) excused=$(without "$failed" "$broken_list") ;;
+	except) excused=$broken_list ;;
+	*) return 0 ;;
+	esac
+	broken=$(without "$failed" "$excused")
+	# systemd does not list the manager of a user whose activation has failed. It counts until the next switch.
+	[ "$broken_rule $broken_system" != "only $1" ] || for unit in $(without "$broken_list" "$broken"); do
+		case $unit in user@*) broken="$broken${broken:+ }$unit" ;; esac
+	done
+}
 
 # clock sets now to the uptime, which no switch changes.
 clock() {

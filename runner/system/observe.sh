@@ -38,27 +38,18 @@ for system in $running $profile; do
 	say hostname "$name"
 done
 
-# The file that activate.sh leaves beside its records; see its function succeed.
-if [ -e "$BEFORE" ]; then
-	{
-		read -r unproven
-		say unproven "$unproven"
-		while read -r unit; do
-			case $unit in
-			!*) [ "$unproven" != "$running" ] || say failed "${unit#!}" ;;
-			*) say failed_before "$unit" ;;
-			esac
-		done
-	} <"$BEFORE"
-fi
 # A host that gets another system lists its failed units when the activation begins.
 if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" || same "$1" "$profile"; then
 	steady=$3
+	read_broken
 	scan_units '*.service' || exit
+	find_broken "$running"
 	for unit in $failed; do say failed "$unit"; done
+	for unit in $broken; do say broken "$unit"; done
+	[ ! -e "$BROKEN" ] || [ "$broken_rule $(without "$broken_list" "$broken")" = 'only ' ] || say broken_outdated yes
 	read_activation /run/current-system "$failed"
 	! script_has_failed /run/current-system "$last_activation" || say script_failed yes
-	[ -z "$failed" ] || for unit in $(excusable /run/current-system "${variant:-/run/current-system}" "$failed"); do say excusable "$unit"; done
+	[ -z "$excused" ] || for unit in $(excusable /run/current-system "${variant:-/run/current-system}" "$excused"); do say excusable "$unit"; done
 fi
 
 case $2 in

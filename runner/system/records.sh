@@ -2,8 +2,9 @@
 #
 # A switch may mount over any directory of the host, and may fill any disk. So a record is in memory, directly in /run. Its
 # copy for the next boot is a file directly in /nix/var, which no system can hide without losing its own profile.
-RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run. BEFORE=/nix/var/tf-hosts-failed-before
+RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run.
 DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has activated
+BROKEN=/nix/var/tf-hosts-broken # see read_broken
 HISTORY=/nix/var/tf-hosts-history # see package history
 ACTIVATED=/run/tf-hosts/activated # "ok", or the system whose script has failed in our last switch; see script_has_failed
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
@@ -16,7 +17,7 @@ load_record() {
 	new='' action='' policy='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
 	unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
-	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' failed_old='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
 	# shellcheck disable=SC2034 # for wait.sh
 	kind=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
@@ -25,6 +26,26 @@ load_record() {
 		case $key in '' | *[!a-z_]*) ;; *) eval "$key=\$value" ;; esac
 	done <"$1"
 	runs=${runs:-$new} boots=${boots:-$new} oldbase=${oldbase:-$old}
+}
+
+# read_broken sets broken_system, broken_rule and broken_list from the file BROKEN. Its line has one of two forms:
+#
+#   SYSTEM only UNIT...     Deploys have broken these units. A unit leaves the list when a deploy finds that it has recovered.
+#   SYSTEM except UNIT...   We have rebooted the host, and not checked it yet. Every failed unit counts, except these.
+read_broken() {
+	broken_system='' broken_rule='' broken_list=''
+	[ ! -e "$BROKEN" ] || read -r broken_system broken_rule broken_list <"$BROKEN"
+}
+
+# write_broken replaces that file, or removes it if no unit is broken.
+write_broken() { # $1 = the running system, $2 = only or except, $3 = units
+	if [ "$2 $3" = 'only ' ]; then
+		[ ! -e "$BROKEN" ] || rm -f "$BROKEN"
+		return
+	fi
+	(umask 022 && printf '%s %s %s\n' "${1:--}" "$2" "$3" >"$BROKEN.new") || return
+	sync "$BROKEN.new" 2>/dev/null || sync
+	mv -f "$BROKEN.new" "$BROKEN"
 }
 
 # mark_activation writes $1 to ACTIVATED.

@@ -60,15 +60,15 @@ type State struct {
 	// LoaderFile is the configuration of the boot loader. LoaderVariable is set if an EFI variable overrides its default:
 	// Default, Preferred or OneShot. EarlierLoader is the loader that the firmware starts instead of the profile's.
 	LoaderFile, LoaderVariable, EarlierLoader string
-	// Failed are the units that have failed. FailedBefore are those that had failed before the
-	// system Unproven was activated. No deploy has seen that system without failed units yet.
-	// The step "observe" lists Failed only if the wanted system runs or is the profile.
-	Failed, FailedBefore []string
-	Unproven             string
+	// Failed are the units that have failed, and Broken are those among them that a deploy has broken.
+	// The step "observe" lists them only if the wanted system runs or is the profile.
+	Failed, Broken []string
+	// BrokenOutdated is set if the host's list of broken units covers more than Broken, for example a unit that has recovered.
+	BrokenOutdated bool
 	// ScriptFailed: the activation script of the running system has failed, at the boot or in the last switch by tf-hosts. It
 	// is reported together with Failed.
 	ScriptFailed bool
-	// Excusable are those of Failed that are the same in the wanted system. Their failure is not the fault of that system.
+	// Excusable are the failed units that no deploy has broken, and that are the same in the wanted system.
 	Excusable []string
 	// Pending are the parts of the wanted system that only a boot starts, and that are not
 	// those of the booted system.
@@ -184,14 +184,15 @@ func parseState(answer host.Answer) (State, error) {
 			s.EarlierLoader = value
 		case "failed":
 			s.Failed = append(s.Failed, value)
-		case "failed_before":
-			s.FailedBefore = append(s.FailedBefore, value)
+		case "broken":
+			s.Broken = append(s.Broken, value)
+			s.Failed = append(s.Failed, value)
+		case "broken_outdated":
+			s.BrokenOutdated = true
 		case "script_failed":
 			s.ScriptFailed = true
 		case "excusable":
 			s.Excusable = append(s.Excusable, value)
-		case "unproven":
-			s.Unproven = value
 		case "pending":
 			s.Pending = append(s.Pending, value)
 		case "complete":
@@ -231,7 +232,9 @@ func parseState(answer host.Answer) (State, error) {
 	if err := checkSystems(s.Running, s.Booted, s.Profile, s.Unwrapped); err != nil {
 		return State{}, err
 	}
+	slices.Sort(s.Broken)
 	slices.Sort(s.Failed)
+	s.Failed = slices.Compact(s.Failed)
 	return s, nil
 }
 
@@ -301,14 +304,18 @@ func (s State) FailedSince(before []string) []string {
 	})
 }
 
-// WatchUnits waits after a boot until it is clear which services stay up. It does not wait for those in
-// failedBefore. Observe reports the result, or that systemd does not answer.
-func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error {
+const watchScript = `began=0 units=$1 steady=$2 failed_before=$3
+! watch_units || write_broken "$4" only "$(without "$failed" "$failed_before")" || :
+`
+
+// WatchUnits waits after a boot of the system at path until it is clear which services stay up, and records the others as broken. It
+// ignores those in failedBefore. Observe reports the result, a record that is outdated, or that systemd does not answer.
+func WatchUnits(ctx context.Context, h *host.Host, path string, failedBefore []string) error {
 	l := h.Limits
 	ctx, cancel := context.WithTimeout(ctx, l.Units+l.Steady+l.Command)
 	defer cancel()
-	_, err := h.Ask(ctx, FailedUnits+"began=0 units=$1 steady=$2 failed_before=$3; watch_units || :\n", nil,
-		host.Seconds(l.Units), host.Seconds(l.Steady), strings.Join(failedBefore, " "))
+	_, err := h.Ask(ctx, FailedUnits+RecordFunctions+watchScript, nil,
+		host.Seconds(l.Units), host.Seconds(l.Steady), strings.Join(failedBefore, " "), path)
 	return err
 }
 
