@@ -94,6 +94,7 @@ func checkFit(h *host.Host, before system.State, output string) error {
 
 // knownScript records $1 as deployed, unless it is empty. It prints the other arguments that were never deployed.
 const knownScript = `
+umask 022
 [ -z "$1" ] || grep -qsxF "$1" "$DEPLOYED" || echo "$1" >>"$DEPLOYED" || code=1
 shift
 for system; do grep -qsxF "$system" "$DEPLOYED" || echo "$system"; done

@@ -2,36 +2,44 @@ package runner
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
+	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/keys"
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // Observe reports what the host of a node runs, and how its keys differ from req.Keys. It takes no
 // lock and changes nothing on the host. If the host cannot be checked, Status, Error and Hint
-// explain why.
+// explain why. Only the keys need root.
 func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	h := r.host(req)
 	defer h.Keep()
 	seen := tfhosts.Observed{Node: req.Name}
-	err := h.Connect(ctx)
+	err := h.ConnectToRead(ctx)
 	seen.NoAnswer = remote.IsOff(err)
+	if err == nil && len(req.Keys) > 0 { // first, so that the rest is read as root too
+		seen.Keys, err = compareKeys(ctx, h)
+		if errors.Is(err, remote.ErrBecome) && !req.OnlyKeys {
+			seen.Keys = keys.Unchecked(req.Keys, err)
+			err = nil
+		}
+	}
 	var s system.State
 	if err == nil && !req.OnlyKeys {
-		s, err = system.Observe(ctx, h, "status.observe", "")
-	}
-	if err == nil {
-		seen.Keys, err = keys.Compare(ctx, h)
+		s, err = read(ctx, h, func() (system.State, error) { return system.Observe(ctx, h, "status.observe", "") })
 	}
 	if err == nil && !req.OnlyKeys {
 		seen.Foreign, err = unknownSystems(ctx, h, s, "")
 	}
 	if err != nil {
 		f := failureOf(h, err)
+		seen.Keys = nil
 		seen.Status, seen.Error, seen.Hint = f.status, f.Error(), f.hint
 		return seen
 	}
@@ -48,15 +56,36 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	return seen
 }
 
+// compareKeys becomes root and compares the keys.
+func compareKeys(ctx context.Context, h *host.Host) ([]tfhosts.KeyChange, error) {
+	if err := h.BecomeRoot(ctx); err != nil {
+		return nil, err
+	}
+	return keys.Compare(ctx, h)
+}
+
+// read returns the result of ask. If its script fails without root, read repeats it as root, which may need a password. For
+// example, only root can reach systemd after a deploy has broken D-Bus, and that host must still be able to roll back.
+func read[T any](ctx context.Context, h *host.Host, ask func() (T, error)) (T, error) {
+	result, err := ask()
+	if h.IsRoot() || host.ExitCode(err) == 0 {
+		return result, err
+	}
+	if refusal := h.BecomeRoot(ctx); refusal != nil {
+		return result, fmt.Errorf("%w; %w", err, refusal)
+	}
+	return ask()
+}
+
 // Closure returns the system that the host of a node runs and everything that it consists of, with
 // sizes. It changes nothing on the host.
 func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure []nix.Path, err error) {
 	h := r.host(req)
 	defer h.Keep()
-	err = h.Connect(ctx)
+	err = h.ConnectToRead(ctx)
 	var closures []system.Closure
 	if err == nil {
-		closures, err = system.Closures(ctx, h)
+		closures, err = read(ctx, h, func() ([]system.Closure, error) { return system.Closures(ctx, h) })
 	}
 	if err != nil {
 		f := failureOf(h, err)
@@ -69,7 +98,7 @@ func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure
 func (r *Runner) Generations(ctx context.Context, req Request) (all tfhosts.Generations, err error) {
 	h := r.host(req)
 	defer h.Close()
-	if err = h.Connect(ctx); err == nil {
+	if err = h.ConnectToRead(ctx); err == nil {
 		all, err = system.Generations(ctx, h)
 	}
 	if err != nil {
@@ -87,8 +116,12 @@ func (f *failure) withExit() error {
 func (r *Runner) AddUnchanged(ctx context.Context, req Request) {
 	h := r.host(req)
 	defer h.Keep()
-	if err := h.Connect(ctx); err != nil {
+	if err := h.ConnectToRead(ctx); err != nil {
 		h.Warn("history.write", "this run could not be added to the history on the host: "+err.Error())
+		return
+	}
+	if !h.IsRoot() {
+		h.Notice("history.write", "this run is not added to the history on the host, because that would need the sudo password")
 		return
 	}
 	guard.AddToHistory(ctx, h, tfhosts.Verdict{Status: tfhosts.Unchanged, OldPath: req.Built, NewPath: req.Built})

@@ -201,11 +201,7 @@ func (s *Survey) compare(ctx context.Context, node nodes.Node, files []tfhosts.K
 		}
 		err = errors.New(seen.Error)
 	}
-	var changes []tfhosts.KeyChange
-	for _, file := range files {
-		changes = append(changes, tfhosts.KeyChange{Name: file.Name, Change: tfhosts.KeyUnchecked, Error: err.Error()})
-	}
-	return Keys{Files: files, Changes: changes, IsSilent: true}
+	return Keys{Files: files, Changes: keys.Unchecked(files, err), IsSilent: true}
 }
 
 // Inspect returns new facts about some nodes, with their keys. It is for verbs whose whole result they are, so a slow host gets as much

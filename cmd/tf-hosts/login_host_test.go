@@ -80,7 +80,7 @@ func TestOwnLoginAndOneQuestionForSudo(t *testing.T) {
 	if res := r.want(6, "exec", "--on", "app", "--sudo", "--", "true"); !strings.Contains(res.stderr, "become_password_file") {
 		t.Errorf("without a terminal, the error does not name the setting:\n%s", res.stderr)
 	}
-	if code, _ := r.typing("\x03", "status"); code != 130 {
+	if code, _ := r.typing("\x03", "apply"); code != 130 {
 		t.Errorf("Ctrl-C at the question: exit %d, want 130", code)
 	}
 	for _, args := range [][]string{{"apply"}, {"status"}, {"doctor"}, {"exec", "--on", "app", "--sudo", "--", "true"}} {

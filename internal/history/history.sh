@@ -3,7 +3,7 @@
 # add_history appends a line to the history $1, with the time. If the line begins an entry and the file has grown to 64 KiB,
 # the oldest third is dropped first. The line break comes first, so that a line that a full disk has cut off harms no other.
 add_history() ( # $1 = file, $2 = ID, $3 = verdict, then to begin an entry: the old system, the new one, JSON
-	umask 077
+	umask 022 # a history has no secrets, and reading it must not need sudo
 	[ -f "$1" ] || [ ! -e "$1" ] || exit
 	[ $# -gt 3 ] || { printf '\n%s %s' "$2" "$3" >>"$1"; exit; }
 	if [ -e "$1" ] && [ "$(wc -c <"$1")" -gt 65536 ]; then

@@ -54,7 +54,7 @@ func TestWriteAndRead(t *testing.T) {
 		got = Parse(sh(`i=0; while [ $i -lt 500 ]; do printf '\nx%s - 1 - - %s' $((i += 1)) "$1"; done >>h
 			add_history h last deployed - - "$1"; print_history h`, Details(want[0])))
 		info, err := os.Stat(filepath.Join(dir, "h"))
-		if err != nil || info.Size() > 64<<10 || info.Mode() != 0o600 || len(got) < 100 || got[len(got)-1].Verdict != tfhosts.Deployed {
+		if err != nil || info.Size() > 64<<10 || info.Mode() != 0o644 || len(got) < 100 || got[len(got)-1].Verdict != tfhosts.Deployed {
 			t.Errorf("%s: a long history has %d entries in %v, %v", shell, len(got), info, err)
 		}
 	}

@@ -60,6 +60,13 @@ func (p *Person) known(login string) (password string, givenUp bool) {
 	return p.first, p.first == "" && p.misses >= maxTries
 }
 
+// hasAccepted reports whether sudo has accepted a password for this very login.
+func (p *Person) hasAccepted(login string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.passwords[login] != ""
+}
+
 // remember records the password that sudo has accepted for a login, or "" if it has accepted none.
 func (p *Person) remember(login, password string) {
 	p.mu.Lock()

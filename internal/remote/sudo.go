@@ -26,6 +26,27 @@ type Become struct {
 	PasswordFile string
 }
 
+func (b Become) argv() []string {
+	if len(b.Argv) == 0 {
+		return []string{"sudo", "-n"}
+	}
+	return b.Argv
+}
+
+// isSudo reports whether the command is a sudo that can get its password from us.
+func (b Become) isSudo() bool {
+	return filepath.Base(b.argv()[0]) == "sudo" && !slices.Contains(b.Argv, "-A")
+}
+
+// withoutPrompt returns the command with the flag that keeps sudo from asking. A prompt without an answer counts as a failure.
+func (b Become) withoutPrompt() []string {
+	argv := b.argv()
+	if filepath.Base(argv[0]) != "sudo" || slices.ContainsFunc(argv, isNonInteractive) {
+		return argv
+	}
+	return slices.Insert(slices.Clone(argv), 1, "-n")
+}
+
 // rootShell is a command that starts a shell as root.
 type rootShell struct {
 	argv []string
@@ -51,6 +72,8 @@ type rootAccess struct {
 	known   bool
 	shell   *rootShell
 	refused error
+	// withoutPassword is the error of a try without a password, after which TryRoot has given up.
+	withoutPassword error
 	// spare is the root shell that was started to find out, until RunInPersistentShell uses it.
 	spare atomic.Pointer[Stream]
 }
@@ -94,49 +117,127 @@ func (c *Conn) BecomeRoot(ctx context.Context) error {
 	return err
 }
 
+// TryRoot is like BecomeRoot, but never asks the user, and never tries the password of another login. It reports whether commands
+// can run as root. If they cannot, BecomeRoot may still succeed. A refusal is an error only if sudo has just got a wrong password.
+func (c *Conn) TryRoot(ctx context.Context) (bool, error) {
+	if c.settings.User == "root" {
+		return true, nil
+	}
+	if err := c.root.takeTurn(ctx); err != nil {
+		return false, err
+	}
+	defer c.root.endTurn()
+	if c.root.known || c.root.withoutPassword != nil {
+		return c.root.shell != nil, nil
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, becomeLimit, timeoutError(becomeLimit)) // under a deadline, nobody is asked
+	defer cancel()
+	var err error
+	if c.hasPassword() {
+		err = c.learnRootShell(ctx)
+	} else {
+		err = c.tryWithoutPassword(ctx)
+	}
+	if errors.Is(c.root.refused, ErrPassword) {
+		return false, c.root.refused
+	}
+	return c.root.shell != nil, err
+}
+
+// hasPassword reports whether the sudo password of this login is known.
+func (c *Conn) hasPassword() bool {
+	b := c.target.Become
+	return b.isSudo() && (b.PasswordFile != "" || c.pool.cfg.Person.hasAccepted(c.settings.login()))
+}
+
+// tryWithoutPassword stores in c.root whether the become command works without a password.
+func (c *Conn) tryWithoutPassword(ctx context.Context) error {
+	shell := &rootShell{argv: c.target.Become.withoutPrompt()}
+	if c.target.Local && !slices.ContainsFunc(shell.argv, isNonInteractive) { // run0, for example, would open a dialog
+		return nil
+	}
+	stream, err := c.startShell(ctx, shell)
+	if errors.Is(err, ErrBecome) {
+		c.root.withoutPassword = err
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("waiting for %q: %w", shell.argv[0], err)
+	}
+	c.root.spare.Store(stream)
+	c.root.known = true
+	c.root.shell = shell
+	return nil
+}
+
+// takeTurn waits until no other caller tries the become command. Unless it fails, call endTurn.
+func (r *rootAccess) takeTurn(ctx context.Context) error {
+	defer hold(ctx)() // the caller before this one has its own limit, and may wait for the user
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	select {
+	case r.turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+func (r *rootAccess) endTurn() { <-r.turn }
+
 // rootShell returns how to start a shell as root, or nil if the command needs none. The first call
 // on a connection tries the become command.
 func (c *Conn) rootShell(ctx context.Context, become bool) (*rootShell, error) {
 	if !become || c.settings.User == "root" {
 		return nil, nil
 	}
-	resume := hold(ctx) // the caller before this one has its own limit, and may wait for the user
-	select {
-	case c.root.turn <- struct{}{}:
-		defer func() { <-c.root.turn }()
-	case <-ctx.Done():
+	if err := c.root.takeTurn(ctx); err != nil {
+		return nil, err
 	}
-	if resume(); ctx.Err() != nil {
-		return nil, context.Cause(ctx)
-	}
+	defer c.root.endTurn()
 	if !c.root.known {
-		shell, err := c.findRootShell(ctx)
-		if err != nil && !errors.Is(err, ErrBecome) { // a lost connection, for example
+		if err := c.learnRootShell(ctx); err != nil {
 			return nil, err
 		}
-		c.root.known, c.root.shell, c.root.refused = true, shell, err
 	}
 	return c.root.shell, c.root.refused
 }
 
+// learnRootShell stores the result of findRootShell in c.root. It fails if there is none, for example because the connection is lost.
+func (c *Conn) learnRootShell(ctx context.Context) error {
+	shell, err := c.findRootShell(ctx)
+	if err != nil && !errors.Is(err, ErrBecome) {
+		return err
+	}
+	c.root.known = true
+	c.root.shell = shell
+	c.root.refused = err
+	return nil
+}
+
+// becomeLimit is how long the become command may take, without the time in which the user types.
+const becomeLimit = 30 * time.Second
+
 // findRootShell tries the become command, first without a password. The error is ErrBecome
 // if the host refuses it. A refusal is final, because sudo counts wrong passwords.
 func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
-	const limit = 30 * time.Second
-	ctx, cancel := WithLimit(ctx, limit, timeoutError(limit))
+	ctx, cancel := WithLimit(ctx, becomeLimit, timeoutError(becomeLimit))
 	defer cancel()
 	b := c.target.Become
-	shell := &rootShell{argv: b.Argv}
-	if len(shell.argv) == 0 {
-		shell.argv = []string{"sudo", "-n"}
-	}
-	isSudo := filepath.Base(shell.argv[0]) == "sudo" && !slices.Contains(shell.argv, "-A")
+	shell := &rootShell{argv: b.argv()}
+	isSudo := b.isSudo()
 	// "sudo -n" does not try the forwarded agent either.
 	canAnswer := isSudo && (b.PasswordFile != "" || c.pool.cfg.Person.ask != nil && !c.target.Untrusted || c.settings.ForwardAgent != "")
-	if canAnswer && !slices.ContainsFunc(shell.argv, isNonInteractive) { // a prompt without an answer counts as a failure
-		shell.argv = slices.Insert(slices.Clone(shell.argv), 1, "-n")
+	var stream *Stream
+	var err error
+	if canAnswer {
+		shell.argv = b.withoutPrompt()
+		err = c.root.withoutPassword
 	}
-	stream, err := c.startShell(ctx, shell)
+	if err == nil {
+		stream, err = c.startShell(ctx, shell)
+	}
 	switch {
 	case errors.Is(err, ErrBecome) && strings.Contains(err.Error(), " tty"):
 		err = fmt.Errorf("%w (tf-hosts uses no terminal on the host; for sudo, add \"Defaults:%s !requiretty\" to sudoers)", err, c.settings.User)

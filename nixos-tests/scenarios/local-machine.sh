@@ -72,6 +72,13 @@ end 0
 grep -q '(this machine)' /tmp/screen || fail "the plan does not name this machine"
 runs "$APP1_1" 1 || fail "the first system does not run"
 
+for verb in plan status history apply; do
+	begin "$verb"
+	echo >&3 # ends a question, which there must not be
+	end 0
+	! grep -q 'sudo password' /tmp/screen || fail "$verb has asked for the password"
+done
+
 deploys "$APP1_2" false
 begin apply
 typePassword

@@ -34,11 +34,12 @@ func ExitCode(err error) int {
 	return 0
 }
 
-// Ask runs a script as root until ctx ends. If the script fails, Ask returns its answer together with a *ScriptError. If the
+// Ask runs a script until ctx ends, as root if IsRoot. If the script fails, Ask returns its answer together with a *ScriptError. If the
 // connection is lost, it runs the script again over a new one, so the script must allow that.
 func (h *Host) Ask(ctx context.Context, script string, stdin []byte, args ...string) (Answer, error) {
 	cmd := Command(script, args...)
 	cmd.Stdin = stdin
+	cmd.Become = h.IsRoot()
 	return h.AskCommand(ctx, cmd)
 }
 

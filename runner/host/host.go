@@ -56,6 +56,9 @@ type Host struct {
 	// Seconds is how long the steps took, by the keys of tfhosts.Verdict.Seconds.
 	Seconds map[string]float64
 
+	// asUser is set while Ask runs its scripts without root; see ConnectToRead.
+	asUser bool
+
 	mu   sync.Mutex
 	conn *remote.Conn
 }
@@ -75,8 +78,7 @@ func newID(node, run string) string {
 	return notInUnits.ReplaceAllString(fmt.Sprintf("%.100s-%.60s-%s", node, run, rand.Text()[:8]), "_")
 }
 
-// Connect logs in to the host, and becomes root. Only here can the user be asked for a password, because all other
-// steps have deadlines.
+// Connect logs in to the host, and becomes root.
 func (h *Host) Connect(ctx context.Context) error {
 	target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
 	if err != nil {
@@ -87,26 +89,61 @@ func (h *Host) Connect(ctx context.Context) error {
 
 // ConnectTo is Connect with another login than that of the node. It closes the current connection.
 func (h *Host) ConnectTo(ctx context.Context, target remote.Target) error {
+	if err := h.logIn(ctx, target); err != nil {
+		return err
+	}
+	return h.BecomeRoot(ctx)
+}
+
+// ConnectToRead logs in to the host, and becomes root only if nobody has to type a password for that.
+func (h *Host) ConnectToRead(ctx context.Context) error {
+	target, err := remote.TargetOf(h.Name, h.Node, h.Settings)
+	if err != nil {
+		return &StepError{Op: "connect", Err: err}
+	}
+	if err := h.logIn(ctx, target); err != nil {
+		return err
+	}
+	limited, cancel := remote.WithLimit(ctx, h.Limits.Command, remote.ErrTimeout)
+	defer cancel()
+	err = h.WithConn(limited, func(conn *remote.Conn) error {
+		isRoot, err := conn.TryRoot(limited)
+		h.asUser = !isRoot
+		return err
+	})
+	if ctx.Err() != nil {
+		return Interrupted(ctx)
+	}
+	return err
+}
+
+func (h *Host) logIn(ctx context.Context, target remote.Target) error {
 	h.Close()
-	err := h.step(ctx, "connect", h.Limits.Connect, remote.WithLimit, func(ctx context.Context) (err error) {
+	return h.step(ctx, "connect", h.Limits.Connect, remote.WithLimit, func(ctx context.Context) (err error) {
 		if h.conn, err = h.open(ctx, target); err == nil {
 			h.Node.Username = h.conn.Settings().User // for hints, if ssh has chosen it
 		}
 		return err
 	})
-	if err != nil {
-		return err
-	}
+}
+
+// BecomeRoot makes Ask run its scripts as root. Only here can the user be asked for the sudo password, because all steps have deadlines.
+func (h *Host) BecomeRoot(ctx context.Context) error {
 	limited, cancel := remote.WithLimit(ctx, h.Limits.Command, remote.ErrTimeout)
 	defer cancel()
-	switch err = h.conn.BecomeRoot(limited); {
-	case ctx.Err() != nil:
+	// A kept connection may have died since it was used to read, and the next command could not ask.
+	err := h.WithConn(limited, func(conn *remote.Conn) error { return conn.BecomeRoot(limited) })
+	if ctx.Err() != nil {
 		return Interrupted(ctx)
-	case Lost(h.conn, err): // the first command connects again
-		return nil
+	}
+	if err == nil {
+		h.asUser = false
 	}
 	return err
 }
+
+// IsRoot reports whether Ask runs its scripts as root.
+func (h *Host) IsRoot() bool { return !h.asUser }
 
 // open returns the kept connection if it still leads to the target, and otherwise a new one.
 func (h *Host) open(ctx context.Context, target remote.Target) (*remote.Conn, error) {

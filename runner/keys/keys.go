@@ -145,3 +145,11 @@ func Stage(ctx context.Context, h *host.Host, record string, files []tfhosts.Key
 		return err
 	})
 }
+
+// Unchecked returns the result for keys that could not be compared because of err.
+func Unchecked(files []tfhosts.KeyFile, err error) (changes []tfhosts.KeyChange) {
+	for _, file := range files {
+		changes = append(changes, tfhosts.KeyChange{Name: file.Name, Change: tfhosts.KeyUnchecked, Error: err.Error()})
+	}
+	return changes
+}

@@ -30,6 +30,11 @@ find_broken() { # $1 = the running system
 	done
 }
 
+# may_be_broken reports whether a failure of the unit $1 would count as the fault of a deploy.
+may_be_broken() {
+	if [ "$broken_rule" = except ]; then ! among "$1" "$broken_list"; else among "$1" "$broken_list"; fi
+}
+
 # clock sets now to the uptime, which no switch changes.
 clock() {
 	read -r now _ </proc/uptime
@@ -125,7 +130,15 @@ judge_unit() {
 	success*FR | "success auto-restart"*F) health=failed ;;
 	success*SR | "success auto-restart"*) return 0 ;; # it ends on purpose
 	success*S) ;;
-	success*) [ "$restarts" = 0 ] || health=failed ;; # the journal is late, or cannot be read
+	success*)
+		[ "$restarts" = 0 ] || health=failed # the journal is late, or cannot be read
+		if [ -n "${lacks_journal-}" ]; then
+			# Only the journal shows why the service has ended, and after how long. So a restart counts only for a service that a
+			# deploy has broken. That one crashed during the watch, so it has to last clearly longer than a watch.
+			may_be_broken "$id" || return 0
+			proof=$((2 * steady + 60))
+		fi
+		;;
 	*) health=failed ;;
 	esac
 	[ "$age" -ge "$proof" ] || printf '%s %s %s\n' "$id" "$health" "$since"

@@ -70,3 +70,21 @@ watch_units && echo "$reported $uptime $failed"`
 		t.Errorf("reported, ended and failed: %q, %v, want %q", got, err, want)
 	}
 }
+
+func TestRestartsWithoutTheJournal(t *testing.T) {
+	const restarted = "Restart=always SubState=running NRestarts=2 ActiveEnterTimestampMonotonic="
+	for _, row := range []struct{ name, properties, broken, want string }{
+		{"it may end on purpose", restarted + "99000000", "", ""},
+		{"it has just crashed", "Restart=always SubState=auto-restart Result=exit-code", "", "web.service"},
+		{"a broken service between two crashes", restarted + "70000000", "web.service", "web.service"},
+		{"a broken service that has recovered", restarted + "1000000", "web.service", ""},
+	} {
+		script := FailedUnits + fakeSystemd + `lacks_journal=yes broken_rule=only broken_list=$4
+journalctl() { :; }
+scan_units web.service && echo "$failed"`
+		out, err := exec.Command("sh", "-c", script, "sh", row.properties, "", "9999", row.broken).CombinedOutput()
+		if got := strings.TrimSpace(string(out)); err != nil || got != row.want {
+			t.Errorf("%s: failed units = %q, %v, want %q", row.name, got, err, row.want)
+		}
+	}
+}

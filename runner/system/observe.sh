@@ -2,13 +2,29 @@
 # systems.sh, bootdefault.sh, failedunits.sh, records.sh and history.sh come before this text.
 #
 # $1 = the wanted system, or nothing
-# $2 = the step: observe, verify, or status.observe
+# $2 = the step: observe, verify, or status.observe, which also works without root
 # $3 = how many seconds a service has to run before it counts as well
 
 P=/nix/var/nix/profiles/system
 say() { printf '%s %s\n' "$1" "$2"; }
 # shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
 same() { [ "$1" -ef "$2" ]; }
+
+# is_undecided reports whether the activation $1 has no result yet. Without root, only the history shows that.
+is_undecided() {
+	if [ -e "$COPIES$1" ] && [ ! -r "$COPIES$1" ]; then
+		! grep -aqs "^$1 [a-z]" "$HISTORY"
+	else
+		load_record "$1" && [ -z "$verdict" ]
+	fi
+}
+
+# A file that cannot be read must not count as empty.
+for file in "$HISTORY" "$BROKEN" "$DEPLOYED" "$ACTIVATED"; do
+	[ -r "$file" ] || [ ! -e "$file" ] || { echo "cannot read $file" >&2; exit 1; }
+done
+# Only root can write to /run. Other users need a group such as wheel for the journal.
+[ -w /run ] || [ -n "$(journalctl --boot --quiet --lines=1 _PID=1 2>/dev/null </dev/null)" ] || lacks_journal=yes
 
 unwrap "$P" && say profile "$base"
 profile=$base
@@ -94,7 +110,7 @@ status.observe)
 	read -r cmdline </proc/cmdline
 	case $cmdline in *tf-hosts.trial=*)
 		name=${cmdline##*tf-hosts.trial=} name=${name%% *}
-		load_record "$name" && [ -z "$verdict" ] && say trial yes
+		is_undecided "$name" && say trial yes
 		;;
 	esac
 	print_history "$HISTORY"

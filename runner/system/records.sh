@@ -2,11 +2,13 @@
 #
 # A switch may mount over any directory of the host, and may fill any disk. So a record is in memory, directly in /run. Its
 # copy for the next boot is a file directly in /nix/var, which no system can hide without losing its own profile.
+#
+# Only root can read a record. Every login can read DEPLOYED, BROKEN, HISTORY and ACTIVATED, so that looking needs no sudo.
 RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run.
 DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has activated
 BROKEN=/nix/var/tf-hosts-broken # see read_broken
 HISTORY=/nix/var/tf-hosts-history # see package history
-ACTIVATED=/run/tf-hosts/activated # "ok", or the system whose script has failed in our last switch; see script_has_failed
+ACTIVATED=/run/tf-hosts.activated # "ok", or the system whose script has failed in our last switch; see script_has_failed
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
 REACTIVATION=sysinit-reactivation.target # see activation_units
 
@@ -49,7 +51,7 @@ write_broken() { # $1 = the running system, $2 = only or except, $3 = units
 }
 
 # mark_activation writes $1 to ACTIVATED.
-mark_activation() { { [ -d "${ACTIVATED%/*}" ] || mkdir "${ACTIVATED%/*}"; } && echo "$1" >"$ACTIVATED"; }
+mark_activation() { echo "$1" >"$ACTIVATED"; }
 
 # read_activation sets last_activation to the line in ACTIVATED. It is empty until the first switch of a boot. If one of
 # activation_units has failed, it is the running system.
