@@ -18,6 +18,9 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	d.Off = request.MayBeOff && facts.NoAnswer && !request.NewMachine
 
 	// What has happened to the host.
+	if wanted.Settings.OnDegraded == "warn" { // the history does not show that if the deployer was killed
+		facts.BrokenUnits = nil
+	}
 	hold := holdOf(facts.Observed)
 	isRestored := hold.covers(stored.Identity, stored.System)
 	d.Held = hold.covers(wanted.Identity, wanted.System)
@@ -80,16 +83,23 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	switch {
 	case d.Held:
 		d.Blocks = DescribeRun(&hold.rollback) + " rolled it back"
+	case isBroken(facts) && onlyStages(wanted.Settings, d):
+		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits) + ", and its new system starts only with a reboot"
 	case d.Action == Deploy:
 	case facts.Status != "":
 		d.Blocks = "it cannot be asked whether it is well"
 	case hasRejected(facts, wanted.Identity):
 		d.Blocks = "its system has failed, or was rolled back"
 	case isBroken(facts) && d.Action == Nothing:
-		d.Blocks = "a deploy has broken " + strings.Join(facts.BrokenUnits[:min(len(facts.BrokenUnits), 5)], ", ")
+		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits)
 	}
 	d.Warning = warningOf(d, hold, wanted.Identity == stored.Identity)
 	return d
+}
+
+// onlyStages reports whether a deploy leaves its system for the next boot. Its verdict then proves nothing about the units.
+func onlyStages(settings tfhosts.NodeSettings, d Decision) bool {
+	return d.Action == Deploy && settings.Goal == "boot" && d.Reboot == ""
 }
 
 // hold is a rollback by a person, on a host that is still as that rollback has left it. No deployer gives the host the same release again.

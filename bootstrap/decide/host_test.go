@@ -110,6 +110,9 @@ func TestHost(t *testing.T) {
 		{"the failed release was reverted", "1", "2!", "1 2:rolled_back", "", "ok deploy again:failed first"},
 		{"broken without a taint", "2", "2", "1 2:degraded broken", "", "degraded blocks first warns"},
 		{"rolled back by its guard, and untainted", "2", "2", "1 2:rolled_back", "nopaths", "drifted blocks first other warns"},
+		{"broken, and the next system is only staged", "3", "2", "1 2:degraded broken", "boot", "degraded deploy blocks first release warns"},
+		{"broken, and the next system is booted", "3", "2", "1 2:degraded broken", "boot ifneeded", "degraded deploy first reboots release"},
+		{"broken, and tolerated by the setup", "2", "2", "1 2:degraded tolerated 2:unchanged broken", "warn", "degraded"},
 		{"broken, and tolerated", "2", "2", "1 2:degraded tolerated broken", "", "degraded"},
 		{"a backup has failed", "1", "1", "1 backup", "", "degraded"},
 		{"a colleague has repaired it", "3", "3", "1 2:degraded 3", "", "ok"},
@@ -157,6 +160,12 @@ func TestHost(t *testing.T) {
 		has := func(flag string) bool { return slices.Contains(strings.Fields(row.flags), flag) }
 		wanted := Wanted{Identity: row.wanted + ".drv", System: row.wanted, Keys: map[string]tfhosts.Key{"": {Path: "/k"}, "added": {Path: "/added"}}}
 		wanted.Settings = tfhosts.NodeSettings{Reboot: has("reboot"), RebootIfNeeded: new(has("ifneeded"))}
+		if has("boot") {
+			wanted.Settings.Goal = "boot"
+		}
+		if has("warn") {
+			wanted.Settings.OnDegraded = "warn"
+		}
 		stored := Stored{Unknown: row.stored == "?"}
 		if system, isTainted := strings.CutSuffix(row.stored, "!"); system != "" && !stored.Unknown {
 			stored = Stored{Exists: true, Tainted: isTainted, Identity: system + ".drv", System: system}
