@@ -104,7 +104,6 @@ runs "$APP1_2" 2 || fail "the second system does not run"
 
 boot=$(cut -d ' ' -f 22 /proc/1/stat)
 begin apply --reboot --unguarded-reboot
-typePassword
 end 2
 [ "$(cut -d ' ' -f 22 /proc/1/stat)" = "$boot" ] || fail "the machine has rebooted"
 noSSH
