@@ -46,7 +46,7 @@ linters:
   exclusions:
     rules:
       # Mains print and exit. The launcher is the main of its process.
-      - path: ^(cmd|tools|internal/tofu/launcher|internal/fleettest/demo|nix/testing/external)/
+      - path: ^(cmd|tools|internal/tofu/launcher|internal/testbed/fleettest/demo|nix/testing/external)/
         linters: [forbidigo]
       # TestMain exits, and a test binary that plays the program does too.
       - path: _test\.go$

@@ -25,13 +25,13 @@ CORES := $(shell getconf _NPROCESSORS_ONLN)
 TEST = tools/times tests $@ -vet=off -p $$(($(CORES) + 1)) -parallel $$(($(CORES) + 2)) -timeout 60m
 test test-slow: export TF_HOSTS_REQUIRE_HOSTS := $(HOSTS)
 # The longest packages come first.
-PACKAGES := ./cmd/tf-hosts ./bootstrap ./runner ./internal/steps ./nix ./internal/provider ./internal/nix ./...
+PACKAGES := ./cmd/tf-hosts ./bootstrap ./runner ./internal/circuit/steps ./nix ./internal/circuit/provider ./internal/nix ./...
 # Of the slow tests, those of bootstrap wait least, so they keep all cores busy until the end.
 # A package without slow tests is not even linked.
-test-slow: PACKAGES = ./cmd/tf-hosts ./runner ./internal/steps ./nix ./internal/provider ./internal/tofu ./bootstrap \
+test-slow: PACKAGES = ./cmd/tf-hosts ./runner ./internal/circuit/steps ./nix ./internal/circuit/provider ./internal/tofu ./bootstrap \
 	$(sort $(patsubst %/,./%,$(dir $(shell git grep -lE --untracked '^func Test(Slow|.*OnEachHost)' -- '*_test.go'))))
 # These packages assemble scripts for hosts.
-SCRIPTED := ./internal/steps ./runner ./runner/guard
+SCRIPTED := ./internal/circuit/steps ./runner ./runner/guard
 
 help: ## Show the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -92,7 +92,7 @@ unit: ## Run the quick tests: no root, no hosts, no OpenTofu
 	go test -short -skip '$(SLOW)' -p $$(($(CORES) + 1)) -parallel $$(($(CORES) * 3)) $(TESTFLAGS) $(PACKAGES)
 
 demo: deps build ## Boot a state server and two hosts, and deploy to them
-	go run ./internal/fleettest/demo
+	go run ./internal/testbed/fleettest/demo
 
 fleet: deps build ## Boot the two hosts of the tutorial, into ./fleet; Ctrl-C stops them
 	@go build -o .bin/hosts ./tools/hosts
@@ -104,7 +104,7 @@ docs: ## Draw the pictures, and build the website of the documentation into ./si
 	mkdocs build --quiet
 
 pictures: deps build ## Record a plan and an apply on real hosts, for the pictures of the documentation
-	go run ./internal/fleettest/demo -record tools/docs/recordings
+	go run ./internal/testbed/fleettest/demo -record tools/docs/recordings
 	go run ./tools/docs docs/pictures
 
 macos: ## Check that the program compiles for macOS, and run go vet for it
@@ -120,7 +120,7 @@ lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and chec
 	dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && \
 		TF_HOSTS_REQUIRE_HOSTS=1 go test -run '^TestScriptsForShellcheck$$' -artifacts -outputdir "$$dir" $(SCRIPTED) && \
 		[ "$$(find "$$dir" -mindepth 2 -maxdepth 2 -type d | wc -l)" -eq $(words $(SCRIPTED)) ] && \
-		find "$$dir" -name '*.sh' -exec shellcheck .ci/run tools/deps tools/times internal/doctor/facts.sh {} +
+		find "$$dir" -name '*.sh' -exec shellcheck .ci/run tools/deps tools/times internal/cli/doctor/facts.sh {} +
 	go mod tidy -diff
 	go run ./tools/words
 

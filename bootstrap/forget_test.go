@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

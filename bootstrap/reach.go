@@ -11,7 +11,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -32,8 +32,8 @@ func mayHaveSteps(s *tfhosts.Setup) bool {
 	if len(s.Circuits) == 0 {
 		return false
 	}
-	sources, err := circuit.ReadAny(s.Circuits...) // the plan reports the error
-	return err != nil || slices.ContainsFunc(sources, func(s circuit.Source) bool { return namesSteps.Match(s.Text) })
+	sources, err := language.ReadAny(s.Circuits...) // the plan reports the error
+	return err != nil || slices.ContainsFunc(sources, func(s language.Source) bool { return namesSteps.Match(s.Text) })
 }
 
 // SelectHosts returns the selected nodes and hosts of circuits. It takes no lock and evaluates no system.

@@ -11,8 +11,8 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -50,11 +50,11 @@ func WrittenHosts(s *tfhosts.Setup) map[string]string {
 	if len(s.Circuits) == 0 {
 		return nil
 	}
-	sources, err := circuit.Read(s.Circuits...)
+	sources, err := language.Read(s.Circuits...)
 	if err != nil {
 		return nil
 	}
-	program, err := circuit.Parse(sources, steps.CircuitModules())
+	program, err := language.Parse(sources, steps.CircuitModules())
 	if err != nil {
 		return nil
 	}

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/servertest"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

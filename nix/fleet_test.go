@@ -10,7 +10,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // fleet is a fleet that was created from the template, with real hosts.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // TestRealNixOS runs the scenarios on containers with real NixOS systems. TF_HOSTS_NIXPKGS is the path of

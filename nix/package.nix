@@ -36,7 +36,7 @@ buildGoModule {
         || folder == "internal" # internal/nix
       else
         builtins.match ".*[.](go|mod|sum|sh|json|tmpl)" name != null
-        || folder == "closure" # internal/fleettest embeds it
+        || folder == "closure" # internal/testbed/fleettest embeds it
         || builtins.elem name [ "sets.nix" "install.nix" "planned.nix" ]; # internal/nix and runner/install embed them
   };
 

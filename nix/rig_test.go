@@ -17,7 +17,7 @@ import (
 	"sync"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // requireNix skips a test with -short, and if Nix is not installed. In CI, it fails instead.
@@ -95,7 +95,7 @@ func (s *scene) make() error {
 		return err
 	}
 	for _, part := range []string{"init", "activate", "switch-to-configuration"} {
-		if err := copyFile(filepath.Join("../internal/fleettest/closure", part), filepath.Join(s.nixpkgs, "host", part)); err != nil {
+		if err := copyFile(filepath.Join("../internal/testbed/fleettest/closure", part), filepath.Join(s.nixpkgs, "host", part)); err != nil {
 			return err
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // CircuitOptions are the options of Circuits.
@@ -55,17 +55,17 @@ type Generated struct {
 // the keys of instances.
 type Module struct {
 	Address string
-	Program *circuit.Program
+	Program *language.Program
 }
 
 // Circuits turns circuits into OpenTofu files: one for each file, and others for the provider and the
-// nodes. The error is a circuit.Diagnostics.
-func Circuits(p *circuit.Program, o CircuitOptions) ([]Generated, error) {
+// nodes. The error is a language.Diagnostics.
+func Circuits(p *language.Program, o CircuitOptions) ([]Generated, error) {
 	c := &compiler{program: p, options: o, timing: timing{program: p, late: o.Late}, moves: newMoves(p, o.Instances)}
 	var all []Generated
 	names := map[string]int{}
 	for _, f := range p.Files {
-		if o.InProject && o.Folder(f.Name) == "." && !strings.HasSuffix(f.Name, circuit.Suffix) {
+		if o.InProject && o.Folder(f.Name) == "." && !strings.HasSuffix(f.Name, language.Suffix) {
 			if f.HasCircuits() { // OpenTofu ignores x.tf if there is x.tofu
 				text, m := c.file(f)
 				all = append(all, Generated{Name: strings.TrimSuffix(path.Base(f.Name), path.Ext(f.Name)) + ".tofu", Text: text, Map: m})
@@ -108,7 +108,7 @@ func Circuits(p *circuit.Program, o CircuitOptions) ([]Generated, error) {
 
 // compiler writes the circuits of a module as OpenTofu resources.
 type compiler struct {
-	program *circuit.Program
+	program *language.Program
 	options CircuitOptions
 	timing  timing
 	moves   *moves
@@ -120,7 +120,7 @@ type compiler struct {
 }
 
 // onNodes reports whether hosts of the circuit may refer to nodes.
-func (c *compiler) onNodes(k *circuit.Circuit) bool { return len(c.options.Nodes) > 0 && k.OnNodes() }
+func (c *compiler) onNodes(k *language.Circuit) bool { return len(c.options.Nodes) > 0 && k.OnNodes() }
 
 // enter sets the directory where relative paths start.
 func (c *compiler) enter(file string) {
@@ -130,16 +130,16 @@ func (c *compiler) enter(file string) {
 	}
 }
 
-func (c *compiler) file(f *circuit.File) ([]byte, SourceMap) {
+func (c *compiler) file(f *language.File) ([]byte, SourceMap) {
 	c.enter(f.Name)
 	w := &writer{}
 	at := 0
-	start := circuit.Pos{Line: 1, Column: 1}
-	copied := func(to circuit.Pos) {
-		w.span(string(f.Text[at:to.Byte]), circuit.Range{File: f.Name, Start: start, End: to}, true)
+	start := language.Pos{Line: 1, Column: 1}
+	copied := func(to language.Pos) {
+		w.span(string(f.Text[at:to.Byte]), language.Range{File: f.Name, Start: start, End: to}, true)
 	}
 	if strings.HasSuffix(f.Name, ".json") {
-		copied(circuit.Pos{Byte: len(f.Text)})
+		copied(language.Pos{Byte: len(f.Text)})
 		return []byte(strings.ReplaceAll(w.b.String(), "${path.module}", inQuotes(cmp.Or(c.dir, ".")))), w.m
 	}
 	for _, item := range f.Items {
@@ -156,15 +156,15 @@ func (c *compiler) file(f *circuit.File) ([]byte, SourceMap) {
 		}
 		at, start = item.Range.End.Byte, item.Range.End
 	}
-	copied(circuit.Pos{Byte: len(f.Text)})
+	copied(language.Pos{Byte: len(f.Text)})
 	return []byte(w.b.String()), w.m
 }
 
 // local returns the name of a local value of a circuit. Names are unique, because the name of a circuit
 // cannot contain "__".
-func local(c *circuit.Circuit, what string) string { return "conn3x_" + c.Name + "__" + what }
+func local(c *language.Circuit, what string) string { return "conn3x_" + c.Name + "__" + what }
 
-func afterStep(c *circuit.Circuit, s *circuit.Step) string { return local(c, "after_"+s.Name) }
+func afterStep(c *language.Circuit, s *language.Step) string { return local(c, "after_"+s.Name) }
 
 // inQuotes escapes a string for the quotes of an HCL template.
 func inQuotes(s string) string {
@@ -174,7 +174,7 @@ func inQuotes(s string) string {
 func quoted(s string) string { return `"` + inQuotes(s) + `"` }
 
 // attribute writes "NAME = VALUE" into a block.
-func (c *compiler) attribute(w *writer, name string, nameRange circuit.Range, e circuit.Expr, m *meaning) {
+func (c *compiler) attribute(w *writer, name string, nameRange language.Range, e language.Expr, m *meaning) {
 	from := w.from
 	w.from = nameRange
 	w.gen("  " + name + " = ")
@@ -184,7 +184,7 @@ func (c *compiler) attribute(w *writer, name string, nameRange circuit.Range, e 
 }
 
 // operand writes an expression with parentheses if an operator can follow.
-func (c *compiler) operand(w *writer, e circuit.Expr, m *meaning) {
+func (c *compiler) operand(w *writer, e language.Expr, m *meaning) {
 	if e.Atom {
 		w.splice(e, c.edits(e, m))
 		return
@@ -197,7 +197,7 @@ func (c *compiler) operand(w *writer, e circuit.Expr, m *meaning) {
 	w.gen(")")
 }
 
-func (c *compiler) circuit(w *writer, k *circuit.Circuit) {
+func (c *compiler) circuit(w *writer, k *language.Circuit) {
 	w.from = k.Range
 	w.gen("locals {\n")
 	c.hostLocals(w, k)
@@ -211,7 +211,7 @@ func (c *compiler) circuit(w *writer, k *circuit.Circuit) {
 		w.gen("\n}")
 	}
 	for i, s := range k.Steps {
-		var before *circuit.Step
+		var before *language.Step
 		if i > 0 {
 			before = k.Steps[i-1]
 		}
@@ -233,8 +233,8 @@ func (c *compiler) circuit(w *writer, k *circuit.Circuit) {
 
 // probe writes the data source of a probe. It depends on the resources of the steps before it, and not on a local value
 // for them, so that OpenTofu reads it in the plan if none of them has changes.
-func (c *compiler) probe(w *writer, k *circuit.Circuit, p *circuit.Probe) {
-	w.gen("data \"conn3x_command\" " + quoted(circuit.ResourceName(k.Name, p.Name)) + " {\n  for_each = local." + local(k, "keys") + "\n\n")
+func (c *compiler) probe(w *writer, k *language.Circuit, p *language.Probe) {
+	w.gen("data \"conn3x_command\" " + quoted(language.ResourceName(k.Name, p.Name)) + " {\n  for_each = local." + local(k, "keys") + "\n\n")
 	c.attribute(w, "command", p.Command.Range, p.Command.Value, onHost(k))
 	ssh(w, k, "each.key")
 	var before []string
@@ -251,40 +251,40 @@ func (c *compiler) probe(w *writer, k *circuit.Circuit, p *circuit.Probe) {
 }
 
 // overridable returns the settings that a host may override.
-func overridable(k *circuit.Circuit) []string {
-	settings := circuit.HostSettings()[1:]
+func overridable(k *language.Circuit) []string {
+	settings := language.HostSettings()[1:]
 	if !k.Known {
 		return settings
 	}
 	return slices.DeleteFunc(settings, func(name string) bool {
-		return !slices.ContainsFunc(k.HostKeys, func(h circuit.HostKey) bool {
+		return !slices.ContainsFunc(k.HostKeys, func(h language.HostKey) bool {
 			return h.OnNode() || slices.Contains(h.Settings, name)
 		})
 	})
 }
 
 // settings returns the settings for the ssh blocks, except for the host.
-func settings(k *circuit.Circuit) []string {
-	return slices.DeleteFunc(circuit.SSHSettings(), func(name string) bool {
-		inBlock := slices.ContainsFunc(k.SSH, func(a circuit.Argument) bool { return a.Name == name })
+func settings(k *language.Circuit) []string {
+	return slices.DeleteFunc(language.SSHSettings(), func(name string) bool {
+		inBlock := slices.ContainsFunc(k.SSH, func(a language.Argument) bool { return a.Name == name })
 		return !inBlock && !slices.Contains(overridable(k), name)
 	})
 }
 
 // hostLocals writes the local values for the hosts of a circuit and their logins.
-func (c *compiler) hostLocals(w *writer, k *circuit.Circuit) {
+func (c *compiler) hostLocals(w *writer, k *language.Circuit) {
 	w.gen("  " + local(k, "hosts") + " = ")
 	w.splice(k.Hosts, c.edits(k.Hosts, nil))
 	// OpenTofu evaluates for_each again for every instance, so it gets a small value.
 	w.gen("\n\n  " + local(k, "keys") + " = { for conn3x_key, conn3x_host in local." + local(k, "hosts") + " : conn3x_key => true }")
 	w.gen("\n\n  " + local(k, "host") + " = {\n    for conn3x_key, conn3x_host in local." + local(k, "hosts") + " : conn3x_key => {\n      key = conn3x_key\n      value = conn3x_host\n")
-	onNodes, node := c.onNodes(k), "local."+nodesName+"[conn3x_host."+circuit.NodeSetting+"]"
+	onNodes, node := c.onNodes(k), "local."+nodesName+"[conn3x_host."+language.NodeSetting+"]"
 	if onNodes {
 		w.gen("      node = try(conn3x_host.node, null)\n      address = try(" + node + ".address, conn3x_host.address, conn3x_host)\n")
 	} else {
 		w.gen("      address = try(conn3x_host.address, conn3x_host)\n")
 	}
-	for _, name := range circuit.HostSettings()[1:] {
+	for _, name := range language.HostSettings()[1:] {
 		set := "conn3x_host." + name
 		if onNodes && ofNode(name) {
 			w.gen("      " + name + " = try(" + set + ", null) != null ? " + set + " : try(" + node + "." + name + ", null)\n")
@@ -295,7 +295,7 @@ func (c *compiler) hostLocals(w *writer, k *circuit.Circuit) {
 	w.gen("    }\n  }\n\n  " + local(k, "ssh") + " = {\n    for conn3x_key, host in local." + local(k, "host") + " : conn3x_key => {\n      host = host.address\n")
 	over := overridable(k)
 	for _, name := range settings(k) {
-		i := slices.IndexFunc(k.SSH, func(a circuit.Argument) bool { return a.Name == name })
+		i := slices.IndexFunc(k.SSH, func(a language.Argument) bool { return a.Name == name })
 		w.gen("      " + name + " = ")
 		switch {
 		case i < 0:
@@ -316,7 +316,7 @@ func (c *compiler) hostLocals(w *writer, k *circuit.Circuit) {
 
 // stepLocals writes the items of steps, and a local value for each step that is known as soon as the step has finished on
 // all hosts.
-func (c *compiler) stepLocals(w *writer, k *circuit.Circuit) {
+func (c *compiler) stepLocals(w *writer, k *language.Circuit) {
 	from := w.from
 	for _, s := range k.Steps {
 		if s.ForEach == nil {
@@ -339,7 +339,7 @@ func (c *compiler) stepLocals(w *writer, k *circuit.Circuit) {
 
 // forEach writes a for_each as an object. The strings of a list, tuple or set are both keys and values. Only
 // OpenTofu knows the type of an expression that is not written out.
-func (c *compiler) forEach(w *writer, e circuit.Expr) {
+func (c *compiler) forEach(w *writer, e language.Expr) {
 	switch {
 	case e.Object:
 		c.operand(w, e, inLocal())
@@ -355,7 +355,7 @@ func (c *compiler) forEach(w *writer, e circuit.Expr) {
 }
 
 // ssh writes the ssh block of a resource. key is an expression for the name of the host.
-func ssh(w *writer, k *circuit.Circuit, key string) {
+func ssh(w *writer, k *language.Circuit, key string) {
 	w.gen("\n  ssh {\n")
 	for _, name := range append([]string{"host"}, settings(k)...) {
 		w.gen("    " + name + " = local." + local(k, "ssh") + "[" + key + "]." + name + "\n")
@@ -363,12 +363,12 @@ func ssh(w *writer, k *circuit.Circuit, key string) {
 	w.gen("  }\n")
 }
 
-func (c *compiler) step(w *writer, k *circuit.Circuit, s, before *circuit.Step, late []lateSource) {
+func (c *compiler) step(w *writer, k *language.Circuit, s, before *language.Step, late []lateSource) {
 	key, m := "each.key", onHost(k)
 	if s.ForEach != nil {
 		key, m = "each.value.host", ofItem(k)
 	}
-	w.gen("resource " + quoted(s.Module.Resource) + " " + quoted(circuit.ResourceName(k.Name, s.Name)) + " {\n")
+	w.gen("resource " + quoted(s.Module.Resource) + " " + quoted(language.ResourceName(k.Name, s.Name)) + " {\n")
 	stepFilter(k, s).forEach(w)
 	if s.Module.Name == templateModule {
 		c.template(w, s, m)
@@ -384,7 +384,7 @@ func (c *compiler) step(w *writer, k *circuit.Circuit, s, before *circuit.Step, 
 	}
 	ssh(w, k, key)
 	c.dependsOn(w, k, s, before, late)
-	if !k.Known && !slices.ContainsFunc(k.Steps[:slices.Index(k.Steps, s)], func(s *circuit.Step) bool { return !s.Filtered() }) {
+	if !k.Known && !slices.ContainsFunc(k.Steps[:slices.Index(k.Steps, s)], func(s *language.Step) bool { return !s.Filtered() }) {
 		// Only OpenTofu knows the names of these hosts, and no earlier step checks all of them.
 		w.gen("\n  lifecycle {\n    precondition {\n      condition = !strcontains(" + key + ", \"/\")\n" +
 			"      error_message = \"circuit " + k.Name + ": the name of a host must not contain \\\"/\\\"\"\n    }\n")
@@ -398,10 +398,10 @@ func (c *compiler) step(w *writer, k *circuit.Circuit, s, before *circuit.Step, 
 	w.gen("}")
 }
 
-func (c *compiler) dependsOn(w *writer, k *circuit.Circuit, s, before *circuit.Step, late []lateSource) {
+func (c *compiler) dependsOn(w *writer, k *language.Circuit, s, before *language.Step, late []lateSource) {
 	type entry struct {
 		text string
-		raw  *circuit.Expr
+		raw  *language.Expr
 	}
 	var all []entry
 	add := func(text string) {
@@ -448,7 +448,7 @@ func (c *compiler) dependsOn(w *writer, k *circuit.Circuit, s, before *circuit.S
 
 // located returns the value of an argument. If it is a relative path of a local file, it is marked, so
 // that it starts at the directory of the circuit.
-func located(s *circuit.Step, a circuit.Argument) circuit.Expr {
+func located(s *language.Step, a language.Argument) language.Expr {
 	if m, _ := s.Module.Argument(a.Name); m.LocalPath && a.Value.Relative && !slices.Contains(a.Value.Files, 1) {
 		a.Value.Files = append([]int{1}, a.Value.Files...)
 	}
@@ -458,7 +458,7 @@ func located(s *circuit.Step, a circuit.Argument) circuit.Expr {
 // templateModule is a module for files with a template, which OpenTofu renders.
 const templateModule = "template"
 
-func (c *compiler) template(w *writer, s *circuit.Step, m *meaning) {
+func (c *compiler) template(w *writer, s *language.Step, m *meaning) {
 	for _, a := range s.Args {
 		switch a.Name {
 		case "destination":
@@ -488,8 +488,8 @@ func (c *compiler) template(w *writer, s *circuit.Step, m *meaning) {
 	}
 }
 
-func (c *compiler) handler(w *writer, k *circuit.Circuit, h *circuit.Handler) {
-	w.gen("resource " + quoted(h.Module.Resource) + " " + quoted(circuit.ResourceName(k.Name, h.Name)) + " {\n")
+func (c *compiler) handler(w *writer, k *language.Circuit, h *language.Handler) {
+	w.gen("resource " + quoted(h.Module.Resource) + " " + quoted(language.ResourceName(k.Name, h.Name)) + " {\n")
 	handlerFilter(k, h).forEach(w)
 	m := onHost(k)
 	for _, a := range h.Args {
@@ -510,7 +510,7 @@ func (c *compiler) handler(w *writer, k *circuit.Circuit, h *circuit.Handler) {
 // trigger returns the trigger of a handler for a step that notifies it (spec 000). It contains only the
 // revisions on the handler's own host. A step with when or run_once has the same trigger on the hosts that have it, so
 // that a new condition runs no handler there.
-func trigger(k *circuit.Circuit, s *circuit.Step) string {
+func trigger(k *language.Circuit, s *language.Step) string {
 	address := k.Address(s)
 	switch {
 	case s.ForEach != nil:

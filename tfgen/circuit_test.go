@@ -11,24 +11,24 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
 // modules returns the modules that the examples of the specification use.
-func modules() circuit.Modules {
-	module := func(name, resource, required string, more ...string) circuit.Module {
-		m := circuit.Module{Name: name, Resource: "conn3x_" + resource}
+func modules() language.Modules {
+	module := func(name, resource, required string, more ...string) language.Module {
+		m := language.Module{Name: name, Resource: "conn3x_" + resource}
 		if required != "" {
-			m.Arguments = append(m.Arguments, circuit.ModuleArgument{Name: required, Required: true, Identity: true})
+			m.Arguments = append(m.Arguments, language.ModuleArgument{Name: required, Required: true, Identity: true})
 		}
 		for _, name := range append(more, "on_remove") {
-			m.Arguments = append(m.Arguments, circuit.ModuleArgument{Name: name})
+			m.Arguments = append(m.Arguments, language.ModuleArgument{Name: name})
 		}
 		return m
 	}
-	all := circuit.Modules{
-		Steps: []circuit.Module{
+	all := language.Modules{
+		Steps: []language.Module{
 			module("file", "file", "path", "content", "content_wo", "source", "mode"),
 			module("template", "file", "destination", "source", "vars", "write_only", "mode"),
 			module("package", "package", "name", "version"),
@@ -38,7 +38,7 @@ func modules() circuit.Modules {
 			module("command", "command", "", "command", "triggers", "environment"),
 			module("ufw", "ufw_rule", "rule", "to_port", "proto"),
 		},
-		Handlers: []circuit.Module{module("service", "service_action", "name", "action")},
+		Handlers: []language.Module{module("service", "service_action", "name", "action")},
 	}
 	for i := range all.Steps {
 		for j, a := range all.Steps[i].Arguments {
@@ -48,9 +48,9 @@ func modules() circuit.Modules {
 	return all
 }
 
-func compile(t testing.TB, o tfgen.CircuitOptions, sources ...circuit.Source) []tfgen.Generated {
+func compile(t testing.TB, o tfgen.CircuitOptions, sources ...language.Source) []tfgen.Generated {
 	t.Helper()
-	p, err := circuit.Parse(sources, modules())
+	p, err := language.Parse(sources, modules())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,13 +147,13 @@ func TestCircuitUnchained(t *testing.T) {
 	}
 }
 
-func source(t testing.TB, name string) circuit.Source {
+func source(t testing.TB, name string) language.Source {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata/circuit", name))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return circuit.Source{Name: name, Text: text}
+	return language.Source{Name: name, Text: text}
 }
 
 // resources returns the addresses of all resources in order.
@@ -263,7 +263,7 @@ circuit "web" {
  to = circuit.web.host.web1`, `the items of step "tools" are not known`},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p, err := circuit.Parse([]circuit.Source{{Name: "web.circuit.hcl", Text: []byte(web + "moved {\n" + c.moved + "\n}\n")}}, modules())
+			p, err := language.Parse([]language.Source{{Name: "web.circuit.hcl", Text: []byte(web + "moved {\n" + c.moved + "\n}\n")}}, modules())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -291,7 +291,7 @@ func TestCircuitLoginsInTheProvider(t *testing.T) {
 		{web + strings.Replace(db, "HOSTS", "local.hosts", 1) + "locals {\n  hosts = { for k, v in data.conn3x_host.x : k => v.ipv4 }\n}\ndata \"conn3x_host\" \"x\" {\n}\n", ", values(local.conn3x_web__ssh)"},
 	} {
 		got := ""
-		for _, g := range compile(t, tfgen.CircuitOptions{}, circuit.Source{Name: "x.circuit.hcl", Text: []byte(row.text)}) {
+		for _, g := range compile(t, tfgen.CircuitOptions{}, language.Source{Name: "x.circuit.hcl", Text: []byte(row.text)}) {
 			if g.Name == file {
 				got = string(g.Text)
 			}
@@ -308,7 +308,7 @@ func TestCircuitLoginsInTheProvider(t *testing.T) {
 
 // OpenTofu reads a probe in the plan only if it depends on the resources themselves, and not on local values.
 func TestProbeWaitsForTheStepsBeforeIt(t *testing.T) {
-	text := string(compile(t, tfgen.CircuitOptions{}, circuit.Source{Name: "x.circuit.hcl", Text: []byte(`circuit "web" {
+	text := string(compile(t, tfgen.CircuitOptions{}, language.Source{Name: "x.circuit.hcl", Text: []byte(`circuit "web" {
   hosts = { a = "192.0.2.1" }
   step "one" {
     command { command = "one" }
@@ -341,10 +341,10 @@ func TestLateChecks(t *testing.T) {
 	all := modules()
 	for i, m := range all.Steps {
 		if m.Name == "command" {
-			all.Steps[i].Arguments = append(m.Arguments, circuit.ModuleArgument{Name: "unless", InCheck: "unless"})
+			all.Steps[i].Arguments = append(m.Arguments, language.ModuleArgument{Name: "unless", InCheck: "unless"})
 		}
 	}
-	program, err := circuit.Parse([]circuit.Source{{Name: "x.circuit.hcl", Text: []byte("data \"conn3x_host\" \"x\" {\n}\nlocals {\n  dir = data.conn3x_host.x.os_id\n}\ncircuit \"web\" {\n  hosts = { a = \"192.0.2.1\" }\n" +
+	program, err := language.Parse([]language.Source{{Name: "x.circuit.hcl", Text: []byte("data \"conn3x_host\" \"x\" {\n}\nlocals {\n  dir = data.conn3x_host.x.os_id\n}\ncircuit \"web\" {\n  hosts = { a = \"192.0.2.1\" }\n" +
 		step("early", `"early"`) + step("facts", "local.dir") + step("step", "conn3x_command.web__early[each.key].revision") + "}\n")}}, all)
 	if err != nil {
 		t.Fatal(err)
@@ -368,8 +368,8 @@ func TestLateChecks(t *testing.T) {
 
 // A login module has what the logins need, and nothing that could make the provider wait for a step.
 func TestLoginModule(t *testing.T) {
-	parse := func(text string) *circuit.Program {
-		p, err := circuit.Parse([]circuit.Source{{Name: "x.circuit.hcl", Text: []byte(text)}}, modules())
+	parse := func(text string) *language.Program {
+		p, err := language.Parse([]language.Source{{Name: "x.circuit.hcl", Text: []byte(text)}}, modules())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -415,7 +415,7 @@ circuit "late" {
 		"hosts = each.value\n  for_each = var.all": "[for conn3x_module in module.conn3x_logins_m : conn3x_module.logins]...",
 	} {
 		got := ""
-		for _, g := range compile(t, tfgen.CircuitOptions{Logins: map[string][]string{"m": {"hosts"}}}, circuit.Source{Name: "x.circuit.hcl", Text: []byte("module \"m\" {\n  " + call + "\n}\n")}) {
+		for _, g := range compile(t, tfgen.CircuitOptions{Logins: map[string][]string{"m": {"hosts"}}}, language.Source{Name: "x.circuit.hcl", Text: []byte("module \"m\" {\n  " + call + "\n}\n")}) {
 			if strings.HasPrefix(g.Name, "circuits_logins") {
 				got += string(g.Text)
 			}

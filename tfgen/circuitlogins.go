@@ -3,7 +3,7 @@ package tfgen
 import (
 	"slices"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // logins configures the provider with the login of each host of the circuits, and with the checks
@@ -39,7 +39,7 @@ const LoginModule = "conn3x_logins_"
 // for the steps in the depends_on of the module block, and these steps for the provider.
 //
 // needs are the variables of the login module. It is nil if there are no logins.
-func Logins(p *circuit.Program, o CircuitOptions) (text Generated, needs []string) {
+func Logins(p *language.Program, o CircuitOptions) (text Generated, needs []string) {
 	o.Called = true
 	c := &compiler{program: p, options: o, timing: timing{program: p, late: o.Late, inLogins: true}, needed: map[string]bool{}}
 	w, list := &writer{}, &writer{}
@@ -86,7 +86,7 @@ func Logins(p *circuit.Program, o CircuitOptions) (text Generated, needs []strin
 
 // CallsLogins reports whether the configuration of the provider can have the logins of the module that a module block of
 // p calls.
-func CallsLogins(p *circuit.Program, o CircuitOptions, call circuit.Item) bool {
+func CallsLogins(p *language.Program, o CircuitOptions, call language.Item) bool {
 	_, ok := timing{program: p, inLogins: o.Called}.loginArguments(call, o.Logins)
 	return ok
 }
@@ -103,7 +103,7 @@ func (c *compiler) loginList(w, calls *writer) bool {
 		c.enter(k.Range.File)
 		w.from = k.Range
 		w.gen(", ")
-		c.loginsOf(w, k, slices.DeleteFunc(slices.Clone(k.Steps), func(s *circuit.Step) bool { return !c.timing.hasCheck(s) }))
+		c.loginsOf(w, k, slices.DeleteFunc(slices.Clone(k.Steps), func(s *language.Step) bool { return !c.timing.hasCheck(s) }))
 	}
 	for _, f := range c.program.Files {
 		c.enter(f.Name)
@@ -125,7 +125,7 @@ func (c *compiler) loginList(w, calls *writer) bool {
 }
 
 // callLogins writes the call of a login module. It reports whether there is one to call.
-func (c *compiler) callLogins(w *writer, item circuit.Item) bool {
+func (c *compiler) callLogins(w *writer, item language.Item) bool {
 	args, ok := c.timing.loginArguments(item, c.options.Logins)
 	if !ok {
 		return false
@@ -140,7 +140,7 @@ func (c *compiler) callLogins(w *writer, item circuit.Item) bool {
 }
 
 // check writes a list with the checks of a step on a host.
-func (c *compiler) check(w *writer, k *circuit.Circuit, s *circuit.Step) {
+func (c *compiler) check(w *writer, k *language.Circuit, s *language.Step) {
 	m := inLocal()
 	w.gen(", [")
 	if s.ForEach != nil {
@@ -180,14 +180,14 @@ func (c *compiler) check(w *writer, k *circuit.Circuit, s *circuit.Step) {
 // lateSource is a data source conn3x_logins. It has the logins of a circuit and the checks of some of its steps.
 type lateSource struct {
 	name    string
-	checked []*circuit.Step
+	checked []*language.Step
 	// first is the step that waits for the data source. Later steps wait for this step.
-	first *circuit.Step
+	first *language.Step
 }
 
 // lateSources returns the data sources for what the configuration of the provider cannot have. One has the checks that
 // are known as soon as other data sources are read. Each check that waits for other steps has a data source of its own.
-func (c *compiler) lateSources(k *circuit.Circuit) []lateSource {
+func (c *compiler) lateSources(k *language.Circuit) []lateSource {
 	if c.options.Unchained || len(k.Steps) == 0 {
 		return nil
 	}
@@ -202,7 +202,7 @@ func (c *compiler) lateSources(k *circuit.Circuit) []lateSource {
 		case read.hasCheck(s):
 			all[0].checked = append(all[0].checked, s)
 		default:
-			all = append(all, lateSource{circuit.ResourceName(k.Name, s.Name), []*circuit.Step{s}, s})
+			all = append(all, lateSource{language.ResourceName(k.Name, s.Name), []*language.Step{s}, s})
 		}
 	}
 	if hasLogin && len(all[0].checked) == 0 {
@@ -212,7 +212,7 @@ func (c *compiler) lateSources(k *circuit.Circuit) []lateSource {
 }
 
 // loginsOf writes a list with the login on each host of a circuit, and the checks of some steps there.
-func (c *compiler) loginsOf(w *writer, k *circuit.Circuit, checked []*circuit.Step) {
+func (c *compiler) loginsOf(w *writer, k *language.Circuit, checked []*language.Step) {
 	if len(checked) == 0 {
 		w.gen("values(local." + local(k, "ssh") + ")")
 		return

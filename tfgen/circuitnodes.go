@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -23,9 +23,9 @@ type CircuitNode struct {
 }
 
 // awaitsMachine reports whether a circuit may have a host whose machine does not exist yet.
-func (c *compiler) awaitsMachine(k *circuit.Circuit) bool {
+func (c *compiler) awaitsMachine(k *language.Circuit) bool {
 	for name, n := range c.options.Nodes {
-		if n.AwaitsMachine && (!k.Known || slices.ContainsFunc(k.HostKeys, func(h circuit.HostKey) bool { return h.OnNode() && (h.Node == name || h.Node == "") })) {
+		if n.AwaitsMachine && (!k.Known || slices.ContainsFunc(k.HostKeys, func(h language.HostKey) bool { return h.OnNode() && (h.Node == name || h.Node == "") })) {
 			return true
 		}
 	}
@@ -33,7 +33,7 @@ func (c *compiler) awaitsMachine(k *circuit.Circuit) bool {
 }
 
 // missingNodes reports hosts that refer to nodes that do not exist.
-func missingNodes(p *circuit.Program, nodes map[string]CircuitNode) (problems circuit.Diagnostics) {
+func missingNodes(p *language.Program, nodes map[string]CircuitNode) (problems language.Diagnostics) {
 	for _, k := range p.Circuits {
 		for _, h := range k.HostKeys {
 			if _, ok := nodes[h.Node]; ok || h.Node == "" {

@@ -3,23 +3,23 @@ package tfgen
 import (
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // filter decides which instances a step or handler has, by its when or run_once.
 type filter struct {
-	circuit *circuit.Circuit
+	circuit *language.Circuit
 	// title is `step "NAME"` or `handler "NAME"`, and name is the end of the names of its local values.
 	title, name string
 	// all is the local value with all possible instances.
 	all string
 	// at is the argument that decides. It is nil if all instances exist.
-	at *circuit.Range
+	at *language.Range
 	// argument is "when" or "on", if there is one.
 	argument string
 }
 
-func stepFilter(k *circuit.Circuit, s *circuit.Step) filter {
+func stepFilter(k *language.Circuit, s *language.Step) filter {
 	f := filter{circuit: k, title: "step " + quoted(s.Name), name: "step_" + s.Name, all: "local." + local(k, "keys")}
 	if s.ForEach != nil {
 		f.all = "local." + local(k, "items_"+s.Name)
@@ -35,7 +35,7 @@ func stepFilter(k *circuit.Circuit, s *circuit.Step) filter {
 	return f
 }
 
-func handlerFilter(k *circuit.Circuit, h *circuit.Handler) filter {
+func handlerFilter(k *language.Circuit, h *language.Handler) filter {
 	f := filter{circuit: k, title: "handler " + quoted(h.Name), name: "handler_" + h.Name, all: "local." + local(k, "keys")}
 	if h.When != nil {
 		f.at, f.argument = &h.When.Range, "when"
@@ -82,7 +82,7 @@ func (f filter) forEach(w *writer) {
 }
 
 // filterLocals writes the local values with the instances of steps and handlers that have when or run_once.
-func (c *compiler) filterLocals(w *writer, k *circuit.Circuit) {
+func (c *compiler) filterLocals(w *writer, k *language.Circuit) {
 	from := w.from
 	for _, s := range k.Steps {
 		if s.When != nil {
@@ -100,7 +100,7 @@ func (c *compiler) filterLocals(w *writer, k *circuit.Circuit) {
 }
 
 // when writes the condition and its use on separate lines, because their errors differ.
-func (c *compiler) when(w *writer, f filter, condition circuit.Expr, hasItems bool) {
+func (c *compiler) when(w *writer, f filter, condition language.Expr, hasItems bool) {
 	hosts := "local." + local(f.circuit, "host")
 	loop, m := "host in "+hosts, inLocal()
 	if hasItems {
@@ -116,7 +116,7 @@ func (c *compiler) when(w *writer, f filter, condition circuit.Expr, hasItems bo
 	w.line(f.keep(f.value()+"[conn3x_key]"), Errors{"Invalid 'for' condition": wrong, "Condition is null": wrong})
 }
 
-func (c *compiler) runOnce(w *writer, k *circuit.Circuit, s *circuit.Step) {
+func (c *compiler) runOnce(w *writer, k *language.Circuit, s *language.Step) {
 	f, host := stepFilter(k, s), "conn3x_key"
 	if s.ForEach != nil {
 		host = "conn3x_value.host"
@@ -134,7 +134,7 @@ func (c *compiler) runOnce(w *writer, k *circuit.Circuit, s *circuit.Step) {
 }
 
 // chosenHost writes the name of the host of a step with run_once. It is null if the circuit has no hosts.
-func (c *compiler) chosenHost(w *writer, k *circuit.Circuit, s *circuit.Step) {
+func (c *compiler) chosenHost(w *writer, k *language.Circuit, s *language.Step) {
 	if s.On != nil {
 		c.operand(w, *s.On, inLocal())
 		return

@@ -4,19 +4,19 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // moves writes the moved blocks for the resources of moved circuits, hosts, steps and handlers.
 type moves struct {
-	program *circuit.Program
-	all     []*circuit.Move // of all files
+	program *language.Program
+	all     []*language.Move // of all files
 	// instances is that of CircuitOptions.
 	instances func(resource string) []string
-	problems  circuit.Diagnostics
+	problems  language.Diagnostics
 }
 
-func newMoves(p *circuit.Program, instances func(string) []string) *moves {
+func newMoves(p *language.Program, instances func(string) []string) *moves {
 	m := &moves{program: p, instances: instances}
 	for _, f := range p.Files {
 		for _, item := range f.Items {
@@ -28,16 +28,16 @@ func newMoves(p *circuit.Program, instances func(string) []string) *moves {
 	return m
 }
 
-func (m *moves) problem(r circuit.Range, hint, format string, args ...any) {
+func (m *moves) problem(r language.Range, hint, format string, args ...any) {
 	m.problems = append(m.problems, m.program.Diagnose(r, hint, format, args...))
 }
 
 // write writes the blocks of one move.
-func (m *moves) write(w *writer, move *circuit.Move) {
+func (m *moves) write(w *writer, move *language.Move) {
 	switch move.From.Kind {
-	case circuit.WholeCircuit:
+	case language.WholeCircuit:
 		m.moveCircuit(w, move)
-	case circuit.AHost:
+	case language.AHost:
 		m.moveHost(w, move)
 	default:
 		m.moveStep(w, move)
@@ -52,13 +52,13 @@ func (w *writer) moved(from, to string) {
 }
 
 // later returns the circuit that has or had this name. It follows the moves of circuits.
-func (m *moves) later(name string) *circuit.Circuit {
+func (m *moves) later(name string) *language.Circuit {
 	for range len(m.all) + 1 {
 		if k := m.program.Circuit(name); k != nil {
 			return k
 		}
-		i := slices.IndexFunc(m.all, func(move *circuit.Move) bool {
-			return move.From.Kind == circuit.WholeCircuit && move.From.Circuit == name
+		i := slices.IndexFunc(m.all, func(move *language.Move) bool {
+			return move.From.Kind == language.WholeCircuit && move.From.Circuit == name
 		})
 		if i < 0 {
 			return nil
@@ -69,11 +69,11 @@ func (m *moves) later(name string) *circuit.Circuit {
 }
 
 // resourceNow returns the resource type of the step or handler that has this name now, or "" if there is none.
-func resourceNow(k *circuit.Circuit, kind, name string) string {
-	if s := k.Step(name); kind == circuit.AStep && s != nil {
+func resourceNow(k *language.Circuit, kind, name string) string {
+	if s := k.Step(name); kind == language.AStep && s != nil {
 		return s.Module.Resource
 	}
-	if h := k.Handler(name); kind == circuit.AHandler && h != nil {
+	if h := k.Handler(name); kind == language.AHandler && h != nil {
 		return h.Module.Resource
 	}
 	return ""
@@ -90,7 +90,7 @@ func (m *moves) resource(in, kind, name string) string {
 		if resource := resourceNow(k, kind, name); resource != "" {
 			return resource
 		}
-		i := slices.IndexFunc(m.all, func(move *circuit.Move) bool {
+		i := slices.IndexFunc(m.all, func(move *language.Move) bool {
 			return move.From.Kind == kind && !move.From.HasInstance && move.From.Name == name && m.later(move.From.Circuit) == k
 		})
 		if i < 0 {
@@ -101,7 +101,7 @@ func (m *moves) resource(in, kind, name string) string {
 	return ""
 }
 
-func (m *moves) moveStep(w *writer, move *circuit.Move) {
+func (m *moves) moveStep(w *writer, move *language.Move) {
 	kind := m.resource(move.To.Circuit, move.To.Kind, move.To.Name)
 	if kind == "" {
 		m.problem(move.To.Range, "to must be the current name", "there is no %s %q in circuit %q", move.To.Kind, move.To.Name, move.To.Circuit)
@@ -111,8 +111,8 @@ func (m *moves) moveStep(w *writer, move *circuit.Move) {
 		m.problem(move.From.Range, "remove it or the moved block", "%s %q of circuit %q still exists", move.From.Kind, move.From.Name, move.From.Circuit)
 		return
 	}
-	address := func(a circuit.Address) string {
-		s := kind + "." + circuit.ResourceName(a.Circuit, a.Name)
+	address := func(a language.Address) string {
+		s := kind + "." + language.ResourceName(a.Circuit, a.Name)
 		if a.HasInstance {
 			s += "[" + quoted(a.Instance) + "]"
 		}
@@ -121,7 +121,7 @@ func (m *moves) moveStep(w *writer, move *circuit.Move) {
 	w.moved(address(move.From), address(move.To))
 }
 
-func (m *moves) moveCircuit(w *writer, move *circuit.Move) {
+func (m *moves) moveCircuit(w *writer, move *language.Move) {
 	k := m.later(move.To.Circuit)
 	if k == nil {
 		m.problem(move.To.Range, "to must be the current name", "there is no circuit %q", move.To.Circuit)
@@ -134,21 +134,21 @@ func (m *moves) moveCircuit(w *writer, move *circuit.Move) {
 	type thing struct{ kind, name string }
 	var things []thing
 	for _, s := range k.Steps {
-		things = append(things, thing{circuit.AStep, s.Name})
+		things = append(things, thing{language.AStep, s.Name})
 	}
 	for _, h := range k.Handlers {
-		things = append(things, thing{circuit.AHandler, h.Name})
+		things = append(things, thing{language.AHandler, h.Name})
 	}
 	// The state may still contain steps that were renamed since.
 	for _, other := range m.all {
 		t := thing{other.From.Kind, other.From.Name}
-		if (t.kind == circuit.AStep || t.kind == circuit.AHandler) && other.From.Circuit == move.To.Circuit && !other.From.HasInstance && !slices.Contains(things, t) {
+		if (t.kind == language.AStep || t.kind == language.AHandler) && other.From.Circuit == move.To.Circuit && !other.From.HasInstance && !slices.Contains(things, t) {
 			things = append(things, t)
 		}
 	}
 	// The state does not contain steps under names that they got later.
 	things = slices.DeleteFunc(things, func(t thing) bool {
-		return slices.ContainsFunc(m.all, func(other *circuit.Move) bool {
+		return slices.ContainsFunc(m.all, func(other *language.Move) bool {
 			return !other.To.HasInstance && other.To.Kind == t.kind && other.To.Name == t.name && other.To.Circuit == move.To.Circuit && other.From.Circuit == move.To.Circuit
 		})
 	})
@@ -157,17 +157,17 @@ func (m *moves) moveCircuit(w *writer, move *circuit.Move) {
 		if kind == "" {
 			continue // reported for its own moved block
 		}
-		w.moved(kind+"."+circuit.ResourceName(move.From.Circuit, t.name), kind+"."+circuit.ResourceName(move.To.Circuit, t.name))
+		w.moved(kind+"."+language.ResourceName(move.From.Circuit, t.name), kind+"."+language.ResourceName(move.To.Circuit, t.name))
 	}
 }
 
-func (m *moves) moveHost(w *writer, move *circuit.Move) {
+func (m *moves) moveHost(w *writer, move *language.Move) {
 	k := m.program.Circuit(move.To.Circuit)
 	if k == nil {
 		m.problem(move.To.Range, "use the current name of the circuit", "there is no circuit %q", move.To.Circuit)
 		return
 	}
-	if k.Known && slices.ContainsFunc(k.HostKeys, func(h circuit.HostKey) bool { return h.Key == move.From.Name }) {
+	if k.Known && slices.ContainsFunc(k.HostKeys, func(h language.HostKey) bool { return h.Key == move.From.Name }) {
 		m.problem(move.From.Range, "remove it or the moved block", "host %q of circuit %q still exists", move.From.Name, k.Name)
 		return
 	}
@@ -195,7 +195,7 @@ func (m *moves) moveHost(w *writer, move *circuit.Move) {
 }
 
 // items returns the items of a step on a host: the constant ones, and those in the state.
-func (m *moves) items(address string, s *circuit.Step, host string) ([]string, bool) {
+func (m *moves) items(address string, s *language.Step, host string) ([]string, bool) {
 	items := slices.Clone(s.ItemKeys)
 	known := items != nil || m.instances != nil
 	if m.instances != nil {

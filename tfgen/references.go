@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // meaning has the replacements for host, item and each in an expression. "" keeps a name.
@@ -15,24 +15,24 @@ type meaning struct{ host, item, eachKey, eachValue string }
 func inLocal() *meaning { return &meaning{eachKey: "host.key", eachValue: "host.value"} }
 
 // onHost is for resources that have one instance for each host.
-func onHost(c *circuit.Circuit) *meaning {
+func onHost(c *language.Circuit) *meaning {
 	host := "local." + local(c, "host") + "[each.key]"
 	return &meaning{host: host, eachValue: host + ".value"}
 }
 
 // ofItem is for resources that have one instance for each host and item. In the circuit, each is still the host.
-func ofItem(c *circuit.Circuit) *meaning {
+func ofItem(c *language.Circuit) *meaning {
 	host := "local." + local(c, "host") + "[each.value.host]"
 	return &meaning{host: host, item: "each.value", eachKey: "each.value.host", eachValue: host + ".value"}
 }
 
 // edits returns the replacements in an expression. m is nil for ordinary OpenTofu blocks.
-func (c *compiler) edits(e circuit.Expr, m *meaning) []edit {
+func (c *compiler) edits(e language.Expr, m *meaning) []edit {
 	if c.needed != nil { // the expression is written into a login module
 		c.timing.isEarlyWith(e, c.needed)
 	}
 	var all []edit
-	replace := func(ref circuit.Ref, names int, text string) {
+	replace := func(ref language.Ref, names int, text string) {
 		if text != "" && len(ref.Names) >= names {
 			all = append(all, edit{ref.Start, ref.Ends[names-1], text})
 		}

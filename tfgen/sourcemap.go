@@ -5,14 +5,14 @@ import (
 	"sort"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // Span maps a part of a generated text to its source.
 type Span struct {
 	// Start and End are positions in the generated text.
 	Start, End int
-	From       circuit.Range
+	From       language.Range
 	// Exact means that the part is a copy of From, so each position in it has a position in From.
 	Exact bool
 	// Errors replaces errors of OpenTofu in this part, which would describe the generated text and not the circuit.
@@ -29,10 +29,10 @@ type Error struct{ Summary, Detail string }
 type SourceMap []Span
 
 // Place returns the source of a position in the generated text.
-func (m SourceMap) Place(text []byte, at int) (circuit.Range, bool) {
+func (m SourceMap) Place(text []byte, at int) (language.Range, bool) {
 	i := sort.Search(len(m), func(i int) bool { return m[i].End > at })
 	if i == len(m) || m[i].Start > at {
-		return circuit.Range{}, false
+		return language.Range{}, false
 	}
 	s := m[i]
 	if !s.Exact {
@@ -47,7 +47,7 @@ func (m SourceMap) Place(text []byte, at int) (circuit.Range, bool) {
 }
 
 // Line returns the source of a line in the generated text. Lines start at 1.
-func (m SourceMap) Line(text []byte, line int) (circuit.Range, bool) {
+func (m SourceMap) Line(text []byte, line int) (language.Range, bool) {
 	return m.Place(text, lineStart(text, line))
 }
 
@@ -71,7 +71,7 @@ func lineStart(text []byte, line int) int {
 type writer struct {
 	b    strings.Builder
 	m    SourceMap
-	from circuit.Range
+	from language.Range
 }
 
 // gen writes generated text. Its source is w.from.
@@ -87,7 +87,7 @@ func (w *writer) line(s string, errs Errors) {
 	w.b.WriteString(s + "\n")
 }
 
-func (w *writer) span(s string, from circuit.Range, exact bool) {
+func (w *writer) span(s string, from language.Range, exact bool) {
 	if s == "" {
 		return
 	}
@@ -107,11 +107,11 @@ type edit struct {
 }
 
 // splice copies an expression and applies edits, which must be in order and must not overlap.
-func (w *writer) splice(e circuit.Expr, edits []edit) {
+func (w *writer) splice(e language.Expr, edits []edit) {
 	at, pos := 0, e.Range.Start
 	advance := func(to int) { at, pos = to, pos.After(e.Src[at:to]) }
 	for _, d := range append(edits, edit{start: len(e.Src), end: len(e.Src)}) {
-		from := circuit.Range{File: e.Range.File, Start: pos, End: e.Range.End}
+		from := language.Range{File: e.Range.File, Start: pos, End: e.Range.End}
 		w.span(e.Src[at:d.start], from, true)
 		advance(d.start)
 		from.Start = pos
@@ -121,13 +121,13 @@ func (w *writer) splice(e circuit.Expr, edits []edit) {
 }
 
 // LineOrigin returns the source of a line in a generated file.
-func LineOrigin(all []Generated, file string, line int) (circuit.Range, bool) {
+func LineOrigin(all []Generated, file string, line int) (language.Range, bool) {
 	for _, g := range all {
 		if g.Name == file {
 			return g.Map.Line(g.Text, line)
 		}
 	}
-	return circuit.Range{}, false
+	return language.Range{}, false
 }
 
 // Reworded returns the replacement for an error of OpenTofu at a line of a generated file, if there is one.
@@ -147,11 +147,11 @@ func Reworded(all []Generated, file string, line int, summary string) (Error, bo
 }
 
 // Origin returns the source of a position in a generated file.
-func Origin(all []Generated, file string, at int) (circuit.Range, bool) {
+func Origin(all []Generated, file string, at int) (language.Range, bool) {
 	for _, g := range all {
 		if g.Name == file {
 			return g.Map.Place(g.Text, at)
 		}
 	}
-	return circuit.Range{}, false
+	return language.Range{}, false
 }

@@ -4,12 +4,12 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 )
 
 // timing decides what OpenTofu can evaluate before any step, when it configures the provider.
 type timing struct {
-	program *circuit.Program
+	program *language.Program
 	// late means that OpenTofu cannot evaluate anything of this module in time.
 	late bool
 	// inLogins means that the expressions are written into a login module.
@@ -19,21 +19,21 @@ type timing struct {
 }
 
 // hasLogin reports whether the login of a circuit is known before any step.
-func (t timing) hasLogin(k *circuit.Circuit) bool {
-	return !t.late && t.isEarly(k.Hosts) && !slices.ContainsFunc(k.SSH, func(a circuit.Argument) bool { return !t.isEarly(a.Value) })
+func (t timing) hasLogin(k *language.Circuit) bool {
+	return !t.late && t.isEarly(k.Hosts) && !slices.ContainsFunc(k.SSH, func(a language.Argument) bool { return !t.isEarly(a.Value) })
 }
 
 // hasCheck reports whether the checks of a step are known before any step.
-func (t timing) hasCheck(s *circuit.Step) bool {
+func (t timing) hasCheck(s *language.Step) bool {
 	args := inCheck(s)
 	return len(args) > 0 &&
-		!slices.ContainsFunc([]*circuit.Expr{s.ForEach, s.When, s.On}, func(e *circuit.Expr) bool { return e != nil && !t.isEarly(*e) }) &&
-		!slices.ContainsFunc(args, func(a circuit.Argument) bool { return !t.isEarly(a.Value) })
+		!slices.ContainsFunc([]*language.Expr{s.ForEach, s.When, s.On}, func(e *language.Expr) bool { return e != nil && !t.isEarly(*e) }) &&
+		!slices.ContainsFunc(args, func(a language.Argument) bool { return !t.isEarly(a.Value) })
 }
 
 // inCheck returns the arguments that decide what a refresh of the step runs on its host.
-func inCheck(s *circuit.Step) []circuit.Argument {
-	var all []circuit.Argument
+func inCheck(s *language.Step) []language.Argument {
+	var all []language.Argument
 	for _, a := range s.Args {
 		if m, _ := s.Module.Argument(a.Name); m.InCheck != "" && s.Arg(m.InCheck) != nil {
 			all = append(all, a)
@@ -44,7 +44,7 @@ func inCheck(s *circuit.Step) []circuit.Argument {
 
 // loginArguments returns the arguments for the login module of the module that a module block calls. ok is false without
 // a login module, or if OpenTofu knows an argument too late. logins is that of CircuitOptions.
-func (t timing) loginArguments(call circuit.Item, logins map[string][]string) (args []circuit.Argument, ok bool) {
+func (t timing) loginArguments(call language.Item, logins map[string][]string) (args []language.Argument, ok bool) {
 	needs := logins[call.Labels[0]]
 	if needs == nil {
 		return nil, false
@@ -62,12 +62,12 @@ func (t timing) loginArguments(call circuit.Item, logins map[string][]string) (a
 }
 
 // isEarly reports whether OpenTofu can evaluate an expression before any step.
-func (t timing) isEarly(e circuit.Expr) bool { return t.isEarlyWith(e, map[string]bool{}) }
+func (t timing) isEarly(e language.Expr) bool { return t.isEarlyWith(e, map[string]bool{}) }
 
 // isEarlyWith is isEarly for an expression inside others. seen has the blocks and local values that
 // were already followed; they are not checked again.
-func (t timing) isEarlyWith(e circuit.Expr, seen map[string]bool) bool {
-	return !slices.ContainsFunc(e.Refs, func(ref circuit.Ref) bool {
+func (t timing) isEarlyWith(e language.Expr, seen map[string]bool) bool {
+	return !slices.ContainsFunc(e.Refs, func(ref language.Ref) bool {
 		names := ref.Names
 		switch root := ref.Root(); root {
 		case "host", "item", "each", "path", "terraform", "tofu", "self", "count":
@@ -113,7 +113,7 @@ func (t timing) isEarlyWith(e circuit.Expr, seen map[string]bool) bool {
 }
 
 // defined returns the definition of "local.NAME", "resource.TYPE.NAME" or "data.TYPE.NAME".
-func (t timing) defined(name string) (circuit.Expr, bool) {
+func (t timing) defined(name string) (language.Expr, bool) {
 	for _, f := range t.program.Files {
 		for _, item := range f.Items {
 			for _, a := range item.Locals {
@@ -126,5 +126,5 @@ func (t timing) defined(name string) (circuit.Expr, bool) {
 			}
 		}
 	}
-	return circuit.Expr{}, false
+	return language.Expr{}, false
 }

@@ -19,7 +19,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -341,7 +341,7 @@ func TestTofuItemsOfACircuit(t *testing.T) {
 		{`{ a = "h" }`, `concat(["y"], local.tuple)`, "error"},
 		{`{ a = "h" }`, `[for i in local.tuple : { y = i }]`, "error"},
 	} {
-		generated := string(compile(t, tfgen.CircuitOptions{Unchained: true}, circuit.Source{
+		generated := string(compile(t, tfgen.CircuitOptions{Unchained: true}, language.Source{
 			Name: "web.circuit.hcl", Text: []byte(strings.NewReplacer("HOSTS", c.hosts, "ITEMS", c.items).Replace(text)),
 		})[0].Text)
 		// Evaluate the command without the provider.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/backend/api"
-	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -17,7 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/postgres"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/backend/s3"
-	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 )
 
 // storeClient is a client for S3 or PostgreSQL.

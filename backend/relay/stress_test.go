@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/backend/relay"
-	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 )
 
 // cable forwards connections to a server. It breaks at a chosen packet, which it drops: the server has then either served

@@ -21,7 +21,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/s3"
-	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 )
 
 func state(serial int) []byte { return fmt.Appendf(nil, `{"lineage": "l", "serial": %d}`, serial) }

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/provider"
-	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )

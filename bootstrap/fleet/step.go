@@ -4,8 +4,8 @@ import (
 	"encoding/json"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/provider"
-	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 

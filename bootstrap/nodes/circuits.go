@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/tfgen"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
@@ -147,7 +147,7 @@ func TestFileOfTheGraphIsNotAnEdit(t *testing.T) {
 		p := planOf(t, Resource, row.change)
 		text := "resource \"a\" \"b\" {\nprovisioner \"local-exec\" { command = \"" + row.command + "\" }\n}\n"
 		p.Changes[0].Resource = "a.b"
-		p.Plan.Commands = (&circuit.File{Text: []byte(text)}).LocalCommands()
+		p.Plan.Commands = (&language.File{Text: []byte(text)}).LocalCommands()
 		if edited := p.editedSources(&Proposal{Sources: Sources{row.file: "new"}}); len(edited) > 0 != row.isEdit {
 			t.Errorf("%+v: the edited files are %q", row, edited)
 		}

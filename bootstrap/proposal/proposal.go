@@ -11,7 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -130,7 +130,7 @@ type Proposal struct {
 
 // New returns the changes of a plan. circuitOf returns a circuit of a module without keys, or nil. Steps that are on none of the hosts
 // count as resources of the user.
-func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf func(module, name string) *circuit.Circuit) *Proposal {
+func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf func(module, name string) *language.Circuit) *Proposal {
 	p := &Proposal{Scope: scope, Plan: plan, Hosts: hosts, Circuits: map[string]Circuit{}}
 	for _, c := range plan.NodeResources {
 		p.Changes = append(p.Changes, Change{Kind: System, Host: c.Key, Unit: NodesUnit, Change: c})
@@ -166,7 +166,7 @@ func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf fun
 }
 
 // describe returns a circuit, which may be nil, and the roles of its resources.
-func describe(c *circuit.Circuit) (Circuit, map[string]Role) {
+func describe(c *language.Circuit) (Circuit, map[string]Role) {
 	roles := map[string]Role{}
 	if c == nil {
 		return Circuit{Hosts: map[string]bool{}}, roles

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )

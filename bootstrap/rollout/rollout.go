@@ -25,9 +25,9 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/durable"
-	"fediversity.eu/tf-hosts/internal/provider"
-	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )

@@ -15,12 +15,12 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/provider"
-	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/module"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/internal/trust"
@@ -34,8 +34,8 @@ func needsConfiguration(verb tfhosts.Verb) bool {
 }
 
 // CircuitSources reads the circuits of a setup. Files below the caller's directory have a relative name.
-func CircuitSources(s *tfhosts.Setup, callerDir string) ([]circuit.Source, error) {
-	sources, err := circuit.ReadAny(s.Circuits...)
+func CircuitSources(s *tfhosts.Setup, callerDir string) ([]language.Source, error) {
+	sources, err := language.ReadAny(s.Circuits...)
 	if err != nil {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `correct "circuits" or "root_module" in the setup file; they name *.circuit.hcl files, and directories with these or *.tf files`, err)
 	}
@@ -49,7 +49,7 @@ func CircuitSources(s *tfhosts.Setup, callerDir string) ([]circuit.Source, error
 
 // readCircuits reads and checks the user's files. It returns nil if the verb only works on the state, and that needs
 // nothing from them. So such verbs work while they are broken.
-func (w *Workspace) readCircuits() (*circuit.Program, error) {
+func (w *Workspace) readCircuits() (*language.Program, error) {
 	if len(w.cfg.Setup.Circuits) == 0 {
 		return nil, nil
 	}
@@ -60,12 +60,12 @@ func (w *Workspace) readCircuits() (*circuit.Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	parsed, err := circuit.Parse(sources, steps.CircuitModules())
+	parsed, err := language.Parse(sources, steps.CircuitModules())
 	if err != nil {
 		return nil, err
 	}
 	if parsed.Warn(w.cfg.Events); len(sources) == 0 {
-		w.cfg.Events.Warn("circuit", fmt.Sprintf("%v in %s", circuit.ErrNoFiles, strings.Join(w.cfg.Setup.Circuits, ", ")))
+		w.cfg.Events.Warn("circuit", fmt.Sprintf("%v in %s", language.ErrNoFiles, strings.Join(w.cfg.Setup.Circuits, ", ")))
 	}
 	return parsed, nil
 }
@@ -79,7 +79,7 @@ var (
 // depends on a target, so that needs both the variable and the resource of the nodes in the user's files.
 func (w *Workspace) MayStoreNodes() bool {
 	mentions := func(name *regexp.Regexp) bool {
-		return slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return name.Match(f.Text) })
+		return slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return name.Match(f.Text) })
 	}
 	return w.circuits != nil && mentions(nodesVariable) && mentions(nodesResource)
 }
@@ -187,7 +187,7 @@ func (w *Workspace) HasCircuits() bool {
 }
 
 // Circuit returns a circuit of the module with this address, which has no keys. It returns nil if there is none.
-func (w *Workspace) Circuit(module, name string) *circuit.Circuit {
+func (w *Workspace) Circuit(module, name string) *language.Circuit {
 	for _, m := range w.tree.Modules {
 		if m.Address == module {
 			return m.Program.Circuit(name)

@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/module"
 	"fediversity.eu/tf-hosts/internal/durable"
 )
 
@@ -80,7 +80,7 @@ func listProject(top, root string, skip func(path string) bool) (map[string]entr
 			return err
 		case skip(path) && d.IsDir():
 			return fs.SkipDir
-		case skip(path), circuit.IsGenerated(filepath.Dir(path), d):
+		case skip(path), language.IsGenerated(filepath.Dir(path), d):
 			return nil
 		}
 		e := entry{fs.ModeSymlink, path} // for what cannot be copied, such as a socket or a file of another user

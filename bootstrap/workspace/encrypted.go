@@ -12,7 +12,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/backend/relay"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -27,17 +27,17 @@ var (
 // MayEncrypt reports whether the user's files or TF_ENCRYPTION may configure encryption.
 func (w *Workspace) MayEncrypt() bool {
 	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" ||
-		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *circuit.File) bool { return encryptionBlock.Match(f.Text) })
+		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return encryptionBlock.Match(f.Text) })
 }
 
 // NeedsTofu reports whether Readable would run OpenTofu for a state. It is cheaper than Open.
 func NeedsTofu(s *tfhosts.Setup, environ []string, state []byte) bool {
-	sources, _ := circuit.ReadAny(s.Circuits...) // a plain state does not depend on broken files
+	sources, _ := language.ReadAny(s.Circuits...) // a plain state does not depend on broken files
 	return state != nil && (isEncrypted(state) || getenv(environ, "TF_ENCRYPTION") != "" || hasEncryptionBlock(sources))
 }
 
-func hasEncryptionBlock(sources []circuit.Source) bool {
-	return slices.ContainsFunc(sources, func(s circuit.Source) bool { return encryptionBlock.Match(s.Text) })
+func hasEncryptionBlock(sources []language.Source) bool {
+	return slices.ContainsFunc(sources, func(s language.Source) bool { return encryptionBlock.Match(s.Text) })
 }
 
 func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_data").Exists() }

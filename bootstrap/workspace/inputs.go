@@ -17,7 +17,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -61,7 +61,7 @@ var (
 func filesIn(dir string, names *regexp.Regexp) (paths []string) {
 	entries, _ := os.ReadDir(dir) // whoever needs the directory reports the error
 	for _, e := range entries {
-		if !e.IsDir() && names.MatchString(e.Name()) && !circuit.IsGenerated(dir, e) {
+		if !e.IsDir() && names.MatchString(e.Name()) && !language.IsGenerated(dir, e) {
 			paths = append(paths, filepath.Join(dir, e.Name()))
 		}
 	}
@@ -87,8 +87,8 @@ func (w *Workspace) checkInputs() error {
 
 // checkReserved refuses the names of the graph (spec 004) in the user's files and variables.
 func (w *Workspace) checkReserved() error {
-	var problems circuit.Diagnostics
-	for _, f := range cmp.Or(w.circuits, &circuit.Program{}).Files {
+	var problems language.Diagnostics
+	for _, f := range cmp.Or(w.circuits, &language.Program{}).Files {
 		for _, item := range f.Items {
 			name := strings.Join(item.Labels, ".")
 			if !f.IsOverride() && slices.Contains([]string{"variable nodes", "output nodes", "resource terraform_data.nixos"}, item.Type+" "+name) {
@@ -103,7 +103,7 @@ func (w *Workspace) checkReserved() error {
 		source = strings.TrimPrefix(source, varFileFlag)
 		if text, _ := os.ReadFile(source); strings.HasPrefix(source, "-var=nodes=") {
 			source = "-var"
-		} else if !circuit.SetsVariable(circuit.Source{Name: source, Text: text}, "nodes") {
+		} else if !language.SetsVariable(language.Source{Name: source, Text: text}, "nodes") {
 			continue
 		}
 		return tfhosts.WithExit(tfhosts.ExitUsage, "rename your variable", fmt.Errorf(`%s sets the variable "nodes", which is reserved for the nodes of the setup`, source))
@@ -115,7 +115,7 @@ func (w *Workspace) checkReserved() error {
 // variable would silently get its default. Beside the setup they may belong to something else, so it warns.
 func (w *Workspace) checkUnread() error {
 	read := map[string]bool{}
-	for _, f := range cmp.Or(w.circuits, &circuit.Program{}).Files {
+	for _, f := range cmp.Or(w.circuits, &language.Program{}).Files {
 		file := absolute(w.cfg.CallerDir, f.Name)
 		read[file], read[filepath.Dir(file)] = true, true
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/gofrs/flock"
 	"golang.org/x/sys/unix"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -33,7 +33,7 @@ func (w *Workspace) enterProject(ctx context.Context) (err error) {
 		if strings.HasSuffix(f.Name, ".tofu") && f.HasCircuits() && w.isRoot(filepath.Dir(f.Name)) {
 			unreadable = append(unreadable, filepath.Base(f.Name))
 			w.cfg.Events.Warn("circuit", fmt.Sprintf("OpenTofu cannot read the circuits in %s, so it runs in a copy of that directory, and writes files there; "+
-				"to avoid that, rename the file to *.tf or *%s", f.Name, circuit.Suffix))
+				"to avoid that, rename the file to *.tf or *%s", f.Name, language.Suffix))
 		}
 	}
 	if len(unreadable) > 0 || isReadOnly(t.Dir) {
@@ -146,7 +146,7 @@ func (o *overlay) hide() {
 func removeLinks(dir string) error {
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {
-		if circuit.IsGenerated(dir, e) {
+		if language.IsGenerated(dir, e) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 		}
 	}

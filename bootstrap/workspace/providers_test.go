@@ -9,9 +9,9 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/bootstrap/module"
+	"fediversity.eu/tf-hosts/internal/circuit/module"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/nix"
-	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -17,7 +17,7 @@ import (
 	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -51,7 +51,7 @@ func (w *Workspace) hashReads(except string) map[string]string {
 			names, _ := fs.Glob(os.DirFS(w.readPath(base)), pattern) // an invalid pattern matches no file
 			for _, name := range names {
 				name = filepath.Join(base, name)
-				if info, err := os.Lstat(w.readPath(name)); err != nil || hashes[name] != "" || circuit.IsGenerated(filepath.Dir(w.readPath(name)), fs.FileInfoToDirEntry(info)) {
+				if info, err := os.Lstat(w.readPath(name)); err != nil || hashes[name] != "" || language.IsGenerated(filepath.Dir(w.readPath(name)), fs.FileInfoToDirEntry(info)) {
 					continue
 				}
 				if file := w.readPath(name); IsFile(file) && !sameFile(file, except) {

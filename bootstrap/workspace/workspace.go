@@ -16,11 +16,11 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/backend/relay"
-	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/module"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/durable"
-	"fediversity.eu/tf-hosts/internal/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/tfgen"
@@ -58,7 +58,7 @@ type Workspace struct {
 	env    []string // nil unless it is connected
 	// circuits are the user's files, or nil if the verb does not need them. tree is their configuration with that of all
 	// modules.
-	circuits *circuit.Program
+	circuits *language.Program
 	tree     *module.Tree
 	overlay  *overlay // nil without a root module
 

@@ -5,7 +5,7 @@ package main
 import (
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // The deployer has logged in, so the timer of the trial no longer runs.

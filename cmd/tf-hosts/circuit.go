@@ -8,9 +8,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/setup"
-	"fediversity.eu/tf-hosts/internal/steps"
 )
 
 func newCircuitCommand(p *program) *cobra.Command {
@@ -19,21 +19,21 @@ func newCircuitCommand(p *program) *cobra.Command {
 }
 
 // circuitPaths ends the help of the verbs for circuits.
-const circuitPaths = "\n\nPATH is a file, or a directory with *" + circuit.Suffix + " and *.tf files. The default\nis the current directory or, if it has none, the circuits of the setup file."
+const circuitPaths = "\n\nPATH is a file, or a directory with *" + language.Suffix + " and *.tf files. The default\nis the current directory or, if it has none, the circuits of the setup file."
 
 // parseCircuits reads and parses the circuits in paths, or the default ones.
-func parseCircuits(ctx context.Context, p *program, paths []string) (*circuit.Program, error) {
+func parseCircuits(ctx context.Context, p *program, paths []string) (*language.Program, error) {
 	sources, err := circuitSources(ctx, p, paths)
 	if err != nil {
 		return nil, err
 	}
-	return circuit.Parse(sources, steps.CircuitModules())
+	return language.Parse(sources, steps.CircuitModules())
 }
 
 // circuitSources reads the circuits in paths, or the default ones.
-func circuitSources(ctx context.Context, p *program, paths []string) ([]circuit.Source, error) {
-	sources, err := circuit.Read(paths...)
-	if len(paths) > 0 || !errors.Is(err, circuit.ErrNoFiles) {
+func circuitSources(ctx context.Context, p *program, paths []string) ([]language.Source, error) {
+	sources, err := language.Read(paths...)
+	if len(paths) > 0 || !errors.Is(err, language.ErrNoFiles) {
 		return sources, err
 	}
 	s, setupErr := p.loadWithoutSecrets(ctx, setup.Need{})

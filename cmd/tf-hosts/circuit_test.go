@@ -12,10 +12,10 @@ import (
 
 	"pgregory.net/rapid"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/setup"
-	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 	"fediversity.eu/tf-hosts/tfgen"
 )
@@ -103,9 +103,9 @@ func randomCircuit(name string, at place) *rapid.Generator[string] {
 	})
 }
 
-func compiled(t rapid.TB, o tfgen.CircuitOptions, text string) (*circuit.Program, []tfgen.Generated) {
+func compiled(t rapid.TB, o tfgen.CircuitOptions, text string) (*language.Program, []tfgen.Generated) {
 	t.Helper()
-	p, err := circuit.Parse([]circuit.Source{{Name: "random.circuit.hcl", Text: []byte(text)}}, steps.CircuitModules())
+	p, err := language.Parse([]language.Source{{Name: "random.circuit.hcl", Text: []byte(text)}}, steps.CircuitModules())
 	if err != nil {
 		t.Fatalf("%v\n%s", err, text)
 	}
@@ -191,7 +191,7 @@ func TestCircuitProblemsOfTofu(t *testing.T) {
 }
 `
 	err := runCircuitValidate(t.Context(), p, false, []string{newFiles(t, map[string]string{"x.circuit.hcl": text})})
-	var problems circuit.Diagnostics
+	var problems language.Diagnostics
 	if !errors.As(err, &problems) {
 		t.Fatalf("the error is %v", err)
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -35,14 +35,14 @@ func runCircuitFmt(ctx context.Context, p *program, check bool, args []string) e
 	if err != nil {
 		return err
 	}
-	var wrong circuit.Diagnostics
+	var wrong language.Diagnostics
 	var result error
 	for _, s := range sources {
 		if strings.HasSuffix(s.Name, ".json") {
 			continue
 		}
-		text, err := circuit.Format(s)
-		if problems, ok := errors.AsType[circuit.Diagnostics](err); ok {
+		text, err := language.Format(s)
+		if problems, ok := errors.AsType[language.Diagnostics](err); ok {
 			wrong = append(wrong, problems...)
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/terminal"
+	"fediversity.eu/tf-hosts/internal/cli/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // howTo returns a how-to page, or only one section for "PAGE#HEADING".

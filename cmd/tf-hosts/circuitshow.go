@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
-	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/tfgen"
 )
@@ -54,9 +54,9 @@ func runCircuitShow(ctx context.Context, p *program, args []string) error {
 }
 
 // nodesFor returns the nodes of the setup if a circuit uses one as a host. Other circuits need no setup.
-func nodesFor(ctx context.Context, p *program, parsed *circuit.Program) (map[string]tfgen.CircuitNode, error) {
-	usesNode := slices.ContainsFunc(parsed.Circuits, func(c *circuit.Circuit) bool {
-		return slices.ContainsFunc(c.HostKeys, func(h circuit.HostKey) bool { return slices.Contains(h.Settings, circuit.NodeSetting) })
+func nodesFor(ctx context.Context, p *program, parsed *language.Program) (map[string]tfgen.CircuitNode, error) {
+	usesNode := slices.ContainsFunc(parsed.Circuits, func(c *language.Circuit) bool {
+		return slices.ContainsFunc(c.HostKeys, func(h language.HostKey) bool { return slices.Contains(h.Settings, language.NodeSetting) })
 	})
 	if !usesNode {
 		return nil, nil

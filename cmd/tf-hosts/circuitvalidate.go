@@ -14,12 +14,12 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap/module"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
-	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/module"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/setup"
-	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/tfgen"
@@ -87,7 +87,7 @@ func runCircuitValidate(ctx context.Context, p *program, noTofu bool, args []str
 
 // missingUsers reports hosts without an SSH user. A host with the address of a node has the node's user, so this needs
 // a setup; without one it returns nil.
-func missingUsers(ctx context.Context, p *program, parsed *circuit.Program) (problems circuit.Diagnostics) {
+func missingUsers(ctx context.Context, p *program, parsed *language.Program) (problems language.Diagnostics) {
 	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{"*"}})
 	if err != nil {
 		return nil
@@ -107,7 +107,7 @@ func missingUsers(ctx context.Context, p *program, parsed *circuit.Program) (pro
 }
 
 // treeToCheck returns the configuration of circuits that is going to be checked in dir. here is the current directory.
-func treeToCheck(ctx context.Context, p *program, parsed *circuit.Program, dir, here string) *module.Tree {
+func treeToCheck(ctx context.Context, p *program, parsed *language.Program, dir, here string) *module.Tree {
 	return &module.Tree{Config: module.Config{
 		Dir: dir, Private: dir, Downloads: "data", Use: func() error { return nil },
 		SetupDir: here, CallerDir: here, Steps: steps.CircuitModules(),
@@ -119,8 +119,8 @@ func treeToCheck(ctx context.Context, p *program, parsed *circuit.Program, dir, 
 }
 
 // tofuValidates writes the configuration of circuits and runs "tofu validate" on it, with the provider of this
-// process. The error is a circuit.Diagnostics with the problems that OpenTofu found.
-func tofuValidates(ctx context.Context, p *program, parsed *circuit.Program, tree *module.Tree) (err error) {
+// process. The error is a language.Diagnostics with the problems that OpenTofu found.
+func tofuValidates(ctx context.Context, p *program, parsed *language.Program, tree *module.Tree) (err error) {
 	find, err := engineConfig(p)
 	if err != nil {
 		return err
@@ -191,12 +191,12 @@ func needsNodes(generated []tfgen.Generated) bool {
 }
 
 // tofuProblems returns the errors of "tofu validate -json" at their places in the circuits.
-func tofuProblems(tree *module.Tree, all []tofu.Diagnostic) (found circuit.Diagnostics) {
+func tofuProblems(tree *module.Tree, all []tofu.Diagnostic) (found language.Diagnostics) {
 	for _, d := range all {
 		if d.Severity != "error" {
 			continue
 		}
-		var at circuit.Range
+		var at language.Range
 		if d.Range != nil {
 			if e, ok := tfgen.Reworded(tree.Generated, d.Range.Filename, d.Range.Start.Line, d.Summary); ok {
 				d.Summary, d.Detail = e.Summary, e.Detail
@@ -209,7 +209,7 @@ func tofuProblems(tree *module.Tree, all []tofu.Diagnostic) (found circuit.Diagn
 					at.End.Column++
 				}
 			} else if file := tree.SourcePath(d.Range.Filename); file != d.Range.Filename { // OpenTofu reads the user's file itself
-				at = circuit.Range{File: file, Start: circuit.Pos(d.Range.Start), End: circuit.Pos(d.Range.End)}
+				at = language.Range{File: file, Start: language.Pos(d.Range.Start), End: language.Pos(d.Range.End)}
 			}
 		}
 		one := tree.Files().Diagnose(at, strings.Join(strings.Fields(tree.SourcePaths(d.Detail)), " "), "%s", d.Summary)
@@ -217,7 +217,7 @@ func tofuProblems(tree *module.Tree, all []tofu.Diagnostic) (found circuit.Diagn
 			found = append(found, one)
 		}
 	}
-	slices.SortStableFunc(found, func(a, b circuit.Diagnostic) int {
+	slices.SortStableFunc(found, func(a, b language.Diagnostic) int {
 		return cmp.Or(cmp.Compare(a.Range.File, b.Range.File), cmp.Compare(a.Range.Start.Byte, b.Range.Start.Byte))
 	})
 	return found

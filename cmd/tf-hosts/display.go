@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/cli/terminal"
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/terminal"
 )
 
 // addVerbose adds --verbose to a verb that prints tables.

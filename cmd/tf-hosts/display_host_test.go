@@ -11,8 +11,8 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/emulator"
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/emulator"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 

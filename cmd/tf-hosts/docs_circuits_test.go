@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
-	"fediversity.eu/tf-hosts/internal/provider"
-	"fediversity.eu/tf-hosts/internal/steps"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
@@ -38,12 +38,12 @@ func TestDocsCircuitsCompile(t *testing.T) {
 func checkHCL(t *testing.T, text string, forPass bool) (kind string, err error) {
 	t.Helper()
 	dir := t.TempDir()
-	source := circuit.Source{Name: filepath.Join(dir, "page.circuit.hcl"), Text: []byte(text)}
+	source := language.Source{Name: filepath.Join(dir, "page.circuit.hcl"), Text: []byte(text)}
 	if strings.HasPrefix(text, "step ") || strings.HasPrefix(text, "moved ") {
-		_, err := circuit.Format(source)
+		_, err := language.Format(source)
 		return "part", err
 	}
-	parsed, err := circuit.Parse([]circuit.Source{source}, steps.CircuitModules())
+	parsed, err := language.Parse([]language.Source{source}, steps.CircuitModules())
 	if err == nil && forPass {
 		if err := os.WriteFile(filepath.Join(dir, "site.conf"), nil, 0o600); err != nil {
 			t.Fatal(err)

@@ -14,9 +14,9 @@ import (
 	"mvdan.cc/sh/v3/syntax"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // The commands on the pages exist, with their verbs, flags, variables and make targets. The

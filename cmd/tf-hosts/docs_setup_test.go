@@ -13,8 +13,8 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 func variablesDoc(*testing.T) string {

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/doctor"
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/cli/doctor"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"fediversity.eu/tf-hosts/internal/doctor"
+	"fediversity.eu/tf-hosts/internal/cli/doctor"
 )
 
 func TestPersonSeesOnlyProblems(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // peers is a fleet that each of the compared tools deploys in turn, with a new system each time.

@@ -14,7 +14,7 @@ import (
 	gocmp "github.com/google/go-cmp/cmp"
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -155,7 +155,7 @@ type lockout struct {
 const waitingRows = 4
 
 // lockouts returns the cases in which the real systemd, sshd, sudo or firewall decides whether a rollback works. All
-// others belong in TestLockoutsRollBack of internal/steps, which needs no host.
+// others belong in TestLockoutsRollBack of internal/circuit/steps, which needs no host.
 func lockouts() map[string]lockout {
 	const network = `[Match]\nName=eth0\n[Network]\nAddress=`
 	return map[string]lockout{

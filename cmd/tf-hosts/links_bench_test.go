@@ -18,7 +18,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

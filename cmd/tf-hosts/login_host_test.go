@@ -11,7 +11,7 @@ import (
 
 	"github.com/creack/pty"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // typing runs the program on a terminal, and types text when it asks for sudo's password. It returns the exit code and

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

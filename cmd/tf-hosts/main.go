@@ -7,7 +7,7 @@ package main
 import (
 	"os"
 
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 )
 
 func main() {

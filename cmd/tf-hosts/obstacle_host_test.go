@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // obstacleFunctions are for a script that runs once before sshd starts. It ends only after a client has met its obstacle.

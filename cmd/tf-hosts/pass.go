@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/remote"
-	"fediversity.eu/tf-hosts/internal/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -77,7 +77,7 @@ invalid.`,
 
 func runPass(ctx context.Context, p *program, opts *passOptions, args []string) error {
 	if len(args) == 0 {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("pass", "FILE"+circuit.Suffix)), errors.New("pass needs a circuit"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("pass", "FILE"+language.Suffix)), errors.New("pass needs a circuit"))
 	}
 	program, err := parseCircuits(ctx, p, args)
 	if err != nil {

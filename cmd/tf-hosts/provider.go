@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/internal/provider"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

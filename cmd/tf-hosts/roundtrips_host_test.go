@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // An apply logs in and asks the host while it evaluates, which is all that it does for an unchanged node. The rest comes after the

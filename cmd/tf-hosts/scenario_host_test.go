@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/backend/client"
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -3,8 +3,8 @@ package main
 import (
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
-	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/servertest"
+	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/creack/pty"
 
-	"fediversity.eu/tf-hosts/internal/emulator"
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/emulator"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // fence is a fenced code block of a page.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // The tests of this package run once more with the Nix of the hosts, which is newer than that of Debian 12.

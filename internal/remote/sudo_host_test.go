@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // A command of an apply allows sudo without a password. For the next command, the root shell

@@ -13,14 +13,14 @@ import (
 
 	"github.com/tidwall/gjson"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Takeover replaces the backend block of the root module with the setting "state". The state stays where it is.
 type Takeover struct {
-	circuit.Backend
+	language.Backend
 	Address string
 	// Unused are the arguments of the block that the address cannot express.
 	Unused []string
@@ -34,7 +34,7 @@ func (f *File) FindTakeover(env Environment) (*Takeover, error) {
 	l := loader{env: env, setup: &tfhosts.Setup{Dir: filepath.Dir(f.Path)}}
 	l.circuits(f.doc)
 	dir := l.setup.RootModule
-	blocks, err := circuit.ReadBackends(dir)
+	blocks, err := language.ReadBackends(dir)
 	if dir == "" || errors.Is(err, os.ErrNotExist) || err == nil && (len(blocks) != 1 || blocks[0].Type != "s3" && blocks[0].Type != "pg") {
 		return nil, nil
 	} else if err != nil {

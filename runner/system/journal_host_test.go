@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // The log of a unit ends with the reason of its failure, and has nothing from an earlier start. The journal is late, as on a

@@ -21,8 +21,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
 	"fediversity.eu/tf-hosts/internal/nix"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/tfgen"
 )
@@ -17,7 +17,7 @@ import (
 // Output returns a writer for the output of OpenTofu that passes it on to w. Places in generated
 // files become places in the circuits that these were generated from, and paths replaces other paths
 // in a message. It is nil for results, such as a plan or a value.
-func Output(w io.Writer, program *circuit.Program, generated []tfgen.Generated, paths func(string) string) *lines.Writer {
+func Output(w io.Writer, program *language.Program, generated []tfgen.Generated, paths func(string) string) *lines.Writer {
 	t := &translator{program: program, generated: generated, paths: paths}
 	r := &rewording{translator: t}
 	return lines.New(func(line []byte) error {
@@ -35,7 +35,7 @@ func Output(w io.Writer, program *circuit.Program, generated []tfgen.Generated, 
 }
 
 type translator struct {
-	program   *circuit.Program
+	program   *language.Program
 	generated []tfgen.Generated
 	paths     func(string) string
 	// file is the generated file that the next lines quote; quoted is the last line of a circuit
@@ -167,10 +167,10 @@ func (r *rewording) release(text string) string {
 }
 
 // origin returns the place in a circuit that a line of a generated file comes from.
-func (t *translator) origin(file, line string) (circuit.Range, bool) {
+func (t *translator) origin(file, line string) (language.Range, bool) {
 	n, err := strconv.Atoi(line)
 	if err != nil {
-		return circuit.Range{}, false
+		return language.Range{}, false
 	}
 	return tfgen.LineOrigin(t.generated, file, n)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
@@ -23,8 +23,8 @@ func TestOutput(t *testing.T) {
   }
 }
 `
-	program, err := circuit.Parse([]circuit.Source{{Name: "web.circuit.hcl", Text: []byte(source)}}, circuit.Modules{
-		Steps: []circuit.Module{{Name: "file", Resource: "conn3x_file", Arguments: []circuit.ModuleArgument{{Name: "path"}, {Name: "content"}}}},
+	program, err := language.Parse([]language.Source{{Name: "web.circuit.hcl", Text: []byte(source)}}, language.Modules{
+		Steps: []language.Module{{Name: "file", Resource: "conn3x_file", Arguments: []language.ModuleArgument{{Name: "path"}, {Name: "content"}}}},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/diff"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/tfgen"
@@ -100,7 +100,7 @@ type plan struct {
 }
 
 // hosts describes what changes on each host of a circuit.
-func (p plan) hosts(c *circuit.Circuit) text {
+func (p plan) hosts(c *language.Circuit) text {
 	onHost, unread := map[string]text{}, map[string][]string{}
 	for _, s := range c.Steps {
 		for _, change := range p.changes[c.Address(s)] {
@@ -121,7 +121,7 @@ func (p plan) hosts(c *circuit.Circuit) text {
 }
 
 // nameOf returns the name of an instance of a step: STEP or STEP/ITEM.
-func nameOf(s *circuit.Step, change tofu.Change) string {
+func nameOf(s *language.Step, change tofu.Change) string {
 	if _, item, ok := strings.Cut(change.Key, "/"); ok {
 		return s.Name + "/" + item
 	}
@@ -154,7 +154,7 @@ func whyAgain(c tofu.Change) string {
 }
 
 // step describes the change of one instance of a step.
-func (p plan) step(s *circuit.Step, c tofu.Change) text {
+func (p plan) step(s *language.Step, c tofu.Change) text {
 	var notes []string
 	if c.Was != "" {
 		notes = append(notes, "moved from "+c.Was)
@@ -233,7 +233,7 @@ func overwritten(c tofu.Change) text {
 }
 
 // subject returns what a step manages, as in "file /etc/motd".
-func subject(module circuit.Module, c tofu.Change) string {
+func subject(module language.Module, c tofu.Change) string {
 	values := c.After
 	if values == nil {
 		values = c.Before
@@ -280,7 +280,7 @@ func effectOfRemoval(c tofu.Change, takenOver map[string]bool) string {
 	return ""
 }
 
-func attributes(c tofu.Change, module circuit.Module) text {
+func attributes(c tofu.Change, module language.Module) text {
 	var out text
 	for _, name := range namesIn(c.Before, c.After) {
 		before, after := c.Before[name], c.After[name]
@@ -321,7 +321,7 @@ func isMultiline(value any) bool {
 
 // isInformative reports whether the change of an attribute is worth a line: it is an argument of
 // the step, or it does not repeat the change of an argument.
-func isInformative(c tofu.Change, module circuit.Module, name string) bool {
+func isInformative(c tofu.Change, module language.Module, name string) bool {
 	if slices.Contains([]string{"id", "revision", "unobservable", "sha256", "size", "content_wo"}, name) {
 		return false
 	}
@@ -331,7 +331,7 @@ func isInformative(c tofu.Change, module circuit.Module, name string) bool {
 	if c.Unknown[name] == true { // except for the content of templates, this is what the apply will observe
 		return name == "content" || strings.HasSuffix(name, "_hmac")
 	}
-	return !slices.ContainsFunc(module.Arguments, func(a circuit.ModuleArgument) bool {
+	return !slices.ContainsFunc(module.Arguments, func(a language.ModuleArgument) bool {
 		return reflect.DeepEqual(c.Before[name], c.Before[a.Name]) && reflect.DeepEqual(c.After[name], c.After[a.Name])
 	})
 }
@@ -399,7 +399,7 @@ func cut(text []rune) string {
 }
 
 // handlers lists which handlers of a circuit run on which hosts, and why.
-func (p plan) handlers(c *circuit.Circuit) text {
+func (p plan) handlers(c *language.Circuit) text {
 	var out text
 	for _, h := range c.Handlers {
 		for _, change := range p.changes[c.HandlerAddress(h)] {
@@ -422,7 +422,7 @@ func (p plan) handlers(c *circuit.Circuit) text {
 }
 
 // reason returns why a handler runs.
-func (p plan) reason(c *circuit.Circuit, h *circuit.Handler, change tofu.Change) string {
+func (p plan) reason(c *language.Circuit, h *language.Handler, change tofu.Change) string {
 	var causes []string
 	for _, s := range c.Notifiers(h.Name) {
 		for _, of := range p.changes[c.Address(s)] {

@@ -6,19 +6,19 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"fediversity.eu/tf-hosts/internal/circuit"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/tfgen"
 )
 
 func TestPlan(t *testing.T) {
-	arguments := func(names ...string) (all []circuit.ModuleArgument) {
+	arguments := func(names ...string) (all []language.ModuleArgument) {
 		for _, name := range names {
-			all = append(all, circuit.ModuleArgument{Name: name})
+			all = append(all, language.ModuleArgument{Name: name})
 		}
 		return all
 	}
-	p, err := circuit.Parse([]circuit.Source{{Name: "a", Text: []byte(`circuit "web" {
+	p, err := language.Parse([]language.Source{{Name: "a", Text: []byte(`circuit "web" {
   hosts = { web1 = "192.0.2.1", web2 = "192.0.2.2" }
   step "config" {
     notify = ["reload"]
@@ -35,13 +35,13 @@ func TestPlan(t *testing.T) {
   handler "reload" {
     service { name = "nginx" }
   }
-}`)}}, circuit.Modules{
-		Steps: []circuit.Module{
+}`)}}, language.Modules{
+		Steps: []language.Module{
 			{Name: "file", Resource: "conn3x_file", Arguments: arguments("path", "on_remove")},
 			{Name: "command", Resource: "conn3x_command", Arguments: arguments("command", "triggers")},
 			{Name: "ufw", Resource: "conn3x_ufw_rule", Arguments: arguments("rule")},
 		},
-		Handlers: []circuit.Module{{Name: "service", Resource: "conn3x_service_action", Arguments: arguments("name")}},
+		Handlers: []language.Module{{Name: "service", Resource: "conn3x_service_action", Arguments: arguments("name")}},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -5,7 +5,7 @@ import (
 	"html"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/emulator"
+	"fediversity.eu/tf-hosts/internal/testbed/emulator"
 )
 
 // recordings are what real runs printed. "make pictures" writes those of a terminal, and links.txt has the log of BenchmarkLinks.

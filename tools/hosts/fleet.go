@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // usersFile lists the users of the state server.

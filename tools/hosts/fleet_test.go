@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"fediversity.eu/tf-hosts/internal/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
 // TestSecondMakeFleetKeepsTheSetup: the directory contains the files that the user wrote in the tutorial.

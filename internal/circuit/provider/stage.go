@@ -1,0 +1,179 @@
+package provider
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
+)
+
+// Stage is what the provider must know about the next command of OpenTofu, beyond the requests of that command. The zero value
+// is right for plain OpenTofu.
+type Stage struct {
+	// ListsOnly is for a plan that only lists the steps: all hosts are left out.
+	ListsOnly bool
+	// LeftOut has the hosts that the plan does not cover, by results of Machine. Steps on other hosts can use their data sources,
+	// so these are still read, but only once in a run, and a failure does not stop the plan.
+	LeftOut map[string]bool
+	// SkipsUnreachable leaves out the steps of hosts that do not answer. Their data sources then keep their last values
+	// without a warning, and no further connection is tried.
+	SkipsUnreachable bool
+	// OnlyCompares is for a refresh that no plan follows. It leaves the private data of steps as it is, because OpenTofu
+	// would count a change as drift.
+	OnlyCompares bool
+	// Continues is set if the plan continues a failed apply without a refresh.
+	Continues bool
+
+	// ConfirmsLater promises a call of Confirm after the apply. Without it, as under plain OpenTofu, nothing marks the end of an
+	// apply, so each step confirms its own trial.
+	ConfirmsLater bool
+	// TakenOver has the removed steps that other steps of the plan manage from now on, each as its resource type, a space and
+	// its id. What is on the host stays there. Otherwise, a renamed step would delete its file, and a failure could keep the
+	// new step from writing it again.
+	TakenOver map[string]bool
+	// Created are the steps that the plan creates or replaces.
+	Created []NewStep
+	// Doomed has the hosts whose machines the run destroys, by results of Address. A removal does not need a login there.
+	Doomed map[string]bool
+	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
+	GiveUp map[string]bool
+	// Postponed has the attributes of wait_for steps, as in the JSON of a plan. They succeed at once, and Verify waits instead.
+	// For those in Later, Verify does not wait.
+	Postponed, Later []map[string]any
+	// Serial is the order of the serial steps. Each queue has the attributes of the instances of one step. An instance waits for the
+	// earlier ones, so the parallelism of OpenTofu must be at least the number of all instances.
+	Serial [][]map[string]any
+	// AtOnce limits the steps that run at once, unless it is 0. OpenTofu may have a higher limit, for those who only wait.
+	AtOnce int
+}
+
+// stage is the current Stage.
+type stage struct {
+	tofuDir atomic.Pointer[string]
+
+	mu               sync.Mutex
+	current          Stage
+	postponed, later map[string]bool // by instance.condition
+	planned          map[string]bool // see machinesOf
+}
+
+// SetStage replaces the last Stage. Call it while no command of OpenTofu runs.
+func (h *Hosts) SetStage(s Stage) {
+	h.order.set(s.Serial, s.AtOnce)
+	h.stage.mu.Lock()
+	defer h.stage.mu.Unlock()
+	h.stage.current, h.stage.postponed, h.stage.later = s, conditionsOf(s.Postponed), conditionsOf(s.Later)
+	h.stage.planned = machinesOf(s.Created)
+}
+
+func (s *stage) get() Stage {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current
+}
+
+// Machine identifies the host in the ssh block of a plan or a state in JSON. It returns "" if the address is not known yet.
+func Machine(ssh any) string {
+	if l := jsonLogin(ssh); l.values.Has("host") {
+		return l.machine()
+	}
+	return ""
+}
+
+// NodeOf returns the node of the setup that an ssh block in JSON leads to, or "".
+func (h *Hosts) NodeOf(ssh any) string { return h.configured.nodeOf(jsonLogin(ssh)) }
+
+func (s *stage) isLeftOut(l login) bool {
+	now := s.get()
+	return now.ListsOnly || len(now.LeftOut) > 0 && now.LeftOut[l.machine()]
+}
+
+// maySkip reports whether a plan continues without a host that it cannot use.
+func (s *stage) maySkip(l login) bool { return s.get().SkipsUnreachable || s.isLeftOut(l) }
+
+func conditionsOf(waits []map[string]any) map[string]bool {
+	all := map[string]bool{}
+	for _, attributes := range waits {
+		all[instance{jsonLogin(attributes[attrSSH]), waitFor().New(jsonValues(attributes, waitFor()))}.condition()] = true
+	}
+	return all
+}
+
+func (s *stage) comesLater(wait instance) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.later[wait.condition()] && !s.postponed[wait.condition()]
+}
+
+func (s *stage) givesUp(l login) bool { return s.get().GiveUp[l.machine()] && !l.values.Has("timeout") }
+
+func (s *stage) isPostponed(at instance) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return at.step.Type.Name == "wait_for" && s.postponed[at.condition()]
+}
+
+// converge runs a step, unless it is a wait that is postponed.
+func (h *Hosts) converge(ctx context.Context, at instance) steps.Result {
+	if h.stage.isPostponed(at) {
+		return steps.Result{Err: h.Conns.host(at.login).Record(ctx, at.step), After: steps.Reading{Exists: true, Values: steps.Values{"satisfied": true}}}
+	}
+	return h.Conns.host(at.login).Converge(ctx, at.step)
+}
+
+func (s *stage) isTakenOver(kind *steps.Type, id string) bool {
+	return s.get().TakenOver[steps.ResourcePrefix+kind.Name+" "+id]
+}
+
+// successors returns the arguments of the step that replaces a removed one, or else of all new steps of its type on its
+// host.
+func (s *stage) successors(removed instance, id string) (all []steps.Values) {
+	kind := removed.step.Type
+	for _, s := range s.get().Created {
+		isUnknown := func(a steps.Attribute) bool { return !a.Computed && s.Unknown[a.Name] == true }
+		if s.Type != steps.ResourcePrefix+kind.Name || s.Attributes[attrSkipped] != false ||
+			jsonLogin(s.Attributes[attrSSH]).address() != removed.login.address() || slices.ContainsFunc(kind.Attributes, isUnknown) {
+			continue
+		}
+		if all = append(all, jsonValues(s.Attributes, kind)); s.Replaces == id {
+			return all[len(all)-1:]
+		}
+	}
+	return all
+}
+
+// SetTofuDir sets the working directory of the OpenTofu process that is served next, where the relative paths of local
+// files start. The default is the working directory of this process.
+func (h *Hosts) SetTofuDir(dir string) { h.stage.tofuDir.Store(&dir) }
+
+// inTofuDir returns the path of a local file as this process can open it.
+func (s *stage) inTofuDir(path string) string {
+	dir := s.tofuDir.Load()
+	if path == "" || dir == nil || *dir == "" || filepath.IsAbs(path) {
+		return path
+	}
+	return filepath.Join(*dir, path)
+}
+
+// isNewHost reports whether the host of a new step was unknown in the plan, as a machine is that the apply creates.
+func (s *stage) isNewHost(l login) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.planned[""] && !s.planned[l.machine()]
+}
+
+// machinesOf returns the hosts of new steps. "" stands for those with an unknown login.
+func machinesOf(created []NewStep) map[string]bool {
+	all := map[string]bool{}
+	for _, c := range created {
+		if c.Unknown[attrSSH] == true {
+			all[""] = true
+		} else {
+			all[Machine(c.Attributes[attrSSH])] = true
+		}
+	}
+	return all
+}
