@@ -163,9 +163,9 @@ func (r *run) schedule(ctx context.Context, p *proposal.Proposal) ([]schedule.St
 	return schedule.Of(p, policy)
 }
 
-// readDependencies asks OpenTofu which units of a proposal depend on which others.
+// readDependencies asks OpenTofu which components of a proposal depend on which others.
 func (r *run) readDependencies(ctx context.Context, p *proposal.Proposal) error {
-	if p.Dependencies != nil || !schedule.HasSeveralUnits(p.Pending()) {
+	if p.Dependencies != nil || !schedule.HasSeveralComponents(p.Pending()) {
 		return nil
 	}
 	if err := r.leaveSavedPlan(ctx, p); err != nil {

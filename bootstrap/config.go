@@ -125,7 +125,7 @@ type Loaded struct {
 	// Driver does the work on the nodes.
 	Driver Driver
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
-	Steps *provider.Hosts
+	Steps *provider.Runtime
 }
 
 // ClaimGroups records that "tf-hosts all" uses the address of the backend, with one state for each

@@ -27,7 +27,7 @@ type Driver interface {
 	systems.Nix
 	survey.Observer
 	deploy.Runner
-	machinefile.Meeter
+	machinefile.Waiter
 
 	// Names evaluates published_names_expr for a submission, which is a JSON file. An error without
 	// an exit code is that of the expression or the submission.
@@ -55,8 +55,8 @@ type DriverConfig struct {
 	RootModule string
 	Pool       *remote.Pool
 	Nix        *nix.Client
-	// Scope is for the commands in hints.
-	Scope tfhosts.Scope
+	// HintFlags is for the commands in hints.
+	HintFlags tfhosts.HintFlags
 	// Events may be nil.
 	Events func(tfhosts.Event)
 	// Fault is for tests: its error fails the named operation on a node.
@@ -75,8 +75,8 @@ func NewDriver(cfg DriverConfig) Driver {
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshDriver{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, Scope: cfg.Scope, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, Scope: cfg.Scope}),
+		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, HintFlags: cfg.HintFlags, Events: cfg.Events, Fault: cfg.Fault}),
+		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, HintFlags: cfg.HintFlags}),
 	}
 }
 

@@ -92,7 +92,7 @@ func storedInstances(ctx context.Context, r *run) ([]provider.StoredInstance, er
 	}
 	nodes, err := state.Nodes(body)
 	for _, name := range tfhosts.SortedNames(nodes) {
-		all = append(all, provider.StoredInstance{Address: tfhosts.NodeAddress(name), Key: name, Host: strings.TrimSuffix(state.Machine(nodes[name].Triggers), ":22"), IsNode: true})
+		all = append(all, provider.StoredInstance{Address: tfhosts.NodeAddress(name), Key: name, Host: strings.TrimSuffix(state.Endpoint(nodes[name].Triggers), ":22"), IsNode: true})
 	}
 	return all, err
 }
@@ -120,7 +120,7 @@ func instancesOn(name string, all []provider.StoredInstance) ([]provider.StoredI
 	machines := map[string]bool{}
 	for _, i := range found {
 		if !i.IsNode || !slices.ContainsFunc(found, func(step provider.StoredInstance) bool { return !step.IsNode && step.Host == i.Host }) {
-			machines[i.Machine()] = true
+			machines[i.Endpoint()] = true
 		}
 	}
 	if len(machines) > 1 {
@@ -129,7 +129,7 @@ func instancesOn(name string, all []provider.StoredInstance) ([]provider.StoredI
 	}
 	return where(func(i provider.StoredInstance) bool { // data sources, and steps on a node, can have any key
 		isOnNode := slices.ContainsFunc(found, func(node provider.StoredInstance) bool { return node.IsNode && node.Host == i.Host })
-		return slices.Contains(found, i) || i.IsData && machines[i.Machine()] || !i.IsNode && isOnNode
+		return slices.Contains(found, i) || i.IsData && machines[i.Endpoint()] || !i.IsNode && isOnNode
 	}), nil
 }
 

@@ -33,7 +33,7 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 	histories := r.loaded.Steps.History.All()
 	changing, hasDueStep := map[string]bool{}, map[proposal.Part]bool{}
 	for _, c := range p.Pending() {
-		changing[c.Unit], hasDueStep[c.Part()] = true, hasDueStep[c.Part()] || !c.Role.RunsHandler
+		changing[c.Component], hasDueStep[c.Part()] = true, hasDueStep[c.Part()] || !c.Role.RunsHandler
 	}
 	for _, h := range p.Hosts.WithSteps() {
 		h.FailedBefore = decide.StepsFailed(histories[h.Address], r.req.Origin.State)
@@ -52,8 +52,8 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 			h.Unhealthy = true
 		case fleet.IsOfType(c.Change, "service") && c.Before["state"] != c.After["state"]:
 			h.FailedBefore = true
-		case changing[c.Unit] && !h.Silent && len(c.Awaits) == 0:
-			checked[h.Machine] = true
+		case changing[c.Component] && !h.Silent && len(c.Awaits) == 0:
+			checked[h.Endpoint] = true
 		}
 	}
 	if r.req.HealthCheck == "" || len(checked) == 0 {
@@ -62,7 +62,7 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 	r.env.Events.Step("health", "checking the health of the hosts")
 	failures := r.loaded.Steps.Verifier.CheckOnce(ctx, checked, r.req.healthCheck())
 	for _, h := range p.Hosts.WithSteps() {
-		h.Unhealthy = h.Unhealthy || failures[h.Machine].Sentence != ""
+		h.Unhealthy = h.Unhealthy || failures[h.Endpoint].Sentence != ""
 	}
 	return tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed")
 }

@@ -97,7 +97,7 @@ func (c *Config) checkUnused(ctx context.Context, ofNodes []decide.History) erro
 	if len(uses) == 0 {
 		return nil
 	}
-	return tfhosts.WithExit(tfhosts.ExitLostState, lostStateHint().In(tfhosts.Scope{Group: c.Setup.Group}), errors.New(describeLoss(uses[0])))
+	return tfhosts.WithExit(tfhosts.ExitLostState, lostStateHint().In(tfhosts.HintFlags{Group: c.Setup.Group}), errors.New(describeLoss(uses[0])))
 }
 
 func describeLoss(use decide.StateUse) string {

@@ -75,7 +75,7 @@ func (r *run) changeMachines(ctx context.Context, out *rollout.Rollout, p *propo
 	if err := tfhosts.Interrupted(ctx, "while waiting for the machines"); err != nil {
 		return err
 	}
-	hasPinned, err := m.Meet(ctx, p.Scope, hosts)
+	hasPinned, err := m.AwaitLogin(ctx, p.Scope, hosts)
 	if err == nil && hasPinned {
 		err = r.reloadSetup(ctx, false)
 	}
@@ -197,7 +197,7 @@ func (r *run) withoutMissing(ctx context.Context, out *rollout.Rollout, p *propo
 	}
 	// After a failure, a plan of steps or resources would try the failed resources again.
 	isReady := func(c proposal.Change) bool {
-		if c.Unit == proposal.NodesUnit {
+		if c.Component == proposal.NodesComponent {
 			_, isDeferred := m.Deferred[c.Host]
 			return !isDeferred && (m.Failure == nil || slices.Contains(ready.Only.Nodes, c.Host))
 		}
@@ -218,7 +218,7 @@ func (r *run) withoutMissing(ctx context.Context, out *rollout.Rollout, p *propo
 		}
 	}
 	isMachine := p.MachineResources(s.Graph)
-	s.Changes = proposal.Where(s.Changes, func(c proposal.Change) bool { return !slices.Contains(isMachine, c.Unit) })
+	s.Changes = proposal.Where(s.Changes, func(c proposal.Change) bool { return !slices.Contains(isMachine, c.Component) })
 	return scope.With(p.Select(s)), proposal.Where(due, isReady), nil
 }
 

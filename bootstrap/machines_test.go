@@ -41,7 +41,7 @@ func TestSlowResizeEndsBeforeTheDeploy(t *testing.T) {
 	var silence *tfhosts.Verdict
 	var metWith string
 	r.configure = func(c *Config) {
-		c.Driver.(*modelHosts).meet = func(string) *tfhosts.Verdict {
+		c.Driver.(*modelHosts).awaitLogin = func(string) *tfhosts.Verdict {
 			size, _ := os.ReadFile(filepath.Join(r.dir, "size.nix")) // it is compared below
 			metWith = strings.TrimSpace(string(size))
 			return silence

@@ -291,17 +291,17 @@ type modelHosts struct {
 	// identities replaces the default, which returns the config_identity of each node.
 	identities func(set nodes.Set, found func(node, identity string)) (map[string]string, map[string]error)
 
-	names     func(ctx context.Context, expr, submission string) ([]string, error)
-	build     func(ctx context.Context, ids []string) (map[string]nix.BuildResult, error)
-	outputs   func(ids []string) map[string]string
-	closures  func(systems []string) (map[string][]nix.Path, error)
-	copyAhead func(ctx context.Context, req runner.Request) runner.Copied
-	deploy    func(ctx context.Context, req runner.Request) tfhosts.Verdict
-	rollback  func(ctx context.Context, req runner.Request) tfhosts.Verdict
-	reboot    func(req runner.Request) tfhosts.Verdict
-	observe   func(req runner.Request) tfhosts.Observed
-	meet      func(name string) *tfhosts.Verdict
-	forward   func(name string) (state.Forward, error)
+	names      func(ctx context.Context, expr, submission string) ([]string, error)
+	build      func(ctx context.Context, ids []string) (map[string]nix.BuildResult, error)
+	outputs    func(ids []string) map[string]string
+	closures   func(systems []string) (map[string][]nix.Path, error)
+	copyAhead  func(ctx context.Context, req runner.Request) runner.Copied
+	deploy     func(ctx context.Context, req runner.Request) tfhosts.Verdict
+	rollback   func(ctx context.Context, req runner.Request) tfhosts.Verdict
+	reboot     func(req runner.Request) tfhosts.Verdict
+	observe    func(req runner.Request) tfhosts.Observed
+	awaitLogin func(name string) *tfhosts.Verdict
+	forward    func(name string) (state.Forward, error)
 	// running has the systems of the hosts that answer, and earlier the ones from before.
 	running, earlier map[string]string
 }
@@ -407,10 +407,10 @@ func (m *modelHosts) Generations(_ context.Context, req runner.Request) (tfhosts
 	return tfhosts.Generations{Running: running, Current: 2, List: []tfhosts.Generation{{Number: 1, System: m.earlier[req.Name]}, {Number: 2, System: running}}}, nil
 }
 
-// Meet finds every machine at once, unless meet is set.
-func (m *modelHosts) Meet(_ context.Context, req runner.Request) (string, *tfhosts.Verdict) {
-	if m.meet != nil {
-		return req.Node.HostKey, m.meet(req.Name)
+// AwaitLogin finds every machine at once, unless awaitLogin is set.
+func (m *modelHosts) AwaitLogin(_ context.Context, req runner.Request) (string, *tfhosts.Verdict) {
+	if m.awaitLogin != nil {
+		return req.Node.HostKey, m.awaitLogin(req.Name)
 	}
 	if req.Node.HostKey != "" {
 		return req.Node.HostKey, nil
@@ -906,7 +906,7 @@ func processMain() int {
 		Request: Request{Bootstrap: o.Bootstrap, ReclaimOwnLock: o.Reclaim},
 	}
 	if o.Setup.RootModule != "" {
-		cfg.Steps = provider.NewHosts(provider.HostsConfig{})
+		cfg.Steps = provider.NewRuntime(provider.RuntimeConfig{})
 	}
 	switch o.Verb {
 	case "state-restore":

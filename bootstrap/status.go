@@ -195,7 +195,7 @@ func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error
 	}
 	// Neither the executable nor the steps are used, but the configuration names them.
 	own := Config{
-		Loaded: Loaded{Setup: c.Setup, Steps: provider.NewHosts(provider.HostsConfig{})},
+		Loaded: Loaded{Setup: c.Setup, Steps: provider.NewRuntime(provider.RuntimeConfig{})},
 		Environment: Environment{
 			StateDir: c.StateDir, CallerDir: c.CallerDir, Engine: c.Engine, Environ: c.Environ, Stderr: c.Stderr, Events: c.Events, Executable: []string{"false"},
 		},

@@ -36,7 +36,7 @@ func (r *Runner) Deploy(ctx context.Context, req Request) tfhosts.Verdict {
 
 // deploy completes v and returns nil if the host has the system. Otherwise, finish turns its error into the verdict.
 func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhosts.Verdict) error {
-	if err := meetIfSkipped(ctx, h, req); err != nil {
+	if err := awaitLoginIfSkipped(ctx, h, req); err != nil {
 		return err
 	}
 	if req.OnlyKeys && req.Restored {
@@ -240,7 +240,7 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			if err == nil && want.Path == profileLink && was.Running == was.Profile && s.Profile != was.Profile {
 				err = &failure{
 					status: tfhosts.RolledBack, err: fmt.Errorf("an earlier run did not confirm %s, so the host has returned to %s", was.Profile, s.Profile),
-					hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String(),
+					hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.HintFlags).String(),
 				}
 			}
 		}

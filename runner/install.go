@@ -103,7 +103,7 @@ func refuseInstaller(ctx context.Context, h *host.Host, want system.Wanted, befo
 	}
 	return refuseInstall("the host runs the NixOS installer from memory, so its next boot would lose the system",
 		tfhosts.Advise(`boot its installed system; or give the node the setting "install", and to ERASE its disks and install NixOS`,
-			tfhosts.Cmd("apply", "--install", h.Name)).In(h.Scope).String())
+			tfhosts.Cmd("apply", "--install", h.Name)).In(h.HintFlags).String())
 }
 
 const runAgain = "fix the error above, then run the same command again"
@@ -124,7 +124,7 @@ func installFailed(err error, log []string, hint string) error {
 // mayErase returns an error unless this is a host that may be erased. checkDisks then decides about each disk.
 func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) error {
 	consent := req.Install
-	request := tfhosts.Advise("check the address of the node; to ERASE the disks of this host and install NixOS", tfhosts.Cmd("apply", "--install", h.Name)).In(h.Scope).String()
+	request := tfhosts.Advise("check the address of the node; to ERASE the disks of this host and install NixOS", tfhosts.Cmd("apply", "--install", h.Name)).In(h.HintFlags).String()
 	switch {
 	case f.Kind != install.Installer && f.Kind != install.Other:
 		return refuseInstall("cannot rule out that NixOS is installed on the host", "boot it completely, or boot the NixOS installer; to see what it runs: "+h.SSH("cat /etc/os-release"))
@@ -272,7 +272,7 @@ func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disk
 		return &failure{
 			status: tfhosts.CheckRefused, log: log,
 			err:  fmt.Errorf("the installer could erase data on %s", strings.Join(withData, " and ")),
-			hint: tfhosts.Advise(keep+"; to install anyway, and ERASE the disks", force).In(h.Scope).String(),
+			hint: tfhosts.Advise(keep+"; to install anyway, and ERASE the disks", force).In(h.HintFlags).String(),
 		}
 	case len(disks.Missing) > 0:
 		return &failure{

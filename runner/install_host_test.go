@@ -279,7 +279,7 @@ func TestInstallWithOwnCommand(t *testing.T) {
 	req.Settings.Install.Command = append([]string{"sh", "-ec", `grep -q ^Derive "$TF_HOSTS_DISKO"; grep -q ^Derive "$TF_HOSTS_SYSTEM"; exec "$@"`, "sh"}, req.Settings.Install.Command...)
 	req.Keys = []tfhosts.KeyFile{key("age", "/var/lib/keys/age"), key("token", "/run/keys/token")}
 	req.Settings.Health = []tfhosts.HealthCheck{{Name: "token", Command: []string{"test", "-s", "/run/keys/token"}}}
-	if _, failed := runner.New(b.cfg).Meet(t.Context(), req); failed != nil {
+	if _, failed := runner.New(b.cfg).AwaitLogin(t.Context(), req); failed != nil {
 		t.Fatalf("the first contact: %s", failed)
 	}
 	b.cfg.Fault = func(op string) error {

@@ -38,7 +38,7 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 	if s.Profile == "" || s.Default != "" && s.Default != s.Profile {
 		return &failure{
 			status: tfhosts.CheckRefused, err: fmt.Errorf("the host would boot %q, but its profile is %q; nothing was changed", s.Default, s.Profile),
-			hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.Scope).String(),
+			hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.HintFlags).String(),
 		}
 	}
 	if _, err := r.repairUnbooted(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Boot}, s); err != nil {

@@ -48,8 +48,8 @@ type Config struct {
 	Fault func(op string) error
 	// RunID names the run in units, records and locks on the hosts. It is the result of NewRunID, which is also the default.
 	RunID string
-	// Scope is for the commands in hints.
-	Scope tfhosts.Scope
+	// HintFlags is for the commands in hints.
+	HintFlags tfhosts.HintFlags
 }
 
 // Runner deploys nodes.
@@ -98,7 +98,7 @@ type Request struct {
 	Restored bool
 	// OnlyReboot is set for Reboot. It marks the verdict and the entry in the history.
 	OnlyReboot bool
-	// Install may allow Deploy to install NixOS first. Meet checks the host against its OwnMachine.
+	// Install may allow Deploy to install NixOS first. AwaitLogin checks the host against its OwnMachine.
 	Install tfhosts.InstallConsent
 	// Remember replaces Install.OwnMachine for later runs. It may be nil.
 	Remember func(tfhosts.OwnMachine) error `json:"-"`
@@ -132,7 +132,7 @@ func (r *Runner) host(req Request) *host.Host {
 	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, Scope: r.cfg.Scope,
+		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, HintFlags: r.cfg.HintFlags,
 	})
 }
 

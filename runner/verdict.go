@@ -222,7 +222,7 @@ func rebootCommand(h *host.Host) string {
 	if h.Settings.Local {
 		return h.SSHRoot("systemctl reboot")
 	}
-	return tfhosts.Advise("", tfhosts.Cmd("reboot", "--on", h.Name)).In(h.Scope).String()
+	return tfhosts.Advise("", tfhosts.Cmd("reboot", "--on", h.Name)).In(h.HintFlags).String()
 }
 
 func mentionRestart(h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) {
@@ -473,7 +473,7 @@ func hintFor(h *host.Host, s tfhosts.Status, err error) string {
 		if h.PinFile != "" {
 			place = h.PinFile + `, and to the output "machines" if that has a host_key`
 		}
-		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("init", h.Name)).In(h.Scope).String()
+		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("init", h.Name)).In(h.HintFlags).String()
 	case tfhosts.BuildFailed:
 		if h.Node.ConfigIdentity == "" {
 			return "fix the build, then run the same command again"

@@ -20,9 +20,9 @@ type Host struct {
 	// Words select it, too: its keys and its address, and as tags the names of its circuits and the tags of its node.
 	Words  []string
 	IsNode bool
-	// Address and Machine are the results of provider.Address and provider.Machine for its steps. They are "" if it has no steps, or
+	// Address and Endpoint are the results of provider.Address and provider.Endpoint for its steps. They are "" if it has no steps, or
 	// if they are known only after the apply.
-	Address, Machine string
+	Address, Endpoint string
 	// Steps are the instances of its steps and handlers, in the order of the plan.
 	Steps []tofu.Change
 
@@ -70,7 +70,7 @@ func entryOf(c tofu.Change) entry {
 }
 
 // place is where the steps of an entry run. All fields are "" if that is not known yet.
-type place struct{ address, machine, node string }
+type place struct{ address, endpoint, node string }
 
 // Of returns the nodes of a setup, and the hosts of the steps among some changes. nodeOf returns the node that an ssh block leads to,
 // or "".
@@ -90,7 +90,7 @@ func Of(setup *tfhosts.Setup, changes []tofu.Change, nodeOf func(ssh any) string
 		}
 		h := hosts[name]
 		if h.Steps == nil {
-			h.Address, h.Machine = places[e].address, places[e].machine
+			h.Address, h.Endpoint = places[e].address, places[e].endpoint
 			h.addWords(cmp.Or(h.Address, name))
 		}
 		if e.key != "" {
@@ -123,8 +123,8 @@ func placesOf(all []tofu.Change, nodeOf func(ssh any) string) map[entry]place {
 	places := map[entry]place{}
 	for e, ssh := range logins {
 		places[e] = place{}
-		if machine := provider.Machine(ssh); machine != "" {
-			places[e] = place{address: provider.Address(ssh), machine: machine, node: nodeOf(ssh)}
+		if endpoint := provider.Endpoint(ssh); endpoint != "" {
+			places[e] = place{address: provider.Address(ssh), endpoint: endpoint, node: nodeOf(ssh)}
 		}
 	}
 	return places

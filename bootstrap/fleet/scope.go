@@ -42,7 +42,7 @@ type Selection struct {
 	HeldOutputs []string `json:"held_outputs,omitempty"`
 	// Skipped are the resources of the steps on hosts that do not answer.
 	Skipped []string `json:"skipped,omitempty"`
-	// LeftOut has the other hosts with steps, by Host.Machine.
+	// LeftOut has the other hosts with steps, by Host.Endpoint.
 	LeftOut map[string]bool `json:"-"`
 }
 

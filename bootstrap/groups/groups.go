@@ -179,7 +179,7 @@ func checkBackendNode(cfg *bootstrap.Config, chosen []string) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "set self_backend in the setup file to the node that serves the states",
 			errors.New("the setup does not name the node that runs the state server"))
 	case cfg.Bootstrap && !slices.Contains(chosen, cfg.Setup.Nodes[self.Node].Group):
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("run its group first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).In(tfhosts.Scope{Group: cfg.Setup.Nodes[self.Node].Group}),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("run its group first", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).In(tfhosts.HintFlags{Group: cfg.Setup.Nodes[self.Node].Group}),
 			fmt.Errorf("BOOTSTRAP=1 must include the group of %q, which runs the state server", self.Node))
 	}
 	return nil
@@ -189,7 +189,7 @@ func checkBackendNode(cfg *bootstrap.Config, chosen []string) error {
 // node, the verb runs only on the group of that node. Flags and verbs that concern a single state
 // are refused: for them, the user must name a group.
 func route(cfg *bootstrap.Config, chosen []string) (map[string][]string, error) {
-	verb, hint := cfg.Verb, tfhosts.Advise("name the group", tfhosts.Cmd(cfg.Verb.Command())).In(tfhosts.Scope{Group: "GROUP"})
+	verb, hint := cfg.Verb, tfhosts.Advise("name the group", tfhosts.Cmd(cfg.Verb.Command())).In(tfhosts.HintFlags{Group: "GROUP"})
 	refuse := func(format string, args ...any) (map[string][]string, error) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf(format, args...))
 	}

@@ -130,7 +130,7 @@ func inGroup(group string, err error) error {
 		return nil
 	}
 	for _, exit := range tfhosts.ExitErrors(err) {
-		exit.Hint = exit.Hint.In(tfhosts.Scope{Group: group})
+		exit.Hint = exit.Hint.In(tfhosts.HintFlags{Group: group})
 	}
 	return &groupError{group, err}
 }

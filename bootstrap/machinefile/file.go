@@ -39,10 +39,10 @@ type Config struct {
 	Fault  durable.Fault
 }
 
-// Meeter logs in to machines that may still be booting.
-type Meeter interface {
-	// Meet waits until a login works, and returns the host key, or the verdict of the node.
-	Meet(ctx context.Context, req runner.Request) (hostKey string, failed *tfhosts.Verdict)
+// Waiter logs in to machines that may still be booting.
+type Waiter interface {
+	// AwaitLogin waits until a login works, and returns the host key, or the verdict of the node.
+	AwaitLogin(ctx context.Context, req runner.Request) (hostKey string, failed *tfhosts.Verdict)
 }
 
 // File is the file of the machines during one run.
@@ -57,8 +57,8 @@ type File struct {
 	session *session.Session
 	setup   *tfhosts.Setup
 	nodes   nodes.Set
-	steps   *provider.Hosts
-	meeter  Meeter
+	steps   *provider.Runtime
+	waiter  Waiter
 	// hasSaid is set once the user was told to commit the file.
 	hasSaid bool
 
@@ -72,11 +72,11 @@ func New(cfg Config, s *session.Session) *File {
 }
 
 // Use sets the setup and its connections. Call it again after the setup was read again.
-func (m *File) Use(setup *tfhosts.Setup, set nodes.Set, steps *provider.Hosts, meeter Meeter) {
+func (m *File) Use(setup *tfhosts.Setup, set nodes.Set, steps *provider.Runtime, waiter Waiter) {
 	m.setup = setup
 	m.nodes = set
 	m.steps = steps
-	m.meeter = meeter
+	m.waiter = waiter
 }
 
 // AddTo adds the result of Compare to a proposal, with the first logins that are due, and what needs consent in its graph.
@@ -256,8 +256,8 @@ func (m *File) request(name string, hosts fleet.Hosts) (runner.Request, error) {
 	}}, nil
 }
 
-// Meet waits for the machines of a scope that are new, and pins the host keys that the file lacks. It reports whether the file has changed.
-func (m *File) Meet(ctx context.Context, scope fleet.Scope, hosts fleet.Hosts) (hasPinned bool, err error) {
+// AwaitLogin waits for the machines of a scope that are new, and pins the host keys that the file lacks. It reports whether the file has changed.
+func (m *File) AwaitLogin(ctx context.Context, scope fleet.Scope, hosts fleet.Hosts) (hasPinned bool, err error) {
 	names, file := m.unmet(scope, hosts), maps.Clone(m.setup.Machines)
 	if len(names) == 0 {
 		return false, nil
@@ -266,7 +266,7 @@ func (m *File) Meet(ctx context.Context, scope fleet.Scope, hosts fleet.Hosts) (
 		name := names[i]
 		req, _ := m.request(name, hosts) // its address is known
 		m.AddConsent(&req)
-		key, failed := m.meeter.Meet(ctx, req)
+		key, failed := m.waiter.AwaitLogin(ctx, req)
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		if failed != nil {
@@ -314,7 +314,7 @@ func (m *File) AwaitUpdated(ctx context.Context, updates map[string][]string, ap
 		requests = append(requests, req)
 	}
 	tfhosts.Each(len(requests), tfhosts.LoginsAtOnce, func(i int) {
-		if _, failed := m.meeter.Meet(ctx, requests[i]); failed != nil {
+		if _, failed := m.waiter.AwaitLogin(ctx, requests[i]); failed != nil {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			m.Deferred[requests[i].Name] = *failed

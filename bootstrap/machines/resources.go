@@ -136,7 +136,7 @@ func idOfAlias(planned *tofu.Planned, node tfhosts.Node) string {
 // IsOn reports whether a step runs on a machine of the file: it has its address, the one of its node, or its name as the key. ssh
 // is as in the JSON of a plan, and may be nil.
 func IsOn(s *tfhosts.Setup, name, key string, ssh any) bool {
-	if provider.Machine(ssh) == "" {
+	if provider.Endpoint(ssh) == "" {
 		return key == name
 	}
 	return isAt(s, name, key, provider.Address(ssh))
@@ -174,21 +174,21 @@ func vanished(s *tfhosts.Setup, planned *tofu.Planned) []string {
 	})
 }
 
-// Doomed returns the addresses of the hosts whose machines a plan destroys, or that have vanished, as for provider.Stage.
+// LostHosts returns the addresses of the hosts whose machines a plan destroys, or that have vanished, as for provider.Stage.
 // gone names further machines of the file.
-func Doomed(s *tfhosts.Setup, planned *tofu.Planned, gone ...string) map[string]bool {
-	doomed := map[string]bool{}
+func LostHosts(s *tfhosts.Setup, planned *tofu.Planned, gone ...string) map[string]bool {
+	lostHosts := map[string]bool{}
 	for _, name := range slices.Concat(tfhosts.SortedNames(Lost(s, planned)), vanished(s, planned), gone) {
 		if m, inFile := s.Machines[name]; inFile {
-			doomed[provider.MachineAddress(m)] = true
+			lostHosts[provider.MachineAddress(m)] = true
 		}
 		for _, c := range planned.Others {
 			if _, key := fleet.CircuitOf(c); fleet.IsStep(c) && c.Before != nil && IsOn(s, name, key, c.Before["ssh"]) {
-				doomed[provider.Address(c.Before["ssh"])] = true
+				lostHosts[provider.Address(c.Before["ssh"])] = true
 			}
 		}
 	}
-	return doomed
+	return lostHosts
 }
 
 // createdBefore reports whether a stage of this working directory has created these resources.

@@ -121,7 +121,7 @@ func (p *Proposal) inScope() func(Change) bool {
 	return func(c Change) bool {
 		switch {
 		case c.Kind == Resource:
-			return !slices.Contains(only.Machines, c.Unit)
+			return !slices.Contains(only.Machines, c.Component)
 		case p.Scope.Destroy: // as under OpenTofu, what depends on a node goes with it
 			return true
 		case c.Kind == System:

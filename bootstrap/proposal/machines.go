@@ -113,7 +113,7 @@ func (p *Proposal) ScopeOfMachines(awaiting []string) fleet.Scope {
 		}
 		return p.Scope.With(only)
 	}
-	except := map[string]bool{NodesUnit: true}
+	except := map[string]bool{NodesComponent: true}
 	for _, c := range p.Changes {
 		if c.Kind == Step {
 			except[c.ResourceAddress()] = true

@@ -31,14 +31,14 @@ const (
 	Reboot   Kind = "reboot"
 )
 
-// NodesUnit is the unit of all nodes.
-const NodesUnit = "terraform_data.nixos"
+// NodesComponent is the component of all nodes.
+const NodesComponent = "terraform_data.nixos"
 
 // Change is one thing that a run does, or has found unchanged.
 type Change struct {
 	Kind Kind
-	// Host is "" for the user's resources. Unit is the address of its circuit or resource, without the keys of instances.
-	Host, Unit string
+	// Host is "" for the user's resources. Component is the address of its circuit or resource, without the keys of instances.
+	Host, Component string
 	// Change has only Address and Action outside the graph. If Action is "", nothing changes.
 	tofu.Change
 	// Digest stands for the content of a change outside the graph.
@@ -87,15 +87,15 @@ func (c Change) Deploys() bool {
 func (c Change) RunsHandler() bool { return c.Role.RunsHandler }
 
 // Part names the changes that succeed or fail together: those of a circuit on one host, of a node, or of a resource.
-type Part struct{ Unit, Host string }
+type Part struct{ Component, Host string }
 
 // Part returns the part of the change.
-func (c Change) Part() Part { return Part{c.Unit, c.Host} }
+func (c Change) Part() Part { return Part{c.Component, c.Host} }
 
 // HasSteps reports whether the part belongs to a host of a circuit.
-func (p Part) HasSteps() bool { return p.Host != "" && p.Unit != NodesUnit }
+func (p Part) HasSteps() bool { return p.Host != "" && p.Component != NodesComponent }
 
-// Circuit is a unit of steps. Steps that are in no circuit have one without a name.
+// Circuit is a component of steps. Steps that are in no circuit have one without a name.
 type Circuit struct {
 	Name    string
 	Rollout tfhosts.Rollout
@@ -110,7 +110,7 @@ type Proposal struct {
 	Hosts fleet.Hosts
 	// Changes include the resources that stay as they are.
 	Changes  []Change
-	Circuits map[string]Circuit // by unit
+	Circuits map[string]Circuit // by component
 	Machines machines.Changes
 	// Updates has the addresses of the machines that are updated in place, by the names of the hosts that the run then waits for.
 	Updates map[string][]string
@@ -122,7 +122,7 @@ type Proposal struct {
 	State string
 	// Sources is set if the run can change machines.
 	Sources Sources
-	// Dependencies has the units that each unit depends on. It is nil until UseGraph.
+	// Dependencies has the components that each component depends on. It is nil until UseGraph.
 	Dependencies map[string]map[string]bool
 
 	machinesFile string
@@ -133,7 +133,7 @@ type Proposal struct {
 func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf func(module, name string) *language.Circuit) *Proposal {
 	p := &Proposal{Scope: scope, Plan: plan, Hosts: hosts, Circuits: map[string]Circuit{}}
 	for _, c := range plan.NodeResources {
-		p.Changes = append(p.Changes, Change{Kind: System, Host: c.Key, Unit: NodesUnit, Change: c})
+		p.Changes = append(p.Changes, Change{Kind: System, Host: c.Key, Component: NodesComponent, Change: c})
 	}
 	hostOf := map[string]string{}
 	for _, h := range hosts {
@@ -141,23 +141,23 @@ func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf fun
 			hostOf[c.Address] = h.Name
 		}
 	}
-	roles := map[string]map[string]Role{} // by unit and resource
+	roles := map[string]map[string]Role{} // by component and resource
 	for _, c := range plan.Others {
-		change := Change{Kind: Resource, Unit: tofu.WithoutKeys(c.ResourceAddress()), Change: c}
+		change := Change{Kind: Resource, Component: tofu.WithoutKeys(c.ResourceAddress()), Change: c}
 		if fleet.IsStep(c) {
 			change.Kind = Step
 		}
 		if host, ok := hostOf[c.Address]; ok {
 			module := tofu.WithoutKeys(c.Module)
 			name, _ := fleet.CircuitOf(c)
-			change.Host, change.Unit = host, strings.TrimPrefix(module+".circuit."+name, ".")
-			if roles[change.Unit] == nil {
-				p.Circuits[change.Unit], roles[change.Unit] = describe(circuitOf(module, name))
+			change.Host, change.Component = host, strings.TrimPrefix(module+".circuit."+name, ".")
+			if roles[change.Component] == nil {
+				p.Circuits[change.Component], roles[change.Component] = describe(circuitOf(module, name))
 			}
 			if c.After != nil {
-				change.Role = roles[change.Unit][c.Resource]
+				change.Role = roles[change.Component][c.Resource]
 				change.Role.RunsHandler = change.Role.RunsHandler && (c.Action == "create" || c.Action == "replace")
-				p.Circuits[change.Unit].Hosts[host] = true
+				p.Circuits[change.Component].Hosts[host] = true
 			}
 		}
 		p.Changes = append(p.Changes, change)
@@ -185,7 +185,7 @@ func describe(c *language.Circuit) (Circuit, map[string]Role) {
 // Outside returns a change of a host that is not in the graph. name distinguishes it from others of its kind on the host, and may be "".
 func Outside(kind Kind, host, name, action, digest string) Change {
 	address := strings.TrimSuffix(string(kind)+" "+host+"/"+name, "/")
-	return Change{Kind: kind, Host: host, Unit: NodesUnit, Change: tofu.Change{Address: address, Action: action}, Digest: digest}
+	return Change{Kind: kind, Host: host, Component: NodesComponent, Change: tofu.Change{Address: address, Action: action}, Digest: digest}
 }
 
 // Where returns the changes for which is returns true.
@@ -264,27 +264,27 @@ func (p *Proposal) ScopeAfter(applied map[string]bool) fleet.Scope {
 
 // UseGraph sets Dependencies.
 func (p *Proposal) UseGraph(graph tofu.Graph) {
-	resources := map[string]map[string]bool{NodesUnit: {NodesUnit: true}} // by unit
+	resources := map[string]map[string]bool{NodesComponent: {NodesComponent: true}} // by component
 	for _, c := range p.Changes {
 		if c.Kind == Step || c.Kind == Resource && c.IsPending() {
-			if resources[c.Unit] == nil {
-				resources[c.Unit] = map[string]bool{}
+			if resources[c.Component] == nil {
+				resources[c.Component] = map[string]bool{}
 			}
-			resources[c.Unit][tofu.WithoutKeys(c.ResourceAddress())] = true
+			resources[c.Component][tofu.WithoutKeys(c.ResourceAddress())] = true
 		}
 	}
 	p.Dependencies = map[string]map[string]bool{}
-	for unit, own := range resources {
+	for component, own := range resources {
 		needed := graph.Needs(tfhosts.SortedNames(own)...)
-		p.Dependencies[unit] = map[string]bool{}
+		p.Dependencies[component] = map[string]bool{}
 		for other, theirs := range resources {
 			isNeeded := slices.ContainsFunc(slices.Collect(maps.Keys(theirs)), func(resource string) bool { return needed[resource] })
-			p.Dependencies[unit][other] = isNeeded && other != unit
+			p.Dependencies[component][other] = isNeeded && other != component
 		}
 	}
 }
 
-// SameHosts reports whether two units are circuits with the same hosts.
+// SameHosts reports whether two components are circuits with the same hosts.
 func (p *Proposal) SameHosts(a, b string) bool {
 	return len(p.Circuits[a].Hosts) > 0 && maps.Equal(p.Circuits[a].Hosts, p.Circuits[b].Hosts)
 }

@@ -42,15 +42,15 @@ func (p *Proposal) Select(s Selecting) fleet.Selection {
 		maps.Copy(only.LeftOut, outer.LeftOut)
 	}
 	for _, h := range p.Hosts.WithSteps() {
-		only.LeftOut[h.Machine] = true
+		only.LeftOut[h.Endpoint] = true
 	}
-	only.Nodes = HostsOf(Where(s.Changes, func(c Change) bool { return c.Unit == NodesUnit }))
+	only.Nodes = HostsOf(Where(s.Changes, func(c Change) bool { return c.Component == NodesComponent }))
 	instances, resources := map[string]bool{}, map[string]bool{}
 	for _, c := range s.Changes {
 		if c.Part().HasSteps() {
-			delete(only.LeftOut, p.Hosts[c.Host].Machine)
+			delete(only.LeftOut, p.Hosts[c.Host].Endpoint)
 		}
-		if c.Unit != NodesUnit && !s.Applied[c.Address] {
+		if c.Component != NodesComponent && !s.Applied[c.Address] {
 			instances[c.Address], resources[tofu.WithoutKeys(c.ResourceAddress())] = true, true
 		}
 	}
@@ -76,8 +76,8 @@ func (p *Proposal) Select(s Selecting) fleet.Selection {
 func (p *Proposal) frozen(s Selecting, needed map[string]bool) []string {
 	isApplied := map[string]bool{} // by resource that changes
 	for _, c := range Where(p.Pending(), func(c Change) bool { return c.Kind == Resource }) {
-		soFar, seen := isApplied[c.Unit]
-		isApplied[c.Unit] = s.Applied[c.Address] && (soFar || !seen)
+		soFar, seen := isApplied[c.Component]
+		isApplied[c.Component] = s.Applied[c.Address] && (soFar || !seen)
 	}
 	return slices.DeleteFunc(tfhosts.SortedNames(needed), func(resource string) bool {
 		if stepResource.MatchString(resource) {
@@ -128,8 +128,8 @@ func (p *Proposal) WithUnchanged(changes []Change, all bool) []Change {
 func (p *Proposal) MachineResources(graph tofu.Graph) []string {
 	needed, found := graph.Needs("output.machines"), map[string]bool{}
 	for _, c := range p.Changes {
-		if c.Kind == Resource && needed[c.Unit] {
-			found[c.Unit] = true
+		if c.Kind == Resource && needed[c.Component] {
+			found[c.Component] = true
 		}
 	}
 	return tfhosts.SortedNames(found)

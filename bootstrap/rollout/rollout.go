@@ -39,7 +39,7 @@ type Config struct {
 	Deployer *deploy.Deployer
 	Approver *approval.Approver
 	// Steps is nil if the run has no steps. HealthCheck has the arguments of a wait_for step for each of their hosts, or is nil.
-	Steps       *provider.Hosts
+	Steps       *provider.Runtime
 	HealthCheck steps.Values
 	// OnlyReboots is set for the verb reboot.
 	OnlyReboots bool
@@ -280,7 +280,7 @@ func (o *Rollout) markApplied(changes []proposal.Change) {
 func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due []proposal.Change, steps provider.Stage) error {
 	changes := proposal.Where(now.Pending(), proposal.Change.InGraph)
 	o.cfg.Report.Begin(changes)
-	steps.TakenOver, steps.Doomed = o.approved.Plan.TakenOver(), machines.Doomed(o.cfg.Setup, now.Plan)
+	steps.TakenOver, steps.LostHosts = o.approved.Plan.TakenOver(), machines.LostHosts(o.cfg.Setup, now.Plan)
 	for _, c := range o.approved.Of(proposal.Step) {
 		if c.Action == "create" || c.Action == "replace" {
 			steps.Created = append(steps.Created, fleet.NewStep(c.Change))
@@ -323,7 +323,7 @@ func (o *Rollout) stepFailure(ctx context.Context, c proposal.Change, silent map
 	if silent[o.approved.Hosts[c.Host].Address] {
 		return noAnswer()
 	}
-	what, circuit := c.Address, o.approved.Circuits[c.Unit].Name
+	what, circuit := c.Address, o.approved.Circuits[c.Component].Name
 	if _, name, _ := strings.Cut(c.Resource, "__"); c.Role.RunsHandler {
 		what = fmt.Sprintf("handler %q of circuit %s", name, circuit)
 	} else if c.Role.Position > 0 {
@@ -392,7 +392,7 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 	}
 	verdicts := o.cfg.Report.Nodes()
 	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool { return c.IsJob() && !verdicts[c.Host].OnlyReboot })
-	o.cfg.Report.NotBegun = proposal.HostsOf(append(proposal.Where(changes, func(c proposal.Change) bool { return c.Unit == proposal.NodesUnit }), reboots...))
+	o.cfg.Report.NotBegun = proposal.HostsOf(append(proposal.Where(changes, func(c proposal.Change) bool { return c.Component == proposal.NodesComponent }), reboots...))
 	if len(reboots) > 0 {
 		warnNotRebooted(o.cfg.Events, reboots)
 	}

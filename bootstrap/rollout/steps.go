@@ -29,7 +29,7 @@ func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
 	for _, c := range st.Changes {
 		inStage[c.Part()] = true
 		if o.Progress.IsIndependent(c.Part()) && o.approved.Hosts[c.Host].Silent && !changesOthers {
-			config.GiveUp[o.approved.Hosts[c.Host].Machine] = true
+			config.GiveUp[o.approved.Hosts[c.Host].Endpoint] = true
 		}
 	}
 	for _, c := range proposal.Where(open, proposal.Change.RunsHandler) {
@@ -56,10 +56,10 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 		o.ConfirmSteps(ctx, failure == nil && o.failure == nil)
 		return failure
 	}
-	unfinished := map[string]bool{} // by machine
+	unfinished := map[string]bool{} // by endpoint
 	for _, c := range st.Changes {
 		if c.Part().HasSteps() && (o.Progress.HasFailed(c.Part()) || !o.Progress.Applied[c.Address]) {
-			unfinished[p.Hosts[c.Host].Machine] = true
+			unfinished[p.Hosts[c.Host].Endpoint] = true
 		}
 	}
 	changing := proposal.HostsOf(st.Changes)
@@ -69,7 +69,7 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 		}
 	}
 	o.Progress.EndTurn(st, started, time.Now(), false)
-	isComplete := func(machine string) bool { return failure == nil && !unfinished[machine] && !unfinished[""] }
+	isComplete := func(endpoint string) bool { return failure == nil && !unfinished[endpoint] && !unfinished[""] }
 	for _, v := range o.cfg.Steps.Conns.Confirm(ctx, isComplete) {
 		o.failHost(st, func(h *fleet.Host) bool { return h.Address == v.Node }, v)
 	}
@@ -85,10 +85,10 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 			continue
 		}
 		if st.ChecksHealth || slices.Contains(restarted, name) && slices.ContainsFunc(h.Steps, fleet.IsWait) {
-			checks.Waits[h.Machine] = true
+			checks.Waits[h.Endpoint] = true
 		}
 		if slices.Contains(blamed, name) {
-			checks.Except[h.Machine] = true
+			checks.Except[h.Endpoint] = true
 		}
 	}
 	if len(checks.Waits) > 0 {
@@ -101,8 +101,8 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 	if err := tfhosts.Interrupted(ctx, "while checking the hosts"); err != nil && len(failures) > 0 {
 		return err
 	}
-	for machine, v := range failures {
-		o.failHost(st, func(h *fleet.Host) bool { return h.Machine == machine }, v)
+	for endpoint, v := range failures {
+		o.failHost(st, func(h *fleet.Host) bool { return h.Endpoint == endpoint }, v)
 	}
 	o.Progress.EndTurn(st, started, time.Now(), true)
 	return nil

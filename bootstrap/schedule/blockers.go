@@ -26,7 +26,7 @@ func (policy Policy) blockersOf(p *proposal.Proposal, st Stage) []string {
 	}
 	released := proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool {
 		startsServer := policy.MovesState && c.Host == policy.Server
-		return c.Unit == proposal.NodesUnit && p.Decisions[c.Host].IsRelease && !startsServer
+		return c.Component == proposal.NodesComponent && p.Decisions[c.Host].IsRelease && !startsServer
 	}))
 	slices.Sort(blocking)
 	return policy.Before(p, released, blocking)

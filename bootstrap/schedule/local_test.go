@@ -19,7 +19,7 @@ func TestThisMachineGoesLast(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 		isOwn := func(c proposal.Change) bool {
-			return c.Unit == proposal.NodesUnit && c.Host == r.policy.Local && c.Kind != proposal.Machine
+			return c.Component == proposal.NodesComponent && c.Host == r.policy.Local && c.Kind != proposal.Machine
 		}
 		isOther := func(c proposal.Change) bool {
 			return c.Host != "" && c.Host != r.policy.Local && c.Kind != proposal.Machine

@@ -91,7 +91,7 @@ func (g *Progress) EndTurn(st Stage, started, ended time.Time, verified bool) {
 
 // IsIndependent reports whether a host of a circuit finishes although others fail.
 func (g *Progress) IsIndependent(part proposal.Part) bool {
-	return part.HasSteps() && g.policy.settingsOf(g.proposal, part.Unit).Strategy == tfhosts.PerHost
+	return part.HasSteps() && g.policy.settingsOf(g.proposal, part.Component).Strategy == tfhosts.PerHost
 }
 
 // Ready returns those of some changes that were not applied, and do not wait for a part that cannot finish. After a failure, it needs
@@ -122,9 +122,9 @@ func (g *Progress) Ready(changes []proposal.Change) []proposal.Change {
 func (g *Progress) waitsFor(p, q proposal.Part, open map[proposal.Part][]proposal.Change) bool {
 	byFlags := g.policy.Rollout.Strategy == tfhosts.PerHost || g.policy.Rollout.BatchSize != ""
 	runsOnce := slices.ContainsFunc(open[q], func(c proposal.Change) bool { return c.Role.RunsOnce })
-	if p.Unit != q.Unit {
-		isHostByHost := byFlags && g.proposal.SameHosts(p.Unit, q.Unit) && !runsOnce
-		return g.proposal.Dependencies[p.Unit][q.Unit] && (p.Host == q.Host || !isHostByHost)
+	if p.Component != q.Component {
+		isHostByHost := byFlags && g.proposal.SameHosts(p.Component, q.Component) && !runsOnce
+		return g.proposal.Dependencies[p.Component][q.Component] && (p.Host == q.Host || !isHostByHost)
 	}
 	if !p.HasSteps() {
 		return false
@@ -150,7 +150,7 @@ func (g *Progress) FailedHosts() int {
 		hosts[name] = true
 	}
 	for part := range g.failed {
-		if part.Unit == proposal.NodesUnit {
+		if part.Component == proposal.NodesComponent {
 			hosts[part.Host] = true
 		}
 	}
@@ -173,7 +173,7 @@ func (g *Progress) NoteVerdicts(st Stage, verdicts map[string]tfhosts.Verdict) {
 	for _, c := range st.Changes {
 		v, hasVerdict := verdicts[c.Host]
 		isOnlyDown := c.Unsure && (v.Status == tfhosts.Unreachable || v.Status == tfhosts.Timeout) && v.OldPath == ""
-		if c.Unit == proposal.NodesUnit && hasVerdict && v.Failed() && !isOnlyDown {
+		if c.Component == proposal.NodesComponent && hasVerdict && v.Failed() && !isOnlyDown {
 			g.Fail(c.Part())
 		}
 	}

@@ -24,7 +24,7 @@ type randomRun struct {
 func (r randomRun) chance(n int) bool { return r.IntN(n) == 0 }
 
 func (r randomRun) add(kind proposal.Kind, unit, host, address string) {
-	c := proposal.Change{Kind: kind, Host: host, Unit: unit, Change: tofu.Change{Address: address, Resource: unit, Action: "update"}}
+	c := proposal.Change{Kind: kind, Host: host, Component: unit, Change: tofu.Change{Address: address, Resource: unit, Action: "update"}}
 	if c.After = map[string]any{"v": 1}; kind == proposal.System {
 		c.Action = "replace"
 	}
@@ -64,10 +64,10 @@ func newRandomRun(seed uint64) randomRun {
 }
 
 func (r randomRun) addHost(name string, units []string) {
-	h := &fleet.Host{Name: name, IsNode: r.chance(2), Machine: name, FailedBefore: r.chance(5)}
+	h := &fleet.Host{Name: name, IsNode: r.chance(2), Endpoint: name, FailedBefore: r.chance(5)}
 	r.p.Hosts[name] = h
 	if h.IsNode {
-		r.add(proposal.System, proposal.NodesUnit, name, tfhosts.NodeAddress(name))
+		r.add(proposal.System, proposal.NodesComponent, name, tfhosts.NodeAddress(name))
 		deploys := r.p.Changes[len(r.p.Changes)-1].Deploys()
 		for _, kind := range []proposal.Kind{proposal.Key, proposal.Reboot} {
 			if c := proposal.Outside(kind, name, "", "update", ""); r.chance(3) {
@@ -105,7 +105,7 @@ func (r randomRun) checkOrder(stages []Stage) string {
 			if isOfMachine != (st.Kind == Machines) || isOfMachine && i > 0 {
 				return c.Address + " is in the wrong kind of stage"
 			}
-			if all = append(all, c); c.Host == "" || isOfMachine || r.policy.MovesState && c.Host == r.policy.Server && c.Unit == proposal.NodesUnit {
+			if all = append(all, c); c.Host == "" || isOfMachine || r.policy.MovesState && c.Host == r.policy.Server && c.Component == proposal.NodesComponent {
 				continue
 			}
 			if earlier, ok := stageOf[c.Part()]; ok && earlier != i {
@@ -115,18 +115,18 @@ func (r randomRun) checkOrder(stages []Stage) string {
 			if wave < 0 {
 				wave = len(r.policy.Waves)
 			}
-			if wave < lastWave[c.Unit] {
+			if wave < lastWave[c.Component] {
 				return c.Address + " comes after a later wave"
 			}
-			stageOf[c.Part()], lastWave[c.Unit] = i, wave
-			if size := r.policy.settingsOf(r.p, c.Unit).BatchSize; size != "" && len(st.Hosts) > size.Of(len(r.p.Hosts), math.Ceil) {
+			stageOf[c.Part()], lastWave[c.Component] = i, wave
+			if size := r.policy.settingsOf(r.p, c.Component).BatchSize; size != "" && len(st.Hosts) > size.Of(len(r.p.Hosts), math.Ceil) {
 				return c.Address + " is in a batch that is too large"
 			}
 		}
 	}
 	for part, i := range stageOf {
-		if j, ok := stageOf[proposal.Part{Unit: "circuit.a", Host: part.Host}]; ok && r.p.Dependencies[part.Unit]["circuit.a"] && i < j {
-			return part.Unit + " comes before what it depends on"
+		if j, ok := stageOf[proposal.Part{Component: "circuit.a", Host: part.Host}]; ok && r.p.Dependencies[part.Component]["circuit.a"] && i < j {
+			return part.Component + " comes before what it depends on"
 		}
 	}
 	if !slices.Equal(addresses(all), addresses(r.p.Pending())) {

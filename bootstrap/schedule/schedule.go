@@ -152,7 +152,7 @@ func inTwoCycles(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 	}
 	ofServer, rest := split(changes, func(c proposal.Change) bool {
 		isOnlyReboot := c.Kind == proposal.Reboot && c.IsJob()
-		return c.Unit == proposal.NodesUnit && c.Host == policy.Server && !isOnlyReboot
+		return c.Component == proposal.NodesComponent && c.Host == policy.Server && !isOnlyReboot
 	})
 	stages := []Stage{{Hosts: []string{policy.Server}, Changes: ofServer}, move}
 	if len(rest) > 0 {
@@ -188,17 +188,17 @@ func (policy Policy) check(p *proposal.Proposal) error {
 
 // checkRunOnce refuses stages that would change a host before a step with run_once, such as a migration, has run on another.
 func checkRunOnce(p *proposal.Proposal, stages []Stage) error {
-	begun := map[string]string{} // by unit: a host
+	begun := map[string]string{} // by component: a host
 	for _, st := range stages {
 		for _, c := range st.Changes {
-			if first := begun[c.Unit]; first != "" && c.Role.RunsOnce {
+			if first := begun[c.Component]; first != "" && c.Role.RunsOnce {
 				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put that host into the first wave, or begin with it", tfhosts.Cmd("apply", "--on", c.Host)),
-					fmt.Errorf("circuit %s has a step with run_once on %s, but %s would come first", p.Circuits[c.Unit].Name, c.Host, first))
+					fmt.Errorf("circuit %s has a step with run_once on %s, but %s would come first", p.Circuits[c.Component].Name, c.Host, first))
 			}
 		}
 		for _, c := range st.Changes {
-			if begun[c.Unit] == "" {
-				begun[c.Unit] = c.Host
+			if begun[c.Component] == "" {
+				begun[c.Component] = c.Host
 			}
 		}
 	}
@@ -217,13 +217,13 @@ func Wants(p *proposal.Proposal, policy Policy) (graph, health bool) {
 		return false, false
 	}
 	isBatched := policy.isBatched(p, changes)
-	graph = slices.ContainsFunc(changes, hasSteps) && (isBatched || len(stages) > 1) && HasSeveralUnits(changes)
+	graph = slices.ContainsFunc(changes, hasSteps) && (isBatched || len(stages) > 1) && HasSeveralComponents(changes)
 	return graph, isBatched || len(policy.Waves) > 0 || policy.HasHealthCheck
 }
 
-// HasSeveralUnits reports whether some of the changes can depend on others.
-func HasSeveralUnits(changes []proposal.Change) bool {
-	return slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Unit != changes[0].Unit })
+// HasSeveralComponents reports whether some of the changes can depend on others.
+func HasSeveralComponents(changes []proposal.Change) bool {
+	return slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Component != changes[0].Component })
 }
 
 func hasSteps(c proposal.Change) bool { return c.Part().HasSteps() }

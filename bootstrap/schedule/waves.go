@@ -14,9 +14,9 @@ import (
 
 const lastWave = "last wave"
 
-// settingsOf returns the settings for a unit. The flags override those of its circuit, and --batch-size makes hosts independent.
-func (policy Policy) settingsOf(p *proposal.Proposal, unit string) tfhosts.Rollout {
-	own, flags := p.Circuits[unit].Rollout, policy.Rollout
+// settingsOf returns the settings for a component. The flags override those of its circuit, and --batch-size makes hosts independent.
+func (policy Policy) settingsOf(p *proposal.Proposal, component string) tfhosts.Rollout {
+	own, flags := p.Circuits[component].Rollout, policy.Rollout
 	if flags.BatchSize != "" {
 		own = tfhosts.Rollout{Strategy: tfhosts.PerHost}
 	}
@@ -25,41 +25,41 @@ func (policy Policy) settingsOf(p *proposal.Proposal, unit string) tfhosts.Rollo
 	}
 }
 
-// hasOwnBatches reports whether the batches of a unit come from its circuit.
-func (policy Policy) hasOwnBatches(p *proposal.Proposal, unit string) bool {
-	return policy.Rollout.BatchSize == "" && p.Circuits[unit].Rollout.BatchSize != ""
+// hasOwnBatches reports whether the batches of a component come from its circuit.
+func (policy Policy) hasOwnBatches(p *proposal.Proposal, component string) bool {
+	return policy.Rollout.BatchSize == "" && p.Circuits[component].Rollout.BatchSize != ""
 }
 
 func (policy Policy) isBatched(p *proposal.Proposal, changes []proposal.Change) bool {
-	return slices.ContainsFunc(changes, func(c proposal.Change) bool { return policy.settingsOf(p, c.Unit).BatchSize != "" })
+	return slices.ContainsFunc(changes, func(c proposal.Change) bool { return policy.settingsOf(p, c.Component).BatchSize != "" })
 }
 
 // rollOut divides changes into stages: first by their dependencies, then by waves, then into batches. Circuits with batches of their
 // own come after the others, each in its own series. It returns at least one stage.
 func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (stages []Stage) {
 	type seriesKey struct {
-		level int
-		unit  string
+		level     int
+		component string
 	}
 	rest, onHosts := split(changes, func(c proposal.Change) bool { return c.Host == "" || c.Leaves() })
-	local, onHosts := split(onHosts, func(c proposal.Change) bool { return c.Host == policy.Local && c.Unit == proposal.NodesUnit })
+	local, onHosts := split(onHosts, func(c proposal.Change) bool { return c.Host == policy.Local && c.Component == proposal.NodesComponent })
 	if len(proposal.Where(onHosts, func(c proposal.Change) bool { return c.Host != policy.Local })) == 0 {
 		local, onHosts = nil, append(local, onHosts...)
 	}
 	series, levels := map[seriesKey][]proposal.Change{}, levelsOf(p, onHosts, policy)
 	for _, c := range onHosts {
-		key := seriesKey{level: levels[c.Unit]}
-		if policy.hasOwnBatches(p, c.Unit) {
-			key.unit = c.Unit
+		key := seriesKey{level: levels[c.Component]}
+		if policy.hasOwnBatches(p, c.Component) {
+			key.component = c.Component
 		}
 		series[key] = append(series[key], c)
 	}
-	inOrder := func(a, b seriesKey) int { return cmp.Or(a.level-b.level, strings.Compare(a.unit, b.unit)) }
+	inOrder := func(a, b seriesKey) int { return cmp.Or(a.level-b.level, strings.Compare(a.component, b.component)) }
 	for i, key := range slices.SortedFunc(maps.Keys(series), inOrder) {
 		for _, st := range splitSeries(p, series[key], policy) {
 			isPlainWave := key == (seriesKey{}) && st.Title != ""
 			if len(series) > 1 && !isPlainWave {
-				st.Title = strings.TrimSuffix(describeUnits(p, series[key])+", "+st.Title, ", ")
+				st.Title = strings.TrimSuffix(describeComponents(p, series[key])+", "+st.Title, ", ")
 			}
 			st.Series = i
 			stages = append(stages, st)
@@ -95,7 +95,9 @@ func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change) []
 	if len(stages) == 1 && stages[0].Title == "" { // without waves or batches, a host that fails stops no other
 		stages[0].Title, stages[0].MaxFailures = "other hosts", math.MaxInt
 	}
-	needsNodes := func(c proposal.Change) bool { return hasSteps(c) && p.Dependencies[c.Unit][proposal.NodesUnit] }
+	needsNodes := func(c proposal.Change) bool {
+		return hasSteps(c) && p.Dependencies[c.Component][proposal.NodesComponent]
+	}
 	at := slices.IndexFunc(stages, func(st Stage) bool { return slices.ContainsFunc(st.Changes, needsNodes) })
 	if at < 0 {
 		at = len(stages)
@@ -131,30 +133,30 @@ func withRest(stages []Stage, rest []proposal.Change, checksHealth bool, policy 
 	return stages
 }
 
-// describeUnits returns a title for the stages of some changes.
-func describeUnits(p *proposal.Proposal, changes []proposal.Change) string {
+// describeComponents returns a title for the stages of some changes.
+func describeComponents(p *proposal.Proposal, changes []proposal.Change) string {
 	steps, ofNodes := split(changes, hasSteps)
 	switch {
 	case len(steps) == 0:
 		return "nodes"
 	case len(ofNodes) > 0:
 		return "nodes and steps"
-	case HasSeveralUnits(steps) || p.Circuits[steps[0].Unit].Name == "":
+	case HasSeveralComponents(steps) || p.Circuits[steps[0].Component].Name == "":
 		return "steps"
 	}
-	return "circuit " + p.Circuits[steps[0].Unit].Name
+	return "circuit " + p.Circuits[steps[0].Component].Name
 }
 
 // splitSeries divides changes with the same settings into waves, and these into batches. As in Conn3x, percentages count the hosts
 // that change: the size is rounded up, and the limit down.
 func splitSeries(p *proposal.Proposal, changes []proposal.Change, policy Policy) (stages []Stage) {
-	byHost, units := map[string][]proposal.Change{}, map[string]bool{}
+	byHost, components := map[string][]proposal.Change{}, map[string]bool{}
 	for _, c := range changes {
-		byHost[c.Host], units[c.Unit] = append(byHost[c.Host], c), true
+		byHost[c.Host], components[c.Component] = append(byHost[c.Host], c), true
 	}
-	settings, changed := policy.settingsOf(p, changes[0].Unit), len(byHost)
-	for unit := range units {
-		for host := range p.Circuits[unit].Hosts { // a bad version must not reach one more host with each apply
+	settings, changed := policy.settingsOf(p, changes[0].Component), len(byHost)
+	for component := range components {
+		for host := range p.Circuits[component].Hosts { // a bad version must not reach one more host with each apply
 			if byHost[host] == nil && p.Hosts[host].Unhealthy {
 				byHost[host] = []proposal.Change{}
 			}
@@ -223,7 +225,7 @@ func (policy Policy) waveTitle(wave int) string {
 	return ""
 }
 
-// levelsOf returns for each unit how many series must be complete before it starts. A circuit waits for everything that it depends on,
+// levelsOf returns for each component how many series must be complete before it starts. A circuit waits for everything that it depends on,
 // but circuits with the same hosts go together, so that one can check the service that another restarts.
 //
 // Steps do not depend on nodes, but they wait for a new machine: an installation would erase what they have done, and they may need the
@@ -232,23 +234,23 @@ func levelsOf(p *proposal.Proposal, changes []proposal.Change, policy Policy) ma
 	afterNodes := slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Deploys() && slices.Contains(policy.Bare, c.Host) })
 	levels := map[string]int{}
 	for _, c := range changes {
-		levels[c.Unit] = 0
+		levels[c.Component] = 0
 		if afterNodes && hasSteps(c) {
-			levels[c.Unit] = 1
+			levels[c.Component] = 1
 		}
 	}
-	units := tfhosts.SortedNames(levels)
-	for range units {
-		for _, unit := range units {
-			for _, needed := range units {
-				if !p.Dependencies[unit][needed] || p.Dependencies[needed][unit] {
+	components := tfhosts.SortedNames(levels)
+	for range components {
+		for _, component := range components {
+			for _, needed := range components {
+				if !p.Dependencies[component][needed] || p.Dependencies[needed][component] {
 					continue
 				}
 				after := levels[needed]
-				if !p.SameHosts(unit, needed) || policy.hasOwnBatches(p, unit) || policy.hasOwnBatches(p, needed) {
+				if !p.SameHosts(component, needed) || policy.hasOwnBatches(p, component) || policy.hasOwnBatches(p, needed) {
 					after++
 				}
-				levels[unit] = max(levels[unit], after)
+				levels[component] = max(levels[component], after)
 			}
 		}
 	}

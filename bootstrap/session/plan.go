@@ -70,16 +70,16 @@ func (s *Session) Plan(ctx context.Context, how Planning) (*tofu.Planned, error)
 		planned, err = s.fromSummary(ctx, summary, how.Scope)
 	}
 	if checksRemovals {
-		var doomed map[string]bool
+		var lostHosts map[string]bool
 		if err == nil {
 			var gone []string
 			if how.GoneMachines != nil {
 				gone = how.GoneMachines(planned)
 			}
-			doomed = machines.Doomed(s.setup, planned, gone...)
+			lostHosts = machines.LostHosts(s.setup, planned, gone...)
 		}
 		failed := err
-		if err = s.steps.Removals.EndPlan(ctx, failed, doomed); err != nil && failed == nil && workspace.IsFile(o.Out) {
+		if err = s.steps.Removals.EndPlan(ctx, failed, lostHosts); err != nil && failed == nil && workspace.IsFile(o.Out) {
 			err = errors.Join(err, os.Remove(o.Out))
 		}
 	}
@@ -100,7 +100,7 @@ func (s *Session) fromSummary(ctx context.Context, summary tofu.Summary, scope f
 		return planned, nil
 	}
 	for _, c := range summary.Nodes {
-		resource := tofu.Change{Address: tfhosts.NodeAddress(c.Name), Resource: proposal.NodesUnit, Key: c.Name, Action: "replace"}
+		resource := tofu.Change{Address: tfhosts.NodeAddress(c.Name), Resource: proposal.NodesComponent, Key: c.Name, Action: "replace"}
 		if c.Leaves {
 			resource.Action = "delete"
 		}

@@ -49,7 +49,7 @@ type Session struct {
 	state *state.State
 
 	setup *tfhosts.Setup
-	steps *provider.Hosts
+	steps *provider.Runtime
 	nodes nodes.Set
 
 	endpoint relay.Endpoint
@@ -63,7 +63,7 @@ func New(cfg Config, w *workspace.Workspace, s *state.State) *Session {
 }
 
 // Use sets what the next Connect passes to OpenTofu. steps is nil if the provider of the steps is not served.
-func (s *Session) Use(setup *tfhosts.Setup, steps *provider.Hosts, set nodes.Set) {
+func (s *Session) Use(setup *tfhosts.Setup, steps *provider.Runtime, set nodes.Set) {
 	s.setup = setup
 	s.steps = steps
 	s.nodes = set

@@ -47,7 +47,7 @@ func CheckNoGroups(stateDir, address string, verb tfhosts.Verb) error {
 		return err
 	}
 	hint := tfhosts.Advise("for all groups", tfhosts.Cmd("all "+verb.Command())).Advise("for one group", tfhosts.Cmd(verb.Command()))
-	return tfhosts.WithExit(tfhosts.ExitUsage, hint.In(tfhosts.Scope{Group: used[0]}),
+	return tfhosts.WithExit(tfhosts.ExitUsage, hint.In(tfhosts.HintFlags{Group: used[0]}),
 		fmt.Errorf(`the fleet at %s is deployed with "tf-hosts all" (group %q); without "all", its nodes would be in two states`, address, used[0]))
 }
 
@@ -103,7 +103,7 @@ func ClaimGroups(ctx context.Context, cfg Config, addresses map[string]string, w
 	}
 	for _, name := range left {
 		cfg.Events.Warn("groups", fmt.Sprintf("the group %q is no longer in the setup, but its state %s still contains nodes", name, atAddress(old[name])),
-			tfhosts.Advise("to remove them, put the group back and run", tfhosts.Cmd("destroy")).In(tfhosts.Scope{Group: name})...)
+			tfhosts.Advise("to remove them, put the group back and run", tfhosts.Cmd("destroy")).In(tfhosts.HintFlags{Group: name})...)
 	}
 	if !cfg.Verb.Writes || maps.Equal(now, have) {
 		return nil

@@ -17,7 +17,7 @@ import (
 func (c Config) ourNodes(workDir string, l *Ledger) ([]string, error) {
 	theirs, _, err := lastResources(workDir, l)
 	return slices.DeleteFunc(tfhosts.SortedNames(c.Nodes), func(name string) bool {
-		return !slices.Contains(theirs, resource{Name: tfhosts.NodeAddress(name), Machine: Machine(c.Nodes[name])})
+		return !slices.Contains(theirs, resource{Name: tfhosts.NodeAddress(name), Machine: Endpoint(c.Nodes[name])})
 	}), err
 }
 

@@ -96,7 +96,7 @@ func (sit situation) coverageOf(ours map[string]tfhosts.Node) Coverage {
 		return HasHosts
 	}
 	for name, stored := range sit.nodes {
-		if n, ok := ours[name]; ok && Machine(n) == Machine(stored.Triggers) {
+		if n, ok := ours[name]; ok && Endpoint(n) == Endpoint(stored.Triggers) {
 			return HasHosts
 		}
 	}

@@ -50,9 +50,9 @@ func Nodes(state []byte) (map[string]Node, error) {
 	return nodes, nil
 }
 
-// Machine returns the address and port of the sshd of a node. The port can be the only difference
+// Endpoint returns the address and port of the sshd of a node. The port can be the only difference
 // between two test machines.
-func Machine(n tfhosts.Node) string {
+func Endpoint(n tfhosts.Node) string {
 	port := "22"
 	options, _ := n.Options() // the setup was checked, and a state without options has port 22
 	for _, o := range options {

@@ -54,7 +54,7 @@ func identify(c tofu.Change, attributes map[string]any) resource {
 			triggers = typed["value"]
 		}
 		node, _ := tfhosts.FromTriggers(triggers)
-		r.Machine = Machine(node)
+		r.Machine = Endpoint(node)
 	}
 	return r
 }

@@ -44,7 +44,7 @@ type Config struct {
 	Variables   []string
 	LockTimeout time.Duration
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
-	Steps *provider.Hosts
+	Steps *provider.Runtime
 	Output
 	Events tfhosts.Events
 	Fault  durable.Fault
@@ -105,7 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 }
 
 // UseSetup replaces the setup and the connections of the steps, after the machines have changed. Call Connect afterwards.
-func (w *Workspace) UseSetup(setup *tfhosts.Setup, steps *provider.Hosts) error {
+func (w *Workspace) UseSetup(setup *tfhosts.Setup, steps *provider.Runtime) error {
 	err := w.Close()
 	w.cfg.Setup, w.cfg.Steps, w.steps = setup, steps, nil
 	return err

@@ -129,7 +129,7 @@ func tofuValidates(ctx context.Context, p *program, parsed *language.Program, tr
 	if err != nil {
 		return tfhosts.WithExit(tfhosts.ExitCodeOf(err), tfhosts.Advise("", tfhosts.Cmd("circuit validate", "--no-tofu")), err)
 	}
-	server, err := provider.NewServer(provider.NewHosts(provider.HostsConfig{}))
+	server, err := provider.NewServer(provider.NewRuntime(provider.RuntimeConfig{}))
 	if err != nil {
 		return err
 	}

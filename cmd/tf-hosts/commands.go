@@ -36,7 +36,7 @@ func newRootCommand(p *program) *cobra.Command {
 				Advise("to run a command for every group of nodes", tfhosts.Cmd("all", "COMMAND")),
 				errors.New("--all works only with --help"))
 		}
-		p.log.UseSetup(p.scope().Setup)
+		p.log.UseSetup(p.hintFlags().Setup)
 		if p.json {
 			p.log.PrintJSON()
 		}

@@ -23,7 +23,7 @@ import (
 type connections struct {
 	pool   *remote.Pool
 	driver bootstrap.Driver
-	steps  *provider.Hosts
+	steps  *provider.Runtime
 	// temporary is a directory to remove, or "".
 	temporary string
 }
@@ -44,10 +44,10 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 	return &connections{
 		pool: pool,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
-			Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
+			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
 		}),
-		steps: provider.NewHosts(provider.HostsConfig{
+		steps: provider.NewRuntime(provider.RuntimeConfig{
 			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
@@ -79,8 +79,8 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person})
 	return &connections{
 		pool: pool, temporary: temporary,
-		driver: bootstrap.NewDriver(bootstrap.DriverConfig{Dir: s.Dir, RootModule: s.RootModule, Scope: p.scope(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
-		steps: provider.NewHosts(provider.HostsConfig{
+		driver: bootstrap.NewDriver(bootstrap.DriverConfig{Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
+		steps: provider.NewRuntime(provider.RuntimeConfig{
 			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),
 	}, nil

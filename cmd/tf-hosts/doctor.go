@@ -83,7 +83,7 @@ func runDoctor(ctx context.Context, p *program, format string, variables []strin
 // doctorConfig returns what to check; done must be called after the checks.
 func doctorConfig(ctx context.Context, p *program) (cfg doctor.Config, done func() error, err error) {
 	done = func() error { return nil }
-	cfg.Environ, cfg.Scope = p.environ, p.scope()
+	cfg.Environ, cfg.HintFlags = p.environ, p.hintFlags()
 	if cfg.Engine, err = engineConfig(p); err != nil {
 		return cfg, done, err
 	}

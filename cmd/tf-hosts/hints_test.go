@@ -61,7 +61,7 @@ func TestCommandsGetTheFlagsThatTheyAccept(t *testing.T) {
 		inGroups[commandName(c)] = true
 	}
 	for verb := range variables {
-		line := tfhosts.Advise("", tfhosts.Cmd(verb)).In(tfhosts.Scope{Setup: "a.json", Group: "web"}).String()
+		line := tfhosts.Advise("", tfhosts.Cmd(verb)).In(tfhosts.HintFlags{Setup: "a.json", Group: "web"}).String()
 		setup := slices.Contains(variables[verb], "TF_HOSTS_SETUP")
 		if strings.Contains(line, "--setup a.json") != setup || strings.Contains(line, "all --group web") != inGroups[verb] {
 			t.Errorf("%s; want --setup: %v, --group: %v", line, setup, inGroups[verb])

@@ -62,14 +62,14 @@ func (p *program) main(args []string) int {
 		if colored(p.env, p.stderr) {
 			p.log.Colour()
 		}
-		p.log.UseSetup(p.scope().Setup) // wrong arguments end a command before it sets up the printer
+		p.log.UseSetup(p.hintFlags().Setup) // wrong arguments end a command before it sets up the printer
 		p.log.Error(err)
 	}
 	return tfhosts.ExitCodeOf(err)
 }
 
-// scope returns the flags of this command that the commands in hints need too.
-func (p *program) scope() (scope tfhosts.Scope) {
+// hintFlags returns the flags of this command that the commands in hints need too.
+func (p *program) hintFlags() (scope tfhosts.HintFlags) {
 	if file, from := p.env.Lookup("TF_HOSTS_SETUP"); from == setup.FromFlag {
 		scope.Setup = file
 	}

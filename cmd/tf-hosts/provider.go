@@ -53,7 +53,7 @@ func installProvider(p *program, dir string) error {
 
 // servePlugin runs this program as a plugin of OpenTofu.
 func servePlugin() int {
-	if err := provider.ServePlugin(provider.NewHosts(provider.HostsConfig{})); err != nil {
+	if err := provider.ServePlugin(provider.NewRuntime(provider.RuntimeConfig{})); err != nil {
 		fmt.Fprintln(os.Stderr, "tf-hosts: error: "+err.Error())
 		return tfhosts.ExitFailed
 	}

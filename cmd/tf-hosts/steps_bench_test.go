@@ -139,7 +139,7 @@ type counted struct {
 func (p *stepPeers) ours(code int, args ...string) counted {
 	p.t.Helper()
 	before := p.logins()
-	hosts := provider.NewHosts(provider.HostsConfig{Home: p.dir, Getenv: func(string) string { return "" }})
+	hosts := provider.NewRuntime(provider.RuntimeConfig{Home: p.dir, Getenv: func(string) string { return "" }})
 	begin := time.Now()
 	server, err := provider.NewServer(hosts)
 	if err != nil {

@@ -38,10 +38,10 @@ func (h Hint) Advise(text string, command Command) Hint {
 func (h Hint) Say(text string) Hint { return slices.Concat(h, Say(text)) }
 
 // In returns the hint with its commands in a scope. A command that has a setup or a group keeps it.
-func (h Hint) In(scope Scope) Hint {
+func (h Hint) In(scope HintFlags) Hint {
 	h = slices.Clone(h)
 	for i, a := range h {
-		h[i].Command.Scope = Scope{cmp.Or(a.Command.Setup, scope.Setup), cmp.Or(a.Command.Group, scope.Group)}
+		h[i].Command.HintFlags = HintFlags{cmp.Or(a.Command.Setup, scope.Setup), cmp.Or(a.Command.Group, scope.Group)}
 	}
 	return h
 }
@@ -55,8 +55,8 @@ func (h Hint) String() string {
 	return joinNonEmpty("; ", parts...)
 }
 
-// Scope has the values of --setup and --group. Without them, a command would work on another fleet or state.
-type Scope struct{ Setup, Group string }
+// HintFlags has the values of --setup and --group. Without them, a command would work on another fleet or state.
+type HintFlags struct{ Setup, Group string }
 
 // Command is a command line that the user can paste.
 type Command struct {
@@ -64,7 +64,7 @@ type Command struct {
 	Verb string
 	// Env is the text for the shell before the program, and Args the text after the verb.
 	Env, Args string
-	Scope
+	HintFlags
 }
 
 // Cmd returns a command of tf-hosts. It quotes the arguments.

@@ -43,8 +43,8 @@ type Config struct {
 	Events tfhosts.Events
 	// Fault is called before each step, and its error fails the step. It is for tests.
 	Fault func(op string) error
-	// Scope is for the commands in hints.
-	Scope tfhosts.Scope
+	// HintFlags is for the commands in hints.
+	HintFlags tfhosts.HintFlags
 }
 
 // Host is the host of a node during one deploy.

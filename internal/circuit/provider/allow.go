@@ -35,7 +35,7 @@ func (c *configured) permit(l login, stored *steps.Step) (*steps.Step, error) {
 		return nil, errNoCheck
 	}
 	s := *stored
-	s.NeedsReceipt = !c.hasCheck(l.account() + " " + s.Scope())
+	s.NeedsReceipt = !c.hasCheck(l.account() + " " + s.Fingerprint())
 	return &s, nil
 }
 

@@ -54,7 +54,7 @@ func TestStateChoosesNoFileAndNoPassword(t *testing.T) {
 		{"a node's password, by a jump host of the state's own", []steps.Values{{"host": "n"}}, steps.Values{"host": "n", "user": "alice", "host_key": "k", "jump_hosts": []string{"x"}}, steps.Values{"host": "n"}},
 		{"a node's password, beside another login", []steps.Values{{"host": "n", "port": int64(2222)}}, steps.Values{"host": "n", "user": "alice", "host_key": "k"}, steps.Values{"host": "n"}},
 	} {
-		hosts := NewHosts(HostsConfig{Node: node})
+		hosts := NewRuntime(RuntimeConfig{Node: node})
 		for _, l := range row.named {
 			hosts.Logins.nameLogin(login{values: l})
 		}
@@ -86,7 +86,7 @@ func TestStateChoosesNoCommand(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hosts := NewHosts(HostsConfig{})
+	hosts := NewRuntime(RuntimeConfig{})
 	hosts.Logins.nameLogin(here)
 	hosts.Logins.nameLogin(there)
 	environment := map[string]string{"A": "a", "B": "b"}
@@ -126,7 +126,7 @@ func TestStateChoosesNoCommand(t *testing.T) {
 func TestStoredLoginPassesForAnother(t *testing.T) {
 	configured := login{values: steps.Values{"host": "h", "host_key": "ssh-ed25519 AAAA", "port": int64(2222)}}
 	stored := login{values: steps.Values{"host": "h", "host_key": "ssh-ed25519 AAAA port:2222"}}
-	if hosts := NewHosts(HostsConfig{}); hosts.Conns.host(stored) == hosts.Conns.host(configured) {
+	if hosts := NewRuntime(RuntimeConfig{}); hosts.Conns.host(stored) == hosts.Conns.host(configured) {
 		t.Error("both have the same connection")
 	}
 }
@@ -136,7 +136,7 @@ func TestStateChoosesNothingForARemovedHost(t *testing.T) {
 	node := func(host string, _ int64, jumps []string) (Node, bool) {
 		return Node{Target: remote.Target{Become: remote.Become{PasswordFile: "/password"}}}, host == "n" && len(jumps) == 0
 	}
-	hosts := NewHosts(HostsConfig{Node: node})
+	hosts := NewRuntime(RuntimeConfig{Node: node})
 	hosts.Logins.nameLogin(login{values: steps.Values{"host": "a", "user": "deploy", "private_key_file": "/a", "become_password_file": "/password"}})
 	hosts.Logins.nameLogin(login{values: steps.Values{"host": "b", "user": "deploy", "private_key_file": "/b", "jump_hosts": []string{"bastion"}}})
 	for _, row := range []struct{ stored, want steps.Values }{

@@ -169,7 +169,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 		err = r.hosts.Removals.forRemoval(ctx, at.login, func(one *host) error { return one.Remove(ctx, at.step) })
 	}
 	title := at.title() + ": not removed"
-	isDoomed := r.hosts.stage.get().Doomed[at.login.address()]
+	isDoomed := r.hosts.stage.get().LostHosts[at.login.address()]
 	switch {
 	case err == nil, isDoomed && (isUnreachable(err) || errors.Is(err, errNoLogin)): // it goes with its machine
 		return nil, nil

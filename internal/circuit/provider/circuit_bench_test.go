@@ -84,7 +84,7 @@ func BenchmarkCircuit(b *testing.B) {
 		hosts[i] = fleettest.HostConfig{SSHDConfig: ports, NoPenalties: true, Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}}
 	}
 	fleet := fleettest.New(b, fleettest.Config{Hosts: hosts})
-	ours := newDeployer(b, fleet, HostsConfig{})
+	ours := newDeployer(b, fleet, RuntimeConfig{})
 
 	program := filepath.Join(ours.dir, "tf-hosts")
 	build := exec.Command("go", "build", "-o", program, "../../../cmd/tf-hosts")
@@ -144,7 +144,7 @@ func BenchmarkCircuit(b *testing.B) {
 	write(ours, string(compiled))
 	b.Logf("the first apply, of %d files: %.1f s", steps*perHost*len(hosts), took(func() { run("apply") }))
 
-	server, err := NewServer(NewHosts(HostsConfig{}))
+	server, err := NewServer(NewRuntime(RuntimeConfig{}))
 	if err != nil {
 		b.Fatal(err)
 	}

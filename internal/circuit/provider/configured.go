@@ -102,7 +102,7 @@ func (c *configured) addScope(l login, s *steps.Step) {
 	if slices.ContainsFunc(s.Type.Attributes, func(a steps.Attribute) bool { return s.Args.IsUnknown(a.Name) }) {
 		return
 	}
-	scope, target := s.Scope(), targetOf(l, s)
+	scope, target := s.Fingerprint(), targetOf(l, s)
 	c.addCheck(l.account() + " " + scope)
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,7 +26,7 @@ import (
 
 // Connections has one connection for each login.
 type Connections struct {
-	cfg        HostsConfig
+	cfg        RuntimeConfig
 	configured *configured
 	stage      *stage
 	warnings   *warnings
@@ -169,8 +169,8 @@ func (c *Connections) host(l login) *host {
 	if known, ok := c.hosts[key]; ok {
 		return known
 	}
-	c.arrivals[l.machine()] = cmp.Or(c.arrivals[l.machine()], &arrival{})
-	made := &host{login: l, arrival: c.arrivals[l.machine()]}
+	c.arrivals[l.endpoint()] = cmp.Or(c.arrivals[l.endpoint()], &arrival{})
+	made := &host{login: l, arrival: c.arrivals[l.endpoint()]}
 	pool, target := c.reachLocked(l)
 	cfg := steps.Config{
 		Name: l.address(), Become: l.become(), Fault: c.cfg.Fault, Run: c.run, Origin: c.cfg.Origin,

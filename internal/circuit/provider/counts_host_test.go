@@ -12,7 +12,7 @@ func TestOneAuthenticationForEachHost(t *testing.T) {
 	t.Parallel()
 	const steps = 12 // more than OpenTofu runs at once
 	fleet := twoHosts.borrow(t)
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	var config, hosts strings.Builder
 	for _, h := range fleet.Hosts {
 		fmt.Fprintf(&hosts, "%s = { address = %q, key = %q }\n", h.Name, h.Addr(), h.HostKey())

@@ -71,7 +71,7 @@ output "facts" {
 func TestFactsOfHosts(t *testing.T) {
 	t.Parallel()
 	fleet := twoHosts.borrow(t)
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	config := factsConfig(d) + d.logins()
 	d.write(config)
 	d.costs(1+1+2, "apply", "-auto-approve") // the facts, the guard, the steps
@@ -116,7 +116,7 @@ func TestCommandsAndFilesAsDataSources(t *testing.T) {
 	const secret = "hunter2"
 	fleet := oneHost.borrow(t)
 	h := fleet.Hosts[0]
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	d.write(`data "conn3x_command" "who" {
   command = "id -un; cat /srv/secret >&2; exit 3"
   {ssh:web1}

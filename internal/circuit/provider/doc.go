@@ -10,10 +10,10 @@
 // state.go reads the steps of a state, so that each host is read in one round trip.
 //
 // A Server serves the provider to the OpenTofu processes of tf-hosts. ServePlugin serves it to an OpenTofu that
-// started this program as a plugin, which Install puts where OpenTofu finds it. Both use Hosts: one connection
+// started this program as a plugin, which Install puts where OpenTofu finds it. Both use a Runtime: one connection
 // for each host and login.
 //
-//	server, err := provider.NewServer(provider.NewHosts(provider.HostsConfig{KnownHosts: file}))
+//	server, err := provider.NewServer(provider.NewRuntime(provider.RuntimeConfig{KnownHosts: file}))
 //	defer server.Close()
 //	serving, err := server.Start(ctx)
 //	defer serving.Stop()

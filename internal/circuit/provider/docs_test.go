@@ -263,7 +263,7 @@ func importExample(t *steps.Type) string {
 // TestExamplesAreValid has a real tofu check every example of the reference.
 func TestExamplesAreValid(t *testing.T) {
 	t.Parallel()
-	d := newDeployer(t, nil, HostsConfig{})
+	d := newDeployer(t, nil, RuntimeConfig{})
 	files, err := filepath.Glob(filepath.Join(examples, "*.tf"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no examples: %v", err)

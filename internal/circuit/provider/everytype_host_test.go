@@ -385,7 +385,7 @@ func applyEveryType(t *testing.T) (*deployer, *fleettest.Host) {
 	t.Helper()
 	fleet := fleettest.New(t, fleetConfig(fleettest.Tools, "web1"))
 	h := fleet.Hosts[0]
-	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return map[string]string{hmacVariable: strings.Repeat("k", 32)}[name] }})
+	d := newDeployer(t, fleet, RuntimeConfig{Getenv: func(name string) string { return map[string]string{hmacVariable: strings.Repeat("k", 32)}[name] }})
 	d.env = append(d.env, "TF_VAR_secret=s3cret")
 	if err := os.WriteFile(filepath.Join(d.dir, "source"), []byte("\x00\xff source\n"), 0o600); err != nil {
 		t.Fatal(err)

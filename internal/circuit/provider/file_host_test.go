@@ -38,7 +38,7 @@ resource "conn3x_file" "web__motd" {
 func TestStateLayout(t *testing.T) {
 	t.Parallel()
 	fleet := twoHosts.borrow(t)
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	web1, web2 := fleet.Hosts[0], fleet.Hosts[1]
 	config := strings.NewReplacer("{key:web2}", web2.HostKey(), "{keyfile}", fleet.KeyFile()).Replace(web)
 	d.write(config)

@@ -13,7 +13,7 @@ func withFirewalld(t *testing.T) (*deployer, *fleettest.Host) {
 	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]
 	on(t, h, "systemctl start firewalld")
-	return newDeployer(t, fleet, HostsConfig{}), h
+	return newDeployer(t, fleet, RuntimeConfig{}), h
 }
 
 // TestFirewalls adds only one entry to each firewall, because each call of their programs keeps a core busy for half a second.

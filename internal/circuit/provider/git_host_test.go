@@ -20,7 +20,7 @@ func newCommit(dir, version string) string {
 // movedBranch follows a branch through plans, saved plans, status and a forged state.
 func movedBranch(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
 	const repo, step = "/srv/branch/repo", "conn3x_git.app"
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	commit := func(version string) string { return strings.TrimSpace(on(t, h, newCommit(repo, version))) }
 	has := func(want string) {
 		t.Helper()

@@ -24,7 +24,7 @@ type NewStep struct {
 }
 
 // Confirm logs in again on each host that an apply has changed; see steps.Guard. isComplete reports whether all steps and
-// handlers have run on a result of Machine. It returns a verdict for each host that has rolled back or refuses the login.
+// handlers have run on a result of Endpoint. It returns a verdict for each host that has rolled back or refuses the login.
 func (c *Connections) Confirm(ctx context.Context, isComplete func(machine string) bool) []tfhosts.Verdict {
 	c.mu.Lock()
 	guards, hosts := maps.Clone(c.guards), slices.Collect(maps.Values(c.hosts))
@@ -32,7 +32,7 @@ func (c *Connections) Confirm(ctx context.Context, isComplete func(machine strin
 	logins := map[guardKey][]*steps.Host{} // root can lock out all configured logins of its machine
 	for _, one := range hosts {
 		isConfigured := slices.ContainsFunc(c.configured.loginsOf(one.login), func(l login) bool { return l.key() == one.login.key() })
-		if root := (guardKey{machine: one.login.machine()}); isConfigured && one.login.values["guard"] != false {
+		if root := (guardKey{machine: one.login.endpoint()}); isConfigured && one.login.values["guard"] != false {
 			logins[root] = append(logins[root], one.Host)
 		}
 	}
@@ -54,8 +54,8 @@ func (c *Connections) Confirm(ctx context.Context, isComplete func(machine strin
 // guardKey is equal for the logins that share a guard: see machine and actsAs.
 type guardKey struct{ machine, user string }
 
-// machine identifies the host of a login. Networks behind different jump hosts can use the same addresses.
-func (l login) machine() string {
+// endpoint identifies the host of a login. Networks behind different jump hosts can use the same addresses.
+func (l login) endpoint() string {
 	return l.address() + login{}.with(l, "jump_hosts", "proxy_command", "ssh_config_file").key()
 }
 
@@ -68,7 +68,7 @@ func (c *Connections) guard(cfg *steps.Config, l login) {
 		cfg.Unguarded = "the ssh block has guard = false"
 		return
 	}
-	key := guardKey{l.machine(), l.actsAs()}
+	key := guardKey{l.endpoint(), l.actsAs()}
 	if c.guards[key] == nil {
 		c.guards[key] = steps.NewGuard()
 	}

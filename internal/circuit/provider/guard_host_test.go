@@ -11,7 +11,7 @@ import (
 func TestSlowPlainTofuRollsBack(t *testing.T) {
 	t.Parallel()
 	fleet := newFleet(t, "web1")
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	d.write(`
 resource "conn3x_file" "sshd" {
   path    = "/etc/ssh/sshd_config.d/00-test.conf"

@@ -117,7 +117,7 @@ func endEntries(ctx context.Context, hosts []*host, isComplete func(machine stri
 		switch j := slices.IndexFunc(failures, func(v tfhosts.Verdict) bool { return v.Node == hosts[i].Name() }); {
 		case j >= 0:
 			hosts[i].EndEntry(ctx, failures[j].Status)
-		case isComplete(hosts[i].login.machine()):
+		case isComplete(hosts[i].login.endpoint()):
 			hosts[i].EndEntry(ctx, tfhosts.Deployed)
 		default:
 			hosts[i].EndEntry(ctx, tfhosts.Incomplete)

@@ -66,7 +66,7 @@ import {
   id = "{addr:web1}:user:ada"
 }
 `
-	d := newDeployer(t, fleet, HostsConfig{Getenv: key})
+	d := newDeployer(t, fleet, RuntimeConfig{Getenv: key})
 	d.env = append(d.env, "TF_VAR_token="+secret)
 	d.write(config + blocks)
 	said := d.must(0, "plan", "-out=import.plan") + d.must(0, "show", "-json", "import.plan") + d.must(0, "apply", "import.plan")
@@ -84,7 +84,7 @@ import {
 	noSecretIn(t, d, d.plan(false), secret, sum)
 
 	// A new process. OpenTofu does not check the configuration before the import.
-	d.serve(HostsConfig{Getenv: key})
+	d.serve(RuntimeConfig{Getenv: key})
 	d.env = append(d.env, "TF_VAR_token="+secret)
 	d.write(config + d.logins())
 	d.must(0, "state", "rm", "conn3x_file.one")

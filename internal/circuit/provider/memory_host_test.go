@@ -38,7 +38,7 @@ func TestSlowThreeThousandInstances(t *testing.T) {
 		return
 	}
 	fleet := newFleet(t, "web1", "web2")
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	d.write(manyFiles(1, 2, fleet.KeyFile()))
 	d.apply()
 	for _, h := range fleet.Hosts {
@@ -107,7 +107,7 @@ func manyReceipts(t *testing.T, count, keys int) string {
 	script.WriteString("cd /var/lib/tf-hosts/receipts; first=$(head -n 3 ./*)\n")
 	for i := range count * keys {
 		path := fmt.Sprintf("/srv/many/%d-%d", i/keys, i%keys)
-		scope := file.New(steps.Values{"path": path, "content": "one of many\n"}).Scope()
+		scope := file.New(steps.Values{"path": path, "content": "one of many\n"}).Fingerprint()
 		fmt.Fprintf(&script, "printf '%%s\\n' \"$first\" %s forget >%.16x\n", scope, sha256.Sum256([]byte("file\x00"+path)))
 	}
 	return script.String()

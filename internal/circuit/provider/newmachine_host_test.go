@@ -15,7 +15,7 @@ func TestSlowNewMachineBehindANewJumpHost(t *testing.T) {
 	jump, h := fleet.Hosts[0], fleet.Hosts[1]
 	on(t, h, "useradd -m ada; echo ada:pw | chpasswd; cp -r /root/.ssh /home/ada; chown -R ada /home/ada; echo 'ada ALL=(ALL) ALL' >/etc/sudoers.d/ada")
 	on(t, jump, "mv /root/.ssh /root/later")
-	d := newDeployer(t, fleet, HostsConfig{
+	d := newDeployer(t, fleet, RuntimeConfig{
 		Person: remote.NewPerson(func(context.Context, string) (string, error) { return "pw", nil }),
 		Events: func(e tfhosts.Event) {
 			if e.Kind == tfhosts.EventNotice { // the first login has failed

@@ -25,7 +25,7 @@ type planner struct {
 const testKey = "a key that has at least 32 bytes."
 
 func newPlanner(t *testing.T, kind string) *planner {
-	p := newProtocol(NewHosts(HostsConfig{Getenv: func(string) string { return testKey }}))
+	p := newProtocol(NewRuntime(RuntimeConfig{Getenv: func(string) string { return testKey }}))
 	name := steps.ResourcePrefix + kind
 	return &planner{t: t, p: p, name: name, r: p.resources[name]}
 }

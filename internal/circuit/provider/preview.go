@@ -53,7 +53,7 @@ func (ps *Previews) Of(ctx context.Context, created []NewStep, isNew func(node s
 	byMachine := map[string][]*previewed{}
 	for _, key := range tfhosts.SortedNames(byLogin) {
 		p := byLogin[key]
-		byMachine[p.login.machine()] = append(byMachine[p.login.machine()], p)
+		byMachine[p.login.endpoint()] = append(byMachine[p.login.endpoint()], p)
 	}
 	machines := tfhosts.SortedNames(byMachine)
 	tfhosts.Each(len(machines), hostsAtOnce, func(i int) { ps.previewMachine(ctx, byMachine[machines[i]]) })

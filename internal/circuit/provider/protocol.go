@@ -19,7 +19,7 @@ type protocol struct {
 	// The embedded interface is nil. OpenTofu calls its other methods only for functions and ephemeral
 	// resources, and the provider has none.
 	tfprotov6.ProviderServer
-	hosts     *Hosts
+	hosts     *Runtime
 	resources map[string]*resource
 	data      map[string]*resource // data sources
 	// loadLogins reads the logins that an earlier process has saved. It is nil if this process sees the whole
@@ -29,7 +29,7 @@ type protocol struct {
 	loaded func()
 }
 
-func newProtocol(hosts *Hosts) *protocol {
+func newProtocol(hosts *Runtime) *protocol {
 	p := &protocol{hosts: hosts, resources: make(map[string]*resource), data: make(map[string]*resource)}
 	for _, t := range steps.Types() {
 		schema := schemaOf(t)
@@ -50,7 +50,7 @@ const lateLogins = steps.ResourcePrefix + "logins"
 // resource is the resource of one type of step, or one type of data source.
 type resource struct {
 	kind   *steps.Type
-	hosts  *Hosts
+	hosts  *Runtime
 	schema *tfprotov6.Schema
 	wire   cty.Type
 }

@@ -22,7 +22,7 @@ func refreshed(t *testing.T, kind string, stored steps.Values) (r *resource, was
 // refreshedBeside is refreshed with another step of the type in the configuration.
 func refreshedBeside(t *testing.T, kind string, stored, configured steps.Values) (r *resource, was, is object, diags diagnostics) {
 	t.Helper()
-	hosts := NewHosts(HostsConfig{})
+	hosts := NewRuntime(RuntimeConfig{})
 	r = newProtocol(hosts).resources[steps.ResourcePrefix+kind]
 	instance := func() object {
 		o := object{attrSSH: object{"host": text("here")}.value(sshType()), attrID: text("here:it"), attrRevision: text("0123456789abcdef")}
@@ -89,7 +89,7 @@ func TestRefreshSeesThatAParameterIsNotKept(t *testing.T) {
 // A unit that systemd generates, such as that of a container, cannot be enabled. Only a step that
 // sets enabled gets a warning.
 func TestRefreshOfAGeneratedUnit(t *testing.T) {
-	r := newProtocol(NewHosts(HostsConfig{})).resources[steps.ResourcePrefix+"service"]
+	r := newProtocol(NewRuntime(RuntimeConfig{})).resources[steps.ResourcePrefix+"service"]
 	reading := steps.Reading{Exists: true, Fixed: map[string]string{"enabled": "generated"}, Unobservable: []string{"enabled"}}
 	for _, enabled := range []any{nil, true} {
 		o := object{"enabled": wireValue(enabled, steps.Bool)}

@@ -54,8 +54,8 @@ func (r *Removals) isPlanning() bool {
 }
 
 // EndPlan returns an error for each host on which the apply could not remove its steps. It checks nothing if the plan
-// has failed. doomed is as in Stage.
-func (r *Removals) EndPlan(ctx context.Context, failed error, doomed map[string]bool) error {
+// has failed. lostHosts is as in Stage.
+func (r *Removals) EndPlan(ctx context.Context, failed error, lostHosts map[string]bool) error {
 	r.mu.Lock()
 	checks := r.checks
 	r.checks = nil
@@ -67,7 +67,7 @@ func (r *Removals) EndPlan(ctx context.Context, failed error, doomed map[string]
 	errs := make([]error, len(machines))
 	tfhosts.Each(len(machines), hostsAtOnce, func(i int) {
 		for _, check := range checks[machines[i]] {
-			if doomed[check.address] {
+			if lostHosts[check.address] {
 				return
 			}
 			if errs[i] = check.run(ctx); errs[i] != nil {
@@ -85,10 +85,10 @@ func (r *Removals) putOff(l login, name string, check func(context.Context) erro
 	if r.checks == nil {
 		return false
 	}
-	if r.checks[l.machine()] == nil {
-		r.checks[l.machine()] = map[string]removalCheck{}
+	if r.checks[l.endpoint()] == nil {
+		r.checks[l.endpoint()] = map[string]removalCheck{}
 	}
-	r.checks[l.machine()][name] = removalCheck{l.address(), check}
+	r.checks[l.endpoint()][name] = removalCheck{l.address(), check}
 	return true
 }
 
@@ -112,7 +112,7 @@ func (r *Removals) require(ctx context.Context, l login, check func(context.Cont
 	if r.putOff(l, l.key(), check) || r.configured.late.Load() || !r.warnings.isFirst("check "+l.key()) {
 		return nil
 	}
-	if err := check(ctx); err != nil && r.warnings.isFirst("failed "+l.machine()) {
+	if err := check(ctx); err != nil && r.warnings.isFirst("failed "+l.endpoint()) {
 		diags.fail(err.Error(), "Without tf-hosts, add the host to logins of the provider, or remove its steps from the state with tofu state rm.")
 	}
 	return diags

@@ -46,7 +46,7 @@ func (r *resource) isNewOn(ctx context.Context, one *host, state object, p priva
 	if p.hostKey != "" && !one.isOtherThan(p) { // an imported step has seen no key
 		return false, nil
 	}
-	_, found := r.hosts.replaced.found.Load(at.login.machine())
+	_, found := r.hosts.replaced.found.Load(at.login.endpoint())
 	switch {
 	case r.kind.OnlyNew: // it never has a receipt
 		isNew = found || differ(p.machineID, one.MachineID())
@@ -56,7 +56,7 @@ func (r *resource) isNewOn(ctx context.Context, one *host, state object, p priva
 	if !isNew || p.hostKey == "" {
 		return isNew, nil
 	}
-	if _, again := r.hosts.replaced.found.LoadOrStore(at.login.machine(), true); !again {
+	if _, again := r.hosts.replaced.found.LoadOrStore(at.login.endpoint(), true); !again {
 		tfhosts.Events(r.hosts.Conns.cfg.Events).Notice(at.login.address() + " was replaced or reinstalled, so its steps count as new")
 	}
 	return true, nil
@@ -64,7 +64,7 @@ func (r *resource) isNewOn(ctx context.Context, one *host, state object, p priva
 
 // wentWithMachine reports whether a refresh has to drop a step whose receipt it has not seen.
 func (r *resource) wentWithMachine(ctx context.Context, stored login, state object, p private) (gone bool, err error) {
-	if _, found := r.hosts.replaced.found.Load(stored.machine()); r.kind.OnlyNew && !found {
+	if _, found := r.hosts.replaced.found.Load(stored.endpoint()); r.kind.OnlyNew && !found {
 		return false, nil // a refresh does not connect for a handler
 	}
 	err = r.hosts.Conns.withLogin(ctx, stored, func(one *host) error {

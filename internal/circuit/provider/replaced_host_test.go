@@ -75,7 +75,7 @@ func replaceMachine(t *testing.T, rows []replacement) {
 	fleet := newFleet(t, "a")
 	h := fleet.Hosts[0]
 	on(t, h, `printf '[Unit]\nStartLimitIntervalSec=0\n[Service]\nType=oneshot\nExecStart=sh -c "echo %%i >>/srv/ran"\n' >/etc/systemd/system/note@.service`)
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	for _, row := range append([]replacement{{name: "the first apply", want: allSteps}}, rows...) {
 		key := on(t, h, "key=/etc/ssh/ssh_host_ed25519_key; : >/srv/ran; "+row.change+`systemctl reset-failed; systemctl restart ssh; ssh-keygen -yf "$key"`)
 		pin := fmt.Sprintf("%q", key)

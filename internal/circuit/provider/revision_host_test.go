@@ -63,7 +63,7 @@ type table struct {
 
 func newTable(t *testing.T, fleet *fleettest.Fleet, name string) *table {
 	t.Helper()
-	tb := &table{deployer: newDeployer(t, fleet, HostsConfig{}), folder: "/srv/" + name}
+	tb := &table{deployer: newDeployer(t, fleet, RuntimeConfig{}), folder: "/srv/" + name}
 	unit := "count-" + name
 	for _, h := range fleet.Hosts {
 		on(t, h, "mkdir -p "+tb.folder+"\ncat >/etc/systemd/system/"+unit+".service <<E\n[Unit]\nStartLimitIntervalSec=0\n[Service]\nExecStartPre=/bin/sh -c 'echo ran >>"+tb.folder+"/handled'\nExecStart=sleep infinity\nE\nsystemctl daemon-reload")
@@ -346,7 +346,7 @@ func TestNoChangeWithoutAReceipt(t *testing.T) {
 // of these steps must not run because of the other one.
 func TestTwoStepsWithOneTarget(t *testing.T) {
 	t.Parallel()
-	d := newDeployer(t, oneHost.borrow(t), HostsConfig{})
+	d := newDeployer(t, oneHost.borrow(t), RuntimeConfig{})
 	const config = `
 resource "conn3x_group" "a" {
   name = "both"

@@ -24,13 +24,13 @@ type deployer struct {
 	t      testing.TB
 	dir    string
 	bin    string
-	hosts  *Hosts
+	hosts  *Runtime
 	server *Server
 	env    []string
 	fleet  *fleettest.Fleet
 }
 
-func newDeployer(t testing.TB, fleet *fleettest.Fleet, cfg HostsConfig) *deployer {
+func newDeployer(t testing.TB, fleet *fleettest.Fleet, cfg RuntimeConfig) *deployer {
 	t.Helper()
 	d := &deployer{t: t, dir: t.TempDir(), bin: tofutest.Engine(t).Path, fleet: fleet}
 	if cfg.Home == "" {
@@ -54,9 +54,9 @@ func newDeployer(t testing.TB, fleet *fleettest.Fleet, cfg HostsConfig) *deploye
 }
 
 // serve serves the provider until the test ends.
-func (d *deployer) serve(cfg HostsConfig) {
+func (d *deployer) serve(cfg RuntimeConfig) {
 	d.t.Helper()
-	d.hosts = NewHosts(cfg)
+	d.hosts = NewRuntime(cfg)
 	server, err := NewServer(d.hosts)
 	if err != nil {
 		d.t.Fatal(err)

@@ -91,7 +91,7 @@ func (o *serialOrder) set(queues [][]map[string]any, limit int) {
 		for _, attributes := range queue {
 			unit, l := kind.New(jsonValues(attributes, kind)).SerialUnit(), jsonLogin(attributes[attrSSH])
 			if attributes["name"] != nil && l.values.Has("host") { // otherwise it is only known in the apply
-				o.queues[i] = append(o.queues[i], turn{unit, l.machine()})
+				o.queues[i] = append(o.queues[i], turn{unit, l.endpoint()})
 			}
 		}
 	}
@@ -106,7 +106,7 @@ func (o *serialOrder) enter(ctx context.Context, planned object, kind *steps.Typ
 		if err = errors.Join(err, errLogin); err != nil {
 			return nil, err
 		}
-		me = turn{kind.New(args).SerialUnit(), l.machine()}
+		me = turn{kind.New(args).SerialUnit(), l.endpoint()}
 	}
 	return o.await(ctx, me)
 }

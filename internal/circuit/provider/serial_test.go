@@ -17,7 +17,7 @@ import (
 func TestSerialActions(t *testing.T) { synctest.Test(t, testSerialActions) }
 
 func testSerialActions(t *testing.T) {
-	h := NewHosts(HostsConfig{Home: t.TempDir()})
+	h := NewRuntime(RuntimeConfig{Home: t.TempDir()})
 	kind, err := steps.Lookup("service_action")
 	if err != nil {
 		t.Fatal(err)
@@ -68,7 +68,7 @@ func testSerialActions(t *testing.T) {
 func TestSerialOrder(t *testing.T) { synctest.Test(t, testSerialOrder) }
 
 func testSerialOrder(t *testing.T) {
-	h := NewHosts(HostsConfig{Home: t.TempDir()})
+	h := NewRuntime(RuntimeConfig{Home: t.TempDir()})
 	var queue []map[string]any
 	for _, host := range []string{"a", "b", "absent", "c", "d"} {
 		queue = append(queue, map[string]any{"name": "nginx", "serial": true, "ssh": map[string]any{"host": host}})
@@ -78,7 +78,7 @@ func testSerialOrder(t *testing.T) {
 	var all sync.WaitGroup
 	for _, host := range []string{"d", "c", "b", "other", "a"} {
 		all.Go(func() {
-			leave, err := h.order.await(t.Context(), turn{"nginx.service", login{values: steps.Values{"host": host}}.machine()})
+			leave, err := h.order.await(t.Context(), turn{"nginx.service", login{values: steps.Values{"host": host}}.endpoint()})
 			if err != nil {
 				t.Error(err)
 				return

@@ -31,7 +31,7 @@ type Server struct {
 	// configuration, but has evaluated no resource. Set it before Start, or leave it nil.
 	Loaded func()
 
-	hosts    *Hosts
+	hosts    *Runtime
 	protocol func() tfprotov6.ProviderServer
 	dir      string
 }
@@ -39,7 +39,7 @@ type Server struct {
 // NewServer returns a Server, which you have to close. It changes two variables in the environment
 // of this process. They turn off the log of the plugin SDK, which would go to stderr, and its
 // dump of the requests, which contain write-only values.
-func NewServer(hosts *Hosts) (*Server, error) {
+func NewServer(hosts *Runtime) (*Server, error) {
 	// The path of a socket can only have 107 bytes.
 	base := os.TempDir()
 	if len(base) > 40 {
@@ -131,7 +131,7 @@ func reattach(config *plugin.ReattachConfig) string {
 }
 
 // ServePlugin serves the provider to the OpenTofu process that started this program, until that process ends it.
-func ServePlugin(hosts *Hosts) error {
+func ServePlugin(hosts *Runtime) error {
 	if os.Getenv("TF_LOG_SDK") == "" {
 		if err := quietSDK(); err != nil {
 			return fmt.Errorf("preparing the provider: %w", err)
@@ -150,7 +150,7 @@ func ServePlugin(hosts *Hosts) error {
 
 // recordOfTofu returns the file for the record of the OpenTofu process that started this plugin, and an ID of that
 // process. Plugins of other processes must not use the record.
-func recordOfTofu(hosts *Hosts) (file, run string) {
+func recordOfTofu(hosts *Runtime) (file, run string) {
 	folder, err := os.Getwd()
 	if err != nil {
 		folder = "/"

@@ -15,7 +15,7 @@ import (
 type Stage struct {
 	// ListsOnly is for a plan that only lists the steps: all hosts are left out.
 	ListsOnly bool
-	// LeftOut has the hosts that the plan does not cover, by results of Machine. Steps on other hosts can use their data sources,
+	// LeftOut has the hosts that the plan does not cover, by results of Endpoint. Steps on other hosts can use their data sources,
 	// so these are still read, but only once in a run, and a failure does not stop the plan.
 	LeftOut map[string]bool
 	// SkipsUnreachable leaves out the steps of hosts that do not answer. Their data sources then keep their last values
@@ -36,8 +36,8 @@ type Stage struct {
 	TakenOver map[string]bool
 	// Created are the steps that the plan creates or replaces.
 	Created []NewStep
-	// Doomed has the hosts whose machines the run destroys, by results of Address. A removal does not need a login there.
-	Doomed map[string]bool
+	// LostHosts has the hosts whose machines the run destroys, by results of Address. A removal does not need a login there.
+	LostHosts map[string]bool
 	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
 	GiveUp map[string]bool
 	// Postponed has the attributes of wait_for steps, as in the JSON of a plan. They succeed at once, and Verify waits instead.
@@ -61,7 +61,7 @@ type stage struct {
 }
 
 // SetStage replaces the last Stage. Call it while no command of OpenTofu runs.
-func (h *Hosts) SetStage(s Stage) {
+func (h *Runtime) SetStage(s Stage) {
 	h.order.set(s.Serial, s.AtOnce)
 	h.stage.mu.Lock()
 	defer h.stage.mu.Unlock()
@@ -75,20 +75,20 @@ func (s *stage) get() Stage {
 	return s.current
 }
 
-// Machine identifies the host in the ssh block of a plan or a state in JSON. It returns "" if the address is not known yet.
-func Machine(ssh any) string {
+// Endpoint identifies the host in the ssh block of a plan or a state in JSON. It returns "" if the address is not known yet.
+func Endpoint(ssh any) string {
 	if l := jsonLogin(ssh); l.values.Has("host") {
-		return l.machine()
+		return l.endpoint()
 	}
 	return ""
 }
 
 // NodeOf returns the node of the setup that an ssh block in JSON leads to, or "".
-func (h *Hosts) NodeOf(ssh any) string { return h.configured.nodeOf(jsonLogin(ssh)) }
+func (h *Runtime) NodeOf(ssh any) string { return h.configured.nodeOf(jsonLogin(ssh)) }
 
 func (s *stage) isLeftOut(l login) bool {
 	now := s.get()
-	return now.ListsOnly || len(now.LeftOut) > 0 && now.LeftOut[l.machine()]
+	return now.ListsOnly || len(now.LeftOut) > 0 && now.LeftOut[l.endpoint()]
 }
 
 // maySkip reports whether a plan continues without a host that it cannot use.
@@ -108,7 +108,9 @@ func (s *stage) comesLater(wait instance) bool {
 	return s.later[wait.condition()] && !s.postponed[wait.condition()]
 }
 
-func (s *stage) givesUp(l login) bool { return s.get().GiveUp[l.machine()] && !l.values.Has("timeout") }
+func (s *stage) givesUp(l login) bool {
+	return s.get().GiveUp[l.endpoint()] && !l.values.Has("timeout")
+}
 
 func (s *stage) isPostponed(at instance) bool {
 	s.mu.Lock()
@@ -117,7 +119,7 @@ func (s *stage) isPostponed(at instance) bool {
 }
 
 // converge runs a step, unless it is a wait that is postponed.
-func (h *Hosts) converge(ctx context.Context, at instance) steps.Result {
+func (h *Runtime) converge(ctx context.Context, at instance) steps.Result {
 	if h.stage.isPostponed(at) {
 		return steps.Result{Err: h.Conns.host(at.login).Record(ctx, at.step), After: steps.Reading{Exists: true, Values: steps.Values{"satisfied": true}}}
 	}
@@ -147,7 +149,7 @@ func (s *stage) successors(removed instance, id string) (all []steps.Values) {
 
 // SetTofuDir sets the working directory of the OpenTofu process that is served next, where the relative paths of local
 // files start. The default is the working directory of this process.
-func (h *Hosts) SetTofuDir(dir string) { h.stage.tofuDir.Store(&dir) }
+func (h *Runtime) SetTofuDir(dir string) { h.stage.tofuDir.Store(&dir) }
 
 // inTofuDir returns the path of a local file as this process can open it.
 func (s *stage) inTofuDir(path string) string {
@@ -162,7 +164,7 @@ func (s *stage) inTofuDir(path string) string {
 func (s *stage) isNewHost(l login) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.planned[""] && !s.planned[l.machine()]
+	return s.planned[""] && !s.planned[l.endpoint()]
 }
 
 // machinesOf returns the hosts of new steps. "" stands for those with an unknown login.
@@ -172,7 +174,7 @@ func machinesOf(created []NewStep) map[string]bool {
 		if c.Unknown[attrSSH] == true {
 			all[""] = true
 		} else {
-			all[Machine(c.Attributes[attrSSH])] = true
+			all[Endpoint(c.Attributes[attrSSH])] = true
 		}
 	}
 	return all

@@ -106,8 +106,8 @@ type StoredInstance struct {
 	IsData, IsNode bool
 }
 
-// Machine identifies the host. Networks behind different jump hosts can use the same addresses.
-func (i StoredInstance) Machine() string {
+// Endpoint identifies the host. Networks behind different jump hosts can use the same addresses.
+func (i StoredInstance) Endpoint() string {
 	if i.Jumps == "" {
 		return i.Host
 	}
@@ -173,7 +173,7 @@ type fetch struct {
 // host in one round trip. OpenTofu itself reads one step after the other, because they depend on each other.
 // If OpenTofu will refresh all of them, connections to their hosts are opened as soon as the configuration
 // has named the logins.
-func (h *Hosts) PrepareRefresh(state []byte, all bool) error { return h.stored.expect(state, all) }
+func (h *Runtime) PrepareRefresh(state []byte, all bool) error { return h.stored.expect(state, all) }
 
 func (s *stored) expect(state []byte, all bool) error {
 	file, err := readState(state)

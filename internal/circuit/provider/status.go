@@ -51,11 +51,11 @@ func (st *Status) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observ
 	return seen, context.Cause(ctx)
 }
 
-// OnlyCheck limits FindDrift to some steps. selected gets the address of a step, and the results of Machine and NodeOf for its host.
+// OnlyCheck limits FindDrift to some steps. selected gets the address of a step, and the results of Endpoint and NodeOf for its host.
 func (st *Status) OnlyCheck(selected func(address, machine, node string) bool) { st.checks = selected }
 
 func (st *Status) isChecked(address string, l login) bool {
-	return st.checks == nil || st.checks(address, l.machine(), st.configured.nodeOf(l))
+	return st.checks == nil || st.checks(address, l.endpoint(), st.configured.nodeOf(l))
 }
 
 func (st *Status) toCheck(file stateFile) []storedStep {

@@ -38,7 +38,7 @@ func secretsAreNowhere(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) 
 	const secret, other = "s3cr3t-of-the-token", "an0ther-s3cr3t"
 	const keyOfHMAC = "a-key-that-must-not-show-anywhere"
 	env := map[string]string{"CONN3X_HMAC_KEY": keyOfHMAC}
-	d := newDeployer(t, fleet, HostsConfig{Getenv: func(name string) string { return env[name] }})
+	d := newDeployer(t, fleet, RuntimeConfig{Getenv: func(name string) string { return env[name] }})
 	// The watcher reads the command lines of the newest processes. It starts none, because that would keep a core busy.
 	if err := h.WriteFile(t.Context(), "/srv/secrets/watch", `open OUT, ">/srv/secrets/seen";
 undef $/;
@@ -182,7 +182,7 @@ func unzipped(t *testing.T, file string) string {
 // guardsOfAPlan checks that commands with "unless" are read in one round trip, although the
 // state alone does not let them run.
 func guardsOfAPlan(t *testing.T, fleet *fleettest.Fleet, _ *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	const config = `
 resource "conn3x_command" "web__guards" {
   for_each = toset([for i in range(12) : tostring(i)]) # more than OpenTofu reads at once
@@ -210,7 +210,7 @@ resource "conn3x_command" "web__guards" {
 // readsOfAPlan checks that all reads of a host take one round trip, however its steps depend on
 // each other.
 func readsOfAPlan(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	d.write(`
 resource "conn3x_file" "web__files" {
   for_each       = toset([for i in range(50) : tostring(i)])
@@ -271,7 +271,7 @@ resource "conn3x_service" "web__ssh" {
 func TestSlowRenamedWithoutMoved(t *testing.T) {
 	t.Parallel()
 	fleet := oneHost.borrow(t)
-	d, h := newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]
+	d, h := newDeployer(t, fleet, RuntimeConfig{}), fleet.Hosts[0]
 	config := `
 resource "conn3x_file" "web__NAME" {
   for_each  = toset(["KEY"])
@@ -299,7 +299,7 @@ resource "conn3x_file" "web__NAME" {
 // replacedByItsDependent has a dependent with create_before_destroy, which also applies to the
 // step. So the new instance writes before the old one is removed.
 func replacedByItsDependent(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	config := `
 resource "conn3x_file" "web__config" {
   path      = "/srv/replaced"
@@ -352,7 +352,7 @@ resource "terraform_data" "dependent" {
 // interruptedAmidSteps interrupts an apply. Running steps are finished and stored, and no other
 // step begins.
 func interruptedAmidSteps(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	on(t, h, "mkdir -p /srv/interrupt; touch /srv/interrupt/gate")
 	d.write(`
 resource "conn3x_command" "web__steps" {
@@ -412,7 +412,7 @@ resource "conn3x_command" "web__steps" {
 }
 
 func importBlocks(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	importEachType(t, newDeployer(t, fleet, HostsConfig{}), h)
+	importEachType(t, newDeployer(t, fleet, RuntimeConfig{}), h)
 }
 
 // importEachType imports what is on a host with import blocks, and returns the ID for each type. Objects that
@@ -585,7 +585,7 @@ resource "conn3x_user" "adopted" {
 func TestSlowImportCommandForEachType(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleetConfig(fleettest.Tools, "web1")) // TestStepsOnAHost creates the same users
-	d, h := newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]
+	d, h := newDeployer(t, fleet, RuntimeConfig{}), fleet.Hosts[0]
 	ids := importEachType(t, d, h)
 	forget := []string{"state", "rm"}
 	for kind := range ids {
@@ -625,7 +625,7 @@ func lineHash(t *testing.T, regexp string) string {
 // occupiedPlaces checks that the plan reports other things at the path of a file. Only a link is
 // replaced.
 func occupiedPlaces(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	d.write(`
 resource "conn3x_file" "web__x" {
   path    = "/srv/occupied"
@@ -653,7 +653,7 @@ resource "conn3x_file" "web__x" {
 // undefinedVariable uses a template with a variable that is not set. The plan must fail, instead of
 // leaving a gap in the file (ansible 30479, 2654).
 func undefinedVariable(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	if err := os.WriteFile(filepath.Join(d.dir, "motd.tftpl"), []byte("Welcome to ${place}, ${name}.\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -674,7 +674,7 @@ resource "conn3x_file" "web__motd" {
 // configuration has for the host. An apply uses the login of the configuration. A new login is
 // recorded without a connection.
 func storedLogin(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	config := `
 resource "conn3x_file" "web__login" {
   path      = "/srv/login"
@@ -725,7 +725,7 @@ resource "conn3x_file" "web__login" {
 // aliasOfSSHConfig uses an alias of ssh_config_file as the host. The state has the path of that
 // file, and each run reads the file again.
 func aliasOfSSHConfig(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	file := filepath.Join(d.dir, "ssh_config")
 	sshConfig := func(more string) {
 		t.Helper()
@@ -772,7 +772,7 @@ resource "conn3x_file" "web__alias" {
 // editedHandler changes the name and the action of a handler. This is recorded and runs nothing,
 // and the ID follows the name.
 func editedHandler(t *testing.T, fleet *fleettest.Fleet, h *fleettest.Host) {
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	for _, unit := range []string{"first", "second"} {
 		on(t, h, "mkdir -p /srv/handler; cat >/etc/systemd/system/"+unit+".service <<E\n[Service]\nExecStartPre=/bin/sh -c 'echo "+unit+" >>/srv/handler/ran'\nExecStart=sleep infinity\nExecReload=/bin/sh -c 'echo reloaded >>/srv/handler/ran'\nE\nsystemctl daemon-reload")
 	}

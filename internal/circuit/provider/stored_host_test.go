@@ -16,7 +16,7 @@ func TestSlowStoredSteps(t *testing.T) {
 		"on_remove": forgedOnRemove, "lost": lostReceipts, "undone": undoneChange, "late_check": lateCheck,
 		"closed_account": closedAccount, "other_port": refusedOnBothPorts, "earlier_step": changedByEarlierStep, "old_key": oldKeyWithoutReceipt,
 	} {
-		t.Run(name, func(t *testing.T) { run(t, newDeployer(t, fleet, HostsConfig{}), fleet.Hosts[0]) })
+		t.Run(name, func(t *testing.T) { run(t, newDeployer(t, fleet, RuntimeConfig{}), fleet.Hosts[0]) })
 	}
 }
 

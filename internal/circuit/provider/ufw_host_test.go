@@ -12,7 +12,7 @@ func TestSlowUFWRules(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleetConfig(fleettest.Firewalls, "web1"))
 	h := fleet.Hosts[0]
-	d := newDeployer(t, fleet, HostsConfig{})
+	d := newDeployer(t, fleet, RuntimeConfig{})
 	const rules = `
 resource "conn3x_ufw_rule" "every" {
   action    = "allow"

@@ -86,7 +86,7 @@ func TestHMACForm(t *testing.T) {
 func TestHMACKeyPlaces(t *testing.T) {
 	home, env := t.TempDir(), map[string]string{}
 	var notices atomic.Int32
-	hosts := NewHosts(HostsConfig{Home: home, Getenv: func(name string) string { return env[name] }, Events: func(tfhosts.Event) { notices.Add(1) }})
+	hosts := NewRuntime(RuntimeConfig{Home: home, Getenv: func(name string) string { return env[name] }, Events: func(tfhosts.Event) { notices.Add(1) }})
 	t.Cleanup(func() { _ = hosts.Close() })
 	if _, err := hosts.keys.load(); !errors.Is(err, errNoKey) || !strings.Contains(err.Error(), "CONN3X_HMAC_KEY") {
 		t.Errorf("without a key: %v", err)
@@ -132,7 +132,7 @@ func TestHMACKeyPlaces(t *testing.T) {
 // line.
 func TestErrorsNameTheirAttribute(t *testing.T) {
 	t.Parallel()
-	d := newDeployer(t, nil, HostsConfig{})
+	d := newDeployer(t, nil, RuntimeConfig{})
 	rows := []struct{ what, config, at, says string }{
 		{"mode", `mode = 640.5`, "mode", "640.5"},
 		{"mode as a word", `mode = "rw"`, "mode", `"rw"`},
@@ -215,7 +215,7 @@ func TestNullInAMapOfAState(t *testing.T) {
 
 // --skip-unreachable does not skip hosts with a missing key.
 func TestAHostThatIsNotLoggedInToIsNotUnreachable(t *testing.T) {
-	hosts := NewHosts(HostsConfig{Home: t.TempDir(), Getenv: func(string) string { return "" }})
+	hosts := NewRuntime(RuntimeConfig{Home: t.TempDir(), Getenv: func(string) string { return "" }})
 	t.Cleanup(func() { _ = hosts.Close() })
 	nobody, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -254,7 +254,7 @@ func TestLocalPath(t *testing.T) {
 
 // An old result must not decide what happens on a host that answers, or that has changed since.
 func TestWhenADataSourceKeepsItsLastValues(t *testing.T) {
-	hosts := NewHosts(HostsConfig{Home: t.TempDir(), Getenv: func(string) string { return "" }})
+	hosts := NewRuntime(RuntimeConfig{Home: t.TempDir(), Getenv: func(string) string { return "" }})
 	t.Cleanup(func() { _ = hosts.Close() })
 	l := login{values: steps.Values{"host": "web1", "user": "deploy"}}
 	root := login{values: steps.Values{"host": "web1", "user": "deploy", "become": true}}

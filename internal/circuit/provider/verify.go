@@ -64,7 +64,7 @@ func (r *resource) noteWait(config, o, before object) {
 }
 
 // condition identifies what a wait_for step waits for.
-func (i instance) condition() string { return i.login.machine() + " " + i.step.Condition() }
+func (i instance) condition() string { return i.login.endpoint() + " " + i.step.Condition() }
 
 // notePlanned records a step that a plan leaves as it is. Without a refresh, it may have drifted long before.
 func (r *resource) notePlanned(config, planned, state object, p private) {
@@ -96,16 +96,16 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 		return
 	}
 	for _, named := range r.hosts.configured.loginsOf(l) { // the login of a removed step comes from the state
-		if named.machine() == l.machine() {
-			r.hosts.Verifier.changed.Store(l.machine(), named)
+		if named.endpoint() == l.endpoint() {
+			r.hosts.Verifier.changed.Store(l.endpoint(), named)
 		}
 	}
 	if planned != nil {
-		r.hosts.Verifier.changed.Store(l.machine(), l)
+		r.hosts.Verifier.changed.Store(l.endpoint(), l)
 	}
 }
 
-// Checks describe what Verify does besides reading the changed hosts. The keys are results of Machine.
+// Checks describe what Verify does besides reading the changed hosts. The keys are results of Endpoint.
 type Checks struct {
 	// Except are hosts that are not checked, because they are not complete.
 	Except map[string]bool
@@ -145,7 +145,7 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 		}
 		return v
 	})
-	hosts := slices.DeleteFunc(vf.conns.all(), func(one *host) bool { return failed[one.login.machine()].Status == "" })
+	hosts := slices.DeleteFunc(vf.conns.all(), func(one *host) bool { return failed[one.login.endpoint()].Status == "" })
 	endEntries(ctx, hosts, nil, slices.Collect(maps.Values(failed)))
 	return failed
 }
@@ -172,8 +172,8 @@ func (vf *Verifier) loginsOn(machines map[string]bool) map[string]login {
 	logins := map[string]login{}
 	for _, named := range vf.configured.logins {
 		for _, l := range named {
-			if old, has := logins[l.machine()]; machines[l.machine()] && (!has || old.actsAs() != "") { // root can run any check
-				logins[l.machine()] = l
+			if old, has := logins[l.endpoint()]; machines[l.endpoint()] && (!has || old.actsAs() != "") { // root can run any check
+				logins[l.endpoint()] = l
 			}
 		}
 	}
@@ -184,7 +184,7 @@ func byMachine(instances *sync.Map) map[string][]instance {
 	all := map[string][]instance{}
 	for _, v := range instances.Range {
 		at := v.(instance)
-		all[at.login.machine()] = append(all[at.login.machine()], at)
+		all[at.login.endpoint()] = append(all[at.login.endpoint()], at)
 	}
 	return all
 }

@@ -131,7 +131,7 @@ func (b *batch) addQueries(steps []*Step) []query {
 	b.text.WriteString("allowed=y\n")
 	for _, s := range steps {
 		if s.NeedsReceipt {
-			fmt.Fprintf(&b.text, "covered \"$state_dir/receipts/%s\" %s || allowed=\n", s.receiptKey(), s.Scope())
+			fmt.Fprintf(&b.text, "covered \"$state_dir/receipts/%s\" %s || allowed=\n", s.receiptKey(), s.Fingerprint())
 		}
 	}
 	var groups []string
@@ -203,7 +203,7 @@ func parseReceipts(out string, steps []*Step) (readings []Reading, err error) {
 	readings = make([]Reading, len(steps))
 	for i, s := range steps {
 		words, unreadable := append(strings.Split(lines[i], " "), ""), unreadableIn(lines[i])
-		if s.NeedsReceipt && !slices.Contains(words[2:], s.Scope()) {
+		if s.NeedsReceipt && !slices.Contains(words[2:], s.Fingerprint()) {
 			readings[i].Err, err = cmp.Or(unreadable, ErrNoReceipt), ErrNoReceipt
 		} else if unreadable == nil {
 			readings[i].Revision, readings[i].ByAnother = words[0], words[1] != "" && s.Key != "" && words[1] != s.Key

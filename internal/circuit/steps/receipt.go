@@ -27,9 +27,9 @@ func (t *Type) Covers(a Attribute) bool {
 	return !slices.Contains(t.compared, a.Name) && !a.uncovered && !a.Computed && !a.WriteOnly && !a.Inert && !a.Local && a.same == nil
 }
 
-// Scope returns a hash of everything that decides what a reading of the step looks at and shows, and what a removal
+// Fingerprint returns a hash of everything that decides what a reading of the step looks at and shows, and what a removal
 // changes. Whoever can write the state chooses all of that, so the host keeps the hash in the receipt.
-func (s *Step) Scope() string {
+func (s *Step) Fingerprint() string {
 	t := s.Type
 	scope := []any{t.Name, s.Target(), t.TextFile(s.Args)}
 	for _, a := range t.Attributes {
@@ -69,7 +69,7 @@ func (s *Step) restores() bool { return s.Revision != "" && s.Args.Text("on_remo
 func (s *Step) receiptFunctions() string {
 	variables := map[string]string{
 		"receipt": s.receiptKey(), "revision": s.Revision, "author": s.Key, "receipt_title": flag(s.Target() != "", s.Title()),
-		"scopes": strings.Join(append([]string{s.Scope()}, s.Shared...), " "), "removal": s.Args.Text("on_remove") + flag(s.Args.IsAbsent(), " absent"),
+		"scopes": strings.Join(append([]string{s.Fingerprint()}, s.Shared...), " "), "removal": s.Args.Text("on_remove") + flag(s.Args.IsAbsent(), " absent"),
 		"first": flag(s.Prior == nil, "y"), "restores": flag(s.restores(), "y"), "word": rand.Text(), "trial": s.trial,
 	}
 	return declare(variables) + receiptScript

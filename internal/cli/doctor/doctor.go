@@ -63,8 +63,8 @@ type Config struct {
 	Readable func(context.Context, *tfhosts.Setup, []byte) ([]byte, error)
 	// Limit bounds each check; zero is one minute.
 	Limit time.Duration
-	// Scope is for the commands in hints.
-	Scope tfhosts.Scope
+	// HintFlags is for the commands in hints.
+	HintFlags tfhosts.HintFlags
 }
 
 // nodesAtOnce limits how many connections are opened at the same time. The sshd of a shared
@@ -137,7 +137,7 @@ func (r *run) add(check string, level Level, message, hint string) {
 }
 
 // text returns a hint for a Result.
-func (r *run) text(hint tfhosts.Hint) string { return hint.In(r.Scope).String() }
+func (r *run) text(hint tfhosts.Hint) string { return hint.In(r.HintFlags).String() }
 
 func oneLine(text string) string {
 	lines := strings.FieldsFunc(text, func(c rune) bool { return c == '\n' || c == '\r' })
@@ -159,7 +159,7 @@ type subject struct {
 }
 
 func (s subject) text(hint tfhosts.Hint) string {
-	return s.run.text(hint.In(tfhosts.Scope{Group: s.group}))
+	return s.run.text(hint.In(tfhosts.HintFlags{Group: s.group}))
 }
 
 func (s subject) add(check string, level Level, message, hint string) {

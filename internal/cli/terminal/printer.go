@@ -225,7 +225,7 @@ func (p *Printer) event(e tfhosts.Event) {
 	if len(p.progress.nodes) > 0 || p.progress.run != nil {
 		p.startTicks()
 	}
-	hint := e.Hint.In(tfhosts.Scope{Setup: p.setup, Group: e.Group})
+	hint := e.Hint.In(tfhosts.HintFlags{Setup: p.setup, Group: e.Group})
 	switch {
 	case p.asJSON:
 		e.Message = append(tfhosts.Say(e.Message), hint...).String()

@@ -59,7 +59,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 		}
 		rows = append(rows, row)
 		if hint := explainState(o); hint != nil {
-			below = append(below, wrapHint(o.Node+": ", hint.In(tfhosts.Scope{Setup: t.Scope.Setup, Group: o.Group}), t.Width()))
+			below = append(below, wrapHint(o.Node+": ", hint.In(tfhosts.HintFlags{Setup: t.HintFlags.Setup, Group: o.Group}), t.Width()))
 		}
 	}
 	if len(notOK) > 0 && len(okRows) > unchangedShown { // the first rows may have scrolled out of view

@@ -93,7 +93,7 @@ g     unknown                         -              -   -        -             
 func TestNarrowStatusKeepsUnitsAndCommands(t *testing.T) {
 	units := []string{"nginx.service", "postgresql.service", "acme-example.org.service"}
 	var b strings.Builder
-	err := Tables{Columns: func() int { return 40 }, Scope: tfhosts.Scope{Setup: "a.json"}}.Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.NodeStatus{
+	err := Tables{Columns: func() int { return 40 }, HintFlags: tfhosts.HintFlags{Setup: "a.json"}}.Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.NodeStatus{
 		{
 			Observed:  tfhosts.Observed{Node: "a", FailedUnits: units},
 			Condition: tfhosts.ConditionDrifted, Group: "web", Wanted: "/w", Drift: []string{"default", "profile", "running", "units"},

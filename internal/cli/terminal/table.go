@@ -21,8 +21,8 @@ type Tables struct {
 	FoldOutputs bool
 	// Verbose shows the store paths in the status.
 	Verbose bool
-	// Scope is for the commands below the tables.
-	Scope tfhosts.Scope
+	// HintFlags is for the commands below the tables.
+	HintFlags tfhosts.HintFlags
 }
 
 // Width returns the greatest length of a line.
@@ -33,12 +33,12 @@ func (t Tables) Width() int {
 	return t.Columns()
 }
 
-func (t Tables) hint(hint tfhosts.Hint) string { return wrapHint("", hint.In(t.Scope), t.Width()) }
+func (t Tables) hint(hint tfhosts.Hint) string { return wrapHint("", hint.In(t.HintFlags), t.Width()) }
 
 // inGroup returns tables for a group, with room for its name in front of each line.
 func (t Tables) inGroup(group string) Tables {
 	if width := t.Width; group != "" {
-		t.Scope.Group = group
+		t.HintFlags.Group = group
 		t.Columns = func() int { return width() - len("["+group+"] ") }
 	}
 	return t

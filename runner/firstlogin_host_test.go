@@ -37,7 +37,7 @@ func TestFirstContact(t *testing.T) {
 				failed(err)
 			}
 			return conn, err
-		}}).Meet(t.Context(), req)
+		}}).AwaitLogin(t.Context(), req)
 	}
 	shell := func(script string) {
 		if out, err := b.host.Shell(t.Context(), script); err != nil {
@@ -47,7 +47,7 @@ func TestFirstContact(t *testing.T) {
 
 	shell("mv /root/.ssh /root/later")
 	refusals := 0
-	key, failed := meet("", 0, func(err error) {
+	key, failed := awaitLogin("", 0, func(err error) {
 		if refusals++; errors.Is(err, remote.ErrAuth) {
 			shell("mv /root/later /root/.ssh")
 		}
@@ -61,18 +61,18 @@ func TestFirstContact(t *testing.T) {
 
 	req := runner.Request{Name: "web", Node: b.node(""), Settings: tfhosts.NodeSettings{Install: &tfhosts.Install{Username: "deploy"}}}
 	req.Node.Username = "only-on-nixos"
-	if key, failed := runner.New(b.cfg).Meet(t.Context(), req); key != ownKey || failed != nil {
+	if key, failed := runner.New(b.cfg).AwaitLogin(t.Context(), req); key != ownKey || failed != nil {
 		t.Errorf("with the user of the installation: %q, %v", key, failed)
 	}
 
 	tries := 0
-	if _, failed := meet(otherKey, 6, func(error) { tries++ }); failed == nil || failed.Status != tfhosts.HostKeyChanged || tries < 2 {
+	if _, failed := awaitLogin(otherKey, 6, func(error) { tries++ }); failed == nil || failed.Status != tfhosts.HostKeyChanged || tries < 2 {
 		t.Errorf("with another key than the pinned one: %v after %d tries", failed, tries)
 	}
-	if _, failed := meet("", 0, nil, "StrictHostKeyChecking=yes"); failed == nil || failed.Status != tfhosts.HostKeyChanged {
+	if _, failed := awaitLogin("", 0, nil, "StrictHostKeyChecking=yes"); failed == nil || failed.Status != tfhosts.HostKeyChanged {
 		t.Errorf("with StrictHostKeyChecking: %v", failed)
 	}
-	if _, failed := meet("", 1, nil, "Port=1"); failed == nil || failed.Status != tfhosts.Unreachable {
+	if _, failed := awaitLogin("", 1, nil, "Port=1"); failed == nil || failed.Status != tfhosts.Unreachable {
 		t.Errorf("without an answer: %v", failed)
 	}
 }
@@ -104,7 +104,7 @@ func TestFirstContactChecksTheAge(t *testing.T) {
 		noted := c.given
 		req := runner.Request{Name: "web", Node: b.node(""), Remember: func(c tfhosts.OwnMachine) error { noted = c; return nil }}
 		req.Node.Username, req.Node.HostKey, req.Install.OwnMachine = "deploy", c.pin, c.given
-		got, failed := runner.New(b.cfg).Meet(t.Context(), req)
+		got, failed := runner.New(b.cfg).AwaitLogin(t.Context(), req)
 		if (failed != nil) != c.refused || (got == key) == c.refused || !reflect.DeepEqual(noted, c.want) {
 			t.Errorf("%s: got the key %q, the verdict %v and the note %+v", c.name, got, failed, noted)
 		}

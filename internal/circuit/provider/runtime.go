@@ -12,8 +12,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// HostsConfig configures the connections to hosts. The zero value works.
-type HostsConfig struct {
+// RuntimeConfig configures the connections to hosts. The zero value works.
+type RuntimeConfig struct {
 	// KnownHosts is the file for the keys of unknown hosts. Default known_hosts in the user's state directory of
 	// tf-hosts.
 	KnownHosts string
@@ -50,8 +50,8 @@ type Node struct {
 	Pool   *remote.Pool
 }
 
-// Hosts are the hosts of a run. Each part has one job, and is safe for concurrent use.
-type Hosts struct {
+// Runtime has what the provider keeps during a run. Each part has one job, and is safe for concurrent use.
+type Runtime struct {
 	Conns    *Connections
 	Logins   *Logins
 	History  *History
@@ -76,8 +76,8 @@ type Hosts struct {
 	imports    sync.Map // the revisions of instances that this process has imported, until they are read
 }
 
-// NewHosts returns Hosts. It does not connect yet.
-func NewHosts(cfg HostsConfig) *Hosts {
+// NewRuntime returns a Runtime. It does not connect yet.
+func NewRuntime(cfg RuntimeConfig) *Runtime {
 	if cfg.Home == "" {
 		cfg.Home, _ = os.UserHomeDir() // "" if it is not known
 	}
@@ -91,7 +91,7 @@ func NewHosts(cfg HostsConfig) *Hosts {
 		}
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
-	h := &Hosts{stage: &stage{}, warnings: &warnings{}, keys: &hmacKeys{getenv: cfg.Getenv, home: cfg.Home, events: cfg.Events}}
+	h := &Runtime{stage: &stage{}, warnings: &warnings{}, keys: &hmacKeys{getenv: cfg.Getenv, home: cfg.Home, events: cfg.Events}}
 	h.configured = &configured{
 		scopes: make(map[string][]string),
 		node:   cfg.Node, logins: make(map[string][]login), checks: make(map[string]bool), declared: make(map[string]steps.Values), secrets: make(map[string]bool),
@@ -115,7 +115,7 @@ func NewHosts(cfg HostsConfig) *Hosts {
 
 // beginWalk drops what was read, and which hosts did not answer, because OpenTofu walks through the configuration again.
 // Connections stay open.
-func (h *Hosts) beginWalk() {
+func (h *Runtime) beginWalk() {
 	h.warnings.said.Clear()
 	if !h.stage.get().Continues { // only a refresh shows what the failed apply has written
 		h.written.Clear()
@@ -129,4 +129,4 @@ func (h *Hosts) beginWalk() {
 }
 
 // Close closes all connections.
-func (h *Hosts) Close() error { return h.Conns.close() }
+func (h *Runtime) Close() error { return h.Conns.close() }

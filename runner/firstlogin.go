@@ -14,11 +14,11 @@ import (
 	"fediversity.eu/tf-hosts/runner/install"
 )
 
-// Meet waits until a login to a new machine works, and returns the host key of that connection. If the node has no pinned key, it
+// AwaitLogin waits until a login to a new machine works, and returns the host key of that connection. If the node has no pinned key, it
 // accepts the key of any host that is new, and remembers none: the caller pins it. The caller also reports the verdict.
-func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
+func (r *Runner) AwaitLogin(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
 	h, started := r.host(req), time.Now()
-	hostKey, err := meet(ctx, h, req)
+	hostKey, err := awaitLogin(ctx, h, req)
 	if err == nil {
 		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "contact.done"})
 		return hostKey, nil
@@ -29,12 +29,12 @@ func (r *Runner) Meet(ctx context.Context, req Request) (hostKey string, failed 
 	return "", &v
 }
 
-// meetIfSkipped checks a new machine that has no pinned key, because Meet has failed and a saved plan does not repeat it.
-func meetIfSkipped(ctx context.Context, h *host.Host, req Request) error {
+// awaitLoginIfSkipped checks a new machine that has no pinned key, because AwaitLogin has failed and a saved plan does not repeat it.
+func awaitLoginIfSkipped(ctx context.Context, h *host.Host, req Request) error {
 	if req.Node.HostKey != "" || req.Install.Created.IsZero() {
 		return nil
 	}
-	_, err := meet(ctx, h, req)
+	_, err := awaitLogin(ctx, h, req)
 	return err
 }
 
@@ -44,7 +44,7 @@ type contact struct {
 	age     time.Duration
 }
 
-func meet(ctx context.Context, h *host.Host, req Request) (hostKey string, _ error) {
+func awaitLogin(ctx context.Context, h *host.Host, req Request) (hostKey string, _ error) {
 	users := []string{req.Node.Login()}
 	if in := req.Settings.Install; in != nil { // the node's user may only exist after the installation
 		users = slices.Compact([]string{cmp.Or(in.Username, users[0]), users[0], "root"})
