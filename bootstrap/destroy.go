@@ -78,7 +78,8 @@ func (r *run) destroyWithBackend(ctx context.Context, scope fleet.Scope, nodeSta
 		nodeStays = false
 	}
 	if errors.Is(err, approval.ErrDeclined) && detaches {
-		err, nodeStays = errors.Join(err, r.state.Reattach()), false
+		err = errors.Join(err, r.state.Reattach())
+		nodeStays = false
 	}
 	if uerr := unlock(); uerr != nil {
 		r.env.Events.Notice(fmt.Sprintf("could not release the lock on the backend, which is normal if the backend no longer runs: %v", uerr))

@@ -139,7 +139,8 @@ func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 	}
 	for _, c := range p.Plan.Others {
 		if c.Action != "" {
-			plan.Actions[c.Address], plan.OnHost[c.Address] = c.Action, c.OnHost.Summary()
+			plan.Actions[c.Address] = c.Action
+			plan.OnHost[c.Address] = c.OnHost.Summary()
 		}
 	}
 	hasRow := func(name string) bool {
@@ -172,15 +173,18 @@ func (r *run) table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 		tell := func(message string) {
 			r.env.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: n.Name, Op: "plan", Message: message})
 		}
-		if n.Local = r.nodes[n.Name].Settings.Local; n.Local {
+		n.Local = r.nodes[n.Name].Settings.Local
+		if n.Local {
 			tell("is this machine")
 		}
-		if n.Reboot = reboots[n.Name]; n.Reboot != "" {
+		n.Reboot = reboots[n.Name]
+		if n.Reboot != "" {
 			tell("reboots " + n.Reboot)
 		}
 		consent := r.machines.InstallConsent(n.Name)
 		mayErase := !n.Leaves && r.nodes[n.Name].Settings.Install != nil && (consent.Requested || consent.IsRecent())
-		if n.Installs = n.Installs || mayErase; n.Installs {
+		n.Installs = n.Installs || mayErase
+		if n.Installs {
 			tell("erases the disks and installs NixOS, unless it is installed")
 		}
 		n.Keys = keys[n.Name]
@@ -212,7 +216,8 @@ func (r *run) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 			rows = append(rows, tfhosts.PlannedNode{Name: c.Name, Held: true})
 			continue
 		case c.Deploys:
-			event.Kind, event.Diff = tfhosts.EventDiff, &d
+			event.Kind = tfhosts.EventDiff
+			event.Diff = &d
 			event.Message = cmp.Or(tfhosts.ShortPath(d.Old), "unknown") + " -> " + cmp.Or(tfhosts.ShortPath(d.New), "unknown")
 			if c.Reason != "" {
 				event.Message += " (" + c.Reason + ")"
@@ -244,9 +249,11 @@ func (r *run) withMachines(rows []tfhosts.PlannedNode, p *proposal.Proposal) []t
 		i := slices.IndexFunc(rows, func(n tfhosts.PlannedNode) bool { return n.Name == name })
 		if i < 0 {
 			isLost := m.Action == machines.Removed && m.Loses != nil
-			i, rows = len(rows), append(rows, tfhosts.PlannedNode{Name: name, AfterMachines: !isLost, Leaves: isLost, LosesMachine: isLost})
+			i = len(rows)
+			rows = append(rows, tfhosts.PlannedNode{Name: name, AfterMachines: !isLost, Leaves: isLost, LosesMachine: isLost})
 		} else if rows[i].OnlyKeys && (r.systems.Unevaluated()[name] != nil || m.Action == machines.Created) {
-			rows[i].AfterMachines, rows[i].OnlyKeys = true, false
+			rows[i].AfterMachines = true
+			rows[i].OnlyKeys = false
 		}
 		if m.Action != "" {
 			rows[i].Machine = m.String()

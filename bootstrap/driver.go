@@ -70,7 +70,9 @@ type DriverConfig struct {
 // NewDriver returns a Driver that builds with Nix and reaches the nodes over SSH.
 func NewDriver(cfg DriverConfig) Driver {
 	if cfg.sources == nil {
-		cfg.sources, cfg.kept, cfg.sender = keys.NewSources(cfg.Dir), &sync.Map{}, transfer.NewSender()
+		cfg.sources = keys.NewSources(cfg.Dir)
+		cfg.kept = &sync.Map{}
+		cfg.sender = transfer.NewSender()
 	}
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshDriver{
@@ -109,7 +111,8 @@ func (h *sshDriver) Identities(ctx context.Context, set nodes.Set, found func(no
 	if err != nil {
 		failed = slices.Repeat([]error{err}, len(names))
 	}
-	identities, failures := map[string]string{}, map[string]error{}
+	identities := map[string]string{}
+	failures := map[string]error{}
 	for i, name := range names {
 		if failed[i] != nil {
 			failures[name] = failed[i]

@@ -28,7 +28,8 @@ func (r *run) evaluateFirst(ctx context.Context, scope fleet.Scope) error {
 // OpenTofu does not read it, because the plans are limited with -target. With buildsEarly, changed systems begin to build at once.
 func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool) error {
 	// A step that depends on the nodes goes with any of them, and needs the login of its own.
-	removesSteps, mayStore := len(r.loaded.Setup.Circuits) > 0 && scope.Destroy, r.tofu.MayStoreNodes()
+	removesSteps := len(r.loaded.Setup.Circuits) > 0 && scope.Destroy
+	mayStore := r.tofu.MayStoreNodes()
 	if (mayStore || removesSteps) && r.loaded.Setup.HasUnread() && !r.hasAllNodes {
 		if err := r.readAllNodes(ctx, scope); err != nil {
 			return err

@@ -58,7 +58,8 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		r.report.LeftOnHosts, r.report.WithoutReceipt = r.loaded.Steps.Removals.LeftOnHosts()
 	}
 
-	err, failed := r.report.Err(failure, r.args.detailedExitcode), schedule.CountFailed(r.report.Nodes())
+	err := r.report.Err(failure, r.args.detailedExitcode)
+	failed := schedule.CountFailed(r.report.Nodes())
 	if r.req.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
 		err = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("%s failed", english.Plural(failed, "reboot", ""))))
 	}

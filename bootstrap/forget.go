@@ -43,7 +43,8 @@ func forget(ctx context.Context, r *run) error {
 	if IsFlagOn(r.args.flags, "dry-run", false) {
 		return nil
 	}
-	hosts, count := strings.Join(r.args.operands, ", "), english.Plural(len(addresses), "resource", "")
+	hosts := strings.Join(r.args.operands, ", ")
+	count := english.Plural(len(addresses), "resource", "")
 	if err := confirmForget(r, fmt.Sprintf("remove these %s from the state, and leave %s unchanged?", count, hosts)); err != nil {
 		return err
 	}
@@ -148,7 +149,9 @@ func warnConfigured(ctx context.Context, r *run, dropped []provider.StoredInstan
 		return
 	}
 	cfg := Config{Request: r.req, Environment: r.env, Loaded: r.loaded}
-	cfg.Args, cfg.Stderr, cfg.Events = r.args.variables, nil, nil
+	cfg.Args = r.args.variables
+	cfg.Stderr = nil
+	cfg.Events = nil
 	set, err := cfg.planHosts(ctx, false)
 	if err != nil {
 		r.env.Events.Warn("forget", "if the configuration still has the host, the next apply treats it as new; that could not be checked: "+err.Error())

@@ -9,9 +9,11 @@ import (
 // GoalHint returns the command that does what a goal of colmena or nixos-rebuild does, or nil if the word is not a goal.
 // The command selects the same nodes as on, which are the values of --on.
 func GoalHint(goal string, on []string) tfhosts.Hint {
-	node, selection := "NODE", []string(nil)
+	node := "NODE"
+	selection := []string(nil)
 	if selectors := strings.Join(on, ","); selectors != "" {
-		if selection = []string{"--on", selectors}; !strings.ContainsAny(selectors, ",@!*?[") {
+		selection = []string{"--on", selectors}
+		if !strings.ContainsAny(selectors, ",@!*?[") {
 			node = selectors
 		}
 	}

@@ -31,9 +31,11 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 		return nil
 	}
 	histories := r.loaded.Steps.History.All()
-	changing, hasDueStep := map[string]bool{}, map[proposal.Part]bool{}
+	changing := map[string]bool{}
+	hasDueStep := map[proposal.Part]bool{}
 	for _, c := range p.Pending() {
-		changing[c.Component], hasDueStep[c.Part()] = true, hasDueStep[c.Part()] || !c.Role.RunsHandler
+		changing[c.Component] = true
+		hasDueStep[c.Part()] = hasDueStep[c.Part()] || !c.Role.RunsHandler
 	}
 	for _, h := range p.Hosts.WithSteps() {
 		h.FailedBefore = decide.StepsFailed(histories[h.Address], r.req.Origin.State)

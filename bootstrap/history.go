@@ -26,11 +26,13 @@ func History(ctx context.Context, cfg Config, only string, forState LoadSetup) (
 	}
 	byAddress := map[string]string{}
 	for _, h := range hosts {
-		if byAddress[h.Address] = h.Name; h.IsNode {
+		byAddress[h.Address] = h.Name
+		if h.IsNode {
 			names = append(names, h.Name)
 		}
 	}
-	set, all := nodes.Of(cfg.Setup), make([]tfhosts.HostHistory, len(names))
+	set := nodes.Of(cfg.Setup)
+	all := make([]tfhosts.HostHistory, len(names))
 	tfhosts.Each(len(names), cfg.Setup.Runner.AtOnce(), func(i int) {
 		all[i] = historyOfNode(ctx, cfg, set[names[i]], patterns)
 	})

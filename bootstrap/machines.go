@@ -235,7 +235,8 @@ func asAfterMachines(p *proposal.Proposal, set nodes.Set, unevaluated map[string
 	}
 	for name, c := range changes {
 		if _, isChanging := p.Machines[name]; c.Deploys && (isChanging || set[name].AwaitsMachine()) {
-			c.Unknown, c.After.ConfigIdentity = true, set[name].ConfigIdentity
+			c.Unknown = true
+			c.After.ConfigIdentity = set[name].ConfigIdentity
 			changes[name] = c
 		}
 		if c.Deploys && unevaluated[name] != nil {
@@ -248,7 +249,8 @@ func asAfterMachines(p *proposal.Proposal, set nodes.Set, unevaluated map[string
 // checkReplacements refuses to change machines if their nodes could not be set up afterwards.
 func (r *run) checkReplacements(p *proposal.Proposal) error {
 	for _, name := range tfhosts.SortedNames(p.Machines) {
-		c, node := p.Machines[name], r.nodes[name]
+		c := p.Machines[name]
+		node := r.nodes[name]
 		if c.Loses != nil && r.systems.Unevaluated()[name] != nil { // if the file has all entries, no machine is going to repair the system
 			if err := r.systems.EvaluationFailure(r.nodes, r.machines.Awaiting()); err != nil {
 				return err

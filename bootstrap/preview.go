@@ -25,7 +25,8 @@ func showCircuits(ctx context.Context, r *run, proposed *proposal.Proposal) erro
 	var created []provider.NewStep
 	for i, c := range planned.Others {
 		if isNewOnHost(c) && r.tofu.ServesSteps() {
-			changes, created = append(changes, &planned.Others[i]), append(created, fleet.NewStep(c))
+			changes = append(changes, &planned.Others[i])
+			created = append(created, fleet.NewStep(c))
 		}
 	}
 	var previews []tfhosts.Preview
@@ -37,7 +38,8 @@ func showCircuits(ctx context.Context, r *run, proposed *proposal.Proposal) erro
 	if err := tfhosts.Interrupted(ctx, "while reading the hosts"); err != nil {
 		return err
 	}
-	secret, removed := secretPaths(planned), removedPaths(planned)
+	secret := secretPaths(planned)
+	removed := removedPaths(planned)
 	var refusals []error
 	for i, c := range changes {
 		p := previews[i]

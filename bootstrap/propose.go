@@ -89,7 +89,8 @@ func (r *run) proposeGraph(ctx context.Context, scope fleet.Scope, earlier *appr
 		how.GoneMachines = r.machines.Gone
 	}
 	if r.req.Verb.Name == "plan" {
-		how.Text, how.Unsaved = r.env.Stdout, !hasFiles && !lacksNodes
+		how.Text = r.env.Stdout
+		how.Unsaved = !hasFiles && !lacksNodes
 	}
 	planned, err := r.session.Plan(ctx, how)
 	if err != nil {
@@ -144,7 +145,8 @@ func checkGraph(r *run, p *proposal.Proposal, awaiting []string) error {
 // applyUnchanged ends a run without changes. It applies the plan if OpenTofu may still have something to store: a new encryption, or
 // the dependencies and lifecycle settings of the user's own resources, which decide how they are destroyed later.
 func (r *run) applyUnchanged(ctx context.Context, p *proposal.Proposal) (err error) {
-	state, mayEncrypt := r.state.Served(), r.tofu.MayEncrypt()
+	state := r.state.Served()
+	mayEncrypt := r.tofu.MayEncrypt()
 	if state == nil || p.Plan.File == "" {
 		return nil
 	}

@@ -141,7 +141,8 @@ func pick(all fleet.Hosts, patterns []string) (hosts []*fleet.Host, err error) {
 func (c *Config) LimitStatus(hosts []*fleet.Host) (nodes []string) {
 	selected := map[string]bool{}
 	for _, h := range hosts {
-		if selected[h.Endpoint] = true; h.IsNode {
+		selected[h.Endpoint] = true
+		if h.IsNode {
 			nodes = append(nodes, h.Name)
 		}
 		for _, step := range h.Steps { // the state may have another address for the host

@@ -104,7 +104,8 @@ func systemOfGeneration(ctx context.Context, driver Driver, req runner.Request, 
 // host since, or the host has no history, that is its previous generation. It never returns a system whose last deploy
 // failed, such as the one that an earlier rollback left.
 func systemBefore(ctx context.Context, driver Driver, req runner.Request) (before string, err error) {
-	node, seen := req.Name, driver.Observe(ctx, req)
+	node := req.Name
+	seen := driver.Observe(ctx, req)
 	before = decide.SystemBefore(seen)
 	switch {
 	case seen.Status != "":

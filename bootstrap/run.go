@@ -105,7 +105,8 @@ func (r *run) checkState(ctx context.Context) error {
 
 // runCommand runs a verb that is a single command of OpenTofu.
 func (r *run) runCommand(ctx context.Context, scope fleet.Scope) (err error) {
-	operands, isPush := slices.Clone(r.args.operands), r.req.Verb.Name == "state-push"
+	operands := slices.Clone(r.args.operands)
+	isPush := r.req.Verb.Name == "state-push"
 	if isPush && (operands[0] == "-" || operands[0] == "/dev/stdin") {
 		if operands[0], err = r.tofu.Spool(r.env.Stdin, ""); err != nil {
 			return fmt.Errorf("reading the state from stdin: %w", err)

@@ -36,7 +36,8 @@ func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 	}
 	if r.args.out != "" && workspace.IsFile(r.args.out) {
 		note := p.Note()
-		note.Skipped, note.Off = r.report.Skipped, r.report.Off
+		note.Skipped = r.report.Skipped
+		note.Off = r.report.Off
 		note.Goal = r.req.Goal
 		note.Rollout = r.req.Rollout
 		note.NoWaves = r.req.NoWaves

@@ -150,7 +150,8 @@ func (req *Request) selectsHosts(s *tfhosts.Setup, scope fleet.Scope) bool {
 // selectHosts adds the steps of the hosts of --on and --on-failed to a scope, and leaves out the hosts that are off and those of
 // --skip-unreachable.
 func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
-	isSelection, skips := scope.Only != nil && (len(r.req.On) > 0 || r.req.OnFailed), r.req.SkipUnreachable && !scope.Destroy
+	isSelection := scope.Only != nil && (len(r.req.On) > 0 || r.req.OnFailed)
+	skips := r.req.SkipUnreachable && !scope.Destroy
 	if !skips && (r.req.Verb.Name == "apply" || r.req.Verb.Name == "plan") {
 		var err error
 		if skips, err = r.hasHostsOff(ctx, scope); err != nil {
@@ -195,7 +196,8 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 		only.Nodes = slices.Clone(scope.Only.Nodes)
 	}
 	only.Nodes = slices.DeleteFunc(only.Nodes, func(name string) bool { return slices.Contains(r.report.Skipped, name) })
-	only.HasResources, only.Skipped = !isSelection, slices.Compact(skipped)
+	only.HasResources = !isSelection
+	only.Skipped = slices.Compact(skipped)
 	if !isSelection && len(only.Nodes)+len(only.Instances) == 0 && len(r.report.Missed()) > 0 {
 		return scope, tfhosts.WithExit(tfhosts.ExitNodesFailed, "see the warnings above for the reasons, and check the network of this machine", errors.New("no host answers"))
 	}

@@ -14,7 +14,8 @@ func VerbMigrate() tfhosts.Verb { return tfhosts.Verb{Name: "state-migrate", Wri
 
 // Migrate moves the state from Config.MoveFrom to the address in the setup.
 func Migrate(ctx context.Context, cfg Config) (err error) {
-	cfg.Verb, cfg.Deployment = VerbMigrate(), ""
+	cfg.Verb = VerbMigrate()
+	cfg.Deployment = ""
 	if cfg.MoveFrom != nil && cfg.Setup.Group != "" {
 		if cfg.MoveFrom, err = setup.ForGroup(cfg.MoveFrom, cfg.Setup.Group); err != nil {
 			return err
@@ -33,7 +34,8 @@ func VerbRestore() tfhosts.Verb { return tfhosts.Verb{Name: "state-restore", Wri
 // Restore stores the last known state on the empty backend. With local it becomes the state in the
 // working directory instead, for a backend whose machine is gone.
 func Restore(ctx context.Context, cfg Config, local bool) error {
-	cfg.Verb, cfg.Deployment = VerbRestore(), ""
+	cfg.Verb = VerbRestore()
+	cfg.Deployment = ""
 	r, err := open(ctx, cfg)
 	if err != nil {
 		return err

@@ -80,7 +80,8 @@ func (c *Config) publishedNames(ctx context.Context) ([]string, error) {
 
 // submission returns the JSON text of DEPLOYMENT. Errors do not quote it, since it may contain secrets.
 func (c *Config) submission(ctx context.Context) ([]byte, error) {
-	text, where := []byte(c.Deployment), "DEPLOYMENT"
+	text := []byte(c.Deployment)
+	where := "DEPLOYMENT"
 	if !setup.IsSubmission(c.Deployment) {
 		where = fmt.Sprintf("DEPLOYMENT, the file %q", c.Deployment)
 		var err error
@@ -131,7 +132,8 @@ func (req *Request) graphNodes(s *tfhosts.Setup) nodes.Set {
 	for name, n := range set {
 		// As in colmena, the goal of a reboot is boot, unless --goal changes it.
 		if req.Reboot || req.reboots[name] == decide.RebootAlways && !n.Settings.Reboot {
-			n.Settings.Reboot, n.Settings.Goal = true, "boot"
+			n.Settings.Reboot = true
+			n.Settings.Goal = "boot"
 		}
 		if req.reboots[name] == decide.RebootIfNeeded || req.Verb.Name == "reboot" {
 			n.Settings.RebootIfNeeded = new(true)

@@ -154,7 +154,8 @@ func SplitArguments(words []string) []Argument {
 		a.Flag, a.Value, a.hasValue = strings.Cut(strings.TrimLeft(word, "-"), "=")
 		if !a.hasValue && tofuFlags[a.Flag].value && i+1 < len(words) {
 			i++
-			a.Value, a.hasValue = words[i], true
+			a.Value = words[i]
+			a.hasValue = true
 		}
 		all = append(all, a)
 	}
@@ -241,7 +242,10 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 			if err != nil || n < 1 {
 				errs = append(errs, fmt.Errorf("invalid -parallelism %q: must be at least 1", arg.Value))
 			}
-			a.parallelism, a.planParallelism, a.rebootsAtOnce, a.hasParallelism = n, n, n, true
+			a.parallelism = n
+			a.planParallelism = n
+			a.rebootsAtOnce = n
+			a.hasParallelism = true
 		case arg.Flag == "lock-timeout":
 			wait, err := time.ParseDuration(arg.Value)
 			if err != nil {

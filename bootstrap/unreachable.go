@@ -67,7 +67,8 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 	}
 	for _, name := range tfhosts.SortedNames(dead) {
 		r.env.Events.Warn("skip", fmt.Sprintf("skipping host %s %v", name, dead[name]))
-		if skipped[name] = true; r.req.Verb.Name == "apply" {
+		skipped[name] = true
+		if r.req.Verb.Name == "apply" {
 			r.addHostVerdict(name, tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()})
 		}
 	}
@@ -110,12 +111,14 @@ func (r *run) hostsOnChangingMachines(listed *proposal.Proposal, scope fleet.Sco
 
 // connectAll tries the logins of the steps on some hosts, and returns an error for each host on which one fails.
 func connectAll(ctx context.Context, r *run, hosts fleet.Hosts, names []string) map[string]error {
-	logins, hostOf := map[string]any{}, map[string][]string{}
+	logins := map[string]any{}
+	hostOf := map[string][]string{}
 	count := 0
 	for _, name := range names {
 		for _, c := range hosts[name].Steps {
 			if key, block := fleet.LoginOf(c); key != "" {
-				logins[key], hostOf[key] = block, append(hostOf[key], name)
+				logins[key] = block
+				hostOf[key] = append(hostOf[key], name)
 			}
 		}
 		count += min(1, len(hosts[name].Steps))

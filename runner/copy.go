@@ -51,7 +51,8 @@ func (r *Runner) CopyAhead(ctx context.Context, req Request) Copied {
 	if step, ok := errors.AsType[*host.StepError](err); ok && step.Op == "copy" && step.Limit > 0 {
 		copied.timeout = err
 	} else if err == nil {
-		copied.system, copied.bootID = want.Path, before.BootID
+		copied.system = want.Path
+		copied.bootID = before.BootID
 	}
 	return copied
 }
@@ -137,7 +138,8 @@ func (r *Runner) fillStore(ctx context.Context, h *host.Host, want system.Wanted
 
 // neededBy returns the other paths that the missing paths of a closure refer to. Together with what they need, those are the rest of it.
 func neededBy(missing []nix.Info, top string) (present []nix.Path) {
-	isMissing, needed := map[string]bool{}, map[string]bool{top: true}
+	isMissing := map[string]bool{}
+	needed := map[string]bool{top: true}
 	for _, p := range missing {
 		isMissing[p.Path.Path] = true
 		for _, ref := range p.References {
@@ -200,7 +202,8 @@ func checkProcessor(h *host.Host, path, machine string) error {
 	}
 	platform := nix.Platform(path)
 	cpu, _, _ := strings.Cut(platform, "-")
-	wants, has := families[cpu], families[machine]
+	wants := families[cpu]
+	has := families[machine]
 	if wants == "" || has == "" || wants == has {
 		return nil
 	}
@@ -242,7 +245,8 @@ func choose(closure []nix.Path, asked []string) (chosen []nix.Path, others []str
 		case !isOffered:
 			others = append(others, word)
 		case !taken[word]:
-			chosen, taken[word] = append(chosen, p), true
+			chosen = append(chosen, p)
+			taken[word] = true
 		}
 	}
 	return chosen, others
@@ -315,14 +319,16 @@ func room(before system.State, wanted int64) int64 {
 // send sends paths until the host has all of them, and adds the bytes to the verdict. It continues with those that are still missing after
 // a lost connection, without deltas if a base is damaged, and once if the garbage collector of the host has removed a path.
 func (r *Runner) send(ctx context.Context, h *host.Host, c transfer.Copy, missing func(context.Context) ([]nix.Info, error), v *tfhosts.Verdict) (err error) {
-	total, sentBefore := transfer.Size(c.Paths), v.BytesCopied
+	total := transfer.Size(c.Paths)
+	sentBefore := v.BytesCopied
 	if !c.Repair {
 		c.Bases = func(ctx context.Context) (map[string]nix.Info, error) {
 			return transfer.FindBases(ctx, h.Conn(), r.cfg.Nix, c.Paths)
 		}
 	}
 	for wasCollected := false; len(c.Paths) > 0; {
-		conn, done := h.Conn(), max(0, total-transfer.Size(c.Paths))
+		conn := h.Conn()
+		done := max(0, total-transfer.Size(c.Paths))
 		sent, failed := r.cfg.Sender.Send(ctx, h, r.cfg.Nix, c, func(p transfer.Progress) {
 			h.Event(tfhosts.Event{Kind: tfhosts.EventBytes, Op: "copy", Done: min(done+p.Done, total), Total: total, Sent: v.BytesCopied - sentBefore + p.Sent})
 		})
@@ -435,7 +441,8 @@ func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Want
 		return nil
 	}
 	diff := nix.Diff(closures[0].Paths, closures[1].Paths)
-	diff.Old, diff.New = closures[0].System, closures[1].System
+	diff.Old = closures[0].System
+	diff.New = closures[1].System
 	h.Event(tfhosts.Event{Kind: tfhosts.EventDiff, Op: "diff.closure", Message: diff.Old + " -> " + diff.New, Diff: &diff})
 	return nil
 }

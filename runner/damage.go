@@ -134,7 +134,8 @@ func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before sys
 		if err != nil {
 			return fmt.Errorf("writing the system to the host's disk: %w", err)
 		}
-		if repaired = files != ""; repaired {
+		repaired = files != ""
+		if repaired {
 			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+tfhosts.SomeOf(files.Words()))
 		}
 		return nil

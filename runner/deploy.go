@@ -108,7 +108,8 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		return err
 	}
 	a := activationOf(h, want, before, len(newKeys) > 0)
-	a.Begun, a.Keys = endTurn, h.Keys
+	a.Begun = endTurn
+	a.Keys = h.Keys
 	if !mayReboot(h, want.Goal) { // otherwise it may go down after the watch
 		a.Watching = req.Watching
 	}
@@ -121,7 +122,8 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	outcome, err := guard.Activate(ctx, h, a, func(ctx context.Context) error {
 		return checkHealth(ctx, h, tfhosts.HealthAfter, v)
 	})
-	v.Unit, v.Log = outcome.Unit(), tfhosts.LastLines(strings.Join(outcome.Log, "\n"), 20)
+	v.Unit = outcome.Unit()
+	v.Log = tfhosts.LastLines(strings.Join(outcome.Log, "\n"), 20)
 	v.RestartedUnits = guard.Restarts(outcome.Log)
 	if outcome.Old != "" { // another activation may have ended since the first observation
 		v.OldPath = outcome.Old
@@ -142,7 +144,8 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	case !outcome.Succeeded():
 		return notActivated(h, a, outcome, v)
 	case outcome.Rebooted:
-		a.Goal, outcome.Reason = system.Switch, "rebooted for: "+cmp.Or(a.Trial, "an earlier run")
+		a.Goal = system.Switch
+		outcome.Reason = "rebooted for: " + cmp.Or(a.Trial, "an earlier run")
 	case outcome.Result == "reboot_pending":
 		a.Goal = system.Boot
 	}
@@ -152,7 +155,9 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	if err != nil {
 		return unknownResult(h, outcome, err, v.Log)
 	}
-	v.NewPath, v.Generation, v.Specialisation = after.Running, after.Generation, after.Specialisation
+	v.NewPath = after.Running
+	v.Generation = after.Generation
+	v.Specialisation = after.Specialisation
 	var unhealthy error
 	if !outcome.Checked && after.Running == a.Path {
 		if h.Settings.Guarded() { // the system was activated again, without a guard
@@ -206,7 +211,8 @@ func (r *Runner) build(ctx context.Context, h *host.Host, req Request) (system.W
 		if err != nil {
 			return err
 		}
-		want.Path, want.Source = results[id].Out, results[id].Out
+		want.Path = results[id].Out
+		want.Source = results[id].Out
 		return results[id].Err
 	})
 	return want, err
@@ -257,7 +263,10 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			hint: "check the address of the node; tf-hosts deploys NixOS systems",
 		}
 	}
-	v.OldPath, v.NewPath, v.Generation, v.Specialisation = s.Running, s.Running, s.Generation, s.Specialisation
+	v.OldPath = s.Running
+	v.NewPath = s.Running
+	v.Generation = s.Generation
+	v.Specialisation = s.Specialisation
 	return s, err
 }
 
@@ -300,7 +309,8 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 	if len(s.Broken) > 0 { // only with the goal boot or in a rollback, see deploy
 		return false, degraded(h, s.Broken, "already runs this system")
 	}
-	v.Status, v.Sentence = tfhosts.Unchanged, "already runs this system"
+	v.Status = tfhosts.Unchanged
+	v.Sentence = "already runs this system"
 	mentionRestart(h, want, s, v)
 	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Excusable, v)
 }

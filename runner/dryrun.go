@@ -21,7 +21,8 @@ func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Want
 	return h.Step(ctx, "activate.dry", h.Limits.Activate, func(ctx context.Context) error {
 		const script = `special=$3; specialise "$1"; timeout -k 5 "$2" "$variant/bin/switch-to-configuration" dry-activate </dev/null 2>&1`
 		answer, err := h.Ask(ctx, system.Systems+script, nil, want.Path, strconv.Itoa(host.TimeoutSeconds(ctx)), before.Specialisation)
-		output, code := strings.TrimSpace(string(answer)), host.ExitCode(err)
+		output := strings.TrimSpace(string(answer))
+		code := host.ExitCode(err)
 		switch {
 		case host.TimedOut(code):
 			return fmt.Errorf("dry-activate took too long, and the host stopped it: %w", context.DeadlineExceeded)
@@ -39,7 +40,8 @@ func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Want
 		case err != nil:
 			return err
 		}
-		v.Status, v.Sentence = tfhosts.DryRun, "nothing was changed; the system is on the host"
+		v.Status = tfhosts.DryRun
+		v.Sentence = "nothing was changed; the system is on the host"
 		v.Log = tfhosts.LastLines(output, len(output))
 		if before.Running == want.Path {
 			v.Sentence += " and already runs"

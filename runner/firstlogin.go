@@ -17,7 +17,8 @@ import (
 // AwaitLogin waits until a login to a new machine works, and returns the host key of that connection. If the node has no pinned key, it
 // accepts the key of any host that is new, and remembers none: the caller pins it. The caller also reports the verdict.
 func (r *Runner) AwaitLogin(ctx context.Context, req Request) (hostKey string, failed *tfhosts.Verdict) {
-	h, started := r.host(req), time.Now()
+	h := r.host(req)
+	started := time.Now()
 	hostKey, err := awaitLogin(ctx, h, req)
 	if err == nil {
 		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "contact.done"})
@@ -65,7 +66,8 @@ func awaitLogin(ctx context.Context, h *host.Host, req Request) (hostKey string,
 	case tfhosts.HostKeyChanged:
 		f.hint = `check on the machine's console that it has the pinned key; if a circuit has the host_key of an earlier machine, remove that; then apply again`
 	case tfhosts.Unreachable, tfhosts.Timeout:
-		f.status, f.hint = tfhosts.Unreachable, "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
+		f.status = tfhosts.Unreachable
+		f.hint = "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
 	}
 	return "", f
 }
@@ -111,7 +113,8 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact,
 	if err != nil {
 		return contact{}, err
 	}
-	target.RetryRefused, target.NewMachine = true, true
+	target.RetryRefused = true
+	target.NewMachine = true
 	refusals := 0
 	notice := func(err error) { h.Notice("contact", "waiting for a login to the machine: "+err.Error()) }
 	err = remote.Redial{While: target.MayBeNew, Notice: notice}.Do(ctx, func() (err error) {
@@ -120,7 +123,8 @@ func waitForLogin(ctx context.Context, h *host.Host, users []string) (c contact,
 		if image := target; remote.Temporary(err) && h.Settings.Install != nil && target.HostKey != "" { // see install.Find
 			image.OtherPort = install.Port
 			if there, other := tryLogin(ctx, h, image); other == nil || install.IsWrongUser(other) {
-				c, err = there, other
+				c = there
+				err = other
 			}
 		}
 		if remote.Refused(err) {

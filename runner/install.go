@@ -148,7 +148,8 @@ func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) e
 
 // prepareInstall checks and builds what the installer needs, so that a mistake leaves the host as it is.
 func (r *Runner) prepareInstall(ctx context.Context, h *host.Host, want system.Wanted) (*install.Job, error) {
-	job, settings := &install.Job{Host: h, Dir: r.cfg.Dir, System: want.Path, Source: want.Source}, h.Settings.Install
+	job := &install.Job{Host: h, Dir: r.cfg.Dir, System: want.Path, Source: want.Source}
+	settings := h.Settings.Install
 	if err := FindInstaller(r.cfg.Dir, settings); err != nil {
 		return nil, refuseInstall(err.Error(), "install it, or correct the setting \"install\" of the node")
 	}

@@ -66,7 +66,8 @@ func changeKeys(ctx context.Context, h *host.Host, before system.State, changes 
 		}
 	}
 	a := activationOf(h, system.Wanted{Path: before.Running, Goal: system.Test}, before, true)
-	a.Keys, a.OnlyKeys = h.Keys, true
+	a.Keys = h.Keys
+	a.OnlyKeys = true
 	return activate(ctx, h, a, v)
 }
 

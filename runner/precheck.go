@@ -145,7 +145,8 @@ func checkKnown(ctx context.Context, h *host.Host, want system.Wanted, before sy
 		deployed = want.Path
 	}
 	unknown, err := unknownSystems(ctx, h, before, deployed)
-	if unknown = slices.DeleteFunc(unknown, func(path string) bool { return path == want.Path }); err != nil || len(unknown) == 0 {
+	unknown = slices.DeleteFunc(unknown, func(path string) bool { return path == want.Path })
+	if err != nil || len(unknown) == 0 {
 		return err
 	}
 	return &failure{

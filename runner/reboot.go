@@ -19,7 +19,8 @@ const profileLink = "/nix/var/nix/profiles/system"
 // Reboot restarts a host into the system of its profile if only a boot starts all of that, or if Settings.Reboot is set.
 // Nothing is sent, because the host has named that system. The reboot is a trial, as in Deploy.
 func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
-	req.Settings.RebootIfNeeded, req.Settings.Goal = new(true), system.Switch
+	req.Settings.RebootIfNeeded = new(true)
+	req.Settings.Goal = system.Switch
 	h := r.host(req)
 	defer h.Close()
 	v := tfhosts.Verdict{Node: req.Name, Started: time.Now()}
@@ -45,9 +46,11 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 		return err
 	}
 	h.Entry.System = s.Profile
-	v.Status, v.Sentence = tfhosts.Unchanged, "needs no reboot"
+	v.Status = tfhosts.Unchanged
+	v.Sentence = "needs no reboot"
 	if s.Running != s.Profile {
-		v.Status, v.Sentence = tfhosts.RebootPending, "the next boot starts the new system"
+		v.Status = tfhosts.RebootPending
+		v.Sentence = "the next boot starts the new system"
 	}
 	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.Excusable, v)
 }
@@ -109,7 +112,8 @@ func activateOrBoot(ctx context.Context, h *host.Host, a guard.Activation, befor
 			return err
 		}
 		if possible {
-			a.Guarded, a.Trial = true, reason
+			a.Guarded = true
+			a.Trial = reason
 		}
 	}
 	return activate(ctx, h, a, v)
@@ -144,7 +148,10 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 	}
 	h.NewID() // an earlier activation of this deploy has used its record
 	a := activationOf(h, want, system.State{}, false)
-	a.Goal, a.Guarded, a.Trial, a.Rollback = system.Switch, true, reason, v.Rollback
+	a.Goal = system.Switch
+	a.Guarded = true
+	a.Trial = reason
+	a.Rollback = v.Rollback
 	return activate(ctx, h, a, v)
 }
 
@@ -187,7 +194,9 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	if v.Specialisation != "" && v.Specialisation != after.Specialisation {
 		h.Warn("verify", fmt.Sprintf("the reboot has ended the specialisation %q, because it is not the boot default", v.Specialisation))
 	}
-	v.NewPath, v.Generation, v.Specialisation = after.Running, after.Generation, after.Specialisation
+	v.NewPath = after.Running
+	v.Generation = after.Generation
+	v.Specialisation = after.Specialisation
 	failed := after.FailedSince(failedBefore)
 	if after.BrokenOutdated || len(failed) > len(after.Broken) {
 		guard.RecordBroken(ctx, h, after.Running, failed)
@@ -204,7 +213,8 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil {
 		return unhealthyHost(err, "the host has rebooted into the new system")
 	}
-	v.Status, v.Hint = tfhosts.Deployed, ""
+	v.Status = tfhosts.Deployed
+	v.Hint = ""
 	if len(after.Failed) > 0 {
 		v.Sentence += "; units that had failed before: " + strings.Join(after.Failed, " ")
 	}
@@ -277,7 +287,8 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 	}
 	if len(h.Keys) > 0 {
 		h.NewID()
-		h.Entry.OnlyKeys, h.Entry.Identity = true, ""
+		h.Entry.OnlyKeys = true
+		h.Entry.Identity = ""
 		if err := activateAfterReboot(context.WithoutCancel(ctx), h, o.Old, o.FailedBefore, true); err != nil {
 			f.err = fmt.Errorf("%w; %w", f.err, err)
 		}

@@ -40,13 +40,24 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	if err != nil {
 		f := failureOf(h, err)
 		seen.Keys = nil
-		seen.Status, seen.Error, seen.Hint = f.status, f.Error(), f.hint
+		seen.Status = f.status
+		seen.Error = f.Error()
+		seen.Hint = f.hint
 		return seen
 	}
-	seen.Running, seen.Profile, seen.Default, seen.Booted = s.Running, s.Profile, s.Default, s.Booted
-	seen.Generation, seen.FailedUnits, seen.Specialisation = s.Generation, s.Failed, s.Specialisation
-	seen.Since, seen.BootedAt, seen.History = s.Since, s.BootedAt, s.History
-	seen.RebootFor, seen.OnTrial, seen.HostNames = s.RebootFor(), s.OnTrial, s.HostNames
+	seen.Running = s.Running
+	seen.Profile = s.Profile
+	seen.Default = s.Default
+	seen.Booted = s.Booted
+	seen.Generation = s.Generation
+	seen.FailedUnits = s.Failed
+	seen.Specialisation = s.Specialisation
+	seen.Since = s.Since
+	seen.BootedAt = s.BootedAt
+	seen.History = s.History
+	seen.RebootFor = s.RebootFor()
+	seen.OnTrial = s.OnTrial
+	seen.HostNames = s.HostNames
 	seen.NeedsReboot = len(seen.RebootFor) > 0
 	if last := tfhosts.LastChange(s.History); last.Explains(s.Running, s.Profile) {
 		seen.Last = last

@@ -39,7 +39,12 @@ func (f *failure) Unwrap() error { return f.err }
 func finish(ctx context.Context, h *host.Host, v tfhosts.Verdict, err error) tfhosts.Verdict {
 	if err != nil {
 		f := failureOf(h, err)
-		v.Status, v.Sentence, v.Hint, v.Log, v.FailedUnits, v.Tolerated = f.status, f.Error(), f.hint, f.log, f.units, f.tolerated
+		v.Status = f.status
+		v.Sentence = f.Error()
+		v.Hint = f.hint
+		v.Log = f.log
+		v.FailedUnits = f.units
+		v.Tolerated = f.tolerated
 		if len(f.units) > 0 && len(f.log) == 0 {
 			v.Log = tfhosts.LastLines(system.Journal(context.WithoutCancel(ctx), h, f.units), 40)
 		}
@@ -86,7 +91,8 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 			what = "already runs this system"
 		}
 		f := unhealthyHost(unhealthy, what)
-		f.units, f.log = failed, o.Journal
+		f.units = failed
+		f.log = o.Journal
 		if len(failed) > 0 {
 			f.err = fmt.Errorf("%w; these units failed too: %s", f.err, strings.Join(failed, " "))
 		}
@@ -99,7 +105,8 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		f.log = o.Journal
 		return f
 	case a.OnlyKeys:
-		v.Status, v.Sentence = tfhosts.Deployed, "has its keys; the system is unchanged"
+		v.Status = tfhosts.Deployed
+		v.Sentence = "has its keys; the system is unchanged"
 		if len(after.Failed) > 0 {
 			v.Sentence += "; units that had failed before, and still do: " + strings.Join(after.Failed, " ")
 		}
@@ -185,13 +192,17 @@ func unhealthyHost(err error, what string) *failure {
 // succeed fills in the verdict of a host that has the wanted system.
 func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v *tfhosts.Verdict) {
 	if want.Goal == system.Boot && s.Running != want.Path {
-		v.Status, v.Sentence, v.Hint = tfhosts.RebootPending, "the next boot starts the new system", rebootCommand(h)
+		v.Status = tfhosts.RebootPending
+		v.Sentence = "the next boot starts the new system"
+		v.Hint = rebootCommand(h)
 		if reason != "" {
 			v.Sentence += ": " + reason
 		}
 		return
 	}
-	v.Status, v.Sentence, v.Hint = tfhosts.Deployed, "runs the new system", ""
+	v.Status = tfhosts.Deployed
+	v.Sentence = "runs the new system"
+	v.Hint = ""
 	if v.Rollback {
 		_, name, _ := strings.Cut(filepath.Base(want.Path), "-")
 		v.Sentence = "runs " + name + " again"
@@ -376,7 +387,8 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	case isUnhealthy: // a check by hand would ask the old system
 		f.hint = "see what the new system logged before the rollback: " + h.SSHRoot("journalctl --boot --lines=200")
 		if len(f.units) == 0 {
-			f.units, f.log = unhealthy.Units, append(f.log, unhealthy.Journal...)
+			f.units = unhealthy.Units
+			f.log = append(f.log, unhealthy.Journal...)
 		}
 	case o.Late:
 		f.err = fmt.Errorf("%w; the health checks passed, but too late", f.err)
@@ -409,7 +421,8 @@ func failureOf(h *host.Host, err error) *failure {
 	switch {
 	case f.hint != "":
 	case isUnhealthy: // before the activation; later, the caller knows what it means
-		f.status, f.hint = tfhosts.CheckRefused, unhealthy.Hint
+		f.status = tfhosts.CheckRefused
+		f.hint = unhealthy.Hint
 		f.err = fmt.Errorf("%w; nothing was changed", err)
 	case f.status == tfhosts.NotStarted:
 		f.err = errors.New("interrupted before the activation; nothing was changed")

@@ -140,9 +140,11 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 			hint = hint.Say(advice[n.Kind])
 		}
 	}
-	verb, args := "apply", []string{"--allow", a.cfg.Allow.With(needs).String()}
+	verb := "apply"
+	args := []string{"--allow", a.cfg.Allow.With(needs).String()}
 	if a.cfg.Verb == "destroy" {
-		verb, args = "destroy", []string{"-auto-approve"}
+		verb = "destroy"
+		args = []string{"-auto-approve"}
 	}
 	if len(a.cfg.On) > 0 {
 		args = append(args, "--on", strings.Join(a.cfg.On, ","))

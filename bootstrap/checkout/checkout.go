@@ -72,7 +72,8 @@ func (c *Checkout) isRecent(ctx context.Context, commit string) bool {
 // git returns the output of a command, and whether it succeeded. A partial clone fetches nothing.
 func (c *Checkout) git(ctx context.Context, args ...string) (string, bool) {
 	cmd := exec.CommandContext(ctx, "git", args...)
-	cmd.Dir, cmd.Env = c.dir, append(os.Environ(), "GIT_NO_LAZY_FETCH=1")
+	cmd.Dir = c.dir
+	cmd.Env = append(os.Environ(), "GIT_NO_LAZY_FETCH=1")
 	out, err := cmd.Output()
 	return strings.TrimSpace(string(out)), err == nil
 }
@@ -129,8 +130,10 @@ func (c *Checkout) rewritten(ctx context.Context) []string {
 func (c *Checkout) replacements(ctx context.Context, refs string) map[string]string {
 	log, _ := c.git(ctx, "log", "--walk-reflogs", "--no-show-signature", "--max-count=1000", "--format=%gD %H %gs", refs, "--") // there may be none
 	replaced := map[string]string{}
-	results, rebased := map[string]string{}, "" // results has the one that replaces the next commit of each reflog
-	for line := range strings.Lines(log) {      // the newest is first
+	// results has the one that replaces the next commit of each reflog
+	results := map[string]string{}
+	rebased := ""
+	for line := range strings.Lines(log) { // the newest is first
 		words := strings.SplitN(line+"  ", " ", 3)
 		ref, _, _ := strings.Cut(words[0], "@{")
 		commit := words[1]
@@ -142,7 +145,8 @@ func (c *Checkout) replacements(ctx context.Context, refs string) map[string]str
 		case strings.HasSuffix(action, "(finish)") && ref == "HEAD":
 			rebased = commit
 		case strings.HasSuffix(action, "(start)"): // without a result, the rebase was aborted
-			results[ref], rebased = rebased, ""
+			results[ref] = rebased
+			rebased = ""
 		case strings.HasSuffix(action, "(finish)"), strings.HasSuffix(action, "(amend)") && rebased == "":
 			results[ref] = commit
 		}

@@ -62,7 +62,8 @@ func (c *Copies) Add(ctx context.Context, r Runner, req runner.Request, may func
 		c.forget(a) // so that it can be added again
 		return runner.Copied{}
 	}
-	c.byNode[req.Name], c.waiting = a, append(c.waiting, a)
+	c.byNode[req.Name] = a
+	c.waiting = append(c.waiting, a)
 	if c.workers < cap(c.slots) {
 		c.workers++
 		c.working.Go(c.work)

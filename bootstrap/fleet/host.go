@@ -53,7 +53,8 @@ func IsStep(c tofu.Change) bool { return strings.HasPrefix(c.Resource, steps.Res
 func CircuitOf(c tofu.Change) (name, key string) {
 	_, resource, _ := strings.Cut(c.Resource, ".")
 	name, _, inCircuit := strings.Cut(resource, "__")
-	if key, _, _ = strings.Cut(c.Key, "/"); !inCircuit || key == "" {
+	key, _, _ = strings.Cut(c.Key, "/")
+	if !inCircuit || key == "" {
 		return "", ""
 	}
 	return name, key
@@ -90,7 +91,8 @@ func Of(setup *tfhosts.Setup, changes []tofu.Change, nodeOf func(ssh any) string
 		}
 		h := hosts[name]
 		if h.Steps == nil {
-			h.Address, h.Endpoint = places[e].address, places[e].endpoint
+			h.Address = places[e].address
+			h.Endpoint = places[e].endpoint
 			h.addWords(cmp.Or(h.Address, name))
 		}
 		if e.key != "" {

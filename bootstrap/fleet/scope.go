@@ -114,6 +114,7 @@ func (s Scope) With(only Selection) Scope {
 // Without returns the scope without some addresses, and without what depends on them. It replaces no node.
 func (s Scope) Without(addresses []string) Scope {
 	s = s.With(Selection{})
-	s.Only, s.Except = nil, addresses
+	s.Only = nil
+	s.Except = addresses
 	return s
 }

@@ -61,7 +61,8 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 			return err
 		}
 	}
-	cfg.Ask, cfg.AskIfNeeded = oneAtATime(cfg.Ask), oneAtATime(cfg.AskIfNeeded)
+	cfg.Ask = oneAtATime(cfg.Ask)
+	cfg.AskIfNeeded = oneAtATime(cfg.AskIfNeeded)
 	cfg.DeploySlots, cfg.CopySlots = make(chan struct{}, parallelism(&cfg)), make(chan struct{}, parallelism(&cfg))
 	for _, batch := range inOrder(&cfg, groups) {
 		var running sync.WaitGroup
@@ -94,9 +95,12 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 
 func (g *group) run(ctx context.Context, cfg bootstrap.Config, run func(context.Context, bootstrap.Config) error) {
 	g.started = true
-	events, ask := cfg.Events, cfg.Ask
+	events := cfg.Events
+	ask := cfg.Ask
 	stderr := lines.Prefix(cfg.Stderr, "["+g.name+"] ")
-	cfg.Setup, cfg.Args, cfg.Stderr = g.setup, g.args, stderr
+	cfg.Setup = g.setup
+	cfg.Args = g.args
+	cfg.Stderr = stderr
 	cfg.Origin.Group = g.name
 	cfg.Environ = slices.Clip(cfg.Environ) // so that groups do not append to the same array
 	cfg.SelfBackend = g.setup.Self != nil && g.setup.InGraph(g.setup.Self.Node)
@@ -189,7 +193,8 @@ func checkBackendNode(cfg *bootstrap.Config, chosen []string) error {
 // node, the verb runs only on the group of that node. Flags and verbs that concern a single state
 // are refused: for them, the user must name a group.
 func route(cfg *bootstrap.Config, chosen []string) (map[string][]string, error) {
-	verb, hint := cfg.Verb, tfhosts.Advise("name the group", tfhosts.Cmd(cfg.Verb.Command())).In(tfhosts.HintFlags{Group: "GROUP"})
+	verb := cfg.Verb
+	hint := tfhosts.Advise("name the group", tfhosts.Cmd(cfg.Verb.Command())).In(tfhosts.HintFlags{Group: "GROUP"})
 	refuse := func(format string, args ...any) (map[string][]string, error) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf(format, args...))
 	}

@@ -111,7 +111,8 @@ func (h *Histories) OfSteps(ctx context.Context, steps *provider.History, p *pro
 func (h *Histories) WarnOfLeftSteps(ctx context.Context, steps *provider.History) {
 	addresses := tfhosts.SortedNames(h.cutOff)
 	tfhosts.Each(len(addresses), tfhosts.LoginsAtOnce, func(i int) {
-		address, killed := addresses[i], h.cutOff[addresses[i]]
+		address := addresses[i]
+		killed := h.cutOff[addresses[i]]
 		titles, err := steps.UnknownSteps(ctx, address, killed.Time)
 		if err != nil {
 			h.events.WarnAbout("", fmt.Sprintf("cannot check what a killed run has left on %s: %v", address, err), nil)

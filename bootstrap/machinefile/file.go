@@ -134,7 +134,9 @@ func (m *File) writeNotes() error { return m.notes.Write(m.cfg.Dir, m.cfg.Fault)
 
 // dropUnfinished drops the notes of an unfinished stage, so that its consent cannot cover a later change.
 func (m *File) dropUnfinished() error {
-	m.notes.Approved, m.notes.Destroys, m.notes.Creates = nil, nil, map[string]workdir.Creation{}
+	m.notes.Approved = nil
+	m.notes.Destroys = nil
+	m.notes.Creates = map[string]workdir.Creation{}
 	return m.writeNotes()
 }
 
@@ -258,7 +260,8 @@ func (m *File) request(name string, hosts fleet.Hosts) (runner.Request, error) {
 
 // AwaitLogin waits for the machines of a scope that are new, and pins the host keys that the file lacks. It reports whether the file has changed.
 func (m *File) AwaitLogin(ctx context.Context, scope fleet.Scope, hosts fleet.Hosts) (hasPinned bool, err error) {
-	names, file := m.unmet(scope, hosts), maps.Clone(m.setup.Machines)
+	names := m.unmet(scope, hosts)
+	file := maps.Clone(m.setup.Machines)
 	if len(names) == 0 {
 		return false, nil
 	}
@@ -281,7 +284,8 @@ func (m *File) AwaitLogin(ctx context.Context, scope fleet.Scope, hosts fleet.Ho
 			delete(m.notes.New, name)
 		}
 		if entry := file[name]; req.Node.HostKey == "" {
-			entry.HostKey, hasPinned = key, true
+			entry.HostKey = key
+			hasPinned = true
 			file[name] = entry
 		}
 	})
@@ -397,7 +401,8 @@ func (m *File) AfterDestroy(ctx context.Context, before []byte) error {
 	if err != nil || after == nil {
 		return err
 	}
-	gone, left := machines.Destroyed(m.setup.Machines, before, after), maps.Clone(m.setup.Machines)
+	gone := machines.Destroyed(m.setup.Machines, before, after)
+	left := maps.Clone(m.setup.Machines)
 	if len(gone) == 0 {
 		return nil
 	}
@@ -444,7 +449,8 @@ func (m *File) WhyDeferred(name string, unevaluated error) (v tfhosts.Verdict, i
 		return v, false
 	}
 	v = NotReady(name, "its system does not evaluate while a machine is missing: "+err.Error(), "run the same command again when all machines exist")
-	v.Status, v.Code = tfhosts.BuildFailed, tfhosts.BuildFailed.ExitCode()
+	v.Status = tfhosts.BuildFailed
+	v.Code = tfhosts.BuildFailed.ExitCode()
 	return v, true
 }
 
@@ -474,7 +480,8 @@ func (m *File) remember(name string, own tfhosts.OwnMachine) error {
 	if note.Created.IsZero() || !m.cfg.Verb.Writes {
 		return nil
 	}
-	note.OwnMachine, note.Met = own, false
+	note.OwnMachine = own
+	note.Met = false
 	m.notes.New[name] = note
 	return m.writeNotes()
 }

@@ -29,7 +29,8 @@ func (k Known) Begin(planned *tofu.Planned, approved Changes) {
 	}
 	slices.Sort(n.Approved)
 	slices.Sort(n.Destroys)
-	n.Approved, n.Destroys = slices.Compact(n.Approved), slices.Compact(n.Destroys)
+	n.Approved = slices.Compact(n.Approved)
+	n.Destroys = slices.Compact(n.Destroys)
 }
 
 // Succeed notes that the plan of Begin was applied, so the resources that it has replaced are certainly gone.
@@ -43,7 +44,8 @@ func (k Known) Succeed(planned *tofu.Planned) {
 
 // End drops the notes of Begin after the file was written. If machines are missing, it keeps the resources that are half created.
 func (k Known) End(after *tofu.Planned, o Outcome) {
-	k.Notes.Approved, k.Notes.Destroys = nil, nil
+	k.Notes.Approved = nil
+	k.Notes.Destroys = nil
 	tainted := addressesOf(after.Others, isTainted)
 	maps.DeleteFunc(k.Notes.Creates, func(address string, _ workdir.Creation) bool {
 		return len(o.Missing) == 0 || !slices.Contains(tainted, address)

@@ -89,7 +89,8 @@ func (k Known) Compare(planned *tofu.Planned) (Changes, error) {
 	if err := errors.Join(k.checkEntries(entries), k.checkAddresses(entries)); err != nil {
 		return nil, err
 	}
-	changes, lost := Changes{}, Lost(k.Setup, planned)
+	changes := Changes{}
+	lost := Lost(k.Setup, planned)
 	for _, name := range slices.Concat(tfhosts.SortedNames(k.Setup.Machines), tfhosts.SortedNames(lost)) {
 		switch _, stays := entries[name]; {
 		case stays:
@@ -146,7 +147,10 @@ func (k Known) compareEntry(planned *tofu.Planned, name string, entry outputEntr
 		return Change{Action: Adopted, Detail: entry.Host, IsOurs: k.createdBefore(is)}
 	case entry.unknown:
 		const later = "(known after apply)"
-		file.Port, file.Values, entry.ID, entry.Host = entry.Port, nil, cmp.Or(entry.ID, later), cmp.Or(entry.Host, later)
+		file.Port = entry.Port
+		file.Values = nil
+		entry.ID = cmp.Or(entry.ID, later)
+		entry.Host = cmp.Or(entry.Host, later)
 		return Change{Action: Changed, Detail: strings.Join(append(differences(file, entry.Machine), "parts are known only after the apply"), ", ")}
 	case differences(file, entry.Machine) != nil:
 		return Change{Action: Changed, Detail: strings.Join(differences(file, entry.Machine), ", "), IsGone: file.ID != entry.ID || wasInterrupted}

@@ -46,7 +46,8 @@ func (k Known) readOutput(out tofu.Output) (map[string]outputEntry, error) {
 	for name := range out.UnknownKeys() {
 		entry := outputEntry{unknown: true}
 		known, _ := values[name].(map[string]any)
-		if entry.Host, _ = known["host"].(string); known["id"] != nil {
+		entry.Host, _ = known["host"].(string)
+		if known["id"] != nil {
 			entry.ID = idText(known["id"])
 		}
 		parts, _ := out.UnknownKeys()[name].(map[string]any)

@@ -31,7 +31,8 @@ func owners(planned *tofu.Planned, id string, after bool) (found []tofu.Change, 
 			if !exact {
 				found = nil
 			}
-			found, exact = append(found, c), true
+			found = append(found, c)
+			exact = true
 		case !exact && slices.ContainsFunc(slices.Collect(maps.Values(attributes)), func(v any) bool { return idText(v) == id }):
 			found = append(found, c)
 		}

@@ -125,7 +125,9 @@ func (n Node) orPlaceholder() Node {
 		n.ConfigIdentity = cmp.Or(n.ConfigIdentity, "after its machine")
 	}
 	if n.unread != nil || n.awaitsMachine {
-		n.unread, n.awaitsMachine, n.address = nil, false, &address{host: Placeholder(n.Name), sshOpts: tfhosts.EncodeOptions(nil)}
+		n.unread = nil
+		n.awaitsMachine = false
+		n.address = &address{host: Placeholder(n.Name), sshOpts: tfhosts.EncodeOptions(nil)}
 	}
 	return n
 }
@@ -187,7 +189,9 @@ func (s Set) FollowPlan(changes []tofu.NodeChange) {
 			continue
 		}
 		n := s[c.Name]
-		n.Name, n.NixosConf, n.ConfigIdentity = c.Name, cmp.Or(c.After.NixosConf, n.NixosConf), cmp.Or(c.After.ConfigIdentity, n.ConfigIdentity)
+		n.Name = c.Name
+		n.NixosConf = cmp.Or(c.After.NixosConf, n.NixosConf)
+		n.ConfigIdentity = cmp.Or(c.After.ConfigIdentity, n.ConfigIdentity)
 		planned := addressOf(c.After)
 		if c.Unknown {
 			planned = nil
@@ -205,7 +209,9 @@ func (s Set) Complete(changes []tofu.NodeChange, body []byte) error {
 	}
 	for i, c := range changes {
 		after, err := s[c.Name].Entry()
-		changes[i].Before, changes[i].After, changes[i].Unknown = deployed[c.Name].Triggers, after, c.Deploys && err != nil
+		changes[i].Before = deployed[c.Name].Triggers
+		changes[i].After = after
+		changes[i].Unknown = c.Deploys && err != nil
 	}
 	return nil
 }

@@ -39,8 +39,11 @@ type Due struct {
 
 // Check compares the graph of a later proposal with the approved one. It is the only comparison of two plans.
 func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
-	approved, planned, isDue := byKey(p.Changes), byKey(now.Changes), byKey(due.Changes)
-	revisions, isInScope := importedRevisions(approved, now.Changes), now.inScope()
+	approved := byKey(p.Changes)
+	planned := byKey(now.Changes)
+	isDue := byKey(due.Changes)
+	revisions := importedRevisions(approved, now.Changes)
+	isInScope := now.inScope()
 	var editedSources, editedFiles []string
 	if due.AfterMachines {
 		editedSources = p.editedSources(now)

@@ -14,7 +14,8 @@ import (
 
 // AddMachines adds the changes of machines and the hosts that have to be met, and marks the changes that await them.
 func (p *Proposal) AddMachines(s *tfhosts.Setup, changes machines.Changes, unmet []string) {
-	p.Machines, p.machinesFile = changes, s.MachinesFile
+	p.Machines = changes
+	p.machinesFile = s.MachinesFile
 	names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(tfhosts.SortedNames(changes), unmet))))
 	if len(names) == 0 {
 		return

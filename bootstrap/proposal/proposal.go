@@ -150,7 +150,8 @@ func New(scope fleet.Scope, plan *tofu.Planned, hosts fleet.Hosts, circuitOf fun
 		if host, ok := hostOf[c.Address]; ok {
 			module := tofu.WithoutKeys(c.Module)
 			name, _ := fleet.CircuitOf(c)
-			change.Host, change.Component = host, strings.TrimPrefix(module+".circuit."+name, ".")
+			change.Host = host
+			change.Component = strings.TrimPrefix(module+".circuit."+name, ".")
 			if roles[change.Component] == nil {
 				p.Circuits[change.Component], roles[change.Component] = describe(circuitOf(module, name))
 			}

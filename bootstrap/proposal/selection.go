@@ -38,20 +38,23 @@ func NeedsGraph(changes []Change) bool {
 func (p *Proposal) Select(s Selecting) fleet.Selection {
 	only := fleet.Selection{LeftOut: map[string]bool{}}
 	if outer := p.Scope.Only; outer != nil {
-		only.Machines, only.HeldOutputs = outer.Machines, slices.Clone(outer.HeldOutputs)
+		only.Machines = outer.Machines
+		only.HeldOutputs = slices.Clone(outer.HeldOutputs)
 		maps.Copy(only.LeftOut, outer.LeftOut)
 	}
 	for _, h := range p.Hosts.WithSteps() {
 		only.LeftOut[h.Endpoint] = true
 	}
 	only.Nodes = HostsOf(Where(s.Changes, func(c Change) bool { return c.Component == NodesComponent }))
-	instances, resources := map[string]bool{}, map[string]bool{}
+	instances := map[string]bool{}
+	resources := map[string]bool{}
 	for _, c := range s.Changes {
 		if c.Part().HasSteps() {
 			delete(only.LeftOut, p.Hosts[c.Host].Endpoint)
 		}
 		if c.Component != NodesComponent && !s.Applied[c.Address] {
-			instances[c.Address], resources[tofu.WithoutKeys(c.ResourceAddress())] = true, true
+			instances[c.Address] = true
+			resources[tofu.WithoutKeys(c.ResourceAddress())] = true
 		}
 	}
 	if len(instances) == 0 {
@@ -112,7 +115,8 @@ func (p *Proposal) outputsThatLack(s Selecting, instances map[string]bool, machi
 // WithUnchanged returns some changes, and the unchanged instances of their parts that have drifted: the refresh may have found a new
 // revision, which runs a handler. With all, it returns all instances of these parts.
 func (p *Proposal) WithUnchanged(changes []Change, all bool) []Change {
-	parts, drifted := map[Part]bool{}, map[string]bool{}
+	parts := map[Part]bool{}
+	drifted := map[string]bool{}
 	for _, c := range changes {
 		parts[c.Part()] = true
 	}
@@ -126,7 +130,8 @@ func (p *Proposal) WithUnchanged(changes []Change, all bool) []Change {
 
 // MachineResources returns the resources of the user that the output "machines" depends on.
 func (p *Proposal) MachineResources(graph tofu.Graph) []string {
-	needed, found := graph.Needs("output.machines"), map[string]bool{}
+	needed := graph.Needs("output.machines")
+	found := map[string]bool{}
 	for _, c := range p.Changes {
 		if c.Kind == Resource && needed[c.Component] {
 			found[c.Component] = true

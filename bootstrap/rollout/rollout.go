@@ -116,7 +116,8 @@ func (o *Rollout) Begin(ctx context.Context, i int) error {
 
 // ChangeHosts applies a stage of the kind Hosts.
 func (o *Rollout) ChangeHosts(ctx context.Context, i int) error {
-	st, started := o.stages[i], time.Now()
+	st := o.stages[i]
+	started := time.Now()
 	o.session.SetStage(o.approved.Scope, o.stageOfSteps(st)) // for the health checks, even if nothing is applied
 	failures := o.Progress.FailedParts()
 	err := o.applyGraph(ctx, i)
@@ -135,7 +136,8 @@ func (o *Rollout) ChangeHosts(ctx context.Context, i int) error {
 
 // applyGraph applies the resources, systems and steps of a stage.
 func (o *Rollout) applyGraph(ctx context.Context, i int) error {
-	st, p := o.stages[i], o.approved
+	st := o.stages[i]
+	p := o.approved
 	isLast := !slices.ContainsFunc(o.stages[i+1:], func(later schedule.Stage) bool { return later.Kind == schedule.Hosts })
 	if p.Plan.File == "" || !p.Plan.HasChanges && o.stages[len(o.stages)-1].Kind == schedule.Move {
 		return nil
@@ -186,7 +188,8 @@ func (o *Rollout) PreparePlans(ctx context.Context, i int) error {
 // continueWithOthers applies the steps of a stage that have only stopped because an independent host has failed.
 func (o *Rollout) continueWithOthers(ctx context.Context, st schedule.Stage) error {
 	todo, err := o.ready(ctx, st.Changes)
-	if todo = proposal.Where(todo, func(c proposal.Change) bool { return c.Part().HasSteps() }); err != nil || len(todo) == 0 {
+	todo = proposal.Where(todo, func(c proposal.Change) bool { return c.Part().HasSteps() })
+	if err != nil || len(todo) == 0 {
 		return err
 	}
 	if err := cmp.Or(o.cfg.Fault.At("hosts.continue"), o.cfg.LeaveSavedPlan(ctx)); err != nil {
@@ -198,7 +201,9 @@ func (o *Rollout) continueWithOthers(ctx context.Context, st schedule.Stage) err
 		return err
 	}
 	steps := o.stageOfSteps(st)
-	scope.SkipRefresh, steps.Continues = true, true // the apply has stored what its plan had read
+	// the apply has stored what its plan had read
+	scope.SkipRefresh = true
+	steps.Continues = true
 	return o.planAndApply(ctx, st, scope, todo, steps)
 }
 
@@ -219,7 +224,8 @@ func (o *Rollout) scopeOf(ctx context.Context, todo []proposal.Change) (fleet.Sc
 	if !p.Scope.Destroy { // a destroy goes the other way: it takes with it what depends on its targets
 		// Planning unchanged steps again would take most of the time of a batch. After a saved plan it is needed, because this
 		// process has not seen them, and could not check them.
-		s.Changes, s.MayLackHosts = p.WithUnchanged(todo, o.cfg.IsSaved), o.cfg.FromSavedPlan
+		s.Changes = p.WithUnchanged(todo, o.cfg.IsSaved)
+		s.MayLackHosts = o.cfg.FromSavedPlan
 		o.isPartial = o.isPartial || slices.ContainsFunc(todo, func(c proposal.Change) bool { return c.Kind == proposal.Step })
 		if proposal.NeedsGraph(todo) {
 			var err error
@@ -280,7 +286,8 @@ func (o *Rollout) markApplied(changes []proposal.Change) {
 func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due []proposal.Change, steps provider.Stage) error {
 	changes := proposal.Where(now.Pending(), proposal.Change.InGraph)
 	o.cfg.Report.Begin(changes)
-	steps.TakenOver, steps.LostHosts = o.approved.Plan.TakenOver(), machines.LostHosts(o.cfg.Setup, now.Plan)
+	steps.TakenOver = o.approved.Plan.TakenOver()
+	steps.LostHosts = machines.LostHosts(o.cfg.Setup, now.Plan)
 	for _, c := range o.approved.Of(proposal.Step) {
 		if c.Action == "create" || c.Action == "replace" {
 			steps.Created = append(steps.Created, fleet.NewStep(c.Change))
@@ -298,7 +305,8 @@ func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due 
 			o.Progress.Applied[c.Address] = true
 		}
 	}
-	known, silent := o.Progress.FailedParts(), o.session.SilentHosts()
+	known := o.Progress.FailedParts()
+	silent := o.session.SilentHosts()
 	for _, c := range o.approved.Changes {
 		if !c.InGraph() || !progress.Failed[c.Address] {
 			continue
@@ -323,7 +331,8 @@ func (o *Rollout) stepFailure(ctx context.Context, c proposal.Change, silent map
 	if silent[o.approved.Hosts[c.Host].Address] {
 		return noAnswer()
 	}
-	what, circuit := c.Address, o.approved.Circuits[c.Component].Name
+	what := c.Address
+	circuit := o.approved.Circuits[c.Component].Name
 	if _, name, _ := strings.Cut(c.Resource, "__"); c.Role.RunsHandler {
 		what = fmt.Sprintf("handler %q of circuit %s", name, circuit)
 	} else if c.Role.Position > 0 {
@@ -383,7 +392,8 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 	var titles []string
 	var changes []proposal.Change
 	for _, st := range later {
-		if changes = append(changes, st.Changes...); st.Title != "" {
+		changes = append(changes, st.Changes...)
+		if st.Title != "" {
 			titles = append(titles, st.String())
 		}
 	}

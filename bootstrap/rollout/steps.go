@@ -23,9 +23,11 @@ import (
 //   - Independent hosts do not wait for one that has not answered, unless the plan may start it.
 //   - A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
 func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
-	config, open := provider.Stage{GiveUp: map[string]bool{}}, o.Progress.Open(st.Changes)
+	config := provider.Stage{GiveUp: map[string]bool{}}
+	open := o.Progress.Open(st.Changes)
 	changesOthers := slices.ContainsFunc(o.approved.Pending(), func(c proposal.Change) bool { return !c.Part().HasSteps() })
-	inStage, hasHandler := map[proposal.Part]bool{}, map[proposal.Part]bool{}
+	inStage := map[proposal.Part]bool{}
+	hasHandler := map[proposal.Part]bool{}
 	for _, c := range st.Changes {
 		inStage[c.Part()] = true
 		if o.Progress.IsIndependent(c.Part()) && o.approved.Hosts[c.Host].Silent && !changesOthers {
@@ -78,7 +80,8 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 	}
 
 	checks := provider.Checks{Except: unfinished, Waits: map[string]bool{}, Extra: o.cfg.HealthCheck}
-	restarted, blamed := proposal.HostsOf(proposal.Where(p.Changes, proposal.Change.RunsHandler)), o.Progress.Blamed()
+	restarted := proposal.HostsOf(proposal.Where(p.Changes, proposal.Change.RunsHandler))
+	blamed := o.Progress.Blamed()
 	for _, name := range st.Hosts {
 		h := p.Hosts[name]
 		if h == nil || len(h.Steps) == 0 {

@@ -97,10 +97,12 @@ func (g *Progress) IsIndependent(part proposal.Part) bool {
 // Ready returns those of some changes that were not applied, and do not wait for a part that cannot finish. After a failure, it needs
 // the Dependencies of the proposal.
 func (g *Progress) Ready(changes []proposal.Change) []proposal.Change {
-	stuck, open := map[proposal.Part]bool{}, map[proposal.Part][]proposal.Change{}
+	stuck := map[proposal.Part]bool{}
+	open := map[proposal.Part][]proposal.Change{}
 	var queue []proposal.Part
 	for part := range g.failed {
-		stuck[part], queue = true, append(queue, part)
+		stuck[part] = true
+		queue = append(queue, part)
 	}
 	for part, all := range g.parts {
 		if left := g.Open(all); len(queue) > 0 && len(left) > 0 {
@@ -110,7 +112,8 @@ func (g *Progress) Ready(changes []proposal.Change) []proposal.Change {
 	for ; len(queue) > 0; queue = queue[1:] {
 		for part := range open {
 			if !stuck[part] && g.waitsFor(part, queue[0], open) {
-				stuck[part], queue = true, append(queue, part)
+				stuck[part] = true
+				queue = append(queue, part)
 			}
 		}
 	}
@@ -198,7 +201,8 @@ func (g *Progress) InLockstep(stages []Stage) bool {
 
 // Judge returns the verdict of each host of a circuit that was to change. settled are the other hosts that answer.
 func (g *Progress) Judge() (verdicts map[string]tfhosts.Verdict, settled []string) {
-	counts, stays := map[string]*tfhosts.StepCount{}, map[string]bool{}
+	counts := map[string]*tfhosts.StepCount{}
+	stays := map[string]bool{}
 	for _, c := range proposal.Where(g.proposal.Changes, hasSteps) {
 		if counts[c.Host] == nil {
 			counts[c.Host] = &tfhosts.StepCount{}
@@ -214,7 +218,8 @@ func (g *Progress) Judge() (verdicts map[string]tfhosts.Verdict, settled []strin
 	}
 	for _, host := range tfhosts.SortedNames(counts) {
 		count := counts[host]
-		planned, done := count.Steps+count.Handlers, count.StepsDone+count.HandlersDone
+		planned := count.Steps + count.Handlers
+		done := count.StepsDone + count.HandlersDone
 		v, failed := verdicts[host]
 		switch hasLeft := done == planned && !stays[host]; {
 		case failed:
@@ -230,7 +235,9 @@ func (g *Progress) Judge() (verdicts map[string]tfhosts.Verdict, settled []strin
 		default:
 			v.Status = tfhosts.NotStarted
 		}
-		v.Steps, v.Started, v.Ended = count, g.turns[host].started, g.turns[host].ended
+		v.Steps = count
+		v.Started = g.turns[host].started
+		v.Ended = g.turns[host].ended
 		verdicts[host] = v
 	}
 	return verdicts, settled

@@ -173,11 +173,13 @@ func deployError(failure error, failed, deploys, notBegun int, others bool) erro
 		return failure
 	}
 	if end, ok := errors.AsType[*tofu.ExitError](failure); ok && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
-		if failure = nil; others {
+		failure = nil
+		if others {
 			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
 		}
 	}
-	later, hint := "", "fix the errors above, then run the same command again"
+	later := ""
+	hint := "fix the errors above, then run the same command again"
 	if failed < deploys {
 		hint += "; the other nodes are done"
 	}
@@ -205,7 +207,8 @@ func CountFailed(verdicts map[string]tfhosts.Verdict) int {
 // hostsError returns an error with the hosts that are not done, or nil. In lockstep, a step that fails ends the whole apply.
 func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
 	var failed, incomplete, notStarted []string
-	code, hint := tfhosts.ExitNodesFailed, "fix the errors above, then run the same command again: it does only the rest"
+	code := tfhosts.ExitNodesFailed
+	hint := "fix the errors above, then run the same command again: it does only the rest"
 	for _, name := range slices.SortedFunc(slices.Values(tfhosts.SortedNames(verdicts)), tfhosts.CompareNatural) {
 		switch status := verdicts[name].Status; status {
 		case tfhosts.Deployed:
@@ -214,7 +217,8 @@ func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
 		case tfhosts.NotStarted:
 			notStarted = append(notStarted, name)
 		default:
-			if failed = append(failed, name); inLockstep && status == tfhosts.Degraded {
+			failed = append(failed, name)
+			if inLockstep && status == tfhosts.Degraded {
 				code = tfhosts.ExitFailed
 			}
 		}
@@ -268,7 +272,8 @@ func (r *Report) Summary() string {
 	if steps > 0 {
 		done = append(done, english.Plural(steps, "step", "")+" applied")
 	}
-	if removed -= r.LeftOnHosts; removed > 0 {
+	removed -= r.LeftOnHosts
+	if removed > 0 {
 		done = append(done, english.Plural(removed, "step", "")+" removed")
 	}
 	if r.LeftOnHosts > 0 {

@@ -16,7 +16,8 @@ const lastWave = "last wave"
 
 // settingsOf returns the settings for a component. The flags override those of its circuit, and --batch-size makes hosts independent.
 func (policy Policy) settingsOf(p *proposal.Proposal, component string) tfhosts.Rollout {
-	own, flags := p.Circuits[component].Rollout, policy.Rollout
+	own := p.Circuits[component].Rollout
+	flags := policy.Rollout
 	if flags.BatchSize != "" {
 		own = tfhosts.Rollout{Strategy: tfhosts.PerHost}
 	}
@@ -46,7 +47,8 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 	if len(proposal.Where(onHosts, func(c proposal.Change) bool { return c.Host != policy.Local })) == 0 {
 		local, onHosts = nil, append(local, onHosts...)
 	}
-	series, levels := map[seriesKey][]proposal.Change{}, levelsOf(p, onHosts, policy)
+	series := map[seriesKey][]proposal.Change{}
+	levels := levelsOf(p, onHosts, policy)
 	for _, c := range onHosts {
 		key := seriesKey{level: levels[c.Component]}
 		if policy.hasOwnBatches(p, c.Component) {
@@ -93,7 +95,8 @@ func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change) []
 		return stages
 	}
 	if len(stages) == 1 && stages[0].Title == "" { // without waves or batches, a host that fails stops no other
-		stages[0].Title, stages[0].MaxFailures = "other hosts", math.MaxInt
+		stages[0].Title = "other hosts"
+		stages[0].MaxFailures = math.MaxInt
 	}
 	needsNodes := func(c proposal.Change) bool {
 		return hasSteps(c) && p.Dependencies[c.Component][proposal.NodesComponent]
@@ -111,7 +114,8 @@ func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change) []
 // withRest adds the user's resources and the nodes that leave to the last stage. They get a stage of their own if they should only
 // change after all hosts have proved to be well.
 func withRest(stages []Stage, rest []proposal.Change, checksHealth bool, policy Policy) []Stage {
-	n, hasWaves := len(stages), len(policy.Waves) > 0
+	n := len(stages)
+	hasWaves := len(policy.Waves) > 0
 	leaving := proposal.HostsOf(rest)
 	switch {
 	case n == 0:
@@ -150,11 +154,14 @@ func describeComponents(p *proposal.Proposal, changes []proposal.Change) string 
 // splitSeries divides changes with the same settings into waves, and these into batches. As in Conn3x, percentages count the hosts
 // that change: the size is rounded up, and the limit down.
 func splitSeries(p *proposal.Proposal, changes []proposal.Change, policy Policy) (stages []Stage) {
-	byHost, components := map[string][]proposal.Change{}, map[string]bool{}
+	byHost := map[string][]proposal.Change{}
+	components := map[string]bool{}
 	for _, c := range changes {
-		byHost[c.Host], components[c.Component] = append(byHost[c.Host], c), true
+		byHost[c.Host] = append(byHost[c.Host], c)
+		components[c.Component] = true
 	}
-	settings, changed := policy.settingsOf(p, changes[0].Component), len(byHost)
+	settings := policy.settingsOf(p, changes[0].Component)
+	changed := len(byHost)
 	for component := range components {
 		for host := range p.Circuits[component].Hosts { // a bad version must not reach one more host with each apply
 			if byHost[host] == nil && p.Hosts[host].Unhealthy {

@@ -53,7 +53,8 @@ func (s *Session) Plan(ctx context.Context, how Planning) (*tofu.Planned, error)
 		o.Out = s.tofu.NewPlan()
 	}
 	if how.Stage.ListsOnly {
-		o.Flags, o.JSONInto = nil, nil
+		o.Flags = nil
+		o.JSONInto = nil
 	}
 	s.SetStage(how.Scope, how.Stage)
 	checksRemovals := s.tofu.ServesSteps() && !how.Scope.RefreshOnly
@@ -86,7 +87,8 @@ func (s *Session) Plan(ctx context.Context, how Planning) (*tofu.Planned, error)
 	if err != nil {
 		return nil, s.Explain(ctx, err)
 	}
-	planned.File, planned.HasChanges = o.Out, summary.Changes
+	planned.File = o.Out
+	planned.HasChanges = summary.Changes
 	return planned, nil
 }
 
@@ -118,7 +120,8 @@ func (s *Session) SetStage(scope fleet.Scope, stage provider.Stage) {
 	if s.steps == nil {
 		return
 	}
-	if stage.SkipsUnreachable = s.cfg.SkipUnreachable; scope.Only != nil {
+	stage.SkipsUnreachable = s.cfg.SkipUnreachable
+	if scope.Only != nil {
 		stage.LeftOut = scope.Only.LeftOut
 	}
 	s.steps.SetStage(stage)
@@ -135,7 +138,9 @@ func (s *Session) ProposalOf(scope fleet.Scope, planned *tofu.Planned) *proposal
 
 // List returns the hosts and the steps of a scope. Only OpenTofu can evaluate them, so it makes a plan that reads no step.
 func (s *Session) List(ctx context.Context, scope fleet.Scope) (*proposal.Proposal, error) {
-	scope.Destroy, scope.RefreshOnly, scope.SkipRefresh = false, false, true
+	scope.Destroy = false
+	scope.RefreshOnly = false
+	scope.SkipRefresh = true
 	planned, err := s.Plan(ctx, Planning{Scope: scope, Stage: provider.Stage{ListsOnly: true}})
 	s.SetStage(scope, provider.Stage{})
 	if err != nil {
@@ -167,7 +172,9 @@ func (s *Session) Apply(ctx context.Context, p *proposal.Proposal, stage provide
 		return progress, errors.Join(err, deploys.Close())
 	}
 	s.cfg.Events.Step("apply", "applying")
-	stage.ConfirmsLater, stage.Serial, stage.AtOnce = true, s.serialSteps(p), s.cfg.Parallelism
+	stage.ConfirmsLater = true
+	stage.Serial = s.serialSteps(p)
+	stage.AtOnce = s.cfg.Parallelism
 	s.SetStage(p.Scope, stage)
 	writes := s.state.StoredCount()
 	var stream bytes.Buffer

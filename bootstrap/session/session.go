@@ -148,7 +148,8 @@ func (s *Session) Disconnect() error {
 // ReadableState returns the state as this run saw it last, without its encryption; nil if there is none. See
 // workspace.Readable.
 func (s *Session) ReadableState(ctx context.Context) (body []byte, err error) {
-	if body = s.state.Served(); body == nil {
+	body = s.state.Served()
+	if body == nil {
 		if body, err = s.state.Known(); err != nil {
 			return nil, err
 		}

@@ -65,7 +65,8 @@ func (s *State) serveUntilEnd(ctx context.Context, upstream relay.Upstream, run 
 	for listening := false; pid != 0 && err == nil; <-tick.C {
 		if !listening {
 			_, lerr := r.Start(context.WithoutCancel(ctx))
-			if listening = lerr == nil; errors.Is(lerr, syscall.EADDRINUSE) {
+			listening = lerr == nil
+			if errors.Is(lerr, syscall.EADDRINUSE) {
 				reportPort()
 			} else if lerr != nil {
 				return lerr

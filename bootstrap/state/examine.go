@@ -48,18 +48,22 @@ func Examine(ctx context.Context, cfg Config) (*Examination, error) {
 	}
 	l.finder.readOnly = true
 	sit, err := l.look(ctx, l.finder.find)
-	e.server, e.Tried = l.backend, l.finder.tried
+	e.server = l.backend
+	e.Tried = l.finder.tried
 	if err != nil {
 		return e, err
 	}
-	e.Gone, e.State = sit.gone, sit.backend
+	e.Gone = sit.gone
+	e.State = sit.backend
 	if l.backend != nil {
-		e.Client, e.Body = l.backend.client, l.backend.body
+		e.Client = l.backend.client
+		e.Body = l.backend.body
 	} else if e.Body, err = readState(l.records.localPath()); err != nil {
 		return e, err
 	}
 	if l.Readable != nil {
-		if e.Body, e.Unreadable = l.Readable(ctx, e.Body); sit.backend != nil {
+		e.Body, e.Unreadable = l.Readable(ctx, e.Body)
+		if sit.backend != nil {
 			sit = sit.withNodes(e.Body, l.Setup.Nodes)
 		}
 	}
@@ -68,10 +72,12 @@ func Examine(ctx context.Context, cfg Config) (*Examination, error) {
 		return e, err
 	}
 	e.IsUnused = sit.coverageOf(l.Nodes) == IsNew && !l.records.FirstApply
-	if e.IsNew = l.needsNewState(sit, d); e.IsNew {
+	e.IsNew = l.needsNewState(sit, d)
+	if e.IsNew {
 		d = l.noState()
 	}
-	if e.Lost = d.lost; e.Lost != "" {
+	e.Lost = d.lost
+	if e.Lost != "" {
 		e.LostHint = l.records.lostHint(d, l.backend.state())
 		sit.bootstrap = true
 		if !d.elsewhere && l.SelfServed && decide(sit).lost == "" { // a bootstrap was interrupted

@@ -173,7 +173,8 @@ type place struct {
 // If the backend answered at one of these places before, only that one is used: another one would
 // have another state, or none.
 func (f *finder) places(before *Served) ([]place, error) {
-	b, self := f.setup.Backend, f.setup.Self
+	b := f.setup.Backend
+	self := f.setup.Self
 	if self == nil {
 		return []place{{Served: Served{Address: b.Address}}}, nil
 	}
@@ -244,13 +245,16 @@ func (f *finder) try(ctx context.Context, p place) (*server, error) {
 	if err != nil {
 		return nil, errors.Join(tfhosts.WithExit(tfhosts.ExitUsage, "correct http_backend in the setup file", err), disconnect())
 	}
-	b.client, b.close = c, func() error { c.Close(); return disconnect() }
+	b.client = c
+	b.close = func() error { c.Close(); return disconnect() }
 	b.body, err = f.ask(ctx, c)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil, errors.Join(interrupted("asking the backend for the state"), b.Close())
 	case errors.Is(err, api.ErrGone):
-		b.gone, b.client = true, c.Forced() // the state server of tf-hosts then accepts a new state only with the header that Forced sets
+		// the state server of tf-hosts then accepts a new state only with the header that Forced sets
+		b.gone = true
+		b.client = c.Forced()
 		return b, nil
 	case err != nil:
 		if p.Through != "" && strings.Contains(err.Error(), "onnection refused") {
@@ -281,10 +285,14 @@ func (f *finder) connect(ctx context.Context, p place) (cfg client.Config, disco
 	}
 	cfg = client.FromBackend(f.setup.Backend)
 	if p.Address != cfg.Address {
-		cfg.Address, cfg.LockAddress, cfg.UnlockAddress = p.Address, "", ""
+		cfg.Address = p.Address
+		cfg.LockAddress = ""
+		cfg.UnlockAddress = ""
 	}
 	if p.guess {
-		cfg.Username, cfg.Password, cfg.Headers = "", "", nil
+		cfg.Username = ""
+		cfg.Password = ""
+		cfg.Headers = nil
 	}
 	if p.Through == "" {
 		err = f.checkExposure(&cfg)

@@ -187,7 +187,8 @@ func (l *locks) reclaim(ctx context.Context, c relay.Upstream) error {
 		return err
 	}
 	holder := locked.Holder
-	left, why := l.ledger.lock(holder.ID), l.whyKeep(holder)
+	left := l.ledger.lock(holder.ID)
+	why := l.whyKeep(holder)
 	switch {
 	case left != nil && (left.Left || left.Idle && l.writes && why == ""):
 		l.events.Report("reclaim", fmt.Sprintf("releasing the lock %s, which an earlier run failed to release", holder.ID))

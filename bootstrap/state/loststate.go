@@ -57,7 +57,10 @@ type situation struct {
 
 // withBackend adds what the backend returned to a situation. ours are the nodes of the setup.
 func (sit situation) withBackend(b *server, ours map[string]tfhosts.SetupNode) situation {
-	sit.reachable, sit.gone, sit.backend, sit.movedTo = true, b.gone, nil, b.movedTo()
+	sit.reachable = true
+	sit.gone = b.gone
+	sit.backend = nil
+	sit.movedTo = b.movedTo()
 	if meta, err := api.ParseMeta(b.body); err == nil { // there is one
 		sit.backend = &meta
 	}
@@ -268,7 +271,8 @@ func migrateHint() tfhosts.Hint {
 
 // decideBackend decides about a backend that answers, if no local state has to be moved to it.
 func decideBackend(s situation) decision {
-	last, known := s.ledger.State, s.marker || s.ledger.known()
+	last := s.ledger.State
+	known := s.marker || s.ledger.known()
 	switch {
 	case s.gone:
 		return decision{lost: "the backend lost its state (status 410)"}

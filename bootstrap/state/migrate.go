@@ -62,7 +62,8 @@ func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config, from *tfhosts.Se
 	switch err := s.prepare(ctx); {
 	case s.backend.movedTo() == tfhosts.LocalState && cfg.Setup.LocalAddress != "" && !cfg.Setup.IsLocal(): // it comes back
 		local := *cfg.Setup
-		local.Backend, local.Self = tfhosts.HTTPBackend{Address: local.LocalAddress}, nil
+		local.Backend = tfhosts.HTTPBackend{Address: local.LocalAddress}
+		local.Self = nil
 		return s.moveFrom(ctx, &local)
 	case err != nil:
 		return err
@@ -127,7 +128,10 @@ func (s *State) moveFrom(ctx context.Context, from *tfhosts.Setup) (err error) {
 	if err := dir.CopyHostData(s.dir.Path, s.Fault); err != nil {
 		return err
 	}
-	s.records.Mode, s.records.Served, s.records.MovedTo, s.records.Project = ModeRemote, &s.backend.served, "", old.records.Project
+	s.records.Mode = ModeRemote
+	s.records.Served = &s.backend.served
+	s.records.MovedTo = ""
+	s.records.Project = old.records.Project
 	if err := s.records.remember(s.backend.body); err != nil {
 		return err
 	}
@@ -158,7 +162,9 @@ func (s *State) reachForMove(ctx context.Context) (situation, error) {
 
 // copyFrom stores the state of old, unless an earlier run has done so. It replaces only older versions of that state.
 func (s *State) copyFrom(ctx context.Context, old *State) error {
-	body, to, isOldCopy := old.backend.body, s.backend.client, s.backend.movedTo() != ""
+	body := old.backend.body
+	to := s.backend.client
+	isOldCopy := s.backend.movedTo() != ""
 	meta, err := api.ParseMeta(body)
 	if err != nil {
 		return err

@@ -73,14 +73,16 @@ func (s *State) SendToBackend(ctx context.Context) error {
 		case api.Unrelated:
 			return s.refuse(decision{lost: fmt.Sprintf("the state on the backend has the lineage %s, but the local one has %s", have.Lineage, meta.Lineage)})
 		case api.Newer, api.Conflicting: // moved by an earlier run
-			s.Place, s.moving = OnBackend, true
+			s.Place = OnBackend
+			s.moving = true
 			return nil
 		}
 	}
 	if err := s.Fault.At("migrate.sent"); err != nil {
 		return err
 	}
-	s.records.Sent, s.records.Served = &meta, &s.backend.served
+	s.records.Sent = &meta
+	s.records.Served = &s.backend.served
 	if err := s.records.save(); err != nil {
 		return err
 	}
@@ -88,7 +90,9 @@ func (s *State) SendToBackend(ctx context.Context) error {
 		return tfhosts.WithExit(tfhosts.ExitCodeOf(s.explain(err)), "run the same command again; the state is safe in "+s.records.localPath(),
 			fmt.Errorf("moving the state to the backend: %w", err))
 	}
-	s.backend.body, s.Place, s.moving = body, OnBackend, true
+	s.backend.body = body
+	s.Place = OnBackend
+	s.moving = true
 	return nil
 }
 
@@ -115,7 +119,9 @@ func (s *State) FinishMove() error {
 		return err
 	}
 	s.moving = false
-	s.records.Mode, s.records.Sent, s.records.Served = ModeRemote, nil, &s.backend.served
+	s.records.Mode = ModeRemote
+	s.records.Sent = nil
+	s.records.Served = &s.backend.served
 	return s.records.remember(s.backend.body)
 }
 

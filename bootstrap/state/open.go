@@ -113,7 +113,8 @@ func (l *location) look(ctx context.Context, find func(context.Context, *Served)
 	sit.backendErr = err
 	if l.Bootstrap && sit.local == nil && !sit.marker && !l.records.known() {
 		if why := l.finder.mayExist(ctx); why != nil {
-			sit.unsure, sit.backendErr = true, fmt.Errorf("not starting a bootstrap, because there may already be a state: %w: %w", why, err)
+			sit.unsure = true
+			sit.backendErr = fmt.Errorf("not starting a bootstrap, because there may already be a state: %w: %w", why, err)
 		}
 	}
 	return sit, nil
@@ -183,7 +184,9 @@ func (l *location) takeOver(ctx context.Context, kept *Ledger, sit situation) (_
 	}
 	defer func() { err = errors.Join(err, dir.Close()) }()
 	setup := *l.Setup
-	setup.LocalAddress, setup.Backend, setup.Self = kept.Address, tfhosts.HTTPBackend{Address: kept.Address}, nil
+	setup.LocalAddress = kept.Address
+	setup.Backend = tfhosts.HTTPBackend{Address: kept.Address}
+	setup.Self = nil
 	// Open also stores what earlier runs could not store.
 	from, err := Open(ctx, dir, Config{
 		Setup: &setup, Verb: tfhosts.Verb{Name: "apply", Writes: true}, Bootstrap: true, StateDir: l.StateDir, Engine: l.Engine,
@@ -209,16 +212,19 @@ func (l *location) takeOver(ctx context.Context, kept *Ledger, sit situation) (_
 		if err := dir.CopyHostData(l.records.dir, l.Fault); err != nil {
 			return sit, err
 		}
-		l.records.MovingFrom, l.records.Project = kept.Address, from.records.Project
+		l.records.MovingFrom = kept.Address
+		l.records.Project = from.records.Project
 		l.records.Project.Setup = l.Setup.LocalAddress
 		if err := l.records.putInFile("takeover", ModeBootstrapping, body); err != nil {
 			return sit, err
 		}
-		sit.local, sit.marker = &meta, false
+		sit.local = &meta
+		sit.marker = false
 	}
 	if err := from.records.moveTo(l.Setup.Backend.Address); err != nil {
 		return sit, err
 	}
-	l.records.MovingFrom, l.records.MovedTo = "", ""
+	l.records.MovingFrom = ""
+	l.records.MovedTo = ""
 	return sit, l.records.save()
 }

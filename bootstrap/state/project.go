@@ -72,9 +72,11 @@ func (s *State) RecordPlan(p *tofu.Planned, mayEncrypt, done bool) error {
 	if !s.isRecorded() {
 		return nil
 	}
-	project, all := &s.records.Project, map[string]resource{}
+	project := &s.records.Project
+	all := map[string]resource{}
 	if done {
-		project.Setup, project.Run = s.Setup.LocalAddress, s.dir.Run.RunID
+		project.Setup = s.Setup.LocalAddress
+		project.Run = s.dir.Run.RunID
 	}
 	if mayEncrypt {
 		maps.Copy(all, project.Resources) // a plan with -target does not have all of them
@@ -88,7 +90,8 @@ func (s *State) RecordPlan(p *tofu.Planned, mayEncrypt, done bool) error {
 			}
 		}
 	}
-	project.Inputs, project.Resources = inputsOf(p), all
+	project.Inputs = inputsOf(p)
+	project.Resources = all
 	return s.records.save()
 }
 
@@ -145,7 +148,8 @@ func onMachines(all []resource) []resource {
 // must be equal or, without hosts, all files and variables.
 func repeats(ours, theirs []resource, sameSetup, sameInputs bool) (names []string) {
 	if a, b := onMachines(ours), onMachines(theirs); len(a) > 0 && len(b) > 0 {
-		ours, theirs = a, b
+		ours = a
+		theirs = b
 	} else if !sameSetup && !sameInputs {
 		return nil
 	}
@@ -193,7 +197,8 @@ func (s *State) CheckPlan(p *tofu.Planned) error {
 	if s.isLost || s.AllowLost || !slices.ContainsFunc(want, isNoNode) || len(repeats(want, have, true, true)) > 0 {
 		return nil
 	}
-	here, inputs := s.records.Project, inputsOf(p)
+	here := s.records.Project
+	inputs := inputsOf(p)
 	sit := situation{ledger: &s.records.Ledger}
 	if s.backend != nil {
 		sit = sit.withBackend(s.backend, nil)
@@ -249,7 +254,8 @@ func (c Config) wrongAddress(other *Ledger, why string) decision {
 	} else if c.Setup.Group == "" {
 		d.hint = d.hint.Advise("to try the other one", tfhosts.Cmd("plan").With("TF_HTTP_ADDRESS", other.Address))
 	}
-	if d.elsewhere = filepath.IsAbs(other.Address); d.elsewhere { // kept on this machine for another setup file
+	d.elsewhere = filepath.IsAbs(other.Address)
+	if d.elsewhere { // kept on this machine for another setup file
 		d.hint = tfhosts.Advise("if the setup file was moved or copied, move the state", tfhosts.Cmd("state migrate"))
 	} else if c.Setup.Group == "" {
 		d.hint = d.hint.Advise("to move the other state here", tfhosts.Cmd("state migrate", "--from", other.Address))
@@ -297,7 +303,8 @@ func (c Config) stateElsewhere(sit situation, match matcher) (found *Ledger, nam
 			continue
 		}
 		if len(same) > 0 {
-			found, names = l, same
+			found = l
+			names = same
 		}
 	}
 	return found, names, nil

@@ -29,7 +29,8 @@ func (s *State) PushError(err error) error {
 
 // GiveUpWaiting forgets the states that wait, after the user pushed the right one.
 func (s *State) GiveUpWaiting() error {
-	s.records.Waiting, s.records.MovedTo = nil, ""
+	s.records.Waiting = nil
+	s.records.MovedTo = ""
 	s.records.Project = Project{Setup: s.Setup.LocalAddress} // the new state may have other resources
 	paths, err := unstored(s.dir.Path)
 	if err != nil {

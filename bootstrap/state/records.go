@@ -109,7 +109,8 @@ func (r *records) putInFile(op string, mode Mode, body []byte) error {
 	if err := r.fault.At(op + ".ledger"); err != nil {
 		return err
 	}
-	r.Mode, r.Sent = mode, nil
+	r.Mode = mode
+	r.Sent = nil
 	if mode == ModeBootstrapping { // the next backend may be elsewhere
 		r.Served = nil
 	}

@@ -87,6 +87,7 @@ func (s *State) restoreBackend(ctx context.Context, last *entry) (err error) {
 			return s.explain(err)
 		}
 	}
-	s.records.Mode, s.records.Served = ModeRemote, &s.backend.served
+	s.records.Mode = ModeRemote
+	s.records.Served = &s.backend.served
 	return s.records.remember(last.body)
 }

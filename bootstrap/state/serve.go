@@ -35,9 +35,12 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 	kind := upstreamFile
 	if s.Place == OnBackend {
 		kind = upstreamBackend
-		cfg.Upstream, cfg.Seen, cfg.Contacted = s.upstream(), s.backend.body, true
+		cfg.Upstream = s.upstream()
+		cfg.Seen = s.backend.body
+		cfg.Contacted = true
 		if s.isRecorded() && !s.moving { // if an earlier run sent the state to the backend, it has arrived
-			s.records.Mode, s.records.Sent = ModeRemote, nil
+			s.records.Mode = ModeRemote
+			s.records.Sent = nil
 		}
 		s.records.Served = &s.backend.served
 	} else {
@@ -55,7 +58,8 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 	if err != nil {
 		return endpoint, err
 	}
-	s.relay, s.unwatch = r, context.AfterFunc(ctx, r.Interrupted)
+	s.relay = r
+	s.unwatch = context.AfterFunc(ctx, r.Interrupted)
 	if !s.isRecorded() { // an earlier run may have a state that waits to be stored
 		return endpoint, nil
 	}

@@ -69,4 +69,7 @@ func newLocation(workDir string, cfg Config) (*location, error) {
 }
 
 // UseSetup replaces the setup after its machines have changed. One of them may serve the state.
-func (s *State) UseSetup(setup *tfhosts.Setup) { s.Setup, s.finder.setup = setup, setup }
+func (s *State) UseSetup(setup *tfhosts.Setup) {
+	s.Setup = setup
+	s.finder.setup = setup
+}

@@ -62,7 +62,8 @@ func (b *earlyBuilds) work(ctx context.Context, builder Nix, identities []string
 			}
 			delete(b.then, id)
 		}
-		b.running, b.waiting = slices.DeleteFunc(b.waiting, func(id string) bool { _, done := b.built[id]; return done }), nil
+		b.running = slices.DeleteFunc(b.waiting, func(id string) bool { _, done := b.built[id]; return done })
+		b.waiting = nil
 		if len(b.running) == 0 || ctx.Err() != nil {
 			b.running = nil
 		}

@@ -64,7 +64,8 @@ func (w *Workspace) readCircuits() (*language.Program, error) {
 	if err != nil {
 		return nil, err
 	}
-	if parsed.Warn(w.cfg.Events); len(sources) == 0 {
+	parsed.Warn(w.cfg.Events)
+	if len(sources) == 0 {
 		w.cfg.Events.Warn("circuit", fmt.Sprintf("%v in %s", language.ErrNoFiles, strings.Join(w.cfg.Setup.Circuits, ", ")))
 	}
 	return parsed, nil
@@ -101,7 +102,8 @@ func (w *Workspace) writeCircuits(ctx context.Context, state []byte, upgrade boo
 	if w.circuits == nil {
 		return nil
 	}
-	t, unlock := w.tree, func() error { return nil }
+	t := w.tree
+	unlock := func() error { return nil }
 	defer func() { err = errors.Join(err, unlock()) }()
 	t.Config = module.Config{
 		Root: t.Root, Dir: t.Dir, Private: t.Private, Downloads: w.downloads(), Upgrade: upgrade,

@@ -148,7 +148,8 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 		}
 	}
 	hashes, err := readHashes(file)
-	planned.File, planned.Files = file, map[string]string{}
+	planned.File = file
+	planned.Files = map[string]string{}
 	for name, hash := range hashes {
 		if isConfiguration(name) {
 			planned.Inputs[w.tree.SourcePath(name)] = hash
@@ -233,7 +234,8 @@ func (w *Workspace) RunVerb(ctx context.Context, scope fleet.Scope, flags, opera
 		return err
 	}
 	flags = slices.Concat(limits, modeFlags(scope), flags)
-	r, name := w.runner, strings.Join(w.cfg.Verb.Tofu, " ")
+	r := w.runner
+	name := strings.Join(w.cfg.Verb.Tofu, " ")
 	validate := func(c tofu.Call) error {
 		_, err := r.Validate(ctx, c)
 		return err

@@ -30,7 +30,8 @@ func (w *Workspace) copyProject(ctx context.Context, root string, except []strin
 	inside := strings.TrimPrefix(root, top)
 	sum := sha256.Sum256([]byte(name + inside))
 	base := filepath.Join(workdir.Projects(w.cfg.Dir.Path), hex.EncodeToString(sum[:4]))
-	if dir = filepath.Join(base, inside); !exists(dir) {
+	dir = filepath.Join(base, inside)
+	if !exists(dir) {
 		w.cfg.Events.Notice(fmt.Sprintf("OpenTofu cannot run in %s, so it uses a copy in %s", root, dir))
 	}
 	if err := workdir.MakePrivate(dir); err != nil {
@@ -118,7 +119,8 @@ func updateCopy(from, to string, files map[string]entry, fault durable.Fault) er
 	for _, list := range []map[string]entry{old, files} {
 		for name := range list {
 			if _, err := os.Lstat(filepath.Join(to, name)); err != nil || old[name] != files[name] || old[name] == (entry{}) {
-				changed, old[name] = append(changed, name), entry{}
+				changed = append(changed, name)
+				old[name] = entry{}
 			}
 		}
 	}

@@ -56,7 +56,8 @@ func (w *Workspace) Readable(ctx context.Context, state []byte) ([]byte, error) 
 		if err != nil {
 			return nil, cmp.Or(tfhosts.Interrupted(ctx, "while reading the state"), err)
 		}
-		w.pulledFrom, w.pulled = state, pulled
+		w.pulledFrom = state
+		w.pulled = pulled
 	}
 	return w.pulled, nil
 }
@@ -85,9 +86,11 @@ func (w *Workspace) pull(ctx context.Context, state []byte) (_ []byte, err error
 	if err == nil && gjson.ValidBytes(pulled) {
 		return pulled, nil
 	}
-	what, hint := "decrypt the state", "use the encryption block or the TF_ENCRYPTION with which it was written, and their variables; nothing is lost"
+	what := "decrypt the state"
+	hint := "use the encryption block or the TF_ENCRYPTION with which it was written, and their variables; nothing is lost"
 	if !isEncrypted(state) {
-		what, hint = "read the state, which is not encrypted", `if you are turning encryption on, add a fallback with the method "unencrypted" for one apply`
+		what = "read the state, which is not encrypted"
+		hint = `if you are turning encryption on, add a fallback with the method "unencrypted" for one apply`
 	}
 	return nil, tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("OpenTofu cannot %s:\n%s", what, cmp.Or(string(bytes.TrimSpace(stderr.Bytes())), fmt.Sprint(err))))
 }

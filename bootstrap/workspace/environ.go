@@ -39,7 +39,8 @@ func Environ(environ []string, dir string) []string {
 			value = absolute(dir, value)
 		case "TF_CLI_CONFIG_FILE", "TERRAFORM_CONFIG":
 			// OpenTofu treats a missing file as empty, but prints a warning in front of every JSON document.
-			if value = absolute(dir, value); value != "" && !exists(value) {
+			value = absolute(dir, value)
+			if value != "" && !exists(value) {
 				value = os.DevNull
 			}
 		}

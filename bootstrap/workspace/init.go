@@ -43,8 +43,10 @@ func (w *Workspace) initialize(ctx context.Context, stateless string, flags []st
 // initBackend records the backend, which is the same for every address. It uses an empty directory: in the root module,
 // OpenTofu would try to move a terraform.tfstate of earlier days to the backend.
 func (w *Workspace) initBackend(ctx context.Context, env []string) error {
-	dir, cached := w.tree.DataDir(), w.cached("backend", w.engine.Fingerprint)
-	record, empty := filepath.Join(dir, stateFile), filepath.Join(dir, "backend")
+	dir := w.tree.DataDir()
+	cached := w.cached("backend", w.engine.Fingerprint)
+	record := filepath.Join(dir, stateFile)
+	empty := filepath.Join(dir, "backend")
 	if text, err := os.ReadFile(cached); err == nil && json.Valid(text) {
 		return errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(record, text, 0o600))
 	}
@@ -119,7 +121,8 @@ var namesProvider = regexp.MustCompile(`\bprovider\s*(=|::).*`)
 // shape returns the parts of the configuration that determine its providers.
 func (w *Workspace) shape() (parts []string) {
 	for _, f := range w.tree.Files().Files {
-		if parts = append(parts, f.Name); strings.HasSuffix(f.Name, ".json") {
+		parts = append(parts, f.Name)
+		if strings.HasSuffix(f.Name, ".json") {
 			parts = append(parts, string(f.Text))
 		}
 		for _, item := range f.Items {

@@ -117,7 +117,8 @@ func (w *Workspace) checkUnread() error {
 	read := map[string]bool{}
 	for _, f := range cmp.Or(w.circuits, &language.Program{}).Files {
 		file := absolute(w.cfg.CallerDir, f.Name)
-		read[file], read[filepath.Dir(file)] = true, true
+		read[file] = true
+		read[filepath.Dir(file)] = true
 	}
 	unread := func(dir string, names *regexp.Regexp) []string {
 		return slices.DeleteFunc(filesIn(dir, names), func(file string) bool {
@@ -138,7 +139,8 @@ func (w *Workspace) checkUnread() error {
 	if dir == nix.DefaultStore {
 		return nil
 	}
-	if ignored = unread(dir, inputs); !slices.Contains(w.cfg.Setup.Circuits, dir) {
+	ignored = unread(dir, inputs)
+	if !slices.Contains(w.cfg.Setup.Circuits, dir) {
 		ignored = append(ignored, unread(dir, ownFile)...)
 	}
 	if len(ignored) > 0 {
@@ -161,7 +163,8 @@ func (w *Workspace) checkOwnState(current []byte) error {
 	file := filepath.Join(w.tree.Root, stateFile)
 	left, _ := os.ReadFile(file) // most projects have none
 	// "state push" does not keep the lineage, so only the resources show that a state comes from that file.
-	theirs, ours := resourcesOf(left), resourcesOf(current)
+	theirs := resourcesOf(left)
+	ours := resourcesOf(current)
 	unrelated := len(ours) > 0 && !slices.ContainsFunc(theirs, func(r string) bool { return slices.Contains(ours, r) })
 	if current == nil && isEncrypted(left) || len(theirs) > 0 && (current == nil || unrelated) {
 		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("if that file is out of date, rename it; otherwise take it over", tfhosts.Cmd("state push", file)),

@@ -138,7 +138,8 @@ func (o *overlay) hide() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.unlock != nil {
-		o.err, o.unlock = errors.Join(removeLinks(o.dir), o.unlock(), os.RemoveAll(o.shownData("modules")), os.RemoveAll(o.shownData(stateFile))), nil
+		o.err = errors.Join(removeLinks(o.dir), o.unlock(), os.RemoveAll(o.shownData("modules")), os.RemoveAll(o.shownData(stateFile)))
+		o.unlock = nil
 	}
 }
 

@@ -42,11 +42,13 @@ func (w *Workspace) hashReads(except string) map[string]string {
 			base := w.tree.Folder(f.Name)
 			for _, other := range []string{"/", "~/"} {
 				if rest, ok := strings.CutPrefix(pattern, other); ok {
-					base, pattern = other, rest
+					base = other
+					pattern = rest
 				}
 			}
 			for strings.HasPrefix(pattern, "../") {
-				base, pattern = w.tree.Options.Parent(base), strings.TrimPrefix(pattern, "../")
+				base = w.tree.Options.Parent(base)
+				pattern = strings.TrimPrefix(pattern, "../")
 			}
 			names, _ := fs.Glob(os.DirFS(w.readPath(base)), pattern) // an invalid pattern matches no file
 			for _, name := range names {

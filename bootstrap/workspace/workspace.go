@@ -107,7 +107,9 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 // UseSetup replaces the setup and the connections of the steps, after the machines have changed. Call Connect afterwards.
 func (w *Workspace) UseSetup(setup *tfhosts.Setup, steps *provider.Runtime) error {
 	err := w.Close()
-	w.cfg.Setup, w.cfg.Steps, w.steps = setup, steps, nil
+	w.cfg.Setup = setup
+	w.cfg.Steps = steps
+	w.steps = nil
 	return err
 }
 

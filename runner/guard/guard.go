@@ -278,7 +278,8 @@ func lockWait(l host.Limits) time.Duration { return l.Command + l.Guard }
 // wait waits for an activation to end. If the host waits for a confirmation, wait confirms the new
 // system or makes the host roll back.
 func wait(ctx context.Context, h *host.Host, record string, a Activation, check func(context.Context) error) (Outcome, error) {
-	o, l := Outcome{Record: record, onWatch: a.Watching}, h.Limits
+	o := Outcome{Record: record, onWatch: a.Watching}
+	l := h.Limits
 	if a.Guarded {
 		o.deadline = l.Guard
 	}
@@ -303,7 +304,9 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	case o.state == "none":
 		o.Result = "unread"
 	case o.Result == "" && o.phase == "": // it writes the first phase before it changes anything
-		o.Result, o.Kind, o.Reason = "not_started", Unwritable, "its record could not be written"
+		o.Result = "not_started"
+		o.Kind = Unwritable
+		o.Reason = "its record could not be written"
 	case o.Result == "":
 		o.Result = "no_result"
 	default:
@@ -333,10 +336,12 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 	if remote.Temporary(o.LoginFailed) {
 		return o.LoginFailed // the guard has expired, and the host cannot be reached
 	}
-	loggedIn, wrong := time.Now(), o.LoginFailed
+	loggedIn := time.Now()
+	wrong := o.LoginFailed
 	if wrong == nil {
 		stop := deadline.Renew(ctx, time.Until(renewal), func(ctx context.Context) error { return renew(ctx, h, o.Record) })
-		o.Checked, o.Rejected = true, check(ctx)
+		o.Checked = true
+		o.Rejected = check(ctx)
 		stop()
 		wrong = o.Rejected
 	}
@@ -488,7 +493,11 @@ func (o *Outcome) forgetOldLog() {
 
 // with returns the outcome together with an answer of wait.sh.
 func (o Outcome) with(answer host.Answer) (Outcome, error) {
-	o.FailedBefore, o.FailedNew, o.Journal, o.Cause = nil, nil, nil, nil // an answer has these lists completely
+	// an answer has these lists completely
+	o.FailedBefore = nil
+	o.FailedNew = nil
+	o.Journal = nil
+	o.Cause = nil
 	facts, err := answer.Facts()
 	for _, fact := range facts {
 		switch value := fact.Value; fact.Key {

@@ -74,7 +74,8 @@ func FinishEarlier(ctx context.Context, h *host.Host, want system.Wanted, earlie
 		if !r.ending() || r.tries(want) && len(h.Keys) == 0 {
 			continue
 		}
-		changed, unread = true, true
+		changed = true
+		unread = true
 		o := Outcome{Record: r.name}
 		limit := 4*h.Limits.Activate + 2*h.Limits.Connect + h.Limits.Command
 		if err := o.await(ctx, h, "record.settle", limit, "", nil); err != nil {

@@ -150,7 +150,8 @@ func (o *Outcome) waitForBoot(ctx context.Context, h *host.Host) error {
 // resume gives the host the keys that the reboot has removed, and stops the timer of the trial. If the keys cannot be sent,
 // the host rolls back.
 func (o *Outcome) resume(ctx context.Context, h *host.Host, a *Activation) (err error) {
-	files, verb := a.Keys, "resume"
+	files := a.Keys
+	verb := "resume"
 	if len(files) == 0 && a.LostKeys != nil {
 		files, err = a.LostKeys(ctx)
 	}
@@ -158,7 +159,8 @@ func (o *Outcome) resume(ctx context.Context, h *host.Host, a *Activation) (err 
 		err = keys.Stage(ctx, h, o.Record, files)
 	}
 	if err != nil {
-		o.Rejected, verb = fmt.Errorf("the host did not get its keys: %w", err), "settle"
+		o.Rejected = fmt.Errorf("the host did not get its keys: %w", err)
+		verb = "settle"
 	}
 	return h.Step(ctx, "reboot.resume", h.Limits.Command, func(ctx context.Context) error {
 		_, err := o.launch(ctx, h, verb)

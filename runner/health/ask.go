@@ -169,7 +169,8 @@ func judge(resp *http.Response, check tfhosts.HTTPCheck) error {
 	good := slices.Contains(check.Status, resp.StatusCode)
 	want := strings.Trim(fmt.Sprint(check.Status), "[]")
 	if len(check.Status) == 0 {
-		good, want = resp.StatusCode >= 200 && resp.StatusCode < 400, "200 to 399"
+		good = resp.StatusCode >= 200 && resp.StatusCode < 400
+		want = "200 to 399"
 	}
 	if !good {
 		return fmt.Errorf("the response is %s, but should be %s", resp.Status, want)

@@ -173,7 +173,8 @@ func check(ctx context.Context, h *host.Host, c tfhosts.HealthCheck, when string
 			h.Notice("health."+when, fmt.Sprintf("health check %q failed and will be retried: %s", c.Name, err))
 		}
 	}
-	if r.OK = err == nil; !r.OK {
+	r.OK = err == nil
+	if !r.OK {
 		r.Message = oneLine(err.Error())
 	}
 	r.Seconds = time.Since(start).Seconds()

@@ -127,7 +127,10 @@ func parseDisks(answer []byte, devices []string, wipesAll bool) (Disks, error) {
 			if err != nil || n < 0 || n >= len(devices) {
 				return false
 			}
-			return update(rest, func(d *Disk) { d.Wiped, found[n] = true, true })
+			return update(rest, func(d *Disk) {
+				d.Wiped = true
+				found[n] = true
+			})
 		}
 		return false
 	})

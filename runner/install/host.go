@@ -80,16 +80,19 @@ func Find(ctx context.Context, h *host.Host, own remote.Target, wait time.Durati
 	logins := []remote.Target{own}
 	for _, user := range []string{h.Settings.Install.Username, own.User, "root"} {
 		t := own
-		t.User, t.Become = user, remote.Become{}
+		t.User = user
+		t.Become = remote.Become{}
 		if (user != "" || own.User == "") && !slices.ContainsFunc(logins, func(l remote.Target) bool { return reflect.DeepEqual(l, t) }) {
 			logins = append(logins, t)
 		}
 	}
 	var f Facts
 	err := remote.Redial{While: remote.Temporary, Until: time.Now().Add(wait)}.Do(ctx, func() (first error) {
-		if f, first = tryLogins(ctx, h, logins, 0); remote.Temporary(first) {
+		f, first = tryLogins(ctx, h, logins, 0)
+		if remote.Temporary(first) {
 			if there, err := tryLogins(ctx, h, logins, Port); err == nil && !there.Installed() {
-				f, first = there, nil
+				f = there
+				first = nil
 			}
 		}
 		return first
@@ -105,7 +108,8 @@ func tryLogins(ctx context.Context, h *host.Host, logins []remote.Target, otherP
 		if err == nil {
 			f, err = Survey(ctx, h)
 		}
-		if f.Stranger = first; err == nil {
+		f.Stranger = first
+		if err == nil {
 			return f, nil
 		}
 		if first == nil {

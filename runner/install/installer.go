@@ -134,7 +134,8 @@ const leash = `(read -r _ <&3; kill 0) >/dev/null 2>&1 & exec "$@" 3<&-`
 
 // call runs one phase of the installer.
 func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
-	h, conn := j.Host, j.Host.Conn()
+	h := j.Host
+	conn := j.Host.Conn()
 	user, err := j.login(ctx, phase)
 	if err != nil {
 		return err
@@ -170,8 +171,13 @@ func (j *Job) execute(ctx context.Context, argv []string, env ...string) error {
 	defer theirs.Close()
 	defer ours.Close()
 	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", leash, "sh"}, argv...)...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = j.Dir, output, output, []*os.File{theirs}
-	cmd.SysProcAttr, cmd.Cancel, cmd.WaitDelay = &syscall.SysProcAttr{Setsid: true}, ours.Close, 2*time.Second
+	cmd.Dir = j.Dir
+	cmd.Stdout = output
+	cmd.Stderr = output
+	cmd.ExtraFiles = []*os.File{theirs}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd.Cancel = ours.Close
+	cmd.WaitDelay = 2 * time.Second
 	cmd.Env = append(cmd.Environ(), env...)
 	if err = cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return errors.Join(fmt.Errorf("running %q: %w", argv[0], err), output.Flush())

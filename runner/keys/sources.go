@@ -94,7 +94,9 @@ func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Ev
 func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, &stdout, &stderr
+	cmd.Dir = s.dir
+	cmd.Stdout = &stdout
+	cmd.Stderr = &stderr
 	cmd.WaitDelay = 2 * time.Second // an agent that the command has started may keep the pipes open
 	err := cmd.Run()
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
@@ -105,7 +107,8 @@ func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
 	}
 	message := stderr.Bytes()
 	for line := range bytes.Lines(stdout.Bytes()) { // a shell with "set -x" repeats what it prints
-		if line = bytes.TrimSpace(line); len(line) > 0 {
+		line = bytes.TrimSpace(line)
+		if len(line) > 0 {
 			message = bytes.ReplaceAll(message, line, []byte("…"))
 		}
 	}

@@ -41,7 +41,8 @@ func Closures(ctx context.Context, h *host.Host, systems ...string) ([]Closure, 
 func parseClosures(answer host.Answer) (all []Closure, _ error) {
 	facts, err := answer.Facts()
 	for _, fact := range facts {
-		key, value := fact.Key, fact.Value
+		key := fact.Key
+		value := fact.Value
 		if key == "system" || key == "path" {
 			if err := nix.CheckStorePaths(value); err != nil {
 				return nil, fmt.Errorf("reading the closure on the host: %w", err)

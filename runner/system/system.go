@@ -151,7 +151,8 @@ func parseState(answer host.Answer) (State, error) {
 	}
 	s := State{FreeBytes: -1, FreeInodes: -1, History: history.OfSystem(string(answer))}
 	for _, fact := range facts {
-		key, value := fact.Key, fact.Value
+		key := fact.Key
+		value := fact.Value
 		number, numberErr := strconv.ParseInt(value, 10, 64)
 		switch key {
 		case "running":
@@ -173,7 +174,8 @@ func parseState(answer host.Answer) (State, error) {
 		case "generation": // system-N-link
 			s.Generation, _ = strconv.Atoi(strings.TrimSuffix(strings.TrimPrefix(value, "system-"), "-link"))
 		case "default":
-			if s.DefaultUnknown = value == "unknown"; !s.DefaultUnknown {
+			s.DefaultUnknown = value == "unknown"
+			if !s.DefaultUnknown {
 				s.Default = value
 			}
 		case "loader_file":

@@ -134,7 +134,8 @@ func (s *Sender) makeFrames(ctx context.Context, store *nix.Client, p pack, to r
 		for offset := int64(0); offset < length; offset += frameSize {
 			f := frame{kind: kind, unpacked: min(frameSize, length-offset)}
 			part := io.LimitReader(stream, f.unpacked)
-			if skip--; skip >= 0 {
+			skip--
+			if skip >= 0 {
 				if _, err := io.Copy(io.Discard, part); err != nil {
 					return err
 				}
@@ -188,10 +189,13 @@ func (s *Sender) compress(ctx context.Context, f frame, part io.Reader, base *os
 			return nil, err
 		}
 		defer piece.Close()
-		cmd.Args, cmd.ExtraFiles = append(cmd.Args, "-3", "--long=27", "--patch-from=/dev/fd/3"), []*os.File{piece}
+		cmd.Args = append(cmd.Args, "-3", "--long=27", "--patch-from=/dev/fd/3")
+		cmd.ExtraFiles = []*os.File{piece}
 	}
 	in := &failingReader{from: part}
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, &packed, &stderr
+	cmd.Stdin = in
+	cmd.Stdout = &packed
+	cmd.Stderr = &stderr
 	switch err := cmd.Run(); {
 	case in.err != nil:
 		return nil, in.err
@@ -230,7 +234,8 @@ func (s *Sender) keep(packed []byte) (at int64, err error) {
 	if _, err := s.spool.WriteAt(packed, s.size); err != nil {
 		return 0, errors.Join(errNoRoom, err, s.spool.Truncate(s.size))
 	}
-	at, s.size = s.size, s.size+int64(len(packed))
+	at = s.size
+	s.size = s.size + int64(len(packed))
 	return at, nil
 }
 

@@ -41,7 +41,8 @@ func (c Copy) packs(bases map[string]nix.Info) (all []pack) {
 		if base := Size(next.bases); base+min(base, frameSize+2*margin)+min(Size(next.paths), frameSize) > c.Room {
 			next.bases = nil
 		}
-		all, next = append(all, next), pack{}
+		all = append(all, next)
+		next = pack{}
 	}
 	for _, p := range inOrder(c.Paths) {
 		if p.NarSize >= packSize || Size(next.paths)+p.NarSize > frameSize {

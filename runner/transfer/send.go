@@ -41,7 +41,8 @@ func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Co
 			args = append(args, p.Path.Path)
 		}
 	}
-	conn, out := h.Conn(), newLink(Size(c.Paths))
+	conn := h.Conn()
+	out := newLink(Size(c.Paths))
 	watchCtx, stop := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	watching.Go(func() { watch(watchCtx, h, conn, out, progress) })
@@ -66,20 +67,24 @@ func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy
 	if err != nil {
 		return err
 	}
-	f, packed := frame{kind: kindRaw, unpacked: int64(stream.Len())}, &stream
+	f := frame{kind: kindRaw, unpacked: int64(stream.Len())}
+	packed := &stream
 	if slices.Contains(c.Unpackers, kindGzip) {
-		f.kind, packed = kindGzip, new(bytes.Buffer)
+		f.kind = kindGzip
+		packed = new(bytes.Buffer)
 		w := gzip.NewWriter(packed)
 		_, _ = w.Write(stream.Bytes()) // a buffer takes everything
 		_ = w.Close()
 	}
 	encoder := base64.NewEncoder(base64.StdEncoding, &text)
-	out.to, f.size = encoder, int64(packed.Len())
+	out.to = encoder
+	f.size = int64(packed.Len())
 	if err := errors.Join(out.sendBytes(kindParts, nil), out.send(f, packed), out.sendBytes(kindEnd, nil), encoder.Close()); err != nil {
 		return err
 	}
 	cmd := host.Command("base64 -d | {\n"+unpackScript+"}", args...)
-	cmd.Stdin, cmd.Timeout = text.Bytes(), host.Remaining(ctx)
+	cmd.Stdin = text.Bytes()
+	cmd.Timeout = host.Remaining(ctx)
 	answer, err := host.AnswerOf(conn.RunInPersistentShell(ctx, cmd))
 	for _, word := range answer.Words() {
 		out.hear(word)
@@ -89,7 +94,8 @@ func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy
 
 // read calls use with the whole stream of a copy.
 func (c Copy) read(ctx context.Context, store *nix.Client, use func(whole io.Reader, length int64) error) error {
-	to, paths := c.receiver(), inOrder(c.Paths)
+	to := c.receiver()
+	paths := inOrder(c.Paths)
 	return store.Dump(ctx, paths, func(nars io.Reader) error {
 		part, length := to.stream(paths, nars)
 		return use(io.MultiReader(bytes.NewReader(to.begin), part, bytes.NewReader(to.end)), length+int64(len(to.begin)+len(to.end)))
@@ -110,7 +116,8 @@ func (s *Sender) sendLarge(ctx context.Context, conn *remote.Conn, store *nix.Cl
 		_ = pipe.Close() // the host refuses an incomplete path
 	}()
 	cmd := host.Command(unpackScript, args...)
-	cmd.Input, cmd.Timeout = in, host.Remaining(ctx)
+	cmd.Input = in
+	cmd.Timeout = host.Remaining(ctx)
 	cmd.Stdout = lines.New(func(line []byte) error {
 		out.hear(string(bytes.TrimSpace(line)))
 		return nil
@@ -133,7 +140,8 @@ func (s *Sender) sendLarge(ctx context.Context, conn *remote.Conn, store *nix.Cl
 func (s *Sender) write(ctx context.Context, store *nix.Client, c Copy, out *link) (err error) {
 	s.copying.Add(1)
 	defer s.copying.Add(-1)
-	to, kind := c.receiver(), s.compression(c.Unpackers)
+	to := c.receiver()
+	kind := s.compression(c.Unpackers)
 	if kind == kindRaw || Size(c.Paths) > 2*packSize && out.isFast(ctx, s.copying.Load) {
 		return c.read(ctx, store, func(whole io.Reader, length int64) error {
 			return out.send(frame{kind: kindWhole, size: length, unpacked: length}, whole)
@@ -183,7 +191,8 @@ func (s *Sender) writePacked(ctx context.Context, store *nix.Client, packs []pac
 	var packing sync.WaitGroup
 	defer packing.Wait()
 	defer stop()
-	frames, errs := make([]chan frame, len(packs)), make([]error, len(packs))
+	frames := make([]chan frame, len(packs))
+	errs := make([]error, len(packs))
 	for i, p := range packs {
 		frames[i] = make(chan frame, Size(p.paths)/frameSize+2) // so packing never waits for this host
 	}
@@ -377,7 +386,8 @@ func watch(ctx context.Context, h *host.Host, conn *remote.Conn, out *link, prog
 	var last Progress
 	for still := 0; host.Pause(ctx, every); {
 		if now := out.progress(); now != last {
-			last, still = now, 0
+			last = now
+			still = 0
 			progress(now)
 		} else if still++; still == patience {
 			cmd := host.Command(staleScript, h.ID)
