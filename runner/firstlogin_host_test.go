@@ -28,7 +28,7 @@ func TestFirstContact(t *testing.T) {
 	pool := remote.NewPool(remote.Config{KnownHosts: known, ConfigFile: "none"})
 	defer pool.Close()
 	// meet calls failed after each connection that fails.
-	meet := func(pin string, limit int, failed func(error), options ...string) (string, *tfhosts.Verdict) {
+	awaitLogin := func(pin string, limit int, failed func(error), options ...string) (string, *tfhosts.Verdict) {
 		req := runner.Request{Name: "web", Node: b.node(""), Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{FirstContact: limit}}}
 		req.Node.HostKey, req.Node.SSHOpts = pin, tfhosts.EncodeOptions(append(options, "HostKeyAlias=id1"))
 		return runner.New(runner.Config{Dial: func(ctx context.Context, target remote.Target) (*remote.Conn, error) {

@@ -150,7 +150,7 @@ func (s *Survey) Stop() {
 	s.asking.Wait()
 }
 
-// ForgetSystems drops the answers of Ask, and keeps those of CompareKeys.
+// ForgetSystems drops the answers to Ask, but not the compared keys.
 func (s *Survey) ForgetSystems() {
 	s.asking.Wait()
 	clear(s.questions)
