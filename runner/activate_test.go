@@ -236,9 +236,9 @@ func TestUnitsThatFail(t *testing.T) {
 		t.Errorf("verdict = %+v, want a failure that names the unit", v)
 	}
 
-	// The unit fails again after a reboot, which is not the fault of the reboot.
+	// The unit fails again after a reboot. A deploy has broken it, so it still counts.
 	reboot := tfhosts.NodeSettings{Reboot: true, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}}
-	b.want(runner.New(b.cfg).Reboot(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Settings: reboot}), tfhosts.Deployed, c.Out)
+	b.want(runner.New(b.cfg).Reboot(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Settings: reboot}), tfhosts.Degraded, c.Out)
 }
 
 func TestSlowUnitsThatFailAgainOrLater(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -30,10 +31,8 @@ func TestDocsCommandsExist(t *testing.T) {
 			case "sh":
 				seen += checkShell(t, at, b.text)
 			case "yaml":
-				for line := range strings.Lines(b.text) {
-					if _, command, ok := strings.Cut(line, "run: "); ok {
-						seen += checkShell(t, at, command)
-					}
+				for _, step := range workflowCommands.FindAllStringSubmatch(b.text, -1) {
+					seen += checkShell(t, at, step[1]+step[2])
 				}
 			}
 		}
@@ -46,9 +45,12 @@ func TestDocsCommandsExist(t *testing.T) {
 	}
 }
 
+// workflowCommands matches the script of a step in a workflow: an indented block, or one line.
+var workflowCommands = regexp.MustCompile(`run: (?:\|\n((?: {10}.*\n)+)|(.*))`)
+
 // otherTools lists the commands on the pages that do not belong to this project.
 var otherTools = []string{
-	"cat", "cd", "curl", "jq", "printenv", "install", "echo", "head", "base64", "ls", "sed", "sha256sum", "sort", "ssh-keygen", "umask", ".", "git", "tofu", "sudo", "mkdir",
+	"cat", "cd", "curl", "jq", "printenv", "install", "echo", "exit", "head", "base64", "ls", "sed", "sha256sum", "sort", "ssh-keygen", "umask", ".", "git", "tofu", "sudo", "mkdir",
 }
 
 // checkShell checks every command of a script, and counts those of tf-hosts.

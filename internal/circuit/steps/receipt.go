@@ -174,7 +174,7 @@ func (h *Host) MachineID() string {
 // noteMachineID takes the ID from the output of receiptsScript.
 func (h *Host) noteMachineID(out string) {
 	_, id, _ := strings.Cut(out, "\nmachine ")
-	h.machineID.Store(flag(id != "", sumOf("tf-hosts " + id)[:16]))
+	h.machineID.Store(flag(id != "", sumOf("tf-hosts:" + id)[:16]))
 }
 
 // HasRead reports whether this run has read the step that has a receipt. Every change begins with a reading.
