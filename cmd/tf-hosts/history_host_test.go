@@ -85,7 +85,11 @@ func TestHistoryOfANode(t *testing.T) {
 	var got []string
 	for _, e := range all {
 		got = append(got, fmt.Sprintf("%s %s %s %s keys=%t rollback=%t", e.Who, names[e.Commit], names[e.Identity], e.Verdict, e.OnlyKeys, e.Rollback))
-		if e.Link != "https://ci.test/a/b/actions/runs/7" || e.State != "http://localhost/state/test/fleet" || e.Before == "" || e.System == "" {
+		state := "http://localhost/state/test/fleet"
+		if e.Rollback {
+			state = "" // it uses none, and evaluates no system
+		}
+		if e.Link != "https://ci.test/a/b/actions/runs/7" || e.State != state || e.Before == "" || e.System == "" {
 			t.Errorf("incomplete entry: %+v", e)
 		}
 	}
@@ -94,7 +98,7 @@ func TestHistoryOfANode(t *testing.T) {
 		"bob first 1 unchanged keys=false rollback=false",
 		"cat second  deployed keys=true rollback=false",
 		"ann second 2 degraded keys=false rollback=false",
-		"bob second 2 deployed keys=false rollback=true",
+		"bob second  deployed keys=false rollback=true",
 		"eve second 3 rolled_back keys=false rollback=false",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
