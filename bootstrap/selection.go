@@ -83,6 +83,8 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 	return node, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("unknown node %q", name))
 }
 
+const nothingFailed = "no host failed in its last deploy: nothing to do"
+
 // selectNodes returns the scope of the arguments, limited to the nodes of --on and --on-failed. some is false if they select nothing. A
 // node that a submission turns off can be selected, too: it then leaves the graph.
 func (r *run) selectNodes(ctx context.Context) (scope fleet.Scope, some bool, err error) {
@@ -106,7 +108,7 @@ func (r *run) selectNodes(ctx context.Context) (scope fleet.Scope, some bool, er
 		names = slices.DeleteFunc(names, func(name string) bool { return !decisions[name].FailedLast })
 	}
 	if len(names) == 0 && !r.req.selectsHosts(r.loaded.Setup, scope) {
-		r.env.Events.Notice("no host failed in its last deploy: nothing to do")
+		r.env.Events.Notice(nothingFailed)
 		return scope, false, nil
 	}
 	for _, address := range scope.Replace {
@@ -196,6 +198,9 @@ func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, 
 		only.Nodes = slices.Clone(scope.Only.Nodes)
 	}
 	only.Nodes = slices.DeleteFunc(only.Nodes, func(name string) bool { return slices.Contains(r.report.Skipped, name) })
+	if r.req.OnFailed && len(only.Nodes)+len(names)+len(r.report.Skipped) == 0 {
+		r.env.Events.Notice(nothingFailed)
+	}
 	only.HasResources = !isSelection
 	only.Skipped = slices.Compact(skipped)
 	if !isSelection && len(only.Nodes)+len(only.Instances) == 0 && len(r.report.Missed()) > 0 {

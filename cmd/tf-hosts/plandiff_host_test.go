@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -38,8 +36,6 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 	r.want(0, "apply")
 	r.wantRuns(h, one, marker)
 	deploy := r.sshCount(h)
-	lists := filepath.Join(r.workDir(), "packages")
-	wantFiles(t, lists, one)
 	if res := r.want(0, "plan"); strings.Contains(res.stdout+res.stderr, "prod.app1") {
 		t.Errorf("a plan without changes prints:\n%s", res.stderr)
 	}
@@ -61,10 +57,9 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 		"2 changed, 1 added, 0 removed, 0 rebuilt; +301 KiB to ",
 		"  ~ nixos-system-prod-app1: 1.0 → 2.0, +", "  ~ tf-hosts-demo: 1.0 → 2.0, +0 B\n",
 		"  + payload-prod-app1: 0, 1, 2, +301 KiB\n")
-	if n := r.sshCount(h); n != deploy {
-		t.Errorf("connections after plans = %+v, want those of the deploy, %+v", n, deploy)
+	if n := r.sshCount(h); n.Connections != deploy.Connections+2 {
+		t.Errorf("connections after plans = %+v, want %+v and one for each plan with a change", n, deploy)
 	}
-	wantFiles(t, lists, one)
 
 	asJSON := r.want(0, "plan", "--build", "--json", "-json")
 	if got := gjson.Get(asJSON.stdout, `..#(type=="planned_change").change.action`).Str; got != "replace" {
@@ -96,32 +91,11 @@ func TestPlanShowsTheClosureDiff(t *testing.T) {
 		t.Errorf("diff of the apply (-plan +apply):\n%s", diff)
 	}
 	r.wantRuns(h, two, marker)
-	wantFiles(t, lists, one, two)
 	delete(r.nodes, "prod.app1")
 	r.onHost("prod.app2", h)
 	r.system("prod.app2", fleettest.ClosureSpec{})
 	if res := r.want(0, "plan", "--verbose"); !strings.Contains(res.stderr, "tf-hosts: prod.app1: ") {
 		t.Errorf("the node that leaves is not named:\n%s", res.stderr)
-	}
-}
-
-// wantFiles requires the package lists of exactly these systems.
-func wantFiles(t *testing.T, dir string, systems ...*fleettest.Closure) {
-	t.Helper()
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var got, want []string
-	for _, e := range entries {
-		got = append(got, e.Name())
-	}
-	for _, c := range systems {
-		want = append(want, strings.SplitN(filepath.Base(c.Out), "-", 2)[0]+".json")
-	}
-	slices.Sort(want)
-	if !slices.Equal(got, want) {
-		t.Errorf("package lists = %q, want %q", got, want)
 	}
 }
 

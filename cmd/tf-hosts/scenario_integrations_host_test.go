@@ -45,8 +45,8 @@ func integrationsPlanDoesNotApply(t *testing.T, st stage) {
 	if got := s.stateFile("ledger.json").Raw; got != ledger {
 		t.Errorf("plan changed the ledger:\n%s\nwas\n%s", got, ledger)
 	}
-	if got := s.sshCount(s.apps[0]); got != app {
-		t.Errorf("plan connected to the app's host: %+v, was %+v", got, app)
+	if got := s.sshCount(s.apps[0]); got.Connections != app.Connections+2 { // only the host knows whether it is held
+		t.Errorf("connections to the app's host = %+v, want %+v and one for each plan", got, app)
 	}
 	if text, err := s.state.ReadFile(t.Context(), statesDir+"/test/fleet/lock"); err != nil || strings.Contains(text, `"Who"`) {
 		t.Errorf("the lock after plan: %s, %v", text, err)

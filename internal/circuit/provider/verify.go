@@ -147,7 +147,22 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 	})
 	hosts := slices.DeleteFunc(vf.conns.all(), func(one *host) bool { return failed[one.login.endpoint()].Status == "" })
 	endEntries(ctx, hosts, nil, slices.Collect(maps.Values(failed)))
+	vf.addChecks(ctx, logins, failed)
 	return failed
+}
+
+// addChecks writes the results of Verify to the hosts that the run has only checked. The keys are results of Endpoint.
+func (vf *Verifier) addChecks(ctx context.Context, checked map[string]login, failed map[string]tfhosts.Verdict) {
+	unchanged := maps.Clone(checked)
+	for _, one := range vf.conns.all() {
+		if one.HasEntry() {
+			delete(unchanged, one.login.endpoint())
+		}
+	}
+	endpoints := tfhosts.SortedNames(unchanged)
+	tfhosts.Each(len(endpoints), hostsAtOnce, func(i int) {
+		vf.conns.host(unchanged[endpoints[i]]).AddCheck(ctx, failed[endpoints[i]].Status != "")
+	})
 }
 
 // CheckOnce returns a verdict for each of the machines on which the condition of a wait_for step is not met now.

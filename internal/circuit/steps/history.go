@@ -53,14 +53,34 @@ func (h *Host) EndEntry(ctx context.Context, verdict tfhosts.Status) {
 func (h *Host) HasEntry() bool { return h.entered.Load() }
 
 // AddUnchanged adds an entry for a run that has found all steps as it wants them.
-func (h *Host) AddUnchanged(ctx context.Context) error {
+func (h *Host) AddUnchanged(ctx context.Context) error { return h.addEntry(ctx, tfhosts.Unchanged) }
+
+// AddCheck adds the result of a health check on a host that this run has not changed, if the history says the opposite. Later runs
+// find failed hosts only there.
+func (h *Host) AddCheck(ctx context.Context, hasFailed bool) {
+	entries, _ := h.History()
+	last := tfhosts.LastEntry(entries, func(e tfhosts.HistoryEntry) bool { return e.State == h.cfg.Origin.State })
+	hadFailed := last != nil && last.Verdict == tfhosts.Degraded
+	if hasFailed == hadFailed || h.cfg.Origin == (tfhosts.Origin{}) || ctx.Err() != nil {
+		return
+	}
+	verdict := tfhosts.Unchanged
+	if hasFailed {
+		verdict = tfhosts.Degraded
+	}
+	if err := h.addEntry(ctx, verdict); err != nil {
+		h.warn("the result could not be added to the history: " + err.Error())
+	}
+}
+
+func (h *Host) addEntry(ctx context.Context, verdict tfhosts.Status) error {
 	if h.cfg.Fault != nil {
 		if err := h.cfg.Fault("history.write"); err != nil {
 			return err
 		}
 	}
 	_, err := h.runHistory(ctx, historyLimit, historyFunctions+`add_history "$history" "$@"`,
-		h.cfg.Run, string(tfhosts.Unchanged), "-", "-", history.Details(tfhosts.HistoryEntry{Origin: h.cfg.Origin}))
+		h.cfg.Run, string(verdict), "-", "-", history.Details(tfhosts.HistoryEntry{Origin: h.cfg.Origin}))
 	return err
 }
 
