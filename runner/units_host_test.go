@@ -38,6 +38,8 @@ func TestSlowCrashLoops(t *testing.T) {
 	b.want(v, tfhosts.Degraded, c.Out)
 	check("next deploy", v.FailedUnits)
 
+	// If the switch meets a restart, the journal still shows a loop. So the deploy has to watch as long as the status after it expects.
+	req.Settings.Limits.Steady = 0
 	const well = always + "ExecStart=sleep infinity\n"
 	req.Built = b.closure(fleettest.ClosureSpec{Name: "fixed", Units: map[string]string{"pre.service": well, "slow.service": well}}).Out
 	b.want(b.deploy(req), tfhosts.Deployed, req.Built)

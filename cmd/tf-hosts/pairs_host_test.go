@@ -66,10 +66,10 @@ func TestSlowDeadHostsStopNoOther(t *testing.T) {
 	e := newEstate(t, shape{waves: true, keys: true, keysInGraph: true}, "n1", "n2", "a1")
 	e.want(0, "apply")
 
-	e.setDead("n1", true) // the canary, which has no change
+	e.setDead("n1", true) // the canary has no change, but the release may have killed it; so going on needs the flag
 	e.changeSystem("n2")
 	e.release("1")
-	e.wantDone(e.want(tfhosts.ExitNodesFailed, "apply"), "n2", "a1")
+	e.wantDone(e.want(tfhosts.ExitNodesFailed, "apply", "--skip-unreachable"), "n2", "a1")
 
 	e.setDead("a1", true)
 	e.changeSystem("n1")

@@ -89,8 +89,6 @@ func part(op string) string {
 		return "observe"
 	case "root.link", "substitute", "space.check", "copy.check", "keys.stage":
 		return "copy"
-	case "rollback.taint":
-		return "check"
 	case "diff.closure":
 		return "build"
 	case "activate.reconnect", "activate.confirm", "activate.result":
