@@ -119,7 +119,7 @@ func (s *Survey) Question(node string) *Question { return s.questions[node] }
 // Asked returns the sorted nodes whose hosts were asked.
 func (s *Survey) Asked() []string { return tfhosts.SortedNames(s.questions) }
 
-// Facts returns what is known about the host of a node. It waits for an answer that is on its way.
+// Facts returns the answers about the host of a node. It waits for an answer that is on its way.
 func (s *Survey) Facts(node string) (facts decide.Facts) {
 	if q := s.questions[node]; q != nil {
 		facts = q.Await(context.Background())
