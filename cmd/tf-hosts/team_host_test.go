@@ -258,7 +258,7 @@ func TestSlowTeam(t *testing.T) {
 	bob.git("pull", "-q", "--rebase")
 	bob.says(0, "rollback web --to "+web2.Out)
 	db4 := ann.merge("db", "4", nil)
-	ann.says(0, "plan", "bob@")
+	ann.says(0, "plan", "web   unchanged") // it asks only the hosts that may change
 	if res := tm.runner().tfHosts("apply", "--redeploy", "drifted"); !strings.Contains(res.stderr, "bob@") {
 		t.Errorf("the job does not name the rollback:\n%s", res.stderr)
 	}
