@@ -11,6 +11,8 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/selection"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -170,7 +172,7 @@ func (c *Config) checkSelection(args *arguments) error {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove "+option, fmt.Errorf("%s cannot be used with %s", option, c.Verb.Command()))
 	case narrower >= 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "use only one of them", fmt.Errorf("%s cannot be combined with %s", option, args.ofScope[narrower]))
-	case len(c.On) == 0, c.selectsHosts(c.Setup, args.scope): // only OpenTofu knows the hosts of circuits
+	case len(c.On) == 0, selection.CoversSteps(c.Verb.Name, c.Setup, args.scope): // only OpenTofu knows the hosts of circuits
 		return nil
 	}
 	_, err := SelectNodes(c.Setup, c.On)
@@ -195,11 +197,11 @@ func (c *Config) checkRedeploy() error {
 	}
 	for _, name := range c.Redeploy {
 		switch {
-		case name == redeployDrifted, slices.Contains(selected, name):
+		case name == judge.Drifted, slices.Contains(selected, name):
 		case slices.Contains(names, name):
 			return tfhosts.WithExit(tfhosts.ExitUsage, "select it with --on too, or remove --on", fmt.Errorf("--redeploy: --on does not select %q", name))
 		default:
-			hint := cmp.Or(tfhosts.Suggest(name, []string{redeployDrifted}), tfhosts.SuggestOrList(name, "node", names))
+			hint := cmp.Or(tfhosts.Suggest(name, []string{judge.Drifted}), tfhosts.SuggestOrList(name, "node", names))
 			return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("--redeploy: unknown node %q", name))
 		}
 	}

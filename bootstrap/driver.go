@@ -8,10 +8,10 @@ import (
 	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
+	"fediversity.eu/tf-hosts/bootstrap/judge"
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -25,7 +25,7 @@ import (
 // Driver does the work on the nodes, with Nix and SSH. NewDriver returns the real one.
 type Driver interface {
 	systems.Nix
-	survey.Observer
+	judge.Hosts
 	deploy.Runner
 	machinefile.Waiter
 
@@ -34,8 +34,6 @@ type Driver interface {
 	Names(ctx context.Context, expr, submission string) ([]string, error)
 	// Rollback activates a system that is on the host.
 	Rollback(ctx context.Context, req runner.Request) tfhosts.Verdict
-	// AddUnchanged adds this run to the history of a node that already runs req.Built.
-	AddUnchanged(ctx context.Context, req runner.Request)
 	// Generations returns the generations on the host of a node.
 	Generations(ctx context.Context, req runner.Request) (tfhosts.Generations, error)
 	// Forward connects to a node, to dial through it.

@@ -2,10 +2,12 @@ package bootstrap
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/selection"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -74,7 +76,7 @@ func (r *run) readAllNodes(ctx context.Context, scope fleet.Scope) error {
 		return err
 	}
 	r.hasAllNodes = true
-	return r.beginSurvey(ctx, scope)
+	return r.judge().BeginSurvey(ctx, scope)
 }
 
 // identify gives some nodes their config identities. found may be nil.
@@ -97,4 +99,19 @@ func (r *run) copyEarly(ctx context.Context, name, stored string) func(system st
 		req.Built = system
 		r.copies.Add(ctx, driver, req, func(ctx context.Context) bool { return question.Await(ctx).Runs(stored) })
 	}
+}
+
+// selectHosts completes the selection of a run. If that needs the settings of more nodes, it reads them first.
+func (r *run) selectHosts(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
+	selected, err := r.selector().SelectHosts(ctx, scope)
+	if !errors.Is(err, selection.ErrNeedsAllNodes) {
+		return selected, err
+	}
+	if err := r.readAllNodes(ctx, scope); err != nil {
+		return scope, err
+	}
+	if err := errors.Join(r.evaluateFirst(ctx, scope), r.session.Connect(ctx)); err != nil {
+		return scope, err
+	}
+	return r.selector().SelectHosts(ctx, scope)
 }

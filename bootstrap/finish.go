@@ -36,7 +36,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		}
 	}
 	if r.req.Verb.Name == "apply" {
-		r.warnOfLeftKeys(ctx, failure == nil)
+		r.judge().WarnOfLeftKeys(ctx, failure == nil)
 	}
 	if failure == nil {
 		failure = r.state.CheckStored(ctx)

@@ -16,7 +16,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/rollout"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
@@ -25,8 +24,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/history"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // run has the parts of one run of a verb. None of them knows the run.
@@ -55,8 +52,7 @@ type run struct {
 	copies    *deploy.Copies
 	report    *schedule.Report
 
-	// askedAt is the state at the time when the hosts were asked, and sources are the files at the time of the evaluation.
-	askedAt []byte
+	// sources are the files at the time of the evaluation.
 	sources proposal.Sources
 	// hasAllNodes is set after the setup was read with the settings of all nodes.
 	hasAllNodes bool
@@ -205,29 +201,6 @@ func (r *run) reloadSetup(ctx context.Context, allNodes bool) error {
 	r.state.UseSetup(loaded.Setup)
 	r.resetNodes()
 	return r.tofu.UseSetup(loaded.Setup, loaded.Steps)
-}
-
-func (r *run) newDeployer(p *proposal.Proposal) *deploy.Deployer {
-	return deploy.New(deploy.Config{
-		Runner: r.loaded.Driver, Nodes: r.nodes, Decisions: p.Decisions, Origin: r.req.Origin, Built: r.systems.Built, Copies: r.copies,
-		Slots: r.env.DeploySlots, WatchesWithoutSlot: r.watchesWithoutSlot(), RebootsAtOnce: r.args.rebootsAtOnce, Report: r.report, Events: r.env.Events,
-		Authorize: func(ctx context.Context, req *runner.Request) *tfhosts.Verdict { return r.authorize(ctx, p, req) },
-	})
-}
-
-func (r *run) newRollout(p *proposal.Proposal, stages []schedule.Stage) *rollout.Rollout {
-	cfg := rollout.Config{
-		Setup: r.loaded.Setup, State: r.state, Deployer: r.newDeployer(p), Approver: r.approver, HealthCheck: r.req.healthCheck(),
-		OnlyReboots: r.req.Verb.Name == "reboot", Report: r.report, Stderr: r.env.Stderr, Events: r.env.Events, Fault: r.env.Fault,
-		FromSavedPlan:    r.args.savedPlan != "",
-		IsSaved:          r.args.savedPlan != "" && p.Plan.File == r.args.savedPlan,
-		LeaveSavedPlan:   func(ctx context.Context) error { return r.leaveSavedPlan(ctx, p) },
-		ReadDependencies: func(ctx context.Context) error { return r.readDependencies(ctx, p) },
-	}
-	if r.tofu.ServesSteps() {
-		cfg.Steps = r.loaded.Steps
-	}
-	return rollout.New(cfg, r.session, p, stages, r.policy(p))
 }
 
 func (r *run) stateConfig() state.Config {

@@ -22,7 +22,7 @@ import (
 // earlier is nil unless the proposal continues or replaces an approved one.
 func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved) (*proposal.Proposal, error) {
 	if r.req.Verb.Name == "reboot" {
-		return r.proposeReboots(ctx, scope)
+		return r.judge().ProposeReboots(ctx, scope)
 	}
 	p, err := r.proposeGraph(ctx, scope, earlier)
 	if err != nil {
@@ -35,7 +35,8 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 		return nil, err
 	}
 	if p.Plan.IsComplete {
-		if err := showCircuits(ctx, r, p); err != nil {
+		show := func(planned *tofu.Planned) error { return r.tofu.ShowCircuits(r.planOutput(), planned) }
+		if err := r.view().ShowCircuits(ctx, p, show); err != nil {
 			return nil, err
 		}
 	}
@@ -47,7 +48,7 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	if r.req.Verb.Name != "plan" {
 		r.nodes.FollowPlan(p.Plan.Nodes)
 	}
-	if err := r.addDecisions(ctx, p); err != nil { // before the build, because a key may need a passphrase
+	if err := r.judge().AddDecisions(ctx, p, r.policy(p)); err != nil { // before the build, because a key may need a passphrase
 		return nil, err
 	}
 	if r.machines.IsUpdated(scope) && !r.machines.IsDone {
@@ -73,7 +74,7 @@ func (r *run) proposeGraph(ctx context.Context, scope fleet.Scope, earlier *appr
 	}
 	// Only a plan that was read has the changes of circuits and machines, and the nodes that a target depends on.
 	_, knowsNodes := scope.Nodes(tfhosts.SortedNames(r.nodes))
-	lacksNodes := !knowsNodes && (r.asksAll() || r.mayHaveJobs())
+	lacksNodes := !knowsNodes && (r.judgeRequest().AsksAll || r.judge().MayHaveJobs())
 	hasFiles := len(r.loaded.Setup.Circuits) > 0
 	how := session.Planning{Scope: scope, Text: r.env.Stderr, Out: r.args.out}
 	how.NeedsDetails = func(hasChanges bool) bool {

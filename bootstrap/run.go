@@ -13,7 +13,9 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/judge"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -39,15 +41,16 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := r.checkState(ctx); err != nil {
 		return err
 	}
-	scope, some, err := r.selectNodes(ctx)
+	scope, some, err := r.selector().SelectNodes(ctx, r.args.scope)
 	if err != nil || !some { // --on-failed may select none
 		return err
 	}
+	scope = withServer(r, scope)
 	if err := r.machines.Open(ctx); err != nil {
 		return err
 	}
 	if r.req.Verb.NeedsNodes {
-		if err := r.beginSurvey(ctx, scope); err != nil {
+		if err := r.judge().BeginSurvey(ctx, scope); err != nil {
 			return err
 		}
 		if err := r.evaluateFirst(ctx, scope); err != nil {
@@ -93,7 +96,7 @@ func (r *run) checkState(ctx context.Context) error {
 			errors.New("the state is not on the backend"))
 	}
 	if r.state.Place == state.NoBackend { // before cycle 1 records anything
-		if err := r.checkLost(ctx, nil); err != nil {
+		if err := r.stateCheck().Lost(ctx, nil); err != nil {
 			return err
 		}
 	}
@@ -127,7 +130,7 @@ func (r *run) runCommand(ctx context.Context, scope fleet.Scope) (err error) {
 	case err == nil && r.req.Verb.Name == "force-unlock":
 		r.env.Events.Send(tfhosts.Event{
 			Kind: tfhosts.EventWarning, Op: "state", Message: "the run that held the lock may have changed hosts without storing that in the state",
-			Hint: tfhosts.Advise("to bring all hosts to your setup", tfhosts.Cmd("apply", "--redeploy", redeployDrifted)),
+			Hint: tfhosts.Advise("to bring all hosts to your setup", tfhosts.Cmd("apply", "--redeploy", judge.Drifted)),
 		})
 		return nil
 	case !isPush:
@@ -152,4 +155,20 @@ func UpgradeProviders(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	return r.session.Connect(ctx)
+}
+
+// checkLostWithoutProposal looks for a lost state in verbs that make no proposal, and so have not met the hosts of circuits.
+func (r *run) checkLostWithoutProposal(ctx context.Context) error {
+	if !r.stateCheck().MayBeLost() || !mayHaveSteps(r.loaded.Setup) {
+		return r.stateCheck().Lost(ctx, nil)
+	}
+	if _, err := r.session.List(ctx, fleet.Scope{}); err != nil {
+		r.env.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
+	}
+	return r.stateCheck().Lost(ctx, statecheck.HistoriesOfAllSteps(ctx, r.loaded.Steps.History, r.env.Events))
+}
+
+// VerbReboot is the verb "reboot". It taints the nodes whose reboot has failed.
+func VerbReboot() tfhosts.Verb {
+	return tfhosts.Verb{Name: "reboot", Tofu: []string{"taint"}, Writes: true, Selects: true}
 }

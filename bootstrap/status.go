@@ -13,8 +13,10 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/judge"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
@@ -49,7 +51,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 		n.ConfigIdentity = identities[name]
 		set[name] = n
 	}
-	decisions := judgeNodes(ctx, systems.New(cfg.Driver, nil), set, stored, facts, cfg.looking(cfg.Setup), true)
+	decisions := judge.Nodes(ctx, systems.New(cfg.Driver, nil), set, stored, facts, cfg.looking(cfg.Setup), true)
 	seen := tfhosts.StatusResult{Nodes: rowsOf(decisions, cfg.Setup, isGrouped)}
 	if unread != nil {
 		return seen, unread
@@ -126,7 +128,7 @@ func (c *Config) readStored(ctx context.Context, names []string, histories []dec
 func storedOrUnknown(names []string, body []byte, err error) (map[string]decide.Stored, error) {
 	var all map[string]decide.Stored
 	if err == nil {
-		all, err = storedIn(body)
+		all, err = judge.StoredIn(body)
 	}
 	stored := map[string]decide.Stored{}
 	for _, name := range names {
@@ -232,4 +234,22 @@ func (l *Loaded) lastApplies() map[string]tfhosts.HistoryEntry {
 		}
 	}
 	return all
+}
+
+// checkUnused returns an error if a status has found no state, although a host was changed with one.
+func (c *Config) checkUnused(ctx context.Context, ofNodes []decide.History) error {
+	if c.Origin.State == "" {
+		return nil
+	}
+	uses := decide.UsedState(ofNodes, c.Origin.State, c.Setup.Group)
+	if len(uses) == 0 && c.Setup.Group == "" && mayHaveSteps(c.Setup) { // groups have no circuits
+		if _, err := c.planHosts(ctx, false); err != nil {
+			c.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
+		}
+		uses = decide.UsedState(statecheck.HistoriesOfAllSteps(ctx, c.Steps.History, c.Events), c.Origin.State, "")
+	}
+	if len(uses) == 0 {
+		return nil
+	}
+	return statecheck.ErrLost(uses[0], c.Setup.Group)
 }

@@ -5,6 +5,7 @@
 package survey
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -49,6 +50,9 @@ type Survey struct {
 	cancels   []context.CancelFunc
 	questions map[string]*Question
 	keys      map[string]Keys
+	// state is the last argument of UseState, if hasState is set. It is nil for a new project.
+	state    []byte
+	hasState bool
 }
 
 // Question is the answer of a host that may not have arrived yet.
@@ -150,10 +154,15 @@ func (s *Survey) Stop() {
 	s.asking.Wait()
 }
 
-// ForgetSystems drops the answers to Ask, but not the compared keys.
-func (s *Survey) ForgetSystems() {
-	s.asking.Wait()
-	clear(s.questions)
+// UseState notes the state that the answers belong to. If it has changed, another run has ended since the hosts were asked, so UseState drops
+// their answers. The compared keys stay.
+func (s *Survey) UseState(state []byte) {
+	if s.hasState && !bytes.Equal(state, s.state) {
+		s.asking.Wait()
+		clear(s.questions)
+	}
+	s.state = state
+	s.hasState = true
 }
 
 // CompareKeys compares the keys of some nodes with their hosts, unless it has done so before. It fails only if ctx ends.
@@ -247,3 +256,6 @@ func (s *Survey) Closures(ctx context.Context, set nodes.Set) map[string][]nix.P
 	}
 	return closures
 }
+
+// Empty returns a new survey with the same connections, and without answers or events.
+func (s *Survey) Empty() *Survey { return New(s.observer, s.atOnce, nil) }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/judge"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
@@ -139,7 +140,7 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		switch {
 		case h.IsNode:
 			if l.target, l.err = set[h.Name].Target(); s.MayBeOff(h.Name, on) {
-				l.ifOff = func(reason error) string { return bootstrap.Skipping(s, h.Name, reason.Error()) }
+				l.ifOff = func(reason error) string { return judge.Skipping(s, h.Name, reason.Error()) }
 			}
 		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))

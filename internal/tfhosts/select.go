@@ -116,3 +116,12 @@ func (c Choices) check(noun, pattern string) error {
 	}
 	return WithExit(ExitUsage, SuggestOrList(pattern, noun, known), fmt.Errorf("no %s matches", noun))
 }
+
+// Selected returns the sorted nodes of the graph that the selectors of --on match, or all of them if there is no selector. It ignores unknown names.
+func (s *Setup) Selected(on []string) []string {
+	names := SortedNames(s.Nodes)
+	if len(on) > 0 {
+		names = Matching(s.Nodes, on)
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return !s.InGraph(name) })
+}

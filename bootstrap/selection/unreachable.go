@@ -1,4 +1,4 @@
-package bootstrap
+package selection
 
 import (
 	"context"
@@ -17,37 +17,37 @@ import (
 )
 
 // hasHostsOff asks the optional nodes of a scope, and reports whether one of them is off.
-func (r *run) hasHostsOff(ctx context.Context, scope fleet.Scope) (bool, error) {
-	names, _ := scope.Nodes(tfhosts.SortedNames(r.nodes))
-	names = slices.DeleteFunc(names, func(name string) bool { return !r.loaded.Setup.MayBeOff(name, r.req.On) })
+func (s Selector) hasHostsOff(ctx context.Context, scope fleet.Scope) (bool, error) {
+	names, _ := scope.Nodes(tfhosts.SortedNames(s.Nodes))
+	names = slices.DeleteFunc(names, func(name string) bool { return !s.Setup.MayBeOff(name, s.Request.On) })
 	if len(names) == 0 || scope.HasUserLimits() || !scope.Updates() { // a scope without the host would replace those limits
 		return false, nil
 	}
-	decisions, err := r.askAndJudge(ctx, names, func(string) decide.Request { return decide.Request{MayBeOff: true} })
+	decisions, err := s.Judge.Ask(ctx, names, func(string) decide.Request { return decide.Request{MayBeOff: true} })
 	return slices.ContainsFunc(names, func(name string) bool { return decisions[name].Off }), err
 }
 
 // skipUnreachable adds the hosts that the run leaves out to its report: the nodes of a scope that are off, and with --skip-unreachable
 // also its other nodes and some hosts of a listing if their logins fail. A host whose machine is going to change stays in the run, because
 // its old one does not matter.
-func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, scope fleet.Scope, names []string) error {
-	staying, err := r.hostsOnChangingMachines(listed, scope)
+func (s Selector) skipUnreachable(ctx context.Context, listed *proposal.Proposal, scope fleet.Scope, names []string) error {
+	staying, err := s.hostsOnChangingMachines(listed, scope)
 	if err != nil {
 		return err
 	}
 	request := func(name string) decide.Request {
-		return decide.Request{MayBeOff: r.loaded.Setup.MayBeOff(name, r.req.On), SkipUnreachable: r.req.SkipUnreachable, NewMachine: slices.Contains(staying, name)}
+		return decide.Request{MayBeOff: s.Setup.MayBeOff(name, s.Request.On), SkipUnreachable: s.Request.SkipUnreachable, NewMachine: slices.Contains(staying, name)}
 	}
-	asked, _ := scope.Nodes(tfhosts.SortedNames(r.nodes))
+	asked, _ := scope.Nodes(tfhosts.SortedNames(s.Nodes))
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(staying, name) })
-	if !r.req.SkipUnreachable {
+	if !s.Request.SkipUnreachable {
 		asked = slices.DeleteFunc(asked, func(name string) bool { return !request(name).MayBeOff })
 		names = nil
 	}
 	started := time.Now()
-	r.survey.Begin(ctx, r.nodes.Only(asked))
-	dead := connectAll(ctx, r, listed.Hosts, names)
-	decisions, err := r.askAndJudge(ctx, asked, request)
+	s.Survey.Begin(ctx, s.Nodes.Only(asked))
+	dead := s.connectAll(ctx, listed.Hosts, names)
+	decisions, err := s.Judge.Ask(ctx, asked, request)
 	if err != nil {
 		return err
 	}
@@ -55,62 +55,49 @@ func (r *run) skipUnreachable(ctx context.Context, listed *proposal.Proposal, sc
 	for _, name := range asked {
 		switch d := decisions[name]; {
 		case d.Off:
-			r.skipOff(name, d.Error)
+			s.Judge.SkipOff(name, d.Error)
 			delete(dead, name)
 		case d.Action == decide.Skip:
-			r.env.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, d.Error)))
-			r.report.AddNode(schedule.Untouched(name, d.Status, "", ""))
+			s.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, d.Error)))
+			s.Report.AddNode(schedule.Untouched(name, d.Status, "", ""))
 		default:
 			continue
 		}
 		skipped[name] = true
 	}
 	for _, name := range tfhosts.SortedNames(dead) {
-		r.env.Events.Warn("skip", fmt.Sprintf("skipping host %s %v", name, dead[name]))
+		s.Events.Warn("skip", fmt.Sprintf("skipping host %s %v", name, dead[name]))
 		skipped[name] = true
-		if r.req.Verb.Name == "apply" {
-			r.addHostVerdict(name, tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()})
+		if s.Request.Verb == "apply" {
+			v := tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()}
+			s.Events.Send(s.Report.AddHost(name, listed.Hosts[name].IsNode, v))
 		}
 	}
-	r.report.Skipped = tfhosts.SortedNames(skipped)
+	s.Report.Skipped = tfhosts.SortedNames(skipped)
 	return nil
 }
 
-// skipOff reports that the run leaves out a node whose host is off.
-func (r *run) skipOff(name, reason string) {
-	r.env.Events.Notice(Skipping(r.loaded.Setup, name, reason))
-	r.report.AddOff(name)
-}
-
-// Skipping returns the notice about a node whose host may be off, and is.
-func Skipping(s *tfhosts.Setup, name, reason string) string {
-	if tfhosts.IsNoAddress(s.Nodes[name].Host) {
-		return fmt.Sprintf("skipping %s: %v", name, tfhosts.ErrElsewhere)
-	}
-	return "skipping " + name + ": it is optional, and does not answer: " + tfhosts.Printable(reason)
-}
-
 // hostsOnChangingMachines returns the hosts of a listing whose machines are new or change, or that the run installs.
-func (r *run) hostsOnChangingMachines(listed *proposal.Proposal, scope fleet.Scope) ([]string, error) {
+func (s Selector) hostsOnChangingMachines(listed *proposal.Proposal, scope fleet.Scope) ([]string, error) {
 	changes := machines.Changes{}
-	if r.machines.MayChange(scope) {
+	if s.Machines.MayChange(scope) {
 		var err error
-		if changes, err = r.machines.Known().Compare(listed.Plan); err != nil {
+		if changes, err = s.Machines.Known().Compare(listed.Plan); err != nil {
 			return nil, err
 		}
 	}
-	names := slices.Concat(tfhosts.SortedNames(changes), r.machines.NewOnes())
+	names := slices.Concat(tfhosts.SortedNames(changes), s.Machines.NewOnes())
 	onMachine := proposal.Where(listed.Changes, func(c proposal.Change) bool {
 		return slices.ContainsFunc(names, func(name string) bool {
 			isAtNewAddress := c.Part().HasSteps() && changes[name].Host != "" && listed.Hosts[c.Host].Address == changes[name].Host
-			return c.IsOn(r.loaded.Setup, name) || isAtNewAddress
+			return c.IsOn(s.Setup, name) || isAtNewAddress
 		})
 	})
-	return slices.Concat(names, r.req.Install, proposal.HostsOf(onMachine)), nil
+	return slices.Concat(names, s.Request.Install, proposal.HostsOf(onMachine)), nil
 }
 
 // connectAll tries the logins of the steps on some hosts, and returns an error for each host on which one fails.
-func connectAll(ctx context.Context, r *run, hosts fleet.Hosts, names []string) map[string]error {
+func (s Selector) connectAll(ctx context.Context, hosts fleet.Hosts, names []string) map[string]error {
 	logins := map[string]any{}
 	hostOf := map[string][]string{}
 	count := 0
@@ -124,12 +111,12 @@ func connectAll(ctx context.Context, r *run, hosts fleet.Hosts, names []string) 
 		count += min(1, len(hosts[name].Steps))
 	}
 	if count > 0 {
-		r.env.Events.Step("connect", "connecting to "+english.Plural(count, "host of a circuit", "hosts of circuits"))
+		s.Events.Step("connect", "connecting to "+english.Plural(count, "host of a circuit", "hosts of circuits"))
 	}
 	keys := tfhosts.SortedNames(logins)
 	errs := make([]error, len(keys))
 	tfhosts.Each(len(keys), tfhosts.LoginsAtOnce, func(i int) {
-		if address, err := r.loaded.Steps.Removals.Connect(ctx, logins[keys[i]]); err != nil {
+		if address, err := s.Steps.Removals.Connect(ctx, logins[keys[i]]); err != nil {
 			errs[i] = fmt.Errorf("(%s): %w", address, err)
 		}
 	})

@@ -1,4 +1,4 @@
-package bootstrap
+package preview
 
 import (
 	"context"
@@ -13,18 +13,18 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
-// showCircuits prints what a proposal changes in the circuits. It first reads the new steps on their hosts.
+// ShowCircuits prints what a proposal changes in the circuits. It first reads the new steps on their hosts.
 // That is not part of OpenTofu's plan, so the planned values do not depend on whether a host has answered.
-func showCircuits(ctx context.Context, r *run, proposed *proposal.Proposal) error {
+func (v View) ShowCircuits(ctx context.Context, proposed *proposal.Proposal, show func(*tofu.Planned) error) error {
 	startsAfresh := func(node string) bool { // the run replaces what is on the node before its steps run
-		install := r.machines.InstallConsent(node)
+		install := v.Machines.InstallConsent(node)
 		return proposed.Machines[node].IsNew() || install.Requested || !install.Created.IsZero()
 	}
 	planned := proposed.Plan
 	var changes []*tofu.Change
 	var created []provider.NewStep
 	for i, c := range planned.Others {
-		if isNewOnHost(c) && r.tofu.ServesSteps() {
+		if isNewOnHost(c) && v.Steps != nil {
 			changes = append(changes, &planned.Others[i])
 			created = append(created, fleet.NewStep(c))
 		}
@@ -33,7 +33,7 @@ func showCircuits(ctx context.Context, r *run, proposed *proposal.Proposal) erro
 	if proposed.Scope.SkipRefresh {
 		previews = slices.Repeat([]tfhosts.Preview{{Finding: tfhosts.HostNotRead, Detail: "-refresh=false"}}, len(created))
 	} else if len(created) > 0 {
-		previews = r.loaded.Steps.Previews.Of(ctx, created, startsAfresh)
+		previews = v.Steps.Of(ctx, created, startsAfresh)
 	}
 	if err := tfhosts.Interrupted(ctx, "while reading the hosts"); err != nil {
 		return err
@@ -49,7 +49,7 @@ func showCircuits(ctx context.Context, r *run, proposed *proposal.Proposal) erro
 		path, _ := c.After["path"].(string)
 		c.OnHost = withoutSecrets(p, *c, secret[path])
 	}
-	if err := r.tofu.ShowCircuits(r.planOutput(), withReplaced(planned, proposed.RepeatedSteps(r.loaded.Setup))); err != nil {
+	if err := show(withReplaced(planned, proposed.RepeatedSteps(v.Setup))); err != nil {
 		return err
 	}
 	return errors.Join(refusals...)

@@ -1,4 +1,4 @@
-package bootstrap
+package judge
 
 import (
 	"context"
@@ -17,45 +17,45 @@ import (
 // An apply also learns something about the hosts that it does not change. If a host is as the checkout wants it, the checkout has
 // everything that was deployed, whatever Git says: the branch may have been squashed.
 
-// addUnchanged adds this run to the histories of the hosts that are as it wants them, if its checkout does not contain their last
-// deploys. Their next change then needs no consent.
-func (r *run) addUnchanged(ctx context.Context, p *proposal.Proposal) error {
-	isCommitted := r.req.Origin.Commit != "" && !r.req.Origin.Dirty
-	if !r.asksAll() || !isCommitted || r.args.savedPlan != "" {
+// AddUnchanged adds this run to the histories of the hosts that are as it wants them, if its checkout does not contain their last
+// deploys. Their next change then needs no consent. It calls lock before it writes.
+func (j Judge) AddUnchanged(ctx context.Context, p *proposal.Proposal, lock func(context.Context, *proposal.Proposal) (isStale bool, err error)) error {
+	isCommitted := j.Request.Origin.Commit != "" && !j.Request.Origin.Dirty
+	if !j.Request.AsksAll || !isCommitted || j.Request.FromSavedPlan {
 		return nil
 	}
-	unchanged := unchangedNodes(p, r.nodes)
-	if r.tofu.ServesSteps() && !p.Scope.IsLimited() {
-		unchanged = append(unchanged, unchangedSteps(p, r.loaded.Steps.History.All())...)
+	unchanged := unchangedNodes(p, j.Nodes)
+	if j.Steps != nil && !p.Scope.IsLimited() {
+		unchanged = append(unchanged, unchangedSteps(p, j.Steps.All())...)
 	}
-	diverged := r.histories.Diverged(ctx, unchanged)
+	diverged := j.Histories.Diverged(ctx, unchanged)
 	if len(diverged) == 0 {
 		return nil
 	}
-	if isStale, err := r.hold(ctx, p); isStale || err != nil {
+	if isStale, err := lock(ctx, p); isStale || err != nil {
 		return err
 	}
 	tfhosts.Each(len(diverged), tfhosts.LoginsAtOnce, func(i int) {
 		if h := diverged[i]; h.IsNode {
-			r.addUnchangedNode(ctx, h.Host)
+			j.addUnchangedNode(ctx, h.Host)
 		} else {
-			r.env.Events.WarnOf("history.write", r.loaded.Steps.History.AddUnchanged(ctx, h.Host))
+			j.Events.WarnOf("history.write", j.Steps.AddUnchanged(ctx, h.Host))
 		}
 	})
 	return nil
 }
 
 // addUnchangedNode adds this run to the history of a node that has answered.
-func (r *run) addUnchangedNode(ctx context.Context, name string) {
-	req, err := r.nodes[name].Request()
+func (j Judge) addUnchangedNode(ctx context.Context, name string) {
+	req, err := j.Nodes[name].Request()
 	if err != nil {
 		return
 	}
-	keys, _ := r.survey.Keys(name)
-	req.Origin = r.req.Origin
-	req.Built = r.survey.Facts(name).Running
+	keys, _ := j.Survey.Keys(name)
+	req.Origin = j.Request.Origin
+	req.Built = j.Survey.Facts(name).Running
 	req.Keys = keys.Files
-	r.loaded.Driver.AddUnchanged(ctx, req)
+	j.Hosts.AddUnchanged(ctx, req)
 }
 
 // unchangedNodes returns the histories of the nodes that are as a proposal wants them.
@@ -81,30 +81,30 @@ func unchangedSteps(p *proposal.Proposal, byAddress map[string][]tfhosts.History
 	return all
 }
 
-// warnOfLeftKeys names the keys that hosts had in their last deploys, and that have left the setup. They stay, because an earlier
+// WarnOfLeftKeys names the keys that hosts had in their last deploys, and that have left the setup. They stay, because an earlier
 // generation may need them. Each is named once, because this run then is the last one in the history. A run that has failed or was refused
 // leaves the histories of the other nodes alone: its state may be the wrong one.
-func (r *run) warnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
+func (j Judge) WarnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
 	var unchanged []string
-	verdicts := r.report.Nodes()
-	for _, name := range r.survey.Asked() {
-		node := r.nodes[name]
-		keys, isCompared := r.survey.Keys(name)
+	verdicts := j.Report.Nodes()
+	for _, name := range j.Survey.Asked() {
+		node := j.Nodes[name]
+		keys, isCompared := j.Survey.Keys(name)
 		knowsKeys := node.Unread() == nil && (isCompared || len(node.Keys) == 0)
 		_, hasEntry := verdicts[name]
 		if !knowsKeys || !hasEntry && !hasSucceeded {
 			continue
 		}
-		facts := r.survey.Facts(name)
+		facts := j.Survey.Facts(name)
 		left := decide.LeftKeys(facts.History, tfhosts.PathsOf(keys.Files))
 		if len(left) == 0 {
 			continue
 		}
-		r.env.Events.WarnAbout(name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
+		j.Events.WarnAbout(name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
 			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(left))))
 		if !hasEntry && facts.Runs(node.ConfigIdentity) && ctx.Err() == nil {
 			unchanged = append(unchanged, name)
 		}
 	}
-	tfhosts.Each(len(unchanged), tfhosts.LoginsAtOnce, func(i int) { r.addUnchangedNode(ctx, unchanged[i]) })
+	tfhosts.Each(len(unchanged), tfhosts.LoginsAtOnce, func(i int) { j.addUnchangedNode(ctx, unchanged[i]) })
 }

@@ -1,0 +1,77 @@
+// Package statecheck refuses a run whose state is not the one with which its hosts were deployed: because that state is lost, or is at
+// another address. The evidence is in the histories of the hosts, so a new working directory has it too. Package decide has the rules.
+package statecheck
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/survey"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+// Check compares the state of one run with the histories of hosts.
+type Check struct {
+	State *state.State
+	// Address is the address of a shared state as histories have it, or "" for a state on this machine. Group may be "".
+	Address, Group string
+	// Self is the state server that the graph deploys, or nil.
+	Self *tfhosts.SelfBackend
+	// AllowLost is BOOTSTRAP_ALLOW_LOST_STATE=1. OnlyWarns is set for a plan whose exit code no script reads.
+	AllowLost, OnlyWarns bool
+
+	Nodes  nodes.Set
+	Survey *survey.Survey
+	Events tfhosts.Events
+}
+
+// MayBeElsewhere reports whether the state of the hosts may be at another address.
+func (c Check) MayBeElsewhere() bool {
+	return c.State.Coverage != state.HasHosts && !c.AllowLost
+}
+
+// StartsSharedState reports whether the histories of steps count for OtherAddress. Several projects can have steps on one host.
+func (c Check) StartsSharedState() bool {
+	return c.MayBeElsewhere() && c.State.Coverage == state.IsNew && c.Address != ""
+}
+
+// OtherAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address.
+// The other address comes from a host, so it is in no command.
+func (c Check) OtherAddress(histories []decide.History) error {
+	if !c.MayBeElsewhere() {
+		return nil
+	}
+	here := "at " + c.Address
+	if c.Address == "" {
+		here = "on this machine"
+	}
+	found := "there is no state " + here
+	if c.State.Coverage == state.LacksNodes {
+		found = "the state " + here + " has none of your nodes"
+	}
+	if !c.StartsSharedState() {
+		histories = slices.DeleteFunc(slices.Clone(histories), func(h decide.History) bool { return !h.IsNode })
+	}
+	for _, h := range slices.Concat(histories, c.Survey.Histories()) {
+		e := decide.OtherState(h.Entries, c.Address)
+		if e == nil {
+			continue
+		}
+		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to use this one anyway`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		return c.refuse(fmt.Sprintf("%s, but %s", found, decide.StateUse{Host: h.Host, Entry: e}), hint)
+	}
+	return nil
+}
+
+// refuse returns an error with the exit code 3. With OnlyWarns, it warns instead.
+func (c Check) refuse(why string, hint tfhosts.Hint) error {
+	if c.OnlyWarns {
+		c.Events.WarnAbout("", "an apply would stop: "+why, hint)
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitLostState, hint, errors.New(why))
+}
