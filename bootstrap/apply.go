@@ -123,7 +123,9 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 // isOver reports whether a scope is empty because its hosts have failed or were skipped, or because --on-failed has found none.
 func (r *run) isOver(scope fleet.Scope) bool {
 	isEmpty := scope.Only != nil && len(scope.Only.Nodes)+len(scope.Only.Instances) == 0
-	return isEmpty && (len(r.machines.Deferred) > 0 || r.machines.Failure != nil || len(r.report.Skipped) > 0 || r.req.OnFailed)
+	lacksMachines := len(r.machines.Deferred) > 0 || r.machines.Failure != nil
+	lostItsHosts := lacksMachines || len(r.report.Skipped) > 0 || r.req.OnFailed
+	return isEmpty && lostItsHosts
 }
 
 // policy returns how the stages of a proposal are ordered.

@@ -162,11 +162,13 @@ func (c *Config) checkSelection(args *arguments) error {
 		option = "--on-failed"
 	}
 	narrower := slices.IndexFunc(args.ofScope, func(a Argument) bool { return tofuFlags[a.Flag].limits })
+	selectsAll := len(c.On) == 0 && !c.OnFailed
+	choosesHosts := (c.Verb.Name == "apply" || c.Verb.Name == "reboot") && args.savedPlan == ""
 	switch {
-	case len(c.On) == 0 && !c.OnFailed && c.Setup.Hive.NeedsSelection && (c.Verb.Name == "apply" || c.Verb.Name == "reboot") && args.savedPlan == "":
+	case selectsAll && choosesHosts && c.Setup.Hive.NeedsSelection:
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them", tfhosts.Cmd(c.Verb.Name, "--on", "*")),
 			errors.New("the hive sets meta.allowApplyAll to false"))
-	case len(c.On) == 0 && !c.OnFailed:
+	case selectsAll:
 		return nil
 	case c.OnFailed && c.Verb.Name != "apply" && c.Verb.Name != "plan", !c.Verb.Selects:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove "+option, fmt.Errorf("%s cannot be used with %s", option, c.Verb.Command()))

@@ -153,7 +153,9 @@ func checkServerMachine(r *run, names []string) error {
 // checkSecondFleet refuses an empty state if the file has machines: their state is with a colleague whose bootstrap has
 // not finished, or on a server that does not answer. An apply would create them again, and a destroy would forget them.
 func checkSecondFleet(ctx context.Context, r *run) error {
-	if len(r.loaded.Setup.Machines) == 0 || !r.servesItself() || r.req.AllowLost || r.state.Place == state.InFile || r.req.Verb.Name != "apply" && r.req.Verb.Name != "destroy" {
+	changesMachines := len(r.loaded.Setup.Machines) > 0 && (r.req.Verb.Name == "apply" || r.req.Verb.Name == "destroy")
+	mayBeEmpty := r.req.AllowLost || r.state.Place == state.InFile
+	if !changesMachines || !r.servesItself() || mayBeEmpty {
 		return nil
 	}
 	body, err := r.session.ReadableState(ctx)

@@ -18,7 +18,8 @@ import (
 // destroy removes a scope. If the backend of the state may go with it, the state leaves the backend first.
 func (r *run) destroy(ctx context.Context, scope fleet.Scope) (err error) {
 	mayLose := r.servesItself() && r.state.CanDetach()
-	if r.state.Place == state.InFile || mayLose && (r.loaded.Setup.Self == nil || !scope.IsLimited()) {
+	coversServer := r.loaded.Setup.Self == nil || !scope.IsLimited() // or may cover it, and no plan can show that
+	if r.state.Place == state.InFile || mayLose && coversServer {
 		return r.destroyWithBackend(ctx, scope, false)
 	}
 	if !mayLose {

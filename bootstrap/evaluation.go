@@ -32,7 +32,8 @@ func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool)
 	// A step that depends on the nodes goes with any of them, and needs the login of its own.
 	removesSteps := len(r.loaded.Setup.Circuits) > 0 && scope.Destroy
 	mayStore := r.tofu.MayStoreNodes()
-	if (mayStore || removesSteps) && r.loaded.Setup.HasUnread() && !r.hasAllNodes {
+	lacksNodes := r.loaded.Setup.HasUnread() && !r.hasAllNodes
+	if lacksNodes && (mayStore || removesSteps) {
 		if err := r.readAllNodes(ctx, scope); err != nil {
 			return err
 		}
@@ -49,7 +50,8 @@ func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool)
 	}
 	// The first cycle must not wait for the builds of the second, and the user's limits may leave a changed node out.
 	isApply := r.req.Verb.Name == "apply" && scope.Updates()
-	if !buildsEarly || !isApply || r.state.Place != state.OnBackend || scope.HasUserLimits() {
+	deploysAllChanged := isApply && r.state.Place == state.OnBackend && !scope.HasUserLimits()
+	if !buildsEarly || !deploysAllChanged {
 		return r.identify(ctx, names, nil)
 	}
 	deployed, err := r.session.StoredNodes(ctx)

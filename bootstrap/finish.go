@@ -63,7 +63,8 @@ func (r *run) finish(ctx context.Context, failure error) error {
 	if r.req.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
 		err = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("%s failed", english.Plural(failed, "reboot", ""))))
 	}
-	if r.req.Verb.Name == "apply" && r.state.IsServed() && (failure == nil || failed > 0) {
+	hasApplied := r.req.Verb.Name == "apply" && (failure == nil || failed > 0)
+	if hasApplied && r.state.IsServed() {
 		err = errors.Join(err, printOutputs(ctx, r))
 	}
 	if failure != nil && len(r.report.Begun)+len(r.report.Table()) == 0 { // it was refused, and has no result of its own

@@ -151,7 +151,8 @@ func (r *run) applyUnchanged(ctx context.Context, p *proposal.Proposal) (err err
 	if state == nil || p.Plan.File == "" {
 		return nil
 	}
-	if r.req.Verb.Name == "apply" && (mayEncrypt || len(r.loaded.Setup.Circuits) > 0) && !r.state.HasRecordedPlan(mayEncrypt) {
+	needsRecord := mayEncrypt || len(r.loaded.Setup.Circuits) > 0
+	if r.req.Verb.Name == "apply" && needsRecord && !r.state.HasRecordedPlan(mayEncrypt) {
 		planned := p.Plan
 		if !planned.IsComplete {
 			if planned, err = r.tofu.ReadPlan(ctx, planned.File); err != nil {

@@ -60,7 +60,8 @@ func followSavedPlan(c *Config, args *arguments) error {
 	if err := workspace.ReadNote(args.savedPlan, noteEntry, &args.note); err != nil {
 		return err
 	}
-	args.scope, c.reboots = args.note.Scope, args.note.Digests(proposal.Reboot)
+	args.scope = args.note.Scope
+	c.reboots = args.note.Digests(proposal.Reboot)
 	c.Install = tfhosts.SortedNames(args.note.Digests(proposal.Install))
 	for _, name := range c.Install {
 		if !c.Setup.Nodes[name].Installs {

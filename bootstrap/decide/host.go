@@ -60,11 +60,12 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 
 	// What happens to it.
 	repairsDrift := request.RedeployDrifted && hasDrifted
+	isDue := request.Planned || request.Redeploy || repairsDrift
 	d.RetriesKeys = len(wanted.Keys) > 0 && keysFailed(facts.History)
 	switch {
 	case d.Off, request.SkipUnreachable && isUnreachable(facts) && !request.NewMachine:
 		d.Action = Skip
-	case !d.Held && (request.Planned || request.Redeploy || repairsDrift):
+	case !d.Held && isDue:
 		d.Action = Deploy
 		d.Again = whyAgain(stored, facts, request, isRestored, repairsDrift)
 		d.IsRelease = request.NewMachine || !hasSystem(facts, wanted.Identity) || hasNewKeys(facts, wanted.Keys)

@@ -78,7 +78,8 @@ func (h *Histories) OfSteps(ctx context.Context, steps *provider.History, p *pro
 	for _, c := range p.Of(proposal.Step) {
 		key, ssh := fleet.LoginOf(c.Change)
 		isLost := slices.ContainsFunc(c.Awaits, func(name string) bool { return p.Machines[name].Loses != nil && c.IsOn(setup, name) })
-		if key == "" || c.Action == "" || c.After["skipped"] == true || isLost {
+		changesHost := c.Action != "" && c.After["skipped"] != true
+		if key == "" || !changesHost || isLost {
 			continue
 		}
 		if address := provider.Address(ssh); changes[address].Before == nil { // a new login may not work yet

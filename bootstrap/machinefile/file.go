@@ -225,7 +225,9 @@ func (m *File) unmet(scope fleet.Scope, hosts fleet.Hosts) []string {
 		isSilent := isNew && !note.Met
 		if _, isNode := m.setup.Nodes[name]; isNode {
 			hasNoKey := m.setup.Nodes[name].HostKey == ""
-			return isDeferred || !slices.Contains(covered, name) || !m.nodes[name].Known() || !hasNoKey && !isSilent
+			canBeAsked := !isDeferred && slices.Contains(covered, name) && m.nodes[name].Known()
+			needsLogin := hasNoKey || isSilent
+			return !canBeAsked || !needsLogin
 		}
 		h := hostOn(m.setup.Machines[name], hosts)
 		if h == nil || isDeferred {

@@ -83,7 +83,9 @@ func secretPaths(planned *tofu.Planned) map[string]bool {
 	paths := map[string]bool{}
 	for _, c := range planned.Others {
 		for _, values := range []map[string]any{c.Before, c.After} {
-			if path, ok := values["path"].(string); ok && fleet.IsStep(c) && (values["content_hmac"] != nil || c.Unknown["content_hmac"] == true && c.Unknown["skipped"] != true || isSensitive(c)) {
+			mayGetSecret := c.Unknown["content_hmac"] == true && c.Unknown["skipped"] != true
+			hasSecret := values["content_hmac"] != nil || mayGetSecret || isSensitive(c)
+			if path, ok := values["path"].(string); ok && fleet.IsStep(c) && hasSecret {
 				paths[path] = true
 			}
 		}

@@ -356,7 +356,9 @@ func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error)
 		o.cfg.Report.Begin(keys)
 		o.cfg.Deployer.Keys(ctx, proposal.HostsOf(keys))
 	}
-	if len(reboots) == 0 || failure != nil || o.failure != nil || len(o.Progress.Blamed()) > 0 || schedule.CountFailed(o.cfg.Report.Nodes()) > 0 {
+	graphFailed := failure != nil || o.failure != nil
+	hostFailed := len(o.Progress.Blamed()) > 0 || schedule.CountFailed(o.cfg.Report.Nodes()) > 0
+	if len(reboots) == 0 || graphFailed || hostFailed {
 		return failure
 	}
 	o.cfg.Report.Begin(reboots)
@@ -365,7 +367,8 @@ func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error)
 
 // End ends the rollout after a stage, and adds it to the report. later are the stages that do not begin.
 func (o *Rollout) End(ctx context.Context, st schedule.Stage, later []schedule.Stage, failure error) error {
-	hasStopped := failure != nil || len(later) > 0 || o.Progress.FailedParts() > 0 || o.Progress.FailedHosts() > 0
+	hasFailed := failure != nil || o.Progress.FailedParts() > 0 || o.Progress.FailedHosts() > 0
+	hasStopped := hasFailed || len(later) > 0
 	switch {
 	case failure != nil && ctx.Err() != nil:
 		o.cfg.Report.Begin(proposal.Where(o.approved.Changes, proposal.Change.Deploys)) // finish adds their verdicts
@@ -397,7 +400,8 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 			titles = append(titles, st.String())
 		}
 	}
-	if len(titles) > 0 && failed.Title != "" && !failed.IsBlocked(0) && !o.cfg.OnlyReboots {
+	isFailedWave := failed.Title != "" && !failed.IsBlocked(0)
+	if len(titles) > 0 && isFailedWave && !o.cfg.OnlyReboots {
 		o.cfg.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.Title, strings.Join(titles, ", ")))
 	}
 	verdicts := o.cfg.Report.Nodes()

@@ -66,7 +66,8 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 	}
 	changing := proposal.HostsOf(st.Changes)
 	for _, name := range st.Hosts {
-		if h := p.Hosts[name]; h != nil && h.Silent && !slices.Contains(changing, name) && !o.Progress.HasBegun(name) {
+		isOnlyChecked := !slices.Contains(changing, name) && !o.Progress.HasBegun(name)
+		if h := p.Hosts[name]; h != nil && h.Silent && isOnlyChecked {
 			o.Progress.Blame(name, noAnswer())
 		}
 	}

@@ -81,7 +81,9 @@ func (r *Report) HasFailed(node string) bool {
 
 // AddHost records the verdict of the steps on a host, and returns its event.
 func (r *Report) AddHost(name string, isNode bool, v tfhosts.Verdict) tfhosts.Event {
-	v.Node, v.Code, v.Steps = name, v.ExitCode(), cmp.Or(v.Steps, &tfhosts.StepCount{})
+	v.Node = name
+	v.Code = v.ExitCode()
+	v.Steps = cmp.Or(v.Steps, &tfhosts.StepCount{})
 	if isNode { // "deployed" must not look like a new system
 		v.Node += " (steps)"
 	}

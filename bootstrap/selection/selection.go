@@ -165,7 +165,8 @@ func (s Selector) listSelected(ctx context.Context, scope fleet.Scope, skips boo
 	whole := scope
 	whole.Only = nil
 	listed = s.Session.ProposalOf(whole, &tofu.Planned{})
-	if s.HasCircuits || skips && (len(s.Setup.Circuits) > 0 || scope.Only == nil) {
+	mayHaveOthers := len(s.Setup.Circuits) > 0 || scope.Only == nil // than the nodes of the setup
+	if s.HasCircuits || skips && mayHaveOthers {
 		if listed, err = s.Session.List(ctx, whole); err != nil {
 			return nil, nil, err
 		}
