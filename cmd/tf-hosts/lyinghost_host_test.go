@@ -20,6 +20,8 @@ import (
 	"sync"
 	"testing"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -455,3 +457,56 @@ func (r *liarRig) meet(v *recording, liars []*liar) result {
 }
 
 func endOf(output string) string { return strings.Join(tfhosts.LastLines(output, 60), "\n") }
+
+// A host can stop other hosts with a forged history. Each such error names it and has a way past, and nothing of the lie is deployed or reaches
+// the terminal.
+func TestSlowLyingHistoryHasAWayPast(t *testing.T) {
+	t.Parallel()
+	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "liar"}, {Name: "honest"}}})
+	liar := fleet.Hosts[0]
+	honest := fleet.Hosts[1]
+	r := newRig(t, fleet)
+	r.onHost("liar", liar)
+	r.onHost("honest", honest)
+	r.runner["waves"] = [][]string{{"liar"}}
+	own := r.system("liar", fleettest.ClosureSpec{Version: "1"})
+	first, err := liar.System(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	entry := func(id, before, system, details string) string {
+		line := fmt.Sprintf(`%s deployed 1 %s %s {"who":"\u001b[2J$(id)",%s}`, id, before, system, details)
+		return `printf '\n%s' ` + shellescape.Quote(line) + " >>/nix/var/tf-hosts-history"
+	}
+	for i, c := range []struct {
+		claim, script string
+		code          int
+		wayPast       string
+	}{
+		{"the state is lost", entry("lie-1", first.Running, first.Running, `"state":"`+r.address+`"`), tfhosts.ExitLostState, "BOOTSTRAP_ALLOW_LOST_STATE=1"},
+		{"a deploy has broken a unit", "systemd-run --wait --unit=lie false; echo " + own.Out + " only lie.service >/nix/var/tf-hosts-broken", tfhosts.ExitNodesFailed, "--no-waves"},
+		{
+			"somebody has rolled it back",
+			"systemctl reset-failed; ln -sfn " + first.Running + " /run/current-system; nix-env -p /nix/var/nix/profiles/system --set " + first.Running + "; " +
+				entry("lie-2", own.Out, first.Running, `"rollback":true`),
+			tfhosts.ExitNodesFailed, "--no-waves",
+		},
+	} {
+		if _, err := liar.Shell(t.Context(), c.script); err != nil {
+			t.Fatal(err)
+		}
+		version := fmt.Sprint(i + 1)
+		next := r.system("honest", fleettest.ClosureSpec{Version: version})
+		res := r.want(c.code, "apply")
+		_, failure, _ := strings.Cut(res.stderr, "error:")
+		if !strings.Contains(failure, "liar") || !strings.Contains(failure, c.wayPast) || strings.Contains(res.stderr, "\x1b") {
+			t.Fatalf("%s: want an error with the host and %s, and no control character:\n%q", c.claim, c.wayPast, res.stderr)
+		}
+		if strings.HasPrefix(c.wayPast, "--") {
+			r.want(0, "apply", c.wayPast)
+		} else {
+			r.with(c.wayPast).want(0, "apply")
+		}
+		r.wantRuns(honest, next, version)
+	}
+}

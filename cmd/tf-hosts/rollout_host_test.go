@@ -329,6 +329,11 @@ output "sums" { value = [for name in ["web1", "web2"] : conn3x_file.app__version
 	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...), notStarted, tfhosts.Degraded, "")
 	r.wantResults(r.want(someFailed, append([]string{"apply", "--on", "@app", "--max-failures", "1"}, check...)...), tfhosts.Degraded, tfhosts.Degraded, "")
 	r.want(someFailed, append([]string{"apply", "--on", "@app"}, check...)...) // nothing is left to change, and still nothing works
+
+	// A check that passes ends the failure of a host, although nothing changes there.
+	r.want(0, "apply", "--on", "@app", "--health-check", "true")
+	write("3")
+	r.wantResults(r.want(0, "apply", "--on-failed"), "", "", "")
 }
 
 // Each batch has its own plan. Together they must do what the first plan has shown, or say what is left.
