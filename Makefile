@@ -74,9 +74,12 @@ test-vm: ## Run the tests in virtual machines, with a real kernel and boot loade
 
 # The quick tests of these packages run scripts for hosts, in which the race detector sees nothing.
 test-race: PACKAGES = $(shell go list ./... | grep -Ev '/runner/(guard|install|system)$$')
-test-race: ## Run the quick tests with the race detector
+# These applies have waves, keys, machines and copies in the background. The last one runs on real hosts.
+APPLIES := WavesRunInOrder|KeysFollowThePlan|SavedPlanCreatesMachinesAndDeploys|SystemsTravelAhead|WavesStopAtAFailure
+test-race: ## Run the quick tests and some applies with the race detector
 	@tools/deps race
 	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
+	@CGO_ENABLED=1 TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) tools/times tests race-applies -vet=off -race -run '^Test($(APPLIES))$$' $(TESTFLAGS) ./bootstrap ./cmd/tf-hosts
 
 test-nix: ## Run the tests of internal/nix and runner/transfer with the Nix of Debian unstable; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
