@@ -38,7 +38,7 @@ func TestFailedInitIsNotCached(t *testing.T) {
 }
 
 // tf-hosts is killed while its tofu, whose file name is not that of an engine, keeps running.
-func TestRunningTofuWithAnotherNameIsAdopted(t *testing.T) {
+func TestSlowRunningTofuWithAnotherNameIsAdopted(t *testing.T) {
 	r := newRig(t, 1)
 	path := r.find.Explicit
 	r.find = tofu.FindConfig{Explicit: filepath.Join(r.dir, "infra"), Environ: os.Environ()}
@@ -57,7 +57,7 @@ func TestRunningTofuWithAnotherNameIsAdopted(t *testing.T) {
 
 // tf-hosts is killed while its tofu keeps running. Another process takes the port on which that
 // tofu looks for the state.
-func TestRunWaitsForThePortOfARunningTofu(t *testing.T) {
+func TestSlowRunWaitsForThePortOfARunningTofu(t *testing.T) {
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
 	r.change()

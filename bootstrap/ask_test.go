@@ -165,7 +165,7 @@ func TestSlowRollbackHolds(t *testing.T) {
 	a.deploys(0, app0)
 }
 
-func TestInstallBootloaderDeploysUnchangedNodes(t *testing.T) {
+func TestSlowInstallBootloaderDeploysUnchangedNodes(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 1))
 	a.deploys(0, app0)
@@ -250,7 +250,7 @@ func TestSlowUnknownCommitFailsOnlyItsNode(t *testing.T) {
 	a.deploys(0, app1)
 }
 
-func TestFirstApplyLooksForAnotherState(t *testing.T) {
+func TestSlowFirstApplyLooksForAnotherState(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newSelfRig(t, 1))
 	a.boot, a.origin.State = true, "node://prod.state/typo"

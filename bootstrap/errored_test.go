@@ -54,7 +54,7 @@ func TestNeitherTofuNorTheRelayCanWriteTheState(t *testing.T) {
 
 // A crash or a full disk cuts errored.tfstate off. The journal has the whole state,
 // and the damaged file must not prevent the recovery.
-func TestADamagedErroredStateIsReplaced(t *testing.T) {
+func TestSlowADamagedErroredStateIsReplaced(t *testing.T) {
 	for name, size := range map[string]int64{"empty": 0, "cut off": 100} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, 1)

@@ -114,7 +114,7 @@ func TestBootstrapEvaluatesTheStateServer(t *testing.T) {
 	e.expect("prod.app0 prod.state", "apply")
 }
 
-func TestChangedSystemsBuildDuringTheEvaluation(t *testing.T) {
+func TestSlowChangedSystemsBuildDuringTheEvaluation(t *testing.T) {
 	t.Parallel()
 	e := newEvaluator(newRig(t, 4))
 	e.changeNode("prod.app2", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })

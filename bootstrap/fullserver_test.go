@@ -16,7 +16,7 @@ import (
 
 // The project has used up its space on the state server when an apply wants to store
 // what it deployed.
-func TestStateIsKeptWhenTheProjectIsFull(t *testing.T) {
+func TestSlowStateIsKeptWhenTheProjectIsFull(t *testing.T) {
 	r := newRig(t, 1)
 	var handler atomic.Pointer[server.Server]
 	var files *store.Files

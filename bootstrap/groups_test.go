@@ -175,7 +175,7 @@ func TestSlowAddressIsUsedPlainOrByAll(t *testing.T) {
 	r.want(tfhosts.ExitUsage, "apply")
 }
 
-func TestAllInterruptReachesEveryGroup(t *testing.T) {
+func TestSlowAllInterruptReachesEveryGroup(t *testing.T) {
 	t.Parallel()
 	r := newGroupRig(t)
 	var begun atomic.Int32
@@ -209,7 +209,7 @@ func TestAllInterruptReachesEveryGroup(t *testing.T) {
 	}
 }
 
-func TestAllBootstrapAndDestroyOrder(t *testing.T) {
+func TestSlowAllBootstrapAndDestroyOrder(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 4)
 	s.changeNode("prod.state", func(n *tfhosts.SetupNode) { n.Group = "core" })

@@ -10,7 +10,7 @@ import (
 )
 
 // The next run may find a rescue system on a machine whose installation has finished.
-func TestNewMachineIsErasedOnlyOnce(t *testing.T) {
+func TestSlowNewMachineIsErasedOnlyOnce(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {

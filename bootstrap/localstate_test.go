@@ -97,7 +97,7 @@ func TestStateWithoutAServer(t *testing.T) {
 }
 
 // An apply is killed with its tofu. Nobody else can hold the lock, so no variable is needed.
-func TestLockOfADeadRunWithoutAServer(t *testing.T) {
+func TestSlowLockOfADeadRunWithoutAServer(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
@@ -128,7 +128,7 @@ func TestPlanBesideAnApplyWithoutAServer(t *testing.T) {
 }
 
 // A state server was added to the setup, but the state was not moved there.
-func TestStateWasNotMovedToTheNewServer(t *testing.T) {
+func TestSlowStateWasNotMovedToTheNewServer(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	addServer := r.withoutServer()
@@ -186,7 +186,7 @@ func TestNothingToMigrate(t *testing.T) {
 }
 
 // Two people had a state each, and now a server has one of them.
-func TestServerHasAnotherState(t *testing.T) {
+func TestSlowServerHasAnotherState(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	other := r.onMachine("other-machine")
@@ -221,7 +221,7 @@ func TestServerHasAnotherState(t *testing.T) {
 }
 
 // A node that serves the state is added to a fleet that had no server.
-func TestBootstrapTakesTheStateOfThisMachine(t *testing.T) {
+func TestSlowBootstrapTakesTheStateOfThisMachine(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 2)
 	addServer := s.withoutServer()
@@ -240,7 +240,7 @@ func TestBootstrapTakesTheStateOfThisMachine(t *testing.T) {
 	s.want(0, "plan", "-detailed-exitcode")
 }
 
-func TestSetupFileWasMoved(t *testing.T) {
+func TestSlowSetupFileWasMoved(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
@@ -285,7 +285,7 @@ func TestGroupsWithoutAServer(t *testing.T) {
 	r.wantAll(0, "plan", "-detailed-exitcode")
 }
 
-func TestSecondWorktree(t *testing.T) {
+func TestSlowSecondWorktree(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()

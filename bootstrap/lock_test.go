@@ -14,7 +14,7 @@ import (
 )
 
 // Spec 004 assumes one operator at a time.
-func TestStateIsLockedBetweenWaves(t *testing.T) {
+func TestSlowStateIsLockedBetweenWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	var holders []string

@@ -35,7 +35,7 @@ func newRigThatWentBack(t *testing.T) *rig {
 
 // A backend that has gone back to an older state is refused until the user decides what to do.
 // Releasing a lock is not such a decision.
-func TestForceUnlockKeepsALostStateLost(t *testing.T) {
+func TestSlowForceUnlockKeepsALostStateLost(t *testing.T) {
 	t.Parallel()
 	r := newRigThatWentBack(t)
 	r.want(tfhosts.ExitLostState, "apply")
@@ -56,7 +56,7 @@ func TestForceUnlockKeepsALostStateLost(t *testing.T) {
 
 // Our own server never reports "no state" for a state that it once had: it answers 410. The same
 // commands help as for any lost state.
-func TestAStateThatTheServerKnowsToBeLost(t *testing.T) {
+func TestSlowAStateThatTheServerKnowsToBeLost(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
@@ -104,7 +104,7 @@ func TestAStateThatTheServerKnowsToBeLost(t *testing.T) {
 }
 
 // If the backend has another state, state-restore does not help. The command in the hint must.
-func TestHintOfAStateThatWentBack(t *testing.T) {
+func TestSlowHintOfAStateThatWentBack(t *testing.T) {
 	t.Parallel()
 	r := newRigThatWentBack(t)
 	hint := hintOf(r.want(tfhosts.ExitLostState, "apply").err)

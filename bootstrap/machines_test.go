@@ -74,7 +74,7 @@ func TestSlowStateKnowsMachinesOfAFailedApply(t *testing.T) {
 	}
 }
 
-func TestPlanChecksSystemsBeforeTheirMachines(t *testing.T) {
+func TestSlowPlanChecksSystemsBeforeTheirMachines(t *testing.T) {
 	t.Parallel()
 	r := newMachineRig(t)
 	r.buildPlan = true

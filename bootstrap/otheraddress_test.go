@@ -65,7 +65,7 @@ func TestMistypedStatePathDeploysNothing(t *testing.T) {
 	}
 }
 
-func TestAddressOfAnotherFleetOrNone(t *testing.T) {
+func TestSlowAddressOfAnotherFleetOrNone(t *testing.T) {
 	t.Parallel()
 	r := withHistories(newRig(t, 1))
 	staging := r.setup.Backend.Address
@@ -84,7 +84,7 @@ func TestAddressOfAnotherFleetOrNone(t *testing.T) {
 
 // The state is moved to another address with OpenTofu's own commands, and the fleet is
 // destroyed and deployed again there.
-func TestStateMovedToAnotherAddress(t *testing.T) {
+func TestSlowStateMovedToAnotherAddress(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
@@ -104,7 +104,7 @@ func TestStateMovedToAnotherAddress(t *testing.T) {
 }
 
 // A node is moved from one group to another. Each group has its own state, which can be lost.
-func TestNodeMovedToAnotherGroup(t *testing.T) {
+func TestSlowNodeMovedToAnotherGroup(t *testing.T) {
 	t.Parallel()
 	r := withHistories(newRig(t, 2))
 	r.atAddress(r.setup.Backend.Address)

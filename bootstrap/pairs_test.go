@@ -17,7 +17,7 @@ import (
 
 // The tests of this file use two features together. Those that need real hosts are in cmd/tf-hosts/pairs_host_test.go.
 
-func TestSelectionOfTheOnlyNode(t *testing.T) {
+func TestSlowSelectionOfTheOnlyNode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.circuits(t, `resource "terraform_data" "database" {}`)
@@ -90,7 +90,7 @@ func TestSlowOldCheckoutKeepsTheMachineOfAFailedApply(t *testing.T) {
 	}
 }
 
-func TestOneRefusalListsEverything(t *testing.T) {
+func TestSlowOneRefusalListsEverything(t *testing.T) {
 	r := newRoundsRig(t, cloudText+`resource "terraform_data" "record" { triggers_replace = var.image }`)
 	r.expect(0, "a! b!", "apply")
 	changes := []string{"-var=image=2", "-var=note=new"}

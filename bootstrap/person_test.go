@@ -256,7 +256,7 @@ resource "terraform_data" "site" {
 }
 
 // What the second cycle of a bootstrap did is in the summary, too.
-func TestSummaryAfterTwoCycles(t *testing.T) {
+func TestSlowSummaryAfterTwoCycles(t *testing.T) {
 	r := newSelfRig(t, 1)
 	r.circuits(t, `resource "terraform_data" "site" { input = 1 }`)
 	r.boot = true

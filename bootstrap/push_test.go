@@ -63,7 +63,7 @@ func TestStatePushForce(t *testing.T) {
 	}
 }
 
-func TestRestoreUsesAForcedPush(t *testing.T) {
+func TestSlowRestoreUsesAForcedPush(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
@@ -89,7 +89,7 @@ func TestRestoreUsesAForcedPush(t *testing.T) {
 	}
 }
 
-func TestAPushOfAnotherLineageNeedsForce(t *testing.T) {
+func TestSlowAPushOfAnotherLineageNeedsForce(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")
@@ -106,7 +106,7 @@ func TestAPushOfAnotherLineageNeedsForce(t *testing.T) {
 }
 
 // After a refused push, no state waits to be stored.
-func TestARefusedPush(t *testing.T) {
+func TestSlowARefusedPush(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	files, err := store.OpenFiles(filepath.Join(r.dir, "states-of-users"), store.FilesConfig{Init: true})
@@ -143,7 +143,7 @@ func TestARefusedPush(t *testing.T) {
 	}
 }
 
-func TestARefusedPushIsNotStoredLater(t *testing.T) {
+func TestSlowARefusedPushIsNotStoredLater(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
@@ -158,7 +158,7 @@ func TestARefusedPushIsNotStoredLater(t *testing.T) {
 	}
 }
 
-func TestAForcedPushToTheDetachedState(t *testing.T) {
+func TestSlowAForcedPushToTheDetachedState(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)

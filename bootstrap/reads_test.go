@@ -11,9 +11,9 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// TestFileChangesAfterThePlan: a file changes between the reviewed plan and its apply.
+// TestSlowFileChangesAfterThePlan: a file changes between the reviewed plan and its apply.
 // Only OpenTofu may know the name that a circuit gives the file.
-func TestFileChangesAfterThePlan(t *testing.T) {
+func TestSlowFileChangesAfterThePlan(t *testing.T) {
 	t.Parallel()
 	for _, encrypted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("encrypted=%v", encrypted), func(t *testing.T) {

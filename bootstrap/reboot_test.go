@@ -150,7 +150,7 @@ func TestRebootStopsAtTheFirstFailure(t *testing.T) {
 	r.onMachine("colleague").want(tfhosts.ExitChanges, "plan", "-detailed-exitcode")
 }
 
-func TestApplyRebootsUnchangedNodes(t *testing.T) {
+func TestSlowApplyRebootsUnchangedNodes(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 3)
 	b := withReboots(r)
@@ -193,7 +193,7 @@ func TestSlowSavedPlanHasItsReboots(t *testing.T) {
 	b.want(nil, tfhosts.ExitChanges, "plan", "-detailed-exitcode")
 }
 
-func TestRebootsOfAFleetThatServesItsState(t *testing.T) {
+func TestSlowRebootsOfAFleetThatServesItsState(t *testing.T) {
 	t.Parallel()
 	r := newSelfRig(t, 1)
 	b := withReboots(r)

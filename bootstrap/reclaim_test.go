@@ -97,7 +97,7 @@ func TestSlowReclaimFromAnotherContainer(t *testing.T) {
 
 // Two virtual machines that were cloned from one image have the same user, host name
 // and machine ID.
-func TestReclaimFromAClonedMachine(t *testing.T) {
+func TestSlowReclaimFromAClonedMachine(t *testing.T) {
 	reclaimBeside(t, machine(t, 'a'), machine(t, 'b'))
 }
 
@@ -120,7 +120,7 @@ func TestReclaimBesideABareTofu(t *testing.T) {
 
 // tf-hosts is killed, but its tofu keeps running. Somebody runs the same command with another state
 // directory.
-func TestReclaimBesideALivingTofu(t *testing.T) {
+func TestSlowReclaimBesideALivingTofu(t *testing.T) {
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
 	r.change()
@@ -166,7 +166,7 @@ func TestReclaimAfterAReboot(t *testing.T) {
 
 // The password is changed on the server while an apply deploys, so that the run can
 // neither store its state nor release its lock. The next run has the new password.
-func TestPasswordChangesDuringAnApply(t *testing.T) {
+func TestSlowPasswordChangesDuringAnApply(t *testing.T) {
 	for _, next := range []string{"apply", "plan"} {
 		t.Run(next, func(t *testing.T) {
 			r := newRig(t, 1)

@@ -121,7 +121,7 @@ func TestAllDrift(t *testing.T) {
 	}
 }
 
-func TestRedeployInGroups(t *testing.T) {
+func TestSlowRedeployInGroups(t *testing.T) {
 	t.Parallel()
 	r := newGroupRig(t)
 	r.wantAll(0, "apply")
@@ -157,9 +157,9 @@ func TestSlowRedeployInWaves(t *testing.T) {
 	wantDeployed(t, r.want(0, "apply"), "prod.app0", "prod.app3")
 }
 
-// TestRedeployWhileBootstrapping: a bootstrap deploys each node only once. A later BOOTSTRAP=1 with
+// TestSlowRedeployWhileBootstrapping: a bootstrap deploys each node only once. A later BOOTSTRAP=1 with
 // --redeploy deploys the named nodes again.
-func TestRedeployWhileBootstrapping(t *testing.T) {
+func TestSlowRedeployWhileBootstrapping(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 2)
 	s.looking([]string{"drifted", "prod.app0", "prod.state"}, "prod.app1")
@@ -176,8 +176,8 @@ func TestRedeployWhileBootstrapping(t *testing.T) {
 	}
 }
 
-// TestDriftOnADetachedState: after a destroy, the state is in the working directory, and no host can drift.
-func TestDriftOnADetachedState(t *testing.T) {
+// TestSlowDriftOnADetachedState: after a destroy, the state is in the working directory, and no host can drift.
+func TestSlowDriftOnADetachedState(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)

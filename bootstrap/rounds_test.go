@@ -122,7 +122,7 @@ func (r *roundsRig) wantCreated(n int) {
 	}
 }
 
-func TestRoundsNeedConsentForExistingMachines(t *testing.T) {
+func TestSlowRoundsNeedConsentForExistingMachines(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	r.expect(tfhosts.ExitChanges, "", "plan", "-detailed-exitcode")
 	asked := 0
@@ -181,7 +181,7 @@ func TestSavedPlanCreatesMachinesAndDeploys(t *testing.T) {
 	r.expect(0, "", "plan", "-detailed-exitcode", "-var=image=2", "-var=note=saved")
 }
 
-func TestMachinesOfAnApplyWithTargets(t *testing.T) {
+func TestSlowMachinesOfAnApplyWithTargets(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
 	r.expect(0, "", "apply", "-target=terraform_data.machine")
 	r.fault = func(op string) error {
@@ -227,7 +227,7 @@ func TestSlowOldCheckoutKeepsTheMachineOfAColleague(t *testing.T) {
 	r.expect(0, "", "plan", "-detailed-exitcode")
 }
 
-func TestPlaceholderIsNeverApplied(t *testing.T) {
+func TestSlowPlaceholderIsNeverApplied(t *testing.T) {
 	r := newRoundsRig(t, cloudText+`resource "terraform_data" "record" { input = var.nodes["a"].host }`)
 	if o := r.expect(tfhosts.ExitFailed, "", "apply", "-target=terraform_data.record"); !errors.Is(o.err, tfhosts.ErrNoMachine) {
 		t.Fatal(o.err)
@@ -238,7 +238,7 @@ func TestPlaceholderIsNeverApplied(t *testing.T) {
 	}
 }
 
-func TestMachinesThatWeDidNotCreateAreNotErased(t *testing.T) {
+func TestSlowMachinesThatWeDidNotCreateAreNotErased(t *testing.T) {
 	r := newRoundsRig(t, `
 resource "terraform_data" "firewall" {}
 output "machines" { value = { for name in ["a", "b"] : name => { id = name, host = "${name}.test" } } }`)
@@ -253,7 +253,7 @@ output "machines" { value = { for name in ["a", "b"] : name => { id = "${terrafo
 	r.expect(0, "a b", "apply", "-auto-approve")
 }
 
-func TestInvalidOutputOfMachines(t *testing.T) {
+func TestSlowInvalidOutputOfMachines(t *testing.T) {
 	r := newRoundsRig(t, "")
 	for _, body := range []string{
 		`value = {}`, `value = ["a"]`, `value = { a = { id = "a" }, b = { id = "b", host = "b.test" } }`,

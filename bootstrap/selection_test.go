@@ -154,9 +154,9 @@ func TestOnFailedRetriesTheFailedNodes(t *testing.T) {
 	}
 }
 
-// TestOnAppliesToTheSecondCycle: cycle 1 of a bootstrap always deploys the node of the backend. Cycle 2
+// TestSlowOnAppliesToTheSecondCycle: cycle 1 of a bootstrap always deploys the node of the backend. Cycle 2
 // deploys the nodes of --on.
-func TestOnAppliesToTheSecondCycle(t *testing.T) {
+func TestSlowOnAppliesToTheSecondCycle(t *testing.T) {
 	t.Parallel()
 	s := newSelfRig(t, 3)
 	s.on("prod.app1")

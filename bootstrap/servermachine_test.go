@@ -151,7 +151,7 @@ const serverVM = `terraform_data.vm["prod.state"]`
 
 func bothCreated() []string { return []string{"create prod.app0", "create prod.state"} }
 
-func TestBootstrapCreatesTheMachineOfTheServer(t *testing.T) {
+func TestSlowBootstrapCreatesTheMachineOfTheServer(t *testing.T) {
 	t.Parallel()
 	r := newCloudRig(t)
 	r.logs(nil, tfhosts.ExitChanges, "plan", "-detailed-exitcode")

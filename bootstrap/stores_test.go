@@ -66,7 +66,7 @@ func TestSlowKillWalkOfMigrations(t *testing.T) {
 	}
 }
 
-func TestGroupsInStores(t *testing.T) {
+func TestSlowGroupsInStores(t *testing.T) {
 	bucket, database, r := servertest.S3(t), servertest.Postgres(t), newGroupRig(t)
 	useCredentials(t, bucket, database)
 	r.setup = setupAt(t, r.setup, database.Address)

@@ -17,7 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-func TestOnFailedOnAnotherMachine(t *testing.T) {
+func TestSlowOnFailedOnAnotherMachine(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 2)
 	deploy := r.deploy

@@ -272,7 +272,7 @@ func TestSlowSecondCycleUsesWaves(t *testing.T) {
 }
 
 // Batches of nodes have one question and a natural order. A node that has failed goes first, and so stops the next apply, too.
-func TestBatchesOfNodes(t *testing.T) {
+func TestSlowBatchesOfNodes(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 5)
 	apply := func(code int, settings tfhosts.Rollout, want ...string) {

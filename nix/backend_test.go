@@ -9,7 +9,7 @@ import (
 )
 
 // Without credentials, a state server on loopback accepts states from every local user and from web pages.
-func TestStateServerOfTheModuleNeedsUsers(t *testing.T) {
+func TestSlowStateServerOfTheModuleNeedsUsers(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	ref := "git+file://" + s.clone

@@ -120,7 +120,7 @@ func TestFlakeCommands(t *testing.T) {
 }
 
 // The package runs OpenTofu on a machine that has none. State servers do not get it.
-func TestPackageBringsOpenTofu(t *testing.T) {
+func TestSlowPackageBringsOpenTofu(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	dir := t.TempDir()

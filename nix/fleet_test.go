@@ -187,8 +187,8 @@ func commandsFromThenOn(t *testing.T) []string {
 	return all
 }
 
-// TestFleetOfTheTemplate follows the README of the template on real hosts.
-func TestFleetOfTheTemplate(t *testing.T) {
+// TestSlowFleetOfTheTemplate follows the README of the template on real hosts.
+func TestSlowFleetOfTheTemplate(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t)
 	state, app := f.hosts.Hosts[0], f.hosts.Hosts[1]

@@ -47,7 +47,7 @@ func (f *fleet) pinned() string {
 	return string(text)
 }
 
-func TestHetznerTemplateInstallsItsProviders(t *testing.T) {
+func TestSlowHetznerTemplateInstallsItsProviders(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	f := newProject(t)

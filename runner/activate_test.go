@@ -64,7 +64,7 @@ func (b *bed) custom(name, script string) *fleettest.Closure {
 }
 
 // If the switch exits with 100, the init interface changed, and nothing was activated.
-func TestInhibitorBoots(t *testing.T) {
+func TestSlowInhibitorBoots(t *testing.T) {
 	t.Parallel()
 	testInhibitorBoots(t, tfhosts.NodeSettings{})
 }
@@ -95,7 +95,7 @@ func testInhibitorBoots(t *testing.T, settings tfhosts.NodeSettings) {
 	b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Unchanged, c.Out)
 }
 
-func TestAnotherActivationHoldsTheHost(t *testing.T) {
+func TestSlowAnotherActivationHoldsTheHost(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -185,7 +185,7 @@ func TestSlowRolledBackAndNobodyCanLogIn(t *testing.T) {
 	}
 }
 
-func TestUnitKilledDuringTheSwitch(t *testing.T) {
+func TestSlowUnitKilledDuringTheSwitch(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -199,7 +199,7 @@ func TestUnitKilledDuringTheSwitch(t *testing.T) {
 	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.RolledBack, old)
 }
 
-func TestRestoreThatFails(t *testing.T) {
+func TestSlowRestoreThatFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	stuck := b.closure(fleettest.ClosureSpec{Name: "stuck", Behaviour: map[string]fleettest.Behaviour{"test": {Exit: 2, Nothing: true}}})
@@ -331,7 +331,7 @@ func TestSlowTwoDeploysAtOnce(t *testing.T) {
 }
 
 // Two deploys of the same system at the same time activate it once.
-func TestUnitIsAlreadyLoaded(t *testing.T) {
+func TestSlowUnitIsAlreadyLoaded(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "slow", Behaviour: map[string]fleettest.Behaviour{

@@ -36,7 +36,7 @@ func (b *bed) wantSecret(k tfhosts.KeyFile) {
 	}
 }
 
-func TestKeysThatUnlockSecrets(t *testing.T) {
+func TestSlowKeysThatUnlockSecrets(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	const path = "/run/keys/identity"

@@ -12,7 +12,7 @@ import (
 // Hosts behind a bastion are deployed at the same time with one login on the bastion. Then the bastion
 // is deployed together with them. Its switch takes its network down for a while, so all connections
 // are lost and have to be replaced.
-func TestNodesBehindABastion(t *testing.T) {
+func TestSlowNodesBehindABastion(t *testing.T) {
 	t.Parallel()
 	beds := newBeds(t, fleettest.HostConfig{NetAdmin: true}, fleettest.HostConfig{}, fleettest.HostConfig{})
 	bastion, behind := beds[0], beds[1:]

@@ -27,7 +27,7 @@ func (b *bed) wantWhole(path string) {
 	b.shell(`paths=$(nix-store -qR ` + path + `) && nix-store --verify-path $paths && [ -z "$(find /nix/var -name 'tf-hosts-repair.*')" ]`)
 }
 
-func TestDamagedPathsAreSentAgain(t *testing.T) {
+func TestSlowDamagedPathsAreSentAgain(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "deploy", Sudo: fleettest.SudoNoPassword}}})
 	b.shell("ln -sfn bash /bin/sh") // as on NixOS; the slow test has dash

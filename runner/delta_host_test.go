@@ -23,7 +23,7 @@ func (b *bed) release(version string, program []byte) *fleettest.Closure {
 	return b.closure(fleettest.ClosureSpec{Name: "release", Version: version, Trees: map[string]string{"app-" + version: dir}})
 }
 
-func TestUpdateTravelsAsADelta(t *testing.T) {
+func TestSlowUpdateTravelsAsADelta(t *testing.T) {
 	t.Parallel()
 	testDeltas(t, fleettest.Plain)
 }

@@ -80,7 +80,7 @@ func TestHostThatCannotBeReached(t *testing.T) {
 	})
 }
 
-func TestDiskFull(t *testing.T) {
+func TestSlowDiskFull(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{StoreMiB: 16})
 	old := b.system().Running
@@ -263,7 +263,7 @@ func (b *bed) cutUntilNoticed() (cut func() error) {
 	}
 }
 
-func TestConnectionCutDuringTheCopy(t *testing.T) {
+func TestSlowConnectionCutDuringTheCopy(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "cutcopy", PayloadPaths: 20, PayloadBytes: 1 << 20, PayloadIsRandom: true})

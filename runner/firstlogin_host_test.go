@@ -78,7 +78,7 @@ func TestFirstContact(t *testing.T) {
 }
 
 // A user without root is enough to check that a host is new.
-func TestFirstContactChecksTheAge(t *testing.T) {
+func TestSlowFirstContactChecksTheAge(t *testing.T) {
 	t.Parallel()
 	before := time.Now()
 	b := newBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "deploy"}}})

@@ -12,7 +12,7 @@ import (
 
 // The goal "test" runs a system until the next boot. It never writes the profile or the boot default, also if the
 // activation fails.
-func TestGoalTest(t *testing.T) {
+func TestSlowGoalTest(t *testing.T) {
 	t.Parallel()
 	testGoalTest(t, nil)
 }

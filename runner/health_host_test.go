@@ -141,7 +141,7 @@ func TestSlowStoppedServiceIsStartedAgain(t *testing.T) {
 
 // If the unit behind a check has failed, more tries are useless. The verdict has the last lines of the unit,
 // also if it failed after the switch.
-func TestHealthCheckEndsWhenItsUnitHasFailed(t *testing.T) {
+func TestSlowHealthCheckEndsWhenItsUnitHasFailed(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

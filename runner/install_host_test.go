@@ -86,7 +86,7 @@ func (b *installBed) wantDeploy(req runner.Request, status tfhosts.Status, phase
 	return v
 }
 
-func TestInstallErasesNothingWithoutReason(t *testing.T) {
+func TestSlowInstallErasesNothingWithoutReason(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
 	b.row(t, "an installed NixOS", func(*testing.T) {
@@ -147,7 +147,7 @@ func TestInstallErasesNothingWithoutReason(t *testing.T) {
 }
 
 // The ISO has a user with sudo, and no key for root. The disk is encrypted.
-func TestInstallerWithItsOwnUser(t *testing.T) {
+func TestSlowInstallerWithItsOwnUser(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "nixos", Sudo: fleettest.SudoNoPassword}}})
 	b.shell("echo VARIANT_ID=installer >>/etc/os-release; rm -r /root/.ssh")
@@ -212,7 +212,7 @@ func writeDisko(t *testing.T, c *fleettest.Closure, luks string) string {
 }
 
 // Each of these mistakes would leave the host in the installer, or without its system.
-func TestInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
+func TestSlowInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "nixos", Sudo: fleettest.SudoNoPassword}}})
 	b.removeNixOS()

@@ -59,7 +59,7 @@ func (b *bed) wantLoader(req runner.Request, status tfhosts.Status, system, load
 	return v
 }
 
-func TestChangeOfTheBootLoader(t *testing.T) {
+func TestSlowChangeOfTheBootLoader(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	grub, systemdBoot := b.withLoader("a", "grub"), b.withLoader("b", "systemd-boot")

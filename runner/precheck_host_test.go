@@ -36,7 +36,7 @@ func named(name, version string) fleettest.ClosureSpec {
 	return spec
 }
 
-func TestSystemOfAnotherHostIsRefused(t *testing.T) {
+func TestSlowSystemOfAnotherHostIsRefused(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	image, db, web := b.closure(named("nixos", "1")), b.closure(named("db", "1")), b.closure(named("web", "1"))
@@ -78,7 +78,7 @@ func (b *bed) specialised(version string) (base, gpu string) {
 	return b.closure(fleettest.ClosureSpec{Version: version, Bare: true, Specialisations: map[string]*fleettest.Closure{"gpu": special}}).Out, special.Out
 }
 
-func TestHostStaysInItsSpecialisation(t *testing.T) {
+func TestSlowHostStaysInItsSpecialisation(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	one, oneGPU := b.specialised("1")
@@ -170,7 +170,7 @@ func TestGenerationsOfDeployRS(t *testing.T) {
 	b.want(b.rollback(oneWrapped), tfhosts.Deployed, one)
 }
 
-func TestUnknownSystemIsNotReplaced(t *testing.T) {
+func TestSlowUnknownSystemIsNotReplaced(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	careful := tfhosts.NodeSettings{ReplaceUnknown: new(false)}

@@ -94,7 +94,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 
 // If a deployer is killed while the host waits for its confirmation, the next run confirms the
 // activation and does not switch again.
-func TestNextRunConfirmsForAKilledDeployer(t *testing.T) {
+func TestSlowNextRunConfirmsForAKilledDeployer(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

@@ -16,7 +16,7 @@ import (
 )
 
 // By default, paths that the host's own substituter has are not copied.
-func TestSubstitute(t *testing.T) {
+func TestSlowSubstitute(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

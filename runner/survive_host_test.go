@@ -126,7 +126,7 @@ func TestSlowGuardSurvivesTheSwitch(t *testing.T) {
 }
 
 // The switch ends the session, and the next login is refused once.
-func TestOneRefusedLoginDoesNotGiveUpASwitch(t *testing.T) {
+func TestSlowOneRefusedLoginDoesNotGiveUpASwitch(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	_, other := b.hookedSystems()

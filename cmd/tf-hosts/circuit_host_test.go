@@ -291,7 +291,7 @@ func TestCircuitOnTwoHosts(t *testing.T) {
 }
 
 // The example of spec 001: addresses, and what is stored.
-func TestCircuitState(t *testing.T) {
+func TestSlowCircuitState(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	text := `circuit "web" {
@@ -472,7 +472,7 @@ output "reloads" {
 }
 
 // The second example of spec 000.
-func TestCircuitReboots(t *testing.T) {
+func TestSlowCircuitReboots(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "app1")
 	const text = `circuit "app" {
@@ -527,7 +527,7 @@ func TestCircuitReboots(t *testing.T) {
 }
 
 // A host of a circuit can be a node of the setup. It uses the login of the node, which is not in the graph.
-func TestCircuitOnANode(t *testing.T) {
+func TestSlowCircuitOnANode(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "app1")
 	h := r.hosts["app1"]
@@ -871,7 +871,7 @@ func TestCircuitOrder(t *testing.T) {
 }
 
 // Renamed hosts, steps and circuits keep their resources.
-func TestCircuitMoves(t *testing.T) {
+func TestSlowCircuitMoves(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.circuit("web.circuit.hcl", webCircuit)

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// TestCircuitImports imports a file that only root can read, with the login of the circuit. The
+// TestSlowCircuitImports imports a file that only root can read, with the login of the circuit. The
 // host must not change.
-func TestCircuitImports(t *testing.T) {
+func TestSlowCircuitImports(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.on("web1", "printf 'one\n' >/etc/nginx/nginx.conf; chmod 600 /etc/nginx/nginx.conf")

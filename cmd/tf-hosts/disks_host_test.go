@@ -49,7 +49,7 @@ func wantPrinted(t testing.TB, res result, words ...string) {
 	}
 }
 
-func TestReplacedMachineKeepsItsVolume(t *testing.T) {
+func TestSlowReplacedMachineKeepsItsVolume(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	system := c.add("db", cloudMachine{address: 11, image: "debian"})
@@ -96,7 +96,7 @@ func TestReplacedMachineKeepsItsVolume(t *testing.T) {
 }
 
 // Our installation fails early. Somebody else then installs NixOS, and later boots a rescue system with the same host key.
-func TestRescueSystemIsNotErased(t *testing.T) {
+func TestSlowRescueSystemIsNotErased(t *testing.T) {
 	t.Parallel()
 	c := newCloudRig(t)
 	c.add("a", cloudMachine{address: 11, image: "debian"})

@@ -262,7 +262,7 @@ func nixosOptionsDoc(t *testing.T) string {
 }
 
 // The job that checks a pull request has no password, so its jq has to remove every setting that names a shared state.
-func TestCheckOfAPullRequestNeedsNoState(t *testing.T) {
+func TestSlowCheckOfAPullRequestNeedsNoState(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/how-to/ci.md")
 	if err != nil {

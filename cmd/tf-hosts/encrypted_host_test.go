@@ -13,7 +13,7 @@ import (
 )
 
 // The commands that have no run of their own find the changed step, with the key from a variable.
-func TestStatusDecryptsTheSteps(t *testing.T) {
+func TestSlowStatusDecryptsTheSteps(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.stepsOnWeb1(`a | file | path = "/srv/a" | content = "a"`)

@@ -76,7 +76,7 @@ circuit "site" {
 }
 
 // when and run_once decide which hosts and items have a step, here in a module and by the facts of the hosts.
-func TestWhenAndRunOnce(t *testing.T) {
+func TestSlowWhenAndRunOnce(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.write("site/main.circuit.hcl", `variable "hosts" {
@@ -217,7 +217,7 @@ module "site" {
 
 // A probe decides whether a step runs. A step that is skipped changes nothing and runs no handler, also if only the
 // apply reads the probe.
-func TestProbeAndOnlyIf(t *testing.T) {
+func TestSlowProbeAndOnlyIf(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	write := func(first, gated string) {

@@ -32,7 +32,7 @@ func shownFor(plan, step string) string {
 	return strings.Join(lines[:n], "\n")
 }
 
-func TestFirstPlanReadsTheHost(t *testing.T) {
+func TestSlowFirstPlanReadsTheHost(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1")
 	r.on("web1", `umask 022; mkdir -p /srv/closed; cd /srv; useradd -s /bin/sh ada; ln -s one link

@@ -45,7 +45,7 @@ func (r *rig) history(args ...string) []tfhosts.HistoryEntry {
 	return doc.Hosts[0].Entries
 }
 
-func TestHistoryOfANode(t *testing.T) {
+func TestSlowHistoryOfANode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]
@@ -108,7 +108,7 @@ func TestHistoryOfANode(t *testing.T) {
 	r.want(tfhosts.ExitUsage, "history", "nobody")
 }
 
-func TestHistoryOfACircuit(t *testing.T) {
+func TestSlowHistoryOfACircuit(t *testing.T) {
 	r := newGuardRig(t)
 	commit := r.newCommit()
 	const note = `note file path = "/home/deploy/note"; on_remove = "delete"; content = `

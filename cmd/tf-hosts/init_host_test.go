@@ -178,7 +178,7 @@ func (n *newcomer) wantDeployed(fleet *fleettest.Fleet, systems []*fleettest.Clo
 }
 
 // A flake of two hosts becomes two deployed hosts with two commands, wherever the flake has its addresses.
-func TestFromFlakeToHosts(t *testing.T) {
+func TestSlowFromFlakeToHosts(t *testing.T) {
 	t.Parallel()
 	admin := []fleettest.User{{Name: "admin", Sudo: fleettest.SudoNoPassword}}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1", Users: admin}, {Name: "db1", Users: admin}}})

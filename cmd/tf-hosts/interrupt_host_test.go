@@ -60,7 +60,7 @@ func TestSlowInterruptedDeploy(t *testing.T) {
 }
 
 // A deploy that has not begun to activate is dropped, and its host does not change.
-func TestInterruptBeforeTheActivation(t *testing.T) {
+func TestSlowInterruptBeforeTheActivation(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]

@@ -13,7 +13,7 @@ import (
 )
 
 // A circuit and the other verbs follow the machine of a node: before it exists, and after it is replaced.
-func TestCircuitOnAMachine(t *testing.T) {
+func TestSlowCircuitOnAMachine(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "one", "two")
 	r.more["machines"] = "machines.json"

@@ -38,7 +38,7 @@ func (p *project) wantCreated(want string) {
 	}
 }
 
-func TestMistypedAddressCreatesNoResourceAgain(t *testing.T) {
+func TestSlowMistypedAddressCreatesNoResourceAgain(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, createdOnce)
 	p.want(0, "apply")

@@ -13,7 +13,7 @@ import (
 
 const allowMachines = "--allow=destroy-machine,change-machine"
 
-func TestMachinesWithBatchesOfACircuit(t *testing.T) {
+func TestSlowMachinesWithBatchesOfACircuit(t *testing.T) {
 	t.Parallel()
 	e := newEstate(t, shape{batches: true}, "a1", "a2")
 	e.want(0, "apply") // their host keys are pinned at the first contact

@@ -17,7 +17,7 @@ import (
 )
 
 // A plan shows which packages change, also if this machine no longer has the old system.
-func TestPlanShowsTheClosureDiff(t *testing.T) {
+func TestSlowPlanShowsTheClosureDiff(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

@@ -18,7 +18,7 @@ import (
 )
 
 // OpenTofu without tf-hosts uses the provider that "tf-hosts provider install" wrote.
-func TestBareTofuWithThePlugin(t *testing.T) {
+func TestSlowBareTofuWithThePlugin(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]

@@ -76,7 +76,7 @@ func (r *rig) wantLines(want string, args ...string) {
 }
 
 // ssh and exec log in to the hosts of circuits as an apply would, before the first one, and without a state server.
-func TestSSHAndExecReachHostsOfCircuits(t *testing.T) {
+func TestSlowSSHAndExecReachHostsOfCircuits(t *testing.T) {
 	t.Parallel()
 	r := newReachRig(t, `"{db1}"`)
 	r.address = "http://127.0.0.1:1/down"

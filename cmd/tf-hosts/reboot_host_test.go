@@ -10,7 +10,7 @@ import (
 )
 
 // A system is staged and booted later, with the verb and with the flags of apply. A container cannot boot on trial.
-func TestStageNowRebootLater(t *testing.T) {
+func TestSlowStageNowRebootLater(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]

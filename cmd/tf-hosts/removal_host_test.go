@@ -195,7 +195,7 @@ func TestSlowRemovalThroughAJumpHost(t *testing.T) {
 	r.wantSteps("web1", false)
 }
 
-func TestForgetADeadHost(t *testing.T) {
+func TestSlowForgetADeadHost(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.circuit("encryption.tf", `terraform {

@@ -8,7 +8,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func TestFlagsAllowARenameAndAnUnknownSystem(t *testing.T) {
+func TestSlowFlagsAllowARenameAndAnUnknownSystem(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{})
 	h, r := fleet.Hosts[0], newRig(t, fleet)

@@ -13,7 +13,7 @@ import (
 )
 
 // One host goes through the goals of a run, a broken system and a rollback to a generation. status distinguishes them.
-func TestGoalsAndGenerations(t *testing.T) {
+func TestSlowGoalsAndGenerations(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	h := fleet.Hosts[0]

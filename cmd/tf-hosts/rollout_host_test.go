@@ -279,7 +279,7 @@ func TestSlowBadVersionWithoutBatches(t *testing.T) {
 }
 
 // The hosts of circuits are selected, skipped and put into waves and batches like nodes. The circuit app depends on db.
-func TestOneSetOfHosts(t *testing.T) {
+func TestSlowOneSetOfHosts(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2", "zdb")
 	write := func(version string) {
 		r.circuit("app.circuit.hcl", strings.Replace(appCircuit(hostList("web1", "web2"), version, ""), "notify =", "depends_on = [conn3x_file.db__schema]\nnotify =", 1)+`

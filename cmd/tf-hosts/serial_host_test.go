@@ -9,7 +9,7 @@ import (
 
 // Serial handlers run in the natural order of the hosts, even if OpenTofu may start only one at a time. So a crashing version
 // always stops at the same host. The hosts of the circuit are two addresses of two machines.
-func TestSerialHandlersRunInOrder(t *testing.T) {
+func TestSlowSerialHandlersRunInOrder(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "a", "b")
 	r.circuit("web.circuit.hcl", `circuit "web" {

@@ -179,7 +179,7 @@ func TestStatus(t *testing.T) {
 }
 
 // A plan does not see a change by hand. drift does, and apply --redeploy undoes it.
-func TestDriftAndRedeploy(t *testing.T) {
+func TestSlowDriftAndRedeploy(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	ctx := t.Context()

@@ -160,7 +160,7 @@ func TestSlowNewStateOnATerminalAndForceUnlock(t *testing.T) {
 	})
 }
 
-func TestStateMovesThroughEveryPlace(t *testing.T) { moveThroughEveryPlace(t, createdOnce) }
+func TestSlowStateMovesThroughEveryPlace(t *testing.T) { moveThroughEveryPlace(t, createdOnce) }
 func TestSlowEncryptedStateMovesThroughEveryPlace(t *testing.T) {
 	moveThroughEveryPlace(t, createdOnce+encrypted)
 }

@@ -124,7 +124,7 @@ func TestSlowStepThatWasRolledBackLeavesQuietly(t *testing.T) {
 	r.want(0, "apply")
 }
 
-func TestRemovedKeyIsNamedOnceOnAFreshRunner(t *testing.T) {
+func TestSlowRemovedKeyIsNamedOnceOnAFreshRunner(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{})
 	r := newRig(t, fleet)

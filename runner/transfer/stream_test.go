@@ -248,7 +248,7 @@ func TestDamageOnThisMachineReachesNoStore(t *testing.T) {
 }
 
 // The input ends in the line of each frame, in its data, and after it. Then the next copy completes the store.
-func TestCutInEachPartOfTheStream(t *testing.T) {
+func TestSlowCutInEachPartOfTheStream(t *testing.T) {
 	t.Parallel()
 	from, start, sender := newStore(t), newStore(t), NewSender()
 	c := update(from, start, packSize)

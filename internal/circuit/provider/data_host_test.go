@@ -68,7 +68,7 @@ output "facts" {
 }
 
 // The facts of a host take no round trip of their own, except in the first apply, and no login of their own.
-func TestFactsOfHosts(t *testing.T) {
+func TestSlowFactsOfHosts(t *testing.T) {
 	t.Parallel()
 	fleet := twoHosts.borrow(t)
 	d := newDeployer(t, fleet, RuntimeConfig{})

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestReplacedMachineGetsAllSteps(t *testing.T) {
+func TestSlowReplacedMachineGetsAllSteps(t *testing.T) {
 	t.Parallel()
 	replaceMachine(t, []replacement{
 		{name: "a key from the apply", late: true, change: newKey + wipe, want: allSteps},

@@ -234,9 +234,9 @@ func awaitOn(t *testing.T, h *fleettest.Host, script string) {
 	}
 }
 
-// TestKilledBetweenWriteAndState: tofu is killed after the file was written, and before the state
+// TestSlowKilledBetweenWriteAndState: tofu is killed after the file was written, and before the state
 // was. Because of the receipt on the host, the handlers still run.
-func TestKilledBetweenWriteAndState(t *testing.T) {
+func TestSlowKilledBetweenWriteAndState(t *testing.T) {
 	t.Parallel()
 	fleet := oneHost.borrow(t)
 	web1 := fleet.Hosts[0]
@@ -342,9 +342,9 @@ func TestNoChangeWithoutAReceipt(t *testing.T) {
 	tb.plan(false)
 }
 
-// TestTwoStepsWithOneTarget: two circuits may need the same group or package. Steps that watch one
+// TestSlowTwoStepsWithOneTarget: two circuits may need the same group or package. Steps that watch one
 // of these steps must not run because of the other one.
-func TestTwoStepsWithOneTarget(t *testing.T) {
+func TestSlowTwoStepsWithOneTarget(t *testing.T) {
 	t.Parallel()
 	d := newDeployer(t, oneHost.borrow(t), RuntimeConfig{})
 	const config = `
