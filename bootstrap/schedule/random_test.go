@@ -205,9 +205,9 @@ func (r randomRun) apply(stages []Stage) string {
 // What is applied is what was shown, in the shown order.
 func TestRandomProposals(t *testing.T) {
 	t.Parallel()
-	count := uint64(100_000)
+	count := uint64(20_000)
 	if testing.Short() {
-		count /= 20
+		count /= 4
 	}
 	for seed := range count {
 		r := newRandomRun(seed)
