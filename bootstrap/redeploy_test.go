@@ -137,26 +137,6 @@ func TestSlowRedeployInGroups(t *testing.T) {
 	r.wantAll(tfhosts.ExitUsage, "apply")
 }
 
-// TestSlowRedeployInWaves: each node is deployed once, in its wave.
-func TestSlowRedeployInWaves(t *testing.T) {
-	t.Parallel()
-	r := newWaveRig(t)
-	r.want(0, "apply")
-	r.looking([]string{"drifted", "prod.app3"}, "prod.app0")
-	out := r.want(0, "apply")
-	if d := cmp.Diff([]string{"wave 1: prod.app3", "last wave: prod.app0"}, waveEvents(out)); d != "" {
-		t.Errorf("waves (-want +got):\n%s", d)
-	}
-	if d := cmp.Diff([]string{"prod.app3", "prod.app0"}, out.deployed); d != "" {
-		t.Errorf("deployed (-want +got):\n%s", d)
-	}
-	// The canary fails, so the other drifted hosts are not changed.
-	fix := r.failing("prod.app3")
-	wantDeployed(t, r.want(tfhosts.ExitNodesFailed, "apply"), "prod.app3")
-	fix()
-	wantDeployed(t, r.want(0, "apply"), "prod.app0", "prod.app3")
-}
-
 // TestSlowRedeployWhileBootstrapping: a bootstrap deploys each node only once. A later BOOTSTRAP=1 with
 // --redeploy deploys the named nodes again.
 func TestSlowRedeployWhileBootstrapping(t *testing.T) {

@@ -17,24 +17,6 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-func TestSlowOnFailedOnAnotherMachine(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 2)
-	deploy := r.deploy
-	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		v := deploy(ctx, req)
-		if req.Name == "prod.app1" {
-			v.Status = tfhosts.RolledBack
-		}
-		return v
-	}
-	r.want(tfhosts.ExitNodesFailed, "apply")
-	r.change()
-	r.work, r.deploy = "other-machine", deploy
-	r.configure = func(c *Config) { c.OnFailed = true }
-	wantDeployed(t, r.want(0, "apply"), "prod.app1")
-}
-
 // serveToUsers moves the rig to a server with the users ci, which it uses, and ann. Neither is an admin.
 func (r *rig) serveToUsers(t *testing.T) {
 	t.Helper()

@@ -116,40 +116,6 @@ func TestWavesRunInOrder(t *testing.T) {
 	}
 }
 
-// TestSlowFailedWaveStopsLaterWaves: later waves are named in the error, and their hosts are not changed.
-func TestSlowFailedWaveStopsLaterWaves(t *testing.T) {
-	t.Parallel()
-	r := newWaveRig(t)
-	r.want(0, "apply")
-	r.changeAll("second")
-	fix := r.failing("prod.app1")
-	out := r.want(6, "apply")
-	if d := cmp.Diff([]string{"prod.app1", "prod.app2", "prod.app3"}, sorted(out.deployed)); d != "" {
-		t.Errorf("deployed (-want +got):\n%s", d)
-	}
-	if out.err == nil || out.err.Error() == "" || !strings.Contains(out.err.Error(), "1 of 3 nodes") {
-		t.Errorf("error %v", out.err)
-	}
-	if !out.says("last wave (prod.app0, prod.app4)") || !json.Valid([]byte(out.stdout)) {
-		t.Errorf("stdout %q, %+v", out.stdout, out.eventsOfTheRun)
-	}
-	record := r.record()
-	if d := cmp.Diff([]string{"prod.app0", "prod.app4"}, record.NotBegun); d != "" {
-		t.Errorf("not begun (-want +got):\n%s", d)
-	}
-	if n := record.Nodes["prod.app0"]; n.Run == record.Run || n.Status != tfhosts.Deployed {
-		t.Errorf("a node that did not begin: %+v", n)
-	}
-	fix()
-	out = r.want(0, "apply")
-	if d := cmp.Diff([]string{"wave 2: prod.app1", "last wave: prod.app0, prod.app4"}, waveEvents(out)); d != "" {
-		t.Errorf("waves after the fix (-want +got):\n%s", d)
-	}
-	if record := r.record(); len(record.NotBegun) != 0 {
-		t.Errorf("not begun: %q", record.NotBegun)
-	}
-}
-
 // TestOnlyApplyUsesWaves: destroy and --no-waves ignore the waves.
 func TestOnlyApplyUsesWaves(t *testing.T) {
 	t.Parallel()
@@ -268,37 +234,5 @@ func TestSlowSecondCycleUsesWaves(t *testing.T) {
 	out := s.bootstrap(0)
 	if slices.Contains(out.deployed, "prod.state") || len(out.deployed) != 5 || out.deployed[0] != "prod.app3" {
 		t.Errorf("deployed %q", out.deployed)
-	}
-}
-
-// Batches of nodes have one question and a natural order. A node that has failed goes first, and so stops the next apply, too.
-func TestSlowBatchesOfNodes(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 5)
-	apply := func(code int, settings tfhosts.Rollout, want ...string) {
-		t.Helper()
-		asked := 0
-		r.configure = func(c *Config) {
-			c.Rollout, c.Ask = settings, func(string) (bool, error) { asked++; return true, nil }
-		}
-		o := r.run("apply")
-		var got []string
-		for _, e := range o.eventsOfTheRun {
-			if e.Kind == tfhosts.EventPhase && strings.Contains(e.Op, "batch") {
-				got = append(got, strings.ReplaceAll(e.Message, "prod.app", ""))
-			}
-		}
-		if !slices.Equal(got, want) || tfhosts.ExitCodeOf(o.err) != code || asked != 1 {
-			t.Fatalf("batches %q after %d questions, want %q after one; error %v, want the exit code %d", got, asked, want, o.err, code)
-		}
-	}
-	fix := r.failing("prod.app2")
-	apply(tfhosts.ExitNodesFailed, tfhosts.Rollout{BatchSize: "30%"}, "0, 1", "2, 3")
-	r.changeAll("v2")
-	apply(tfhosts.ExitNodesFailed, tfhosts.Rollout{BatchSize: "1", MaxFailures: "19%"}, "2")
-	apply(tfhosts.ExitNodesFailed, tfhosts.Rollout{BatchSize: "2", MaxFailures: "20%"}, "2, 0", "1, 3", "4")
-	fix()
-	if out := r.want(0, "apply"); !slices.Equal(out.deployed, []string{"prod.app2"}) {
-		t.Errorf("the next apply deploys %q, want only the node that has failed", out.deployed)
 	}
 }

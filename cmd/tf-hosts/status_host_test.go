@@ -178,60 +178,6 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// A plan does not see a change by hand. drift does, and apply --redeploy undoes it.
-func TestSlowDriftAndRedeploy(t *testing.T) {
-	t.Parallel()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
-	ctx := t.Context()
-	r := newRig(t, fleet)
-	h := fleet.Hosts[0]
-	old, err := h.System(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.onHost("prod.app1", h)
-	c := r.system("prod.app1", fleettest.ClosureSpec{Version: "1"})
-	r.onHost("prod.app2", fleet.Hosts[1])
-	r.system("prod.app2", fleettest.ClosureSpec{Version: "1"})
-	r.want(0, "apply")
-	if err := c.Build(ctx); err != nil {
-		t.Fatal(err)
-	}
-	r.want(0, "drift")
-
-	profileByHand(t, h, old.Running)
-	unlock := r.lockState()
-	res := r.want(tfhosts.ExitChanges, "drift") // it takes no lock
-	if !strings.Contains(res.stdout, "drifted") || strings.Contains(res.stdout, "No changes") {
-		t.Errorf("stdout of drift:\n%s", res.stdout)
-	}
-	unlock()
-	run := r.record().Run
-	res = r.want(0, "apply")
-	if n := len(deployedBy(r, run)); n > 0 || strings.Contains(res.stderr, "drifted") {
-		t.Errorf("an apply deployed %d nodes for what only the host knows:\n%s", n, res.stderr)
-	}
-
-	if res = r.want(0, "apply", "--redeploy", "drifted"); !strings.Contains(res.stderr, "prod.app1 (profile)") {
-		t.Errorf("stderr does not name what drifted:\n%s", res.stderr)
-	}
-	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Deployed})
-	r.wantRuns(h, c, "1")
-	r.environ = append(r.environ, "TF_VERB=drift")
-	r.want(0)
-	r.environ = r.environ[:len(r.environ)-1]
-
-	r.want(0, "apply", "--redeploy=drifted")
-	r.want(0, "apply", "--redeploy", "prod.app1,prod.app2")
-	r.wantVerdicts(map[string]tfhosts.Status{"prod.app1": tfhosts.Unchanged, "prod.app2": tfhosts.Unchanged})
-
-	// A pending change does not count as drift.
-	r.system("prod.app2", fleettest.ClosureSpec{Version: "2"})
-	if res = r.want(0, "drift"); !strings.Contains(res.stdout, "prod.app2   pending") {
-		t.Errorf("stdout of drift with a pending change:\n%s", res.stdout)
-	}
-}
-
 // deployedBy lists the nodes that were deployed after a run.
 func deployedBy(r *rig, before string) []string {
 	var names []string

@@ -160,7 +160,6 @@ func TestSlowNewStateOnATerminalAndForceUnlock(t *testing.T) {
 	})
 }
 
-func TestSlowStateMovesThroughEveryPlace(t *testing.T) { moveThroughEveryPlace(t, createdOnce) }
 func TestSlowEncryptedStateMovesThroughEveryPlace(t *testing.T) {
 	moveThroughEveryPlace(t, createdOnce+encrypted)
 }

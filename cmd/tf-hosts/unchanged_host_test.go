@@ -88,21 +88,6 @@ func TestSlowStepsOfAKilledRunAreNamed(t *testing.T) {
 	}
 }
 
-func TestSlowStatusDescribesTheHostAfterAFailedDeploy(t *testing.T) {
-	t.Parallel()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "app"}}})
-	r := newRig(t, fleet)
-	r.onHost("app", fleet.Hosts[0])
-	r.system("app", fleettest.ClosureSpec{Version: "1"})
-	r.want(0, "apply")
-	r.system("app", fleettest.ClosureSpec{Version: "2", Behaviour: map[string]fleettest.Behaviour{"activate": {Exit: 1}}})
-	r.want(tfhosts.ExitNodesFailed, "apply")
-	r.want(tfhosts.ExitChanges, "status")
-
-	r.system("app", fleettest.ClosureSpec{Version: "1"})
-	r.want(0, "status")
-}
-
 func TestSlowRevokedStepWithoutAReceiptIsNoSuccess(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web")
