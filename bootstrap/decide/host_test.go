@@ -25,6 +25,7 @@ func after(events string) Facts {
 		},
 		"script":    func() { f.ScriptFailed = true },
 		"loader":    func() { f.Default = "0" },
+		"profile":   func() { f.Profile = "0" },
 		"tolerated": func() { f.History[len(f.History)-1].Tolerated = true },
 		"trial":     func() { f.OnTrial = true },
 		"booted":    func() { f.BootedAt = time.Unix(1, 0) },
@@ -97,6 +98,7 @@ func TestHost(t *testing.T) {
 
 		{"switched by hand", "1", "1", "1 =0", "", "drifted other warns"},
 		{"switched by hand, and repaired", "1", "1", "1 =0", "drifted", "drifted deploy again:drifted release"},
+		{"another profile", "1", "1", "1 profile", "", "drifted"},
 		{"another boot default", "1", "1", "1 loader", "", "drifted"},
 		{"failed activation script", "1", "1", "1 script", "drifted", "drifted deploy again:drifted"},
 		{"waits for its boot", "2", "2", "1 2:reboot_pending", "drifted", "reboot_pending"},

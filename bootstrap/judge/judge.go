@@ -49,17 +49,17 @@ type Hosts interface {
 type Judge struct {
 	Request Request
 
-	// What is wanted.
+	// The wanted systems.
 	Setup   *tfhosts.Setup
 	Nodes   nodes.Set
 	Systems *systems.Systems
 
-	// What is stored.
+	// The stored ones.
 	State      *state.State
 	Session    *session.Session
 	StateCheck statecheck.Check
 
-	// What the hosts report. Steps is nil if the run has no steps.
+	// The facts of the hosts. Steps is nil if the run has no steps.
 	Survey    *survey.Survey
 	Hosts     Hosts
 	Steps     *provider.History

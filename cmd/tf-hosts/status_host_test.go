@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/json"
-	"net/http"
 	"os/exec"
 	"strings"
 	"testing"
@@ -176,42 +175,4 @@ func TestStatus(t *testing.T) {
 	if strings.Count(res.stdout, "unknown") < 2 {
 		t.Errorf("without a backend, stdout:\n%s\nstderr:\n%s", res.stdout, res.stderr)
 	}
-}
-
-// deployedBy lists the nodes that were deployed after a run.
-func deployedBy(r *rig, before string) []string {
-	var names []string
-	rec := r.record()
-	if rec.Run == before {
-		return nil
-	}
-	for name, n := range rec.Nodes {
-		if n.Run == rec.Run {
-			names = append(names, name)
-		}
-	}
-	return names
-}
-
-// lockState takes the lock of the state like another machine.
-func (r *rig) lockState() (unlock func()) {
-	r.t.Helper()
-	do := func(method string) {
-		r.t.Helper()
-		req, err := http.NewRequestWithContext(r.t.Context(), method, r.address, strings.NewReader(`{"ID":"4711","Who":"someone@elsewhere","Operation":"test"}`))
-		if err != nil {
-			r.t.Fatal(err)
-		}
-		req.SetBasicAuth(testUser, testPassword)
-		res, err := http.DefaultClient.Do(req)
-		if err != nil {
-			r.t.Fatal(err)
-		}
-		defer res.Body.Close()
-		if res.StatusCode != http.StatusOK {
-			r.t.Fatalf("%s: %s", method, res.Status)
-		}
-	}
-	do("LOCK")
-	return func() { do("UNLOCK") }
 }
