@@ -82,7 +82,7 @@ func TestSlowRunWaitsForThePortOfARunningTofu(t *testing.T) {
 }
 
 // tf-hosts is killed, and another user of the machine listens on the port where its tofu sends the state.
-func TestLocalUserTakesThePortOfAKilledRun(t *testing.T) {
+func TestSlowLocalUserTakesThePortOfAKilledRun(t *testing.T) {
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
 	r.change()

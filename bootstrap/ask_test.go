@@ -95,7 +95,7 @@ func (a *askedHosts) deploys(code int, nodes string, args ...string) outcome {
 
 const app0, app1 = "prod.app0", "prod.app1"
 
-func TestApplyAsksUnchangedHosts(t *testing.T) {
+func TestSlowApplyAsksUnchangedHosts(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))
 	a.deploys(0, app0+" "+app1)

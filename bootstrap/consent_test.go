@@ -9,7 +9,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func TestAnswerDoesNotOutliveItsPlan(t *testing.T) {
+func TestSlowAnswerDoesNotOutliveItsPlan(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 0)
 	has := func(names string) {

@@ -107,7 +107,7 @@ func TestSlowOnlySelectedNodesAreEvaluated(t *testing.T) {
 	e.expect("prod.app0 prod.app1 prod.app2", "apply")
 }
 
-func TestBootstrapEvaluatesTheStateServer(t *testing.T) {
+func TestSlowBootstrapEvaluatesTheStateServer(t *testing.T) {
 	t.Parallel()
 	e := newEvaluator(newSelfRig(t, 2))
 	e.boot, e.selected, e.versions["prod.app1"] = true, []string{"prod.app0"}, ""

@@ -113,7 +113,7 @@ func TestSlowLockOfADeadRunWithoutAServer(t *testing.T) {
 	}
 }
 
-func TestPlanBesideAnApplyWithoutAServer(t *testing.T) {
+func TestSlowPlanBesideAnApplyWithoutAServer(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()
@@ -267,7 +267,7 @@ func TestSlowSetupFileWasMoved(t *testing.T) {
 	r.want(0, "plan", "-detailed-exitcode")
 }
 
-func TestGroupsWithoutAServer(t *testing.T) {
+func TestSlowGroupsWithoutAServer(t *testing.T) {
 	t.Parallel()
 	r := newGroupRig(t)
 	addServer := r.withoutServer()
@@ -309,7 +309,7 @@ func TestSlowSecondWorktree(t *testing.T) {
 }
 
 // A copy of the project can take the state, and give it back.
-func TestStateMovesToACopyAndBack(t *testing.T) {
+func TestSlowStateMovesToACopyAndBack(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.withoutServer()

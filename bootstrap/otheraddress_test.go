@@ -29,7 +29,7 @@ func (a *askedHosts) atAddress(address string) {
 
 // The state path has a typing error. Nothing is deployed or stored there, and a script
 // that plans does not get the exit code for changes.
-func TestMistypedStatePathDeploysNothing(t *testing.T) {
+func TestSlowMistypedStatePathDeploysNothing(t *testing.T) {
 	t.Parallel()
 	r := withHistories(newRig(t, 2))
 	usual := r.setup.Backend.Address
@@ -175,7 +175,7 @@ func TestFreshRunnerFindsALostState(t *testing.T) {
 	a.deploys(0, app0+" "+app1)
 }
 
-func TestStoppedServerIsNotANewFleet(t *testing.T) {
+func TestSlowStoppedServerIsNotANewFleet(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newSelfRig(t, 1))
 	a.origin.State = "node://prod.state/fleet"
@@ -193,7 +193,7 @@ func TestStoppedServerIsNotANewFleet(t *testing.T) {
 	a.deploys(0, "")
 }
 
-func TestFirstApplyEndsBeforeItStoresAState(t *testing.T) {
+func TestSlowFirstApplyEndsBeforeItStoresAState(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 1))
 	a.atAddress(a.setup.Backend.Address)

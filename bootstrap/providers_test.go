@@ -212,7 +212,7 @@ func gitModule(t *testing.T) string {
 
 // OpenTofu reads the files of a module again and again. If another run replaces them meanwhile, a plan can miss some, and
 // remove what they define.
-func TestUpgradeDuringAnApply(t *testing.T) {
+func TestSlowUpgradeDuringAnApply(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.circuits(t, "module \"m\" {\n  source = \"git::file://"+gitModule(t)+"\"\n}\n")

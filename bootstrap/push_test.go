@@ -37,7 +37,7 @@ func stateOf(r *rig) gjson.Result {
 	return gjson.Parse(r.want(0, "state-pull").stdout)
 }
 
-func TestStatePushForce(t *testing.T) {
+func TestSlowStatePushForce(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.want(0, "apply")

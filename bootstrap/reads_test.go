@@ -82,8 +82,8 @@ func TestSlowFileChangesAfterThePlan(t *testing.T) {
 	}
 }
 
-// TestModuleSourceFromAFlag uses a variable in the source of a module, which OpenTofu also needs before a plan.
-func TestModuleSourceFromAFlag(t *testing.T) {
+// TestSlowModuleSourceFromAFlag uses a variable in the source of a module, which OpenTofu also needs before a plan.
+func TestSlowModuleSourceFromAFlag(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 0)
 	r.circuits(t, `

@@ -66,8 +66,8 @@ func TestStatusOfGroups(t *testing.T) {
 	}
 }
 
-// TestStatusWithABrokenLedger: status still checks the hosts.
-func TestStatusWithABrokenLedger(t *testing.T) {
+// TestSlowStatusWithABrokenLedger: status still checks the hosts.
+func TestSlowStatusWithABrokenLedger(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 1)
 	r.looking(nil)
@@ -82,8 +82,8 @@ func TestStatusWithABrokenLedger(t *testing.T) {
 	}
 }
 
-// TestAllDrift: the hosts of each group are compared with the state of the group.
-func TestAllDrift(t *testing.T) {
+// TestSlowAllDrift: the hosts of each group are compared with the state of the group.
+func TestSlowAllDrift(t *testing.T) {
 	t.Parallel()
 	r := newGroupRig(t)
 	r.looking(nil, "prod.app4")
@@ -179,7 +179,7 @@ func TestSlowDriftOnADetachedState(t *testing.T) {
 	}
 }
 
-func TestDriftWithoutNodes(t *testing.T) {
+func TestSlowDriftWithoutNodes(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 0)
 	r.circuits(t, `resource "terraform_data" "site" { input = 1 }`)

@@ -54,9 +54,9 @@ func TestOnLimitsAVerbToNodes(t *testing.T) {
 	}
 }
 
-// TestOnTakesANodeThatIsTurnedOff: the selected node leaves the graph, and another one that is
+// TestSlowOnTakesANodeThatIsTurnedOff: the selected node leaves the graph, and another one that is
 // turned off stays in the state.
-func TestOnTakesANodeThatIsTurnedOff(t *testing.T) {
+func TestSlowOnTakesANodeThatIsTurnedOff(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 3)
 	r.want(0, "apply")
@@ -114,8 +114,8 @@ func TestOnIsRefused(t *testing.T) {
 	}
 }
 
-// TestOnFailedRetriesTheFailedNodes: if no node has failed, the run does nothing.
-func TestOnFailedRetriesTheFailedNodes(t *testing.T) {
+// TestSlowOnFailedRetriesTheFailedNodes: if no node has failed, the run does nothing.
+func TestSlowOnFailedRetriesTheFailedNodes(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 4)
 	deploy := r.deploy

@@ -118,7 +118,7 @@ func TestLostStateIsRefused(t *testing.T) {
 	}
 }
 
-func TestBackendMachineIsGoneForGood(t *testing.T) {
+func TestSlowBackendMachineIsGoneForGood(t *testing.T) {
 	s := newSelfRig(t, 2)
 	s.bootstrap(0)
 	lineage, serial := s.onBackend().Get("lineage").Str, s.onBackend().Get("serial").Int()

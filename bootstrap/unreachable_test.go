@@ -12,7 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-func TestOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
+func TestSlowOptionalNodeIsSkippedWhileItIsOff(t *testing.T) {
 	t.Parallel()
 	const laptop = "prod.app1"
 	a := withHistories(newRig(t, 2))

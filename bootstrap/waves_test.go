@@ -116,8 +116,8 @@ func TestWavesRunInOrder(t *testing.T) {
 	}
 }
 
-// TestOnlyApplyUsesWaves: destroy and --no-waves ignore the waves.
-func TestOnlyApplyUsesWaves(t *testing.T) {
+// TestSlowOnlyApplyUsesWaves: destroy and --no-waves ignore the waves.
+func TestSlowOnlyApplyUsesWaves(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	r.configure = func(c *Config) { c.NoWaves = true }
@@ -198,7 +198,7 @@ func TestSlowInterruptBetweenWaves(t *testing.T) {
 	}
 }
 
-func TestWavesAreChecked(t *testing.T) {
+func TestSlowWavesAreChecked(t *testing.T) {
 	t.Parallel()
 	r := newWaveRig(t)
 	r.setup.Runner.Waves = append(r.setup.Runner.Waves, []string{"@cannary"})

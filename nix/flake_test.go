@@ -17,8 +17,8 @@ import (
 
 var update = flag.Bool("update", false, "write lib/verbs.json and vendor-hash")
 
-// TestFlakeShowAndCheck requires that both commands work without warnings.
-func TestFlakeShowAndCheck(t *testing.T) {
+// TestSlowFlakeShowAndCheck requires that both commands work without warnings.
+func TestSlowFlakeShowAndCheck(t *testing.T) {
 	t.Parallel()
 	s := newScene(t)
 	var all []string // Nix 2.8 always checks all systems

@@ -42,9 +42,9 @@ builtins.deepSeq flake.lib {
   templates = builtins.mapAttrs (_: t: [ t.description (builtins.readDir t.path) ]) flake.templates;
 }`
 
-// TestEveryOutput requires that all outputs evaluate without warnings, and that two versions of Nix create the
+// TestSlowEveryOutput requires that all outputs evaluate without warnings, and that two versions of Nix create the
 // same derivations.
-func TestEveryOutput(t *testing.T) {
+func TestSlowEveryOutput(t *testing.T) {
 	t.Parallel()
 	newScene(t).evaluateOutputs(t)
 }
@@ -74,7 +74,7 @@ func (s *scene) evaluateOutputs(t *testing.T) {
 	}
 }
 
-// This test runs some tests again on a host with a newer Nix. It runs after TestEveryOutput, to compare the
+// This test runs some tests again on a host with a newer Nix. It runs after TestSlowEveryOutput, to compare the
 // results.
 func TestSlowNewerNix(t *testing.T) {
 	t.Parallel()
@@ -102,8 +102,8 @@ func TestSlowNewerNix(t *testing.T) {
 		mkdir -p %[1]s
 		tar -C %[1]s -xf /root/scene.tar
 		cd %[1]s/clone/nix
-		CI=true %[2]s=%[1]s ../../nix.test -test.v -test.run '^(TestLibrary|TestEveryOutput|TestFlakeShowAndCheck)$' 2>&1`, s.dir, sceneVariable))
-	for _, name := range []string{"TestLibrary", "TestEveryOutput", "TestFlakeShowAndCheck"} {
+		CI=true %[2]s=%[1]s ../../nix.test -test.v -test.run '^(TestLibrary|TestSlowEveryOutput|TestSlowFlakeShowAndCheck)$' 2>&1`, s.dir, sceneVariable))
+	for _, name := range []string{"TestLibrary", "TestSlowEveryOutput", "TestSlowFlakeShowAndCheck"} {
 		if err != nil || !strings.Contains(out, "PASS: "+name+" ") {
 			t.Fatalf("%s on the host: %v\n%s", name, err, out)
 		}

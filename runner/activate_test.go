@@ -208,7 +208,7 @@ func TestSlowRestoreThatFails(t *testing.T) {
 	b.wantEach(b.deploy(runner.Request{Built: bad.Out}), tfhosts.RollbackFailed, bad.Out, stuck.Out, stuck.Out)
 }
 
-func TestUnitsThatFail(t *testing.T) {
+func TestSlowUnitsThatFail(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -354,7 +354,7 @@ func TestSlowUnitIsAlreadyLoaded(t *testing.T) {
 	}
 }
 
-func TestGoalBoot(t *testing.T) {
+func TestSlowGoalBoot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

@@ -74,7 +74,7 @@ func testDeltas(t *testing.T, image fleettest.Image) {
 	}
 }
 
-func TestDeployUsesWhatWasCopiedAhead(t *testing.T) {
+func TestSlowDeployUsesWhatWasCopiedAhead(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -99,7 +99,7 @@ func TestDeployUsesWhatWasCopiedAhead(t *testing.T) {
 	}
 }
 
-func TestWatchIsAnnounced(t *testing.T) {
+func TestSlowWatchIsAnnounced(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "watched", Units: map[string]string{"web.service": "[Service]\nRestart=always\nExecStart=/bin/sleep infinity\n"}})

@@ -16,7 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-func TestFirstContact(t *testing.T) {
+func TestSlowFirstContact(t *testing.T) {
 	t.Parallel()
 	const otherKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 	b := newBed(t, fleettest.HostConfig{Users: []fleettest.User{{Name: "deploy"}}})

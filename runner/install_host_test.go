@@ -302,7 +302,7 @@ func TestInstallWithOwnCommand(t *testing.T) {
 }
 
 // The installer's own options do not turn off the check of the host key.
-func TestInstallerCannotReachAnotherHostKey(t *testing.T) {
+func TestSlowInstallerCannotReachAnotherHostKey(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
 	b.removeNixOS()
@@ -364,7 +364,7 @@ func TestSlowInstallContinuesAfterEachStep(t *testing.T) {
 }
 
 // The installer's kernel may see other disks than that of the image, or give them other names.
-func TestDisksAreCheckedAgainAfterKexec(t *testing.T) {
+func TestSlowDisksAreCheckedAgainAfterKexec(t *testing.T) {
 	t.Parallel()
 	b := newInstallBed(t, fleettest.HostConfig{})
 	b.makeNew()

@@ -150,7 +150,7 @@ func (b *bed) asDeployRS(system string) (wrapper string) {
 		echo $wrapper`)
 }
 
-func TestGenerationsOfDeployRS(t *testing.T) {
+func TestSlowGenerationsOfDeployRS(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	one, two := b.closure(named("db", "1")).Out, b.closure(named("db", "2")).Out

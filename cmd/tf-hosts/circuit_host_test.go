@@ -823,7 +823,7 @@ func TestSlowCircuitSkipsUnreachableHosts(t *testing.T) {
 }
 
 // A step begins after the previous step has ended on all hosts. Handlers run last.
-func TestCircuitOrder(t *testing.T) {
+func TestSlowCircuitOrder(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2", "web3")
 	var b strings.Builder

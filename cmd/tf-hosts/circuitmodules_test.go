@@ -40,8 +40,8 @@ output "revisions" {
 `
 }
 
-// TestCircuitValidateModules checks a directory as its user would: without hosts, a setup or values for variables.
-func TestCircuitValidateModules(t *testing.T) {
+// TestSlowCircuitValidateModules checks a directory as its user would: without hosts, a setup or values for variables.
+func TestSlowCircuitValidateModules(t *testing.T) {
 	remote := newFiles(t, map[string]string{
 		"main.tf":         readyMade("remote") + "module \"inner\" {\n  source = \"./inner\"\n  hosts = var.hosts\n}\n",
 		"inner/main.tofu": readyMade("inner"),

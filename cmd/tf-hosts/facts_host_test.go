@@ -6,7 +6,7 @@ import (
 )
 
 // A circuit in a module chooses its paths and checks by the facts of each host. The checks run in every plan.
-func TestChecksThatDependOnFacts(t *testing.T) {
+func TestSlowChecksThatDependOnFacts(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	r.write("site/main.circuit.hcl", `variable "hosts" {

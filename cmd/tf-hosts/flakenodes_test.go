@@ -169,7 +169,7 @@ func TestSlowUnchangedFlakeNodes(t *testing.T) {
 
 // One system is broken, and another needs --impure. The evaluation of the last one ends only after the build of the first has
 // begun. The provisioner's command does nothing.
-func TestOnlyTheNecessaryNixWork(t *testing.T) {
+func TestSlowOnlyTheNecessaryNixWork(t *testing.T) {
 	t.Parallel()
 	fleettest.Require(t)
 	r := newRig(t, nil)

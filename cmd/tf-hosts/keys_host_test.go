@@ -23,7 +23,7 @@ ExecStart=/bin/sleep infinity
 `
 
 // The health checks of a setup are for its system, and not for the one that a rollback has restored.
-func TestKeysOfARestoredNode(t *testing.T) {
+func TestSlowKeysOfARestoredNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{})
 	r := newRig(t, fleet)

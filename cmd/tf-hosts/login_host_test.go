@@ -51,7 +51,7 @@ func (r *rig) typing(text string, args ...string) (code, asked int) {
 }
 
 // Everybody logs in as the user of their OpenSSH configuration, and sudo wants a password.
-func TestOwnLoginAndOneQuestionForSudo(t *testing.T) {
+func TestSlowOwnLoginAndOneQuestionForSudo(t *testing.T) {
 	t.Parallel()
 	const password = "typed-secret-4711"
 	host := fleettest.HostConfig{Users: []fleettest.User{{Name: "ann", Sudo: fleettest.SudoPassword, Password: password}}}

@@ -111,7 +111,7 @@ func diffText(stderr string) string {
 }
 
 // --what-restarts lists what an apply would restart. Nothing is deployed unless the answer is "yes".
-func TestWhatRestarts(t *testing.T) {
+func TestSlowWhatRestarts(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
 	r := newRig(t, fleet)

@@ -87,7 +87,7 @@ func (r *circuitRig) wantSteps(host string, want bool) {
 
 func (r *circuitRig) stateHas(text string) bool { return strings.Contains(r.backendState().Raw, text) }
 
-func TestHostsComeAndGo(t *testing.T) {
+func TestSlowHostsComeAndGo(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web1", "web2")
 	old := fmt.Sprintf(`{ address = "::ffff:{web1}", port = 2222, host_key = %q }`, r.hosts["web1"].HostKey())

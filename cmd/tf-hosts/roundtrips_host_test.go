@@ -9,7 +9,7 @@ import (
 
 // An apply logs in and asks the host while it evaluates, which is all that it does for an unchanged node. The rest comes after the
 // evaluation. "nix copy" and ssh need 23 round trips without any check.
-func TestSmallEditNeedsFewRoundTrips(t *testing.T) {
+func TestSlowSmallEditNeedsFewRoundTrips(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Delay: 20 * time.Millisecond}}})
 	h, r := fleet.Hosts[0], newRig(t, fleet)

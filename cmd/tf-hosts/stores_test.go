@@ -61,7 +61,7 @@ func (p *project) whileHeld(cmd *exec.Cmd, name string, during func()) (err erro
 	return nil
 }
 
-func TestPlainTofuSharesAStore(t *testing.T) {
+func TestSlowPlainTofuSharesAStore(t *testing.T) {
 	onEachStore(t, createdOnce+holding, func(t *testing.T, p *project, server *servertest.Server) {
 		p.add("-- backend.tf --\nterraform {\n" + server.Backend + "\n}\n")
 		p.sh("tofu init; tofu apply -auto-approve; cp -a . ../plain")

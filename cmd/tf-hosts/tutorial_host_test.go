@@ -86,7 +86,7 @@ func TestSlowTutorial(t *testing.T) {
 }
 
 // The first tutorial works as written. The system is a stand-in, which gets the changes that the page shows for NixOS.
-func TestFirstTutorial(t *testing.T) {
+func TestSlowFirstTutorial(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "web1"}}})
 	n := newNewcomer(t, fleet)

@@ -19,7 +19,7 @@ func (r *rig) historyFile(h *fleettest.Host) string {
 }
 
 // An older commit changes neither a step nor a node, and a fresh machine starts no second state for them.
-func TestHistoriesStopAnApply(t *testing.T) {
+func TestSlowHistoriesStopAnApply(t *testing.T) {
 	t.Parallel()
 	r := newCircuitRig(t, "web", "app")
 	write := func(step, text string) {

@@ -199,7 +199,7 @@ func TestPackIsMadeOnceForAllHosts(t *testing.T) {
 }
 
 // The host that had begun a pack is interrupted after its first frame.
-func TestAnotherHostCompletesAPack(t *testing.T) {
+func TestSlowAnotherHostCompletesAPack(t *testing.T) {
 	t.Parallel()
 	from, to, sender := newStore(t), newStore(t), NewSender()
 	c := update(from, to, frameSize+1<<20)
@@ -300,7 +300,7 @@ func TestFullDiskOfThisMachineStopsNoCopy(t *testing.T) {
 	}
 }
 
-func TestDiskOfThisMachineFillsUpInALargePath(t *testing.T) {
+func TestSlowDiskOfThisMachineFillsUpInALargePath(t *testing.T) {
 	t.Parallel()
 	from, to, sender := newStore(t), newStore(t), NewSender()
 	c := update(from, to, frameSize+1<<20)

@@ -8,7 +8,7 @@ import (
 
 // Every command logs in once on each host, and a plan reads all steps of a host in one round trip. A new step takes
 // two: it is read, and then changed and read again.
-func TestOneAuthenticationForEachHost(t *testing.T) {
+func TestSlowOneAuthenticationForEachHost(t *testing.T) {
 	t.Parallel()
 	const steps = 12 // more than OpenTofu runs at once
 	fleet := twoHosts.borrow(t)

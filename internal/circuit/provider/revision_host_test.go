@@ -315,9 +315,9 @@ func TestSlowFailedUpdateKeepsAFreshRevision(t *testing.T) {
 	tb.plan(false)
 }
 
-// TestNoChangeWithoutAReceipt: the receipt of a change cannot be written, because its disk is full. If the change were
+// TestSlowNoChangeWithoutAReceipt: the receipt of a change cannot be written, because its disk is full. If the change were
 // made, nothing would record that the handler has to run.
-func TestNoChangeWithoutAReceipt(t *testing.T) {
+func TestSlowNoChangeWithoutAReceipt(t *testing.T) {
 	t.Parallel()
 	fleet := oneHost.borrow(t)
 	web1 := fleet.Hosts[0]

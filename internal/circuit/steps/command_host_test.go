@@ -178,7 +178,7 @@ func TestSudoWithAndWithoutAPassword(t *testing.T) {
 }
 
 // ansible 50272: a command has the variables that ssh gives to its user, and none of root or of our scripts.
-func TestCommandsHaveTheEnvironmentOfTheirUser(t *testing.T) {
+func TestSlowCommandsHaveTheEnvironmentOfTheirUser(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "sudo")
 	b.shell(`printf '# a\nSITE="a $b"\nTZ=Asia/Tokyo\n' >/etc/environment; echo LANG=C.UTF-8 >/etc/default/locale`)

@@ -76,7 +76,7 @@ const (
 	killCheckout = inCheckout + "kill -KILL 0"
 )
 
-func TestGitSurvivesABadCommit(t *testing.T) { badCommits(t, false) }
+func TestSlowGitSurvivesABadCommit(t *testing.T) { badCommits(t, false) }
 
 func TestSlowGitSurvivesABadSubmodule(t *testing.T) { badCommits(t, true) }
 
@@ -214,7 +214,7 @@ func TestGitKeepsWhatIsNotItsOwnOnEachHost(t *testing.T) {
 	})
 }
 
-func TestGitKeepsEditsOnEachHost(t *testing.T) {
+func TestSlowGitKeepsEditsOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		g := newGitBed(b, "/srv/git-edits")
@@ -277,7 +277,7 @@ for key in core.fsmonitor filter.a.clean filter.a.smudge; do git config -f .git/
 	})
 }
 
-func TestGitWithSSHAndSubmodulesOnEachHost(t *testing.T) {
+func TestSlowGitWithSSHAndSubmodulesOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		g := newGitBed(b, "/srv/git-ssh")

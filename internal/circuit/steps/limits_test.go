@@ -10,7 +10,7 @@ import (
 )
 
 // The test is not parallel, because it counts the allocations of the whole process.
-func TestLargeAnswersNeedLittleMemory(t *testing.T) {
+func TestSlowLargeAnswersNeedLittleMemory(t *testing.T) {
 	const size = 5 << 20
 	encoded := func(n int) string {
 		return "f " + base64.StdEncoding.EncodeToString([]byte(strings.Repeat("a\n", n/2))) + "\n"

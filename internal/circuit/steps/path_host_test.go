@@ -208,7 +208,7 @@ ln -s "/srv/p-dirs/none/in/../in" "$(printf 'odd\nlink')"`)
 }
 
 // If a FIFO replaces a file between the check and the open, the step does not hang.
-func TestFIFOInThePlaceOfAFileOnEachHost(t *testing.T) {
+func TestSlowFIFOInThePlaceOfAFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell("mkdir -p /srv/p-fifo; rm -f /srv/p-fifo/f; mkfifo /srv/p-fifo/f")

@@ -15,7 +15,7 @@ func (b *bed) until(condition string) {
 }
 
 // A command outlives the run that started it. The next run waits for it, but not for the daemon that it has started.
-func TestCommandOfALostRunOnEachHost(t *testing.T) {
+func TestSlowCommandOfALostRunOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) { commandOfALostRun(t, b, "root") })
 }
