@@ -32,6 +32,7 @@ nav:
       - how-to/connect.md
       - how-to/nix.md
       - how-to/failed-deploy.md
+      - how-to/production-is-broken.md
       - how-to/destroy.md
   - In a team:
       - how-to/state.md

@@ -91,35 +91,6 @@ func TestSystemsTravelAhead(t *testing.T) {
 	}
 }
 
-func TestHostsAreWatchedInOneRound(t *testing.T) {
-	t.Parallel()
-	const hosts = 20
-	r := newRig(t, hosts)
-	s, deploy := &story{t: t}, r.deploy
-	var changing atomic.Int32
-	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		if n := changing.Add(1); n > 10 {
-			t.Errorf("%d hosts are changed at once", n)
-		}
-		s.add("change")
-		s.await(10, "change")
-		changing.Add(-1)
-		req.Watching()
-		s.add("watch")
-		s.await(hosts, "watch")
-		return deploy(ctx, req)
-	}
-	r.want(0, "apply")
-
-	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		if req.Watching != nil {
-			t.Error("with -parallelism, a host gives up its slot")
-		}
-		return deploy(ctx, req)
-	}
-	r.want(0, "apply", "-parallelism=10", "-replace="+tfhosts.NodeAddress(app0))
-}
-
 func TestGroupsShareTheLimitOfCopies(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -33,7 +33,7 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 		if err != nil {
 			return err
 		}
-		if err := r.buildAndShow(ctx, p, stages); err != nil {
+		if stages, err = r.buildAndShow(ctx, p, stages); err != nil { // the built systems decide which nodes are the canaries
 			return err
 		}
 		if r.req.Verb.Name == "plan" {
@@ -134,6 +134,8 @@ func (r *run) policy(p *proposal.Proposal) schedule.Policy {
 		Waves: r.args.waves, Rollout: r.req.Rollout, HasHealthCheck: r.req.HealthCheck != "", HasMachines: r.loaded.Setup.MachinesFile != "",
 		// A selection has checked the waves against all hosts. The tags of nodes that were not read are unknown.
 		KnowsAllHosts: p.Plan.IsComplete && !p.Scope.IsLimited() && !r.loaded.Setup.HasUnread(),
+		NoWaves:       r.req.NoWaves,
+		On:            r.req.On,
 		Local:         r.loaded.Setup.LocalNode(),
 		MovesState:    r.state.Place == state.NoBackend,
 		Bare:          slices.Concat(r.req.Install, r.machines.NewOnes()),

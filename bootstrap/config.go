@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/consent"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/durable"
@@ -110,11 +111,13 @@ type Environment struct {
 	// Verdicts receives the verdicts of the nodes; nil prints them as a table.
 	Verdicts func(map[string]tfhosts.Verdict)
 	// DeploySlots limits how many deploys run at once, together with other runs that have the same
-	// channel: a deploy sends before it begins, and receives when it has ended or only watches its services. If it is nil,
+	// channel: a deploy sends before it begins, and receives when it has ended. If it is nil,
 	// the run has a channel of its own.
 	DeploySlots chan struct{}
 	// CopySlots does the same for the copies that run ahead of their deploys.
 	CopySlots chan struct{}
+	// Failures counts the nodes that a release has broken, together with those runs. If it is nil, the run counts alone.
+	Failures *schedule.Failures
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
 }

@@ -26,7 +26,7 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 		return nil
 	}
 	if stages[0].IsBlocked(0) { // there is nothing to ask for
-		return schedule.ErrBlocked(p, stages)
+		return r.policy(p).ErrBlocked(p, stages)
 	}
 	unbuilt, err := r.checkBuilds(ctx, p, stages)
 	if err != nil {

@@ -36,26 +36,32 @@ func (req *Request) buildsSystems() bool {
 }
 
 // buildAndShow builds the systems of a proposal, and prints its table and the order of its stages. The verb plan builds only if it is
-// asked to.
-func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) error {
+// asked to. It returns the final stages.
+func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) ([]schedule.Stage, error) {
 	if r.req.buildsSystems() {
 		if err := r.systems.Build(ctx, r.nodes.Only(firstSystems(p, stages)), r.loaded.Setup.Runner.Limits.Build); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	p.Needs = append(p.Needs, r.judge().NeedsOfSystems(p)...)
-	if err := r.env.Display.Plan(r.planOutput(), r.view().Table(ctx, p)); err != nil {
-		return err
+	table := r.view().Table(ctx, p)
+	p.Rows = table.Nodes
+	stages, err := schedule.Of(p, r.policy(p))
+	if err != nil {
+		return nil, err
+	}
+	if err := r.env.Display.Plan(r.planOutput(), table); err != nil {
+		return nil, err
 	}
 	if r.req.WhatRestarts {
 		if err := r.env.Fault.At("plan.restarts"); err != nil {
-			return err
+			return nil, err
 		}
 		r.copyAhead(ctx, p, p.Deployed())
 		r.newDeployer(p).ShowRestarts(ctx, p.Deployed())
 	}
 	r.view().ShowOrder(p, stages)
-	return nil
+	return stages, nil
 }
 
 // firstSystems returns the nodes whose systems are built before the question. The first cycle of a bootstrap does not wait for the builds of

@@ -11,6 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/judge"
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/rollback"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
@@ -27,15 +28,12 @@ type Driver interface {
 	systems.Nix
 	judge.Hosts
 	deploy.Runner
+	rollback.Hosts
 	machinefile.Waiter
 
 	// Names evaluates published_names_expr for a submission, which is a JSON file. An error without
 	// an exit code is that of the expression or the submission.
 	Names(ctx context.Context, expr, submission string) ([]string, error)
-	// Rollback activates a system that is on the host.
-	Rollback(ctx context.Context, req runner.Request) tfhosts.Verdict
-	// Generations returns the generations on the host of a node.
-	Generations(ctx context.Context, req runner.Request) (tfhosts.Generations, error)
 	// Forward connects to a node, to dial through it.
 	Forward(ctx context.Context, node nodes.Node) (state.Forward, error)
 
@@ -62,6 +60,7 @@ type DriverConfig struct {
 
 	sources *keys.Sources    // all groups share them
 	kept    *sync.Map        // and the connections, see host.Config
+	answers *runner.Answers  // and what was learned over them
 	sender  *transfer.Sender // and what was packed
 }
 
@@ -70,13 +69,14 @@ func NewDriver(cfg DriverConfig) Driver {
 	if cfg.sources == nil {
 		cfg.sources = keys.NewSources(cfg.Dir)
 		cfg.kept = &sync.Map{}
+		cfg.answers = &runner.Answers{}
 		cfg.sender = transfer.NewSender()
 	}
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshDriver{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, HintFlags: cfg.HintFlags, Events: cfg.Events, Fault: cfg.Fault}),
-		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Sender: cfg.sender, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, HintFlags: cfg.HintFlags}),
+		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Answers: cfg.answers, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, HintFlags: cfg.HintFlags, Events: cfg.Events, Fault: cfg.Fault}),
+		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Answers: cfg.answers, Sender: cfg.sender, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, HintFlags: cfg.HintFlags}),
 	}
 }
 

@@ -79,6 +79,10 @@ func (r *run) finish(ctx context.Context, failure error) error {
 	if text := r.report.Summary(); err == nil && text != "" {
 		_, err = fmt.Fprintln(r.env.Stderr, text)
 	}
+	if cost := schedule.WatchCost(r.report.Nodes(), r.args.parallelism); cost > time.Minute && failed == 0 {
+		advice := fmt.Sprintf("watching the services took %s, with %d hosts at a time; to deploy more at once, raise runner.parallelism", cost, r.args.parallelism)
+		r.env.Events.Send(tfhosts.Event{Kind: tfhosts.EventHint, Hint: tfhosts.Say(advice)})
+	}
 	return errors.Join(err, left, r.showVerdicts())
 }
 

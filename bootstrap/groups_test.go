@@ -14,6 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/cli/terminal"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -98,6 +99,7 @@ func TestAllSharesOneLimit(t *testing.T) {
 				done <- RunGroups(t.Context(), cfg, nil, func(ctx context.Context, cfg Config) error {
 					set := cfg.graphNodes(cfg.Setup)
 					d := deploy.New(deploy.Config{
+						Failures: cfg.Failures, Silence: survey.New(nil, nil).Silence,
 						Runner: cfg.Driver, Nodes: set, Slots: cfg.DeploySlots, Copies: deploy.NewCopies(cfg.CopySlots), Report: &schedule.Report{},
 						Built:     func(string) nix.BuildResult { return nix.BuildResult{} },
 						Authorize: func(context.Context, *runner.Request) *tfhosts.Verdict { return nil },

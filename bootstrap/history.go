@@ -34,7 +34,7 @@ func History(ctx context.Context, cfg Config, only string, forState LoadSetup) (
 	}
 	set := nodes.Of(cfg.Setup)
 	all := make([]tfhosts.HostHistory, len(names))
-	tfhosts.Each(len(names), cfg.Setup.Runner.AtOnce(), func(i int) {
+	tfhosts.All(len(names), func(i int) {
 		all[i] = historyOfNode(ctx, cfg, set[names[i]], patterns)
 	})
 	all = slices.DeleteFunc(all, func(h tfhosts.HostHistory) bool { return h.Host == "" })

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
@@ -109,8 +108,7 @@ func (r *run) applyMachines(ctx context.Context, out *rollout.Rollout, p *propos
 		}
 	}
 	names := slices.Concat(tfhosts.SortedNames(p.Machines), tfhosts.SortedNames(machines.Updated(r.loaded.Setup, now.Plan)))
-	slices.Sort(names)
-	r.env.Events.Phase("machines", strings.Join(slices.Compact(names), ", "))
+	r.env.Events.Phase("machines", tfhosts.ListHosts(tfhosts.Sorted(names)))
 	r.report.Begin(p.Of(proposal.Machine))
 	err = out.ApplyChanges(ctx, now, nil, provider.Stage{})
 	if err != nil && (!session.IsOnlyTofu(err) || tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed) {
@@ -243,7 +241,7 @@ func asAfterMachines(p *proposal.Proposal, set nodes.Set, unevaluated map[string
 			delete(changes, name)
 		}
 	}
-	return slices.SortedFunc(maps.Values(changes), func(a, b tofu.NodeChange) int { return strings.Compare(a.Name, b.Name) })
+	return slices.SortedFunc(maps.Values(changes), func(a, b tofu.NodeChange) int { return tfhosts.CompareNatural(a.Name, b.Name) })
 }
 
 // checkReplacements refuses to change machines if their nodes could not be set up afterwards.

@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -21,6 +22,9 @@ func SelectNodes(s *tfhosts.Setup, patterns []string) ([]string, error) {
 		if err := checkNotInCircuit(s, strings.TrimPrefix(word, "!")); err != nil {
 			return nil, err
 		}
+	}
+	if len(s.Nodes) == 0 && len(s.Circuits) > 0 {
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, onlyForNodes, errors.New(err.Error()))
 	}
 	return nil, err
 }
@@ -71,7 +75,9 @@ func NodeNamed(s *tfhosts.Setup, name string) (nodes.Node, error) {
 	}
 	hint := tfhosts.SuggestOrList(name, "node", tfhosts.SortedNames(s.Nodes))
 	if len(s.Nodes) == 0 && len(s.Circuits) > 0 {
-		hint = "this command works only with NixOS nodes; for hosts of circuits, use plan and apply"
+		hint = onlyForNodes
 	}
 	return node, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("unknown node %q", name))
 }
+
+const onlyForNodes = "this command works only with NixOS nodes; for hosts of circuits, use plan and apply"

@@ -109,6 +109,7 @@ func newRun(cfg Config, args *arguments) *run {
 	cfg.Stderr = cmp.Or(cfg.Stderr, io.Discard)
 	cfg.DeploySlots = cmp.Or(cfg.DeploySlots, make(chan struct{}, args.parallelism))
 	cfg.CopySlots = cmp.Or(cfg.CopySlots, make(chan struct{}, args.parallelism))
+	cfg.Failures = cmp.Or(cfg.Failures, &schedule.Failures{})
 	r := &run{
 		req:      cfg.Request,
 		args:     args,
@@ -118,7 +119,7 @@ func newRun(cfg Config, args *arguments) *run {
 		systems:  systems.New(cfg.Driver, cfg.Events),
 		checkout: checkout.New(history.GitDir(cfg.Setup, cfg.CallerDir), cfg.Origin.Commit),
 		copies:   deploy.NewCopies(cfg.CopySlots),
-		report:   &schedule.Report{},
+		report:   &schedule.Report{On: cfg.On},
 	}
 	r.restartSurvey()
 	r.histories = histories.New(r.checkout, cfg.Origin, cfg.Allow, cfg.Events)
@@ -156,7 +157,7 @@ func (r *run) openState(ctx context.Context, isEmpty bool) (err error) {
 	isSelection := len(r.req.On) > 0 || r.req.OnFailed
 	cfg := session.Config{
 		Verb: r.req.Verb, Flags: r.args.flags, Lock: r.args.lock, Parallelism: r.args.parallelism, PlanParallelism: r.args.planParallelism,
-		WatchesWithoutSlot: r.watchesWithoutSlot(), Upgrade: r.req.upgrades, RefreshesAll: r.args.refreshesAll(r.req.Verb) && !isSelection,
+		Upgrade: r.req.upgrades, RefreshesAll: r.args.refreshesAll(r.req.Verb) && !isSelection,
 		SkipUnreachable: r.req.SkipUnreachable, JSONInto: r.jsonInto, Events: r.env.Events, Fault: r.env.Fault,
 	}
 	if r.args.savedPlan != "" {
@@ -181,7 +182,7 @@ func (r *run) restartSurvey() {
 	if r.survey != nil {
 		r.survey.Stop()
 	}
-	r.survey = survey.New(r.loaded.Driver, r.loaded.Setup.Runner.AtOnce(), r.env.Events)
+	r.survey = survey.New(r.loaded.Driver, r.env.Events)
 }
 
 // reloadSetup reads the setup again, with new connections; see Environment.Reload. The state stays served and locked.
@@ -234,10 +235,4 @@ func (r *run) asker() func(question string) (bool, error) {
 		return nil
 	}
 	return r.env.AskIfNeeded
-}
-
-// watchesWithoutSlot reports whether a host that only watches its services lets the next one begin. Whoever sets a parallelism may count on
-// it for a rolling restart.
-func (r *run) watchesWithoutSlot() bool {
-	return !r.args.hasParallelism && r.loaded.Setup.Runner.Parallelism == 0
 }

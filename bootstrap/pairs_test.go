@@ -63,7 +63,7 @@ func TestSavedPlanStopsAtTheCanary(t *testing.T) {
 
 func TestSlowUsageErrorsComeBeforeMachines(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
-	r.configure = func(c *Config) { c.Rollout.MaxFailures = "1" }
+	r.configure = func(c *Config) { c.HealthCheck = "true" }
 	r.expect(tfhosts.ExitUsage, "", "apply")
 	r.configure = nil
 	r.write("infra/main.tf", strings.Replace(cloudText, "id = m.id, host = m.output", `id = m.id, host = "same.test"`, 1))

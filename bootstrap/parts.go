@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"context"
+	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
 	"fediversity.eu/tf-hosts/bootstrap/judge"
@@ -105,9 +106,12 @@ func (r *run) view() preview.View {
 
 func (r *run) newDeployer(p *proposal.Proposal) *deploy.Deployer {
 	j := r.judge()
+	origin := r.req.Origin
+	origin.Also = proposal.BesidesSystems(slices.Concat(r.report.Begun, p.Changes))
 	return deploy.New(deploy.Config{
-		Runner: r.loaded.Driver, Nodes: r.nodes, Decisions: p.Decisions, Origin: r.req.Origin, Built: r.systems.Built, Copies: r.copies,
-		Slots: r.env.DeploySlots, WatchesWithoutSlot: r.watchesWithoutSlot(), RebootsAtOnce: r.args.rebootsAtOnce, Report: r.report, Events: r.env.Events,
+		Runner: r.loaded.Driver, Nodes: r.nodes, Decisions: p.Decisions, Origin: origin, Built: r.systems.Built, Copies: r.copies,
+		Slots: r.env.DeploySlots, Failures: r.env.Failures, Tolerated: r.policy(p).Tolerated(p), Silence: r.survey.Silence,
+		RebootsAtOnce: r.args.rebootsAtOnce, Report: r.report, Events: r.env.Events,
 		Authorize: func(ctx context.Context, req *runner.Request) *tfhosts.Verdict {
 			r.machines.AddConsent(req)
 			return j.Authorize(ctx, p, req)
@@ -119,6 +123,9 @@ func (r *run) newRollout(p *proposal.Proposal, stages []schedule.Stage) *rollout
 	cfg := rollout.Config{
 		Setup: r.loaded.Setup, State: r.state, Deployer: r.newDeployer(p), Approver: r.approver, HealthCheck: r.req.healthCheck(),
 		OnlyReboots: r.req.Verb.Name == "reboot", Report: r.report, Stderr: r.env.Stderr, Events: r.env.Events, Fault: r.env.Fault,
+		AskAgain: func(ctx context.Context, names []string, isOld bool) {
+			r.survey.AskAgain(ctx, r.nodes.Only(names), isOld)
+		},
 		FromSavedPlan:    r.args.savedPlan != "",
 		IsSaved:          r.args.savedPlan != "" && p.Plan.File == r.args.savedPlan,
 		LeaveSavedPlan:   func(ctx context.Context) error { return r.leaveSavedPlan(ctx, p) },

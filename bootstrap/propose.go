@@ -11,6 +11,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
@@ -51,6 +52,7 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	if err := r.judge().AddDecisions(ctx, p, r.policy(p)); err != nil { // before the build, because a key may need a passphrase
 		return nil, err
 	}
+	r.env.Failures.AddEarlier(schedule.Rejecting(p))
 	if r.machines.IsUpdated(scope) && !r.machines.IsDone {
 		silent := r.session.SilentHosts()
 		p.AddUpdates(r.loaded.Setup, func(name string) bool {

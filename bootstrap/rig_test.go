@@ -922,7 +922,8 @@ func processMain() int {
 		cfg.Verb = VerbReboot()
 		err = Run(context.Background(), cfg)
 	case "rollback":
-		err = Rollback(context.Background(), cfg, rolledBack, rolledBackTo)
+		cfg.On = []string{rolledBack}
+		err = Rollback(context.Background(), cfg, rolledBackTo)
 	default:
 		cfg.Verb, _ = tfhosts.LookupVerb(o.Verb)
 		err = Run(context.Background(), cfg)

@@ -4,127 +4,166 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
+	"io"
+	"maps"
 	"slices"
-	"strconv"
 
+	"github.com/dustin/go-humanize/english"
+
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/rollback"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
-var generationNumber = regexp.MustCompile(`^[1-9][0-9]*$`)
-
-// Rollback activates another system that is on the host of a node: to, which is a generation or a store path, or by default the one that ran
-// before the last deploy. It needs only SSH: no state, no lock but that of the host, and no OpenTofu. The history of the host records it, which
-// keeps every later apply from deploying the same release again.
+// Rollback returns the nodes of On and OnFailed to other systems on their hosts: to, which is a generation or a store path, or by default the
+// ones that they ran before. See package rollback.
 //
-// Of cfg, it uses Setup, Driver, Origin, StateDir, Display, Stderr, Events and Fault.
-func Rollback(ctx context.Context, cfg Config, name, to string) error {
-	if to != "" && !nix.IsStorePath(to) && !generationNumber.MatchString(to) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, listGenerations(name), fmt.Errorf("invalid system %q: must be the number of a generation, or a store path", to))
-	}
-	node, err := NodeNamed(cfg.Setup, name)
+// Of the environment, it uses StateDir, Display, Stderr, Events and Fault.
+func Rollback(ctx context.Context, cfg Config, to string) error {
+	r, err := newRollback(cfg)
 	if err != nil {
 		return err
 	}
-	req, err := node.Request()
-	switch {
-	case err != nil:
-	case to == "":
-		to, err = systemBefore(ctx, cfg.Driver, req)
-	case generationNumber.MatchString(to):
-		to, err = systemOfGeneration(ctx, cfg.Driver, req, to)
+	if err := rollback.CheckTo(to, tfhosts.SortedNames(r.Nodes)); err != nil {
+		return err
 	}
+	answers, err := r.Ask(ctx)
 	if err != nil {
 		return err
 	}
-	req.Settings.Goal = "switch"
-	req.Built = to
-	req.Origin = cfg.Origin
-	if len(node.Keys) > 0 && decide.RebootMode(node.Settings) == decide.RebootIfNeeded { // the reboot may remove them
-		req.Keys = cfg.Driver.ReadKeys(ctx, node)
+	if cfg.OnFailed {
+		maps.DeleteFunc(answers, func(_ string, seen tfhosts.Observed) bool { return !decide.KeepsFailure(seen) })
 	}
-
-	v := cfg.Driver.Rollback(ctx, req)
-	if v.Failed() {
-		code := tfhosts.ExitNodesFailed
-		if v.Status == tfhosts.NotStarted {
-			code = tfhosts.ExitInterrupted
-		}
-		err = tfhosts.WithExit(code, "", fmt.Errorf("the rollback of %q failed", name))
+	if cfg.OnFailed && len(answers) == 0 {
+		cfg.Events.Notice("no host that answers runs a system whose deploy has failed: nothing to do")
 	}
-	cfg.Events.WarnOf("verdict", recordRollback(cfg, v, tfhosts.ExitCodeOf(err)))
-	err = errors.Join(err, cfg.Display.Verdicts(cfg.Stderr, map[string]tfhosts.Verdict{name: v}, nil))
-	if slices.Contains([]tfhosts.Status{tfhosts.Deployed, tfhosts.RebootPending, tfhosts.Degraded}, v.Status) {
-		const message = "it keeps this system until you change its configuration, or name it in --redeploy"
-		cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: name, Op: "rollback", Message: message})
+	targets, err := r.Previous(ctx, answers, to)
+	if err != nil {
+		return err
 	}
-	return err
+	r.Restore(ctx, targets)
+	return finishRollback(ctx, cfg, r.Report, nil)
 }
 
-// recordRollback adds a verdict to verdict.json. It does not wait for the lock of the working directory, so an apply that ends at the same moment may
-// drop the verdict again.
-func recordRollback(cfg Config, v tfhosts.Verdict, code int) error {
+// RollbackLast undoes the last apply that has changed one of the nodes of On, or any node. It first shows the targets, and calls Ask unless
+// that is nil. ofSteps are the histories of the hosts of circuits, as far as they are known.
+func RollbackLast(ctx context.Context, cfg Config, ofSteps []decide.History) error {
+	r, err := newRollback(cfg)
+	if err != nil {
+		return err
+	}
+	answers, err := r.Ask(ctx)
+	if err != nil {
+		return err
+	}
+	run, targets, err := r.Last(answers, ofSteps)
+	if err != nil || len(targets) == 0 {
+		return finishRollback(ctx, cfg, r.Report, err)
+	}
+
+	var plan tfhosts.Plan
+	for _, t := range targets {
+		diff := tfhosts.Diff{Old: t.From, New: t.To}
+		plan.Nodes = append(plan.Nodes, tfhosts.PlannedNode{Name: t.Node, Returns: true, Diff: diff})
+		cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Node: t.Node, Op: "plan", Message: "returns to " + t.To})
+	}
+	if err := cfg.Display.Plan(cfg.Stderr, plan); err != nil {
+		return err
+	}
+	if cfg.Ask != nil {
+		if err := approval.Agree(cfg.Ask, "roll back "+english.Plural(len(targets), "node", "")+"?"); err != nil {
+			return err
+		}
+	}
+	r.Restore(ctx, targets)
+	return finishRollback(ctx, cfg, r.Report, r.CheckEnded(ctx, run, answers))
+}
+
+// StepHistories returns what the hosts of the circuits have recorded about the applies of one state. Only OpenTofu can find those hosts, and a
+// rollback must work without it, so a failure is only a warning.
+func StepHistories(ctx context.Context, cfg Config, state string) []decide.History {
+	if !mayHaveSteps(cfg.Setup) {
+		return nil
+	}
+	cfg.Stderr = io.Discard
+	if _, err := cfg.planHosts(ctx, false); err != nil {
+		cfg.Events.Warn("steps", "cannot see whether a later apply has changed only steps: "+err.Error())
+	}
+	all := statecheck.HistoriesOfAllSteps(ctx, cfg.Steps.History, cfg.Events)
+	for i, h := range all { // several projects can have steps on a host
+		all[i].Entries = slices.DeleteFunc(h.Entries, func(e tfhosts.HistoryEntry) bool { return e.State != state })
+	}
+	return all
+}
+
+func newRollback(cfg Config) (_ rollback.Rollback, err error) {
+	names := tfhosts.SortedNames(cfg.Setup.Nodes)
+	if len(cfg.On) > 0 {
+		names, err = SelectNodes(cfg.Setup, cfg.On)
+	}
+	return rollback.Rollback{
+		Hosts:    cfg.Driver,
+		Nodes:    nodes.Of(cfg.Setup).Only(names),
+		Origin:   cfg.Origin,
+		AtOnce:   cfg.Setup.Runner.AtOnce(),
+		MayBeOff: func(node string) bool { return cfg.Setup.MayBeOff(node, cfg.On) },
+		Report:   &schedule.Report{},
+		Events:   cfg.Events,
+	}, err
+}
+
+// finishRollback prints and records the verdicts, and returns an error with everything that failed.
+func finishRollback(ctx context.Context, cfg Config, report *schedule.Report, failure error) error {
+	verdicts := report.Nodes()
+	if len(verdicts) == 0 {
+		return failure
+	}
+	var failed, held []string
+	for _, name := range tfhosts.SortedNames(verdicts) {
+		v := verdicts[name]
+		if v.Failed() && v.Status != tfhosts.NotStarted {
+			failed = append(failed, name)
+		}
+		if v.Status == tfhosts.NotStarted && failure == nil {
+			failure = tfhosts.Interrupted(ctx, "during the rollback")
+		}
+		if slices.Contains([]tfhosts.Status{tfhosts.Deployed, tfhosts.RebootPending, tfhosts.Degraded}, v.Status) {
+			held = append(held, name)
+		}
+	}
+	if len(failed) > 0 {
+		failure = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("the rollback failed on %s", tfhosts.ListHosts(failed))))
+	}
+	cfg.Events.WarnOf("verdict", recordRollback(cfg, verdicts, tfhosts.ExitCodeOf(failure)))
+	cfg.Events.Phase("verdict", "")
+	failure = errors.Join(failure, cfg.Display.Verdicts(cfg.Stderr, verdicts, nil))
+	if len(held) > 0 {
+		cfg.Events.Warn("rollback", tfhosts.ListHosts(held)+": a restored system stays until you change its configuration, or name the node in --redeploy")
+	}
+	return failure
+}
+
+// recordRollback adds verdicts to verdict.json. It does not wait for the lock of the working directory, so an apply that ends at the same moment may
+// drop them again.
+func recordRollback(cfg Config, verdicts map[string]tfhosts.Verdict, code int) error {
 	path := workdir.Path(cfg.StateDir, cfg.Setup.Backend.Address)
 	if err := workdir.MakePrivate(path); err != nil {
 		return err
 	}
+	first := slices.MinFunc(slices.Collect(maps.Values(verdicts)), func(a, b tfhosts.Verdict) int { return a.Started.Compare(b.Started) })
 	return workdir.UpdateRecord(path, cfg.Events, cfg.Fault, func(record *workdir.Record) {
-		record.Run = workdir.NewRunID(v.Started)
+		record.Run = workdir.NewRunID(first.Started)
 		record.Verb = "rollback"
 		record.ExitCode = code
-		record.Started = v.Started
-		record.Nodes[v.Node] = workdir.NodeRecord{Run: record.Run, Verdict: v}
+		record.Started = first.Started
+		record.NotBegun = nil
+		for name, v := range verdicts {
+			record.Nodes[name] = workdir.NodeRecord{Run: record.Run, Verdict: v}
+		}
 	})
-}
-
-// listGenerations returns a hint that lists the generations of a node.
-func listGenerations(node string) tfhosts.Hint {
-	return tfhosts.Advise("list the generations of the host", tfhosts.Cmd("history", node))
-}
-
-// systemOfGeneration returns the system of a generation on the host of a node.
-func systemOfGeneration(ctx context.Context, driver Driver, req runner.Request, number string) (string, error) {
-	all, err := driver.Generations(ctx, req)
-	n, _ := strconv.Atoi(number) // no host has a number that is too large
-	system := all.System(n)
-	switch {
-	case err != nil:
-		return "", fmt.Errorf("looking for generation %s of %q: %w", number, req.Name, err)
-	case !nix.IsStorePath(system):
-		return "", tfhosts.WithExit(tfhosts.ExitFailed, listGenerations(req.Name), fmt.Errorf("%q has no generation %s; nothing was changed", req.Name, number))
-	}
-	return system, nil
-}
-
-// systemBefore returns the system that a node ran before the last deploy that changed it. If another tool has changed the
-// host since, or the host has no history, that is its previous generation. It never returns a system whose last deploy
-// failed, such as the one that an earlier rollback left.
-func systemBefore(ctx context.Context, driver Driver, req runner.Request) (before string, err error) {
-	node := req.Name
-	seen := driver.Observe(ctx, req)
-	before = decide.SystemBefore(seen)
-	switch {
-	case seen.Status != "":
-		err = tfhosts.WithExit(tfhosts.ExitNodesFailed, tfhosts.Advise("", tfhosts.Shell(seen.Hint)), errors.New(seen.Error))
-	case before == "":
-		var all tfhosts.Generations
-		all, err = driver.Generations(ctx, req)
-		before = all.Earlier()
-	}
-	if err != nil {
-		return "", fmt.Errorf("looking for an earlier system of %q: %w", node, err)
-	}
-	switch {
-	case decide.IsBadSystem(seen.History, before):
-		return "", tfhosts.WithExit(tfhosts.ExitFailed,
-			listGenerations(node).Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "GENERATION")),
-			fmt.Errorf("the system before the current one is %s, whose last deploy failed; nothing was changed", before))
-	case nix.IsStorePath(before):
-		return before, nil
-	}
-	return "", tfhosts.WithExit(tfhosts.ExitFailed, "change the setup and apply it", fmt.Errorf("%q has no earlier system", node))
 }

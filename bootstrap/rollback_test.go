@@ -21,7 +21,8 @@ func (r *rig) rollBack(code int, to string) outcome {
 			r.remember(req, v)
 			return v
 		}
-		return Rollback(ctx, cfg, app0, to)
+		cfg.On = []string{app0}
+		return Rollback(ctx, cfg, to)
 	})
 	if out.code != code {
 		r.tb.Fatalf("rollback: code %d (%v), want %d\n%s", out.code, out.err, code, tail(out.stderr))

@@ -31,7 +31,7 @@ const noteEntry = "tf-hosts-proposal"
 func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 	r.approver.Warn(p.Needs)
 	if i := slices.IndexFunc(stages, func(st schedule.Stage) bool { return st.IsBlocked(0) }); i >= 0 {
-		why, hint := schedule.Blocked(p, stages[i:])
+		why, hint := r.policy(p).Blocked(p, stages[i:])
 		r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
 	}
 	if r.args.out != "" && workspace.IsFile(r.args.out) {
@@ -72,7 +72,8 @@ func followSavedPlan(c *Config, args *arguments) error {
 	c.Rollout.Strategy = cmp.Or(c.Rollout.Strategy, args.note.Rollout.Strategy)
 	c.Rollout.BatchSize = cmp.Or(c.Rollout.BatchSize, args.note.Rollout.BatchSize)
 	c.Rollout.MaxFailures = cmp.Or(c.Rollout.MaxFailures, args.note.Rollout.MaxFailures)
-	if args.scope.Destroy || args.note.NoWaves {
+	c.NoWaves = c.NoWaves || args.note.NoWaves
+	if args.scope.Destroy || c.NoWaves {
 		args.waves = nil
 	}
 	if args.scope.Destroy && c.Setup.MachinesFile != "" {

@@ -33,7 +33,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	var failures map[string]error
 	var evaluating sync.WaitGroup
 	evaluating.Go(func() { identities, failures = cfg.Driver.Identities(ctx, set, nil) })
-	facts := survey.New(cfg.Driver, cfg.Setup.Runner.AtOnce(), nil).Inspect(ctx, set)
+	facts := survey.New(cfg.Driver, nil).Inspect(ctx, set)
 	var histories []decide.History
 	for _, name := range tfhosts.SortedNames(facts) {
 		histories = append(histories, decide.History{Host: name, Entries: facts[name].History, IsNode: true})

@@ -181,8 +181,7 @@ type arguments struct {
 	// variables are the flags -var and -var-file, which are not in flags.
 	variables []string
 
-	parallelism      int  // of an apply
-	hasParallelism   bool // -parallelism was given
+	parallelism      int // of an apply
 	planParallelism  int
 	rebootsAtOnce    int // 1 without -parallelism: runner.parallelism would take ten hosts down
 	wait             time.Duration
@@ -245,7 +244,6 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 			a.parallelism = n
 			a.planParallelism = n
 			a.rebootsAtOnce = n
-			a.hasParallelism = true
 		case arg.Flag == "lock-timeout":
 			wait, err := time.ParseDuration(arg.Value)
 			if err != nil {

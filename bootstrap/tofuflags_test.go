@@ -21,7 +21,7 @@ func TestParseArguments(t *testing.T) {
 		{"apply", "", 0, func(*arguments) {}},
 		{"apply", "", 3, func(a *arguments) { a.parallelism = 3 }},
 		{"apply", "-parallelism 7 -lock-timeout=5s", 3, func(a *arguments) {
-			a.parallelism, a.planParallelism, a.rebootsAtOnce, a.hasParallelism, a.wait = 7, 7, 7, true, 5*time.Second
+			a.parallelism, a.planParallelism, a.rebootsAtOnce, a.wait = 7, 7, 7, 5*time.Second
 		}},
 		{"apply", "--target a --refresh=false saved", 0, func(a *arguments) {
 			a.scope, a.operands = fleet.Scope{Targets: []string{`terraform_data.nixos["a"]`}, SkipRefresh: true}, []string{"saved"}

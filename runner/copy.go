@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -41,8 +42,9 @@ func (r *Runner) CopyAhead(ctx context.Context, req Request) Copied {
 		return Copied{}
 	}
 	want := system.Wanted{Path: req.Built, Source: req.Built}
-	before, err := system.Observe(ctx, h, "observe", want.Path)
-	if err != nil || before.Complete || !before.HasNix || before.CallsItselfInstaller || checkHost(h, want, before) != nil {
+	before, err := r.stateForCopy(ctx, h, want)
+	takesCopy := before.HasNix && !before.Complete && !before.CallsItselfInstaller
+	if err != nil || !takesCopy || checkHost(h, want, before) != nil {
 		return Copied{}
 	}
 	var v tfhosts.Verdict
@@ -84,8 +86,9 @@ func (r *Runner) fillStore(ctx context.Context, h *host.Host, want system.Wanted
 	}
 	var closure []nix.Path
 	var missing []nix.Info
+	running := r.runningPaths(ctx, h, before.Running)
 	ask := func(ctx context.Context) error {
-		paths, err := rootSystem(ctx, h, want.Path, closure)
+		paths, err := rootSystem(ctx, h, want.Path, without(closure, running))
 		if err == nil {
 			missing, err = r.infosOf(ctx, paths)
 		}
@@ -100,7 +103,8 @@ func (r *Runner) fillStore(ctx context.Context, h *host.Host, want system.Wanted
 		return err
 	}
 	// Repair first: Nix cannot import a derivation that needs a damaged one.
-	if _, err := r.repairStore(ctx, h, want, before, neededBy(missing, want.Source), ""); err != nil {
+	suspects := suspectsAmong(neededBy(missing, want.Source), running, before)
+	if _, err := r.repairStore(ctx, h, want, before, suspects, ""); err != nil {
 		return err
 	}
 	wanted := transfer.Size(missing)
@@ -122,6 +126,7 @@ func (r *Runner) fillStore(ctx context.Context, h *host.Host, want system.Wanted
 	if len(missing) > 0 {
 		c := transfer.Copy{Paths: missing, Unpackers: before.Unpackers, Room: room(before, wanted)}
 		askAgain := func(ctx context.Context) ([]nix.Info, error) {
+			clear(running) // a path that was built twice can have other references on the host
 			err := ask(ctx)
 			return missing, err
 		}
@@ -134,6 +139,15 @@ func (r *Runner) fillStore(ctx context.Context, h *host.Host, want system.Wanted
 		return r.buildOnHost(ctx, h, want, before)
 	}
 	return nil
+}
+
+// suspectsAmong returns those of some paths on a host that a power cut may have damaged. As in damaged.sh, the paths of the running system count
+// as whole, except for that system itself, and for a kernel or an initrd that the host may not have booted.
+func suspectsAmong(present []nix.Path, running map[string]bool, before system.State) []nix.Path {
+	if len(before.Pending)+len(before.Unbooted) > 0 || before.Running != before.Profile {
+		return present
+	}
+	return slices.DeleteFunc(present, func(p nix.Path) bool { return running[p.Path] && p.Path != before.Running })
 }
 
 // neededBy returns the other paths that the missing paths of a closure refer to. Together with what they need, those are the rest of it.
@@ -180,16 +194,6 @@ func (r *Runner) repairExisting(ctx context.Context, h *host.Host, want system.W
 	}
 	_, err := r.repairStore(ctx, h, want, before, []nix.Path{{Path: want.Path}}, drv)
 	return err
-}
-
-// syncAndCheck waits until the system is on the disk of the host, and checks it there.
-func syncAndCheck(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
-	if _, err := syncStore(ctx, h, want, before); err != nil {
-		return err
-	}
-	return h.Step(ctx, "copy.check", h.Limits.Command, func(ctx context.Context) error {
-		return checkSystem(ctx, h, want, before)
-	})
 }
 
 // checkProcessor refuses a system for another kind of processor than the host's, before it is
@@ -466,8 +470,9 @@ var bootSpaceScript string
 //go:embed keepbooted.sh
 var keepBootedScript string
 
-// checkSystem checks that the host has the system, that it is for this host, and that it fits on the boot partition.
-func checkSystem(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
+// syncAndCheck waits until the system is on the disk of the host. It then checks that the system is complete, that it is for this host, and that it
+// fits on the boot partition.
+func syncAndCheck(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
 	script := system.Systems + system.BootDefault + checkScript + fitScript
 	if want.Goal == system.Switch || want.Goal == system.Boot {
 		script += keepBootedScript
@@ -475,14 +480,27 @@ func checkSystem(ctx context.Context, h *host.Host, want system.Wanted, before s
 	if want.Goal != system.Test {
 		script += bootSpaceScript
 	}
-	answer, err := h.Ask(ctx, script, nil, want.Path, before.Specialisation, before.DefaultSpecialisation)
+	var answer host.Answer
+	var failed error
+	if err := h.Step(ctx, "copy.sync", h.Limits.Copy, func(ctx context.Context) error {
+		_, answer, failed = syncStore(ctx, h, want, before, script, want.Path, before.Specialisation, before.DefaultSpecialisation)
+		if host.ExitCode(failed) != 0 {
+			return nil
+		}
+		return failed
+	}); err != nil {
+		return err
+	}
+	return h.Step(ctx, "copy.check", h.Limits.Command, func(context.Context) error { return checkSystem(h, want, before, answer, failed) })
+}
+
+// checkSystem judges the answer of checkScript. err is nil or its exit code.
+func checkSystem(h *host.Host, want system.Wanted, before system.State, answer host.Answer, err error) error {
 	if err == nil {
 		return checkFit(h, before, string(answer))
 	}
 	reason := host.Tail([]byte(answer), 1)
 	switch host.ExitCode(err) {
-	case 0:
-		return err
 	case 4:
 		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason), hint: "correct nixos_conf"}
 	case 6:

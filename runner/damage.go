@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	_ "embed" // the scripts
 	"errors"
@@ -31,7 +32,11 @@ func (r *Runner) repairUnbooted(ctx context.Context, h *host.Host, want system.W
 	if err != nil {
 		return false, err
 	}
-	inBoot, err := syncStore(ctx, h, want, before)
+	inBoot := false
+	err = h.Step(ctx, "copy.sync", h.Limits.Copy, func(ctx context.Context) (err error) {
+		inBoot, _, err = syncStore(ctx, h, want, before, "")
+		return err
+	})
 	return inStore || inBoot, err
 }
 
@@ -97,6 +102,9 @@ func (r *Runner) sendable(ctx context.Context, want system.Wanted) ([]nix.Path, 
 
 // findDamaged returns the store paths that the host claims to be damaged. They can be any paths.
 func findDamaged(ctx context.Context, h *host.Host, paths []nix.Path, drv string) ([]string, error) {
+	if len(paths) == 0 && drv == "" {
+		return nil, nil
+	}
 	answer, err := h.Ask(ctx, damagedScript, pathList(paths), drv)
 	if err == nil {
 		err = nix.CheckStorePaths(answer.Words()...)
@@ -120,25 +128,26 @@ func (r *Runner) sendAgain(ctx context.Context, h *host.Host, chosen []nix.Path,
 	return nil
 }
 
-// syncStore waits until the host's store is on its disk, and reports whether it had to repair a file on the boot partition.
-func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before system.State) (repaired bool, err error) {
+// syncStore waits until the host's store is on its disk, and reports whether it had to repair a file on the boot partition. To save a round trip, it then
+// runs another script, which may be "". Unless the sync has failed, it returns what Host.Ask would for that script.
+func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before system.State, next string, args ...string) (repaired bool, _ host.Answer, _ error) {
 	boots := ""
 	if want.Goal == system.Switch || want.Goal == system.Boot {
 		boots = want.Path
 	}
-	err = h.Step(ctx, "copy.sync", h.Limits.Copy, func(ctx context.Context) error {
-		files, err := h.Ask(ctx, syncScript, nil, before.BootID, boots)
-		if host.ExitCode(err) == 3 {
-			return errors.New("the host restarted during the copy, which may have damaged it; nothing was activated")
-		}
-		if err != nil {
-			return fmt.Errorf("writing the system to the host's disk: %w", err)
-		}
-		repaired = files != ""
-		if repaired {
-			h.Warn("copy.sync", "repaired damaged files of the boot loader: "+tfhosts.SomeOf(files.Words()))
-		}
-		return nil
-	})
-	return repaired, err
+	answer, err := h.Ask(ctx, syncScript+"echo synced; shift 2\n\n"+next, nil, append([]string{before.BootID, boots}, args...)...)
+	files, rest, isSynced := strings.Cut("\n"+string(answer), "\nsynced\n")
+	switch {
+	case isSynced:
+	case host.ExitCode(err) == 3:
+		return false, "", errors.New("the host restarted during the copy, which may have damaged it; nothing was activated")
+	case host.ExitCode(err) != 0: // this exit code is not that of the next script
+		return false, "", errors.New("writing the system to the host's disk: " + err.Error())
+	default:
+		return false, "", fmt.Errorf("writing the system to the host's disk: %w", cmp.Or(err, host.ErrIncomplete))
+	}
+	if files != "" {
+		h.Warn("copy.sync", "repaired damaged files of the boot loader: "+tfhosts.SomeOf(strings.Fields(files)))
+	}
+	return files != "", host.Answer(rest), err
 }

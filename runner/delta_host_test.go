@@ -103,10 +103,10 @@ func TestSlowWatchIsAnnounced(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "watched", Units: map[string]string{"web.service": "[Service]\nRestart=always\nExecStart=/bin/sleep infinity\n"}})
-	var before []string
-	req := runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Steady: 6}}, Watching: func() { before = b.ops() }}
-	b.want(b.deploy(req), tfhosts.Deployed, c.Out)
-	if after := b.ops(); !slices.Contains(before, "activate.watch") || !slices.Contains(after, "activate.confirm") {
-		t.Errorf("the operations are %v before the watch and %v after it", before, after)
+	req := runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Steady: 6}}}
+	v := b.deploy(req)
+	b.want(v, tfhosts.Deployed, c.Out)
+	if !slices.Contains(b.ops(), "activate.watch") || v.Seconds["watch"] == 0 {
+		t.Errorf("the operations are %v, with the times %v", b.ops(), v.Seconds)
 	}
 }

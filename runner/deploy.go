@@ -47,7 +47,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	}
 	want, err := r.build(ctx, h, req)
 	if err == nil && want.Goal != system.DryActivate {
-		err = checkSources(h)
+		err = checkSources(ctx, h)
 	}
 	if err != nil {
 		return err
@@ -101,18 +101,18 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
 			return err
 		}
-	} else if err := checkHealth(ctx, h, tfhosts.HealthBefore, v); err != nil {
+	} else if err := checkHealthBefore(ctx, h, v); err != nil {
 		return err
 	}
 	if err := r.copySystem(ctx, h, want, before, req.Copied, v); err != nil {
 		return err
 	}
+	if req.HasStopped != nil && req.HasStopped() {
+		return &failure{status: tfhosts.NotStarted, err: errors.New("the rollout has stopped; nothing was changed"), hint: "apply again to deploy the node"}
+	}
 	a := activationOf(h, want, before, len(newKeys) > 0)
 	a.Begun = endTurn
 	a.Keys = h.Keys
-	if !mayReboot(h, want.Goal) { // otherwise it may go down after the watch
-		a.Watching = req.Watching
-	}
 	return activateOrBoot(ctx, h, a, before, v)
 }
 
@@ -280,7 +280,11 @@ func checkHistory(ctx context.Context, h *host.Host) error {
 		return err
 	}
 	if err := h.Check(tfhosts.Observed{Running: s.Running, Profile: s.Profile, History: s.History}); err != nil {
-		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err), hint: "run the same command again to see what you can do"}
+		hint := "run the same command again to see what you can do"
+		if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok {
+			hint = cmp.Or(exit.Hint.In(h.HintFlags).String(), hint)
+		}
+		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err), hint: hint}
 	}
 	return nil
 }
@@ -320,6 +324,22 @@ func checkHealth(ctx context.Context, h *host.Host, when string, v *tfhosts.Verd
 	results, err := health.Check(ctx, h, when)
 	v.Health = append(v.Health, results...)
 	return err
+}
+
+// checkHealthBefore runs the health checks that are due before a change. The change may be the fix, so "--allow unhealthy" goes on after a failure.
+func checkHealthBefore(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
+	err := checkHealth(ctx, h, tfhosts.HealthBefore, v)
+	unhealthy, isUnhealthy := errors.AsType[*health.Error](err)
+	switch {
+	case !isUnhealthy:
+		return err
+	case h.Settings.AllowUnhealthy: // each failed check has been a warning
+		return nil
+	}
+	return &failure{
+		status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err),
+		hint: unhealthy.Hint + "\nif this deploy is the fix: " + h.HintFlags.Allowing("unhealthy", h.Name).String(),
+	}
 }
 
 // activationOf returns how the settings of the node want the system to be activated. If the host

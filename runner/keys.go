@@ -14,16 +14,40 @@ import (
 	"fediversity.eu/tf-hosts/runner/system"
 )
 
-// checkSources fails if the source of a key has failed.
-func checkSources(h *host.Host) error {
+// checkSources fails if the source of a key has failed. With "--allow unread-key", it instead leaves the key out of the deploy, if the host has it and
+// is not going to lose it.
+func checkSources(ctx context.Context, h *host.Host) error {
 	unread := keys.Unread(h.Keys)
 	if len(unread) == 0 {
 		return nil
 	}
-	return &failure{
-		status: tfhosts.CheckRefused, err: errors.New(listChanges(unread) + "; nothing was changed"),
-		hint: "fix the source of the key, then run the same command again",
+	const fix = "fix the source of the key, then run the same command again"
+	refuse := func(why, hint string) error {
+		return &failure{status: tfhosts.CheckRefused, err: errors.New(listChanges(unread) + why + "; nothing was changed"), hint: hint}
 	}
+	if !h.Settings.KeepUnreadKeys {
+		return refuse("", fix+"; to leave the key as the host has it: "+h.HintFlags.Allowing("unread-key", h.Name).String())
+	}
+	if err := h.Connect(ctx); err != nil {
+		return err
+	}
+	changes, err := keys.Compare(ctx, h)
+	if err != nil {
+		return err
+	}
+	for _, f := range h.Keys {
+		switch {
+		case f.Err == nil:
+		case slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Name == f.Name }):
+			return refuse("; the host does not have "+f.Path+" either", fix)
+		case mayReboot(h, goalOf(h.Settings)) && strings.HasPrefix(f.Path, "/run/"):
+			return refuse("; a reboot would remove "+f.Path, "deploy without --reboot and reboot_if_needed, or "+fix)
+		default:
+			h.Warn("keys.compare", fmt.Sprintf("key %s stays as the host has it: %v", f.Name, f.Err))
+		}
+	}
+	h.Keys = slices.DeleteFunc(slices.Clone(h.Keys), func(f tfhosts.KeyFile) bool { return f.Err != nil })
+	return nil
 }
 
 func listChanges(changes []tfhosts.KeyChange) string {
@@ -37,7 +61,7 @@ func listChanges(changes []tfhosts.KeyChange) string {
 // deployKeys updates the keys of a host, whichever system it runs.
 func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 	v.OnlyKeys = true
-	if err := checkSources(h); err != nil {
+	if err := checkSources(ctx, h); err != nil {
 		return err
 	}
 	before, err := observe(ctx, h, system.Wanted{Path: "/run/current-system"}, v)
@@ -61,7 +85,7 @@ func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 func changeKeys(ctx context.Context, h *host.Host, before system.State, changes []tfhosts.KeyChange, v *tfhosts.Verdict) error {
 	// Without its keys, a host cannot be expected to be healthy.
 	if !slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyMissing }) {
-		if err := checkHealth(ctx, h, tfhosts.HealthBefore, v); err != nil {
+		if err := checkHealthBefore(ctx, h, v); err != nil {
 			return err
 		}
 	}

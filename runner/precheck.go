@@ -60,7 +60,7 @@ func checkLocalName(h *host.Host, before system.State, path string) error {
 	if name, err := os.ReadFile(path + "/etc/hostname"); err == nil {
 		return checkName(h, before, strings.TrimSpace(string(name)))
 	}
-	return nil // checkSystem asks the host
+	return nil // syncAndCheck asks the host
 }
 
 // fitScript prints the host name of the system $1, and which of the specialisations in the other arguments it lacks.

@@ -29,7 +29,7 @@ func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
 }
 
 func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
-	if err := checkSources(h); err != nil { // the reboot would remove keys that cannot be brought back
+	if err := checkSources(ctx, h); err != nil { // the reboot would remove keys that cannot be brought back
 		return err
 	}
 	s, err := observe(ctx, h, system.Wanted{Path: profileLink}, v)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
@@ -69,7 +70,8 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, v *tfh
 	if err != nil {
 		return err
 	}
-	if before.Has(want) && !repaired {
+	isChanging := guard.IsActivating(before.Activations) // it may have another system by the time that this rollback gets its lock
+	if before.Has(want) && !repaired && !isChanging {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
 			return err
 		}
@@ -87,7 +89,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, v *tfh
 	if err := syncAndCheck(ctx, h, want, before); err != nil {
 		return err
 	}
-	a := activationOf(h, want, before, false)
+	a := activationOf(h, want, before, isChanging)
 	a.Rollback = true
 	return activateOrBoot(ctx, h, a, before, v)
 }

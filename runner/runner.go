@@ -36,6 +36,8 @@ type Config struct {
 	Dial func(ctx context.Context, target remote.Target) (*remote.Conn, error)
 	// Kept has the connections that Observe and Closure leave open for the next method; see host.Config. It may be nil.
 	Kept *sync.Map
+	// Answers has what Observe and Closure have learned, for the copy. Runners with the same Kept share it. The default is an empty one.
+	Answers *Answers
 	// Nix builds, and reads the store. The default runs the programs on PATH.
 	Nix *nix.Client
 	// Sender packs and sends store paths. Runners that share one pack each path only once. The default is a new one.
@@ -69,6 +71,9 @@ func New(cfg Config) *Runner {
 	if cfg.Nix == nil {
 		cfg.Nix = nix.New(nix.Config{})
 	}
+	if cfg.Answers == nil {
+		cfg.Answers = &Answers{}
+	}
 	if cfg.Sender == nil {
 		cfg.Sender = transfer.NewSender()
 	}
@@ -86,8 +91,8 @@ type Request struct {
 	Built string
 	// Copied is the result of CopyAhead, if the caller has called that.
 	Copied Copied `json:"-"`
-	// Watching is called when the host runs the new system, and only waits whether its services stay up. It may be nil.
-	Watching func() `json:"-"`
+	// HasStopped is called after the copy, right before the activation. If it returns true, the verdict is not_started. It may be nil.
+	HasStopped func() bool `json:"-"`
 	// BuildErr is why the caller could not build the system. Deploy then only reports it.
 	BuildErr error
 	// Keys are the keys of the node. Rollback needs them only to bring back those that a reboot removes.
@@ -130,9 +135,11 @@ func (r *Runner) host(req Request) *host.Host {
 		entry.Identity = req.Node.ConfigIdentity
 	}
 	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
+	flags := r.cfg.HintFlags
+	flags.Group = req.Origin.Group
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, HintFlags: r.cfg.HintFlags,
+		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, HintFlags: flags,
 	})
 }
 

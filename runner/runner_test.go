@@ -83,7 +83,6 @@ func TestStatusOf(t *testing.T) {
 		{late("copy", context.DeadlineExceeded), tfhosts.Timeout},
 		{step("copy", errors.New("odd")), tfhosts.CopyFailed},
 		{fmt.Errorf("%w: x", host.ErrInterrupted), tfhosts.NotStarted},
-		{&health.Error{Failed: []string{"x"}, Hint: "y"}, tfhosts.CheckRefused},
 		{late("activate.wait", remote.ErrUnreachable), tfhosts.Unreachable},
 		{late("activate.wait", context.DeadlineExceeded), tfhosts.Timeout},
 	} {

@@ -23,6 +23,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen := tfhosts.Observed{Node: req.Name}
 	err := h.ConnectToRead(ctx)
 	seen.NoAnswer = remote.IsOff(err)
+	seen.IsSilent = h.Conn() == nil && remote.IsSilence(err)
 	if err == nil && len(req.Keys) > 0 { // first, so that the rest is read as root too
 		seen.Keys, err = compareKeys(ctx, h)
 		if errors.Is(err, remote.ErrBecome) && !req.OnlyKeys {
@@ -45,6 +46,9 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 		seen.Hint = f.hint
 		return seen
 	}
+	if !req.OnlyKeys {
+		r.cfg.Answers.states.Store(h.Conn(), s)
+	}
 	seen.Running = s.Running
 	seen.Profile = s.Profile
 	seen.Default = s.Default
@@ -53,6 +57,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.FailedUnits = s.Failed
 	seen.Specialisation = s.Specialisation
 	seen.Since = s.Since
+	seen.CopiedAt = s.CopiedAt
 	seen.BootedAt = s.BootedAt
 	seen.History = s.History
 	seen.RebootFor = s.RebootFor()
@@ -102,6 +107,7 @@ func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure
 		f := failureOf(h, err)
 		return "", nil, f.withExit()
 	}
+	r.cfg.Answers.closures.Store(h.Conn(), closures[0])
 	return closures[0].System, closures[0].Paths, nil
 }
 

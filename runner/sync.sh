@@ -6,8 +6,7 @@
 read -r boot </proc/sys/kernel/random/boot_id
 [ "$boot" = "$1" ] || exit 3
 sync -f /nix/store /nix/var/nix/db || exit 1
-[ -n "$2" ] || exit 0
-for link in "$2"/kernel "$2"/initrd "$2"/specialisation/*/kernel "$2"/specialisation/*/initrd; do
+[ -z "$2" ] || for link in "$2"/kernel "$2"/initrd "$2"/specialisation/*/kernel "$2"/specialisation/*/initrd; do
 	# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
 	[ ! -e "$link" ] || [ "$link" -ef "/run/booted-system/${link##*/}" ] && continue
 	file=$(readlink -f "$link")

@@ -417,13 +417,8 @@ func failureOf(h *host.Host, err error) *failure {
 	if !ok {
 		f = &failure{status: statusOf(err), err: err}
 	}
-	unhealthy, isUnhealthy := errors.AsType[*health.Error](err)
 	switch {
 	case f.hint != "":
-	case isUnhealthy: // before the activation; later, the caller knows what it means
-		f.status = tfhosts.CheckRefused
-		f.hint = unhealthy.Hint
-		f.err = fmt.Errorf("%w; nothing was changed", err)
 	case f.status == tfhosts.NotStarted:
 		f.err = errors.New("interrupted before the activation; nothing was changed")
 		f.hint = "apply again to deploy the node"

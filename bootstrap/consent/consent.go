@@ -20,12 +20,17 @@ const (
 	Undo           Kind = "undo"            // change a host whose last deploy the checkout does not contain
 	Rename         Kind = "rename"          // deploy a system with another host name
 	ReplaceUnknown Kind = "replace-unknown" // replace a system that somebody else has made, although replace_unknown is false
+	UnreadKey      Kind = "unread-key"      // leave a key as the host has it, because its source cannot be read
+	Unhealthy      Kind = "unhealthy"       // deploy although a health check fails before the deploy
 	Empty          Kind = "empty"           // let DEPLOYMENT turn off all nodes
 )
 
 // Kinds returns the kinds of consent.
 func Kinds() []string {
-	return []string{string(Destroy), string(DestroyMachine), string(ChangeMachine), string(Undo), string(Rename), string(ReplaceUnknown), string(Empty)}
+	return []string{
+		string(Destroy), string(DestroyMachine), string(ChangeMachine), string(Undo), string(Rename), string(ReplaceUnknown),
+		string(UnreadKey), string(Unhealthy), string(Empty),
+	}
 }
 
 // Need is a change that needs consent.
@@ -119,6 +124,8 @@ func (a Allowed) AddTo(s *tfhosts.NodeSettings, host string) {
 	if a.Has(ReplaceUnknown, host) {
 		s.ReplaceUnknown = new(true)
 	}
+	s.KeepUnreadKeys = a.Has(UnreadKey, host)
+	s.AllowUnhealthy = a.Has(Unhealthy, host)
 }
 
 func (a Allowed) String() string { return strings.Join(a, ",") }

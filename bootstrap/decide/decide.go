@@ -91,6 +91,10 @@ type Decision struct {
 
 	// FailedLast is set if its last change has failed. --on-failed selects it, and it goes first in its wave.
 	FailedLast bool
+	// BrokeLast is FailedLast for a change that has reached the host, even if it was rolled back since. Such a node is the best canary.
+	BrokeLast bool
+	// Rejects is set if the wanted system has failed on the host, and this run does not try it there again. The node counts against --max-failures.
+	Rejects bool
 	// Blocks is why later waves must not get a release, or "".
 	Blocks string
 	// RunsOther is set if it is not deployed, although it runs another system than the state has.

@@ -35,11 +35,13 @@ func changesSystem(e tfhosts.HistoryEntry) bool { return !e.OnlyKeys && !e.Test 
 // hasFailed reports whether an entry has failed, or was cut off.
 func hasFailed(e tfhosts.HistoryEntry) bool { return e.Verdict.ExitCode() != 0 && !e.Tolerated }
 
+// isRefusal reports whether an entry has ended before it changed anything.
+func isRefusal(e tfhosts.HistoryEntry) bool { return e.Undone() && e.Verdict != tfhosts.RolledBack }
+
 // lastAttempt returns the newest deploy or rollback, with any result, or nil. A reboot counts only if its failure may have changed the host.
 func lastAttempt(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
-	refusals := []tfhosts.Status{tfhosts.CheckRefused, tfhosts.Locked, tfhosts.NotStarted}
 	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		isFailedReboot := e.OnlyReboot && e.Verdict.ExitCode() != 0 && !slices.Contains(refusals, e.Verdict)
+		isFailedReboot := e.OnlyReboot && e.Verdict.ExitCode() != 0 && !isRefusal(e)
 		return changesSystem(e) || isFailedReboot
 	})
 }

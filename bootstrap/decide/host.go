@@ -40,6 +40,9 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	if !stored.Tainted {
 		d.Wanted = systemOf(stored, facts)
 	}
+	if d.Wanted != "" && wanted.Identity != stored.Identity && facts.Runs(wanted.Identity) { // "tf-hosts run" was ahead of the state
+		d.Wanted = facts.Running
+	}
 	d.RebootPending = waitsForBoot(facts, stored.Identity)
 	if d.Answered && d.Wanted != "" && d.Reason == "" {
 		d.Drift = driftOf(facts, d.Wanted, wanted.Settings.Goal, d.RebootPending)
@@ -57,6 +60,7 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	}
 	d.Condition = conditionOf(d.NodeStatus)
 	d.FailedLast = stored.Tainted || isBroken(facts) || lastChangeFailed(facts.History)
+	d.BrokeLast = isBroken(facts) || lastReleaseFailed(facts.History)
 
 	// What happens to it.
 	repairsDrift := request.RedeployDrifted && hasDrifted
@@ -94,6 +98,7 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	case isBroken(facts) && d.Action == Nothing:
 		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits)
 	}
+	d.Rejects = d.Blocks != "" && d.Action != Deploy && failedWith(facts.History, wanted.Identity)
 	d.Warning = warningOf(d, hold, wanted.Identity == stored.Identity)
 	return d
 }
@@ -171,6 +176,18 @@ func hasRejected(facts Facts, identity string) bool {
 func keysFailed(history []tfhosts.HistoryEntry) bool {
 	last := LastDeploy(history)
 	return last != nil && last.OnlyKeys && hasFailed(*last)
+}
+
+// lastReleaseFailed reports whether the last system or key that a host has tried has failed there.
+func lastReleaseFailed(history []tfhosts.HistoryEntry) bool {
+	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Test && !e.Rollback && !isRefusal(e) })
+	return last != nil && hasFailed(*last)
+}
+
+// failedWith reports whether the last activation of a system has failed.
+func failedWith(history []tfhosts.HistoryEntry, identity string) bool {
+	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.Identity == identity && !isRefusal(e) })
+	return identity != "" && last != nil && hasFailed(*last)
 }
 
 func lastChangeFailed(history []tfhosts.HistoryEntry) bool {

@@ -98,6 +98,7 @@ func TestHost(t *testing.T) {
 
 		{"switched by hand", "1", "1", "1 =0", "", "drifted other warns"},
 		{"switched by hand, and repaired", "1", "1", "1 =0", "drifted", "drifted deploy again:drifted release"},
+		{"deployed without the state", "2", "1", "1 2", "", "pending deploy"},
 		{"another profile", "1", "1", "1 profile", "", "drifted"},
 		{"another boot default", "1", "1", "1 loader", "", "drifted"},
 		{"failed activation script", "1", "1", "1 script", "drifted", "drifted deploy again:drifted"},

@@ -37,10 +37,14 @@ type Config struct {
 	// Authorize completes the request for a system or for keys, or returns the verdict of a node that must not change.
 	Authorize func(ctx context.Context, req *runner.Request) *tfhosts.Verdict
 	Copies    *Copies
-	// Slots has an entry for each host that is being changed. With WatchesWithoutSlot, a host that only watches its services has none.
-	Slots              chan struct{}
-	WatchesWithoutSlot bool
-	RebootsAtOnce      int
+	// Slots has an entry for each host that is being changed.
+	Slots         chan struct{}
+	RebootsAtOnce int
+	// No activation begins while Failures has more nodes than are Tolerated.
+	Failures  *schedule.Failures
+	Tolerated int
+	// Silence is survey.Survey.Silence.
+	Silence func(ctx context.Context, node nodes.Node) *tfhosts.Observed
 	// Report receives the verdicts.
 	Report *schedule.Report
 	Events tfhosts.Events
@@ -68,24 +72,43 @@ func (d *Deployer) HandedOver(ctx context.Context, name string, entry tfhosts.No
 }
 
 // System deploys the system of a node, unless a rollback holds it.
-func (d *Deployer) System(ctx context.Context, node nodes.Node) (v tfhosts.Verdict) {
-	if decision := d.cfg.Decisions[node.Name]; decision.Held {
-		v = schedule.Untouched(node.Name, tfhosts.Unchanged, "keeps the system that a rollback has restored", "")
-		v.OldPath = decision.Running
-		v.NewPath = decision.Running
-		v.Generation = decision.Generation
-	} else {
-		v = d.activate(ctx, node, proposal.System)
+func (d *Deployer) System(ctx context.Context, node nodes.Node) tfhosts.Verdict {
+	decision := d.cfg.Decisions[node.Name]
+	if !decision.Held {
+		return d.change(ctx, node, proposal.System)
 	}
+	v := schedule.Untouched(node.Name, tfhosts.Unchanged, "keeps the system that a rollback has restored", "")
+	v.OldPath = decision.Running
+	v.NewPath = decision.Running
+	v.Generation = decision.Generation
 	d.cfg.Report.AddNode(v)
+	return v
+}
+
+// change is activate, and adds the result to the report.
+func (d *Deployer) change(ctx context.Context, node nodes.Node, what proposal.Kind) tfhosts.Verdict {
+	v := d.activate(ctx, node, what)
+	if v.Status == tfhosts.NotStarted && d.hasStopped(node.Name) {
+		d.cfg.Report.AddStopped(node.Name)
+	} else {
+		d.cfg.Report.AddNode(v)
+	}
+	return v
+}
+
+func (d *Deployer) hasStopped(node string) bool {
+	return d.cfg.Failures.Stop(d.cfg.Tolerated, d.cfg.Decisions[node].IsRelease)
+}
+
+// refuse announces the verdict of a node that does not come as far as the runner.
+func (d *Deployer) refuse(v tfhosts.Verdict) tfhosts.Verdict {
+	d.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: v.Node, Verdict: &v, Message: v.Sentence})
 	return v
 }
 
 // Keys deploys only the keys of some nodes.
 func (d *Deployer) Keys(ctx context.Context, names []string) {
-	tfhosts.Each(len(names), cap(d.cfg.Slots), func(i int) {
-		d.cfg.Report.AddNode(d.activate(ctx, d.cfg.Nodes[names[i]], proposal.Key))
-	})
+	tfhosts.All(len(names), func(i int) { d.change(ctx, d.cfg.Nodes[names[i]], proposal.Key) })
 }
 
 // Reboot reboots nodes without deploying them, until one fails. Those that could not be checked come first: if one is down, the others stay up.
@@ -136,17 +159,20 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	if err != nil {
 		return schedule.Untouched(node.Name, tfhosts.Unreachable, err.Error(), "")
 	}
+	if seen := d.cfg.Silence(ctx, node); seen != nil {
+		return d.refuse(schedule.Untouched(node.Name, seen.Status, seen.Error, seen.Hint))
+	}
 	select {
 	case d.cfg.Slots <- struct{}{}:
-		free := sync.OnceFunc(func() { <-d.cfg.Slots })
-		defer free()
-		if d.cfg.WatchesWithoutSlot {
-			req.Watching = free
-		}
+		defer func() { <-d.cfg.Slots }()
 	case <-ctx.Done():
 	}
 	if ctx.Err() != nil {
 		return schedule.Dropped(node.Name)
+	}
+	req.HasStopped = func() bool { return d.hasStopped(node.Name) }
+	if req.HasStopped() && node.Settings.Goal != "dry-activate" {
+		return schedule.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", "")
 	}
 	req.Origin = d.cfg.Origin
 	req.OnlyKeys = what == proposal.Key
@@ -162,8 +188,10 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	req.BuildErr = built.Err
 	req.Restored = d.cfg.Decisions[node.Name].Held
 	if refusal := d.cfg.Authorize(ctx, &req); refusal != nil {
-		return *refusal
+		return d.refuse(*refusal)
 	}
 	req.Copied = d.cfg.Copies.await(ctx, req)
-	return d.cfg.Runner.Deploy(ctx, req)
+	v := d.cfg.Runner.Deploy(ctx, req)
+	d.cfg.Failures.Add(v) // before the next node gets the slot
+	return v
 }

@@ -181,3 +181,13 @@ func (hosts Hosts) Select(patterns []string) ([]string, error) {
 
 // Matching is Select for selectors that may match nothing.
 func (hosts Hosts) Matching(patterns []string) []string { return hosts.choices().Matching(patterns) }
+
+// HasNodes reports whether one of the hosts is a node.
+func (hosts Hosts) HasNodes() bool {
+	for _, h := range hosts {
+		if h.IsNode {
+			return true
+		}
+	}
+	return false
+}

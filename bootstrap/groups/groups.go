@@ -16,6 +16,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/approval"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -63,7 +64,9 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 	}
 	cfg.Ask = oneAtATime(cfg.Ask)
 	cfg.AskIfNeeded = oneAtATime(cfg.AskIfNeeded)
-	cfg.DeploySlots, cfg.CopySlots = make(chan struct{}, parallelism(&cfg)), make(chan struct{}, parallelism(&cfg))
+	cfg.DeploySlots = make(chan struct{}, parallelism(&cfg))
+	cfg.CopySlots = make(chan struct{}, parallelism(&cfg))
+	cfg.Failures = &schedule.Failures{}
 	for _, batch := range inOrder(&cfg, groups) {
 		var running sync.WaitGroup
 		for _, g := range batch {
@@ -131,7 +134,7 @@ func choose(cfg *bootstrap.Config, names []string) ([]*group, error) {
 	}
 	chosen := known
 	if len(names) > 0 {
-		chosen = slices.Compact(slices.Sorted(slices.Values(names)))
+		chosen = tfhosts.Sorted(names)
 	}
 	for _, name := range chosen {
 		if !slices.Contains(known, name) {

@@ -16,6 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // Histories reads histories for one run.
@@ -52,6 +53,22 @@ func (h *Histories) Needs(ctx context.Context, histories ...decide.History) (all
 		}
 	}
 	return all
+}
+
+// CheckAlone is for a deploy without a proposal. It refuses one that would undo a rollback or a colleague's deploy, unless --allow covers that.
+func (h *Histories) CheckAlone(ctx context.Context, req runner.Request, seen tfhosts.Observed, flags tfhosts.HintFlags) error {
+	if h.allow.Has(consent.Undo, req.Name) {
+		return nil
+	}
+	hint := tfhosts.Advise("to deploy anyway", flags.Allowing(string(consent.Undo), req.Name))
+	wanted := decide.Wanted{Name: req.Name, Identity: req.Node.ConfigIdentity, System: req.Built}
+	if d := decide.Host(wanted, decide.Stored{Unknown: true}, decide.Facts{Asked: true, Observed: seen}, decide.Request{Planned: true}); d.Held {
+		return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(d.Warning))
+	}
+	if needs := h.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true}); len(needs) > 0 {
+		return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(needs[0].Why))
+	}
+	return nil
 }
 
 // Diverged returns the histories whose last deploy came from another line of commits.
@@ -91,7 +108,7 @@ func (h *Histories) OfSteps(ctx context.Context, steps *provider.History, p *pro
 		_, read := known[address]
 		return read || !connects
 	})
-	tfhosts.Each(len(unread), tfhosts.LoginsAtOnce, func(i int) {
+	tfhosts.All(len(unread), func(i int) {
 		c := changes[unread[i]]
 		_, ssh := fleet.LoginOf(c.Change)
 		if c.Unknown["ssh"] == true {
@@ -111,7 +128,7 @@ func (h *Histories) OfSteps(ctx context.Context, steps *provider.History, p *pro
 // is named once, because this run then is the last one in the history.
 func (h *Histories) WarnOfLeftSteps(ctx context.Context, steps *provider.History) {
 	addresses := tfhosts.SortedNames(h.cutOff)
-	tfhosts.Each(len(addresses), tfhosts.LoginsAtOnce, func(i int) {
+	tfhosts.All(len(addresses), func(i int) {
 		address := addresses[i]
 		killed := h.cutOff[addresses[i]]
 		titles, err := steps.UnknownSteps(ctx, address, killed.Time)

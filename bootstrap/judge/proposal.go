@@ -35,7 +35,8 @@ func (j Judge) AddDecisions(ctx context.Context, p *proposal.Proposal, policy sc
 		mayBlock = j.Setup.Selected(j.Request.On)
 	}
 	asked := slices.Concat(mayChange, policy.Before(p, mayChange, mayBlock))
-	if j.Request.AsksAll {
+	// Nodes that have rejected this release look unchanged to OpenTofu. Without their answers, it could reach more than three others.
+	if j.Request.AsksAll || len(p.Deployed()) > 3 {
 		asked = append(asked, open...)
 	}
 	if err := j.askHosts(ctx, asked); err != nil {

@@ -35,7 +35,7 @@ func (j Judge) AddUnchanged(ctx context.Context, p *proposal.Proposal, lock func
 	if isStale, err := lock(ctx, p); isStale || err != nil {
 		return err
 	}
-	tfhosts.Each(len(diverged), tfhosts.LoginsAtOnce, func(i int) {
+	tfhosts.All(len(diverged), func(i int) {
 		if h := diverged[i]; h.IsNode {
 			j.addUnchangedNode(ctx, h.Host)
 		} else {
@@ -106,5 +106,5 @@ func (j Judge) WarnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
 			unchanged = append(unchanged, name)
 		}
 	}
-	tfhosts.Each(len(unchanged), tfhosts.LoginsAtOnce, func(i int) { j.addUnchangedNode(ctx, unchanged[i]) })
+	tfhosts.All(len(unchanged), func(i int) { j.addUnchangedNode(ctx, unchanged[i]) })
 }

@@ -267,7 +267,7 @@ func (m *File) AwaitLogin(ctx context.Context, scope fleet.Scope, hosts fleet.Ho
 	if len(names) == 0 {
 		return false, nil
 	}
-	tfhosts.Each(len(names), tfhosts.LoginsAtOnce, func(i int) {
+	tfhosts.All(len(names), func(i int) {
 		name := names[i]
 		req, _ := m.request(name, hosts) // its address is known
 		m.AddConsent(&req)
@@ -319,7 +319,7 @@ func (m *File) AwaitUpdated(ctx context.Context, updates map[string][]string, ap
 		}
 		requests = append(requests, req)
 	}
-	tfhosts.Each(len(requests), tfhosts.LoginsAtOnce, func(i int) {
+	tfhosts.All(len(requests), func(i int) {
 		if _, failed := m.waiter.AwaitLogin(ctx, requests[i]); failed != nil {
 			m.mu.Lock()
 			defer m.mu.Unlock()

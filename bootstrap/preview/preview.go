@@ -5,6 +5,7 @@ package preview
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -64,6 +65,7 @@ func (v View) Table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 		}
 	}
 	plan.Nodes = v.withMachines(plan.Nodes, p)
+	slices.SortFunc(plan.Nodes, func(a, b tfhosts.PlannedNode) int { return tfhosts.CompareNatural(a.Name, b.Name) })
 	covered, _ := p.Scope.Nodes(tfhosts.SortedNames(v.Nodes))
 	plan.Unchanged = slices.DeleteFunc(covered, hasRow)
 
@@ -191,6 +193,9 @@ func (v View) describeEmpty(p *proposal.Proposal) tfhosts.Hint {
 	return tfhosts.Say("No resource has changed since the last apply.") // an output may have changed
 }
 
+// stagesShown limits the stages that the order names.
+const stagesShown = 10
+
 // ShowOrder prints the order of waves and batches, and the hosts on which all steps run again.
 func (v View) ShowOrder(p *proposal.Proposal, stages []schedule.Stage) {
 	if again := p.RepeatedSteps(v.Setup); len(again) > 0 {
@@ -205,7 +210,15 @@ func (v View) ShowOrder(p *proposal.Proposal, stages []schedule.Stage) {
 	if len(titles) == 0 {
 		return
 	}
-	v.Events.Notice("order: " + strings.Join(titles, ", then "))
+	if len(titles) > stagesShown {
+		titles = append(titles[:stagesShown-1], fmt.Sprintf("%d more stages", len(titles)-stagesShown+1))
+	}
+	order := "order: " + strings.Join(titles, ", then ")
+	hasCanaries := slices.ContainsFunc(stages, func(st schedule.Stage) bool { return st.IsCanary })
+	if hasCanaries && slices.ContainsFunc(p.Rows, func(n tfhosts.PlannedNode) bool { return n.Unbuilt }) {
+		order += "; after the build, other nodes may be better canaries"
+	}
+	v.Events.Notice(order)
 	unchecked := slices.DeleteFunc(proposal.HostsOf(proposal.Where(p.Changes, proposal.Change.RunsHandler)), func(name string) bool {
 		return slices.ContainsFunc(p.Hosts[name].Steps, fleet.IsWait)
 	})

@@ -16,7 +16,7 @@ import (
 func (p *Proposal) AddMachines(s *tfhosts.Setup, changes machines.Changes, unmet []string) {
 	p.Machines = changes
 	p.machinesFile = s.MachinesFile
-	names := slices.Compact(slices.Sorted(slices.Values(slices.Concat(tfhosts.SortedNames(changes), unmet))))
+	names := tfhosts.Sorted(slices.Concat(tfhosts.SortedNames(changes), unmet))
 	if len(names) == 0 {
 		return
 	}

@@ -116,6 +116,8 @@ type Proposal struct {
 	Updates map[string][]string
 	// Decisions has the judgement of each node in the scope, and of those that the scope leaves out although the user has not.
 	Decisions map[string]decide.Decision
+	// Rows describe the change of each node, as the plan shows it. They are nil until the run has built what it is going to build.
+	Rows []tfhosts.PlannedNode
 	// Needs are the changes that need consent.
 	Needs []consent.Need
 	// State is the lineage and serial of the state of the plan.
@@ -288,4 +290,24 @@ func (p *Proposal) UseGraph(graph tofu.Graph) {
 // SameHosts reports whether two components are circuits with the same hosts.
 func (p *Proposal) SameHosts(a, b string) bool {
 	return len(p.Circuits[a].Hosts) > 0 && maps.Equal(p.Circuits[a].Hosts, p.Circuits[b].Hosts)
+}
+
+// BesidesSystems describes the changes that a rollback cannot undo, as in "the keys of web1; the steps on db1, db2", or returns "".
+func BesidesSystems(changes []Change) string {
+	p := Proposal{Changes: changes}
+	var parts []string
+	if hosts := HostsOf(p.Of(Key)); len(hosts) > 0 {
+		parts = append(parts, "the keys of "+tfhosts.SomeOf(hosts))
+	}
+	if hosts := HostsOf(p.Of(Step)); len(hosts) > 0 {
+		parts = append(parts, "the steps on "+tfhosts.SomeOf(hosts))
+	}
+	var resources []string
+	for _, c := range p.Of(Resource) {
+		resources = append(resources, c.Component) // every login on a host can read this, so it has no keys of instances
+	}
+	if len(resources) > 0 {
+		parts = append(parts, "the resources "+tfhosts.SomeOf(tfhosts.Sorted(resources)))
+	}
+	return strings.Join(parts, "; ")
 }

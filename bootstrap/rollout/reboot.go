@@ -46,7 +46,7 @@ func warnNotRebooted(events tfhosts.Events, reboots []proposal.Change) {
 		again = tfhosts.Cmd("apply", "--reboot", "--on", strings.Join(names, ","))
 	}
 	events.Send(tfhosts.Event{
-		Kind: tfhosts.EventWarning, Op: "reboot", Message: "not rebooted, because the run has stopped: " + strings.Join(names, ", "),
+		Kind: tfhosts.EventWarning, Op: "reboot", Message: "not rebooted, because the run has stopped: " + tfhosts.ListHosts(names),
 		Hint: tfhosts.Advise("if it is safe to continue with them", again),
 	})
 }

@@ -48,6 +48,8 @@ type Config struct {
 	// possible.
 	FromSavedPlan, IsSaved bool
 	LeaveSavedPlan         func(context.Context) error
+	// AskAgain is survey.Survey.AskAgain.
+	AskAgain func(ctx context.Context, nodes []string, isOld bool)
 	// ReadDependencies sets the Dependencies of the proposal.
 	ReadDependencies func(context.Context) error
 
@@ -67,6 +69,7 @@ type Rollout struct {
 	session  *session.Session
 	approved *proposal.Proposal
 	stages   []schedule.Stage
+	policy   schedule.Policy
 	// failure is the first error of OpenTofu that only concerns some parts.
 	failure error
 	// isPartial is set if a plan of the whole scope could repeat a step, or could have more than the saved plan.
@@ -75,7 +78,7 @@ type Rollout struct {
 
 // New returns the rollout of a proposal whose stages were made with a policy.
 func New(cfg Config, s *session.Session, p *proposal.Proposal, stages []schedule.Stage, policy schedule.Policy) *Rollout {
-	return &Rollout{Progress: schedule.NewProgress(p, policy), cfg: cfg, session: s, approved: p, stages: stages}
+	return &Rollout{Progress: schedule.NewProgress(p, policy), cfg: cfg, session: s, approved: p, stages: stages, policy: policy}
 }
 
 // TakeFailure returns the error of OpenTofu that ApplyChanges has kept back, and forgets it.
@@ -99,7 +102,10 @@ func (o *Rollout) Begin(ctx context.Context, i int) error {
 		}
 	}
 	if st.IsBlocked(o.Progress.FailedHosts()) {
-		return schedule.ErrBlocked(o.approved, o.stages[i:])
+		return o.policy.ErrBlocked(o.approved, o.stages[i:])
+	}
+	if i == 0 {
+		o.announce()
 	}
 	if o.approved.Scope.Destroy && !st.IsWhole {
 		return o.cfg.Fault.At("destroy.round")
@@ -110,8 +116,16 @@ func (o *Rollout) Begin(ctx context.Context, i int) error {
 	if err := o.cfg.Fault.At("wave.begin"); err != nil {
 		return err
 	}
-	o.cfg.Events.Phase(st.Title, cmp.Or(strings.Join(st.Hosts, ", "), "the rest of the plan"))
+	o.cfg.Events.Phase(st.Title, cmp.Or(tfhosts.ListHosts(st.Hosts), "the rest of the plan"))
 	return nil
+}
+
+// announce sends the number of verdicts that the progress can expect.
+func (o *Rollout) announce() {
+	due := proposal.HostsOf(proposal.Where(o.approved.Pending(), func(c proposal.Change) bool { return c.IsJob() || c.Deploys() && !o.approved.IsHeld(c) }))
+	if len(due) > 0 {
+		o.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventRollout, Total: int64(len(due))})
+	}
 }
 
 // ChangeHosts applies a stage of the kind Hosts.
@@ -119,6 +133,7 @@ func (o *Rollout) ChangeHosts(ctx context.Context, i int) error {
 	st := o.stages[i]
 	started := time.Now()
 	o.session.SetStage(o.approved.Scope, o.stageOfSteps(st)) // for the health checks, even if nothing is applied
+	o.askSilentHosts(ctx, i)
 	failures := o.Progress.FailedParts()
 	err := o.applyGraph(ctx, i)
 	stopsOthers := func(c proposal.Change) bool {
@@ -132,6 +147,22 @@ func (o *Rollout) ChangeHosts(ctx context.Context, i int) error {
 	err = o.runJobs(ctx, st, err)
 	o.Progress.NoteVerdicts(st, o.cfg.Report.Nodes())
 	return err
+}
+
+// askSilentHosts gives the nodes of a stage that have not answered their second chance, all at once. Otherwise each would wait for its time-out in
+// a slot that a living host could use.
+func (o *Rollout) askSilentHosts(ctx context.Context, i int) {
+	st := o.stages[i]
+	mayStartHosts := len(o.approved.Of(proposal.Resource)) > 0
+	mayHaveBroughtVPN := len(o.cfg.Report.Begun) > 0
+	switch {
+	case mayStartHosts:
+	case i > 0 && o.stages[i-1].IsCanary:
+		return
+	case st.IsCanary: // canaries have answered, and the others can be asked meanwhile
+		st = o.stages[i+1]
+	}
+	o.cfg.AskAgain(ctx, proposal.HostsOf(st.Changes), mayStartHosts || mayHaveBroughtVPN)
 }
 
 // applyGraph applies the resources, systems and steps of a stage.
@@ -293,7 +324,11 @@ func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due 
 			steps.Created = append(steps.Created, fleet.NewStep(c.Change))
 		}
 	}
+	before := o.cfg.State.Served()
 	progress, err := o.session.Apply(ctx, now, steps, o.cfg.Deployer.HandedOver)
+	if session.IsOnlyTofu(err) {
+		o.keepPending(ctx, before, changes)
+	}
 	if err == nil {
 		o.markApplied(slices.Concat(changes, due))
 		return nil
@@ -321,6 +356,23 @@ func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due 
 	}
 	o.failure = cmp.Or(o.failure, err)
 	return nil
+}
+
+// keepPending removes the taint that OpenTofu has given to the nodes that were stopped before their turn. If that fails, the next apply deploys
+// the same nodes anyway.
+func (o *Rollout) keepPending(ctx context.Context, before []byte, changes []proposal.Change) {
+	stopped := o.cfg.Report.Stopped()
+	names := proposal.HostsOf(proposal.Where(changes, func(c proposal.Change) bool { return c.Deploys() && slices.Contains(stopped, c.Host) }))
+	if len(names) == 0 {
+		return
+	}
+	err := o.cfg.Fault.At("apply.pending")
+	if err == nil {
+		err = o.session.RestoreNodes(ctx, before, names)
+	}
+	if err != nil {
+		o.cfg.Events.WarnOf("apply.pending", fmt.Errorf("the nodes that were not begun stay tainted: %w", err))
+	}
 }
 
 // stepFailure returns the verdict of a host on which a step has failed. OpenTofu has printed the error.
@@ -368,7 +420,7 @@ func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error)
 // End ends the rollout after a stage, and adds it to the report. later are the stages that do not begin.
 func (o *Rollout) End(ctx context.Context, st schedule.Stage, later []schedule.Stage, failure error) error {
 	hasFailed := failure != nil || o.Progress.FailedParts() > 0 || o.Progress.FailedHosts() > 0
-	hasStopped := hasFailed || len(later) > 0
+	hasStopped := hasFailed || len(later) > 0 || len(o.cfg.Report.Stopped()) > 0
 	switch {
 	case failure != nil && ctx.Err() != nil:
 		o.cfg.Report.Begin(proposal.Where(o.approved.Changes, proposal.Change.Deploys)) // finish adds their verdicts
@@ -400,13 +452,14 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 			titles = append(titles, st.String())
 		}
 	}
-	isFailedWave := failed.Title != "" && !failed.IsBlocked(0)
+	isFailedWave := failed.Title != "" && !failed.IsCanary && !failed.IsBlocked(0)
 	if len(titles) > 0 && isFailedWave && !o.cfg.OnlyReboots {
-		o.cfg.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.Title, strings.Join(titles, ", ")))
+		o.cfg.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.Title, tfhosts.SomeOf(titles)))
 	}
 	verdicts := o.cfg.Report.Nodes()
 	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool { return c.IsJob() && !verdicts[c.Host].OnlyReboot })
-	o.cfg.Report.NotBegun = proposal.HostsOf(append(proposal.Where(changes, func(c proposal.Change) bool { return c.Component == proposal.NodesComponent }), reboots...))
+	ofNodes := proposal.Where(changes, func(c proposal.Change) bool { return c.Component == proposal.NodesComponent && !o.approved.IsHeld(c) })
+	o.cfg.Report.NotBegun = tfhosts.Sorted(slices.Concat(proposal.HostsOf(ofNodes), proposal.HostsOf(reboots), o.cfg.Report.Stopped()))
 	if len(reboots) > 0 {
 		warnNotRebooted(o.cfg.Events, reboots)
 	}

@@ -42,7 +42,9 @@ func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
 			config.Postponed = append(config.Postponed, c.After)
 		}
 	}
-	isOnly := !slices.ContainsFunc(o.stages, func(other schedule.Stage) bool { return other.Series == st.Series && other.Title != st.Title })
+	isOnly := !slices.ContainsFunc(o.stages, func(other schedule.Stage) bool {
+		return other.Series == st.Series && other.Title != st.Title && !other.IsCanary
+	})
 	for _, c := range o.Progress.Open(o.approved.Pending()) {
 		if isOnly && fleet.IsWait(c.Change) && !inStage[c.Part()] {
 			config.Later = append(config.Later, c.After)

@@ -21,6 +21,8 @@ type Progress struct {
 	failed  map[proposal.Part]bool
 	reasons map[string]tfhosts.Verdict
 	turns   map[string]turn // by host
+	// broken counts the nodes that speak against the release; see countAgainst.
+	broken int
 }
 
 // turn is when the first stage of a host began, and its last one ended. verified is set if that stage has come to its end.
@@ -173,6 +175,7 @@ func (g *Progress) ResourceFailed() bool {
 // NoteVerdicts records the nodes of a stage that have failed. A node that may have had nothing to change does not count if it is only
 // down: a host without changes stops no other.
 func (g *Progress) NoteVerdicts(st Stage, verdicts map[string]tfhosts.Verdict) {
+	g.broken = countAgainst(g.proposal, st, verdicts)
 	for _, c := range st.Changes {
 		v, hasVerdict := verdicts[c.Host]
 		isOnlyDown := c.Unsure && (v.Status == tfhosts.Unreachable || v.Status == tfhosts.Timeout) && v.OldPath == ""
@@ -185,6 +188,9 @@ func (g *Progress) NoteVerdicts(st Stage, verdicts map[string]tfhosts.Verdict) {
 // StopsAfter reports whether the later stages must not begin. A new series needs all hosts of the earlier ones.
 func (g *Progress) StopsAfter(st Stage, later []Stage) bool {
 	failed := g.FailedHosts()
+	if st.IsCanary {
+		failed = g.broken
+	}
 	beginsSeries := len(later) > 0 && later[0].Series != st.Series
 	return g.ResourceFailed() || failed > st.MaxFailures || failed > 0 && beginsSeries
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // Report is what has become of a run. The table of verdicts, verdict.json and the exit code all come from it. The zero value is
-// empty. AddNode and Nodes are safe for concurrent use.
+// empty. The methods about single nodes are safe for concurrent use.
 type Report struct {
 	// Begun are the changes whose apply has begun.
 	Begun []proposal.Change
@@ -28,9 +28,11 @@ type Report struct {
 	Settled []string
 	// InLockstep is set if a step that fails has ended the whole apply.
 	InLockstep bool
-	// NotBegun are the nodes of the stages that did not begin. Skipped are the hosts that were left out because they do not answer, Off the
+	// NotBegun are the nodes that stay pending, because the rollout has stopped. Skipped are the hosts that were left out because they do not answer, Off the
 	// optional nodes among them, and Drifted the unchanged nodes that run another system.
 	NotBegun, Skipped, Off, Drifted []string
+	// On has the selectors of --on, for hints.
+	On []string
 	// Held are the nodes that stay as a rollback has left them.
 	Held []string
 	// OwnReboot is the node of this machine if the user has asked for its reboot, which no run can do.
@@ -38,8 +40,9 @@ type Report struct {
 	// LeftOnHosts counts the removed steps whose targets had to stay, and WithoutReceipt those of them that should have gone.
 	LeftOnHosts, WithoutReceipt int
 
-	mu    sync.Mutex
-	nodes map[string]tfhosts.Verdict
+	mu      sync.Mutex
+	nodes   map[string]tfhosts.Verdict
+	stopped []string
 }
 
 // AddNode records the verdict of a node.
@@ -73,10 +76,24 @@ func (r *Report) Nodes() map[string]tfhosts.Verdict {
 	return all
 }
 
-// HasFailed reports whether the verdict of a node is a failure.
+// HasFailed reports whether the provisioner of a node has failed for a reason that the report has.
 func (r *Report) HasFailed(node string) bool {
 	v, ok := r.Nodes()[node]
-	return ok && v.Failed()
+	return ok && v.Failed() || slices.Contains(r.Stopped(), node)
+}
+
+// AddStopped records that a node was left alone in a stage that had begun, because too many others had failed.
+func (r *Report) AddStopped(node string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.stopped = append(r.stopped, node)
+}
+
+// Stopped returns the sorted nodes of AddStopped.
+func (r *Report) Stopped() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return tfhosts.Sorted(r.stopped)
 }
 
 // AddHost records the verdict of the steps on a host, and returns its event.
@@ -122,17 +139,17 @@ func (r *Report) Err(failure error, detailed bool) error {
 		delete(tried, name)
 	}
 	for _, c := range proposal.Where(r.Begun, proposal.Change.Deploys) {
-		if _, ok := tried[c.Host]; !ok {
+		if _, ok := tried[c.Host]; !ok && !slices.Contains(r.NotBegun, c.Host) {
 			tried[c.Host] = tfhosts.Verdict{Status: tfhosts.Deployed} // only its number counts
 		}
 	}
 	hosts := maps.Clone(r.Hosts)
 	maps.DeleteFunc(hosts, func(name string, _ tfhosts.Verdict) bool { return slices.Contains(r.Skipped, name) })
 
-	errs := []error{deployError(failure, CountFailed(tried), len(tried), len(r.NotBegun), changesOthers), hostsError(hosts, r.InLockstep)}
+	errs := []error{r.deployError(failure, tried, changesOthers), hostsError(hosts, r.InLockstep)}
 	if missed := r.Missed(); len(missed) > 0 {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, "when they answer again, run the same command to bring them up to date",
-			fmt.Errorf("skipped hosts that do not answer: %s", strings.Join(missed, ", "))))
+			fmt.Errorf("skipped hosts that do not answer: %s", tfhosts.ListHosts(missed))))
 	}
 	if r.WithoutReceipt > 0 { // such as a revoked SSH key
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, `see the warnings above; to remove a target, use a step with state = "absent"`,
@@ -150,7 +167,7 @@ func (r *Report) LeftErr() error {
 	var errs []error
 	if len(r.Drifted) > 0 {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, RedeployHint(r.Drifted...),
-			fmt.Errorf("not deployed, because their setup has not changed, but these nodes run another system: %s", strings.Join(r.Drifted, ", "))))
+			fmt.Errorf("not deployed, because their setup has not changed, but these nodes run another system: %s", tfhosts.ListHosts(r.Drifted))))
 	}
 	if r.OwnReboot != "" {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, tfhosts.Advise("when you are ready", tfhosts.Shell("sudo systemctl reboot")),
@@ -168,10 +185,21 @@ func RedeployHint(names ...string) tfhosts.Hint {
 // ErrNothingBuilds ends a run whose only changes are systems that do not build.
 var ErrNothingBuilds = errors.New("nothing was deployed: all builds failed")
 
-// deployError combines the failure of an apply with the nodes that failed. notBegun is the number
-// of nodes in waves that did not begin, and others is set if other resources may have failed, too.
-func deployError(failure error, failed, deploys, notBegun int, others bool) error {
-	if failed == 0 || errors.Is(failure, ErrNothingBuilds) {
+// deployError combines the failure of an apply with the verdicts of the nodes that it has tried. others is set if other resources may have
+// failed, too.
+func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, others bool) error {
+	failed := 0
+	var broken []tfhosts.Verdict
+	for _, v := range tried {
+		wasInterrupted := v.Status == tfhosts.NotStarted && tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted
+		if v.Failed() && !wasInterrupted {
+			failed++
+		}
+		if v.FailedAfterChange() {
+			broken = append(broken, v)
+		}
+	}
+	if failed+len(r.Stopped()) == 0 || errors.Is(failure, ErrNothingBuilds) {
 		return failure
 	}
 	if end, ok := errors.AsType[*tofu.ExitError](failure); ok && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
@@ -180,19 +208,32 @@ func deployError(failure error, failed, deploys, notBegun int, others bool) erro
 			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
 		}
 	}
-	later := ""
-	hint := "fix the errors above, then run the same command again"
-	if failed < deploys {
-		hint += "; the other nodes are done"
+	text := fmt.Sprintf("%d of %s failed", failed, english.Plural(len(tried), "node", ""))
+	if failed == 0 {
+		text = "the release has failed in other groups"
 	}
-	if notBegun > 0 {
-		later = fmt.Sprintf("; %s not started", english.Plural(notBegun, "node", ""))
-		hint = "fix the errors above, then run the same command again: it begins with the failed nodes"
+	if len(r.NotBegun) > 0 {
+		text += fmt.Sprintf("; the rollout has stopped, and %s still pending", english.Plural(len(r.NotBegun), "node is", "nodes are"))
 	}
-	if tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted { // it has its own hint, and there may be nothing to fix
-		hint = ""
+	isBadRelease := failed == 0 || len(broken) > 0
+	isBadKey := len(broken) > 0 && !slices.ContainsFunc(broken, func(v tfhosts.Verdict) bool { return !v.OnlyKeys })
+	hint := tfhosts.Say("fix the errors above, then run the same command again")
+	switch {
+	case tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted: // it has its own hint, and there may be nothing to fix
+		hint = nil
+	case isBadKey && len(r.NotBegun) > 0: // a rollback restores no key
+		hint = tfhosts.Advise("to undo this apply, restore the source of the key, then", applyOn(r.On)).Advise("to go on anyway", applyOn(r.On, tolerateAll))
+	case isBadKey:
+	case len(r.NotBegun) > 0 && isBadRelease:
+		hint = tfhosts.Advise("to undo this apply", tfhosts.Cmd("rollback", "--last")).Advise("to go on anyway", applyOn(r.On, tolerateAll))
+	case len(r.NotBegun) > 0:
+		hint = hint.Advise("to go on anyway", applyOn(r.On, tolerateAll))
+	case isBadRelease && len(tried) > 1:
+		hint = hint.Advise("to undo this apply", tfhosts.Cmd("rollback", "--last"))
+	case failed < len(tried):
+		hint = hint.Say("the other nodes are done")
 	}
-	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("%d of %s failed%s", failed, english.Plural(deploys, "node", ""), later)))
+	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, errors.New(text)))
 }
 
 // CountFailed returns how many verdicts are failures.
@@ -211,7 +252,7 @@ func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
 	var failed, incomplete, notStarted []string
 	code := tfhosts.ExitNodesFailed
 	hint := "fix the errors above, then run the same command again: it does only the rest"
-	for _, name := range slices.SortedFunc(slices.Values(tfhosts.SortedNames(verdicts)), tfhosts.CompareNatural) {
+	for _, name := range tfhosts.SortedNames(verdicts) {
 		switch status := verdicts[name].Status; status {
 		case tfhosts.Deployed:
 		case tfhosts.Incomplete:
@@ -327,4 +368,16 @@ func Untouched(node string, status tfhosts.Status, sentence, hint string) tfhost
 // Dropped is the verdict of a node whose deploy did not begin.
 func Dropped(node string) tfhosts.Verdict {
 	return Untouched(node, tfhosts.NotStarted, "interrupted before its deploy began", "run the same command again")
+}
+
+// WatchCost estimates how much longer a run has taken because only atOnce hosts could watch their services at the same time.
+func WatchCost(verdicts map[string]tfhosts.Verdict, atOnce int) time.Duration {
+	if len(verdicts) <= atOnce {
+		return 0
+	}
+	seconds := 0.0
+	for _, v := range verdicts {
+		seconds += v.Seconds["watch"]
+	}
+	return time.Duration(seconds/float64(atOnce)) * time.Second
 }

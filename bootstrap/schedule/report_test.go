@@ -2,7 +2,9 @@ package schedule
 
 import (
 	"errors"
+	"fmt"
 	"testing"
+	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
@@ -24,7 +26,7 @@ func TestEveryFailureOfAnApplyIsReported(t *testing.T) {
 		{"OpenTofu failed without a node", ended, 0, tfhosts.ExitFailed},
 		{"nothing failed", nil, 0, tfhosts.ExitOK},
 	} {
-		err := deployError(row.failure, row.failed, 1, 0, false)
+		err := new(Report).deployError(row.failure, unreachable(row.failed), false)
 		if code := tfhosts.ExitCodeOf(err); code != row.code {
 			t.Errorf("%s: code %d, want %d", row.name, code, row.code)
 		}
@@ -38,7 +40,7 @@ func TestEveryFailureOfAnApplyIsReported(t *testing.T) {
 
 func TestInterruptedApplyAsksForNoFix(t *testing.T) {
 	interrupted := tfhosts.WithExit(tfhosts.ExitInterrupted, "run the same command again", errors.New("interrupted"))
-	for _, part := range tfhosts.Joined(deployError(interrupted, 2, 2, 0, false)) {
+	for _, part := range tfhosts.Joined(new(Report).deployError(interrupted, unreachable(2), false)) {
 		if exit, ok := errors.AsType[*tfhosts.ExitError](part); ok && exit.Code != tfhosts.ExitInterrupted && len(exit.Hint) > 0 {
 			t.Errorf("a second hint: %v", exit.Hint)
 		}
@@ -57,5 +59,28 @@ func TestDoneCountsSteps(t *testing.T) {
 	}}, nil, nil).Changes)
 	if got, want := done.Summary(), "Done: 2 steps applied; 1 step removed; other resources: 1 created"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func unreachable(n int) map[string]tfhosts.Verdict {
+	all := map[string]tfhosts.Verdict{}
+	for i := range n {
+		all[fmt.Sprint(i)] = tfhosts.Verdict{Status: tfhosts.Unreachable}
+	}
+	return all
+}
+
+func TestWatchCost(t *testing.T) {
+	for _, c := range []struct {
+		hosts, atOnce int
+		want          time.Duration
+	}{{10, 10, 0}, {40, 10, time.Minute}, {100, 10, 150 * time.Second}, {100, 100, 0}} {
+		all := unreachable(c.hosts)
+		for name := range all {
+			all[name] = tfhosts.Verdict{Seconds: map[string]float64{"watch": 15}}
+		}
+		if got := WatchCost(all, c.atOnce); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
 	}
 }

@@ -42,10 +42,14 @@ type Stage struct {
 	Series, MaxFailures int
 	// Blockers are the nodes of earlier waves that are held, broken or silent, if the stage brings a release. They count as failures.
 	Blockers []string
+	// Rejecting is the result of that function if the stage brings a release, and these nodes are more than the rollout tolerates.
+	Rejecting []string
+	// IsCanary is set for the nodes that go first although the user has not asked for that. Only the failures of countAgainst stop the others.
+	IsCanary bool
 }
 
 func (st Stage) String() string {
-	return strings.TrimSuffix(st.Title+" ("+strings.Join(st.Hosts, ", ")+")", " ()")
+	return strings.TrimSuffix(st.Title+" ("+tfhosts.ListHosts(st.Hosts)+")", " ()")
 }
 
 // RenewsProposal reports whether OpenTofu sees something else after the stage. The later stages then only show the order: the rest is
@@ -69,6 +73,9 @@ type Policy struct {
 	// Waves has the selectors of each wave. If KnowsAllHosts is set, each must match a host of the proposal.
 	Waves         [][]string
 	KnowsAllHosts bool
+	// NoWaves is --no-waves, which also turns off the canaries. On has the selectors of --on, for hints.
+	NoWaves bool
+	On      []string
 	// Rollout overrides the settings of all circuits. Its batches are for nodes, too.
 	Rollout        tfhosts.Rollout
 	HasHealthCheck bool
@@ -107,12 +114,13 @@ func Of(p *proposal.Proposal, policy Policy) (stages []Stage, err error) {
 	} else {
 		stages = append(stages, rollOut(p, rest, policy)...)
 	}
+	stages = policy.withCanaries(p, stages)
 	if first := &stages[0]; first.Kind == Hosts {
 		isLater := func(st Stage) bool { return st.Kind == Hosts }
 		first.IsWhole = !slices.ContainsFunc(stages[1:], isLater)
 	}
 	for i := range stages {
-		stages[i].Blockers = policy.blockersOf(p, stages[i])
+		stages[i].Blockers, stages[i].Rejecting = policy.blockersOf(p, stages[i])
 	}
 	return stages, checkRunOnce(p, stages)
 }
@@ -176,9 +184,9 @@ func (policy Policy) check(p *proposal.Proposal) error {
 	for _, c := range p.Circuits {
 		hasBatches = hasBatches || c.Rollout.BatchSize != ""
 	}
-	if policy.Rollout.MaxFailures != "" && !hasBatches {
+	if policy.Rollout.MaxFailures != "" && !hasBatches && !p.Hosts.HasNodes() {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "add --batch-size; to let the other hosts finish when one fails, use --strategy per_host",
-			errors.New("--max-failures needs batches or waves"))
+			errors.New("for hosts of circuits, --max-failures needs batches or waves"))
 	}
 	if policy.HasHealthCheck && len(p.Circuits) == 0 {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "for nodes, set health in the setup file", errors.New("--health-check is for hosts of circuits, and this run has none"))

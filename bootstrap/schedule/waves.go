@@ -76,8 +76,7 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 		for _, h := range p.Hosts.WithSteps() {
 			last.Hosts = append(last.Hosts, h.Name)
 		}
-		slices.Sort(last.Hosts)
-		last.Hosts = slices.Compact(last.Hosts)
+		last.Hosts = tfhosts.Sorted(last.Hosts)
 	}
 	for i := range stages {
 		stages[i].ChecksHealth = checksHealth

@@ -58,7 +58,7 @@ func (s Selector) skipUnreachable(ctx context.Context, listed *proposal.Proposal
 			s.Judge.SkipOff(name, d.Error)
 			delete(dead, name)
 		case d.Action == decide.Skip:
-			s.Events.Warn("skip", tfhosts.Printable(fmt.Sprintf("skipping host %s: %s", name, d.Error)))
+			s.warnOfSkip(name, ": "+d.Error)
 			s.Report.AddNode(schedule.Untouched(name, d.Status, "", ""))
 		default:
 			continue
@@ -66,7 +66,7 @@ func (s Selector) skipUnreachable(ctx context.Context, listed *proposal.Proposal
 		skipped[name] = true
 	}
 	for _, name := range tfhosts.SortedNames(dead) {
-		s.Events.Warn("skip", fmt.Sprintf("skipping host %s %v", name, dead[name]))
+		s.warnOfSkip(name, " "+dead[name].Error())
 		skipped[name] = true
 		if s.Request.Verb == "apply" {
 			v := tfhosts.Verdict{Status: tfhosts.Unreachable, Started: started, Ended: time.Now()}
@@ -115,7 +115,7 @@ func (s Selector) connectAll(ctx context.Context, hosts fleet.Hosts, names []str
 	}
 	keys := tfhosts.SortedNames(logins)
 	errs := make([]error, len(keys))
-	tfhosts.Each(len(keys), tfhosts.LoginsAtOnce, func(i int) {
+	tfhosts.All(len(keys), func(i int) {
 		if address, err := s.Steps.Removals.Connect(ctx, logins[keys[i]]); err != nil {
 			errs[i] = fmt.Errorf("(%s): %w", address, err)
 		}
@@ -129,4 +129,8 @@ func (s Selector) connectAll(ctx context.Context, hosts fleet.Hosts, names []str
 		}
 	}
 	return dead
+}
+
+func (s Selector) warnOfSkip(name, why string) {
+	s.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Op: "skip", Node: name, Message: tfhosts.Printable("skipped" + why)})
 }

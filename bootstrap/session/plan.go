@@ -180,7 +180,7 @@ func (s *Session) Apply(ctx context.Context, p *proposal.Proposal, stage provide
 	var stream bytes.Buffer
 	failure := s.tofu.Apply(ctx, workspace.ApplyOptions{
 		Plan: p.Plan.File, Lineage: gjson.GetBytes(s.state.Served(), "lineage").Str, Socket: deploys.path,
-		Flags: s.cfg.Flags, Parallelism: max(s.cfg.Parallelism, len(slices.Concat(stage.Serial...)), s.provisioners(p)),
+		Flags: s.cfg.Flags, Parallelism: max(s.cfg.Parallelism, len(slices.Concat(stage.Serial...))),
 		JSONInto: io.MultiWriter(&stream, cmp.Or[io.Writer](s.cfg.JSONInto, io.Discard)),
 	})
 	err = errors.Join(deploys.Close(), s.cfg.Fault.At("apply.done")) // waits for deploys that OpenTofu left running
@@ -196,19 +196,6 @@ func (s *Session) Apply(ctx context.Context, p *proposal.Proposal, stage provide
 		return progress, tfhosts.WithExit(tfhosts.ExitFailed, StaleHint, ErrStale)
 	}
 	return progress, errors.Join(err, s.Explain(ctx, failure))
-}
-
-// maxProvisioners limits the hosts that are changed or watched at once. Each has a process and a connection.
-const maxProvisioners = 128
-
-// provisioners returns how many provisioners OpenTofu has to run at once, so that the next deploy can begin while a host watches its
-// services. The slots limit the deploys, and the provider its steps. Nothing could limit other resources, so many of those rule it out.
-func (s *Session) provisioners(p *proposal.Proposal) int {
-	others := proposal.Where(p.Of(proposal.Resource), func(c proposal.Change) bool { return c.Action != "" })
-	if !s.cfg.WatchesWithoutSlot || len(others) > s.cfg.Parallelism {
-		return 0
-	}
-	return min(len(proposal.Where(p.Changes, proposal.Change.Deploys)), maxProvisioners)
 }
 
 // serialSteps returns provider.Stage.Serial: the hosts of steps with serial = true take their turns in the natural order of their keys.

@@ -29,8 +29,6 @@ type Config struct {
 	Flags                        []string
 	Lock                         bool
 	Parallelism, PlanParallelism int
-	// WatchesWithoutSlot is set if a host that only watches its services does not count against Parallelism.
-	WatchesWithoutSlot bool
 	// Upgrade is "init -upgrade". RefreshesAll is set if the first plan reads every step, so that their connections can be opened early.
 	Upgrade, RefreshesAll bool
 	SkipUnreachable       bool
@@ -99,6 +97,23 @@ func (s *Session) Graph(ctx context.Context) (tofu.Graph, error) {
 // Taint marks a node in the state, so that the next apply deploys it again.
 func (s *Session) Taint(ctx context.Context, node string) error {
 	return errors.Join(s.Explain(ctx, s.tofu.Taint(ctx, tfhosts.NodeAddress(node))), s.state.SaveRejected())
+}
+
+// RestoreNodes gives some nodes the entries that they had in an earlier state, which may be nil or encrypted.
+func (s *Session) RestoreNodes(ctx context.Context, earlier []byte, names []string) error {
+	earlier, err := s.tofu.Readable(ctx, earlier)
+	if err != nil {
+		return err
+	}
+	current, err := s.ReadableState(ctx)
+	if err != nil {
+		return err
+	}
+	next, err := state.WithNodesOf(current, earlier, names)
+	if err != nil {
+		return err
+	}
+	return errors.Join(s.Explain(ctx, s.tofu.Push(ctx, next)), s.state.SaveRejected())
 }
 
 // Forget removes instances from the state.

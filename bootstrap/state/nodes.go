@@ -3,10 +3,13 @@ package state
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net"
+	"slices"
 	"strings"
 
 	"github.com/tidwall/gjson"
+	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -61,4 +64,39 @@ func Endpoint(n tfhosts.Node) string {
 		}
 	}
 	return net.JoinHostPort(n.Host, port)
+}
+
+// WithNodesOf returns a readable state in which some nodes are as in an earlier one, or missing if they were. It has the next serial.
+func WithNodesOf(current, earlier []byte, names []string) ([]byte, error) {
+	at, now := nodeInstances(current)
+	if at < 0 {
+		return nil, errors.New("the state has no nodes")
+	}
+	_, before := nodeInstances(earlier)
+	var instances []string
+	for _, instance := range now {
+		if !slices.Contains(names, instance.Get("index_key").Str) {
+			instances = append(instances, instance.Raw)
+		}
+	}
+	for _, instance := range before {
+		if slices.Contains(names, instance.Get("index_key").Str) {
+			instances = append(instances, instance.Raw)
+		}
+	}
+	next, err := sjson.SetRawBytes(current, fmt.Sprintf("resources.%d.instances", at), []byte("["+strings.Join(instances, ",")+"]"))
+	if err != nil {
+		return nil, err
+	}
+	return sjson.SetBytes(next, "serial", gjson.GetBytes(current, "serial").Int()+1)
+}
+
+// nodeInstances returns the index of the resource of the nodes in a state, or -1, and its instances.
+func nodeInstances(body []byte) (int, []gjson.Result) {
+	for i, r := range gjson.GetBytes(body, "resources").Array() {
+		if r.Get("[type,name,module]").Raw == `["terraform_data","nixos"]` {
+			return i, r.Get("instances").Array()
+		}
+	}
+	return -1, nil
 }

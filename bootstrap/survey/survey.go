@@ -43,13 +43,15 @@ type Observer interface {
 // Survey has the answers of hosts. Call its methods from one goroutine, and Stop at the end.
 type Survey struct {
 	observer Observer
-	atOnce   int
 	events   tfhosts.Events
 
 	asking    sync.WaitGroup
 	cancels   []context.CancelFunc
 	questions map[string]*Question
 	keys      map[string]Keys
+	// again has the questions of AskAgain, for which nobody waits before the turn of their node.
+	again       map[string]*Question
+	askingAgain sync.WaitGroup
 	// state is the last argument of UseState, if hasState is set. It is nil for a new project.
 	state    []byte
 	hasState bool
@@ -59,6 +61,16 @@ type Survey struct {
 type Question struct {
 	done   chan struct{}
 	answer tfhosts.Observed
+	// address is the one that was asked, and answeredAt the time of the answer.
+	address    string
+	answeredAt time.Time
+}
+
+func (q *Question) ask(ctx context.Context, observer Observer, req runner.Request) {
+	q.answer = observer.Observe(ctx, req)
+	q.address = req.Node.Host
+	q.answeredAt = time.Now()
+	close(q.done)
 }
 
 // Await waits for the answer. If ctx ends first, it returns the facts of a host that was not asked. It is safe for concurrent use.
@@ -79,9 +91,9 @@ type Keys struct {
 	IsSilent bool
 }
 
-// New returns a survey that asks at most atOnce hosts at the same time. events may be nil.
-func New(observer Observer, atOnce int, events tfhosts.Events) *Survey {
-	return &Survey{observer: observer, atOnce: atOnce, events: events, questions: map[string]*Question{}, keys: map[string]Keys{}}
+// New returns a survey without answers. events may be nil.
+func New(observer Observer, events tfhosts.Events) *Survey {
+	return &Survey{observer: observer, events: events, questions: map[string]*Question{}, keys: map[string]Keys{}, again: map[string]*Question{}}
 }
 
 // Begin asks some hosts in the background, unless they were asked before. It leaves out the nodes without an address.
@@ -103,10 +115,7 @@ func (s *Survey) Begin(ctx context.Context, set nodes.Set) {
 	ctx, cancel := context.WithCancel(ctx)
 	s.cancels = append(s.cancels, cancel)
 	s.asking.Go(func() {
-		tfhosts.Each(len(requests), s.atOnce, func(i int) {
-			questions[i].answer = s.observer.Observe(ctx, requests[i])
-			close(questions[i].done)
-		})
+		tfhosts.All(len(requests), func(i int) { questions[i].ask(ctx, s.observer, requests[i]) })
 	})
 }
 
@@ -152,6 +161,7 @@ func (s *Survey) Stop() {
 		cancel()
 	}
 	s.asking.Wait()
+	s.askingAgain.Wait()
 }
 
 // UseState notes the state that the answers belong to. If it has changed, another run has ended since the hosts were asked, so UseState drops
@@ -175,10 +185,11 @@ func (s *Survey) CompareKeys(ctx context.Context, set nodes.Set) error {
 		return nil
 	}
 	files := s.readKeys(ctx, set, names)
+	s.Begin(ctx, set.Only(names))
 	s.events.Step("keys.compare", "comparing the keys of "+english.Plural(len(names), "node", ""))
 	s.asking.Wait() // to use the same connections
 	found := make([]Keys, len(names))
-	tfhosts.Each(len(names), s.atOnce, func(i int) { found[i] = s.compare(ctx, set[names[i]], files[i]) })
+	tfhosts.All(len(names), func(i int) { found[i] = s.compare(ctx, set[names[i]], files[i]) })
 	for i, name := range names {
 		s.keys[name] = found[i]
 	}
@@ -187,7 +198,7 @@ func (s *Survey) CompareKeys(ctx context.Context, set nodes.Set) error {
 
 func (s *Survey) readKeys(ctx context.Context, set nodes.Set, names []string) [][]tfhosts.KeyFile {
 	files := make([][]tfhosts.KeyFile, len(names))
-	tfhosts.Each(len(names), s.atOnce, func(i int) {
+	tfhosts.All(len(names), func(i int) {
 		if n := set[names[i]]; len(n.Keys) > 0 {
 			files[i] = s.observer.ReadKeys(ctx, n)
 		}
@@ -197,10 +208,13 @@ func (s *Survey) readKeys(ctx context.Context, set nodes.Set, names []string) []
 
 // compare returns how the host of a node differs from its keys. If a source has failed, it does not connect.
 func (s *Survey) compare(ctx context.Context, node nodes.Node, files []tfhosts.KeyFile) Keys {
-	if unread := keys.Unread(files); len(unread) > 0 {
+	if unread := keys.Unread(files); len(unread) > 0 && !node.Settings.KeepUnreadKeys {
 		return Keys{Files: files, Changes: unread}
 	}
 	req, err := node.Request()
+	if facts := s.Facts(node.Name); facts.IsSilent {
+		err = errors.New(facts.Error)
+	}
 	if err == nil {
 		req.Keys = files
 		req.OnlyKeys = true
@@ -219,7 +233,7 @@ func (s *Survey) Inspect(ctx context.Context, set nodes.Set) map[string]decide.F
 	names := tfhosts.SortedNames(set)
 	files := s.readKeys(ctx, set, names)
 	seen := make([]tfhosts.Observed, len(names))
-	tfhosts.Each(len(names), s.atOnce, func(i int) {
+	tfhosts.All(len(names), func(i int) {
 		req, err := set[names[i]].Request()
 		if err != nil {
 			seen[i] = tfhosts.Observed{Status: tfhosts.Unreachable, Error: err.Error()}
@@ -245,7 +259,7 @@ func (s *Survey) Closures(ctx context.Context, set nodes.Set) map[string][]nix.P
 	defer cancel()
 	names := tfhosts.SortedNames(set)
 	found := make([][]nix.Path, len(names))
-	tfhosts.Each(len(names), s.atOnce, func(i int) {
+	tfhosts.All(len(names), func(i int) {
 		if req, err := set[names[i]].Request(); err == nil {
 			_, found[i], _ = s.observer.Running(ctx, req) // the plan says that it cannot list the packages
 		}
@@ -258,4 +272,4 @@ func (s *Survey) Closures(ctx context.Context, set nodes.Set) map[string][]nix.P
 }
 
 // Empty returns a new survey with the same connections, and without answers or events.
-func (s *Survey) Empty() *Survey { return New(s.observer, s.atOnce, nil) }
+func (s *Survey) Empty() *Survey { return New(s.observer, nil) }

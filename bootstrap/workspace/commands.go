@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,6 +15,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"syscall"
+	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -220,6 +224,36 @@ func (w *Workspace) Apply(ctx context.Context, o ApplyOptions) (err error) {
 func (w *Workspace) Taint(ctx context.Context, address string) error {
 	call := tofu.Call{Flags: []string{"-allow-missing"}, Stdout: w.cfg.Stderr}
 	return w.run(ctx, "taint", call, func(c tofu.Call) error { return w.runner.Taint(ctx, c, address) })
+}
+
+// Push replaces the state with a readable one, whatever the verb of the run is. OpenTofu gets it through a named pipe, because the content of an
+// encrypted state must not reach the disk.
+func (w *Workspace) Push(ctx context.Context, state []byte) error {
+	pipe := filepath.Join(w.File(workdir.Spool), rand.Text())
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		return fmt.Errorf("creating a pipe for the state: %w", err)
+	}
+	feeding, stop := context.WithCancel(ctx)
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	defer stop()
+	writer.Go(func() { feed(feeding, pipe, state) })
+	return w.runQuietly(ctx, "state push", tofu.Call{}, func(c tofu.Call) error { return w.runner.StatePush(ctx, c, pipe) })
+}
+
+// feed writes to a named pipe when it has a reader. It polls, because nothing could interrupt an open that blocks.
+func feed(ctx context.Context, pipe string, content []byte) {
+	for tfhosts.Sleep(ctx, 10*time.Millisecond) == nil {
+		fd, err := syscall.Open(pipe, syscall.O_WRONLY|syscall.O_NONBLOCK|syscall.O_CLOEXEC, 0)
+		if err != nil {
+			continue
+		}
+		_ = syscall.SetNonblock(fd, false) // the reader reports incomplete content
+		file := os.NewFile(uintptr(fd), pipe)
+		_, _ = file.Write(content)
+		_ = file.Close()
+		return
+	}
 }
 
 // Forget removes instances from the state, whatever the verb of the run is.

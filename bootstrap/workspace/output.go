@@ -58,7 +58,7 @@ func (w *Workspace) ShowCircuits(out io.Writer, planned *tofu.Planned) error {
 	if w.circuits == nil {
 		return nil
 	}
-	text := explain.Plan(w.tree.Modules, planned, steps.ResourcePrefix)
+	text := explain.Plan(w.tree.Modules, planned, steps.ResourcePrefix, w.cfg.Verbose)
 	if len(text) == 0 {
 		return nil
 	}

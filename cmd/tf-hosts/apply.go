@@ -45,11 +45,16 @@ them all and changes nothing, unless --allow has their kinds:
   replace-unknown  replace an unknown system although replace_unknown is false
   empty            let DEPLOYMENT turn off all nodes
 Write KIND:HOST to allow it for only one host. -auto-approve covers destroy, and
-a PLAN-FILE covers the first three.
+a PLAN-FILE covers the first three. Two more kinds are for emergencies:
+  unread-key       leave a key as the host has it, if you cannot read its source
+  unhealthy        deploy although a health check fails before the deploy
 
 If tf-hosts cannot log in to a host after the activation, the host returns to
-its previous system. A node that fails does not stop the others. The next apply
-deploys it again.
+its previous system. The next apply deploys a failed node again.
+
+If more than ten nodes change, three canaries go first, and a failure there
+stops the rest. In any fleet, no further activation begins after three nodes
+have failed with their change. "tf-hosts rollback --last" undoes the apply.
 
 With --batch-size, hosts change in batches, and those that failed last time go
 first. A batch of circuits ends with a health check: the wait_for steps of its

@@ -46,7 +46,7 @@ func newRootCommand(p *program) *cobra.Command {
 	root.AddCommand(
 		newRunCommand(p), newBackendCommand(p), newSchemaCommand(p),
 		newAllCommand(p), newDoctorCommand(p), newExecCommand(p), newStatusCommand(p), onToOperands(newSSHCommand(p)), newInitCommand(p),
-		onToOperands(newRollbackCommand(p)), onToOperands(newHistoryCommand(p)), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
+		newRollbackCommand(p), onToOperands(newHistoryCommand(p)), newProviderCommand(p), newPassCommand(p), newCircuitCommand(p),
 	)
 	addVariableFlags(root)
 	addCompletions(p, root)

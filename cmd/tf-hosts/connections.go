@@ -36,7 +36,7 @@ func (c *connections) close() error {
 // newConnections is for a verb that changes hosts. The keys of new hosts are added to the known_hosts of workDir.
 func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhosts.Origin) *connections {
 	known := workdir.KnownHosts(workDir)
-	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person})
+	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins})
 	run := runner.NewRunID() // with the same one, its steps and its deploys do not wait for each other
 	var all []tfhosts.Node
 	for _, name := range tfhosts.SortedNames(s.Nodes) {
@@ -49,7 +49,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: p.log.Event, Person: p.person, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
 	}
@@ -77,12 +77,12 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 			p.log.Event(e)
 		}
 	}
-	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person})
+	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins})
 	return &connections{
 		pool: pool, temporary: temporary,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: warnings, Person: p.person, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),
 	}, nil
 }

@@ -28,7 +28,7 @@ const (
 
 // cutOps are the operations of a deploy with a health check.
 var cutOps = []string{
-	"connect", "observe", "root.link", "copy.verify", "space.check", "copy", "health.before", "copy.sync", "copy.check", "activate.start",
+	"connect", "root.link", "copy.verify", "space.check", "copy", "observe", "health.before", "copy.sync", "copy.check", "activate.start",
 	"activate.wait", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release",
 }
 

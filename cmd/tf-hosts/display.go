@@ -26,7 +26,7 @@ func (p *program) isScreen(w io.Writer) bool {
 
 // tables returns the look of tables on w.
 func (p *program) tables(w io.Writer) terminal.Tables {
-	t := terminal.Tables{Colour: colored(p.env, w) && !p.json, Verbose: p.verbose, HintFlags: p.hintFlags()}
+	t := terminal.Tables{Colour: colored(p.env, w) && !p.json, Verbose: p.verbose || p.json, HintFlags: p.hintFlags()}
 	if p.isScreen(w) && !p.json && !p.verbose {
 		t.Columns = terminal.Columns(w)
 	}

@@ -16,7 +16,8 @@ func specRows() []string {
 		"US1.1", "US1.2", "US1.3", "US2.1", "US2.2", "US2.3", "US3.1", "US3.2", "US3.3",
 		"deployment-tf-hosts", "apps-tf", "deployment-tf-hosts-bootstrap", "integrations-plan-does-not-apply",
 		"integrations-destroy-detaches-state", "integrations-reclaim-own-lock", "integrations-steady-refuses-lost-state",
-		"node-entry", "http-backend", "state-key", "migrated-marker", "deviation",
+		"node-entry", "http-backend", "state-key", "migrated-marker",
+		"deviation", "deviation.canaries", "deviation.serial", "deviation.lost-state", "deviation.reclaim",
 	}
 	for kind, n := range map[string]int{"E%d": 8, "FR-%03d": 13, "SC-%03d": 4} {
 		for i := range n {

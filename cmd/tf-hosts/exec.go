@@ -93,7 +93,8 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 	err := p.withLogins(ctx, opts.on, opts.variables, func(s *tfhosts.Setup, logins []login) error {
 		results = make([]execResult, len(logins))
 		errs := make([]error, len(logins))
-		tfhosts.Each(len(logins), s.Runner.AtOnce(), func(i int) { results[i], errs[i] = execOn(ctx, p, opts, argv, logins[i]) })
+		slots := make(chan struct{}, s.Runner.AtOnce())
+		tfhosts.All(len(logins), func(i int) { results[i], errs[i] = execOn(ctx, p, opts, argv, logins[i], slots) })
 		return cmp.Or(errs...)
 	})
 	if results == nil {
@@ -155,7 +156,7 @@ exec "$@"`
 const noLimit = 10 * 365 * 24 * time.Hour
 
 // execOn runs the command on one host and prints its output. The error is one of printing.
-func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, host login) (execResult, error) {
+func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, host login, slots chan struct{}) (execResult, error) {
 	cmd := remote.Command{Script: execScript, Args: argv, Become: opts.sudo, Timeout: cmp.Or(opts.timeout, noLimit)}
 	var stdout, stderr *lines.Writer
 	if !p.json {
@@ -164,7 +165,7 @@ func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, h
 	}
 	res := execResult{Node: host.name}
 	start := time.Now()
-	out, err := runOn(ctx, host, cmd)
+	out, err := runOn(ctx, host, cmd, slots)
 	if host.ifOff != nil && remote.IsOff(err) && ctx.Err() == nil {
 		p.log.Notice(host.ifOff(err))
 		return execResult{Code: new(0)}, nil
@@ -190,7 +191,8 @@ func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, h
 	return execResult{Code: res.Code}, err // the output of all hosts may not fit into the memory
 }
 
-func runOn(ctx context.Context, host login, cmd remote.Command) (remote.Result, error) {
+// runOn logs in, and only then waits for one of the slots, so that a dead host has none.
+func runOn(ctx context.Context, host login, cmd remote.Command, slots chan struct{}) (remote.Result, error) {
 	if ctx.Err() != nil {
 		return remote.Result{}, context.Cause(ctx)
 	}
@@ -202,5 +204,10 @@ func runOn(ctx context.Context, host login, cmd remote.Command) (remote.Result, 
 		return remote.Result{}, err
 	}
 	defer conn.Close()
+	slots <- struct{}{}
+	defer func() { <-slots }()
+	if ctx.Err() != nil {
+		return remote.Result{}, context.Cause(ctx)
+	}
 	return conn.Run(ctx, cmd)
 }

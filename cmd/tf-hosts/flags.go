@@ -33,7 +33,7 @@ func variablesByCommand() map[string][]string {
 		"pass":             nil,
 		"provider install": nil,
 		"reboot":           append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_NO_WAVES", "TF_HOSTS_UNGUARDED_REBOOT"),
-		"rollback":         append(slices.Clone(file), "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"),
+		"rollback":         append(slices.Clone(file), "TF_HOSTS_ON", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"),
 		"run":              slices.Concat(file, deploy, []string{"TF_HOSTS_ALLOW"}),
 		"schema":           nil,
 		"ssh":              file,

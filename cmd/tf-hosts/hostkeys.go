@@ -94,7 +94,7 @@ func readHostKeys(ctx context.Context, p *program, s *tfhosts.Setup, names []str
 		return nil, err
 	}
 	set, answers, failed := nodes.Of(s), make([]remote.HostKey, len(names)), make([]error, len(names))
-	tfhosts.Each(len(names), s.Runner.AtOnce(), func(i int) {
+	tfhosts.All(len(names), func(i int) {
 		var target remote.Target
 		if target, failed[i] = set[names[i]].Target(); failed[i] == nil {
 			answers[i], failed[i] = conns.pool.HostKey(ctx, target)

@@ -68,7 +68,7 @@ output "machines" {
 	r.nodes["later"] = map[string]any{"nixos_conf": r.nodes["app"]["nixos_conf"]}
 	for verb, code := range map[string]int{
 		"status": tfhosts.ExitNodesFailed, "history": tfhosts.ExitNodesFailed, "reboot --on *": tfhosts.ExitNodesFailed,
-		"rollback later": tfhosts.ExitFailed, "doctor": 0,
+		"rollback later": tfhosts.ExitNodesFailed, "doctor": 0,
 	} {
 		res := r.want(code, strings.Fields(verb)...)
 		if text := res.stdout + res.stderr; !strings.Contains(text, tfhosts.ErrNoMachine.Error()) || strings.Contains(text, ".invalid") {

@@ -175,7 +175,7 @@ func passHost(p *program, opts *passOptions, target remote.Target, guard *steps.
 		return nil, nil, err
 	}
 	pool := remote.NewPool(remote.Config{
-		KnownHosts: filepath.Join(dir, "known_hosts"), OnlyKnownHosts: true, Events: p.log.Event, Person: p.person,
+		KnownHosts: filepath.Join(dir, "known_hosts"), OnlyKnownHosts: true, Events: p.log.Event, Person: p.person, Logins: p.logins,
 		HostKeyFlag: "--host-key", PasswordFlag: "--sudo-password-file",
 	})
 	login := steps.Config{

@@ -31,6 +31,10 @@ type program struct {
 	log *terminal.Printer
 	// person is asked for passwords and passphrases.
 	person *remote.Person
+	// logins is the limit that all connections of the program share.
+	logins *remote.Logins
+	// hints has what only the verb knows of its hintFlags.
+	hints tfhosts.HintFlags
 	// json is --json, and verbose is --verbose; see setDisplay.
 	json, verbose bool
 	// nixFlags are the flags of Nix on the command line. nix is the last result of nixClient, and has nixOptions.
@@ -69,10 +73,13 @@ func (p *program) main(args []string) int {
 }
 
 // hintFlags returns the flags of this command that the commands in hints need too.
-func (p *program) hintFlags() (scope tfhosts.HintFlags) {
+func (p *program) hintFlags() tfhosts.HintFlags {
+	scope := p.hints
 	if file, from := p.env.Lookup("TF_HOSTS_SETUP"); from == setup.FromFlag {
 		scope.Setup = file
 	}
+	scope.On = p.env.Value("TF_HOSTS_ON")
+	scope.Allow = p.env.Value("TF_HOSTS_ALLOW")
 	return scope
 }
 
@@ -91,6 +98,7 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 		return fmt.Errorf("finding the current directory: %w", err)
 	}
 	p.person = p.newPerson()
+	p.logins = remote.NewLogins()
 	root := newRootCommand(p)
 	if args, p.nixFlags, err = separateNixFlags(root, args, p.dir); err != nil {
 		return err

@@ -136,7 +136,7 @@ func TestSlowRollbackNode(t *testing.T) {
 	res = r.want(tfhosts.ExitNodesFailed, "rollback", "--verbose", "prod.app")
 	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.RolledBack})
 	r.wantRuns(h, four, "four")
-	for _, text := range []string{four.Out, `"prod.app"`} {
+	for _, text := range []string{four.Out, "prod.app"} {
 		if !strings.Contains(res.stderr, text) {
 			t.Errorf("stderr does not say %q:\n%s", text, res.stderr)
 		}

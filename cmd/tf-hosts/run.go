@@ -11,6 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/checkout"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
+	"fediversity.eu/tf-hosts/bootstrap/histories"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
@@ -20,6 +23,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner"
 )
 
 // runGoals are the values of --goal. An apply can use the first two, whose results last.
@@ -29,21 +33,23 @@ func newRunCommand(p *program) *cobra.Command {
 	goal := ""
 	c := &cobra.Command{
 		Use:   "run [NODE]",
-		Short: "deploy one node, for OpenTofu and scripts",
-		Long: `Deploys one node. The variables nixos_conf, username, host, key_file, host_key
-and ssh_opts describe it. The exit code is 0, or 10 to 21.
+		Short: "deploy one node without the state",
+		Long: `Deploys one node, with its keys, its health checks and the automatic rollback,
+but without the state, its lock or OpenTofu. Use it for a fix that cannot wait
+for the state server. The next apply finds that the host runs the system, and
+only records it. The exit code is 0, or 10 to 22.
 
-OpenTofu runs this command for each node of an apply. The command then passes
-the node over the socket TF_HOSTS_SOCK to the main process, which deploys it.
+--goal accepts two more values than in an apply. "test" runs the system until
+the next boot. "dry-activate" only prints what an activation would do.
 
-If you run it yourself, --goal accepts two more values. "test" runs the system
-until the next boot. "dry-activate" only prints what an activation would do.
-With these two, you can name a NODE of the setup instead of setting variables.
-The state does not change, so status reports a test as drift.`,
-		Example:           "  tf-hosts run --goal test web1",
+Without a NODE, the variables nixos_conf, username, host, key_file, host_key
+and ssh_opts describe the node. OpenTofu runs this form for each node of an
+apply. The command then passes the node over the socket TF_HOSTS_SOCK to the
+main process, which deploys it.`,
+		Example:           "  tf-hosts run web1\n  tf-hosts run --goal test web1",
 		ValidArgsFunction: p.completeNodes,
 		Args: func(c *cobra.Command, args []string) error {
-			if len(args) == 1 && (goal == "test" || goal == "dry-activate") {
+			if len(args) == 1 && (goal != "" || !isVerb(args[0])) {
 				return nil
 			}
 			if len(args) > 0 && commandNamed(c.Root(), args[0]) != nil { // as in "terragrunt run --all apply"
@@ -51,12 +57,19 @@ The state does not change, so status reports a test as drift.`,
 				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(verb)).Advise("for groups of nodes", tfhosts.Cmd("all "+verb)),
 					fmt.Errorf("unexpected argument %q", args[0]))
 			}
-			return noArguments(c, args)
+			if len(args) > 1 {
+				return tfhosts.WithExit(tfhosts.ExitUsage, "run it once for each node", fmt.Errorf("run deploys one node, but got %d", len(args)))
+			}
+			return nil
 		},
 		RunE: func(c *cobra.Command, args []string) error {
-			if install, _ := isSet(p.env, "TF_HOSTS_INSTALL_BOOTLOADER"); install && len(args) == 1 { // see runAlone for the other form
+			if goal != "" && !slices.Contains(runGoals[:], goal) {
+				return tfhosts.WithExit(tfhosts.ExitUsage, "use one of "+strings.Join(runGoals[:], ", "), fmt.Errorf("unknown goal %q", goal))
+			}
+			if install, _ := isSet(p.env, "TF_HOSTS_INSTALL_BOOTLOADER"); install && !isLasting(goal) {
 				return errLoaderUntouched(goal)
 			}
+			p.hints.DeployVerb = c.Name()
 			if len(args) == 1 {
 				return runFromSetup(c.Context(), p, args[0], goal)
 			}
@@ -64,7 +77,15 @@ The state does not change, so status reports a test as drift.`,
 		},
 	}
 	c.Flags().StringVar(&goal, "goal", "", "deploy with this `GOAL`: switch, boot, test or dry-activate")
+	addVerbose(c, &p.verbose)
 	return c
+}
+
+func isLasting(goal string) bool { return goal != "test" && goal != "dry-activate" }
+
+func isVerb(word string) bool {
+	_, ok := tfhosts.LookupVerb(word)
+	return ok
 }
 
 func errLoaderUntouched(goal string) error {
@@ -73,15 +94,12 @@ func errLoaderUntouched(goal string) error {
 }
 
 func runNode(ctx context.Context, p *program, goal string) error {
-	if goal != "" && !slices.Contains(runGoals[:], goal) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, "use one of "+strings.Join(runGoals[:], ", "), fmt.Errorf("unknown goal %q", goal))
-	}
 	node := tfhosts.Node{
 		NixosConf: p.env.Getenv("nixos_conf"), Username: p.env.Getenv("username"), Host: p.env.Getenv("host"),
 		KeyFile: p.env.Getenv("key_file"), HostKey: p.env.Getenv("host_key"), SSHOpts: p.env.Getenv("ssh_opts"),
 	}
 	if node.NixosConf == "" || node.Host == "" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("run", "--help")), errors.New("the environment variables nixos_conf and host are required"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("run", "--help")), errors.New("run needs a node, or the environment variables nixos_conf and host"))
 	}
 	socket := p.env.Value("TF_HOSTS_SOCK")
 	var verdict tfhosts.Verdict
@@ -105,24 +123,44 @@ func runNode(ctx context.Context, p *program, goal string) error {
 	return reportRun(p, verdict)
 }
 
-// runFromSetup deploys a node of the setup with a goal that does not last, so the state need not record it.
+// runFromSetup deploys a node of the setup. Only the history of its host records that.
 func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	s, err := p.loadWithoutSecrets(ctx, setup.Need{On: []string{name}, IfBroken: setup.Fail, Systems: true})
 	if err != nil {
+		return err
+	}
+	if err := setDeployFlags(p.env, s); err != nil {
 		return err
 	}
 	node, err := bootstrap.NodeNamed(s, name)
 	if err != nil {
 		return err
 	}
-	node.Settings.Goal = goal
+	node.Settings.Goal = cmp.Or(goal, node.Settings.Goal)
+	origin := history.Origin(ctx, s, p.dir, p.environ)
+	var check func(runner.Request, tfhosts.Observed) error
+	if isLasting(goal) {
+		origin.State = ""                                                 // it uses none
+		allowed, _ := consent.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")) // setDeployFlags has checked it
+		known := histories.New(checkout.New(history.GitDir(s, p.dir), origin.Commit), origin, allowed, p.log.Event)
+		check = func(req runner.Request, seen tfhosts.Observed) error {
+			return known.CheckAlone(ctx, req, seen, p.hintFlags())
+		}
+	}
+	showsTable := isLasting(goal) && !p.verbose && !p.json
+	if showsTable {
+		p.brief()
+	}
 	conns, err := p.newReadOnlyConnections(s, p.log.Event) // the working directory stays as it is, too
 	if err != nil {
 		return err
 	}
-	verdict, err := buildAndDeploy(ctx, conns.driver, node, history.Origin(ctx, s, p.dir, p.environ))
+	verdict, err := buildAndDeploy(ctx, conns.driver, node, origin, check)
 	if err := errors.Join(err, conns.close()); err != nil {
 		return err
+	}
+	if showsTable {
+		return errors.Join(p.tables(p.stderr).Verdicts(p.log, map[string]tfhosts.Verdict{name: verdict}, nil), tfhosts.Exit(verdict.ExitCode()))
 	}
 	return reportRun(p, verdict)
 }
@@ -134,8 +172,10 @@ func reportRun(p *program, verdict tfhosts.Verdict) error {
 			_, _ = fmt.Fprintln(p.stdout, tfhosts.Printable(line)) // a reader that went away does not make the deploy fail
 		}
 	}
-	if verdict.Failed() && verdict.Hint != "" {
-		p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Message: verdict.Hint})
+	if verdict.Failed() {
+		for line := range strings.Lines(verdict.Hint) {
+			p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Message: strings.TrimSpace(line)})
+		}
 	}
 	return tfhosts.Exit(verdict.ExitCode())
 }
@@ -151,7 +191,7 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 	if err := setDeployFlags(p.env, s); err != nil {
 		return verdict, err
 	}
-	if s.Nodes[node.Host].Runner.InstallBootloader && (settings.Goal == "test" || settings.Goal == "dry-activate") {
+	if s.Nodes[node.Host].Runner.InstallBootloader && !isLasting(settings.Goal) {
 		return verdict, errLoaderUntouched(settings.Goal)
 	}
 	options, err := node.Options()
@@ -170,12 +210,14 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 		return verdict, err
 	}
 	conns := p.newConnections(s, workDir, tfhosts.Origin{})
-	verdict, err = buildAndDeploy(ctx, conns.driver, nodes.Of(s)[node.Host], history.Origin(ctx, s, p.dir, p.environ))
+	verdict, err = buildAndDeploy(ctx, conns.driver, nodes.Of(s)[node.Host], history.Origin(ctx, s, p.dir, p.environ), nil)
 	return verdict, errors.Join(err, conns.close())
 }
 
-// buildAndDeploy deploys one node. An interrupt stops it, unless the activation has begun.
-func buildAndDeploy(ctx context.Context, hosts bootstrap.Driver, node nodes.Node, origin tfhosts.Origin) (tfhosts.Verdict, error) {
+// buildAndDeploy deploys one node. An interrupt stops it, unless the activation has begun. check can refuse the host, and may be nil.
+func buildAndDeploy(ctx context.Context, hosts bootstrap.Driver, node nodes.Node, origin tfhosts.Origin,
+	check func(runner.Request, tfhosts.Observed) error,
+) (tfhosts.Verdict, error) {
 	req, err := node.Request()
 	if err != nil {
 		return tfhosts.Verdict{}, err
@@ -196,5 +238,8 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Driver, node nodes.Node
 	}
 	req.Node.ConfigIdentity, req.Built, req.BuildErr = identity, built[identity].Out, built[identity].Err
 	req.Origin = origin
+	if check != nil {
+		req.Check = func(seen tfhosts.Observed) error { return check(req, seen) }
+	}
 	return hosts.Deploy(ctx, req), nil
 }

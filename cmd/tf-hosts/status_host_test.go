@@ -107,7 +107,7 @@ func TestStatus(t *testing.T) {
 	if len(lines) != 5 || !strings.HasPrefix(lines[0], "NODE ") {
 		t.Fatalf("stdout is not a table of three nodes, and a line about the drift:\n%s", res.stdout)
 	}
-	for i, want := range []string{"prod.byhand   drifted ", "prod.cut      unreachable ", "prod.good     ok "} {
+	for i, want := range []string{"prod.good     ok ", "prod.byhand   drifted ", "prod.cut      unreachable "} {
 		if !strings.HasPrefix(lines[i+1], want) {
 			t.Errorf("line %d of the table is %q, want %q…", i+1, lines[i+1], want)
 		}

@@ -48,6 +48,7 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			if err := operandsToOn(c, hosts); err != nil {
 				return err
 			}
+			p.hints.FromSavedPlan = appliesSavedPlan(verb, args)
 			need := p.needOf(verb, args)
 			if f := c.Flag("on-failed"); f != nil && f.Changed { // only the run knows which nodes it selects
 				need.IfBroken, need.Systems = setup.LeaveUnread, false
@@ -57,13 +58,16 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 	}
 }
 
+func appliesSavedPlan(verb tfhosts.Verb, args []string) bool {
+	return verb.Name == "apply" && slices.ContainsFunc(bootstrap.SplitArguments(args), func(a bootstrap.Argument) bool { return a.Flag == "" })
+}
+
 // needOf returns the nodes of nodes_from that a verb of OpenTofu needs.
 func (p *program) needOf(verb tfhosts.Verb, args []string) setup.Need {
-	hasOperand := slices.ContainsFunc(bootstrap.SplitArguments(args), func(a bootstrap.Argument) bool { return a.Flag == "" })
 	switch {
 	case !verb.NeedsNodes:
 		return setup.Need{}
-	case verb.Name == "apply" && hasOperand: // only the saved plan knows which nodes it deploys
+	case appliesSavedPlan(verb, args): // only the saved plan knows which nodes it deploys
 		return setup.Need{On: []string{"*"}, IfBroken: setup.LeaveUnread}
 	case !verb.Selects:
 		return setup.Need{On: []string{"*"}, IfBroken: setup.Fail}
@@ -135,10 +139,23 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		return connect(s), nil
 	}
 	err = run(ctx, cfg)
+	if verb.Name == "apply" && len(s.Nodes) > 0 && !cfg.Bootstrap {
+		err = withWayPastTheState(err)
+	}
 	for _, conns := range all {
 		err = errors.Join(err, conns.close())
 	}
 	return err
+}
+
+// withWayPastTheState adds a last hint to the error of an apply whose state is locked or does not answer.
+func withWayPastTheState(err error) error {
+	code := tfhosts.ExitCodeOf(err)
+	if code != tfhosts.ExitUnreachable && code != tfhosts.ExitLocked {
+		return err
+	}
+	hint := tfhosts.Advise("if a fix cannot wait, deploy it without the state", tfhosts.Cmd("run", "NODE"))
+	return errors.Join(err, tfhosts.WithExit(code, hint, tfhosts.Exit(code)))
 }
 
 // baseConfig returns the settings that every run of OpenTofu needs.

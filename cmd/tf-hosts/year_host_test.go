@@ -78,7 +78,7 @@ func drawYear(t *rapid.T) (y year) {
 		}
 		incident := []string{uniform(t, "bad system", "bad key"), uniform(t, "apply", "kill")}
 		for range uniform(t, 2, 3) {
-			incident = append(incident, uniform(t, "commit", "commit", "rollback", "rollback", "apply", "kill"))
+			incident = append(incident, uniform(t, "commit", "commit", "rollback", "undo", "apply", "kill"))
 		}
 		y.steps[i].incident = incident
 	}
@@ -95,6 +95,7 @@ func drawYear(t *rapid.T) (y year) {
 //  6. Without that flag, neither does an optional host that is off, nor a local one that is elsewhere. Each gets its system later.
 //  7. No host of a later wave gets a release that is bad on an earlier one, whatever people try.
 //  8. plan and status answer the same from an empty working directory.
+//  9. rollback --last takes a bad system from the canary, however often it was tried or undone, and changes no other host.
 //
 // It allows two detours. After a kill, the same person runs the command again, with --reclaim-own-lock. And while the removal of a
 // machine is pending, --on may be refused for a host of the circuit, because OpenTofu cannot leave that removal out of its plan.
@@ -222,6 +223,13 @@ func (e *estate) goThrough(incident []string, who *rig) {
 				commit(unit)
 			case "rollback": // it is refused if the system before is bad, too
 				return e.freshRunner().tfHosts("rollback", "n1")
+			case "undo":
+				res := e.freshRunner().tfHosts("rollback", "--last")
+				_, err := e.host("n1").Shell(e.t.Context(), "! grep -s 'on purpose' /run/current-system/etc/systemd/system/app.service")
+				if unit != good && (res.code != 0 || err != nil) { // it cannot undo a key
+					e.t.Fatalf("exit %d for the undo: %v\n%s", res.code, err, res.stderr)
+				}
+				return res
 			case "kill":
 				e.applyUntil(who, "apply.done", []string{"apply"})
 				return who.want(0, "refresh", "--reclaim-own-lock")

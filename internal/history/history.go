@@ -83,12 +83,15 @@ func parseEntry(words []string) (e tfhosts.HistoryEntry, complete bool) {
 
 var (
 	commitForm = regexp.MustCompile(`^([0-9a-f]{40}|[0-9a-f]{64})$`)
+	runForm    = regexp.MustCompile(`^\d{8}T\d{6}\.\d{3}\w{4}$`)
 	linkForm   = regexp.MustCompile(`^https?://[!-~]{1,300}$`)
 )
 
 // clean returns an entry whose values are safe to print, and to pass to Git and Nix.
 func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Who, e.State, e.Link, e.Commit = oneLine(e.Who, 80), oneLine(e.State, 300), linkForm.FindString(e.Link), commitForm.FindString(e.Commit)
+	e.Run = runForm.FindString(e.Run)
+	e.Also = oneLine(e.Also, 300)
 	e.Group = oneLine(e.Group, 300)
 	e.Tree = commitForm.FindString(e.Tree)
 	paths := strings.Split(e.Keys, "\n")

@@ -105,7 +105,7 @@ func TestOriginFromCI(t *testing.T) {
 		"BUILDKITE=true BUILDKITE_BUILD_CREATOR=ann BUILDKITE_BUILD_URL=https://ci.test/3 BUILDKITE_COMMIT=%s": "/3",
 	} {
 		got := Origin(t.Context(), &tfhosts.Setup{Dir: "/"}, "", strings.Fields(fmt.Sprintf(env, commit)))
-		if want := (tfhosts.Origin{Who: "ann", Link: "https://ci.test" + link, Commit: commit}); got != want {
+		if want := (tfhosts.Origin{Run: got.Run, Who: "ann", Link: "https://ci.test" + link, Commit: commit}); got != want || got.Run == "" {
 			t.Errorf("%s: %+v, want %+v", env, got, want)
 		}
 	}

@@ -3,6 +3,7 @@ package history
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"maps"
 	"net"
 	"net/url"
@@ -10,6 +11,7 @@ import (
 	"os/exec"
 	"os/user"
 	"strings"
+	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -55,6 +57,7 @@ func Origin(ctx context.Context, s *tfhosts.Setup, callerDir string, environ []s
 		o.Tree = strings.TrimSpace(string(out))
 	}
 	o.State = stateOf(s)
+	o.Run = time.Now().UTC().Format("20060102T150405.000") + rand.Text()[:4]
 	return clean(tfhosts.HistoryEntry{Origin: o}).Origin
 }
 

@@ -2,11 +2,11 @@ package nix
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"runtime"
-	"strings"
 	"sync"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+	"github.com/shirou/gopsutil/v4/mem"
 )
 
 // evaluate runs an evaluation in a directory as soon as there is memory for it.
@@ -34,14 +34,14 @@ type evaluations struct {
 }
 
 // begin waits until there is room for one more process. It returns how many of the waiting systems the
-// process can evaluate.
+// process can evaluate. Unlike NumCPU, GOMAXPROCS follows the CPU limit of a container.
 func (e *evaluations) begin(ctx context.Context, waiting int) (int, error) {
 	for {
 		e.mu.Lock()
 		if e.processes == 0 {
 			e.freeKiB = availableKiB()
 		}
-		if n := together(runtime.NumCPU()-e.processes, fitting(e.freeKiB, e.peakKiB)-e.systems, waiting); n > 0 {
+		if n := together(runtime.GOMAXPROCS(0)-e.processes, fitting(e.freeKiB, e.peakKiB)-e.systems, waiting); n > 0 {
 			e.processes++
 			e.systems += n
 			e.mu.Unlock()
@@ -95,17 +95,16 @@ func together(cores, room, waiting int) int {
 	return min((waiting+cores-1)/cores, (room+cores-1)/cores)
 }
 
-// availableKiB returns how much memory can be used without swapping, or 0 if that is unknown.
+// availableKiB returns how much memory can be used without swapping, or 0 if that is unknown. A container sees the free memory of its
+// whole machine, so its own limit counts too.
 func availableKiB() int {
-	text, err := os.ReadFile("/proc/meminfo")
+	machine, err := mem.VirtualMemory()
 	if err != nil {
 		return 0
 	}
-	for line := range strings.Lines(string(text)) {
-		var kib int
-		if _, err := fmt.Sscanf(line, "MemAvailable: %d kB", &kib); err == nil {
-			return kib
-		}
+	available := machine.Available
+	if limit, err := memlimit.FromCgroup(); err == nil { // otherwise there is no limit
+		available = min(available, limit)
 	}
-	return 0
+	return int(available >> 10)
 }

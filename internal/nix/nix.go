@@ -19,6 +19,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -188,6 +189,9 @@ func (c *Client) runFiltered(ctx context.Context, dir string, argv []string, fil
 	if cmd.ProcessState != nil {
 		if usage, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage); ok {
 			res.peakKiB = int(usage.Maxrss)
+		}
+		if runtime.GOOS == "darwin" { // its getrusage counts bytes
+			res.peakKiB >>= 10
 		}
 	}
 	tool := filepath.Base(argv[0])

@@ -215,14 +215,20 @@ type wire struct {
 	heard atomic.Int64 // nanoseconds since start
 	once  sync.Once
 	err   error
+	// onFirstByte can delay the login. It may be nil.
+	onFirstByte func()
 }
 
 func newWire(nc net.Conn) *wire { return &wire{Conn: nc, start: time.Now()} }
 
 func (w *wire) Read(b []byte) (int, error) {
 	n, err := w.Conn.Read(b)
-	if n > 0 {
-		w.heard.Store(int64(time.Since(w.start)))
+	if n == 0 {
+		return n, err
+	}
+	isFirst := w.heard.Swap(int64(time.Since(w.start))) == 0
+	if isFirst && w.onFirstByte != nil {
+		w.onFirstByte()
 	}
 	return n, err
 }

@@ -107,6 +107,13 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 	if err != nil {
 		return nil, err
 	}
+	if r.settings.ProxyCommand != "" {
+		leave, err := p.cfg.Logins.enterAsProxy(ctx)
+		defer leave()
+		if err != nil {
+			return nil, err
+		}
+	}
 	link, err := p.open(ctx, r.settings, through)
 	if err != nil {
 		return nil, err
@@ -290,6 +297,12 @@ func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.Cli
 		_ = link.Close()
 		abort()
 	})
+	if s.ProxyCommand == "" {
+		link.onFirstByte = func() {
+			leave, _ := p.cfg.Logins.enter(handshakeCtx, 1) // the end of that context also closes the link
+			context.AfterFunc(handshakeCtx, leave)
+		}
+	}
 	var b banner
 	defer b.clear()
 	conf.BannerCallback = func(text string) error {

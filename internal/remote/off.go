@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"context"
 	"errors"
 	"net"
 	"regexp"
@@ -14,6 +15,11 @@ import (
 // IsOff reports whether an error of Dial means that nothing answers at the address of the host. That is not so if the host has
 // accepted the connection, or if it was never tried because a setting, a jump host or a ProxyCommand does not work.
 func IsOff(err error) bool { return errors.As(err, new(offError)) }
+
+// IsSilence reports whether an error of Dial is a time-out. On the local network, that of ARP comes first.
+func IsSilence(err error) bool {
+	return errors.Is(err, errNoAnswer) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, syscall.EHOSTUNREACH)
+}
 
 // offError marks an error for IsOff.
 type offError struct{ error }

@@ -100,7 +100,14 @@ func (p *Pool) askSSH(ctx context.Context, args ...string) (map[string][]string,
 	p.mu.Lock()
 	answer := p.answers[key]
 	if answer == nil {
-		answer = startShared(p, func(ctx context.Context) (map[string][]string, error) { return runSSH(ctx, args) })
+		answer = startShared(p, func(ctx context.Context) (map[string][]string, error) {
+			leave, err := p.cfg.Logins.enter(ctx, 1)
+			if err != nil {
+				return nil, err
+			}
+			defer leave()
+			return runSSH(ctx, args)
+		})
 		p.answers[key] = answer
 	}
 	p.mu.Unlock()

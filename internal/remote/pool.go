@@ -32,6 +32,8 @@ type Config struct {
 	Events tfhosts.Events
 	// Person is asked for sudo's password and for the passphrases of keys. By default, nobody is.
 	Person *Person
+	// Logins limits the simultaneous logins. By default, the pool has a limit of its own.
+	Logins *Logins
 
 	// DialTimeout limits the TCP connection (default 15 s), unless ConnectTimeout is
 	// configured. HandshakeTimeout limits the key exchange and the login (default 30 s), and
@@ -52,9 +54,13 @@ type Config struct {
 	MaxSessions int
 }
 
+// DialTimeout is the default of Config.DialTimeout.
+const DialTimeout = 15 * time.Second
+
 func (c Config) withDefaults() Config {
 	c.Person = cmp.Or(c.Person, NewPerson(nil))
-	c.DialTimeout = cmp.Or(c.DialTimeout, 15*time.Second)
+	c.Logins = cmp.Or(c.Logins, NewLogins())
+	c.DialTimeout = cmp.Or(c.DialTimeout, DialTimeout)
 	c.HandshakeTimeout = cmp.Or(c.HandshakeTimeout, 30*time.Second)
 	c.CommandTimeout = cmp.Or(c.CommandTimeout, 60*time.Second)
 	c.DeadAfter = cmp.Or(c.DeadAfter, 45*time.Second)

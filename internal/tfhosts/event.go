@@ -3,7 +3,6 @@ package tfhosts
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 	"unicode"
@@ -13,6 +12,7 @@ import (
 const (
 	EventStep      = "step"      // an operation has begun
 	EventBytes     = "bytes"     // progress of a copy; done, total and sent have the bytes
+	EventRollout   = "rollout"   // the deploys begin; total has the number of nodes
 	EventWait      = "wait"      // what a node waits for; without a message, the wait is over
 	EventVerdict   = "verdict"   // a node is finished; verdict has the result
 	EventPhase     = "phase"     // a phase of the run has begun; op has its name
@@ -130,14 +130,6 @@ func (f Events) Notice(message string) { f.Send(Event{Kind: EventNotice, Message
 // Warn reports something that the operator should act on.
 func (f Events) Warn(op, message string, hint ...Advice) {
 	f.Send(Event{Kind: EventWarning, Op: op, Message: message, Hint: hint})
-}
-
-// SomeOf lists the first three names, and how many follow.
-func SomeOf(names []string) string {
-	if len(names) > 3 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:3], ", "), len(names)-3)
-	}
-	return strings.Join(names, ", ")
 }
 
 // WarnOf reports an error that does not stop the run. It ignores nil, and errors that come from an interrupt.

@@ -41,7 +41,7 @@ func (h Hint) Say(text string) Hint { return slices.Concat(h, Say(text)) }
 func (h Hint) In(scope HintFlags) Hint {
 	h = slices.Clone(h)
 	for i, a := range h {
-		h[i].Command.HintFlags = HintFlags{cmp.Or(a.Command.Setup, scope.Setup), cmp.Or(a.Command.Group, scope.Group)}
+		h[i].Command.HintFlags = HintFlags{Setup: cmp.Or(a.Command.Setup, scope.Setup), Group: cmp.Or(a.Command.Group, scope.Group)}
 	}
 	return h
 }
@@ -56,7 +56,26 @@ func (h Hint) String() string {
 }
 
 // HintFlags has the values of --setup and --group. Without them, a command would work on another fleet or state.
-type HintFlags struct{ Setup, Group string }
+type HintFlags struct {
+	Setup, Group string
+	// DeployVerb is the verb with which this run deploys; "" is apply. On and Allow are the values of its flags, or "". Only Allowing uses them.
+	DeployVerb, On, Allow string
+	// FromSavedPlan is set if that plan has the selection. It is used up, so a hint names its node.
+	FromSavedPlan bool
+}
+
+// Allowing returns the command that repeats the deploy of a node with one more value of --allow.
+func (f HintFlags) Allowing(kind, node string) Command {
+	args := []string{"--allow", joinNonEmpty(",", f.Allow, kind)}
+	if f.DeployVerb == "run" || f.FromSavedPlan {
+		args = append(args, node)
+	} else if f.On != "" {
+		args = append(args, "--on", f.On)
+	}
+	again := Cmd(cmp.Or(f.DeployVerb, "apply"), args...)
+	again.HintFlags = f
+	return again
+}
 
 // Command is a command line that the user can paste.
 type Command struct {

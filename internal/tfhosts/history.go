@@ -7,6 +7,10 @@ import (
 
 // Origin says where a run comes from. Each host that the run changes stores it in its history.
 type Origin struct {
+	// Run is the same on all hosts of a run. It begins with the time of the deployer, so a later run has a greater one.
+	Run string `json:"run,omitempty"`
+	// Also describes the keys, steps and resources that the run was to change besides systems, or is "". A rollback cannot undo those.
+	Also string `json:"also,omitempty"`
 	// Who is USER@HOST, or the user who started a CI job. Link is the address of that job.
 	Who  string `json:"who,omitempty"`
 	Link string `json:"link,omitempty"`

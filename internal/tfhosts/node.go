@@ -4,8 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 )
 
@@ -106,11 +104,4 @@ func EncodeOptions(opts []string) string {
 	}
 	b, _ := json.Marshal(opts) // a []string always marshals
 	return string(b)
-}
-
-// SortedNames returns the keys of a map in order.
-func SortedNames[V any](nodes map[string]V) []string {
-	names := slices.AppendSeq(make([]string, 0, len(nodes)), maps.Keys(nodes))
-	slices.Sort(names)
-	return names
 }

@@ -50,6 +50,10 @@ type Observed struct {
 	Status Status `json:"status,omitempty"`
 	// NoAnswer means that nothing answers at the address of the host, whether it is optional or not.
 	NoAnswer bool `json:"-"`
+	// CopiedAt is when a run has copied a system to the host that nobody has activated since, by the clock of the host.
+	CopiedAt time.Time `json:"-"`
+	// IsSilent is set if the login has ended with a time-out, so that a second attempt would cost as much time.
+	IsSilent bool `json:"-"`
 	// Error and Hint explain Status.
 	Error string `json:"error,omitempty"`
 	Hint  string `json:"hint,omitempty"`
@@ -181,7 +185,7 @@ func (seen StatusResult) ReportErrors(events func(Event)) {
 			}
 		}
 		if o.Off {
-			events(Event{Kind: EventNotice, Node: o.Node, Message: Printable("off: " + o.Error)})
+			events(Event{Kind: EventNotice, Op: "skip", Node: o.Node, Message: Printable("off: " + o.Error)})
 		}
 		if o.Status == "" || o.Off {
 			continue
@@ -192,9 +196,17 @@ func (seen StatusResult) ReportErrors(events func(Event)) {
 		}
 	}
 	reported := map[string]bool{}
+	var failed []ObservedStep
 	for _, o := range seen.Steps {
 		if o.Error != "" && !reported[o.Host+"\x00"+o.Error] {
 			reported[o.Host+"\x00"+o.Error] = true
+			failed = append(failed, o)
+		}
+	}
+	for _, o := range failed {
+		if len(failed) > SmallFleet { // without the address of a step, hosts with the same error can share a line
+			events(Event{Kind: EventError, Node: Printable(o.Host), Message: Printable("steps not checked: " + o.Error)})
+		} else {
 			events(Event{Kind: EventError, Message: Printable(fmt.Sprintf("steps on %s: %s: %s", o.Host, o.Address, o.Error))})
 		}
 	}

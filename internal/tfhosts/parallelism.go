@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// defaultParallelism is how many nodes a run works on at once if the setup does not set it.
+// defaultParallelism is how many nodes a run changes at once if the setup does not set it.
 const defaultParallelism = 10
 
-// AtOnce returns how many nodes a run works on at once. The flag -parallelism of an apply wins over it.
+// AtOnce returns how many nodes a run changes at once. The flag -parallelism of an apply wins over it.
 func (r RunnerSettings) AtOnce() int { return cmp.Or(r.Parallelism, defaultParallelism) }
 
 // Each calls do with 0 to n-1, up to atOnce calls at the same time, and waits until all have
@@ -28,6 +28,10 @@ func Each(n, atOnce int, do func(i int)) {
 	running.Wait()
 }
 
+// All is Each without a limit. It is for work that only reads from hosts: remote.Logins limits their logins, and a host that does not answer then
+// keeps no other waiting.
+func All(n int, do func(i int)) { Each(n, n, do) }
+
 // Sleep waits for d. If ctx ends first, it returns the cause.
 func Sleep(ctx context.Context, d time.Duration) error {
 	select {
@@ -37,6 +41,3 @@ func Sleep(ctx context.Context, d time.Duration) error {
 		return context.Cause(ctx)
 	}
 }
-
-// LoginsAtOnce is the number of hosts to connect to at the same time, for work that changes no system.
-const LoginsAtOnce = 32

@@ -1,9 +1,7 @@
 package tfhosts
 
 import (
-	"cmp"
 	"fmt"
-	"regexp"
 	"strconv"
 	"strings"
 )
@@ -44,23 +42,4 @@ func (a Amount) Of(total int, round func(float64) float64) int {
 		return int(round(float64(n*total) / 100))
 	}
 	return n
-}
-
-var digitsOrText = regexp.MustCompile(`\d+|\D+`)
-
-// CompareNatural compares names as a person does: web2 comes before web10.
-func CompareNatural(a, b string) int {
-	x, y := digitsOrText.FindAllString(a, -1), digitsOrText.FindAllString(b, -1)
-	for i := range min(len(x), len(y)) {
-		m, errM := strconv.ParseUint(x[i], 10, 64)
-		n, errN := strconv.ParseUint(y[i], 10, 64)
-		order := cmp.Compare(m, n)
-		if errM != nil || errN != nil {
-			order = strings.Compare(x[i], y[i])
-		}
-		if order != 0 {
-			return order
-		}
-	}
-	return cmp.Or(len(x)-len(y), strings.Compare(a, b))
 }

@@ -211,6 +211,9 @@ type NodeSettings struct {
 	UnguardedReboot *bool `json:"unguarded_reboot,omitempty"`
 	// InstallBootloader installs the boot loader again, even if the system is unchanged. Only --install-bootloader sets it.
 	InstallBootloader bool `json:"-"`
+	// KeepUnreadKeys and AllowUnhealthy are "--allow unread-key" and "--allow unhealthy".
+	KeepUnreadKeys bool `json:"-"`
+	AllowUnhealthy bool `json:"-"`
 	// Local is set if the node has the setting "local", and its host is this machine.
 	Local bool `json:"-"`
 	// Install is the node's setting "install", or nil.

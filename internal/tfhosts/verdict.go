@@ -143,7 +143,7 @@ type Verdict struct {
 	// Unit is the systemd unit that activated the system.
 	Unit string `json:"unit,omitempty"`
 	// Seconds has the duration of each step: build, connect, observe, copy, check, activate,
-	// confirm, health, verify, reboot, install.
+	// confirm, health, verify, reboot, install. watch is the part of activate in which the host has watched its services.
 	Seconds map[string]float64 `json:"seconds,omitempty"`
 	// BytesCopied is what this machine has sent of the system, after compression.
 	BytesCopied int64 `json:"bytes_copied,omitempty"`
@@ -155,6 +155,18 @@ type Verdict struct {
 
 // Failed reports whether the node counts as failed.
 func (v Verdict) Failed() bool { return v.ExitCode() != 0 }
+
+// FailedAfterChange reports whether the node has failed after its activation or installation began. Only such a failure is evidence against a
+// release; a host that is down, or a system that does not build, is not.
+func (v Verdict) FailedAfterChange() bool {
+	switch v.Status {
+	case Degraded, RolledBack, RollbackFailed, InstallFailed:
+		return v.Failed()
+	case Unreachable, AuthFailed, HostKeyChanged, Timeout:
+		return v.Unit != ""
+	}
+	return false
+}
 
 // ExitCode returns the exit code of "tf-hosts run".
 func (v Verdict) ExitCode() int {

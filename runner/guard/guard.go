@@ -56,8 +56,6 @@ type Activation struct {
 	Earlier []string
 	// Begun is called when the host has started the activation.
 	Begun func()
-	// Watching is called when the host begins to watch the services of the new system. It may be nil.
-	Watching func()
 }
 
 // Outcome is how an activation ended.
@@ -112,7 +110,6 @@ type Outcome struct {
 	logged int    // the lines of the log that were read
 
 	watching, crashing string // the keys of the record; see activate.sh
-	onWatch            func() // Activation.Watching
 	// deadline is how long the host waits for the confirmation, or 0 if it does not or no longer.
 	deadline time.Duration
 }
@@ -230,6 +227,15 @@ func activateScript() []byte {
 		steps.BootUnitFunctions + accountFunctions + activateBody)
 }
 
+// askWithProgram runs a script that gets activate.sh as its input.
+func askWithProgram(ctx context.Context, h *host.Host, body string, args ...string) error {
+	cmd := host.Command(system.RecordFunctions+launchFunction+body, args...)
+	cmd.Stdin = sentProgram()
+	cmd.StdinIsCode = true
+	_, err := h.AskCommand(ctx, cmd)
+	return err
+}
+
 func sentProgram() []byte { return []byte(host.WithoutComments(string(activateScript()))) }
 
 // start starts the activation on the host.
@@ -247,7 +253,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	}
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
-		_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+startBody, sentProgram(), h.ID,
+		err := askWithProgram(ctx, h, startBody, h.ID,
 			"new "+a.Path, "action "+a.Goal, "policy "+a.OnDegraded, "inhibitor "+a.OnInhibitor,
 			"run "+h.RunID, "who "+h.RunID+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
@@ -278,7 +284,7 @@ func lockWait(l host.Limits) time.Duration { return l.Command + l.Guard }
 // wait waits for an activation to end. If the host waits for a confirmation, wait confirms the new
 // system or makes the host roll back.
 func wait(ctx context.Context, h *host.Host, record string, a Activation, check func(context.Context) error) (Outcome, error) {
-	o := Outcome{Record: record, onWatch: a.Watching}
+	o := Outcome{Record: record}
 	l := h.Limits
 	if a.Guarded {
 		o.deadline = l.Guard
@@ -429,7 +435,7 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 
 // launch runs a verb of activate.sh in a new unit, unless the host is shutting down. If the unit cannot start, the next poll shows that.
 func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (stopping bool, _ error) {
-	_, err := h.Ask(ctx, system.RecordFunctions+launchFunction+settleBody, sentProgram(), o.Record, verb)
+	err := askWithProgram(ctx, h, settleBody, o.Record, verb)
 	if code := host.ExitCode(err); code != 0 {
 		return code == 75, nil
 	}
@@ -450,6 +456,7 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 	if o.deadline > 0 { // the switch may have cut the network, and ended at once
 		defer h.Waits(answerPatience, "no answer since the switch", time.Now().Add(o.deadline))()
 	}
+	asked := time.Now()
 	answer, err := h.Ask(ctx, script, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID, known)
 	if err != nil {
 		return err
@@ -463,6 +470,9 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 		h.Notice("activate.wait", line)
 	}
 	o.showWatch(h, news)
+	if o.watching != "" && (o.phase == "test" || o.phase == "switch") {
+		h.Seconds["watch"] += time.Since(asked).Seconds()
+	}
 	*o = news
 	return nil
 }
@@ -476,9 +486,6 @@ func (o Outcome) showWatch(h *host.Host, news Outcome) {
 		seconds, services, _ := strings.Cut(news.watching, " ")
 		message := fmt.Sprintf("runs the new system; watching %s for %.5s s", tfhosts.SomeOf(strings.Fields(services)), seconds)
 		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "activate.watch", Message: message})
-		if o.onWatch != nil {
-			o.onWatch()
-		}
 	}
 	if o.crashing == "" && news.crashing != "" {
 		h.Warn("activate.watch", fmt.Sprintf("crashed since the switch: %s; giving it up to %s s to recover",

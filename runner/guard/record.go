@@ -156,3 +156,8 @@ func writeBroken(ctx context.Context, h *host.Host, path, rule string, units []s
 		h.Warn("units.prove", "could not update the list of broken units on the host: "+err.Error())
 	}
 }
+
+// IsActivating reports whether one of the records that system.Observe has found belongs to an activation that still runs.
+func IsActivating(records []string) bool {
+	return slices.ContainsFunc(parseRecords(records), func(r record) bool { return r.state == "alive" })
+}

@@ -56,6 +56,9 @@ func Compare(ctx context.Context, h *host.Host) (changes []tfhosts.KeyChange, er
 			return err
 		}
 		for i, f := range h.Keys {
+			if f.Err != nil && h.Settings.KeepUnreadKeys && readings[i].Exists {
+				continue
+			}
 			c := tfhosts.KeyChange{Name: f.Name}
 			if c.Change, err = difference(f, readings[i]); err != nil {
 				c.Error = err.Error()

@@ -68,19 +68,26 @@ if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" 
 	[ -z "$excused" ] || for unit in $(excusable /run/current-system "${variant:-/run/current-system}" "$excused"); do say excusable "$unit"; done
 fi
 
-case $2 in
-observe)
-	say machine "$(uname -m)"
-	! grep -qs '^VARIANT_ID=.\?installer' /etc/os-release || say installer yes
+# What a copy needs to know.
+if [ "$2" != verify ]; then
+	{ read -r machine </proc/sys/kernel/arch; } 2>/dev/null || machine=$(uname -m) # the file is new in Linux 6.1
+	say machine "$machine"
+	[ ! -r /etc/os-release ] || while read -r line; do
+		case $line in VARIANT_ID=installer* | VARIANT_ID=?installer*) say installer yes ;; esac
+	done </etc/os-release
 	read -r boot </proc/sys/kernel/random/boot_id && say boot_id "$boot"
 	[ -d /run/systemd/system ] || say lacks_systemd yes
 	command -v nix-store >/dev/null && say nix yes
 	for program in zstd gzip; do ! command -v "$program" >/dev/null || say unpacker "$program"; done
-	[ -e "$1" ] && nix-store --check-validity "$1" 2>/dev/null && say complete yes
 	stat -f -c '%a %S %c %d' /nix/store 2>/dev/null | {
 		read -r blocks size inodes left && say free $((blocks * size)) &&
 			if [ "$inodes" != 0 ]; then say inodes "$left"; fi # a file system without a limit has 0
 	}
+fi
+
+case $2 in
+observe)
+	[ -e "$1" ] && nix-store --check-validity "$1" 2>/dev/null && say complete yes
 
 	# Records of activations: NAME STATE PHASE ACTION SYSTEM, each one word. Another deploy handles a record that it reads.
 	for name in "$COPIES"*; do
@@ -113,6 +120,8 @@ status.observe)
 		is_undecided "$name" && say trial yes
 		;;
 	esac
+	copied=/nix/var/nix/gcroots/tf-hosts/copied
+	[ ! -h "$copied" ] || say copied_at "$(stat -c %Y "$copied" 2>/dev/null)"
 	print_history "$HISTORY"
 	;;
 esac

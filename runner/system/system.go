@@ -77,7 +77,7 @@ type State struct {
 	Complete bool
 	// FreeBytes and FreeInodes are those of the store, or -1 if they are unknown.
 	FreeBytes, FreeInodes int64
-	// BootID changes when the host restarts. Only the step "observe" reports it.
+	// BootID changes when the host restarts. The step "verify" does not report it.
 	BootID string
 	// Machine is the processor, as uname prints it.
 	Machine string
@@ -92,9 +92,11 @@ type State struct {
 	// For "tf-hosts status" only: when the host switched to the system, when it booted, and when it got a profile that it does
 	// not run. Unbooted is like Pending, for the profile. OnTrial is set during a trial boot that has no verdict yet.
 	Since, BootedAt, ProfileSince time.Time
-	Unbooted                      []string
-	OnTrial                       bool
-	History                       []tfhosts.HistoryEntry
+	// CopiedAt is tfhosts.Observed.CopiedAt.
+	CopiedAt time.Time
+	Unbooted []string
+	OnTrial  bool
+	History  []tfhosts.HistoryEntry
 }
 
 // RebootFor returns why the host needs a reboot. A system that runs only as a test is newer than the profile, and is not a reason.
@@ -207,6 +209,8 @@ func parseState(answer host.Answer) (State, error) {
 			if numberErr == nil {
 				s.FreeInodes = number
 			}
+		case "copied_at":
+			s.CopiedAt = time.Unix(number, 0)
 		case "boot_id":
 			s.BootID = value
 		case "machine":

@@ -19,8 +19,9 @@ import (
 )
 
 // Plan returns lines that describe what a plan changes: by circuit, host and step in the order of
-// the circuits, and then which handlers run and why. prefix begins the resource types of steps.
-func Plan(modules []tfgen.Module, planned *tofu.Planned, prefix string) []string {
+// the circuits, and then which handlers run and why. prefix begins the resource types of steps. In a large fleet, hosts with
+// the same changes share an entry, unless everyHost is set.
+func Plan(modules []tfgen.Module, planned *tofu.Planned, prefix string, everyHost bool) []string {
 	drifted := map[string]bool{}
 	for _, c := range planned.Drift {
 		for name, before := range c.Before {
@@ -34,7 +35,7 @@ func Plan(modules []tfgen.Module, planned *tofu.Planned, prefix string) []string
 	for _, c := range planned.Others {
 		p, ok := instances[c.Module]
 		if !ok {
-			p = plan{changes: map[string][]tofu.Change{}, drifted: drifted, takenOver: takenOver}
+			p = plan{changes: map[string][]tofu.Change{}, drifted: drifted, takenOver: takenOver, everyHost: everyHost}
 			instances[c.Module] = p
 		}
 		p.changes[c.Resource] = append(p.changes[c.Resource], c)
@@ -97,6 +98,20 @@ type plan struct {
 	drifted map[string]bool          // by address
 	// takenOver is that of tofu.Planned.
 	takenOver map[string]bool
+	everyHost bool
+}
+
+// alike returns the hosts with equal texts together, in natural order.
+func (p plan) alike(onHost map[string]text) (groups [][]string) {
+	for _, host := range tfhosts.SortedNames(onHost) {
+		i := slices.IndexFunc(groups, func(same []string) bool { return slices.Equal(onHost[same[0]], onHost[host]) })
+		if i < 0 || p.everyHost || len(onHost) <= tfhosts.SmallFleet {
+			groups = append(groups, []string{host})
+		} else {
+			groups[i] = append(groups[i], host)
+		}
+	}
+	return groups
 }
 
 // hosts describes what changes on each host of a circuit.
@@ -114,8 +129,11 @@ func (p plan) hosts(c *language.Circuit) text {
 		}
 	}
 	var out text
-	for _, host := range slices.Sorted(maps.Keys(onHost)) {
-		out.addBelow("  "+host, append(onHost[host], unread[host]...))
+	for host, why := range unread {
+		onHost[host] = append(onHost[host], why...)
+	}
+	for _, same := range p.alike(onHost) {
+		out.addBelow("  "+tfhosts.ListHosts(same), onHost[same[0]])
 	}
 	return out
 }
@@ -402,6 +420,7 @@ func cut(text []rune) string {
 func (p plan) handlers(c *language.Circuit) text {
 	var out text
 	for _, h := range c.Handlers {
+		onHost := map[string]text{} // the mark, and what the handler does
 		for _, change := range p.changes[c.HandlerAddress(h)] {
 			switch {
 			case change.Action == "create" || change.Action == "replace":
@@ -410,12 +429,16 @@ func (p plan) handlers(c *language.Circuit) text {
 				if !ok { // the expression uses facts that are read during the apply
 					unit = "a unit (name known after the apply)"
 				}
-				out.add(1, "! handler %s on %s: %s %s, %s", h.Name, change.Key, action, unit, p.reason(c, h, change))
+				onHost[change.Key] = text{"!", fmt.Sprintf("%s %s, %s", action, unit, p.reason(c, h, change))}
 			case change.Was != "":
-				out.add(1, "%s handler %s on %s: does not run, moved from %s", mark(change), h.Name, change.Key, change.Was)
+				onHost[change.Key] = text{mark(change), "does not run, moved from " + change.Was}
 			case change.Action != "":
-				out.add(1, "%s handler %s on %s: does not run", mark(change), h.Name, change.Key)
+				onHost[change.Key] = text{mark(change), "does not run"}
 			}
+		}
+		for _, same := range p.alike(onHost) {
+			words := onHost[same[0]]
+			out.add(1, "%s handler %s on %s: %s", words[0], h.Name, tfhosts.ListHosts(same), words[1])
 		}
 	}
 	return out

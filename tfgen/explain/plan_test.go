@@ -252,7 +252,7 @@ circuit web
 `},
 	} {
 		t.Run(name, func(t *testing.T) {
-			got := strings.Join(Plan([]tfgen.Module{{Program: p}}, &tofu.Planned{Others: tt.planned, Drift: tt.drift}, "conn3x_"), "\n")
+			got := strings.Join(Plan([]tfgen.Module{{Program: p}}, &tofu.Planned{Others: tt.planned, Drift: tt.drift}, "conn3x_", false), "\n")
 			if diff := cmp.Diff(strings.Trim(tt.want, "\n"), got); diff != "" {
 				t.Errorf("(-want +got):\n%s", diff)
 			}

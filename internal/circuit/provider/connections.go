@@ -39,7 +39,6 @@ type Connections struct {
 	arrivals map[string]*arrival // by login.machine
 
 	dials sync.WaitGroup       // of connectAhead
-	slots chan struct{}        // of connectAhead
 	stops []context.CancelFunc // cancel the connections that connectAhead is opening
 }
 
@@ -154,7 +153,7 @@ func (c *Connections) pool(file string) *remote.Pool {
 		}
 		p = remote.NewPool(remote.Config{
 			KnownHosts: c.cfg.KnownHosts, OnlyKnownHosts: true, ConfigFile: config, Home: c.cfg.Home,
-			Events: c.cfg.Events, Person: c.cfg.Person, DialTimeout: dialTimeout,
+			Events: c.cfg.Events, Person: c.cfg.Person, Logins: c.cfg.Logins, DialTimeout: dialTimeout,
 		})
 		c.pools[file] = p
 	}
@@ -309,8 +308,6 @@ func (c *Connections) connectAhead(l login) {
 	c.stops = append(c.stops, stop)
 	c.mu.Unlock()
 	c.dials.Go(func() {
-		c.slots <- struct{}{}
-		defer func() { <-c.slots }()
 		_ = c.host(l).Connect(ctx)
 	})
 }

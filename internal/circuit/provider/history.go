@@ -44,7 +44,7 @@ func merge(have, more []tfhosts.HistoryEntry) []tfhosts.HistoryEntry {
 func (h *History) ReadAll(ctx context.Context, wanted func(address string) bool) map[string]error {
 	logins := slices.DeleteFunc(h.configured.allLogins(), func(l login) bool { return !wanted(l.address()) })
 	errs := make([]error, len(logins))
-	tfhosts.Each(len(logins), hostsAtOnce, func(i int) { _, errs[i] = h.conns.host(logins[i]).ReadHistory(ctx) })
+	tfhosts.All(len(logins), func(i int) { _, errs[i] = h.conns.host(logins[i]).ReadHistory(ctx) })
 	failures := map[string]error{}
 	for i, err := range errs {
 		if err != nil {
@@ -113,7 +113,7 @@ func (h *History) UnknownSteps(ctx context.Context, address string, since time.T
 // endEntries writes the verdict of an apply to the hosts that it has changed. failures are the verdicts of Confirm or
 // Verify.
 func endEntries(ctx context.Context, hosts []*host, isComplete func(machine string) bool, failures []tfhosts.Verdict) {
-	tfhosts.Each(len(hosts), hostsAtOnce, func(i int) {
+	tfhosts.All(len(hosts), func(i int) {
 		switch j := slices.IndexFunc(failures, func(v tfhosts.Verdict) bool { return v.Node == hosts[i].Name() }); {
 		case j >= 0:
 			hosts[i].EndEntry(ctx, failures[j].Status)

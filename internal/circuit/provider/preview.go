@@ -56,7 +56,7 @@ func (ps *Previews) Of(ctx context.Context, created []NewStep, isNew func(node s
 		byMachine[p.login.endpoint()] = append(byMachine[p.login.endpoint()], p)
 	}
 	machines := tfhosts.SortedNames(byMachine)
-	tfhosts.Each(len(machines), hostsAtOnce, func(i int) { ps.previewMachine(ctx, byMachine[machines[i]]) })
+	tfhosts.All(len(machines), func(i int) { ps.previewMachine(ctx, byMachine[machines[i]]) })
 	return previews
 }
 

@@ -65,7 +65,7 @@ func (r *Removals) EndPlan(ctx context.Context, failed error, lostHosts map[stri
 	}
 	machines := tfhosts.SortedNames(checks)
 	errs := make([]error, len(machines))
-	tfhosts.Each(len(machines), hostsAtOnce, func(i int) {
+	tfhosts.All(len(machines), func(i int) {
 		for _, check := range checks[machines[i]] {
 			if lostHosts[check.address] {
 				return

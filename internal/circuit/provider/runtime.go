@@ -21,6 +21,8 @@ type RuntimeConfig struct {
 	Events func(tfhosts.Event)
 	// Person is asked for passwords. It can be nil.
 	Person *remote.Person
+	// Logins limits the simultaneous logins, together with those to nodes. It can be nil.
+	Logins *remote.Logins
 	// Getenv reads the variables of the HMAC key. Default os.Getenv.
 	Getenv func(string) string
 	// Home is what ~ stands for. Default the user's home directory.
@@ -100,7 +102,7 @@ func NewRuntime(cfg RuntimeConfig) *Runtime {
 		steps: make(map[string][]storedStep), ahead: make(map[string]login), data: make(map[string]steps.Values), fetches: make(map[string]*fetch),
 	}
 	h.Conns = &Connections{
-		cfg: cfg, configured: h.configured, stage: h.stage, warnings: h.warnings, run: cmp.Or(cfg.RunID, newRevision()), slots: make(chan struct{}, hostsAtOnce),
+		cfg: cfg, configured: h.configured, stage: h.stage, warnings: h.warnings, run: cmp.Or(cfg.RunID, newRevision()),
 		pools: make(map[string]*remote.Pool), hosts: make(map[string]*host), guards: make(map[guardKey]*steps.Guard), arrivals: make(map[string]*arrival),
 	}
 	h.reader = &reader{conns: h.Conns, configured: h.configured, stored: h.stored, stage: h.stage}

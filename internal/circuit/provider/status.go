@@ -13,9 +13,6 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// hostsAtOnce is how many hosts are read at once.
-const hostsAtOnce = 32
-
 // Status compares hosts with a state, without OpenTofu.
 type Status struct {
 	reader     *reader
@@ -43,7 +40,7 @@ func (st *Status) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observ
 	}
 	st.stored.beginWalk()
 	keys := tfhosts.SortedNames(indexes)
-	tfhosts.Each(len(keys), hostsAtOnce, func(n int) {
+	tfhosts.All(len(keys), func(n int) {
 		for _, i := range indexes[keys[n]] {
 			seen[i] = st.compare(ctx, stored[i])
 		}

@@ -160,7 +160,7 @@ func (vf *Verifier) addChecks(ctx context.Context, checked map[string]login, fai
 		}
 	}
 	endpoints := tfhosts.SortedNames(unchanged)
-	tfhosts.Each(len(endpoints), hostsAtOnce, func(i int) {
+	tfhosts.All(len(endpoints), func(i int) {
 		vf.conns.host(unchanged[endpoints[i]]).AddCheck(ctx, failed[endpoints[i]].Status != "")
 	})
 }
@@ -269,7 +269,7 @@ func (vf *Verifier) Adopt(ctx context.Context) error {
 		vf.unrecorded.Delete(key)
 	}
 	errs := make([]error, len(all))
-	tfhosts.Each(len(all), hostsAtOnce, func(i int) {
+	tfhosts.All(len(all), func(i int) {
 		at := all[i]
 		at.step.Shared = vf.configured.sharing(at.login, at.step)
 		errs[i] = vf.conns.host(at.login).Adopt(ctx, at.step)

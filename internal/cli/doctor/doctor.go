@@ -67,10 +67,6 @@ type Config struct {
 	HintFlags tfhosts.HintFlags
 }
 
-// nodesAtOnce limits how many connections are opened at the same time. The sshd of a shared
-// bastion refuses more than MaxStartups (10) connections that have not logged in yet.
-const nodesAtOnce = 10
-
 // defaultLimit bounds one check.
 const defaultLimit = time.Minute
 
@@ -96,11 +92,11 @@ func Run(ctx context.Context, cfg Config) []Result {
 	if cfg.Setup != nil && len(cfg.On) > 0 {
 		names = tfhosts.Matching(cfg.Setup.Nodes, cfg.On)
 	}
-	tfhosts.Each(len(names), nodesAtOnce, func(i int) { r.checkNode(ctx, names[i]) })
+	tfhosts.All(len(names), func(i int) { r.checkNode(ctx, names[i]) })
 	wg.Wait()
 	r.hangUp()
 	slices.SortFunc(r.results, func(a, b Result) int {
-		return strings.Compare(a.Check+"\x00"+a.Message, b.Check+"\x00"+b.Message)
+		return tfhosts.CompareNatural(a.Check+"\x00"+a.Message, b.Check+"\x00"+b.Message)
 	})
 	return r.results
 }

@@ -20,10 +20,8 @@ const resourcesShown = 200
 func Markdown(w io.Writer, plan tfhosts.Plan) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "### %s\n\n", escape(strings.TrimSpace("Plan "+plan.Group)))
-	var nodes, resources [][]cell
-	for _, n := range plan.Nodes {
-		nodes = append(nodes, planRow(n))
-	}
+	nodes := Tables{}.planRows(plan.Nodes)
+	var resources [][]cell
 	for _, address := range tfhosts.SortedNames(plan.Actions) {
 		if len(resources) == resourcesShown {
 			resources = append(resources, cells("", fmt.Sprintf("and %d more", len(plan.Actions)-resourcesShown)))

@@ -32,14 +32,8 @@ func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 	if plan.ChangesOthers { // OpenTofu's text about them is above
 		rows = append(rows, nil)
 	}
-	for _, n := range plan.Nodes {
-		row := planRow(n)
-		if n.Local {
-			row[0].text += " (this machine)"
-		}
-		rows = append(rows, row)
-	}
-	if n := len(plan.Unchanged); n > unchangedShown || n > 0 && len(plan.Nodes) == 0 {
+	rows = append(rows, t.planRows(plan.Nodes)...)
+	if n := len(plan.Unchanged); n > unchangedShown && !t.Verbose || n > 0 && len(plan.Nodes) == 0 {
 		rows = append(rows, cells(dim, english.Plural(n, "node", "")+" unchanged"))
 	} else {
 		for _, name := range plan.Unchanged {
@@ -48,6 +42,47 @@ func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 	}
 	return errors.Join(t.write(w, rows), t.write(w, versionRows(plan.Nodes)), t.write(w, fileRows(plan.Nodes), t.planNotes(plan)...))
 }
+
+// planRows returns a row for each change. In a large fleet, those that need attention come last.
+func (t Tables) planRows(nodes []tfhosts.PlannedNode) (rows [][]cell) {
+	var names []string
+	byName := map[string]tfhosts.PlannedNode{}
+	for _, n := range nodes {
+		names = append(names, n.Name)
+		byName[n.Name] = n
+	}
+	rowOf := func(name string) []cell {
+		row := planRow(byName[name])
+		if byName[name].Local {
+			row[0].text += " (this machine)"
+		}
+		return row
+	}
+	isGrave := func(n tfhosts.PlannedNode) bool { return n.Installs || n.LosesMachine }
+	change := func(name string) string {
+		if n := byName[name]; n.Local || isGrave(n) { // nobody should approve these without their names
+			return name
+		}
+		row := rowOf(name)
+		if len(row) > sizeColumn {
+			row[sizeColumn].text = ""
+		}
+		return fmt.Sprint(row[1:])
+	}
+	var urgent [][]cell
+	for _, same := range t.byRow(names, change) {
+		n := byName[same[0]]
+		if needsAttention := isGrave(n) || n.BuildErr != nil; needsAttention && len(names) > tfhosts.SmallFleet {
+			urgent = append(urgent, shared(same, rowOf))
+		} else {
+			rows = append(rows, shared(same, rowOf))
+		}
+	}
+	return append(rows, urgent...)
+}
+
+// sizeColumn is the cell of planRow with the difference of the sizes.
+const sizeColumn = 3
 
 // versionRows returns a row for each change of a package's version.
 func versionRows(nodes []tfhosts.PlannedNode) [][]cell {
@@ -92,7 +127,7 @@ func sharedRows(title string, nodes []tfhosts.PlannedNode, changesOf func(tfhost
 			row = append(row, cell{details, yellow})
 		}
 		if len(on[change]) < len(nodes) {
-			row = append(row, cell{strings.Join(on[change], ", "), dim})
+			row = append(row, cell{tfhosts.SomeOf(on[change]), dim})
 		}
 		rows = append(rows, row)
 	}
@@ -104,6 +139,7 @@ func sharedRows(title string, nodes []tfhosts.PlannedNode, changesOf func(tfhost
 func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	unbuilt := false
 	var erased []string
+	var keys, builds []remark
 	unlisted, reboots := map[string][]string{}, map[string][]string{} // nodes by the reason
 	for _, n := range plan.Nodes {
 		if n.Reboot != "" && !n.OnlyReboot {
@@ -123,24 +159,23 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 			notes = append(notes, tfhosts.Wrap(tfhosts.Printable("The machine of "+n.Name+" "+n.Machine), t.Width()))
 		}
 		for _, line := range n.Keys {
-			notes = append(notes, tfhosts.Wrap(n.Name+": "+line, t.Width()))
+			keys = append(keys, remark{n.Name, line})
 		}
 		if n.BuildErr != nil {
-			first, log, _ := strings.Cut(n.BuildErr.Error(), "\n")
-			notes = append(notes, tfhosts.Wrap(n.Name+" does not build: "+first, t.Width()))
-			for line := range strings.Lines(log) {
-				notes = append(notes, "  | "+strings.TrimRight(line, "\n"))
-			}
+			builds = append(builds, remark{n.Name, n.BuildErr.Error()})
 		}
+	}
+	for _, r := range t.merged(keys) {
+		notes = append(notes, tfhosts.Wrap(r.host+": "+r.text, t.Width()))
 	}
 	if len(erased) > 0 {
 		notes = append(notes, tfhosts.Wrap(strings.Join(erased, ", ")+": will ERASE THE DISKS and install NixOS, unless NixOS is already installed", t.Width()))
 	}
 	for _, why := range tfhosts.SortedNames(reboots) {
-		notes = append(notes, tfhosts.Wrap(strings.Join(reboots[why], ", ")+": will reboot "+why, t.Width()))
+		notes = append(notes, tfhosts.Wrap(t.list(reboots[why])+": will reboot "+why, t.Width()))
 	}
 	for _, why := range tfhosts.SortedNames(unlisted) {
-		notes = append(notes, tfhosts.Wrap("Cannot list the packages of "+strings.Join(unlisted[why], ", ")+": "+why, t.Width()))
+		notes = append(notes, tfhosts.Wrap("Cannot list the packages of "+t.list(unlisted[why])+": "+why, t.Width()))
 	}
 	if slices.ContainsFunc(plan.Nodes, func(n tfhosts.PlannedNode) bool { return n.Machine != "" }) {
 		notes = append(notes, tfhosts.Wrap("After the machines, every system that changes with their new values is deployed.", t.Width()))
@@ -150,6 +185,13 @@ func (t Tables) planNotes(plan tfhosts.Plan) (notes []string) {
 	}
 	if plan.Others != "" {
 		notes = append(notes, "Other resources: "+plan.Others)
+	}
+	for _, r := range t.merged(builds) {
+		first, log, _ := strings.Cut(r.text, "\n")
+		notes = append(notes, tfhosts.Wrap("The system of "+r.host+" does not build: "+first, t.Width()))
+		for line := range strings.Lines(log) {
+			notes = append(notes, "  | "+strings.TrimRight(line, "\n"))
+		}
 	}
 	return notes
 }
@@ -170,6 +212,9 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	}
 	if c.Held {
 		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}
+	}
+	if c.Returns {
+		return []cell{{c.Name, bold}, {versionOf(c.Diff.Old) + " → " + versionOf(c.Diff.New), yellow}, {"its last working system", ""}}
 	}
 	if c.OnlyKeys {
 		return []cell{{c.Name, bold}, {"only its keys", yellow}}
@@ -261,6 +306,9 @@ func newSettings(c tfhosts.PlannedNode) []string {
 	}
 	if c.Before.SSHOpts != c.After.SSHOpts {
 		changed = append(changed, "new SSH options")
+	}
+	if changed == nil && c.Before.NixosConf == c.After.NixosConf {
+		return []string{"which the host already runs"}
 	}
 	if changed == nil {
 		changed = []string{"new nixos_conf"}

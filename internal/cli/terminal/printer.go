@@ -39,6 +39,9 @@ type Printer struct {
 	// brief is set by Brief, and colours by Colour.
 	brief, colours bool
 	progress       *progress
+	// repeats is used with Brief, and gathering is its timer.
+	repeats   repeats
+	gathering *time.Timer
 	// asked is set while the cursor stands behind a question.
 	asked bool
 	// held collects the output during a question for a secret, and is nil otherwise.
@@ -50,7 +53,7 @@ type Printer struct {
 // NewPrinter returns a Printer for w. Live lines are shown if w comes from Filter and is a
 // terminal. Close must be called.
 func NewPrinter(w io.Writer) *Printer {
-	p := &Printer{w: w, progress: &progress{now: time.Now, nodes: map[string]*running{}}}
+	p := &Printer{w: w, progress: &progress{now: time.Now, nodes: map[string]*running{}, expected: map[string]int{}}}
 	p.Writer = lines.New(func(line []byte) error {
 		line = bytes.Clone(line)
 		p.queue.addAndWait(len(line), func() { p.output(line) })
@@ -108,7 +111,7 @@ func (p *Printer) Close() {
 // wait returns when everything is printed.
 func (p *Printer) wait() {
 	_ = p.Flush() // a line is only queued, which never fails
-	<-p.queue.add(func() {})
+	<-p.queue.add(func() { p.printRepeats(true) })
 }
 
 // Event prints an event.
@@ -202,6 +205,7 @@ func (p *Printer) width() int {
 // output prints a line of OpenTofu. In JSON it becomes an event, unless it is an object of
 // OpenTofu's own -json.
 func (p *Printer) output(line []byte) {
+	p.printRepeats(false)
 	text := bytes.TrimRight(line, "\r\n")
 	switch {
 	case !p.asJSON:
@@ -225,21 +229,50 @@ func (p *Printer) event(e tfhosts.Event) {
 	if len(p.progress.nodes) > 0 || p.progress.run != nil {
 		p.startTicks()
 	}
-	hint := e.Hint.In(tfhosts.HintFlags{Setup: p.setup, Group: e.Group})
 	switch {
 	case p.asJSON:
-		e.Message = append(tfhosts.Say(e.Message), hint...).String()
+		e.Message = append(tfhosts.Say(e.Message), p.hintOf(e)...).String()
 		p.object(e)
 		return
-	case e.Kind == tfhosts.EventBytes, e.Kind == tfhosts.EventVerdict && e.Verdict == nil:
+	case e.Kind == tfhosts.EventBytes, e.Kind == tfhosts.EventRollout, e.Kind == tfhosts.EventVerdict && e.Verdict == nil:
 		return
 	case p.brief && p.isInTables(e):
 		shown = true
 	}
-	if shown {
+	switch {
+	case shown:
 		p.print(nil)
-		return
+	case p.brief && canRepeat(e):
+		p.repeats.add(e)
+		if p.gathering == nil {
+			p.gathering = time.AfterFunc(gatherFor, func() { p.queue.add(func() { p.printRepeats(false) }) })
+		}
+	case p.brief && e.Kind == tfhosts.EventVerdict && p.progress.total > tfhosts.SmallFleet: // the table has each cause, once
+		p.printEvent(tfhosts.Event{Kind: tfhosts.EventNotice, Group: e.Group, Node: e.Node, Message: e.Verdict.Result() + " (" + p.progress.count() + ")"})
+	default:
+		p.printRepeats(e.Kind == tfhosts.EventPhase && e.Op == "verdict")
+		p.printEvent(e)
 	}
+}
+
+// printRepeats prints the result of repeats.take.
+func (p *Printer) printRepeats(isEnd bool) {
+	if p.gathering != nil {
+		p.gathering.Stop()
+		p.gathering = nil
+	}
+	for _, e := range p.repeats.take(isEnd) {
+		p.printEvent(e)
+	}
+}
+
+func (p *Printer) hintOf(e tfhosts.Event) tfhosts.Hint {
+	return e.Hint.In(tfhosts.HintFlags{Setup: p.setup, Group: e.Group})
+}
+
+// printEvent prints an event as text.
+func (p *Printer) printEvent(e tfhosts.Event) {
+	hint := p.hintOf(e)
 	prefix := "tf-hosts: "
 	if e.Group != "" {
 		prefix = "[" + e.Group + "] " + prefix

@@ -41,8 +41,10 @@ type progress struct {
 	// deploys.
 	run   *running
 	nodes map[string]*running
-	// ended and failed count the deploys that ended since the run began its current operation.
-	ended, failed int
+	// total counts the nodes of all rollouts, ended those that have a verdict, and failed those among them that have failed.
+	total, ended, failed int
+	// expected is the part of total that each group has announced, and has not ended.
+	expected map[string]int
 	// drawn are the live lines on the screen. While a question is on it, there are none.
 	drawn  []string
 	asking bool
@@ -69,6 +71,9 @@ type running struct {
 func (p *progress) event(e tfhosts.Event) (shown bool) {
 	n, known := p.nodes[e.Node]
 	switch {
+	case e.Kind == tfhosts.EventRollout: // after machines or a first cycle, a run announces the rest again
+		p.total += int(e.Total) - p.expected[e.Group]
+		p.expected[e.Group] = int(e.Total)
 	case e.Node == "":
 		return false
 	case e.Op == "contact.done", e.Op == "copy.done": // no verdict may follow
@@ -103,14 +108,41 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 			n.left = time.Duration(float64(spent) * float64(e.Total-e.Done) / float64(done))
 		}
 		return true
-	case e.Kind == tfhosts.EventVerdict && known:
+	case e.Kind == tfhosts.EventVerdict:
 		delete(p.nodes, e.Node)
-		p.ended++
-		if e.Verdict != nil && e.Verdict.Failed() {
-			p.failed++
-		}
+		p.countVerdict(e)
 	}
 	return e.Kind == tfhosts.EventStep && p.w != nil
+}
+
+// countVerdict counts a node of a rollout. One that was not begun is still pending.
+func (p *progress) countVerdict(e tfhosts.Event) {
+	isDone := e.Verdict != nil && e.Verdict.Steps == nil && e.Verdict.Status != tfhosts.NotStarted
+	if !isDone || p.expected[e.Group] == 0 {
+		return
+	}
+	p.expected[e.Group]--
+	p.ended++
+	if e.Verdict.Failed() {
+		p.failed++
+	}
+}
+
+// count returns how far the rollout is, as in "11 of 40 done, 2 failed".
+func (p *progress) count() string {
+	text := fmt.Sprintf("%d of %d done", p.ended-p.failed, p.total)
+	if p.failed > 0 {
+		text += fmt.Sprintf(", %d failed", p.failed)
+	}
+	return text
+}
+
+// bar draws count, as in "[#####x..............]". A failure is never too small to be seen.
+func (p *progress) bar() string {
+	const width = 20
+	failed := (p.failed*width + p.total - 1) / p.total
+	done := max(0, p.ended*width/p.total-failed)
+	return "[" + strings.Repeat("#", done) + strings.Repeat("x", failed) + strings.Repeat(".", width-done-failed) + "]"
 }
 
 // begin shows an operation of the whole run in a live line, until the next one begins.
@@ -121,7 +153,6 @@ func (p *progress) begin(e tfhosts.Event) {
 	}
 	now := p.now()
 	p.run = &running{op: e.Op, doing: e.Message, began: now, opBegan: now}
-	p.ended, p.failed = 0, 0
 }
 
 // noted reports whether a message is about a running operation with a live line, which then shows it.
@@ -181,20 +212,17 @@ func (p *progress) lines() []string {
 	for _, name := range names {
 		lines = append(lines, fmt.Sprintf("%-*s   %s", width, name, p.nodes[name].text(p.now())))
 	}
-	if p.run != nil {
-		text := p.run.text(p.now())
-		if p.ended > 0 {
-			text += fmt.Sprintf(", %d finished", p.ended)
-		}
-		if p.failed > 0 {
-			text += fmt.Sprintf(", %d failed", p.failed)
-		}
-		lines = append(lines, text)
+	var last []string
+	if p.run != nil && p.total > 1 {
+		last = []string{p.bar() + " " + p.count() + "; " + p.run.text(p.now())}
+	} else if p.run != nil {
+		last = []string{p.run.text(p.now())}
 	}
 	columns, rows := p.size()
-	if room := max(1, rows-2); len(lines) > room { // a line that scrolls out of view cannot be replaced
+	if room := max(1, rows-2-len(last)); len(lines) > room { // a line that scrolls out of view cannot be replaced
 		lines = append(lines[:room-1], fmt.Sprintf("and %d more", len(lines)-room+1))
 	}
+	lines = append(lines, last...)
 	for i, line := range lines {
 		line = strings.Map(func(r rune) rune {
 			if r < ' ' || r > '~' {
@@ -268,7 +296,7 @@ func doing(op string) string {
 	first, _, _ := strings.Cut(op, ".")
 	words := map[string]string{
 		"build": "building", "connect": "connecting", "observe": "connecting", "status": "connecting", "record": "connecting",
-		"root": "copying", "substitute": "downloading", "space": "copying", "copy": "copying", "copy.check": "checking its store",
+		"root": "copying", "substitute": "downloading", "space": "copying", "copy": "copying", "copy.sync": "checking its store",
 		"activate": "activating", "activate.reconnect": "logging in again", "activate.confirm": "confirming",
 		"activate.result": "waiting for the result", "health": "checking its health",
 		"verify": "verifying", "units": "verifying", "history": "finishing", "root.release": "finishing",
@@ -285,10 +313,16 @@ func (p *progress) heartbeat() string {
 		return p.run.text(p.now())
 	}
 	var all []string
-	for _, name := range tfhosts.SortedNames(p.nodes) {
-		n := *p.nodes[name]
+	activity := func(name string) string {
+		if p.total <= tfhosts.SmallFleet {
+			return name
+		}
+		return p.nodes[name].doing + p.nodes[name].wait.Message
+	}
+	for _, same := range groupBy(tfhosts.SortedNames(p.nodes), activity) {
+		n := *p.nodes[same[0]]
 		n.note = "" // a log has it already
-		all = append(all, name+" "+n.text(p.now()))
+		all = append(all, rowTitle(same)+" "+n.text(p.now()))
 	}
 	return strings.Join(all, "; ")
 }

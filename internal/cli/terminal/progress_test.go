@@ -151,6 +151,7 @@ func TestBriefOutput(t *testing.T) {
 	p.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "identify", Message: "evaluated 1 of 3 systems", Done: 1, Total: 3})
 	waitFor(t, func() bool { return strings.Contains(shown.String(), "evaluated 1 of 3 systems, 0s") })
 	p.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "apply", Message: "applying"})
+	p.Event(tfhosts.Event{Kind: tfhosts.EventRollout, Total: 4})
 	p.Event(step("a", "activate.wait"))
 	p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Node: "a", Op: "activate.wait", Message: "starting b.service \x1b[2J"})
 	p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Node: "a", Op: "connect.hostkey", Message: "a new key"})
@@ -161,7 +162,7 @@ func TestBriefOutput(t *testing.T) {
 	p.Event(verdict("a"))
 	p.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Message: "careful"})
 	p.Event(tfhosts.Event{Kind: tfhosts.EventPhase, Op: "migrate", Message: "moving the state"})
-	waitFor(t, func() bool { return strings.Contains(shown.String(), "applying, 0s, 1 finished") })
+	waitFor(t, func() bool { return strings.Contains(shown.String(), "[#####...............] 1 of 4 done; applying") })
 	got := end()
 	if diff := cmp.Diff("tf-hosts: a: a new key\ntf-hosts: warning: careful\ntf-hosts: [migrate] moving the state\n", got.String()); diff != "" {
 		t.Errorf("the screen (-want +got):\n%s", diff)

@@ -20,7 +20,7 @@ func (t Tables) Status(w io.Writer, seen tfhosts.StatusResult) error {
 	return errors.Join(t.writeNodes(w, seen.Nodes), t.writeSteps(w, seen.Steps, seen.LastApplies))
 }
 
-// writeNodes prints the nodes that need attention first. The explanations are below the table, where nothing is cut off.
+// writeNodes prints the nodes that need attention last. The explanations are below the table, where nothing is cut off.
 func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 	if len(nodes) == 0 {
 		return nil
@@ -37,35 +37,53 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 	if hasHistory {
 		rows[0] = slices.Insert(rows[0], by, cell{"BY", dim})
 	}
-	var okRows [][]cell
-	var notOK, below []string
+	byName := map[string]tfhosts.NodeStatus{}
+	byColour := map[string][]string{}
 	for _, o := range nodes {
+		byName[o.Node] = o
+		byColour[colourOf(o)] = append(byColour[colourOf(o)], o.Node)
+	}
+	rowOf := func(name string) []cell {
+		o := byName[name]
 		generation := generationWord(o.Generation, o.Running == o.Profile)
 		details := cells("", orDash(versionOf(o.Running)), generation, clock(o.Since), notes(o))
 		if t.Verbose {
 			details = cells("", orDash(tfhosts.ShortPath(o.Running)), generation, besideRunning(o, o.Default), bootedWord(o), clock(o.Since))
 		}
-		row := append([]cell{{o.Node, bold}, {stateWord(o), green}}, details...)
+		row := append([]cell{{o.Node, bold}, {stateWord(o), colourOf(o)}}, details...)
 		if hasHistory {
 			row = slices.Insert(row, by, cell{text: lastChange(o.Last)})
 		}
-		if stateWord(o) == "ok" {
-			okRows = append(okRows, row)
-			continue
-		}
-		notOK = append(notOK, o.Node)
-		if row[1].colour = yellow; o.Status != "" && !o.Off || len(o.Drift)+len(o.FailedUnits) > 0 || o.Tainted && o.Reason != "restored" {
-			row[1].colour = red
-		}
-		rows = append(rows, row)
-		if hint := explainState(o); hint != nil {
-			below = append(below, wrapHint(o.Node+": ", hint.In(tfhosts.HintFlags{Setup: t.HintFlags.Setup, Group: o.Group}), t.Width()))
+		return row
+	}
+	cause := func(name string) string { return fmt.Sprint(byName[name].Group, explainState(byName[name], "")) }
+	condition := func(name string) string {
+		o := byName[name]
+		return fmt.Sprint(stateWord(o), versionOf(o.Running), notes(o), explainState(o, ""))
+	}
+	notOK := slices.Concat(byColour[yellow], byColour[red])
+	for _, same := range t.byRow(slices.Concat(byColour[green], notOK), condition) {
+		rows = append(rows, shared(same, rowOf))
+	}
+	var below []string
+	for _, same := range t.byCause(notOK, cause) {
+		o := byName[same[0]]
+		if hint := explainState(o, selector(same)); hint != nil {
+			below = append(below, wrapHint(t.list(same)+": ", hint.In(tfhosts.HintFlags{Setup: t.HintFlags.Setup, Group: o.Group}), t.Width()))
 		}
 	}
-	if len(notOK) > 0 && len(okRows) > unchangedShown { // the first rows may have scrolled out of view
-		below = append(below, tfhosts.Wrap(fmt.Sprintf("%d of %d nodes are not ok: %s", len(notOK), len(nodes), strings.Join(notOK, ", ")), t.Width()))
+	return t.write(w, rows, below...)
+}
+
+// colourOf returns how urgent the condition of a node is.
+func colourOf(o tfhosts.NodeStatus) string {
+	switch {
+	case stateWord(o) == "ok":
+		return green
+	case o.Status != "" && !o.Off, len(o.Drift)+len(o.FailedUnits) > 0, o.Tainted && o.Reason != tfhosts.ReasonRestored:
+		return red
 	}
-	return t.write(w, append(rows, okRows...), below...)
+	return yellow
 }
 
 // notes returns what a person should know about the next boot of a node.
@@ -83,8 +101,8 @@ func notes(o tfhosts.NodeStatus) string {
 	return strings.Join(notes, "; ")
 }
 
-// explainState returns what is wrong with a node in plain words, and what to do about it.
-func explainState(o tfhosts.NodeStatus) (hint tfhosts.Hint) {
+// explainState returns what is wrong with a node in plain words, and what to do about it. The commands select the nodes in on.
+func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	words := map[string]string{
 		"failed":      "the last deploy or rollback failed",
 		"rolled_back": "the last deploy, reboot or rollback failed, and the host has undone it",
@@ -118,22 +136,22 @@ func explainState(o tfhosts.NodeStatus) (hint tfhosts.Hint) {
 	case o.OnTrial:
 		hint = tfhosts.Say("it has booted this system on trial, and boots the old one again unless a run of tf-hosts confirms it")
 	case o.Held:
-		hint = hint.Advise("it stays until its system changes; to deploy it anyway", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
+		hint = hint.Advise("it stays until its system changes; to deploy it anyway", tfhosts.Cmd("apply", "--on", on, "--redeploy", on))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
 		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:
 		hint = hint.Say("the next apply deploys the system of your setup")
 	case o.Unknown():
-		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", o.Node, "--redeploy", o.Node))
+		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", on, "--redeploy", on))
 	case slices.Equal(o.Drift, []string{"keys"}):
-		hint = hint.Advise("to deploy the keys", tfhosts.Cmd("apply", "--on", o.Node))
+		hint = hint.Advise("to deploy the keys", tfhosts.Cmd("apply", "--on", on))
 	case len(o.Drift) > 0:
-		hint = hint.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", o.Node, "--redeploy", o.Node))
+		hint = hint.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", on, "--redeploy", on))
 	case o.RebootPending:
-		hint = hint.Advise("the next boot starts the new system; to boot it now", tfhosts.Cmd("reboot", "--on", o.Node)).
-			Advise("to switch to it without a reboot", tfhosts.Cmd("apply", "--goal", "switch", "--on", o.Node, "--redeploy", o.Node))
+		hint = hint.Advise("the next boot starts the new system; to boot it now", tfhosts.Cmd("reboot", "--on", on)).
+			Advise("to switch to it without a reboot", tfhosts.Cmd("apply", "--goal", "switch", "--on", on, "--redeploy", on))
 	case o.NeedsReboot:
-		hint = hint.Advise("needs a reboot for: "+strings.Join(o.RebootFor, ", "), tfhosts.Cmd("reboot", "--on", o.Node))
+		hint = hint.Advise("needs a reboot for: "+strings.Join(o.RebootFor, ", "), tfhosts.Cmd("reboot", "--on", on))
 	}
 	return hint
 }
@@ -151,20 +169,44 @@ func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep, last map[s
 		return nil
 	}
 	rows := [][]cell{cells(dim, "HOST", "ADDRESS", "STEPS", "STATE")}
-	for _, host := range stepHosts(steps) {
-		rows = append(rows, cells("", host.name, host.address, strconv.Itoa(host.steps), host.word()))
-		if len(last) > 0 {
-			rows[len(rows)-1] = append(rows[len(rows)-1], cell{text: lastChange(last[host.address])})
+	hosts := stepHosts(steps)
+	slices.SortFunc(hosts, func(a, b stepHost) int {
+		return cmp.Or(min(1, a.drifted+a.unseen)-min(1, b.drifted+b.unseen), tfhosts.CompareNatural(a.name, b.name))
+	})
+	var names []string
+	byName := map[string]stepHost{}
+	for _, host := range hosts {
+		name := host.name
+		if slices.Contains(names, name) { // two circuits use the same key for different hosts
+			name += "@" + host.address
 		}
+		names = append(names, name)
+		byName[name] = host
+	}
+	rowOf := func(name string) []cell {
+		host := byName[name]
+		row := cells("", host.name, host.address, strconv.Itoa(host.steps), host.word())
+		if len(last) > 0 {
+			row = append(row, cell{text: lastChange(last[host.address])})
+		}
+		return row
+	}
+	for _, same := range t.byRow(names, func(name string) string { return byName[name].word() }) {
+		rows = append(rows, shared(same, rowOf))
 	}
 	if len(last) > 0 {
 		rows[0] = append(rows[0], cell{"BY", dim})
 	}
-	var drifted []string
+	var remarks []remark
 	for _, o := range steps {
 		if len(o.Drift) > 0 {
-			drifted = append(drifted, hostOf(o)+": "+o.Summary)
+			remarks = append(remarks, remark{hostOf(o), o.Summary})
 		}
+	}
+	slices.SortStableFunc(remarks, func(a, b remark) int { return tfhosts.CompareNatural(a.host, b.host) })
+	var drifted []string
+	for _, r := range t.merged(remarks) {
+		drifted = append(drifted, r.host+": "+r.text)
 	}
 	if drifted != nil {
 		drifted = append(drifted, t.hint(tfhosts.Advise("To see the differences", tfhosts.Cmd("plan"))))

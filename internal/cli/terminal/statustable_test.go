@@ -51,12 +51,12 @@ func TestObservedTable(t *testing.T) {
 	}
 	want := `NODE  STATE                           RUNNING        GEN DEFAULT  BOOTED                       SINCE
 a     reboot_pending                  01234567…-one  7   same     zyxwvuts…-two, needs reboot: kernel  2026-01-02 03:04
-b     drifted; pending                zyxwvuts…-two  -   -        same                         -
-c     unreachable                     -              -   -        -                            -
-d     tainted                         -              -   -        -                            -
 e     unknown; pending                -              -   -        -                            -
 f     pending                         01234567…-one  -   -        -                            -
 g     unknown                         -              -   -        -                            -
+b     drifted; pending                zyxwvuts…-two  -   -        same                         -
+c     unreachable                     -              -   -        -                            -
+d     tainted                         -              -   -        -                            -
 `
 	table, _, _ := strings.Cut(b.String(), "\na: needs a reboot for: kernel")
 	if diff := cmp.Diff(strings.Fields(want), strings.Fields(table)); diff != "" || strings.Contains(b.String(), "\x1b") {
@@ -125,8 +125,8 @@ func TestObservedSteps(t *testing.T) {
 	}
 	_, got, _ := strings.Cut(b.String(), "HOST")
 	want := `   ADDRESS   STEPS   STATE
-deb1   h1        3       1 drifted; 2 not checked
 h2     h2        1       ok
+deb1   h1        3       1 drifted; 2 not checked
 deb1: /etc/x: content and mode have changed
 To see the differences: tf-hosts plan
 `

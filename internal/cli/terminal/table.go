@@ -19,7 +19,7 @@ type Tables struct {
 	Colour  bool
 	// FoldOutputs shortens the outputs of an apply, whose JSON would push the plan off the screen.
 	FoldOutputs bool
-	// Verbose shows the store paths in the status.
+	// Verbose shows every host on its own, and the store paths in the status.
 	Verbose bool
 	// HintFlags is for the commands below the tables.
 	HintFlags tfhosts.HintFlags

@@ -14,13 +14,12 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Verdicts prints a table with the failed nodes first, and below it why they failed and what to do. If
+// Verdicts prints a table with the failed nodes last, and below it why they failed and what to do. If
 // group is not nil, a column has the group of each node.
 func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func(node string) string) error {
 	names := slices.SortedFunc(maps.Keys(all), func(a, b string) int {
-		return cmp.Or(urgency(all[b])-urgency(all[a]), tfhosts.CompareNatural(a, b))
+		return cmp.Or(urgency(all[a])-urgency(all[b]), tfhosts.CompareNatural(a, b))
 	})
-	var notes []string
 	hasNodes := slices.ContainsFunc(names, func(name string) bool { return all[name].Steps == nil })
 	hasSteps := slices.ContainsFunc(names, func(name string) bool { return all[name].Steps != nil })
 	rows := [][]cell{cells(dim, "NODE", "RESULT", "TIME")}
@@ -33,8 +32,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	if group != nil {
 		rows[0] = append(rows[0], cell{"GROUP", dim})
 	}
-	for _, name := range names {
-		v := all[name]
+	rowOf := func(name string, v tfhosts.Verdict) []cell {
 		colour := green
 		if v.Failed() {
 			colour = red
@@ -51,13 +49,54 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		if group != nil {
 			row = append(row, cell{group(name), ""})
 		}
-		rows, notes = append(rows, row), append(notes, t.explain(v)...)
-		if v.Status == tfhosts.Degraded && v.Failed() && !v.OnlyKeys && v.Steps == nil && group == nil { // groups have no rollback
+		return row
+	}
+	cause := func(name string) string {
+		if !needsExplanation(all[name]) {
+			return all[name].Result()
+		}
+		return causeOfVerdict(all[name])
+	}
+	for _, same := range t.byRow(names, cause) {
+		sum := sumOf(same, all)
+		rows = append(rows, shared(same, func(name string) []cell {
+			v := all[name]
+			v.Ended = v.Started.Add(sum.longest)
+			v.BytesCopied = sum.sent
+			v.BytesArrived = sum.arrived
+			return rowOf(name, v)
+		}))
+	}
+	notes := t.restarts(all)
+	for _, same := range t.byCause(names, cause) {
+		v := all[same[0]]
+		v.Node = t.list(same)
+		notes = append(notes, t.explain(v)...)
+		keepsBadSystem := v.Status == tfhosts.Degraded && v.Failed() && !v.OnlyKeys
+		if keepsBadSystem && v.Steps == nil && len(same) == 1 { // for more, the error of the run has the command
 			notes = append(notes, t.hint(tfhosts.Advise("  to return to the previous system", tfhosts.Cmd("rollback", v.Node))))
 		}
 	}
-	return t.write(w, rows, slices.Concat(t.restarts(all), notes)...)
+	return t.write(w, rows, notes...)
 }
+
+// cost is what the hosts of a row have needed: the time of the slowest, and the bytes of all.
+type cost struct {
+	longest       time.Duration
+	sent, arrived int64
+}
+
+func sumOf(names []string, all map[string]tfhosts.Verdict) (sum cost) {
+	for _, name := range names {
+		v := all[name]
+		sum.longest = max(sum.longest, v.Ended.Sub(v.Started))
+		sum.sent += v.BytesCopied
+		sum.arrived += v.BytesArrived
+	}
+	return sum
+}
+
+func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != "" || v.Failed() && v.Sentence != "" }
 
 // restarts names the units that the deploys have restarted. Nodes with the same units share a line.
 func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {
@@ -74,11 +113,11 @@ func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {
 	for units, names := range nodes {
 		lines = append(lines, tfhosts.Wrap(tfhosts.SomeOf(names)+": restarted "+units, t.Width()))
 	}
-	slices.Sort(lines)
+	slices.SortFunc(lines, tfhosts.CompareNatural)
 	return lines
 }
 
-// urgency is the order of the table: a host that has failed comes before those that it has stopped.
+// urgency is the order of the table: a host that has failed comes after those that it has stopped.
 func urgency(v tfhosts.Verdict) int {
 	switch v.Status {
 	case tfhosts.StepFailed:
@@ -98,7 +137,7 @@ func doneOf(done, planned int) string {
 
 // explain returns why a node failed, and what is left to do.
 func (t Tables) explain(v tfhosts.Verdict) []string {
-	if v.Hint == "" && (!v.Failed() || v.Sentence == "") {
+	if !needsExplanation(v) {
 		return nil
 	}
 	lines := []string{tfhosts.Wrap(v.String(), t.Width())}
@@ -110,19 +149,19 @@ func (t Tables) explain(v tfhosts.Verdict) []string {
 			lines = append(lines, "  | "+l)
 		}
 	}
-	if v.Hint != "" {
-		lines = append(lines, t.hintOf(v))
+	for hint := range strings.Lines(v.Hint) {
+		lines = append(lines, t.hintOf(strings.TrimSpace(hint)))
 	}
 	return lines
 }
 
-// hintOf returns the hint of a verdict. If that is too long for a line, the command after its colon gets a line of its own, and is not
+// hintOf returns a hint of a verdict. If that is too long for a line, the command after its colon gets a line of its own, and is not
 // wrapped, so that you can paste it.
-func (t Tables) hintOf(v tfhosts.Verdict) string {
+func (t Tables) hintOf(hint string) string {
 	const prefix = "  hint: "
-	advice, command, hasCommand := strings.Cut(v.Hint, ": ")
-	if !hasCommand || len(prefix+v.Hint) <= t.Width() {
-		return prefix + v.Hint
+	advice, command, hasCommand := strings.Cut(hint, ": ")
+	if !hasCommand || len(prefix+hint) <= t.Width() {
+		return prefix + hint
 	}
 	return tfhosts.Wrap(prefix+advice+":", t.Width()) + "\n    " + command
 }

@@ -1,0 +1,101 @@
+package terminal
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
+
+func TestWhatMakesCausesDifferent(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		ofWeb1, ofWeb12 string
+		isSame          bool
+	}{
+		{`connecting to "web1" (root@10.0.0.1:22): no answer within 15s`, `connecting to "web12" (ann@b.example:2222): no answer within 5s`, true},
+		{"dial tcp [fd00::1]:22: refused", "dial tcp 10.0.0.12:22: refused", true},
+		{"dial tcp: lookup a.example: no such host", "dial tcp: lookup b.example: no such host", true},
+		{"rolled back to 0abcdfgh…-nixos-system-one-26.11", "rolled back to 1abcdfgh…-nixos-system-twelve-26.05", true},
+		{"/nix/store/" + strings.Repeat("a", 32) + "-app: not found", "/nix/store/" + strings.Repeat("b", 32) + "-app: not found", true},
+		{"2026/12/01 10:00:01 [emerg] 71#71: bind() failed", "2026/12/01 10:00:04 [emerg] 802#802: bind() failed", true},
+		{"app[71]: only 1.5 MiB are free", "app[802]: only 12.0 MiB are free", true},
+		{"GET http://a.example/up: status 500", "GET http://b.example/up: status 500", true},
+		{"GET http://a.example/up: status 500", "GET http://b.example/up: status 404", false},
+		{"web.service failed", "db.service failed", false},
+		{"status=1/FAILURE", "status=2/FAILURE", false},
+		{"dial tcp 10.0.0.1:22: refused", "dial tcp 10.0.0.12:22: no route to host", false},
+	} {
+		if a, b := causeOf("web1", c.ofWeb1), causeOf("web12", c.ofWeb12); (a == b) != c.isSame {
+			t.Errorf("%q and %q: want the same cause: %v", a, b, c.isSame)
+		}
+	}
+}
+
+func TestHundredHostsFitOnAScreen(t *testing.T) {
+	t.Parallel()
+	var plan tfhosts.Plan
+	var status tfhosts.StatusResult
+	verdicts := map[string]tfhosts.Verdict{}
+	for i := range 100 {
+		name := fmt.Sprint("h", i+1)
+		system := fmt.Sprintf("/nix/store/%032d-nixos-system-%s-", i, name)
+		row := tfhosts.PlannedNode{Name: name, Diff: tfhosts.Diff{Old: system + "1", New: system + "2", SizeDelta: int64(i)}, Keys: []string{"key k differs"}}
+		v := tfhosts.Verdict{Node: name, Status: tfhosts.Deployed, NewPath: system + "2", Generation: i}
+		seen := tfhosts.NodeStatus{Observed: tfhosts.Observed{Node: name, Running: system + "2"}, Condition: tfhosts.ConditionOK}
+		seen.Wanted = seen.Running
+		if cause := map[int]string{3: "apples", 7: "pears"}[i%10]; cause != "" {
+			row.BuildErr = errors.New(system + "2.drv lacks " + cause)
+			v.Status = tfhosts.Degraded
+			v.Sentence = "web.service failed"
+			v.Log = []string{fmt.Sprintf("10:00:%02d %s has no %s", i/2, name, cause)}
+			seen.Condition = tfhosts.ConditionDegraded
+			seen.FailedUnits = []string{cause}
+		}
+		plan.Nodes = append(plan.Nodes, row)
+		status.Nodes = append(status.Nodes, seen)
+		verdicts[name] = v
+	}
+	for name, show := range map[string]func(Tables, io.Writer) error{
+		"plan":   func(tables Tables, w io.Writer) error { return tables.Plan(w, plan) },
+		"result": func(tables Tables, w io.Writer) error { return tables.Verdicts(w, verdicts, nil) },
+		"status": func(tables Tables, w io.Writer) error { return tables.Status(w, status) },
+	} {
+		var brief, verbose strings.Builder
+		if err := errors.Join(show(Tables{Columns: func() int { return 80 }}, &brief), show(Tables{Verbose: true}, &verbose)); err != nil {
+			t.Fatal(err)
+		}
+		text := brief.String()
+		if strings.Count(text, "\n") > 15 || strings.Count(text, "apples") != 1 || !strings.HasSuffix(text, "pears\n") {
+			t.Errorf("the %s is long, repeats a cause, or does not end with one:\n%s", name, text)
+		}
+		if rows := regexp.MustCompile(`(?m)^h\d+  `).FindAllString(verbose.String(), -1); len(rows) != 100 {
+			t.Errorf("with --verbose, the %s has %d rows", name, len(rows))
+		}
+	}
+}
+
+func TestWarningOfManyHostsIsPrintedOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		p := NewPrinter(&out)
+		p.Brief()
+		for i := 30; i > 0; i-- {
+			p.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Node: fmt.Sprint("h", i), Message: fmt.Sprintf("10.0.0.%d is down", i)})
+		}
+		for _, late := range []string{"x", "y"} {
+			time.Sleep(time.Second)
+			p.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Node: late, Message: "10.0.1.1 is down"})
+		}
+		p.Close()
+		if want := "tf-hosts: warning: h1, h2, h3 and 27 more: 10.0.0.1 is down\ntf-hosts: warning: x, y: 10.0.1.1 is down\n"; out.String() != want {
+			t.Errorf("got\n%swant\n%s", &out, want)
+		}
+	})
+}
