@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"bytes"
+	"compress/gzip"
 	"context"
 	"crypto/rand"
 	_ "embed" // the script
@@ -47,7 +48,7 @@ func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Co
 	watching.Go(func() { watch(watchCtx, h, conn, out, progress) })
 	var err error
 	if Size(c.Paths) <= Small {
-		err = s.sendSmall(ctx, conn, store, c, out, args)
+		err = sendSmall(ctx, conn, store, c, out, args)
 	} else {
 		err = s.sendLarge(ctx, conn, store, c, out, args)
 	}
@@ -57,7 +58,7 @@ func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Co
 }
 
 // sendSmall sends one frame in the persistent shell.
-func (s *Sender) sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
+func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
 	var stream, text bytes.Buffer
 	err := c.read(ctx, store, func(whole io.Reader, _ int64) error {
 		_, err := stream.ReadFrom(whole)
@@ -66,14 +67,14 @@ func (s *Sender) sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Cl
 	if err != nil {
 		return err
 	}
-	f := frame{kind: s.compression(c.Unpackers), unpacked: int64(stream.Len())}
+	f := frame{kind: kindRaw, unpacked: int64(stream.Len())}
 	packed := &stream
-	if f.kind != kindRaw {
-		compressed, err := s.compress(ctx, f, &stream, nil)
-		if err != nil {
-			return err
-		}
-		packed = bytes.NewBuffer(compressed)
+	if slices.Contains(c.Unpackers, kindGzip) {
+		f.kind = kindGzip
+		packed = new(bytes.Buffer)
+		w := gzip.NewWriter(packed)
+		_, _ = w.Write(stream.Bytes()) // a buffer takes everything
+		_ = w.Close()
 	}
 	encoder := base64.NewEncoder(base64.StdEncoding, &text)
 	out.to = encoder
