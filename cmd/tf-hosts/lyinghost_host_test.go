@@ -124,7 +124,7 @@ func (r *liarRig) deploy(system string, flags ...string) {
 	r.t.Helper()
 	r.nodes = map[string]map[string]any{"app": {"nixos_conf": system}}
 	r.onHost("app", r.host.Host)
-	r.want(0, append([]string{"apply"}, flags...)...)
+	r.want(0, append([]string{"apply", "--max-failures=100%"}, flags...)...)
 }
 
 func (r *liarRig) recordInstall() *recording {
@@ -134,7 +134,7 @@ func (r *liarRig) recordInstall() *recording {
 	v := r.record(&recording{
 		name: "install", system: r.old.Out, newState: true,
 		node: map[string]any{"install": map[string]any{"command": fleettest.InstallCommand(filepath.Join(r.dir, "phases"))}},
-		args: func(nodes string) []string { return []string{"apply", "--install", nodes} },
+		args: func(nodes string) []string { return []string{"apply", "--max-failures=100%", "--install", nodes} },
 	})
 	r.deploy(r.old.Out)
 	return v
@@ -145,7 +145,7 @@ func (r *liarRig) recordApply() *recording {
 	return r.record(&recording{
 		name: "apply", system: r.new.Out, newState: true,
 		node: map[string]any{"keys": map[string]any{"token": map[string]any{"file": "token"}}, "runner": map[string]any{"replace_unknown": false}},
-		args: func(string) []string { return []string{"apply"} },
+		args: func(string) []string { return []string{"apply", "--max-failures=100%"} },
 	})
 }
 
