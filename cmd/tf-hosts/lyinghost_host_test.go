@@ -2,16 +2,15 @@ package main
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -414,12 +413,16 @@ func unpacked(t *testing.T, cmd remote.Command) []byte {
 		return nil
 	}
 	frames, err := base64.StdEncoding.DecodeString(string(cmd.Stdin))
-	if header, packed, _ := bytes.Cut(bytes.TrimPrefix(frames, []byte("parts 0\n")), []byte("\n")); err == nil && bytes.HasPrefix(header, []byte("gzip ")) {
-		var r *gzip.Reader
-		if r, err = gzip.NewReader(bytes.NewReader(packed)); err == nil {
-			r.Multistream(false)
-			frames, err = io.ReadAll(r)
-		}
+	header, packed, _ := bytes.Cut(bytes.TrimPrefix(frames, []byte("parts 0\n")), []byte("\n"))
+	var kind string
+	var size int
+	if err == nil {
+		_, err = fmt.Sscan(string(header), &kind, &size)
+	}
+	if err == nil && kind != "raw" {
+		unpack := exec.Command(kind, "-d")
+		unpack.Stdin = bytes.NewReader(packed[:size])
+		frames, err = unpack.Output()
 	}
 	if err != nil || !bytes.Contains(frames, []byte("nix-archive-1")) {
 		t.Errorf("cannot look into a copy: %v", err)

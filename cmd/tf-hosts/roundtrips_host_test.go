@@ -23,9 +23,15 @@ func TestSlowSmallEditNeedsFewRoundTrips(t *testing.T) {
 	}
 	trips("1")
 	during := trips("1")
+	before, _ := fleet.Sent()
 	after := trips("2") - during
+	sent, err := fleet.Sent()
+	t.Logf("%d bytes", sent-before)
+	if err != nil || sent-before > 120_000 { // it includes the new system, and what TCP sends twice on a busy machine
+		t.Errorf("a small edit sends %d bytes: %v", sent-before, err)
+	}
 	t.Logf("%d round trips during the evaluation, and %d after it", during, after)
-	if after > 24 || after < 10 {
-		t.Errorf("a small edit needs %d round trips after the evaluation, want at most 24", after)
+	if after > 22 || after < 10 { // it needs 19; on a busy machine, a long request can count twice
+		t.Errorf("a small edit needs %d round trips after the evaluation, want at most 22", after)
 	}
 }

@@ -2,8 +2,10 @@ package main
 
 import (
 	"bufio"
+	"compress/gzip"
 	"context"
 	"crypto/ed25519"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
@@ -108,17 +110,26 @@ func (s *scriptServer) session(opened ssh.NewChannel) error {
 // run serves the command of a session, and returns its exit code. Only an installer has another command than /bin/sh.
 func (s *scriptServer) run(command string, in *bufio.Reader, out ssh.Channel) (code int, err error) {
 	cmd := remote.Command{Script: command}
-	if command == "/bin/sh" {
-		var tokens []string
-		if cmd, tokens, err = readShellLine(in); err != nil {
+	variables := map[string]string{}
+	for isFirst := true; command == "/bin/sh"; isFirst = false {
+		line, err := readShellLine(in, variables)
+		if err != nil {
 			return 0, err
 		}
-		if err := writeOutput(out, []byte(tokens[0]+"\n"), []byte(tokens[1]+"\n")); err != nil {
-			return 0, err
+		if isFirst {
+			if err := writeOutput(out, []byte(line.tokens[0]+"\n"), []byte(line.tokens[1]+"\n")); err != nil {
+				return 0, err
+			}
+			line.tokens = line.tokens[2:]
 		}
-	}
-	if cmd.Script == "exec /bin/sh\n" {
-		return 0, s.persistentShell(in, out)
+		if len(line.tokens) > 0 {
+			if err := s.answerInPersistentShell(line, out); err != nil {
+				return 0, err
+			}
+		} else if line.cmd.Script != "exec /bin/sh\n" {
+			cmd = line.cmd
+			break
+		}
 	}
 	if cmd.Stdin, err = io.ReadAll(in); err != nil {
 		return 0, err
@@ -138,69 +149,96 @@ func writeOutput(out ssh.Channel, stdout, stderr []byte) error {
 	return err
 }
 
-func (s *scriptServer) persistentShell(in *bufio.Reader, out io.Writer) error {
-	for {
-		cmd, tokens, err := readShellLine(in)
-		if err != nil {
-			return err
-		}
-		res, err := s.answer(cmd)
-		if err != nil {
-			return err
-		}
-		if _, err := fmt.Fprintf(out, "%s%s\n%s\n%d\n%s\n", res.Stdout, tokens[0], res.Stderr, res.Code, tokens[1]); err != nil {
-			return err
-		}
+func (s *scriptServer) answerInPersistentShell(line shellLine, out io.Writer) error {
+	res, err := s.answer(line.cmd)
+	if err != nil {
+		return err
 	}
+	_, err = fmt.Fprintf(out, "%s%s\n%s\n%d\n%s\n", res.Stdout, line.tokens[0], res.Stderr, res.Code, line.tokens[1])
+	return err
 }
 
 // escapedQuote is how shellescape writes a single quote.
 const escapedQuote = `'"'"'`
 
-// readShellLine reads one line of a shell, and returns its script and the two tokens that it prints.
-func readShellLine(in *bufio.Reader) (cmd remote.Command, tokens []string, err error) {
-	var line strings.Builder
-	for quotes := 0; line.Len() == 0 || quotes%2 == 1; {
+// shellLine is what one line makes a shell do.
+type shellLine struct {
+	cmd remote.Command
+	// tokens are printed in pairs: one at the start of a session, and one after each command of a persistent shell.
+	tokens []string
+}
+
+// readShellLine reads one line of a shell that has these variables, and sets those that the line assigns.
+func readShellLine(in *bufio.Reader, variables map[string]string) (line shellLine, err error) {
+	var text strings.Builder
+	for quotes := 0; text.Len() == 0 || quotes%2 == 1; {
 		part, err := in.ReadString('\n')
 		if err != nil {
-			return cmd, nil, err
+			return line, err
 		}
-		line.WriteString(part)
+		text.WriteString(part)
 		quotes += strings.Count(strings.ReplaceAll(part, escapedQuote, ""), "'")
 	}
-	file, err := syntax.NewParser().Parse(strings.NewReader(line.String()), "")
+	plain, err := unpackCode(text.String())
 	if err != nil {
-		return cmd, nil, err
+		return line, err
+	}
+	file, err := syntax.NewParser().Parse(strings.NewReader(plain), "")
+	if err != nil {
+		return line, err
 	}
 	syntax.Walk(file, func(node syntax.Node) bool {
 		call, isCall := node.(*syntax.CallExpr)
 		if !isCall {
 			return true
 		}
-		switch w := unquoted(call.Args); {
+		for _, assign := range call.Assigns {
+			if assign.Name.Value != "__rest" {
+				variables[assign.Name.Value] = expanded(variables, assign.Value)[0]
+			}
+		}
+		switch w := expanded(variables, call.Args...); {
 		case len(w) >= 2 && w[0] == "set":
-			cmd.Args = w[2:]
+			line.cmd.Args = w[2:]
 		case len(w) == 2 && w[0] == "eval":
-			cmd.Script = w[1]
+			line.cmd.Script = w[1]
 		case len(w) == 3 && w[0] == "printf" && w[1] == "%s":
-			cmd.Stdin = []byte(w[2])
+			line.cmd.Stdin = []byte(w[2])
 		case len(w) == 4 && w[0] == "printf":
-			tokens = append(tokens, w[2]+w[3])
+			line.tokens = append(line.tokens, w[2]+w[3])
 		}
 		return true
 	})
-	if len(tokens) != 2 {
-		return cmd, nil, fmt.Errorf("a line has the tokens %q", tokens)
+	if len(line.tokens) != 2 && len(line.tokens) != 4 {
+		return line, fmt.Errorf("a line has the tokens %q", line.tokens)
 	}
-	return cmd, tokens, nil
+	return line, nil
 }
 
-// unquoted returns the text of words that have no expansions.
-func unquoted(words []*syntax.Word) (texts []string) {
+// unpackCode replaces the command that unpacks compressed code with that code.
+func unpackCode(line string) (string, error) {
+	before, rest, isPacked := strings.Cut(line, "__rest=$(printf %s ")
+	if !isPacked {
+		return line, nil
+	}
+	packed, after, _ := strings.Cut(rest, ` | base64 -d | gzip -d) && eval "$__rest"`)
+	r, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(packed)))
+	if err != nil {
+		return "", err
+	}
+	code, err := io.ReadAll(r)
+	return before + string(code) + ":" + after, err
+}
+
+// expanded returns the text of words that have only quotes and variables.
+func expanded(variables map[string]string, words ...*syntax.Word) (texts []string) {
 	for _, word := range words {
 		var text strings.Builder
 		syntax.Walk(word, func(node syntax.Node) bool {
 			switch part := node.(type) {
+			case *syntax.ParamExp:
+				text.WriteString(variables[part.Param.Value])
+				return false
 			case *syntax.Lit:
 				text.WriteString(part.Value)
 			case *syntax.SglQuoted:

@@ -1,6 +1,9 @@
 package remote
 
 import (
+	"fmt"
+	"os/exec"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -30,4 +33,44 @@ func TestProxyCommandsStayBelowMaxStartups(t *testing.T) {
 		}
 		dialing.Wait()
 	})
+}
+
+func TestShellGetsAFunctionOnce(t *testing.T) {
+	t.Parallel()
+	const function = "greet() { printf '%s  $x\\n' \"$1\"; }\n\n"
+	known := &sentCode{}
+	var sent strings.Builder
+	for _, cmd := range []Command{
+		{Script: function + "greet one", IsCode: true},
+		{Script: function + strings.Repeat(":\n", packFrom) + "greet two; sh", IsCode: true, Stdin: []byte(function + "greet three"), StdinIsCode: true},
+	} {
+		line, err := shellLine(cmd, known, newToken(), newToken())
+		if err != nil {
+			t.Fatal(err)
+		}
+		sent.WriteString(line + "\n")
+	}
+	out, err := exec.Command("sh", "-c", sent.String()).Output()
+	if err != nil || strings.Count(string(out), "  $x\n") != 3 || strings.Count(sent.String(), "greet()") != 1 || sent.Len() > 2000 {
+		t.Errorf("%v\n%s\n%s", err, &sent, out)
+	}
+}
+
+func TestShellWithoutGzipGetsPlainCode(t *testing.T) {
+	t.Parallel()
+	pool := NewPool(Config{})
+	defer pool.Close()
+	conn, err := pool.Dial(t.Context(), Target{Local: true})
+	if err == nil {
+		_, err = conn.RunInPersistentShell(t.Context(), Command{Script: ":"})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	shell := conn.shells[0].stream
+	fmt.Fprintln(shell, "PATH=/missing")
+	res, err := conn.RunInPersistentShell(t.Context(), Command{Script: strings.Repeat(":\n", packFrom) + "echo ran", IsCode: true})
+	if err != nil || string(res.Stdout) != "ran\n" || !shell.sent.isPlain {
+		t.Errorf("%+v, %v", res, err)
+	}
 }

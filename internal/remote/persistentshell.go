@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-
-	"al.essio.dev/pkg/shellescape"
 )
 
 // maxShellStdin limits the standard input of a command in the persistent shell. There it is part of
@@ -72,15 +70,16 @@ func (p *persistentShell) run(ctx context.Context, c *Conn, cmd Command) (Result
 	failed := Result{Code: -1}
 	ctx, cancel := c.withTimeout(ctx, cmd)
 	defer cancel()
-	stdoutEnd, stderrEnd := newToken(), newToken()
-	line, err := shellLine(cmd, stdoutEnd, stderrEnd)
-	if err != nil {
-		return failed, err
-	}
+	var err error
 	if p.stream == nil || p.stream.hasEnded() {
 		if p.stream, err = c.openPersistentShell(ctx, cmd.Become); err != nil {
 			return failed, err
 		}
+	}
+	stdoutEnd, stderrEnd := newToken(), newToken()
+	line, err := shellLine(cmd, &p.stream.sent, stdoutEnd, stderrEnd)
+	if err != nil {
+		return failed, err
 	}
 	s := p.stream
 	type answer struct {
@@ -97,6 +96,10 @@ func (p *persistentShell) run(ctx context.Context, c *Conn, cmd Command) (Result
 	case got = <-answered:
 	case <-ctx.Done():
 		got = answer{failed, context.Cause(ctx)}
+	}
+	if errors.Is(got.err, errCannotUnpack) {
+		s.sent = sentCode{isPlain: true}
+		return p.run(ctx, c, cmd)
 	}
 	if got.err != nil {
 		p.stream = nil
@@ -127,6 +130,9 @@ func (c *Conn) startShell(ctx context.Context, root *rootShell) (*Stream, error)
 	line, err := programLine(Command{Script: "exec /bin/sh"}) // it reads commands from stdin
 	if err != nil {
 		return nil, err
+	}
+	if root == nil {
+		line = "" // the first command can travel with the start, because there is no sudo to test
 	}
 	life, end := context.WithCancelCause(context.WithoutCancel(ctx))
 	started := context.AfterFunc(ctx, func() { end(context.Cause(ctx)) })
@@ -168,24 +174,30 @@ func (c *Conn) closeIdleShell() bool {
 // shellLine returns the line that runs cmd in the persistent shell. Stdout is printed directly, up
 // to stdoutEnd. Stderr and the exit code follow on stdout, up to stderrEnd, because the order
 // of two streams is not known.
-func shellLine(cmd Command, stdoutEnd, stderrEnd token) (string, error) {
+func shellLine(cmd Command, sent *sentCode, stdoutEnd, stderrEnd token) (string, error) {
 	args, err := setArgs(cmd)
 	if err != nil {
 		return "", err
 	}
+	script := sent.quote(cmd.Script+"\n", cmd.IsCode)
 	input, noInput := "", " </dev/null" // dash ignores this redirection in front of the subshell
 	if len(cmd.Stdin) > 0 {
-		input, noInput = "printf %s "+shellescape.Quote(string(cmd.Stdin))+" | ", ""
+		input, noInput = "printf %s "+sent.quote(string(cmd.Stdin), cmd.StdinIsCode)+" | ", ""
 	}
-	return "exec 3>&1; __rest=$( { " + input + "( exec >&3 3>&-" + noInput + "; " + args +
-		"; eval " + shellescape.Quote(cmd.Script+"\n") + ` ); } 2>&1; printf '\n%s' "$?" ); ` +
+	return "if " + sent.assign() + "; then exec 3>&1; __rest=$( { " + input + "( exec >&3 3>&-" + noInput + "; " + args +
+		"; eval " + script + ` ); } 2>&1; printf '\n%s' "$?" ); else __rest=` + cannotUnpack + "; fi; " +
 		stdoutEnd.announce() + `; printf '%s\n' "$__rest"; ` + stderrEnd.announce() + "; __rest=", nil
 }
 
 // runLine runs a line of shellLine and reads the answer.
 func (s *Stream) runLine(line string, stdoutEnd, stderrEnd token, limit int) (Result, error) {
 	failed := Result{Code: -1}
-	if _, err := io.WriteString(s, line+"\n"); err != nil {
+	if first := s.unstarted; first != "" {
+		s.unstarted = ""
+		if err := s.say(first.before(line), first, ErrShell); err != nil {
+			return failed, err
+		}
+	} else if _, err := io.WriteString(s, line+"\n"); err != nil {
 		return failed, fmt.Errorf("%w: %w", ErrLost, err)
 	}
 	stdout, err := s.readUpTo(stdoutEnd, limit)
@@ -197,6 +209,9 @@ func (s *Stream) runLine(line string, stdoutEnd, stderrEnd token, limit int) (Re
 		return failed, err
 	}
 	rest = bytes.TrimSuffix(rest, []byte("\n"))
+	if string(rest) == cannotUnpack && !s.sent.isPlain {
+		return failed, errCannotUnpack
+	}
 	end := bytes.LastIndexByte(rest, '\n')
 	code, err := strconv.Atoi(string(rest[end+1:]))
 	if err != nil {

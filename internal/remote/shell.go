@@ -27,6 +27,9 @@ type Command struct {
 	// but NUL bytes, and do not appear in the process list.
 	Script string
 	Args   []string
+	// IsCode is set if Script is made of texts that later commands may repeat, and has no secret. A persistent shell then gets each of its paragraphs
+	// only once. StdinIsCode is the same for Stdin.
+	IsCode, StdinIsCode bool
 	// Stdin is the standard input of the script, followed by what Input returns. If a Run
 	// ends early, it may read from Input until the connection is closed.
 	Stdin []byte
@@ -148,7 +151,12 @@ type Stream struct {
 	stdout  *bufio.Reader
 	stderr  *output
 	detach  func() bool // the session from its context
+	// unstarted is the token that the first line of a persistent shell has to print, or "".
+	unstarted token
+	sent      sentCode
 
+	// wait waits for the session. Both waitForEnd and a failed start need its result, which a session gives only once.
+	wait func() error
 	once sync.Once
 	done chan struct{}
 	code int
@@ -223,7 +231,7 @@ func (c *Conn) open(ctx context.Context, line string, stdin []byte, stderr *outp
 	if err != nil {
 		return nil, c.orLost(fmt.Errorf("opening a session: %w", err))
 	}
-	s := &Stream{conn: c, session: session, stderr: stderr, done: make(chan struct{})}
+	s := &Stream{conn: c, session: session, stderr: stderr, wait: sync.OnceValue(session.Wait), done: make(chan struct{})}
 	s.detach = context.AfterFunc(ctx, func() { _ = session.Close() })
 	err = s.startProgram(line, root)
 	if err == nil && len(stdin) > 0 {
@@ -282,7 +290,7 @@ func (c *Conn) openSession(ctx context.Context) (*ssh.Session, error) {
 // The login shell gets only the command "/bin/sh", because it may be fish. The program goes
 // over stdin, in one line that first prints a token: everything before the token comes from
 // start-up files and is dropped. Nothing may follow the line until the token has arrived,
-// because dash reads ahead.
+// because dash reads ahead. If line is "", the shell waits for runLine.
 func (s *Stream) startProgram(line string, root *rootShell) error {
 	final := newToken()
 	s.stderr.after = []byte(final + "\n")
@@ -315,7 +323,11 @@ func (s *Stream) startProgram(line string, root *rootShell) error {
 			}
 		}
 	}
-	return s.say(final.announce()+"; "+final.announce()+" >&2; "+line, final, kind)
+	if line == "" {
+		s.unstarted = final
+		return nil
+	}
+	return s.say(final.before(line), final, kind)
 }
 
 // say writes a line to the shell and waits for its token.
@@ -358,7 +370,7 @@ func (s *Stream) waitForEnd(ctx context.Context) {
 }
 
 func (s *Stream) exitCode() (int, error) {
-	err := s.session.Wait()
+	err := s.wait()
 	var exit *ssh.ExitError
 	var localExit *exec.ExitError
 	switch {
@@ -423,6 +435,11 @@ func newToken() token { return token(rand.Text()) }
 // announce returns the command that prints the token. It contains the token in two parts, so
 // that a shell that prints its input (set -v) does not print the token too early.
 func (t token) announce() string { return fmt.Sprintf(`printf '%%s%%s\n' %s %s`, t[:8], t[8:]) }
+
+// before returns a line that first prints the token on stdout and stderr.
+func (t token) before(line string) string {
+	return t.announce() + "; " + t.announce() + " >&2; " + line
+}
 
 // programLine returns the line that runs a script. With eval, the script does not appear in
 // the process list, and may be longer than an argument.

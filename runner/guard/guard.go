@@ -231,6 +231,7 @@ func activateScript() []byte {
 func askWithProgram(ctx context.Context, h *host.Host, body string, args ...string) error {
 	cmd := host.Command(system.RecordFunctions+launchFunction+body, args...)
 	cmd.Stdin = sentProgram()
+	cmd.StdinIsCode = true
 	_, err := h.AskCommand(ctx, cmd)
 	return err
 }

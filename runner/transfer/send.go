@@ -2,7 +2,6 @@ package transfer
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
 	"crypto/rand"
 	_ "embed" // the script
@@ -48,7 +47,7 @@ func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Co
 	watching.Go(func() { watch(watchCtx, h, conn, out, progress) })
 	var err error
 	if Size(c.Paths) <= Small {
-		err = sendSmall(ctx, conn, store, c, out, args)
+		err = s.sendSmall(ctx, conn, store, c, out, args)
 	} else {
 		err = s.sendLarge(ctx, conn, store, c, out, args)
 	}
@@ -58,7 +57,7 @@ func (s *Sender) Send(ctx context.Context, h *host.Host, store *nix.Client, c Co
 }
 
 // sendSmall sends one frame in the persistent shell.
-func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
+func (s *Sender) sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy, out *link, args []string) error {
 	var stream, text bytes.Buffer
 	err := c.read(ctx, store, func(whole io.Reader, _ int64) error {
 		_, err := stream.ReadFrom(whole)
@@ -67,14 +66,14 @@ func sendSmall(ctx context.Context, conn *remote.Conn, store *nix.Client, c Copy
 	if err != nil {
 		return err
 	}
-	f := frame{kind: kindRaw, unpacked: int64(stream.Len())}
+	f := frame{kind: s.compression(c.Unpackers), unpacked: int64(stream.Len())}
 	packed := &stream
-	if slices.Contains(c.Unpackers, kindGzip) {
-		f.kind = kindGzip
-		packed = new(bytes.Buffer)
-		w := gzip.NewWriter(packed)
-		_, _ = w.Write(stream.Bytes()) // a buffer takes everything
-		_ = w.Close()
+	if f.kind != kindRaw {
+		compressed, err := s.compress(ctx, f, &stream, nil)
+		if err != nil {
+			return err
+		}
+		packed = bytes.NewBuffer(compressed)
 	}
 	encoder := base64.NewEncoder(base64.StdEncoding, &text)
 	out.to = encoder
