@@ -8,6 +8,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -67,6 +68,8 @@ type Request struct {
 	// BuildPlan builds the systems of a plan, to compare their packages. WhatRestarts also copies
 	// them to the hosts, to list what their activation would restart.
 	BuildPlan, WhatRestarts bool
+	// ShowEdits adds the changed lines of units and files to the plan.
+	ShowEdits bool
 
 	// kept are the nodes that the submission keeps; nil is all.
 	kept map[string]bool
@@ -99,7 +102,10 @@ type Environment struct {
 	// Ask confirms every plan. AskIfNeeded confirms only plans that need consent; without either, these are refused. Both
 	// may be nil.
 	Ask, AskIfNeeded func(question string) (bool, error)
-	Events           tfhosts.Events
+	// Answer asks for the value of a variable, and Attend lets git ask for the login to a module. Both may be nil.
+	Answer workspace.Answer
+	Attend tfhosts.Attend
+	Events tfhosts.Events
 
 	// Wait is how long to wait for a backend; zero is 10 minutes.
 	Wait time.Duration

@@ -46,6 +46,9 @@ func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []s
 	p.Needs = append(p.Needs, r.judge().NeedsOfSystems(p)...)
 	table := r.view().Table(ctx, p)
 	p.Rows = table.Nodes
+	if r.req.ShowEdits {
+		table.Edits = r.systems.Edits(ctx, r.nodes, table.Nodes, r.loaded.Driver)
+	}
 	stages, err := schedule.Of(p, r.policy(p))
 	if err != nil {
 		return nil, err

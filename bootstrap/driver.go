@@ -26,6 +26,7 @@ import (
 // Driver does the work on the nodes, with Nix and SSH. NewDriver returns the real one.
 type Driver interface {
 	systems.Nix
+	systems.Reader
 	judge.Hosts
 	deploy.Runner
 	rollback.Hosts
@@ -139,6 +140,10 @@ func (h *sshDriver) Observe(ctx context.Context, req runner.Request) tfhosts.Obs
 
 func (h *sshDriver) AddUnchanged(ctx context.Context, req runner.Request) {
 	h.quiet.AddUnchanged(ctx, req)
+}
+
+func (h *sshDriver) Texts(ctx context.Context, req runner.Request, roots []string) (nix.Texts, error) {
+	return h.quiet.Texts(ctx, req, roots)
 }
 
 func (h *sshDriver) Running(ctx context.Context, req runner.Request) (string, []nix.Path, error) {

@@ -85,9 +85,14 @@ func open(ctx context.Context, cfg Config) (*run, error) {
 			return nil, errors.Join(err, r.dir.Close())
 		}
 	}
+	answer := cfg.Answer
+	if args.savedPlan != "" || args.json || !IsFlagOn(cfg.Args, "input", true) { // as with tofu
+		answer = nil
+	}
 	r.tofu, err = workspace.Open(ctx, workspace.Config{
 		Setup: cfg.Setup, Verb: cfg.Verb, Dir: r.dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
 		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
+		Answer: answer, Attend: cfg.Attend,
 		Output: workspace.Output{Stderr: r.env.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: r.report.HasFailed},
 	})
 	if err != nil {

@@ -191,7 +191,7 @@ func TestTerminalGolden(t *testing.T) {
 		v := deploy(ctx, req)
 		v.Status, v.Sentence = tfhosts.Degraded, "the new system runs, but these units failed: nginx.service"
 		v.FailedUnits, v.Log = []string{"nginx.service"}, []string{"nginx.service: bind() to 0.0.0.0:80 failed (98: Address in use)"}
-		v.Hint = "ssh root@web02.test 'systemctl status nginx.service'"
+		v.Hint = "ssh root@web02.test 'journalctl -u nginx.service -n 100'"
 		return v
 	}
 	golden(t, "failed", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply"))

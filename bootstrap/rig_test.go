@@ -390,6 +390,10 @@ func (m *modelHosts) CopyAhead(ctx context.Context, req runner.Request) runner.C
 
 func (*modelHosts) AddUnchanged(context.Context, runner.Request) {}
 
+func (m *modelHosts) Texts(context.Context, runner.Request, []string) (nix.Texts, error) {
+	return nil, errors.New("the model has no files")
+}
+
 func (m *modelHosts) Running(_ context.Context, req runner.Request) (string, []nix.Path, error) {
 	system := m.running[req.Name]
 	if system == "" {

@@ -223,7 +223,8 @@ func eraseDisks(ctx context.Context, job *install.Job, req Request, own remote.T
 	if f.Kind != install.Installer {
 		disks.Missing = nil // without udev, the image has no links in /dev/disk
 	}
-	if refusal := checkDisks(h, req.Install, disks); refusal != nil {
+	log, refusal := checkDisks(h, req.Install, disks)
+	if refusal != nil {
 		refusal.err = fmt.Errorf("%w; nothing was changed", refusal.err)
 		return f, refusal
 	}
@@ -238,9 +239,12 @@ func eraseDisks(ctx context.Context, job *install.Job, req Request, own remote.T
 		if err != nil {
 			return f, installFailed(err, job.Log, runAgain)
 		}
-		if refusal := checkDisks(h, req.Install, disks); refusal != nil {
+		if log, refusal = checkDisks(h, req.Install, disks); refusal != nil {
 			return f, installFailed(fmt.Errorf("after kexec, %w; no disk was changed", refusal.err), refusal.log, refusal.hint)
 		}
+	}
+	for _, line := range log {
+		h.Notice("install.disk", line)
 	}
 	if err := job.Erase(ctx, disks); err != nil {
 		return f, installFailed(err, job.Log, runAgain)
@@ -248,8 +252,8 @@ func eraseDisks(ctx context.Context, job *install.Job, req Request, own remote.T
 	return f, nil
 }
 
-// checkDisks logs what the installer is going to do to each disk. Without --install, it refuses to erase data.
-func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disks) *failure {
+// checkDisks returns what the installer is going to do to each disk. Without --install, it refuses to erase data.
+func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disks) ([]string, *failure) {
 	disks.FindImage(consent.Image)
 	var log, withData []string
 	for _, d := range disks.All {
@@ -270,22 +274,19 @@ func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disk
 		if h.Settings.Install.With == "" {
 			keep = "your own installer may erase any disk; to keep one, detach it, or check that the installer leaves it alone"
 		}
-		return &failure{
+		return nil, &failure{
 			status: tfhosts.CheckRefused, log: log,
 			err:  fmt.Errorf("the installer could erase data on %s", strings.Join(withData, " and ")),
 			hint: tfhosts.Advise(keep+"; to install anyway, and ERASE the disks", force).In(h.HintFlags).String(),
 		}
 	case len(disks.Missing) > 0:
-		return &failure{
+		return nil, &failure{
 			status: tfhosts.CheckRefused, log: log,
 			err:  fmt.Errorf("disko erases %s, but the host has no such disk", strings.Join(disks.Missing, " and ")),
 			hint: "attach the disk, or correct its device in disko; to list the disks: " + h.SSH("ls -l /dev/disk/by-id"),
 		}
 	}
-	for _, line := range log {
-		h.Notice("install.disk", line)
-	}
-	return nil
+	return log, nil
 }
 
 // kexec starts the installer, logs in to it, and returns its facts.

@@ -12,7 +12,7 @@ import (
 func TestOnlyDataOnAWipedDiskStopsAnInstallation(t *testing.T) {
 	h := host.New(host.Config{Settings: tfhosts.NodeSettings{Install: &tfhosts.Install{}}})
 	for _, wiped := range []bool{false, true} {
-		refusal := checkDisks(h, tfhosts.InstallConsent{}, install.Disks{All: []install.Disk{{Wiped: wiped}}})
+		_, refusal := checkDisks(h, tfhosts.InstallConsent{}, install.Disks{All: []install.Disk{{Wiped: wiped}}})
 		if (refusal != nil) != wiped {
 			t.Errorf("wiped: %v, but the refusal is %v", wiped, refusal)
 		}

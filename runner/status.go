@@ -143,3 +143,13 @@ func (r *Runner) AddUnchanged(ctx context.Context, req Request) {
 	}
 	guard.AddToHistory(ctx, h, tfhosts.Verdict{Status: tfhosts.Unchanged, OldPath: req.Built, NewPath: req.Built})
 }
+
+// Texts returns the small files below some store paths on the host of a node. It changes nothing there.
+func (r *Runner) Texts(ctx context.Context, req Request, roots []string) (nix.Texts, error) {
+	h := r.host(req)
+	defer h.Keep()
+	if err := h.ConnectToRead(ctx); err != nil {
+		return nil, err
+	}
+	return system.Texts(ctx, h, roots)
+}

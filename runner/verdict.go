@@ -176,7 +176,7 @@ func degraded(h *host.Host, failed []string, what string) *failure {
 	return &failure{
 		status: tfhosts.Degraded, units: failed, tolerated: h.Settings.OnDegraded == "warn",
 		err:  fmt.Errorf("%s, but these units failed: %s", what, strings.Join(failed, " ")),
-		hint: h.SSHRoot("systemctl status " + shellescape.QuoteCommand(failed)),
+		hint: h.Journal(failed...),
 	}
 }
 
@@ -281,7 +281,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 	switch o.Result {
 	case "rolled_back":
 		f.status = tfhosts.RolledBack
-		f.err = fmt.Errorf("%s; the host rolled back to %s", o.Reason, tfhosts.ShortPath(old))
+		f.err = fmt.Errorf("the host rolled back to %s: %s", tfhosts.ShortPath(old), o.Reason)
 		if v.Rollback {
 			f.err = fmt.Errorf("the earlier system could not be restored: %s; the host runs %s again", o.Reason, old)
 		}

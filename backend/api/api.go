@@ -66,6 +66,8 @@ var (
 	ErrRedirect = errors.New("state server redirects")
 	// ErrNoState: the response is not a state but, for example, an HTML page.
 	ErrNoState = errors.New("response is not from a state server")
+	// ErrNoLocks: the server does not know the method or the address of a lock request. It comes with another error.
+	ErrNoLocks = errors.New("the server does not support this lock request")
 	// ErrTLS: the certificate of the server is not trusted or does not match.
 	ErrTLS = errors.New("TLS error")
 )

@@ -179,6 +179,8 @@ func (c *Client) Lock(ctx context.Context, info api.LockInfo) error {
 		}
 	case a.status == http.StatusCreated || a.status == http.StatusNoContent:
 		err = fmt.Errorf("%w: unexpected status %d for a lock request", api.ErrNoState, a.status)
+	case a.status == http.StatusMethodNotAllowed, a.status == http.StatusNotImplemented:
+		err = fmt.Errorf("%w (%s): %w", api.ErrNoLocks, c.cfg.LockMethod, a.sentinel())
 	default:
 		err = a.sentinel()
 	}

@@ -4,7 +4,6 @@ package judge
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/approval"
@@ -177,14 +176,15 @@ func (j Judge) RedeploysDrifted(scope fleet.Scope) bool {
 
 // SkipOff reports that the run leaves out a node whose host is off.
 func (j Judge) SkipOff(name, reason string) {
-	j.Events.Notice(Skipping(j.Setup, name, reason))
+	j.Events.Send(Skipping(j.Setup, name, reason))
 	j.Report.AddOff(name)
 }
 
 // Skipping returns the notice about a node whose host may be off, and is.
-func Skipping(s *tfhosts.Setup, name, reason string) string {
+func Skipping(s *tfhosts.Setup, name, reason string) tfhosts.Event {
+	why := "it is optional, and does not answer: " + tfhosts.Printable(reason)
 	if tfhosts.IsNoAddress(s.Nodes[name].Host) {
-		return fmt.Sprintf("skipping %s: %v", name, tfhosts.ErrElsewhere)
+		why = tfhosts.ErrElsewhere.Error()
 	}
-	return "skipping " + name + ": it is optional, and does not answer: " + tfhosts.Printable(reason)
+	return tfhosts.Event{Kind: tfhosts.EventNotice, Op: "skip", Node: name, Message: "skipped: " + why}
 }

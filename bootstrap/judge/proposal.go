@@ -36,7 +36,7 @@ func (j Judge) AddDecisions(ctx context.Context, p *proposal.Proposal, policy sc
 	}
 	asked := slices.Concat(mayChange, policy.Before(p, mayChange, mayBlock))
 	// Nodes that have rejected this release look unchanged to OpenTofu. Without their answers, it could reach more than three others.
-	if j.Request.AsksAll || len(p.Deployed()) > 3 {
+	if j.Request.AsksAll || len(p.Deployed()) > schedule.Canaries {
 		asked = append(asked, open...)
 	}
 	if err := j.askHosts(ctx, asked); err != nil {

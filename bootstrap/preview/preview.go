@@ -91,12 +91,17 @@ func (v View) Table(ctx context.Context, p *proposal.Proposal) tfhosts.Plan {
 			tell("reboots " + n.Reboot)
 		}
 		consent := v.Machines.InstallConsent(n.Name)
-		mayErase := !n.Leaves && v.Nodes[n.Name].Settings.Install != nil && (consent.Requested || consent.IsRecent())
-		n.Installs = n.Installs || mayErase
+		hasInstaller := !n.Leaves && v.Nodes[n.Name].Settings.Install != nil
+		mayErase := consent.Requested || consent.IsRecent()
+		if hasInstaller && mayErase {
+			n.Installs = true
+		}
 		if n.Installs {
 			tell("erases the disks and installs NixOS, unless it is installed")
 		}
-		n.Keys = keys[n.Name]
+		if !n.Installs || p.Decisions[n.Name].Answered { // otherwise, the user who would compare them does not exist yet
+			n.Keys = keys[n.Name]
+		}
 		for _, line := range n.Keys {
 			tell(line)
 		}

@@ -15,11 +15,8 @@ import (
 // OpenTofu begins ten nodes at once, in any order. So a bad release would reach ten hosts before the first verdict, and ten others with each retry.
 // A stage of canaries prevents both.
 
-const (
-	canaries = defaultTolerated + 1
-	// smallFleet is how many nodes begin at once without canaries.
-	smallFleet = 10
-)
+// Canaries is how many nodes go first, unless more may fail.
+const Canaries = defaultTolerated + 1
 
 // withCanaries puts a stage of three nodes before each stage that needs one: if many nodes change and the user has chosen no order, or if enough of
 // its nodes have failed last time to stop that rollout.
@@ -27,12 +24,12 @@ func (policy Policy) withCanaries(p *proposal.Proposal, stages []Stage) (all []S
 	if policy.NoWaves || policy.Tolerated(p) == math.MaxInt {
 		return stages
 	}
-	count := max(canaries, policy.Tolerated(p)+1) // enough to stop the rollout
+	count := max(Canaries, policy.Tolerated(p)+1) // enough to stop the rollout
 	hasOrder := len(policy.Waves) > 0 || policy.Rollout.BatchSize != ""
 	for _, st := range stages {
 		changing := changingNodes(p, st)
 		broken := slices.DeleteFunc(slices.Clone(changing), func(name string) bool { return !p.Decisions[name].BrokeLast })
-		isLarge := len(changing) > max(smallFleet, count) && !hasOrder
+		isLarge := len(changing) > max(tfhosts.SmallFleet, count) && !hasOrder
 		isRetry := len(broken) >= count && len(changing) > len(broken)
 		var chosen []string
 		if isLarge || isRetry {
@@ -58,7 +55,7 @@ func (policy Policy) withCanaries(p *proposal.Proposal, stages []Stage) (all []S
 
 // changingNodes returns the sorted nodes that get a system or keys in a stage.
 func changingNodes(p *proposal.Proposal, st Stage) []string {
-	if st.Kind != Hosts || len(st.Changes) <= canaries {
+	if st.Kind != Hosts || len(st.Changes) <= Canaries {
 		return nil
 	}
 	return proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool {

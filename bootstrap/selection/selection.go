@@ -104,7 +104,8 @@ func (s Selector) SelectHosts(ctx context.Context, scope fleet.Scope) (fleet.Sco
 			return scope, err
 		}
 	}
-	if !skips && (!isSelection || !CoversSteps(s.Request.Verb, s.Setup, scope)) {
+	selectsSteps := isSelection && CoversSteps(s.Request.Verb, s.Setup, scope)
+	if !skips && !selectsSteps {
 		return scope, nil
 	}
 	listed, names, err := s.listSelected(ctx, scope, skips)

@@ -29,12 +29,16 @@ func (c Config) hint(err error) tfhosts.Hint {
 		return storeHint(err)
 	case errors.Is(err, api.ErrUnauthorized), errors.Is(err, api.ErrForbidden):
 		return tfhosts.Say("set http_backend.username and http_backend.password_file, or TF_HTTP_USERNAME and TF_HTTP_PASSWORD")
+	case errors.Is(err, api.ErrNoLocks):
+		return tfhosts.Say("if the address is right, set lock_address, lock_method, unlock_address and unlock_method in http_backend, or their TF_HTTP_ variables").
+			Say("GitLab needs ADDRESS/lock for both, with POST and DELETE")
 	case errors.Is(err, api.ErrBadRequest):
 		return tfhosts.Say("correct http_backend.address or TF_HTTP_ADDRESS; on the state server of tf-hosts, a state has the path /state/PROJECT/NAME")
 	case errors.Is(err, api.ErrRedirect):
 		return tfhosts.Say("set http_backend.address to the address that the server redirects to; a redirect would lose states")
 	case errors.Is(err, api.ErrNoState):
-		return tfhosts.Say("the server at this address is not a state server; correct http_backend.address or TF_HTTP_ADDRESS")
+		return tfhosts.Say("the server at this address is not a state server; correct http_backend.address or TF_HTTP_ADDRESS").
+			Say("if that is right, check lock_address and lock_method")
 	case errors.Is(err, api.ErrTLS):
 		return tfhosts.Say("set http_backend.ca_file to the CA of the server")
 	case errors.Is(err, api.ErrGone):

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize/english"
@@ -101,8 +100,10 @@ func (s *Systems) EvaluationFailure(set nodes.Set, missing []string) error {
 	switch {
 	case err == nil:
 		return nil
-	case strings.Contains(err.Error(), "cannot connect to socket at"):
-		hint = tfhosts.Advise("the Nix daemon does not answer on this machine", tfhosts.Shell("systemctl start nix-daemon.socket"))
+	case nix.HintOfMachine(err) != nil:
+		hint = nix.HintOfMachine(err)
+	case nix.IsMissingSystem(err):
+		hint = tfhosts.Say(`if you have removed the system, also remove its entry from "nodes" in tf-hosts.json; if you have renamed it, correct its nixos_conf there`)
 	case len(tfhosts.ExitErrors(err)) > 0: // the error has a better hint
 		hint = nil
 	}

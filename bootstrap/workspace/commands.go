@@ -34,7 +34,7 @@ func (w *Workspace) run(ctx context.Context, name string, c tofu.Call, method fu
 	stderr := w.explained(ctx, name, c.Flags, cmp.Or(c.Stderr, w.cfg.Stderr), w.tree.SourcePaths)
 	c = tofu.Call{
 		Flags: slices.Concat(w.cfg.Variables, c.Flags), Env: slices.Concat(w.env, c.Env), LockTimeout: w.cfg.LockTimeout,
-		Stdout: stdout, Stderr: stderr, Color: w.cfg.Color && c.Stderr == nil || w.isBrief(name),
+		Stdout: stdout, Stderr: stderr, Color: w.cfg.Color && c.Stderr == nil || w.isBrief(name), Attend: w.cfg.Attend,
 	}
 	return errors.Join(w.overlay.during(ctx, func() error { return method(c) }), stdout.Flush(), stderr.Flush())
 }

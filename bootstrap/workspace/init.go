@@ -101,6 +101,9 @@ func (w *Workspace) initProviders(ctx context.Context, call tofu.Call, upgrade b
 	err = w.runQuietly(ctx, "init", call, func(c tofu.Call) error { return w.runner.InitProviders(ctx, c, upgrade) })
 	if err != nil && len(pinned) > 0 {
 		err = tfhosts.WithExit(tfhosts.ExitCodeOf(err), w.pinnedHint(), err)
+	} else if ctx.Err() == nil {
+		const hint = "if a provider could not be installed, check its entry in required_providers, and that this machine reaches its registry or your mirror"
+		err = tfhosts.WithExit(tfhosts.ExitCodeOf(err), hint, err)
 	}
 	chosen, unread := readLock(w.lockPath())
 	if err = errors.Join(err, unread, os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), keepFile))); err != nil {

@@ -99,13 +99,7 @@ func (w *Workspace) checkReserved() error {
 	if len(problems) > 0 {
 		return problems
 	}
-	for _, source := range slices.Concat(filesIn(w.tree.Root, variableFile), w.cfg.Variables) {
-		source = strings.TrimPrefix(source, varFileFlag)
-		if text, _ := os.ReadFile(source); strings.HasPrefix(source, "-var=nodes=") {
-			source = "-var"
-		} else if !language.SetsVariable(language.Source{Name: source, Text: text}, "nodes") {
-			continue
-		}
+	if source := w.sourceOf("nodes"); source != "" {
 		return tfhosts.WithExit(tfhosts.ExitUsage, "rename your variable", fmt.Errorf(`%s sets the variable "nodes", which is reserved for the nodes of the setup`, source))
 	}
 	return nil

@@ -45,6 +45,9 @@ type Config struct {
 	LockTimeout time.Duration
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.
 	Steps *provider.Runtime
+	// Answer asks for the variables that have no value, and Attend lets git ask for the login to a module. Both may be nil.
+	Answer Answer
+	Attend tfhosts.Attend
 	Output
 	Events tfhosts.Events
 	Fault  durable.Fault
@@ -99,6 +102,9 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 		return nil, err
 	}
 	if err := errors.Join(w.spoolVariables(), w.checkInputs()); err != nil {
+		return nil, errors.Join(err, w.Close())
+	}
+	if err := w.askForVariables(ctx); err != nil {
 		return nil, errors.Join(err, w.Close())
 	}
 	return w, nil

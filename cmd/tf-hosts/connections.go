@@ -56,7 +56,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 }
 
 // newReadOnlyConnections is for a verb that changes nothing. It uses a copy of the known_hosts,
-// and reports only the warnings of connections. events receives those of Nix, and may be nil.
+// and reports only the warnings and waits of connections. events receives those of Nix, and may be nil.
 func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.Event)) (*connections, error) {
 	workDir, err := workDirOf(p.env, s)
 	if err != nil {
@@ -73,7 +73,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 		}
 	}
 	warnings := func(e tfhosts.Event) {
-		if e.Kind == tfhosts.EventWarning {
+		if e.Kind == tfhosts.EventWarning || e.Kind == tfhosts.EventWait {
 			p.log.Event(e)
 		}
 	}
@@ -106,7 +106,7 @@ type login struct {
 	target remote.Target
 	err    error // why there is no target
 	// ifOff returns the notice with which a command skips the host if it is off. It is nil if the host has to answer.
-	ifOff func(reason error) string
+	ifOff func(reason error) tfhosts.Event
 }
 
 // withLogins calls do with the logins of the selected nodes and hosts of circuits, which are those of an apply.
@@ -140,7 +140,7 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		switch {
 		case h.IsNode:
 			if l.target, l.err = set[h.Name].Target(); s.MayBeOff(h.Name, on) {
-				l.ifOff = func(reason error) string { return judge.Skipping(s, h.Name, reason.Error()) }
+				l.ifOff = func(reason error) tfhosts.Event { return judge.Skipping(s, h.Name, reason.Error()) }
 			}
 		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))

@@ -86,11 +86,17 @@ func (p *program) isAttended() bool {
 	return p.hasTerminal() && p.env.Getenv("CI") == "" && input != "0" && input != "false"
 }
 
-// newPerson returns who is asked for passwords in this run.
-func (p *program) newPerson() *remote.Person {
+// meetPerson sets who answers the questions of this run.
+func (p *program) meetPerson(ctx context.Context) {
 	tty, ok := p.stdin.(*os.File)
 	if !ok || !p.isAttended() {
-		return remote.NewPerson(nil)
+		p.person = remote.NewPerson(nil)
+		return
 	}
-	return remote.NewPerson(func(ctx context.Context, question string) (string, error) { return p.log.Secret(ctx, tty, question) })
+	p.answer = func(ctx context.Context, question string, isSecret bool) (string, error) {
+		return p.log.Answer(ctx, tty, question, isSecret)
+	}
+	p.attend = p.log.Attend(ctx, tty)
+	p.person = remote.NewPerson(func(ctx context.Context, question string) (string, error) { return p.answer(ctx, question, true) })
+	p.person.Attend = p.attend
 }

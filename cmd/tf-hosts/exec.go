@@ -167,7 +167,7 @@ func execOn(ctx context.Context, p *program, opts *execOptions, argv []string, h
 	start := time.Now()
 	out, err := runOn(ctx, host, cmd, slots)
 	if host.ifOff != nil && remote.IsOff(err) && ctx.Err() == nil {
-		p.log.Notice(host.ifOff(err))
+		p.log.Event(host.ifOff(err))
 		return execResult{Code: new(0)}, nil
 	}
 	res.Seconds = time.Since(start).Seconds()

@@ -398,7 +398,7 @@ func TestSlowGuardKeepsWorkingChanges(t *testing.T) {
 		r.want(0, "apply")
 		r.on("web1", "! grep -F '"+otherKey+"' /home/deploy/.ssh/authorized_keys")
 	})
-	// This is the way of docs/how-to/connect.md#change-a-port-an-address-or-a-user.
+	// This is the way of docs/how-to/manage-circuit-hosts.md#change-the-ssh-port-or-the-user.
 	t.Run("new port and user", func(t *testing.T) {
 		r := newGuardRig(t)
 		r.login = "user = \"root\"\n"

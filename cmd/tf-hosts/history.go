@@ -66,11 +66,16 @@ func runHistory(ctx context.Context, p *program, host string, variables []string
 	if err = errors.Join(err, conns.close()); err != nil && len(all) == 0 {
 		return err
 	}
+	var unread []string
 	for i, h := range all {
 		all[i].Entries = append([]tfhosts.HistoryEntry{}, h.Entries...) // not null in JSON
 		if h.Error != "" {
-			err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("reading the history of %q: %s", h.Host, tfhosts.Printable(h.Error))))
+			p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Op: "ask", Node: h.Host, Message: tfhosts.Printable(h.Error)})
+			unread = append(unread, h.Host)
 		}
+	}
+	if len(unread) > 0 {
+		err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("could not read the history of %s", tfhosts.ListHosts(unread))))
 	}
 	if p.json {
 		return errors.Join(printJSON(out, "the history", map[string]any{"hosts": all}), err)

@@ -263,7 +263,7 @@ func (h *hundred) show(code int, args ...string) {
 	if got := cmd.ProcessState.ExitCode(); got != code {
 		h.b.Fatalf("exit %d, want %d", got, code)
 	}
-	plan, result, _ := strings.Cut(screen, "[verdict]")
+	plan, result, _ := strings.Cut(screen, " RESULT ")
 	if strings.Count(plan, "\n") > 40 || strings.Count(result, "\n") > 40 {
 		h.b.Error("that does not fit on a screen")
 	}

@@ -45,6 +45,9 @@ deploy.nodes, and every run reads the hosts from there. Otherwise, init asks for
 each address that your OpenSSH configuration lacks. In a script, use --host. The
 system with the name of this machine is deployed here, unless it has an address.
 
+An address without a user gets the one that ssh would choose, or root if only
+root can log in. init tries each new login. It leaves out installers and images.
+
 For the host keys, init uses the SSH options of the flake, which can run
 commands. So only use it for a flake that you trust. It never replaces a key: if
 one has changed, it prints the new one and exits with 1. If the setup file is
@@ -138,7 +141,7 @@ func createSetup(ctx context.Context, p *program, path string, opts *initOptions
 	if err != nil {
 		return err
 	}
-	if err := chooseHosts(ctx, p, draft, opts, "root"); err != nil {
+	if err := chooseHosts(ctx, p, draft, opts, ""); err != nil {
 		return err
 	}
 	if len(draft.Nodes) == 0 {
@@ -147,6 +150,12 @@ func createSetup(ctx context.Context, p *program, path string, opts *initOptions
 	changed, err := pinHostKeys(ctx, p, draft, path, draft.Text())
 	if err != nil {
 		return err
+	}
+	if err := checkLogins(ctx, p, draft, path, draft.Text(), ""); err != nil {
+		return err
+	}
+	if names := draft.SelfUpgrading(); len(names) > 0 {
+		p.log.Notice("did not set redeploy_drifted, because it would undo the automatic upgrades of " + tfhosts.ListHosts(names))
 	}
 	if err := writeNew(path, draft.Text()); err != nil {
 		return err
@@ -171,6 +180,12 @@ func extendSetup(ctx context.Context, p *program, path string, opts *initOptions
 	changed, err := pinHostKeys(ctx, p, draft, path, file.With(draft))
 	if err != nil {
 		return err
+	}
+	if err := checkLogins(ctx, p, draft, path, file.With(draft), file.Username()); err != nil {
+		return err
+	}
+	if names := draft.SelfUpgrading(); len(names) > 0 && file.RedeploysDrifted() {
+		tfhosts.Events(p.log.Event).Warn("init", "each apply would undo the automatic upgrades of "+tfhosts.ListHosts(names), tfhosts.Say("remove redeploy_drifted from "+path)...)
 	}
 	added := slices.Concat(draft.NodesFrom, tfhosts.SortedNames(draft.Entries()))
 	for _, name := range tfhosts.SortedNames(draft.Changes) {
@@ -274,6 +289,9 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 		p.log.Notice("skipped "+strings.Join(skipped, ", ")+": no address in the flake",
 			tfhosts.Advise("to add one", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
 	}
+	if images := draft.Images(); len(images) > 0 {
+		p.log.Notice("skipped installers and images: "+strings.Join(images, ", "), tfhosts.Advise("if one is a host", tfhosts.Cmd("init", "--host", "NAME=ADDRESS"))...)
+	}
 	for name, node := range draft.Nodes {
 		if node.Local && !useOpenSSHConfig(name, node) {
 			p.log.Notice(name+" has the name of this machine and no address, so it will be deployed here, without SSH",
@@ -284,7 +302,7 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 }
 
 // completeAddresses finds the missing addresses of nodes in the OpenSSH configuration, or asks for them. given are the
-// values of --host, and username is the user of nodes that have none.
+// values of --host, and username is setup.File.Username.
 func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, given []string, username string) error {
 	var missing []string
 	for _, name := range tfhosts.SortedNames(draft.Nodes) {
@@ -306,7 +324,7 @@ func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, give
 		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("if their names are their addresses", tfhosts.Cmd("init", flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
 			fmt.Errorf("no address is known for %s", strings.Join(missing, ", ")))
 	}
-	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], nothing to use its name, or - to leave it out; the default user is " + username)
+	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], nothing to use its name, or - to leave it out; the default user is " + cmp.Or(strings.Trim(username, tfhosts.OwnLogin), "the one that ssh chooses"))
 	for _, name := range missing {
 		if err := askForAddress(ctx, p, draft, name); err != nil {
 			return err

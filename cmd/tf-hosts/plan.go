@@ -25,6 +25,7 @@ func newPlanCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			return err
 		}
 		cfg.BuildPlan = build
+		cfg.ShowEdits = build && p.verbose
 		if markdown == "" {
 			return run(ctx, cfg)
 		}
@@ -59,6 +60,9 @@ an apply.
 For systems that are not built yet, --build shows which packages change. It also
 builds the systems of hosts that are off, and fails if one does not build. To
 compare an unchanged node with what its host runs, add --redeploy.
+
+With --build --verbose, it also shows the changed lines of units, their scripts
+and small files of /etc. These can contain secrets, so --markdown lacks them.
 
 It takes the flags of apply that change what happens, such as --goal and
 --batch-size. A plan that you save with -out keeps them.`

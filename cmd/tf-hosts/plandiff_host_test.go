@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -24,7 +25,10 @@ func TestSlowPlanShowsTheClosureDiff(t *testing.T) {
 	h := fleet.Hosts[0]
 	r.onHost("prod.app1", h)
 	marker := fmt.Sprint(time.Now().UnixNano()) // no earlier test has built it
-	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1.0", Marker: marker})
+	withPort := func(port int) map[string]string {
+		return map[string]string{"port.service": fmt.Sprintf("[Service]\nType=oneshot\nExecStart=/bin/true\nEnvironment=PORT=%d\n", port)}
+	}
+	one := r.system("prod.app1", fleettest.ClosureSpec{Version: "1.0", Marker: marker, Units: withPort(5431)})
 
 	first := r.want(0, "plan", "--verbose")
 	wantInOrder(t, first.stderr, "prod.app1: ", "-nixos-system-base-0 -> ", "-nixos-system-prod-app1-1.0\n",
@@ -40,7 +44,7 @@ func TestSlowPlanShowsTheClosureDiff(t *testing.T) {
 		t.Errorf("a plan without changes prints:\n%s", res.stderr)
 	}
 
-	two := r.system("prod.app1", fleettest.ClosureSpec{Version: "2.0", Marker: marker, PayloadPaths: 3, PayloadBytes: 100 << 10})
+	two := r.system("prod.app1", fleettest.ClosureSpec{Version: "2.0", Marker: marker, Units: withPort(5432), PayloadPaths: 3, PayloadBytes: 100 << 10})
 	collect := exec.Command("nix-store", "--delete", one.Out)
 	collect.Env = append(os.Environ(), fleettest.NixEnv()...)
 	if out, err := collect.CombinedOutput(); err != nil {
@@ -52,7 +56,10 @@ func TestSlowPlanShowsTheClosureDiff(t *testing.T) {
 		t.Fatal("a plan built")
 	}
 
-	planned := diffText(r.want(0, "plan", "--verbose", "--build").stderr)
+	markdown := filepath.Join(t.TempDir(), "plan.md")
+	verbose := r.want(0, "plan", "--verbose", "--build", "--markdown", markdown)
+	wantInOrder(t, verbose.stdout, "port.service:", "- Environment=PORT=5431", "+ Environment=PORT=5432")
+	planned := diffText(verbose.stderr)
 	wantInOrder(t, planned, arrow, "-nixos-system-prod-app1-2.0\n",
 		"2 changed, 1 added, 0 removed, 0 rebuilt; +301 KiB to ",
 		"  ~ nixos-system-prod-app1: 1.0 → 2.0, +", "  ~ tf-hosts-demo: 1.0 → 2.0, +0 B\n",
@@ -64,6 +71,9 @@ func TestSlowPlanShowsTheClosureDiff(t *testing.T) {
 	asJSON := r.want(0, "plan", "--build", "--json", "-json")
 	if got := gjson.Get(asJSON.stdout, `..#(type=="planned_change").change.action`).Str; got != "replace" {
 		t.Errorf("stdout of plan -json has action %q:\n%s", got, asJSON.stdout)
+	}
+	if text := readFile(t, markdown) + asJSON.stdout + asJSON.stderr; strings.Contains(text, "PORT=") {
+		t.Errorf("the content of a file is in:\n%s", text)
 	}
 	var found []tfhosts.Diff
 	for line := range strings.Lines(asJSON.stderr) {

@@ -16,6 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/trust"
 )
 
 // program is what the verbs get from outside.
@@ -31,6 +32,9 @@ type program struct {
 	log *terminal.Printer
 	// person is asked for passwords and passphrases.
 	person *remote.Person
+	// answer asks for a value, and attend lets other programs ask. Both are nil if nobody is at a terminal.
+	answer func(ctx context.Context, question string, isSecret bool) (string, error)
+	attend tfhosts.Attend
 	// logins is the limit that all connections of the program share.
 	logins *remote.Logins
 	// hints has what only the verb knows of its hintFlags.
@@ -97,7 +101,7 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 	if p.dir, err = os.Getwd(); err != nil {
 		return fmt.Errorf("finding the current directory: %w", err)
 	}
-	p.person = p.newPerson()
+	p.meetPerson(ctx)
 	p.logins = remote.NewLogins()
 	root := newRootCommand(p)
 	if args, p.nixFlags, err = separateNixFlags(root, args, p.dir); err != nil {
@@ -107,7 +111,11 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 	root.SetIn(p.stdin)
 	root.SetOut(p.stdout)
 	root.SetErr(p.stderr)
-	return root.ExecuteContext(ctx)
+	err = root.ExecuteContext(ctx)
+	if hint := trust.HintOfOwner(err); hint != nil {
+		return tfhosts.WithExit(tfhosts.ExitCodeOf(err), hint, err)
+	}
+	return p.withInitHint(ctx, err)
 }
 
 // untilSignal returns a context that ends at the first INT, TERM or HUP. Later signals change

@@ -97,7 +97,7 @@ func directory(env setup.Environment, variable, xdg, fallback string) (string, e
 // command line. Calls with the same options share what they have learned about flakes. Nothing is protected from the
 // garbage collector without WithRoots.
 func (p *program) nixClient(setupOptions []string) *nix.Client {
-	cfg := nix.Config{Options: slices.Concat(setupOptions, p.nixFlags), Events: p.log.Event}
+	cfg := nix.Config{Options: slices.Concat(setupOptions, p.nixFlags), Events: p.log.Event, Attend: p.attend}
 	if p.nix != nil && slices.Equal(p.nixOptions, cfg.Options) {
 		return p.nix
 	}

@@ -112,7 +112,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if created && verb.Name == "apply" { // nobody has seen what it deploys
 		cfg.Ask = p.ask(ctx)
 	}
-	if p.env.Getenv("GOGC") == "" {
+	if p.env.Getenv("GOGC") == "" && len(s.Circuits) > 0 { // only the provider of the steps produces that much garbage
 		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
 	}
 	if verb.NeedsNodes || verb.Name == "reboot" {
@@ -161,7 +161,7 @@ func withWayPastTheState(err error) error {
 // baseConfig returns the settings that every run of OpenTofu needs.
 func (p *program) baseConfig(s *tfhosts.Setup) (cfg bootstrap.Config, err error) {
 	cfg.Setup = s
-	cfg.Environment = bootstrap.Environment{CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event}
+	cfg.Environment = bootstrap.Environment{CallerDir: p.dir, Environ: p.environ, Stderr: p.log, Events: p.log.Event, Answer: p.answer, Attend: p.attend}
 	if cfg.StateDir, err = stateDirOf(p.env); err != nil {
 		return cfg, err
 	}

@@ -76,11 +76,14 @@ func (c *Client) build(ctx context.Context, identities []string, check func(out 
 		}
 	}
 
+	if len(missing) == 0 && len(progress.refusals) > 0 {
+		c.warnOnce(strings.Join(progress.refusals, "; "), tfhosts.Say(whoseKeys)...)
+	}
 	var built []string
 	for _, id := range wanted {
 		out := outs[id]
 		if slices.Contains(missing, id) {
-			results[id] = BuildResult{Err: c.buildFailure(ctx, id, progress.errors, buildErr)}
+			results[id] = BuildResult{Err: c.buildFailure(ctx, id, progress, buildErr)}
 			continue
 		}
 		if err := check(out); err != nil {
@@ -237,7 +240,7 @@ func FirstError(log string) string {
 
 // buildFailure returns the first of the messages of Nix that is about something that a system needs. Later ones are
 // usually its consequences.
-func (c *Client) buildFailure(ctx context.Context, id string, messages []string, buildErr error) error {
+func (c *Client) buildFailure(ctx context.Context, id string, progress *buildProgress, buildErr error) error {
 	if !IsDerivation(id) {
 		return fmt.Errorf("building %q: the path is not in this machine's store, and there is no derivation to build it", id)
 	}
@@ -247,14 +250,20 @@ func (c *Client) buildFailure(ctx context.Context, id string, messages []string,
 	}
 	needs := strings.Fields(closure)
 	failed, ok := errors.AsType[*commandError](buildErr)
-	for _, text := range messages {
+	var causes []string // errors about no derivation, such as those of a cache
+	for _, text := range progress.errors {
 		paths := storePaths.FindAllString(text, -1)
 		i := slices.IndexFunc(paths, func(p string) bool { return slices.Contains(needs, p) })
 		switch {
 		case i < 0 || !ok:
+			if !slices.ContainsFunc(paths, IsDerivation) {
+				causes = append(causes, text)
+			}
 			continue
+		case len(progress.refusals) > 0 && !builderFailed.MatchString(text): // its advice would be to add a builder
+			return refusedByBuilders(id, progress.refusals, failed)
 		case otherPlatform.MatchString(text):
-			return fmt.Errorf("building %q: %s\n%s", id, text, buildElsewhere)
+			text += "\n" + buildElsewhere
 		case builderFailed.MatchString(text):
 			text, _, _ = strings.Cut(text, "\n       Output paths:")
 			text, _, _ = strings.Cut(text, ";\n") // whether Nix adds lines of the log depends on its version and settings
@@ -262,10 +271,22 @@ func (c *Client) buildFailure(ctx context.Context, id string, messages []string,
 				text += "\nthe last lines of its log:\n" + strings.Join(tfhosts.LastLines(WithoutColours(log), 20), "\n")
 			}
 		}
-		return fmt.Errorf("building %q: %s%s", id, text, failed.log)
+		causes = slices.Compact(causes)
+		lines := slices.Concat([]string{text}, causes[:min(len(causes), 3)], progress.refusals)
+		if hint := HintOfMachine(errors.New(strings.Join(lines, "\n"))); hint != nil {
+			lines = append(lines, hint.String())
+		}
+		return fmt.Errorf("building %q: %s%s", id, strings.Join(lines, "\n"), failed.log)
+	}
+	if ok && len(progress.refusals) > 0 {
+		return refusedByBuilders(id, progress.refusals, failed)
 	}
 	if buildErr == nil {
 		buildErr = errors.New("its output is missing after the build")
 	}
 	return fmt.Errorf("building %q: %w", id, buildErr)
+}
+
+func refusedByBuilders(id string, refusals []string, failed *commandError) error {
+	return fmt.Errorf("building %q: %s\n%s%s", id, strings.Join(refusals, "\n"), whoseKeys, failed.log)
 }

@@ -3,6 +3,8 @@ package nix
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -27,6 +29,8 @@ type buildProgress struct {
 	listing          int
 	// errors are the messages of Nix, in their order.
 	errors []string
+	// refusals are its messages about remote builders, and what ssh has printed. Nix goes on after them, and may then fail for another reason.
+	refusals []string
 }
 
 // read handles a line of Nix, and returns the text for the log file.
@@ -38,6 +42,9 @@ func (p *buildProgress) read(line string) string {
 		Fields      []any
 	}
 	if text, ok := strings.CutPrefix(line, "@nix "); !ok || json.Unmarshal([]byte(text), &e) != nil {
+		if builderRefuses.MatchString(line) {
+			return p.message(levelError, line)
+		}
 		return line + "\n"
 	}
 	switch {
@@ -63,6 +70,8 @@ func (p *buildProgress) read(line string) string {
 // that the daemon does not trust.
 func (p *buildProgress) message(level int, text string) string {
 	switch {
+	case builderRefuses.MatchString(text):
+		p.addRefusal(strings.Join(strings.Fields(text), " "))
 	case level == levelError && strings.HasPrefix(text, "error: "):
 		p.errors = append(p.errors, strings.TrimPrefix(text, "error: "))
 	case level <= levelWarning && strings.HasPrefix(text, "warning: ") && !expected.MatchString(text):
@@ -77,6 +86,16 @@ func (p *buildProgress) message(level int, text string) string {
 		p.listing = 0
 	}
 	return text + "\n"
+}
+
+var builderRefuses = regexp.MustCompile(`^(?:cannot build on '|ssh: |Host key verification failed|\S+: Permission denied \()`)
+
+const whoseKeys = "a Nix daemon logs in to builders as root, with the SSH keys and known_hosts of root; to try that login: sudo ssh USER@BUILDER nix-store --version"
+
+func (p *buildProgress) addRefusal(text string) {
+	if !slices.Contains(p.refusals, text) { // Nix tries again for each derivation
+		p.refusals = append(p.refusals, text)
+	}
 }
 
 // ShowsBuildLogs reports whether the user has asked for the logs of builds, with -L.

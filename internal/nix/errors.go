@@ -61,17 +61,30 @@ func (c *Client) writeLog(tool, stderr string) string {
 }
 
 var (
-	// excerpt matches the lines of source code in an error. They can contain secrets, so only the log has them.
-	excerpt = regexp.MustCompile(`^ {8,}\d*\|( |$)|^ *\((use '--show-trace'|stack trace truncated|\d+ duplicate frames)`)
+	// sourceLine matches a line of source code in an error, or its caret.
+	sourceLine = regexp.MustCompile(`^ {8,}\d*\|( |$)`)
+	// secretValue matches a string in such a line that may be a secret, as the text of a colmena key is.
+	secretValue = regexp.MustCompile(`(?i)((?:text|password|passphrase|secret|token|key|psk)"? *= *(?:"|''))((?:[^"\\]|\\.)*)`)
+	// aboutTrace matches what Nix prints about its trace.
+	aboutTrace = regexp.MustCompile(`^ *\((use '--show-trace'|stack trace truncated|\d+ duplicate frames)`)
 	// frameFile matches a file in a frame. The group is set if it is in the store.
 	frameFile = regexp.MustCompile("[ '\"`](/nix/store)?/[^ ]")
 	// position matches a frame of the evaluator itself, which is not a remark of a library.
 	position = regexp.MustCompile(` at [/«<]|^from call site|^while calling the '|^while evaluating the \w+ argument passed to `)
 )
 
+// IsSourceLine reports whether a line of an error quotes a Nix file, or has the caret below such a line.
+func IsSourceLine(line string) bool { return sourceLine.MatchString(line) }
+
+// frame is a part of a trace: where it happened in one line, and the source lines of that place.
+type frame struct {
+	place  string
+	source []string
+}
+
 // parseError returns the message of the last error in the output of a tool, and the frames of its trace, the innermost
 // first. Nix 2.8 prints the trace after the message. Newer versions print it before, with the innermost frame last.
-func parseError(stderr string) (message, frames []string) {
+func parseError(stderr string) (message []string, frames []frame) {
 	i := strings.LastIndex("\n"+stderr, "\nerror:")
 	if i < 0 {
 		return tfhosts.LastLines(strings.TrimSpace(stderr), 20), nil
@@ -82,20 +95,52 @@ func parseError(stderr string) (message, frames []string) {
 	if !traceFirst || !found {
 		text, trace, _ = strings.Cut(strings.TrimPrefix(stderr[i:], "error:"), "\n       … ")
 	}
-	lines := func(text string) []string {
-		return slices.DeleteFunc(strings.Split(strings.TrimSpace(text), "\n"), func(line string) bool {
-			return strings.TrimSpace(line) == "" || excerpt.MatchString(line)
-		})
-	}
-	for frame := range strings.SplitSeq(strings.TrimPrefix(trace, "… "), "\n       … ") {
-		if words := strings.Fields(strings.Join(lines(frame), " ")); len(words) > 0 {
-			frames = append(frames, strings.TrimSuffix(strings.Join(words, " "), ":"))
+	for part := range strings.SplitSeq(strings.TrimPrefix(trace, "… "), "\n       … ") {
+		var words, source []string
+		for _, line := range shownLines(part) {
+			if IsSourceLine(line) {
+				source = append(source, line)
+			} else {
+				words = append(words, strings.Fields(line)...)
+			}
+		}
+		if len(words) > 0 {
+			frames = append(frames, frame{strings.TrimSuffix(strings.Join(words, " "), ":"), source})
 		}
 	}
 	if traceFirst {
 		slices.Reverse(frames)
 	}
-	return lines(text), frames
+	return append(shownLines(text), causesBefore(stderr[:i])...), frames
+}
+
+// shownLines returns the lines of a message that have a content. In source lines, stars replace what may be a secret.
+func shownLines(text string) (lines []string) {
+	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
+		if IsSourceLine(line) {
+			line = secretValue.ReplaceAllStringFunc(line, func(setting string) string {
+				m := secretValue.FindStringSubmatch(setting)
+				return m[1] + strings.Repeat("*", len(m[2]))
+			})
+		}
+		if strings.TrimSpace(line) != "" && !aboutTrace.MatchString(line) {
+			lines = append(lines, tfhosts.ShortLine(line))
+		}
+	}
+	return lines
+}
+
+// causesBefore returns the earlier errors in the output of Nix, and what its programs have printed. For an input that cannot be fetched,
+// Nix itself only reports that git has failed.
+func causesBefore(output string) []string {
+	var causes []string
+	for line := range strings.Lines(output) {
+		isOfNix := messageStart.MatchString(line) && !strings.HasPrefix(line, "error") || strings.HasPrefix(line, " ")
+		if line = strings.TrimSpace(line); !isOfNix && line != "" && !slices.Contains(causes, line) {
+			causes = append(causes, line)
+		}
+	}
+	return tfhosts.LastLines(strings.Join(causes, "\n"), 8)
 }
 
 // errorText returns the reason in the output of a tool that failed, and where it happened: the innermost frames in the
@@ -107,21 +152,26 @@ func errorText(stderr string, whole bool) string {
 		lines = append(lines[:mostLines], "("+english.Plural(more, "more line", "")+"; --show-trace shows everything)")
 	}
 	named, count := slices.ContainsFunc(lines, frameFile.MatchString), map[string]int{}
-	for _, frame := range frames {
+	for _, f := range frames {
 		kind := "library"
-		if slices.ContainsFunc(frameFile.FindAllStringSubmatch(frame, -1), func(m []string) bool { return m[1] == "" }) {
+		if slices.ContainsFunc(frameFile.FindAllStringSubmatch(f.place, -1), func(m []string) bool { return m[1] == "" }) {
 			kind = "user"
-		} else if !position.MatchString(frame) {
+		} else if !position.MatchString(f.place) {
 			kind = "remark"
 		}
-		if line := "… " + frame; whole || kind != "library" && count[kind] < mostFrames && !slices.Contains(lines, line) {
+		if line := "… " + f.place; whole || kind != "library" && count[kind] < mostFrames && !slices.Contains(lines, line) {
 			lines = append(lines, line)
 			count[kind]++
+			if whole || kind == "user" && !slices.ContainsFunc(lines, IsSourceLine) {
+				lines = append(lines, f.source...)
+			}
 		}
 	}
 	// The files of mkSetup are in the store, like those of a library.
-	if i := slices.IndexFunc(frames, frameFile.MatchString); i >= 0 && !whole && !named && count["user"] == 0 && !slices.Contains(lines, "… "+frames[i]) {
-		lines = append(lines, "… "+frames[i])
+	i := slices.IndexFunc(frames, func(f frame) bool { return frameFile.MatchString(f.place) })
+	hasPlace := whole || named || count["user"] > 0
+	if i >= 0 && !hasPlace && !slices.Contains(lines, "… "+frames[i].place) {
+		lines = append(lines, "… "+frames[i].place)
 	}
 	return strings.Join(lines, "\n")
 }
@@ -160,4 +210,24 @@ func MissingAttribute(err error) string {
 		return m[1]
 	}
 	return ""
+}
+
+var missingSystem = regexp.MustCompile(`nix: there is no '`)
+
+// IsMissingSystem reports whether an evaluation has failed because its flake or file lacks the system; see identitiesExpr.
+func IsMissingSystem(err error) bool { return missingSystem.MatchString(err.Error()) }
+
+var notFetched = regexp.MustCompile(`unable to download|Could not read from remote repository|program 'git' failed|Failed to fetch git repository`)
+
+// HintOfMachine returns what to do about a failure of Nix that this machine or its network has caused, and nil for other failures.
+func HintOfMachine(err error) tfhosts.Hint {
+	switch text := err.Error(); {
+	case strings.Contains(text, "cannot connect to socket at"):
+		return tfhosts.Advise("the Nix daemon does not answer on this machine", tfhosts.Shell("systemctl start nix-daemon.socket"))
+	case strings.Contains(text, "No space left on device"), strings.Contains(text, "database or disk is full"):
+		return tfhosts.Advise("a disk is full; to free space in the Nix store of this machine", tfhosts.Shell("nix-collect-garbage"))
+	case notFetched.MatchString(text):
+		return tfhosts.Say("a download has failed; check its address, your network and your login there, then run the same command again")
+	}
+	return nil
 }

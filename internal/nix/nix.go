@@ -57,6 +57,8 @@ type Config struct {
 	LogDir string
 	// Events gets warnings and the progress.
 	Events tfhosts.Events
+	// Attend lets ssh and git ask for the login to a private input or a builder. It may be nil.
+	Attend tfhosts.Attend
 }
 
 // Client runs Nix. It may be used by several goroutines at once.
@@ -183,7 +185,7 @@ func (c *Client) runFiltered(ctx context.Context, dir string, argv []string, fil
 		return nil
 	})
 	cmd.Stderr = split
-	err := cmd.Run()
+	err := c.cfg.Attend.Run(cmd, nil)
 	_ = split.Flush() // the function above never fails
 	res := result{stdout: stdout.String(), stderr: stderr.String()}
 	if cmd.ProcessState != nil {

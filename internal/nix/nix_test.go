@@ -355,8 +355,8 @@ func TestErrorTextKeepsTheReasonAndThePlace(t *testing.T) {
 	advice := strings.Repeat("\n         more advice", 30)
 	for name, c := range map[string]struct{ stderr, want string }{
 		"Nix 2.8": {
-			"warning: x\nerror: no such thing\n\n       at /a.nix:1\n\n            1| secret\n             | ^\n\n       … while evaluating 'f'\n\n       at /b.nix:2:1:\n",
-			"no such thing\n       at /a.nix:1\n… while evaluating 'f' at /b.nix:2:1",
+			"warning: x\nerror: no such thing\n\n       at /a.nix:1\n\n            1| text = \"secret\"\n             | ^\n\n       … while evaluating 'f'\n\n       at /b.nix:2:1:\n",
+			"no such thing\n       at /a.nix:1\n            1| text = \"******\"\n             | ^\n… while evaluating 'f' at /b.nix:2:1",
 		},
 		"Nix 2.26, with a trace in front": {
 			"warning: x\nerror:\n       … while evaluating a branch condition\n         at «string»:6:1:\n            5| in\n\n       error: undefined variable 'x'\n       at /a.nix:1:34:\n",
@@ -375,6 +375,10 @@ func TestErrorTextKeepsTheReasonAndThePlace(t *testing.T) {
 		"message with an error in it": {
 			"error:\n       … while evaluating the option `system.build.toplevel':\n\n       error:\n       Failed assertions:\n       - the check printed:\n       error: no disk\n",
 			"Failed assertions:\n       - the check printed:\n       error: no disk\n… while evaluating the option `system.build.toplevel'",
+		},
+		"private input": {
+			"warning: x\ngit@example.org: Permission denied (publickey).\r\nerror: program 'git' failed with exit code 128\n",
+			"program 'git' failed with exit code 128\ngit@example.org: Permission denied (publickey).",
 		},
 		"no error": {"nix: not found\n", "nix: not found"},
 	} {

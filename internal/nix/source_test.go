@@ -2,6 +2,7 @@ package nix
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -147,12 +148,15 @@ func TestErrorNamesThePlaceAndTheLog(t *testing.T) {
 	c.cfg.LogDir = filepath.Join(t.TempDir(), "logs")
 	dir := t.TempDir()
 	flakeOf(t, dir, `a.config.system.build.toplevel = import ./first.nix [ ];`)
-	writeFile(t, dir, "first.nix", `list: builtins.trace "TRACED" (builtins.head list) # SECRET`)
+	writeFile(t, dir, "first.nix", `list: builtins.trace "TRACED" (builtins.head list) # password = "SECRET"`)
 	for _, flags := range [][]string{nil, {"--show-trace"}} {
 		run, events := recorded(c, flags...)
 		_, err := run.Identity(t.Context(), dir, ".#nixosConfigurations.a", "")
 		if err == nil || !strings.Contains(err.Error(), dir+"/first.nix:1:") || strings.Contains(err.Error(), "SECRET") || !strings.Contains(err.Error(), c.cfg.LogDir) {
-			t.Fatalf("%q: %v; want the place and the log, but not the source", flags, err)
+			t.Fatalf("%q: %v; want the place and the log, but not the secret", flags, err)
+		}
+		if !strings.Contains(err.Error(), "(builtins.head list)") {
+			t.Errorf("%q: %v; want the source line", flags, err)
 		}
 		if strings.Contains(err.Error(), "«string»") != (flags != nil) {
 			t.Errorf("%q: %v; want the whole trace only with the flag", flags, err)
@@ -205,5 +209,23 @@ func TestBuildShowsCountsLogsAndTheFirstError(t *testing.T) {
 		if got := events(tfhosts.EventNotice); err != nil || !strings.Contains(got, "2 of 2") || strings.Contains(got, "> LOGGED") != (flags != nil) {
 			t.Errorf("%q: %v, notices:\n%s", flags, err, got)
 		}
+	}
+}
+
+func TestBuilderThatRefusesIsNamed(t *testing.T) {
+	t.Parallel()
+	c := client(t)
+	dir := t.TempDir()
+	writeFile(t, dir, "system.nix", `derivation { name = "elsewhere"; system = "riscv64-linux"; builder = "/bin/sh"; }`)
+	c.cfg.Env = append(slices.Clone(c.cfg.Env), "NIX_SSHOPTS=-F none -p 1")
+	run, _ := recorded(c, "--builders", "ssh://nobody@127.0.0.1 riscv64-linux")
+	id, err := run.Identity(t.Context(), dir, "system.nix", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	built, err := run.Build(t.Context(), []string{id})
+	failure := fmt.Sprint(built[id].Err)
+	if err != nil || !strings.Contains(failure, "nobody@127.0.0.1") || !strings.Contains(failure, "Connection refused") || NeedsOtherPlatform(built[id].Err) {
+		t.Errorf("%v, %s", err, failure)
 	}
 }

@@ -58,7 +58,7 @@ func (c *Client) reportMessages(stderr string) {
 		switch warning, isWarning := strings.CutPrefix(text, "warning: "); {
 		case c.secret || expected.MatchString(text) || nixosWarning.MatchString(text):
 		case isWarning:
-			c.warnOnce(strings.Join(slices.DeleteFunc(strings.Split(warning, "\n"), excerpt.MatchString), " "))
+			c.warnOnce(strings.Join(slices.DeleteFunc(strings.Split(warning, "\n"), IsSourceLine), " "))
 		case strings.HasPrefix(text, "trace: "):
 			for line := range strings.SplitSeq(text, "\n") {
 				c.cfg.Events.Report("trace", line)

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/ssh"
@@ -36,6 +37,8 @@ type keys struct {
 	others   []string // the other methods that the host offers
 	partial  bool     // it has accepted a key, but wants more
 	agent    net.Conn
+	// isSigning is set while the agent signs.
+	isSigning atomic.Bool
 }
 
 func (k *keys) close() {
@@ -207,6 +210,11 @@ func (k *keys) openAgent(ctx context.Context, socket string) []ssh.Signer {
 	}
 	_ = nc.SetDeadline(time.Time{}) // a signature may wait for a touch
 	k.agent = nc
+	for i, signer := range signers {
+		if s, ok := signer.(ssh.AlgorithmSigner); ok {
+			signers[i] = agentKey{s, &k.isSigning}
+		}
+	}
 	return signers
 }
 

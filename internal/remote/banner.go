@@ -13,8 +13,6 @@ import (
 const (
 	// bannerSilence is how long a host must be silent after a banner before it is shown.
 	bannerSilence = time.Second
-	// approvalLimit is how long the user has to follow a link in a banner.
-	approvalLimit = 5 * time.Minute
 	// longestBanner is how many characters are kept. A host can send banners until the time for the login is up.
 	longestBanner = 2000
 )
@@ -40,7 +38,7 @@ func (b *banner) add(ctx context.Context, p *Pool, node, more string) {
 		p.emit(tfhosts.EventWarning, node, "connect.banner", "the login is waiting: "+tfhosts.Printable(text))
 		if strings.Contains(text, "https://") {
 			defer hold(ctx)()
-			_ = tfhosts.Sleep(ctx, approvalLimit) // the login ends it early
+			_ = tfhosts.Sleep(ctx, ApprovalLimit) // the login ends it early
 		}
 	})
 }

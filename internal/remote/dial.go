@@ -120,7 +120,7 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 	}
 	client, err := p.handshake(ctx, r, link, &ssh.ClientConfig{
 		Auth: keys.methods(), AuthCallback: keys.noteMethods, HostKeyCallback: host.check, HostKeyAlgorithms: host.algorithms,
-	}, keys.close) // an agent may wait for a person
+	}, keys)
 	if err == nil {
 		return newSSHConn(p, r, client, link, pinText(plainKey(host.shown))), nil
 	}
@@ -253,7 +253,7 @@ func (p *Pool) openOnce(ctx context.Context, s Settings, through *Conn) (net.Con
 	)
 	switch {
 	case s.ProxyCommand != "":
-		nc, err = startProxyCommand(s.ProxyCommand)
+		nc, err = startProxyCommand(s.ProxyCommand, p.cfg.Person.Attend)
 	case through != nil:
 		nc, err = through.client.DialContext(dialCtx, "tcp", s.address())
 	default:
@@ -288,14 +288,14 @@ func (s Settings) dialTCP(ctx context.Context) (net.Conn, error) {
 var errHungUp = fmt.Errorf("%w: the host accepted the connection and closed it again; its sshd may be blocking this address for a while", ErrUnreachable)
 
 // handshake exchanges keys and logs in. ssh.ClientConfig has no time limit for this, and a silent
-// host would block it forever, so a timer closes the link. abort ends what the login may wait for.
-func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.ClientConfig, abort func()) (*ssh.Client, error) {
+// host would block it forever, so a timer closes the link.
+func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.ClientConfig, keys *keys) (*ssh.Client, error) {
 	s, limit := r.settings, p.cfg.HandshakeTimeout
 	handshakeCtx, cancel := WithLimit(ctx, limit, nil)
 	defer cancel()
 	stop := context.AfterFunc(handshakeCtx, func() {
 		_ = link.Close()
-		abort()
+		keys.close() // the agent may wait for a person
 	})
 	if s.ProxyCommand == "" {
 		link.onFirstByte = func() {
@@ -317,14 +317,15 @@ func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.Cli
 			return next(c)
 		}
 	}
-	if s.ConnectTimeout > 0 { // as with ssh, it also limits the wait for the first byte
-		silent := time.AfterFunc(s.ConnectTimeout, func() {
-			if link.heard.Load() == 0 {
-				cancel()
-			}
-		})
-		defer silent.Stop()
-	}
+	firstByte, endWait := WithLimit(handshakeCtx, cmp.Or(s.ConnectTimeout, limit), nil) // as with ssh
+	defer endWait()
+	defer context.AfterFunc(firstByte, func() {
+		if link.heard.Load() == 0 {
+			cancel()
+		}
+	})()
+	defer p.holdForProxy(firstByte, r.target.label(), link)()
+	defer holdWhile(handshakeCtx, keys.isSigning.Load, p.reportAgent)()
 	conf.User = s.User
 	conf.ClientVersion = "SSH-2.0-tf-hosts"
 	conf.Config = ssh.Config{KeyExchanges: s.KexAlgorithms, Ciphers: s.Ciphers, MACs: s.MACs}

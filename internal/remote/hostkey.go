@@ -452,7 +452,7 @@ func (p *Pool) readHostKey(ctx context.Context, s Settings, through *Conn, algor
 			key = k
 			return errors.New("only the key was asked for")
 		},
-	}, func() {})
+	}, &keys{})
 	var mismatch *ssh.AlgorithmNegotiationError
 	switch {
 	case key != nil:

@@ -3,12 +3,18 @@ package remote
 import (
 	"context"
 	"fmt"
+	"os/exec"
 	"sync"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Person asks the user for passwords and passphrases, and remembers the answers. The pools of a run share one.
 type Person struct {
+	// Attend lets a ProxyCommand or an installer ask. It may be nil.
+	Attend tfhosts.Attend
+
 	// ask is nil if there is no terminal.
 	ask func(ctx context.Context, question string) (string, error)
 	// turn is held during a question, and until sudo has checked the answer. Otherwise, all hosts would get a
@@ -20,6 +26,7 @@ type Person struct {
 	first     string                 // the first password that sudo has accepted
 	passwords map[string]string      // by login; empty if the user does not know it
 	misses    int                    // answers since the last accepted one
+	signing   int                    // logins that wait for the agent
 }
 
 // NewPerson returns a Person. ask reads a secret from the terminal, and is nil if there is none.
@@ -129,12 +136,28 @@ func WithLimit(parent context.Context, limit time.Duration, cause error) (contex
 			timer.Reset(limit)
 		}
 	}
-	ctx = context.WithValue(ctx, holdKey{}, func() func() {
-		resume := hold(parent)
+	ctx = OnHold(ctx, func() func() {
 		add(1)
-		return func() { add(-1); resume() }
+		return func() { add(-1) }
 	})
 	return ctx, func() { add(1); cancel(nil) }
+}
+
+// OnHold returns a context under which stop is called whenever the limits of WithLimit stop, and its result when they start again.
+func OnHold(parent context.Context, stop func() (resume func())) context.Context {
+	return context.WithValue(parent, holdKey{}, func() func() {
+		resumeOuter := hold(parent)
+		resume := stop()
+		return func() {
+			resume()
+			resumeOuter()
+		}
+	})
+}
+
+// RunAttended runs a program on this machine that may ask the user. The limits of WithLimit do not count the time for an answer.
+func (c *Conn) RunAttended(ctx context.Context, cmd *exec.Cmd) error {
+	return c.pool.cfg.Person.Attend.Run(cmd, func() func() { return hold(ctx) })
 }
 
 // hold stops the limits of ctx until resume is called.

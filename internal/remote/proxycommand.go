@@ -7,8 +7,10 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -22,11 +24,14 @@ type proxyConn struct {
 	stderr *output
 	once   sync.Once
 	err    error
+	// isAsking is set while the user answers a question of the command. detach ends its terminal.
+	isAsking atomic.Bool
+	detach   func()
 }
 
 // startProxyCommand runs command with a socket as its stdin and stdout. The command gets a
-// process group of its own, so that an interrupt at the terminal does not end it.
-func startProxyCommand(command string) (net.Conn, error) {
+// session of its own, so that an interrupt at the terminal does not end it. Without attend, it cannot ask.
+func startProxyCommand(command string, attend tfhosts.Attend) (net.Conn, error) {
 	syscall.ForkLock.RLock() // macOS has no SOCK_CLOEXEC
 	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
 	if err == nil {
@@ -47,9 +52,17 @@ func startProxyCommand(command string) (net.Conn, error) {
 	p := &proxyConn{Conn: nc, stderr: &output{max: 4 << 10, keepEnd: true}}
 	p.cmd = exec.Command("/bin/sh", "-c", "exec "+command)
 	p.cmd.Stdin, p.cmd.Stdout, p.cmd.Stderr = theirs, theirs, p.stderr
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	p.detach = func() {}
+	if attend != nil {
+		p.detach = attend(p.cmd, func() func() {
+			p.isAsking.Store(true)
+			return func() { p.isAsking.Store(false) }
+		})
+	}
 	p.cmd.WaitDelay = time.Second // a descendant that left the group may hold stderr
 	if err := p.cmd.Start(); err != nil {
+		p.detach()
 		_ = nc.Close()
 		return nil, fmt.Errorf("starting ProxyCommand: %w", err)
 	}
@@ -71,8 +84,21 @@ func (p *proxyConn) Close() error {
 		p.err = p.Conn.Close()
 		_ = syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL)
 		_ = p.cmd.Wait() // it was killed
+		p.detach()
 	})
 	return p.err
+}
+
+// asksToOpen matches a request to open a link. A link alone may be a part of a bastion's banner.
+var asksToOpen = regexp.MustCompile(`(?is)\b(open|opened|visit|browser)\b.*https?://`)
+
+// invitation returns what the command has printed if that asks the user to open a link, and otherwise "".
+func (p *proxyConn) invitation() string {
+	text := string(p.stderr.bytes())
+	if !asksToOpen.MatchString(text) {
+		return ""
+	}
+	return tfhosts.Printable(strings.Join(strings.Fields(text), " "))
 }
 
 // explainSilence returns the error for a command that has passed on no byte until it ended, or until the time was up. Call it

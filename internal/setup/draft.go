@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"path/filepath"
 	"slices"
@@ -55,8 +56,9 @@ type DraftNode struct {
 	Username  string   `json:"username,omitempty"`
 	SSHOpts   []string `json:"ssh_opts,omitempty"`
 
-	root bool       // the user is root, and not only by default
-	from *flakeNode // nil unless it is in nodes_from
+	traits nix.Traits
+	root   bool       // the user is root, and not only by default
+	from   *flakeNode // nil unless it is in nodes_from
 }
 
 // NeedsAddress reports whether the node is not local, and neither the entry nor the flake has an address.
@@ -148,7 +150,46 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 			d.Nodes[name] = n
 		}
 	}
+	d.readTraits(ctx, client.WithEvents(nil), l.setup.Dir, found.systems)
 	return d, nil
+}
+
+// readTraits evaluates the traits of the new systems, and moves the images to the Others. systems is findings.systems.
+func (d *Draft) readTraits(ctx context.Context, client *nix.Client, dir string, systems map[string]string) {
+	all := maps.Clone(d.Nodes)
+	maps.Copy(all, d.Others)
+	names := tfhosts.SortedNames(all)
+	tfhosts.All(len(names), func(i int) {
+		n := all[names[i]]
+		conf := systems[names[i]] // a node of deploy-rs has only the derivation of its system
+		if n.from != nil && n.from.unread == nil && conf == "" {
+			conf = n.from.conf
+		}
+		n.traits, _ = client.Traits(ctx, dir, conf) // the first plan reports a system that does not evaluate
+	})
+	for name, n := range d.Nodes {
+		if n.traits.IsImage && n.from == nil {
+			n.Local = false
+			d.Others[name] = n
+			delete(d.Nodes, name)
+		}
+	}
+}
+
+// Images returns the Others that are installers or disk images.
+func (d *Draft) Images() []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(d.Others), func(name string) bool { return !d.Others[name].traits.IsImage })
+}
+
+// SelfUpgrading returns the nodes that upgrade themselves. redeploy_drifted would undo each of their upgrades.
+func (d *Draft) SelfUpgrading() []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(d.Nodes), func(name string) bool { return !d.Nodes[name].traits.UpgradesItself })
+}
+
+// HasSystem reports whether the flake or the Nix file in dir has a system with a name. It is for hints, so it ignores errors.
+func HasSystem(ctx context.Context, client *nix.Client, dir, name string) bool {
+	found, _ := findNodes(ctx, client, dir)
+	return found.systems[name] != ""
 }
 
 // findings are what a directory has to deploy.
@@ -185,7 +226,11 @@ func findInFlake(ctx context.Context, client *nix.Client, dir string) (found fin
 	notOurs := map[string]string{".#darwinConfigurations": "nix-darwin", ".#homeConfigurations": "home-manager", ".#systemConfigs": "system-manager"}
 	outputs := append([]string{systemsOutput, hive, oldHive, deploy, clan}, tfhosts.SortedNames(notOurs)...)
 	lists, failures := make([][]string, len(outputs)), make([]error, len(outputs))
-	tfhosts.Each(len(outputs), len(outputs), func(i int) { lists[i], failures[i] = client.Attributes(ctx, dir, outputs[i]) })
+	list := func(i int) { lists[i], failures[i] = client.Attributes(ctx, dir, outputs[i]) }
+	list(0) // alone, so that Nix fetches the inputs once, and asks for their passphrase once
+	if failures[0] == nil {
+		tfhosts.All(len(outputs)-1, func(i int) { list(i + 1) })
+	}
 	found.systems = map[string]string{}
 	for i, output := range outputs {
 		switch names := lists[i]; {
@@ -208,7 +253,13 @@ func findInFlake(ctx context.Context, client *nix.Client, dir string) (found fin
 	return found, nil
 }
 
-func (n *DraftNode) setUser(user string) {
+// NeedsUser reports whether the node has an address, but neither that nor the flake names a user.
+func (n *DraftNode) NeedsUser() bool {
+	return n.Host != "" && n.Username == "" && !n.root && n.from == nil
+}
+
+// SetUser sets the user to log in as.
+func (n *DraftNode) SetUser(user string) {
 	n.Username, n.root = user, user == "root"
 	if n.root && n.from == nil {
 		n.Username = ""
@@ -241,7 +292,7 @@ func (n *DraftNode) SetAddress(text string) error {
 	n.Host = host
 	n.Local = false
 	if hasUser {
-		n.setUser(user)
+		n.SetUser(user)
 	}
 	if port != "" {
 		n.setPort(port)
@@ -281,7 +332,8 @@ func (d *Draft) Select(pattern string) error {
 		return err
 	}
 	for name := range systems {
-		if !slices.Contains(names, name) {
+		isUnnamedImage := slices.Contains(d.Images(), name) && !slices.Contains(tfhosts.Selectors([]string{pattern}), name)
+		if !slices.Contains(names, name) || isUnnamedImage {
 			if n := d.Nodes[name]; n != nil && n.from != nil && d.NodesFrom != nil { // a later init only pins host keys
 				d.disabled = append(d.disabled, name)
 			}
@@ -307,12 +359,12 @@ func (d *Draft) systems() map[string]tfhosts.SetupNode {
 	return all
 }
 
-// Skipped returns the Others, unless a node of deploy-rs may activate one of them under another name.
+// Skipped returns the Others that are not images, unless a node of deploy-rs may activate one of them under another name.
 func (d *Draft) Skipped() []string {
 	if d.renames {
 		return nil
 	}
-	return tfhosts.SortedNames(d.Others)
+	return slices.DeleteFunc(tfhosts.SortedNames(d.Others), func(name string) bool { return d.Others[name].traits.IsImage })
 }
 
 // Entries returns the new entries of "nodes". A node of nodes_from has none unless there is something to store.
@@ -342,10 +394,14 @@ func (d *Draft) nodesFrom() any {
 
 // Text returns a new setup file. As with other tools, its apply also deploys a host that somebody has changed.
 func (d *Draft) Text() []byte {
+	runner := map[string]bool{}
+	if len(d.SelfUpgrading()) == 0 {
+		runner["redeploy_drifted"] = true
+	}
 	return append(marshal(struct {
 		Version   int                   `json:"version"`
 		NodesFrom any                   `json:"nodes_from,omitempty"`
-		Runner    map[string]bool       `json:"runner"`
+		Runner    map[string]bool       `json:"runner,omitempty"`
 		Nodes     map[string]*DraftNode `json:"nodes"`
-	}{1, d.nodesFrom(), map[string]bool{"redeploy_drifted": true}, d.Entries()}, "", "  "), '\n')
+	}{1, d.nodesFrom(), runner, d.Entries()}, "", "  "), '\n')
 }

@@ -1,6 +1,7 @@
 package setup_test
 
 import (
+	"bytes"
 	"encoding/json"
 	"testing"
 
@@ -23,6 +24,14 @@ func TestDraft(t *testing.T) {
 		"hive": {
 			outputs: hive + `colmena = throw "not needed"; nixosConfigurations = { a = 1; iso = 1; };`,
 			after:   `{"version": 1, "nodes_from": ".#colmenaHive", "nodes": {}}`, nodes: []string{"a", "b"}, others: []string{"iso", "laptop"},
+		},
+		"images": {
+			outputs: `nixosConfigurations = {
+			  iso.config.isoImage = { };
+			  card.config = { system.build.sdImage = 1; networking.hostName = "nixos"; };
+			  pi.config = { system.build.sdImage = 1; networking.hostName = "pi"; };
+			};`,
+			on: "*", after: `{"version": 1, "nodes": {}}`, nodes: []string{"pi"}, others: []string{"card", "iso"},
 		},
 		"selection by tag": {
 			outputs: hive, on: "@web",
@@ -124,5 +133,17 @@ func TestAddressOfADraft(t *testing.T) {
 		if err := n.SetAddress(text); err == nil || n.Host != "old" {
 			t.Errorf("%q: %+v, %v; want an error and no change", text, n, err)
 		}
+	}
+}
+
+func TestDraftLeavesAutomaticUpgradesAlone(t *testing.T) {
+	t.Parallel()
+	f := newFlake(t, `nixosConfigurations.a.config.system.autoUpgrade.enable = true;`)
+	d, err := setup.NewDraft(t.Context(), f.options("", setup.Need{On: []string{"*"}}), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if bytes.Contains(d.Text(), []byte("redeploy_drifted")) {
+		t.Errorf("the setup file is:\n%s", d.Text())
 	}
 }

@@ -74,8 +74,11 @@ func ReadFile(path string) (*File, error) {
 	return f, nil
 }
 
-// Username returns the user of nodes that have none.
-func (f *File) Username() string { return cmp.Or(string(f.doc.SSH.Username), "root") }
+// Username returns the user that the file sets for all nodes, or "".
+func (f *File) Username() string { return string(f.doc.SSH.Username) }
+
+// RedeploysDrifted reports whether the file sets redeploy_drifted.
+func (f *File) RedeploysDrifted() bool { return f.doc.Runner.RedeployDrifted }
 
 // deploys reports whether a node has this nixos_conf.
 func (f *File) deploys(conf string) bool {
@@ -101,7 +104,7 @@ func (f *File) With(d *Draft) []byte {
 	added := map[string]any{}
 	for name, n := range d.Entries() {
 		node := *n
-		if node.root && f.Username() != "root" {
+		if node.root && cmp.Or(f.Username(), "root") != "root" {
 			node.Username = "root"
 		}
 		added[name] = node

@@ -13,7 +13,7 @@ const (
 	EventStep      = "step"      // an operation has begun
 	EventBytes     = "bytes"     // progress of a copy; done, total and sent have the bytes
 	EventRollout   = "rollout"   // the deploys begin; total has the number of nodes
-	EventWait      = "wait"      // what a node waits for; without a message, the wait is over
+	EventWait      = "wait"      // what a node or the whole run waits for; without a message, the wait is over
 	EventVerdict   = "verdict"   // a node is finished; verdict has the result
 	EventPhase     = "phase"     // a phase of the run has begun; op has its name
 	EventNotice    = "notice"    // information
@@ -122,6 +122,11 @@ func (f Events) Step(op, message string) {
 // Report is Step for an operation that the operator must not miss, such as a repair. It stays on the screen and in logs.
 func (f Events) Report(op, message string) {
 	f.Send(Event{Kind: EventNotice, Op: op, Message: message})
+}
+
+// Wait reports that the whole run waits for something that may need the user. An empty message ends the wait.
+func (f Events) Wait(op, message string) {
+	f.Send(Event{Kind: EventWait, Op: op, Message: message})
 }
 
 // Notice reports something that the operator should know.

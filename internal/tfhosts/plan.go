@@ -16,6 +16,15 @@ type Plan struct {
 	OnHost map[string]string
 	// IfEmpty replaces the table if no resource changes.
 	IfEmpty Hint
+	// Edits is empty unless the user has asked for them, because files can contain secrets.
+	Edits []Edit
+}
+
+// Edit is how a text file differs in the new system of a node.
+type Edit struct {
+	Node, File string
+	// Lines begin with "-" or "+". The last one may count the lines that are left out.
+	Lines []string
 }
 
 // PlannedNode is a node that a plan deploys, or that leaves the state.

@@ -114,8 +114,13 @@ func (c Choices) check(noun, pattern string) error {
 	if byTag {
 		known, noun = SortedNames(tags), "tag"
 	}
-	return WithExit(ExitUsage, SuggestOrList(pattern, noun, known), fmt.Errorf("no %s matches", noun))
+	return WithExit(ExitUsage, SuggestOrList(pattern, noun, known), NoMatchError{noun, pattern})
 }
+
+// NoMatchError is a selector that matches no host or tag.
+type NoMatchError struct{ Noun, Pattern string }
+
+func (e NoMatchError) Error() string { return "no " + e.Noun + " matches" }
 
 // Selected returns the sorted nodes of the graph that the selectors of --on match, or all of them if there is no selector. It ignores unknown names.
 func (s *Setup) Selected(on []string) []string {

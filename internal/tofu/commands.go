@@ -37,6 +37,9 @@ func (r *Runner) InitProviders(ctx context.Context, c Call, upgrade bool) error 
 // InitModules downloads modules, and installs no provider. It fails if the configuration needs one. Unlike "tofu get",
 // it lists the modules in modules.json even if they have errors, such as circuits.
 func (r *Runner) InitModules(ctx context.Context, c Call) error {
+	if c.Attend != nil { // git may ask for a login, and terraform-exec cannot give it a terminal
+		return r.Print(ctx, c.with("-lockfile=readonly", "-backend=false", "-plugin-dir="+os.DevNull, "-test-directory=", "-input=false"), []string{"init"})
+	}
 	return r.init(ctx, c.with("-lockfile=readonly"), tfexec.Backend(false), tfexec.PluginDir(os.DevNull))
 }
 

@@ -65,6 +65,8 @@ type Call struct {
 	// Stdout and Stderr receive the output. They may be nil.
 	Stdout, Stderr io.Writer
 	Color          bool
+	// Attend lets the programs of Print and InitModules ask the user. It may be nil.
+	Attend tfhosts.Attend
 }
 
 func (c Call) allFlags() []string {
@@ -200,14 +202,14 @@ func isInSession(pid int) bool {
 	return err == nil && theirs == ours
 }
 
-// Print starts a command directly, for text that terraform-exec cannot give. The command must not change anything.
+// Print starts a command directly, for text that terraform-exec cannot give. The command must not change the state.
 func (r *Runner) Print(ctx context.Context, c Call, words []string, operands ...string) error {
 	cmd := exec.CommandContext(ctx, r.engine.Path, slices.Concat(words, c.allFlags(), operands)...)
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) } // it then ends its plugins
 	cmd.Dir, cmd.Env = r.tf.WorkingDir(), c.Env
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	return errors.Join(exitError(strings.Join(words, " "), cmd.Run()), c.print(&stdout, &stderr))
+	return errors.Join(exitError(strings.Join(words, " "), c.Attend.Run(cmd, nil)), c.print(&stdout, &stderr))
 }
 
 func (c Call) print(stdout, stderr *bytes.Buffer) error {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 
 	"al.essio.dev/pkg/shellescape"
@@ -80,4 +81,26 @@ func isOwnGroup(gid uint32) bool {
 	}
 	group, err := user.LookupGroupId(me.Gid)
 	return err == nil && group.Name == me.Username
+}
+
+// HintOfOwner returns how to take back a file that could not be used because it belongs to another user, as after a run with "sudo -E". It
+// returns nil for other errors, and for files outside the home directory.
+func HintOfOwner(err error) tfhosts.Hint {
+	failed, ok := errors.AsType[*fs.PathError](err)
+	home, unknown := os.UserHomeDir()
+	if !ok || unknown != nil || !errors.Is(failed, fs.ErrPermission) {
+		return nil
+	}
+	path, _ := filepath.Abs(failed.Path) // after an error, it is not in the home directory
+	foreign := ""
+	for ; strings.HasPrefix(path, home+"/"); path = filepath.Dir(path) {
+		if info, err := os.Lstat(path); err == nil && int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
+			foreign = path
+		}
+	}
+	if foreign == "" {
+		return nil
+	}
+	command := fmt.Sprintf("sudo chown -R %d %s", os.Geteuid(), shellescape.Quote(foreign))
+	return tfhosts.Advise(foreign+" belongs to another user; if a run with sudo has created it, take it back", tfhosts.Shell(command))
 }

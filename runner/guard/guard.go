@@ -19,6 +19,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
@@ -318,7 +319,7 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	default:
 		if o.Result == "rolled_back" {
 			// The current connection may be older than the activation, and prove nothing.
-			o.Stranded = h.Step(ctx, "rollback.login", l.Connect, h.LogInAgain)
+			o.Stranded = h.AttendedStep(ctx, "rollback.login", l.Connect, h.LogInAgain)
 		}
 		Release(ctx, h, record, Settled{})
 	}
@@ -336,16 +337,14 @@ const (
 func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.Context) error) error {
 	deadline := remote.Deadline{Limit: h.Limits.Guard}
 	renewal := time.Now().Add(deadline.Interval())
-	endWait := h.Waits(loginPatience, "cannot log in to the new system", time.Now().Add(h.Limits.Guard))
-	o.LoginFailed = h.Step(ctx, "activate.reconnect", h.Limits.Guard, h.LogInAgain)
-	endWait()
+	o.LoginFailed = logInToConfirm(ctx, h, o.Record, deadline)
 	if remote.Temporary(o.LoginFailed) {
 		return o.LoginFailed // the guard has expired, and the host cannot be reached
 	}
 	loggedIn := time.Now()
 	wrong := o.LoginFailed
 	if wrong == nil {
-		stop := deadline.Renew(ctx, time.Until(renewal), func(ctx context.Context) error { return renew(ctx, h, o.Record) })
+		stop := deadline.Renew(ctx, time.Until(renewal), func(ctx context.Context) error { return renew(ctx, h, h.Conn(), o.Record) })
 		o.Checked = true
 		o.Rejected = check(ctx)
 		stop()
@@ -360,12 +359,27 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 	return err
 }
 
+// logInToConfirm logs in to the new system. While that waits for the user, who may have to touch a key for each of ten hosts, the old connection
+// renews the deadline.
+func logInToConfirm(ctx context.Context, h *host.Host, record string, deadline remote.Deadline) error {
+	endWait := sync.OnceFunc(h.Waits(loginPatience, "cannot log in to the new system", time.Now().Add(deadline.Limit)))
+	defer endWait()
+	old := h.Conn()
+	patient := remote.OnHold(ctx, func() (resume func()) {
+		return deadline.Renew(ctx, time.Second, func(ctx context.Context) error {
+			endWait()
+			return renew(ctx, h, old, record)
+		})
+	})
+	return h.AttendedStep(patient, "activate.reconnect", deadline.Limit, h.LogInAgain)
+}
+
 // renew makes the deadline of an activation begin again. It has a session of its own, because the end of ctx would close the shell that
 // the other steps share.
-func renew(ctx context.Context, h *host.Host, record string) error {
+func renew(ctx context.Context, h *host.Host, conn *remote.Conn, record string) error {
 	cmd := host.Command(system.RecordFunctions+renewBody, record)
 	cmd.Timeout = h.Limits.Command
-	_, err := host.AnswerOf(h.Conn().Run(ctx, cmd)) // the checks replace a lost connection
+	_, err := host.AnswerOf(conn.Run(ctx, cmd)) // the checks replace a lost connection
 	return err
 }
 

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
@@ -88,7 +86,7 @@ func failureOf(ctx context.Context, h *host.Host, due []tfhosts.HealthCheck, res
 		if errors.As(errs[i], new(*unitError)) {
 			unit := unitOf(due[i])
 			failed.Units = append(failed.Units, unit)
-			hint = "see why: " + h.SSHRoot("systemctl status "+shellescape.Quote(unit))
+			hint = "see why: " + h.Journal(unit)
 		}
 		failed.Hint = cmp.Or(failed.Hint, hint)
 		failed.Failed = append(failed.Failed, fmt.Sprintf("health check %q failed: %s", r.Name, r.Message))

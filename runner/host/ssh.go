@@ -27,3 +27,12 @@ func (c *Config) SSHRoot(command string) string {
 	}
 	return c.SSH(command)
 }
+
+// Journal returns the command that shows why some units have failed. "systemctl status" would have only the ten lines that we show too.
+func (h *Host) Journal(units ...string) string {
+	words := []string{"journalctl"}
+	for _, unit := range units {
+		words = append(words, "-u", unit)
+	}
+	return h.SSHRoot(shellescape.QuoteCommand(words) + " -n 100")
+}

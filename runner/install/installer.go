@@ -42,7 +42,7 @@ func (j *Job) Layout() string {
 
 // Kexec starts the NixOS installer in the memory of the host.
 func (j *Job) Kexec(ctx context.Context) error {
-	return j.Host.Step(ctx, "install.kexec", j.Host.Limits.Install, func(ctx context.Context) error { return j.call(ctx, "kexec", Port) })
+	return j.Host.AttendedStep(ctx, "install.kexec", j.Host.Limits.Install, func(ctx context.Context) error { return j.call(ctx, "kexec", Port) })
 }
 
 // Erase formats the disks and mounts them below /mnt. It first notes on the host which of them have no data, so that the next
@@ -54,7 +54,7 @@ func (j *Job) Erase(ctx context.Context, disks Disks) error {
 			progress = fmt.Appendf(progress, "erasing %s\n", d.name)
 		}
 	}
-	return j.Host.Step(ctx, "install.disko", j.Host.Limits.Install, func(ctx context.Context) error {
+	return j.Host.AttendedStep(ctx, "install.disko", j.Host.Limits.Install, func(ctx context.Context) error {
 		if err := j.run(ctx, `cat >"$1.new" && mv "$1.new" "$1"`, progress, progressFile); err != nil {
 			return err
 		}
@@ -106,7 +106,7 @@ func idOrRoot(account string) string {
 
 // Install copies the system below /mnt and installs its boot loader.
 func (j *Job) Install(ctx context.Context) error {
-	return j.Host.Step(ctx, "install.system", j.Host.Limits.Install, func(ctx context.Context) error {
+	return j.Host.AttendedStep(ctx, "install.system", j.Host.Limits.Install, func(ctx context.Context) error {
 		if err := j.call(ctx, "install", 0); err != nil {
 			return err
 		}
@@ -155,7 +155,7 @@ func (j *Job) call(ctx context.Context, phase string, otherPort int) error {
 	})
 }
 
-// execute runs a program on this machine, without a terminal, and adds its output to the log.
+// execute runs a program on this machine, and adds its output to the log.
 func (j *Job) execute(ctx context.Context, argv []string, env ...string) error {
 	output := lines.New(func(line []byte) error {
 		for _, text := range tfhosts.LastLines(tfhosts.Printable(strings.ReplaceAll(string(line), "\r", "")), 1) { // it may be from the host
@@ -179,7 +179,7 @@ func (j *Job) execute(ctx context.Context, argv []string, env ...string) error {
 	cmd.Cancel = ours.Close
 	cmd.WaitDelay = 2 * time.Second
 	cmd.Env = append(cmd.Environ(), env...)
-	if err = cmd.Run(); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
+	if err = j.Host.Conn().RunAttended(ctx, cmd); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
 		return errors.Join(fmt.Errorf("running %q: %w", argv[0], err), output.Flush())
 	}
 	return output.Flush()

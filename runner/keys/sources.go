@@ -85,6 +85,8 @@ func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Ev
 		_ = tty.Close() // it only had to exist
 		s.terminal.Lock()
 		defer s.terminal.Unlock()
+		events.Wait("keys.command", "waiting for the command of the key "+f.Name)
+		defer events.Wait("keys.command", "")
 	}
 	events.Step("keys.command", "running the command of the key "+f.Name)
 	return s.run(ctx, f.Command)

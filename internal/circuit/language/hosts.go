@@ -1,6 +1,7 @@
 package language
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"slices"
@@ -41,13 +42,20 @@ func (p *parser) hosts(f *File, c *Circuit, e hclsyntax.Expression) {
 		}
 		seen[key] = true
 		host := HostKey{Key: key, Range: rangeOf(r)}
-		p.host(&host, item.ValueExpr)
+		p.host(f, &host, item.ValueExpr)
 		c.HostKeys = append(c.HostKeys, host)
 	}
 }
 
+// isSettingOfNodes reports whether a key of a host would silently lack the effect that it has for a node. A host can also have values of the user,
+// so a key that the file reads is fine.
+func isSettingOfNodes(f *File, key string) bool {
+	isRead := bytes.Contains(f.Text, []byte("."+key)) || bytes.Contains(f.Text, []byte(`"`+key+`"`))
+	return tfhosts.CircuitWay(key) != "" && !isRead
+}
+
 // host checks the value of a host.
-func (p *parser) host(h *HostKey, e hclsyntax.Expression) {
+func (p *parser) host(f *File, h *HostKey, e hclsyntax.Expression) {
 	object, ok := e.(*hclsyntax.ObjectConsExpr)
 	if !ok {
 		if !canEvaluate(e) {
@@ -80,7 +88,7 @@ func (p *parser) host(h *HostKey, e hclsyntax.Expression) {
 		if name == NodeSetting {
 			h.Node, _ = literalText(item.ValueExpr)
 			h.NodeRange = rangeOf(item.ValueExpr.Range())
-		} else if name == "ssh_opts" {
+		} else if isSettingOfNodes(f, name) {
 			p.problem(item.KeyExpr.Range(), tfhosts.CircuitWay(name), "host %q: %s is a setting of nodes", h.Key, name)
 		} else if !slices.Contains(HostSettings(), name) && slices.Contains(SSHSettings(), name) {
 			p.problem(item.KeyExpr.Range(), "set it there; it can depend on host.key", "host %q: %s is a setting of the ssh block", h.Key, name)

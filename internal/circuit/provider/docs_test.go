@@ -111,7 +111,7 @@ If a host refuses both the stored and the configured login, the plan fails. If a
 
 A write-only argument, such as ` + "`content_wo`" + `, is neither in the state nor in the plan. Use an ephemeral variable for its value, because a saved plan contains the values of all other variables. A sensitive attribute, such as ` + "`stdout`" + `, is in the state, but OpenTofu does not show it.
 
-To detect changes of a file with ` + "`content_wo`" + `, the state contains ` + "`content_hmac`" + `, an HMAC-SHA256 of its path and content. The key comes from ` + "`" + hmacVariable + "` or `~/.config/" + hmacFile + "`" + `. [Everybody who plans needs the same key](../../how-to/secrets.md#the-key).
+To detect changes of a file with ` + "`content_wo`" + `, the state contains ` + "`content_hmac`" + `, an HMAC-SHA256 of its path and content. The key comes from ` + "`" + hmacVariable + "` or `~/.config/" + hmacFile + "`" + `. [Everybody who plans needs the same key](../../how-to/manage-circuit-hosts.md#the-hmac-key).
 
 ## Import
 

@@ -29,46 +29,84 @@ func IsYes(answer string) bool {
 // Prompt asks a question like Ask, and returns the answer without the spaces around it. It is
 // empty if stdin has ended.
 func (p *Printer) Prompt(ctx context.Context, stdin io.Reader, question string) (string, error) {
-	p.questions.Lock()
-	defer p.questions.Unlock()
+	if err := p.questions.Acquire(ctx, 1); err != nil {
+		return "", context.Cause(ctx)
+	}
+	defer p.questions.Release(1)
 	p.queue.add(func() { p.progress.run = nil })
-	answer, err := p.prompt(ctx, stdin, question, false)
+	answer, err := p.prompt(ctx, stdin, question, func() { p.asked = true })
 	return strings.TrimSpace(answer), err
 }
 
-// Secret asks for a password on a terminal, which does not show it. All other output waits for the answer.
-func (p *Printer) Secret(ctx context.Context, tty *os.File, question string) (_ string, err error) {
-	p.questions.Lock()
-	defer p.questions.Unlock()
-	fd := int(tty.Fd())
-	before, err := unix.IoctlGetTermios(fd, getTermios)
-	if err == nil {
-		silent := *before
-		silent.Lflag &^= unix.ECHO
-		err = unix.IoctlSetTermios(fd, flushAndSetTermios, &silent)
+// Answer asks a question in the middle of a run. All other output waits for the answer, and the terminal does not show a secret one.
+func (p *Printer) Answer(ctx context.Context, tty *os.File, question string, isSecret bool) (_ string, err error) {
+	if err := p.questions.Acquire(ctx, 1); err != nil {
+		return "", context.Cause(ctx)
 	}
-	if err != nil {
-		return "", fmt.Errorf("turning off the echo of the terminal: %w", err)
-	}
-	defer func() { err = errors.Join(err, unix.IoctlSetTermios(fd, flushAndSetTermios, before)) }()
-	defer p.queue.add(func() {
-		held := p.held.Bytes()
-		p.held, p.asked = nil, false
-		p.print(held)
+	defer p.questions.Release(1)
+	<-p.queue.add(func() { // while the echo is on, so that the live lines are removed
+		p.progress.asking = true
+		p.print(nil)
 	})
-	return p.prompt(ctx, tty, question, true)
+	defer p.queue.add(func() {
+		held := p.held
+		p.held = nil
+		p.progress.asking = false
+		if held != nil {
+			p.print(held.Bytes())
+		}
+	})
+	enter := ""
+	if isSecret {
+		enter = "\n" // the terminal does not show that either
+		restore, failure := hideInput(tty)
+		if failure != nil {
+			return "", fmt.Errorf("turning off the echo of the terminal: %w", failure)
+		}
+		defer func() { err = errors.Join(err, restore()) }()
+	}
+	return p.prompt(ctx, tty, question, func() { p.held = bytes.NewBufferString(enter) })
 }
 
-func (p *Printer) prompt(ctx context.Context, stdin io.Reader, question string, secret bool) (string, error) {
+func hideInput(tty *os.File) (restore func() error, _ error) {
+	fd := int(tty.Fd())
+	before, err := unix.IoctlGetTermios(fd, getTermios)
+	if err != nil {
+		return nil, err
+	}
+	silent := *before
+	silent.Lflag &^= unix.ECHO
+	restore = func() error { return unix.IoctlSetTermios(fd, flushAndSetTermios, before) }
+	return restore, unix.IoctlSetTermios(fd, flushAndSetTermios, &silent)
+}
+
+// awaitLine waits until the user has typed a line. A read cannot be cancelled, and one that outlives its question would take the next answer.
+func awaitLine(ctx context.Context, tty *os.File) error {
+	for fd := int(tty.Fd()); ctx.Err() == nil; {
+		var readable unix.FdSet // on macOS, poll does not support terminals
+		readable.Set(fd)
+		n, err := unix.Select(fd+1, &readable, nil, nil, &unix.Timeval{Usec: 100_000})
+		if n != 0 && !errors.Is(err, unix.EINTR) {
+			return nil // the read reports an error
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// prompt prints a question and returns the answer. shown runs in the queue, right after the question.
+func (p *Printer) prompt(ctx context.Context, stdin io.Reader, question string, shown func()) (string, error) {
 	p.wait()
 	<-p.queue.add(func() {
 		p.progress.asking = true
 		p.print([]byte(wrapHint("tf-hosts: ", tfhosts.Say(tfhosts.Printable(question)), p.width()) + " "))
-		if p.asked = !secret; secret {
-			p.held = bytes.NewBufferString("\n") // the terminal does not show the Enter either
-		}
+		shown()
 	})
 	defer p.queue.add(func() { p.progress.asking = false })
+	if tty, ok := stdin.(*os.File); ok && Is(tty) {
+		if err := awaitLine(ctx, tty); err != nil {
+			return "", err
+		}
+	}
 	answer := make(chan string, 1)
 	go func() {
 		line, whole := readLine(stdin)
@@ -76,7 +114,7 @@ func (p *Printer) prompt(ctx context.Context, stdin io.Reader, question string, 
 			p.queue.add(func() { p.asked = false })
 		}
 		answer <- line
-	}() // ends with the process: a read from a terminal cannot be cancelled
+	}() // ends with the process: a read cannot be cancelled
 	select {
 	case line := <-answer:
 		return line, nil

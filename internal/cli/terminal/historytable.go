@@ -11,7 +11,7 @@ import (
 
 // History prints a row for each entry of each host, and for each generation that another tool has added.
 func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
-	rows := [][]cell{cells(dim, "HOST", "TIME", "GEN", "RESULT", "BY", "COMMIT", "SYSTEM", "LINK")}
+	rows := [][]cell{cells(dim, "HOST", "TIME", "GEN", "RESULT", "SYSTEM", "COMMIT", "BY", "LINK")}
 	var below []string
 	for _, h := range all {
 		entries := withOtherGenerations(h)
@@ -24,13 +24,13 @@ func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
 				system = "steps"
 			}
 			row := []cell{{h.Host, bold}, {clock(e.Time), ""}, generationCell(h.Generations, e), resultCell(e)}
-			rows = append(rows, append(row, cells("", orDash(e.Who), commitWord(e), system, e.Link)...))
+			rows = append(rows, append(row, cells("", system, commitWord(e), orDash(e.Who), e.Link)...))
 		}
 	}
 	if len(rows) == 1 {
-		rows = nil
+		return t.write(w, nil, below...)
 	}
-	return t.write(w, rows, below...)
+	return t.write(w, withoutEmptyEnd(rows), below...)
 }
 
 // byOtherTool is the verdict in the row of a generation that no entry explains.

@@ -19,7 +19,7 @@ func TestNarrowHistoryHasEveryGeneration(t *testing.T) {
 		Entries:     []tfhosts.HistoryEntry{{Time: at.Add(time.Hour), System: deployed, Verdict: tfhosts.Deployed, Origin: tfhosts.Origin{Who: "ann@desk", Commit: "0123456789"}}},
 		Generations: tfhosts.Generations{Running: deployed, Current: 8, List: []tfhosts.Generation{{Number: 7, System: byHand, Time: at}, {Number: 8, System: deployed, Time: at.Add(time.Hour)}}},
 	}})
-	if want := regexp.MustCompile(`\nweb .* 7 +- .*\nweb .* 8 < +deployed +ann@desk +01234567 `); err != nil || !want.MatchString(b.String()) {
+	if want := regexp.MustCompile(`\nweb .* 7 +- .*\nweb .* 8 < +deployed +26.11.20260715 +01234567 +ann@desk\n`); err != nil || !want.MatchString(b.String()) {
 		t.Errorf("%v\n%s", err, &b)
 	}
 }

@@ -25,7 +25,7 @@ func ownOutputs(doc []byte) []byte {
 		if out.Get("value").Exists() {
 			value = out.Get("value|@ugly").Raw
 		}
-		if name.Str != "nodes" {
+		if name.Str != "nodes" && name.Str != "machines" { // the tables and machines.json have these
 			all = append(all, name.Raw+": "+value)
 		}
 		return true

@@ -33,14 +33,17 @@ func (t Tables) Plan(w io.Writer, plan tfhosts.Plan) error {
 		rows = append(rows, nil)
 	}
 	rows = append(rows, t.planRows(plan.Nodes)...)
-	if n := len(plan.Unchanged); n > unchangedShown && !t.Verbose || n > 0 && len(plan.Nodes) == 0 {
-		rows = append(rows, cells(dim, english.Plural(n, "node", "")+" unchanged"))
+	areMany := len(plan.Unchanged) > unchangedShown && !t.Verbose
+	areAll := len(plan.Unchanged) > 0 && len(plan.Nodes) == 0
+	if areMany || areAll {
+		rows = append(rows, cells(dim, english.Plural(len(plan.Unchanged), "node", "")+" unchanged"))
 	} else {
 		for _, name := range plan.Unchanged {
 			rows = append(rows, []cell{{name, ""}, {"unchanged", dim}})
 		}
 	}
-	return errors.Join(t.write(w, rows), t.write(w, versionRows(plan.Nodes)), t.write(w, fileRows(plan.Nodes), t.planNotes(plan)...))
+	return errors.Join(t.write(w, rows), t.write(w, versionRows(plan.Nodes)), t.write(w, fileRows(plan.Nodes)),
+		t.writeEdits(w, plan), t.write(w, nil, t.planNotes(plan)...))
 }
 
 // planRows returns a row for each change. In a large fleet, those that need attention come last.
@@ -100,6 +103,26 @@ func versionRows(nodes []tfhosts.PlannedNode) [][]cell {
 // fileRows returns a row for each unit and configuration file that changes.
 func fileRows(nodes []tfhosts.PlannedNode) [][]cell {
 	return sharedRows("Units and files:", nodes, func(d tfhosts.Diff) []string { return d.Files })
+}
+
+// writeEdits prints the changed lines of files. Nodes with the same edit share it.
+func (t Tables) writeEdits(w io.Writer, plan tfhosts.Plan) error {
+	var rows [][]cell
+	for _, same := range groupBy(plan.Edits, func(e tfhosts.Edit) string { return fmt.Sprint(e.File, e.Lines) }) {
+		var names []string
+		for _, e := range same {
+			names = append(names, e.Node)
+		}
+		title := same[0].File
+		if names = slices.Compact(names); len(names) < len(plan.Nodes) {
+			title += " on " + t.list(names)
+		}
+		rows = append(rows, cells(bold, title+":"))
+		for _, line := range same[0].Lines {
+			rows = append(rows, cells(map[byte]string{'+': green, '-': red}[line[0]], "  "+line))
+		}
+	}
+	return t.write(w, rows)
 }
 
 // sharedRows lists changes below a title, with their nodes unless all have them. Nodes share most changes, so each is listed once. A
@@ -240,15 +263,10 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	for _, c := range []struct {
 		n    int
 		what string
-	}{{len(d.Changed), "changed"}, {len(d.Added), "added"}, {len(d.Removed), "removed"}} {
+	}{{len(d.Changed), "changed"}, {len(d.Added), "added"}, {len(d.Removed), "removed"}, {d.Rebuilt, "rebuilt"}} {
 		if c.n > 0 {
 			counts = append(counts, fmt.Sprintf("%d %s", c.n, c.what))
 		}
-	}
-	if len(counts) == 0 && len(d.Files) > 0 {
-		counts = []string{fmt.Sprintf("%d changed", len(d.Files))}
-	} else if len(counts) == 0 {
-		counts = []string{fmt.Sprintf("%d rebuilt", d.Rebuilt)}
 	}
 	var names []string
 	for _, p := range slices.Concat(d.Changed, d.Added, d.Removed) {

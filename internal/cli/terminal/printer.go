@@ -7,10 +7,12 @@ import (
 	"io"
 	"math"
 	"strings"
-	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"fediversity.eu/tf-hosts/internal/lines"
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -24,7 +26,7 @@ type Printer struct {
 	*lines.Writer
 	queue queue
 	// questions is held during a question.
-	questions sync.Mutex
+	questions *semaphore.Weighted
 	// ticker returns the clock of the live lines and heartbeats; tests replace it.
 	ticker func(every time.Duration) (ticks <-chan time.Time, stop func())
 
@@ -44,7 +46,7 @@ type Printer struct {
 	gathering *time.Timer
 	// asked is set while the cursor stands behind a question.
 	asked bool
-	// held collects the output during a question for a secret, and is nil otherwise.
+	// held collects the output during a question of Answer, and is nil otherwise.
 	held *bytes.Buffer
 	// stopTicks ends the clock and waits for it; nil before the first deploy.
 	stopTicks func()
@@ -54,6 +56,7 @@ type Printer struct {
 // terminal. Close must be called.
 func NewPrinter(w io.Writer) *Printer {
 	p := &Printer{w: w, progress: &progress{now: time.Now, nodes: map[string]*running{}, expected: map[string]int{}}}
+	p.questions = semaphore.NewWeighted(1)
 	p.Writer = lines.New(func(line []byte) error {
 		line = bytes.Clone(line)
 		p.queue.addAndWait(len(line), func() { p.output(line) })
@@ -65,6 +68,7 @@ func NewPrinter(w io.Writer) *Printer {
 	}
 	if s, ok := w.(*screen); ok && !s.piped {
 		p.w, p.clean, p.progress.w, p.progress.size = s.file, s.clean, s.file, s.size
+		p.progress.hidesInput = func() bool { return hidesInput(s.file) }
 	}
 	return p
 }
@@ -174,6 +178,8 @@ func (p *Printer) failure(message string) {
 			p.object(tfhosts.Event{Time: time.Now(), Kind: tfhosts.EventError, Message: line})
 		case first:
 			p.message(tfhosts.EventError, "tf-hosts: error: ", tfhosts.Say(line), p.width())
+		case nix.IsSourceLine(line): // a break would move the caret
+			p.line(tfhosts.Printable(line))
 		default:
 			p.message(tfhosts.EventNotice, "  ", tfhosts.Say(strings.TrimPrefix(line, "  ")), p.width())
 		}
@@ -221,9 +227,6 @@ func (p *Printer) output(line []byte) {
 func (p *Printer) event(e tfhosts.Event) {
 	if p.brief && e.Kind == tfhosts.EventStep && e.Node == "" {
 		p.progress.begin(e)
-		if e.Op == "keys.command" && p.progress.w != nil { // the command may ask for a passphrase on this terminal
-			p.progress.run = nil
-		}
 	}
 	shown := p.progress.event(e)
 	if len(p.progress.nodes) > 0 || p.progress.run != nil {
@@ -239,6 +242,9 @@ func (p *Printer) event(e tfhosts.Event) {
 	case p.brief && p.isInTables(e):
 		shown = true
 	}
+	if e.Kind == tfhosts.EventPhase && e.Op == "verdict" {
+		p.printRepeats(true)
+	}
 	switch {
 	case shown:
 		p.print(nil)
@@ -250,7 +256,7 @@ func (p *Printer) event(e tfhosts.Event) {
 	case p.brief && e.Kind == tfhosts.EventVerdict && p.progress.total > tfhosts.SmallFleet: // the table has each cause, once
 		p.printEvent(tfhosts.Event{Kind: tfhosts.EventNotice, Group: e.Group, Node: e.Node, Message: e.Verdict.Result() + " (" + p.progress.count() + ")"})
 	default:
-		p.printRepeats(e.Kind == tfhosts.EventPhase && e.Op == "verdict")
+		p.printRepeats(false)
 		p.printEvent(e)
 	}
 }
@@ -302,6 +308,8 @@ func (p *Printer) isInTables(e tfhosts.Event) bool {
 	switch e.Kind {
 	case tfhosts.EventDiff:
 		return e.Op == "plan" // others are about systems that their hosts have built
+	case tfhosts.EventPhase: // the marker is for scripts, and a person sees the table
+		return e.Op == "verdict" && p.progress.w != nil
 	case tfhosts.EventStep:
 		return e.Op != "activate.watch" // a log would have no reason for the pause
 	case tfhosts.EventVerdict: // the log of a job that is killed must show which nodes have finished

@@ -48,6 +48,10 @@ type progress struct {
 	// drawn are the live lines on the screen. While a question is on it, there are none.
 	drawn  []string
 	asking bool
+	// waits has what the whole run waits for, by operation. That may be a program that asks on this terminal, such as pinentry.
+	waits map[string]string
+	// hidesInput reports whether some program reads a secret from this terminal. It may be nil.
+	hidesInput func() bool
 }
 
 // running is the deploy of one node, or an operation of the whole run.
@@ -74,6 +78,9 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 	case e.Kind == tfhosts.EventRollout: // after machines or a first cycle, a run announces the rest again
 		p.total += int(e.Total) - p.expected[e.Group]
 		p.expected[e.Group] = int(e.Total)
+	case e.Node == "" && e.Kind == tfhosts.EventWait:
+		p.noteWait(e)
+		return e.Message == "" || p.w != nil
 	case e.Node == "":
 		return false
 	case e.Op == "contact.done", e.Op == "copy.done": // no verdict may follow
@@ -113,6 +120,17 @@ func (p *progress) event(e tfhosts.Event) (shown bool) {
 		p.countVerdict(e)
 	}
 	return e.Kind == tfhosts.EventStep && p.w != nil
+}
+
+// noteWait begins or ends a wait of the whole run.
+func (p *progress) noteWait(e tfhosts.Event) {
+	if p.waits == nil {
+		p.waits = map[string]string{}
+	}
+	delete(p.waits, e.Op)
+	if e.Message != "" {
+		p.waits[e.Op] = e.Message
+	}
 }
 
 // countVerdict counts a node of a rollout. One that was not begun is still pending.
@@ -180,6 +198,15 @@ func (p *progress) clear() {
 
 // draw writes text, which is whole lines, in place of the live lines. Without text it draws them.
 func (p *progress) draw(text []byte) {
+	isReadingSecret := p.hidesInput != nil && p.hidesInput()
+	if isReadingSecret || len(p.waits) > 0 && len(text) > 0 {
+		// The question of another program may be below the live lines, so they stay where they are.
+		if len(text) > 0 {
+			p.drawn = nil
+			_, _ = p.w.Write(text) // see below
+		}
+		return
+	}
 	var lines []string
 	if len(text) == 0 {
 		if lines = p.lines(); slices.Equal(lines, p.drawn) {
@@ -198,12 +225,18 @@ func (p *progress) draw(text []byte) {
 	_, _ = p.w.Write(b.Bytes()) // a run does not end because nobody reads its messages
 }
 
-// lines returns the live lines. They are in ASCII, so that their length is known.
+// lines returns the live lines.
 func (p *progress) lines() []string {
 	if p.asking {
 		return nil
 	}
 	var lines []string
+	if len(p.waits) > 0 { // these lines have no clock, so they are not drawn again
+		for _, op := range tfhosts.SortedNames(p.waits) {
+			lines = append(lines, p.waits[op])
+		}
+		return p.fitted(lines)
+	}
 	names := tfhosts.SortedNames(p.nodes)
 	width := 0
 	for _, name := range names {
@@ -218,11 +251,16 @@ func (p *progress) lines() []string {
 	} else if p.run != nil {
 		last = []string{p.run.text(p.now())}
 	}
-	columns, rows := p.size()
+	_, rows := p.size()
 	if room := max(1, rows-2-len(last)); len(lines) > room { // a line that scrolls out of view cannot be replaced
 		lines = append(lines[:room-1], fmt.Sprintf("and %d more", len(lines)-room+1))
 	}
-	lines = append(lines, last...)
+	return p.fitted(append(lines, last...))
+}
+
+// fitted shortens some lines to the terminal. It also makes them ASCII, so that their length is known.
+func (p *progress) fitted(lines []string) []string {
+	columns, _ := p.size()
 	for i, line := range lines {
 		line = strings.Map(func(r rune) rune {
 			if r < ' ' || r > '~' {

@@ -72,7 +72,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 			below = append(below, wrapHint(t.list(same)+": ", hint.In(tfhosts.HintFlags{Setup: t.HintFlags.Setup, Group: o.Group}), t.Width()))
 		}
 	}
-	return t.write(w, rows, below...)
+	return t.write(w, withoutEmptyEnd(rows), below...)
 }
 
 // colourOf returns how urgent the condition of a node is.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -65,8 +66,29 @@ func cells(colour string, texts ...string) []cell {
 	return row
 }
 
-// gap is the space between two columns.
-const gap = "   "
+// gapOf returns the space between two columns. It is narrower if the rows would not fit otherwise.
+func (t Tables) gapOf(rows [][]cell, widths []int) string {
+	const wide, narrow = "   ", "  "
+	for _, row := range rows {
+		length := 0
+		for i, part := range row {
+			if part.text != "" && length+utf8.RuneCountInString(part.text) > t.Width() {
+				return narrow
+			}
+			length += widths[i] + len(wide)
+		}
+	}
+	return wide
+}
+
+// withoutEmptyEnd removes the last title from the first row of a table if no row has a text below it.
+func withoutEmptyEnd(rows [][]cell) [][]cell {
+	last := len(rows[0]) - 1
+	if !slices.ContainsFunc(rows[1:], func(row []cell) bool { return len(row) > last && row[last].text != "" }) {
+		rows[0] = rows[0][:last]
+	}
+	return rows
+}
 
 // write prints rows with aligned columns, and notes below them. What does not fit into the terminal is
 // cut off the rows, so the most important columns come first.
@@ -82,6 +104,7 @@ func (t Tables) write(w io.Writer, rows [][]cell, notes ...string) error {
 			}
 		}
 	}
+	gap := t.gapOf(rows, widths)
 	var b strings.Builder
 	for _, row := range rows {
 		for len(row) > 0 && row[len(row)-1].text == "" { // no spaces at the end of a line
@@ -90,7 +113,8 @@ func (t Tables) write(w io.Writer, rows [][]cell, notes ...string) error {
 		left := t.Width()
 		for i, part := range row {
 			text := tfhosts.Printable(part.text)
-			if i < len(row)-1 {
+			isLastTitle := part.colour == dim && widths[i]+len(gap) >= left // only values get a mark for what is cut off
+			if i < len(row)-1 && !isLastTitle {
 				text += strings.Repeat(" ", widths[i]-utf8.RuneCountInString(text)) + gap
 			}
 			if text = cut(text, left); part.colour != "" && t.Colour {

@@ -24,7 +24,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	hasSteps := slices.ContainsFunc(names, func(name string) bool { return all[name].Steps != nil })
 	rows := [][]cell{cells(dim, "NODE", "RESULT", "TIME")}
 	if hasNodes || !hasSteps {
-		rows[0] = append(rows[0], cells(dim, "SENT", "ARRIVED", "SYSTEM", "GEN")...)
+		rows[0] = append(rows[0], cells(dim, "SENT", "SYSTEM", "GEN")...)
 	}
 	if hasSteps {
 		rows[0] = slices.Concat(cells(dim, "HOST"), rows[0][1:], cells(dim, "STEPS", "HANDLERS"))
@@ -41,7 +41,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		}
 		row := []cell{{name, bold}, {v.Result(), colour}, {v.Ended.Sub(v.Started).Round(time.Second).String(), ""}}
 		if hasNodes {
-			row = append(row, cells("", sizeOrDash(v.BytesCopied), sizeOrDash(v.BytesArrived), orDash(versionOf(v.NewPath)), generationWord(v.Generation, v.NewPath != "" && v.Status != tfhosts.RebootPending))...)
+			row = append(row, cells("", sizeOrDash(v.BytesCopied), orDash(versionOf(v.NewPath)), generationWord(v.Generation, v.NewPath != "" && v.Status != tfhosts.RebootPending))...)
 		}
 		if count := cmp.Or(v.Steps, &tfhosts.StepCount{}); hasSteps {
 			row = append(row, cells("", doneOf(count.StepsDone, count.Steps), doneOf(count.HandlersDone, count.Handlers))...)
@@ -63,7 +63,6 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 			v := all[name]
 			v.Ended = v.Started.Add(sum.longest)
 			v.BytesCopied = sum.sent
-			v.BytesArrived = sum.arrived
 			return rowOf(name, v)
 		}))
 	}
@@ -82,8 +81,8 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 
 // cost is what the hosts of a row have needed: the time of the slowest, and the bytes of all.
 type cost struct {
-	longest       time.Duration
-	sent, arrived int64
+	longest time.Duration
+	sent    int64
 }
 
 func sumOf(names []string, all map[string]tfhosts.Verdict) (sum cost) {
@@ -91,7 +90,6 @@ func sumOf(names []string, all map[string]tfhosts.Verdict) (sum cost) {
 		v := all[name]
 		sum.longest = max(sum.longest, v.Ended.Sub(v.Started))
 		sum.sent += v.BytesCopied
-		sum.arrived += v.BytesArrived
 	}
 	return sum
 }
@@ -111,7 +109,7 @@ func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {
 		}
 	}
 	for units, names := range nodes {
-		lines = append(lines, tfhosts.Wrap(tfhosts.SomeOf(names)+": restarted "+units, t.Width()))
+		lines = append(lines, tfhosts.Wrap(tfhosts.SomeOf(names)+": restarted or reloaded "+units, t.Width()))
 	}
 	slices.SortFunc(lines, tfhosts.CompareNatural)
 	return lines

@@ -28,7 +28,11 @@ is_whole() { [ -n "$depth" ] || [ ! -e .git/shallow ]; }
 ask() {
 	[ -z "$commit" ] || return 0
 	refs=$(git ls-remote -- "$repo" "$ref" "$ref^{}" 2>&1) || {
-		case $refs in *'Host key verification failed'*) refs="$refs; check the key of the server, and add it to /etc/ssh/ssh_known_hosts in an earlier step" ;; esac
+		case $refs in
+		*'Host key verification failed'*) refs="$refs; check the key of the server, and add it to /etc/ssh/ssh_known_hosts in an earlier step" ;;
+		*'error in libcrypto'* | *'invalid format'*) refs="$refs; key_file must be a private key that ends with a newline" ;;
+		*'Permission denied ('*) refs="$refs; steps do not get your SSH agent, so set key_file to a key on the host that can read the repository" ;;
+		esac
 		stop "reading $repo failed: $refs"
 	}
 	commit=$(printf '%s\n' "$refs" | awk -v ref="$ref" '
