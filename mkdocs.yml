@@ -49,6 +49,7 @@ nav:
       - how-to/web-server.md
       - how-to/circuit-recipes.md
       - how-to/roll-out-circuits.md
+      - how-to/manage-circuit-hosts.md
       - how-to/modules.md
       - how-to/pass.md
   - Reference:
@@ -56,6 +57,7 @@ nav:
       - reference/setup.md
       - reference/environment.md
       - reference/root-module.md
+      - reference/machines.md
       - reference/working-dir.md
       - reference/output.md
       - reference/exit-codes.md

@@ -29,7 +29,7 @@ func howTo(t *testing.T, name string) string {
 }
 
 // follow does what a how-to page describes, in its own directory. It writes the files whose names
-// follow the language of a code block, runs the commands, and compares their output. The hosts
+// are the titles of code blocks, runs the commands, and compares their output. The hosts
 // replace 203.0.113.10 and the following addresses.
 func (r *rig) follow(t *testing.T, page string, hosts ...*fleettest.Host) {
 	t.Helper()
@@ -41,7 +41,7 @@ func (r *rig) follow(t *testing.T, page string, hosts ...*fleettest.Host) {
 		return fences(t, strings.NewReplacer(words...).Replace(howTo(t, page)))
 	}
 	write := func(b fence) bool {
-		_, name, named := strings.Cut(b.info, " ")
+		_, name, named := strings.Cut(strings.TrimSuffix(b.info, `"`), ` title="`)
 		if named {
 			if err := os.MkdirAll(filepath.Dir(filepath.Join(r.dir, name)), 0o700); err != nil {
 				t.Fatal(err)
@@ -51,7 +51,7 @@ func (r *rig) follow(t *testing.T, page string, hosts ...*fleettest.Host) {
 		return named
 	}
 	// The other pages continue with the setup file of the first one.
-	setup := slices.IndexFunc(read("web-server.md"), func(b fence) bool { return b.info == "json tf-hosts.json" })
+	setup := slices.IndexFunc(read("web-server.md"), func(b fence) bool { return b.info == `json title="tf-hosts.json"` })
 	write(read("web-server.md")[setup])
 
 	key, err := os.ReadFile(r.fleet.KeyFile())

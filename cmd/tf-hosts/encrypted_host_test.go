@@ -61,7 +61,7 @@ func TestSlowEncryptStatePage(t *testing.T) {
 	keyProvider := regexp.MustCompile(`key_provider "pbkdf2" .*\{`) // with its defaults, each key takes half a second
 	var keys []string
 	page := readFile(t, filepath.Join(repository, "docs", "how-to", "encrypt-state.md"))
-	for _, block := range regexp.MustCompile("(?s)```(sh|hcl encryption.tf)\n(.*?)```").FindAllStringSubmatch(page, -1) {
+	for _, block := range regexp.MustCompile("(?s)```(sh|hcl title=\"encryption.tf\")\n(.*?)```").FindAllStringSubmatch(page, -1) {
 		if block[1] != "sh" {
 			p.add("-- encryption.tf --\n" + keyProvider.ReplaceAllString(block[2], "$0\niterations = 200000\nhash_function = \"sha256\""))
 			continue

@@ -10,8 +10,11 @@ import (
 	"os/exec"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
 )
 
 var update = flag.Bool("update", false, "rewrite the pictures")
@@ -98,7 +101,10 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestSlowSite builds the website. Mkdocs refuses links that it cannot follow.
+var blocks = regexp.MustCompile(`</(pre|ol|ul|table|h[1-6])>`)
+
+// TestSlowSite builds the website. Mkdocs refuses links that it cannot follow. It reads Markdown in another way than GitHub, so
+// each page must have the same blocks of code, lists and tables with both.
 func TestSlowSite(t *testing.T) {
 	if _, err := exec.LookPath("mkdocs"); err != nil {
 		t.Skip("no mkdocs; install it: sudo apt-get install mkdocs-material")
@@ -108,6 +114,23 @@ func TestSlowSite(t *testing.T) {
 	build.Dir = filepath.Dir(docs)
 	if text, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("mkdocs: %v\n%s", err, text)
+	}
+	s, err := read(docs)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name := range s.pages {
+		source, unread := os.ReadFile(filepath.Join(docs, name))
+		built, unbuilt := os.ReadFile(filepath.Join(out, strings.NewReplacer("README.md", "index.html", ".md", ".html").Replace(name)))
+		var onGitHub strings.Builder
+		if err := errors.Join(unread, unbuilt, markdown.Convert(source, &onGitHub)); err != nil {
+			t.Fatal(err)
+		}
+		_, article, _ := strings.Cut(string(built), "<article")
+		article, _, _ = strings.Cut(article, "</article>")
+		if diff := cmp.Diff(blocks.FindAllString(onGitHub.String(), -1), blocks.FindAllString(article, -1)); diff != "" {
+			t.Errorf("%s (-GitHub +site):\n%s", name, diff)
+		}
 	}
 	b, err := os.ReadFile(filepath.Join(out, "explanation", "bootstrap.html"))
 	if err != nil {
