@@ -52,7 +52,7 @@ release: ## Build ./dist: the binaries for Linux and macOS, with checksums and l
 deps: ## Install what is missing: Debian packages, OpenTofu, the base image of the hosts
 	@tools/deps
 
-test: ## Test every feature; as root, also on real hosts
+test: ## Test every feature, also on real hosts; needs root and apt
 	@tools/times begin
 	@tools/times part deps tools/deps tests
 	@tools/times part vet go vet $(PACKAGES)
@@ -94,8 +94,8 @@ test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in T
 unit: ## Run the quick tests: no root, no hosts, no OpenTofu
 	go test -short -skip '$(SLOW)' -p $$(($(CORES) + 1)) -parallel $$(($(CORES) * 3)) $(TESTFLAGS) $(PACKAGES)
 
-demo: deps build ## Boot a state server and two hosts, and deploy to them
-	go run ./internal/testbed/fleettest/demo
+demo: deps build ## Boot twelve hosts, deploy to them, and undo a bad release
+	@go run ./internal/testbed/fleettest/demo
 
 fleet: deps build ## Boot the two hosts of the tutorial, into ./fleet; Ctrl-C stops them
 	@go build -o .bin/hosts ./tools/hosts

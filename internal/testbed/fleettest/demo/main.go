@@ -1,11 +1,11 @@
-// Command demo shows tf-hosts at work: it boots two systemd hosts and a state
-// server, deploys a system to each host, changes one of the systems and deploys
-// only that one. Then that host locks itself out, and returns. It fails if a result is not as expected. "make demo" runs it
-// from the root of the repository.
+// Command demo shows tf-hosts at work. It boots twelve systemd hosts and a state server, and deploys to them. Then a bad release stops after three
+// hosts, one command undoes it, and a host that locks itself out returns. It fails if a result is not as expected. "make demo" runs it from the
+// root of the repository.
 package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -13,12 +13,12 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -26,7 +26,6 @@ import (
 	"al.essio.dev/pkg/shellescape"
 	"github.com/creack/pty"
 
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -52,15 +51,19 @@ type demo struct {
 	environ     []string
 	confs       map[string]string // nixos_conf by host, relative to dir
 	record      string            // the directory for the recordings, or ""
+	log         *os.File          // gets the output of the state server, and the JSON of each apply
 }
 
 // The versions of the systems, as in the names of NixOS.
-const oldVersion, newVersion, badVersion = "26.05.20260701", "26.05.20260716", "26.05.20260720"
+const (
+	oldVersion     = "26.05.20260701"
+	badVersion     = "26.05.20260716"
+	fixedVersion   = "26.05.20260717"
+	lockoutVersion = "26.05.20260720"
+)
 
-func isExit(err error, code int) bool {
-	exit, ok := errors.AsType[*exec.ExitError](err)
-	return ok && exit.ExitCode() == code
-}
+// fleetSize is large enough for a rollout to begin with canaries.
+const fleetSize = tfhosts.SmallFleet + 2
 
 func run(ctx context.Context, binary, dir, record string, keep bool) (err error) {
 	d := &demo{confs: map[string]string{}, record: record}
@@ -77,10 +80,17 @@ func run(ctx context.Context, binary, dir, record string, keep bool) (err error)
 		return fmt.Errorf("creating the directory of the demo: %w", err)
 	}
 
-	say("booting two real systemd hosts (network namespaces on this machine)")
-	tell := func(e tfhosts.Event) { fmt.Printf("    %s\n", e.Message) }
-	hosts := []fleettest.HostConfig{{Name: "app1"}, {Name: "app2"}}
-	d.fleet, err = fleettest.Start(ctx, fleettest.Config{Hosts: hosts, Events: tell})
+	if d.log, err = os.Create(filepath.Join(d.dir, "demo.log")); err != nil {
+		return err
+	}
+	defer d.log.Close()
+
+	say(fmt.Sprintf("Booting %d hosts in containers, and a state server.", fleetSize))
+	var hosts []fleettest.HostConfig
+	for i := range fleetSize {
+		hosts = append(hosts, fleettest.HostConfig{Name: fmt.Sprint("web", i+1)})
+	}
+	d.fleet, err = fleettest.Start(ctx, fleettest.Config{Hosts: hosts})
 	if err != nil {
 		return err
 	}
@@ -92,61 +102,79 @@ func run(ctx context.Context, binary, dir, record string, keep bool) (err error)
 	}
 	defer func() { err = errors.Join(err, stopServer()) }()
 
-	for _, name := range []string{"app1", "app2"} {
-		if err := d.system(name, oldVersion); err != nil {
+	if err := errors.Join(d.release(oldVersion), d.setup(address)); err != nil {
+		return err
+	}
+	for _, s := range story() {
+		if err := d.play(ctx, s); err != nil {
 			return err
 		}
 	}
-	if err := d.setup(address); err != nil {
-		return err
-	}
-
-	say("first apply: both hosts get their system, the state goes to the backend")
-	if err := d.showOnTerminal(ctx, "first-apply", "apply"); err != nil {
-		return err
-	}
-	if err := d.expect(ctx, map[string]string{"app1": oldVersion, "app2": oldVersion}, "app1", "app2"); err != nil {
-		return err
-	}
-	say("nothing changed: the plan is empty (exit 0)")
-	if err := d.show(ctx, "plan", "-detailed-exitcode"); err != nil {
-		return err
-	}
-	if err := d.show(ctx, "state", "list"); err != nil {
-		return err
-	}
-
-	say("app1 gets another system; only app1 is deployed")
-	if err := d.system("app1", newVersion); err != nil {
-		return err
-	}
-	if err := d.showOnTerminal(ctx, "plan", "plan", "--build"); err != nil {
-		return err
-	}
-	if err := d.showOnTerminal(ctx, "apply", "apply"); err != nil {
-		return err
-	}
-	if err := d.expect(ctx, map[string]string{"app1": newVersion, "app2": oldVersion}, "app1"); err != nil {
-		return err
-	}
-	say("app1 gets a system that stops sshd; it returns to the old one by itself")
-	if err := d.system("app1", badVersion); err != nil {
-		return err
-	}
-	if err := d.showOnTerminal(ctx, "lockout", "apply"); !isExit(err, tfhosts.ExitNodesFailed) {
-		return errors.Join(errors.New("the apply did not report a failed host"), err)
-	}
-	if err := d.expectVersions(ctx, map[string]string{"app1": newVersion, "app2": oldVersion}); err != nil {
-		return err
-	}
-	say("done: each apply had the expected result")
-	fmt.Printf("    setup, states and logs are in %s; \"make clean\" removes them and any host that is left\n", dir)
+	say("Done: each command had the expected result.")
+	fmt.Printf("    The setup file and the log are in %s; \"make clean\" removes them.\n", dir)
 	if keep {
 		say("hosts and state server run until Ctrl-C (--keep); in another shell:")
 		fmt.Printf("    export %s\n", shellescape.QuoteCommand(d.environ))
 		<-ctx.Done()
 	}
 	return nil
+}
+
+// scene is one command of the demo.
+type scene struct {
+	// name is that of its recording.
+	name, text string
+	// release is the version that all systems get before the command, or "".
+	release string
+	command string
+	exit    int
+	// running is how many hosts run each version afterwards.
+	running map[string]int
+}
+
+func story() []scene {
+	allOld := map[string]int{oldVersion: fleetSize}
+	twoFixed := map[string]int{oldVersion: fleetSize - 2, fixedVersion: 2}
+	return []scene{
+		{name: "first-apply", text: "The first apply deploys every host.", command: "apply", running: allOld},
+		{
+			name: "bad-release", text: "In the next release, a service fails. The rollout stops after three hosts.", release: badVersion,
+			command: "apply", exit: tfhosts.ExitNodesFailed, running: map[string]int{oldVersion: fleetSize - 3, badVersion: 3},
+		},
+		{name: "undo", text: "One command undoes it.", command: "rollback --last --auto-approve", running: allOld},
+		{name: "plan", text: "The plan shows what the fixed release would change.", release: fixedVersion, command: "plan --build web1 web2", running: allOld},
+		{name: "apply", text: "Two hosts get it.", command: "apply web1 web2", running: twoFixed},
+		{
+			name: "lockout", text: "This release stops sshd. Nobody can log in, so the host rolls back by itself.", release: lockoutVersion,
+			command: "apply web1", exit: tfhosts.ExitNodesFailed, running: twoFixed,
+		},
+	}
+}
+
+// play runs the command of a scene, and checks its result on the hosts.
+func (d *demo) play(ctx context.Context, s scene) error {
+	say(s.text)
+	if s.release != "" {
+		if err := d.release(s.release); err != nil {
+			return err
+		}
+	}
+	fmt.Println("$ tf-hosts", s.command)
+	cmd := exec.CommandContext(ctx, d.binary, strings.Fields(s.command)...)
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) }
+	cmd.Dir = d.dir
+	cmd.Env = append(os.Environ(), d.environ...)
+	show := d.show
+	if d.record != "" {
+		show = d.showAndRecord
+	}
+	if err := show(cmd, s); err != nil && !errors.As(err, new(*exec.ExitError)) {
+		return fmt.Errorf("running tf-hosts %s: %w", s.command, err)
+	}
+	if code := cmd.ProcessState.ExitCode(); code != s.exit {
+		return fmt.Errorf("tf-hosts %s has exited with %d instead of %d", s.command, code, s.exit)
+	}
+	return d.expect(ctx, s.running)
 }
 
 // serve starts the state server on loopback, with credentials.
@@ -163,21 +191,15 @@ func (d *demo) serve(ctx context.Context) (address string, stop func() error, er
 		return "", nil, err
 	}
 	args := []string{"backend", "serve", "--dir", filepath.Join(d.dir, "states"), "--init", "--listen", listen, "--users", filepath.Join(d.dir, "users.json")}
-	say("starting the state server")
-	fmt.Printf("$ tf-hosts %s\n", strings.Join(args, " "))
-	log, err := os.Create(filepath.Join(d.dir, "backend.log"))
-	if err != nil {
-		return "", nil, fmt.Errorf("starting the state server: %w", err)
-	}
 	cmd := exec.Command(d.binary, args...)
-	cmd.Stdout, cmd.Stderr = log, log
+	cmd.Stdout, cmd.Stderr = d.log, d.log
 	// Ctrl-C must reach only the demo, which stops the server after the last command.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
-		return "", nil, errors.Join(fmt.Errorf("starting the state server: %w", err), log.Close())
+		return "", nil, fmt.Errorf("starting the state server: %w", err)
 	}
 	stop = func() error {
-		return errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait(), log.Close())
+		return errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait())
 	}
 	limit, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
@@ -193,32 +215,33 @@ func (d *demo) serve(ctx context.Context) (address string, stop func() error, er
 	}
 }
 
-// system writes the Nix files of a host's system.
-func (d *demo) system(name, version string) error {
-	spec := fleettest.ClosureSpec{Name: name, Version: version, PayloadBytes: 8 << 20}
+// release writes the Nix files of a version for all hosts.
+func (d *demo) release(version string) error {
+	spec := fleettest.ClosureSpec{Version: version, PayloadBytes: 2 << 20, Packages: []string{"nginx-1.28.1", "openssl-3.5.2"}}
 	switch version {
 	case oldVersion:
-		spec.Packages = []string{"nginx-1.28.0", "openssh-10.2p1", "openssl-3.5.1"}
-	case newVersion:
-		spec.Packages = []string{"jq-1.8.1", "nginx-1.28.1", "openssh-10.2p1", "openssl-3.5.2"}
+		spec.Packages = []string{"nginx-1.28.0", "openssl-3.5.1"}
 	case badVersion:
-		spec.Packages = []string{"jq-1.8.1", "nginx-1.28.1", "openssh-10.3p1", "openssl-3.5.2"}
+		spec.Units = map[string]string{"shop.service": fleettest.FailingUnit()}
+	case lockoutVersion:
 		spec.Behaviour = map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh"}}
 	}
-	c, err := fleettest.NewClosure(filepath.Join(d.dir, "systems", name), spec)
-	if err != nil {
-		return err
+	for _, h := range d.fleet.Hosts {
+		spec.Name = h.Name
+		c, err := fleettest.NewClosure(filepath.Join(d.dir, "systems", h.Name), spec)
+		if err != nil {
+			return err
+		}
+		d.confs[h.Name] = "." + strings.TrimPrefix(c.File, d.dir)
 	}
-	file, err := filepath.Rel(d.dir, c.File)
-	d.confs[name] = "./" + file
-	return err
+	return nil
 }
 
 // setup writes tf-hosts.json, as a person would.
 func (d *demo) setup(address string) error {
 	nodes := map[string]any{}
 	for _, h := range d.fleet.Hosts {
-		nodes["demo."+h.Name] = map[string]any{
+		nodes[h.Name] = map[string]any{
 			"nixos_conf": d.confs[h.Name], "host": h.Addr(), "host_key": h.HostKey(), "key_file": d.fleet.KeyFile(),
 		}
 	}
@@ -231,84 +254,50 @@ func (d *demo) setup(address string) error {
 	}
 	path := filepath.Join(d.dir, tfhostsJSON)
 	d.environ = append(fleettest.NixEnv(), "BOOTSTRAP_STATE_DIR="+filepath.Join(d.dir, "work"), "TF_HOSTS_SETUP="+path)
-	say("the setup file")
-	fmt.Println(string(b))
 	return os.WriteFile(path, append(b, '\n'), 0o600)
 }
 
 const tfhostsJSON = "tf-hosts.json"
 
-// show runs a verb as a user would, on this terminal.
-func (d *demo) show(ctx context.Context, args ...string) error {
-	cmd := d.command(ctx, args...)
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("running tf-hosts %s: %w", args[0], err)
+// show runs a command on this terminal.
+func (d *demo) show(cmd *exec.Cmd, s scene) error {
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stdout
+	if strings.HasPrefix(s.command, "apply") { // its outputs are JSON
+		cmd.Stdout = d.log
 	}
-	return nil
+	return cmd.Run()
 }
 
-func (d *demo) command(ctx context.Context, args ...string) *exec.Cmd {
-	fmt.Printf("$ tf-hosts %s\n", strings.Join(args, " "))
-	cmd := exec.CommandContext(ctx, d.binary, args...)
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGINT) }
-	cmd.Dir = d.dir
-	cmd.Env = append(os.Environ(), d.environ...)
-	return cmd
-}
-
-// showOnTerminal is show, which also records a terminal with 80 columns if that was requested.
-func (d *demo) showOnTerminal(ctx context.Context, name string, args ...string) error {
-	if d.record == "" {
-		return d.show(ctx, args...)
-	}
-	cmd := d.command(ctx, args...)
+// showAndRecord runs a command on a terminal with 80 columns, and saves what it prints.
+func (d *demo) showAndRecord(cmd *exec.Cmd, s scene) error {
 	cmd.Env = append(cmd.Env, "TERM=xterm", "NO_COLOR=", "CI=")
 	terminal, err := pty.StartWithSize(cmd, &pty.Winsize{Rows: 40, Cols: 80})
 	if err != nil {
-		return fmt.Errorf("running tf-hosts %s on a terminal: %w", args[0], err)
-	}
-	defer terminal.Close()
-	var shown bytes.Buffer
-	fmt.Fprintf(&shown, "$ tf-hosts %s\r\n", strings.Join(args, " "))
-	_, _ = io.Copy(io.MultiWriter(os.Stdout, &shown), terminal)              // ends with EIO when the program does
-	text := strings.ReplaceAll(shown.String(), " -i "+d.fleet.KeyFile(), "") // a picture has no path of this machine
-	return errors.Join(cmd.Wait(), os.WriteFile(filepath.Join(d.record, name+".txt"), []byte(text), 0o644))
-}
-
-// expect checks what the hosts run, and that the last run deployed exactly the
-// named ones.
-func (d *demo) expect(ctx context.Context, versions map[string]string, deployed ...string) error {
-	matches, _ := filepath.Glob(filepath.Join(d.dir, "work", "*", "verdict.json")) // only a bad pattern is an error
-	if len(matches) != 1 {
-		return fmt.Errorf("looking for verdict.json: %d found", len(matches))
-	}
-	record, err := workdir.ReadRecord(filepath.Dir(matches[0]))
-	if err != nil {
 		return err
 	}
-	for name, n := range record.Nodes {
-		want := slices.Contains(deployed, strings.TrimPrefix(name, "demo."))
-		if (n.Run == record.Run) != want {
-			return fmt.Errorf("the last run deployed %q: %v, expected %v", name, n.Run == record.Run, want)
-		}
-		if n.Run == record.Run && n.Status != tfhosts.Deployed {
-			return fmt.Errorf("%q ended as %q, expected %q", name, n.Status, tfhosts.Deployed)
-		}
-	}
-	return d.expectVersions(ctx, versions)
+	defer terminal.Close()
+	shown := bytes.NewBufferString("$ tf-hosts " + s.command + "\r\n")
+	_, _ = io.Copy(io.MultiWriter(os.Stdout, shown), terminal)               // ends with EIO when the program does
+	text := strings.ReplaceAll(shown.String(), " -i "+d.fleet.KeyFile(), "") // a picture has no path of this machine
+	return cmp.Or(os.WriteFile(filepath.Join(d.record, s.name+".txt"), []byte(text), 0o644), cmd.Wait())
 }
 
-func (d *demo) expectVersions(ctx context.Context, versions map[string]string) error {
+// expect asks the service on each host for its version.
+func (d *demo) expect(ctx context.Context, want map[string]int) error {
+	got := map[string]int{}
 	for _, h := range d.fleet.Hosts {
-		got, err := h.System(ctx)
+		system, err := h.System(ctx)
 		if err != nil {
 			return err
 		}
-		if got.Demo != versions[h.Name] || got.Running != got.Profile {
-			return fmt.Errorf("host %q runs version %q (%s, profile %s), expected version %q", h.Name, got.Demo, got.Running, got.Profile, versions[h.Name])
+		if system.Running != system.Profile {
+			return fmt.Errorf("host %q runs %s, but its profile is %s", h.Name, system.Running, system.Profile)
 		}
-		fmt.Printf("    %s runs %s, its service says version %s\n", h.Name, filepath.Base(got.Running), got.Demo)
+		got[system.Demo]++
+	}
+	if !maps.Equal(got, want) {
+		return fmt.Errorf("the hosts run %v instead of %v", got, want)
 	}
 	return nil
 }
