@@ -141,7 +141,7 @@ func TestDestroyOfNodesThatDoNotEvaluate(t *testing.T) {
 	}
 }
 
-func TestDeclinedDestroyKeepsTheStateOnTheBackend(t *testing.T) {
+func TestSlowDeclinedDestroyKeepsTheStateOnTheBackend(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	v, _ := tfhosts.LookupVerb("destroy")

@@ -35,7 +35,7 @@ func TestApplyWithShowSensitive(t *testing.T) {
 }
 
 // Somebody else has locked the backend, and the operator does not want to wait.
-func TestAnInterruptWhileAnotherHoldsTheLock(t *testing.T) {
+func TestSlowAnInterruptWhileAnotherHoldsTheLock(t *testing.T) {
 	r := newRig(t, 1)
 	r.wantCode(t, 0, "apply")
 	c := r.client()

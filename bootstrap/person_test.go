@@ -207,7 +207,7 @@ func TestTerminalGolden(t *testing.T) {
 	golden(t, "destroy", r.onTerminal(t, 0, columns, rows, "destroy", "-auto-approve"))
 }
 
-func TestTerminalGoldenOfManyNodes(t *testing.T) {
+func TestSlowTerminalGoldenOfManyNodes(t *testing.T) {
 	const columns, rows = 100, 40
 	r := newPersonRig(t, 40)
 	r.onTerminal(t, 0, columns, rows, "apply")
@@ -217,7 +217,7 @@ func TestTerminalGoldenOfManyNodes(t *testing.T) {
 }
 
 // Other resources keep OpenTofu's own text, and errors about them are shown.
-func TestTerminalGoldenOfOtherResources(t *testing.T) {
+func TestSlowTerminalGoldenOfOtherResources(t *testing.T) {
 	const columns, rows = 100, 40
 	r := newPersonRig(t, 2)
 	r.setup.Circuits = []string{filepath.Join(r.dir, "more.circuit.hcl")}
@@ -266,7 +266,7 @@ func TestSlowSummaryAfterTwoCycles(t *testing.T) {
 }
 
 // Exit code 2 of a plan with a moved block means that there is something to apply.
-func TestPlanOfAMove(t *testing.T) {
+func TestSlowPlanOfAMove(t *testing.T) {
 	r := newRig(t, 1)
 	r.circuits(t, `resource "terraform_data" "a" {}`)
 	r.want(0, "apply")
@@ -276,7 +276,7 @@ func TestPlanOfAMove(t *testing.T) {
 	}
 }
 
-func TestPlanOfAnImport(t *testing.T) {
+func TestSlowPlanOfAnImport(t *testing.T) {
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	r.circuits(t, "resource \"terraform_data\" \"a\" {}\nimport {\n  to = terraform_data.a\n  id = \"a\"\n}\n")
@@ -324,7 +324,7 @@ func TestSomeSystemsDoNotBuild(t *testing.T) {
 	}
 }
 
-func TestTerminalGoldenOfNarrowTerminal(t *testing.T) {
+func TestSlowTerminalGoldenOfNarrowTerminal(t *testing.T) {
 	r := newPersonRig(t, 12)
 	r.onTerminal(t, 0, 40, 10, "apply")
 	r.upgrade("web07")
@@ -345,7 +345,7 @@ func TestTerminalGoldenOfGroups(t *testing.T) {
 }
 
 // After a destroy, the hosts still run their systems, but the state does not have the nodes.
-func TestTerminalGoldenAfterDestroy(t *testing.T) {
+func TestSlowTerminalGoldenAfterDestroy(t *testing.T) {
 	r := newPersonRig(t, 2)
 	r.onTerminal(t, 0, 100, 40, "apply")
 	r.onTerminal(t, 0, 100, 40, "destroy", "-auto-approve")
@@ -358,7 +358,7 @@ func TestTerminalGoldenAfterDestroy(t *testing.T) {
 }
 
 // A plan shows what the hosts run, also if another machine has deployed them.
-func TestTerminalGoldenOfSomebodyElsesNodes(t *testing.T) {
+func TestSlowTerminalGoldenOfSomebodyElsesNodes(t *testing.T) {
 	r := newPersonRig(t, 2)
 	r.onTerminal(t, 0, 100, 40, "apply")
 	r.upgrade("web01", "web02")

@@ -122,7 +122,7 @@ func TestSlowBootstrapWithoutANamedNodeAsksEach(t *testing.T) {
 
 // The machine that deployed the fleet can no longer resolve the name of the backend. It must not
 // start a second state.
-func TestUnresolvedBackendNameStartsNoSecondState(t *testing.T) {
+func TestSlowUnresolvedBackendNameStartsNoSecondState(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	lineage := s.onBackend().Get("lineage").Str

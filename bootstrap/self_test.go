@@ -51,7 +51,7 @@ func TestBootstrapFromNothing(t *testing.T) {
 	}
 }
 
-func TestBootstrapStartsNoSecondStateOfARunningFleet(t *testing.T) {
+func TestSlowBootstrapStartsNoSecondStateOfARunningFleet(t *testing.T) {
 	s := newSelfRig(t, 1)
 	s.bootstrap(0)
 	lineage := s.onBackend().Get("lineage").Str
@@ -223,7 +223,7 @@ func TestSlowDestroyOfOtherNodesLeavesTheStateOnTheBackend(t *testing.T) {
 	}
 }
 
-func TestABrokenVerdictFileDoesNotStopAnApply(t *testing.T) {
+func TestSlowABrokenVerdictFileDoesNotStopAnApply(t *testing.T) {
 	r := newRig(t, 1)
 	r.want(0, "apply")
 	dir := r.workDir()

@@ -20,7 +20,7 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-func TestHostThatCannotBeReached(t *testing.T) {
+func TestSlowHostThatCannotBeReached(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{NoPenalties: true})
 	old := b.system().Running
@@ -155,7 +155,7 @@ func TestSlowDiskFull(t *testing.T) {
 	})
 }
 
-func TestSystemThatCannotRun(t *testing.T) {
+func TestSlowSystemThatCannotRun(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
@@ -278,7 +278,7 @@ func TestSlowConnectionCutDuringTheCopy(t *testing.T) {
 	}
 }
 
-func TestDrop(t *testing.T) {
+func TestSlowDrop(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running

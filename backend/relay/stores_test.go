@@ -113,7 +113,7 @@ func TestStoresHaveOneHolder(t *testing.T) {
 	})
 }
 
-func TestStoresExplainWrongSettings(t *testing.T) {
+func TestSlowStoresExplainWrongSettings(t *testing.T) {
 	onEachStore(t, func(t *testing.T, server *servertest.Server) {
 		missing := strings.NewReplacer("//states/", "//mistyped/", "/postgres", "/mistyped").Replace(server.Address)
 		for name, row := range map[string]struct {
@@ -175,7 +175,7 @@ func TestStoresAreSharedWithPlainTofu(t *testing.T) {
 	})
 }
 
-func TestStoresGiveALostLockBackOnlyIfNobodyWrote(t *testing.T) {
+func TestSlowStoresGiveALostLockBackOnlyIfNobodyWrote(t *testing.T) {
 	onEachStore(t, func(t *testing.T, server *servertest.Server) {
 		ctx, other := t.Context(), openStore(t, server.Address, server.Getenv)
 		g := &rig{t: t}

@@ -12,10 +12,10 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// TestEachOperationFails fails each named operation of a run. The same command again must then succeed, with
+// TestSlowEachOperationFails fails each named operation of a run. The same command again must then succeed, with
 // one lineage, all resources and no lock. bootstrap TestSlowFaultWalk does the same with a real OpenTofu, and
 // also kills the program.
-func TestEachOperationFails(t *testing.T) {
+func TestSlowEachOperationFails(t *testing.T) {
 	applies := func(r *rig) error { return r.run("apply", r.apply, nil) }
 	for name, flow := range map[string]struct {
 		prepare func(*testing.T) *rig

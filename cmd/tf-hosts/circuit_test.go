@@ -138,7 +138,7 @@ func TestCircuitIsDeterministic(t *testing.T) {
 }
 
 // tofu and the provider accept the compiled circuits, with and without the order of the steps.
-func TestCircuitIsValidForTofu(t *testing.T) {
+func TestSlowCircuitIsValidForTofu(t *testing.T) {
 	p := circuitProgram(t)
 	var b strings.Builder
 	for i := range 30 {

@@ -18,7 +18,7 @@ import (
 
 // A managed file contains text that clears the screen and claims that there is nothing to do. The
 // text appears in OpenTofu's plan, and later in the state.
-func TestFileCannotWriteAboveTheQuestion(t *testing.T) {
+func TestSlowFileCannotWriteAboveTheQuestion(t *testing.T) {
 	t.Parallel()
 	circuitProgram(t) // needs tofu
 	r := newRig(t, nil)

@@ -44,7 +44,7 @@ func BenchmarkHundredHosts(b *testing.B) {
 	for _, part := range []struct {
 		name string
 		run  func()
-	}{{"edit", h.smallEdit}, {"undo", h.undoAll}, {"bad", h.badReleases}, {"silent", h.silentHosts}} {
+	}{{"edit", h.smallEdit}, {"undo", h.undoAll}, {"bad", h.badReleases}, {"causes", h.twoCauses}, {"silent", h.silentHosts}} {
 		b.Run(part.name, func(b *testing.B) {
 			h.b = b
 			h.t = b
@@ -151,6 +151,16 @@ func (h *hundred) badReleases() {
 			h.b.Errorf("%s has reached %d hosts", c.name, reached)
 		}
 	}
+}
+
+// twoCauses shows the longest result: a release goes on to all hosts, and fails on two fifths of them for two reasons.
+func (h *hundred) twoCauses() {
+	h.release(func(s *fleettest.ClosureSpec) {
+		if unit := map[byte]string{'1': "db", '2': "db", '3': "mail", '4': "mail"}[s.Name[len(s.Name)-1]]; unit != "" {
+			s.Units = map[string]string{unit + ".service": fleettest.FailingUnit()}
+		}
+	})
+	h.show(tfhosts.ExitNodesFailed, "apply", "--max-failures=100%")
 }
 
 // silentHosts compares runs on all hosts, of which three in ten drop their packets, with runs on only the others.

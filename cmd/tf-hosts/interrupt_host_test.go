@@ -106,7 +106,7 @@ func circuitHere(port int, blocks string) string {
 
 // When a plan is interrupted, OpenTofu stores the state if it differs from the one that it read. It
 // does if the state has check results, because OpenTofu does not keep their order.
-func TestInterruptedPlanStoresNoState(t *testing.T) {
+func TestSlowInterruptedPlanStoresNoState(t *testing.T) {
 	t.Parallel()
 	tofutest.Engine(t)
 	mute, err := net.Listen("tcp", "127.0.0.1:0")
@@ -186,7 +186,7 @@ func TestInterruptedModuleDownload(t *testing.T) {
 }
 
 // A host that is down gets one line, and Ctrl-C ends the attempts to connect to it, which otherwise take minutes.
-func TestInterruptWhileAHostIsDown(t *testing.T) {
+func TestSlowInterruptWhileAHostIsDown(t *testing.T) {
 	t.Parallel()
 	tofutest.Engine(t)
 	r := newRig(t, nil)

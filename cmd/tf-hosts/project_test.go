@@ -216,7 +216,7 @@ func TestSlowInputsAreNeverIgnored(t *testing.T) {
 	}
 }
 
-func TestVariablesFromAPipe(t *testing.T) {
+func TestSlowVariablesFromAPipe(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, readFile(t, "testdata/projects/ephemeral.txtar"))
 	cmd, stdout, stderr := p.command("apply", "-var-file=/dev/stdin")

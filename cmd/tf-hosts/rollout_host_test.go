@@ -223,7 +223,7 @@ output "sums" { value = { for name, _ in var.hosts : name => conn3x_file.app__ve
 }
 
 // Of four independent hosts, one fails and one is down. The others finish, and the next apply does only the rest.
-func TestIndependentHosts(t *testing.T) {
+func TestSlowIndependentHosts(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2", "web3", "web4")
 	const copied = "step \"copy\" {\nfile {\npath = \"/srv/copy\"\nsource_path = \"/srv/version\"\n}\n}\n"
 	r.app("1", perHost+copied)

@@ -241,7 +241,7 @@ func TestSlowStoreOnAnotherMachineNeedsVerifiedTLS(t *testing.T) {
 
 // Providers such as aws and postgresql read the same variables as the stores, so OpenTofu gets them. It has no use for
 // the password of a state server.
-func TestCredentialsThatOpenTofuGets(t *testing.T) {
+func TestSlowCredentialsThatOpenTofuGets(t *testing.T) {
 	t.Parallel()
 	p := newProject(t, createdOnce+`-- env.tf --
 resource "terraform_data" "env" {

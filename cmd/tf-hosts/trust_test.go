@@ -14,7 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func TestDirectoriesThatOthersCanWriteAreRefused(t *testing.T) {
+func TestSlowDirectoriesThatOthersCanWriteAreRefused(t *testing.T) {
 	t.Parallel()
 	changes := []string{
 		"chmod 777 above", "chmod 777 above/cache", "chmod 1777 above/cache/tofu", "chmod 777 above/cache/tofu/*", "chmod 777 above/cache/identities",
@@ -34,7 +34,7 @@ func TestDirectoriesThatOthersCanWriteAreRefused(t *testing.T) {
 	}
 }
 
-func TestControlCharactersDoNotPassThroughPipes(t *testing.T) {
+func TestSlowControlCharactersDoNotPassThroughPipes(t *testing.T) {
 	t.Parallel()
 	const value = "a\x1b[2J\u009b\u202e\x7f\rb"
 	p := newProject(t, `-- main.tf --

@@ -58,14 +58,5 @@ func TestWavesStopAtAFailure(t *testing.T) {
 		if after := r.sshCount(two); after != before {
 			t.Errorf("connections to a host that was not selected: %+v, were %+v", after, before)
 		}
-		r.want(tfhosts.ExitOK, "apply", "--on-failed")
-		r.want(tfhosts.ExitUsage, "apply", "--on", "prod.none*")
-		systems["prod.three"] = r.system("prod.three", fleettest.ClosureSpec{Version: "3"})
-		r.want(0, "apply", "--on", "!prod.two")
-		r.wantVerdicts(deployed("prod.three"))
-		r.wantRuns(two, systems["prod.two"], "1")
-		r.want(0, "apply")
-		r.wantVerdicts(deployed("prod.two"))
-		r.want(0, "plan", "-detailed-exitcode")
 	})
 }

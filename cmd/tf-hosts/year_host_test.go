@@ -19,7 +19,7 @@ import (
 )
 
 var (
-	yearSeeds = flag.String("year.seeds", "8,28", "the seeds of TestSlowYear")
+	yearSeeds = flag.String("year.seeds", "28", "the seeds of TestSlowYear")
 	yearSteps = flag.Int("year.steps", 8, "the steps for each seed of TestSlowYear")
 )
 

@@ -79,7 +79,7 @@ func TestUnlockedInputIsRefused(t *testing.T) {
 }
 
 // After a commit in a submodule, Nix 2.26 and newer print the same metadata as before.
-func TestChangedSubmoduleIsNotCached(t *testing.T) {
+func TestSlowChangedSubmoduleIsNotCached(t *testing.T) {
 	t.Parallel()
 	n := newCounted(t)
 	top := t.TempDir()
@@ -104,7 +104,7 @@ func TestChangedSubmoduleIsNotCached(t *testing.T) {
 	}
 }
 
-func TestAcceptedNixConfigAppliesToBuilds(t *testing.T) {
+func TestSlowAcceptedNixConfigAppliesToBuilds(t *testing.T) {
 	c := client(t)
 	c.cfg.Options = slices.Concat(c.cfg.Options, []string{"--option", "substitute", "true", "--substituters", ""})
 	for _, how := range []string{"not", "flag", "saved answer", "saved refusal"} {

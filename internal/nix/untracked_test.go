@@ -12,7 +12,7 @@ import (
 const evaluatedNix = `{ config.system.build.toplevel = derivation { name = "a"; system = "x86_64-linux"; builder = "/bin/sh"; }; }`
 
 // In each case, the work tree has the right system in part/system.nix, but Nix does not see it. The test follows the hint.
-func TestHintsMakeNixSeeTheWorkTree(t *testing.T) {
+func TestSlowHintsMakeNixSeeTheWorkTree(t *testing.T) {
 	t.Setenv("GIT_CONFIG_PARAMETERS", "'protocol.file.allow=always'") // Nix 2.8 clones the submodule
 	const (
 		commit = "git -c user.name=a -c user.email=a@b commit -qm x"

@@ -314,7 +314,7 @@ func TestRefusedLoginNamesWhatIsLacking(t *testing.T) {
 
 // The host copies Tailscale SSH (ssh/tailssh in its source): it decides during the method "none". In check mode, it
 // sends a link as a banner, and answers when the user has followed it.
-func TestBannerOfALoginThatWaits(t *testing.T) {
+func TestSlowBannerOfALoginThatWaits(t *testing.T) {
 	t.Parallel()
 	const link, limit = "https://login.example.org/a/1", 5 * time.Second
 	for _, tc := range []struct {

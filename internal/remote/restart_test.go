@@ -77,7 +77,7 @@ func TestWaitForRestart(t *testing.T) {
 	}
 }
 
-func TestHostComesBackWithAnotherKey(t *testing.T) {
+func TestSlowHostComesBackWithAnotherKey(t *testing.T) {
 	t.Parallel()
 	f, target, _, _ := restartingHost(t)
 	conn := dial(t, newTestPool(t, testConfig(t)), target)

@@ -384,7 +384,7 @@ func TestOnlyNeededNodesAreEvaluated(t *testing.T) {
 	}
 }
 
-func TestLastGoodSettings(t *testing.T) {
+func TestSlowLastGoodSettings(t *testing.T) {
 	t.Parallel()
 	hive := func(a, b string) string {
 		return `colmenaHive = makeHive { a.deployment.targetHost = ` + a + `; b.deployment.targetHost = ` + b + `; };`
@@ -469,7 +469,7 @@ func TestTextOfAKey(t *testing.T) {
 }
 
 // Nix prefers a package to an output with the same name. Only newer versions can ask for the output itself.
-func TestPackageNamedLikeTheOutput(t *testing.T) {
+func TestSlowPackageNamedLikeTheOutput(t *testing.T) {
 	t.Parallel()
 	f := newFlake(t, `colmena.a = { }; deploy.nodes.a = { hostname = "a"; profiles.system.path = activate.nixos (system "a"); };
 	legacyPackages = builtins.mapAttrs (_: _: { colmena = drv "colmena"; deploy = drv "deploy"; }) { x86_64-linux = 1; aarch64-linux = 1; };`)

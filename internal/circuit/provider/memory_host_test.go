@@ -14,62 +14,61 @@ import (
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
-// asServer marks the process that serves the provider in TestSlowThreeThousandInstances. It is a separate process, so that its
+// asServer marks the process that serves the provider in BenchmarkThreeThousandInstances. It is a separate process, so that its
 // peak is that of the provider.
 const asServer = "TF_HOSTS_TEST_AS_SERVER"
 
 // The process that serves two plans of 3,100 steps on two hosts needs less than 150 MB.
-func TestSlowThreeThousandInstances(t *testing.T) {
-	t.Parallel()
+func BenchmarkThreeThousandInstances(b *testing.B) {
 	const steps, keys, limit = 31, 100, 150_000_000
 	if os.Getenv(asServer) == "" {
-		fleettest.Require(t)
+		fleettest.Require(b)
 		self, err := os.Executable()
 		if err != nil {
-			t.Fatal(err)
+			b.Fatal(err)
 		}
-		cmd := exec.Command(self, "-test.run=^TestSlowThreeThousandInstances$", "-test.v", "-test.timeout=10m")
+		cmd := exec.Command(self, "-test.run=^$", "-test.bench=^BenchmarkThreeThousandInstances$", "-test.benchtime=1x", "-test.v", "-test.timeout=10m")
 		cmd.Env = append(os.Environ(), asServer+"=1")
 		out, err := cmd.CombinedOutput()
 		if err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			b.Fatalf("%v\n%s", err, out)
 		}
-		t.Logf("%s", out)
+		b.Logf("%s", out)
 		return
 	}
-	fleet := newFleet(t, "web1", "web2")
-	d := newDeployer(t, fleet, RuntimeConfig{})
+	fleet := newFleet(b, "web1", "web2")
+	d := newDeployer(b, fleet, RuntimeConfig{})
 	d.write(manyFiles(1, 2, fleet.KeyFile()))
 	d.apply()
 	for _, h := range fleet.Hosts {
-		on(t, h, fmt.Sprintf(`cd /srv/many; perl -MFile::Copy -e '
+		on(b, h, fmt.Sprintf(`cd /srv/many; perl -MFile::Copy -e '
 			my $first = glob "*";
 			my $mode = (stat $first)[2] & 07777;
 			for my $step (0 .. %d) { for my $key (0 .. %d) {
 				my $file = "$step-$key";
 				$file eq $first or copy($first, $file) && chmod($mode, $file) or die "$file: $!";
 			} }'`, steps-1, keys-1))
-		on(t, h, manyReceipts(t, steps, keys))
+		on(b, h, manyReceipts(b, steps, keys))
 	}
 	// Make the state of all instances from the state of two.
-	d.editState(func(text string) string { return multiplied(t, text, steps, keys) })
+	d.editState(func(text string) string { return multiplied(b, text, steps, keys) })
 	d.write(manyFiles(steps, keys, fleet.KeyFile()))
 	d.expectState()
 	// Reset the peak, so that it does not contain the test itself.
 	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil {
-		t.Fatal(err)
+		b.Fatal(err)
 	}
-	before, trips := peak(t), d.hosts.Conns.Trips()
+	before, trips := peak(b), d.hosts.Conns.Trips()
 	for range 2 {
 		d.plan(false)
 	}
-	got := peak(t)
-	t.Logf("%d MB before, %d MB at the peak", before/1e6, got/1e6)
+	got := peak(b)
+	b.Logf("%d MB before, %d MB at the peak", before/1e6, got/1e6)
 	if got >= limit {
-		t.Errorf("the peak is %d MB, want less than %d", got/1e6, limit/1_000_000)
+		b.Errorf("the peak is %d MB, want less than %d", got/1e6, limit/1_000_000)
 	}
 	if n := d.hosts.Conns.Trips() - trips; n != 4 {
-		t.Errorf("two plans took %d round trips to two hosts, want 4", n)
+		b.Errorf("two plans took %d round trips to two hosts, want 4", n)
 	}
 }
 
@@ -97,7 +96,7 @@ resource "conn3x_file" "many__%d" {
 }
 
 // manyReceipts returns a script that copies the only receipt of a host for all steps of manyFiles.
-func manyReceipts(t *testing.T, count, keys int) string {
+func manyReceipts(t testing.TB, count, keys int) string {
 	t.Helper()
 	file, err := steps.Lookup("file")
 	if err != nil {
@@ -114,7 +113,7 @@ func manyReceipts(t *testing.T, count, keys int) string {
 }
 
 // multiplied turns the instances "0" and "1" of the first step into those of all steps.
-func multiplied(t *testing.T, text string, steps, keys int) string {
+func multiplied(t testing.TB, text string, steps, keys int) string {
 	t.Helper()
 	var state map[string]any
 	if err := json.Unmarshal([]byte(text), &state); err != nil {
@@ -157,7 +156,7 @@ func multiplied(t *testing.T, text string, steps, keys int) string {
 }
 
 // peak returns the peak memory of this process in bytes.
-func peak(t *testing.T) int {
+func peak(t testing.TB) int {
 	t.Helper()
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {

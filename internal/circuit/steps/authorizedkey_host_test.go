@@ -117,7 +117,7 @@ func TestSlowSSHDAgreesOnKeys(t *testing.T) {
 	}
 }
 
-func TestAddingAKeyKeepsTheOthers(t *testing.T) {
+func TestSlowAddingAKeyKeepsTheOthers(t *testing.T) {
 	t.Parallel()
 	k := newKeyBed(t, realHost(t, "keys"), "k-links")
 	const link = "echo ssh-rsa $data >/etc/k-links; ln -s /etc/k-links authorized_keys"

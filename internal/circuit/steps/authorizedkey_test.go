@@ -151,7 +151,7 @@ func TestKeyIsReplacedByOneThatIsThere(t *testing.T) {
 }
 
 // If the first of three keys leaves the list behind count, the other two steps get the key of their neighbour.
-func TestKeysMoveToOtherSteps(t *testing.T) {
+func TestSlowKeysMoveToOtherSteps(t *testing.T) {
 	bobKey := strings.TrimSuffix(adaKey, "1") + "3"
 	for _, order := range [][]int{{0, 1}, {1, 0}} {
 		h, read := keysOfRoot(t, "# keys")

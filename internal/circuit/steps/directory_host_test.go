@@ -37,7 +37,7 @@ func TestDirectoryBehindALinkOnEachHost(t *testing.T) {
 }
 
 // Directory services have such names.
-func TestNamesWithSpacesOnEachHost(t *testing.T) {
+func TestSlowNamesWithSpacesOnEachHost(t *testing.T) {
 	// This test is not parallel, because it edits the files of the users without their lock.
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`set -e; groupadd s-team; groupadd s-more; useradd -m -g s-team -G s-more s-ada

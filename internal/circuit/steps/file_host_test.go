@@ -203,7 +203,7 @@ func TestLinkIsSilentlyFollowedOrReplacedOnEachHost(t *testing.T) {
 
 // on_remove undoes the changes of the step, also through a link. It does not touch what somebody
 // else has written since.
-func TestRemovalOfAFileOnEachHost(t *testing.T) {
+func TestSlowRemovalOfAFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		state := func() string {
@@ -327,7 +327,7 @@ chmod 755 /usr/local/bin/matchpathcon /usr/local/bin/chcon`)
 }
 
 // A reader sees the old content or the new one, and never a part of one (spec 003).
-func TestReaderSeesHalfAFileOnEachHost(t *testing.T) {
+func TestSlowReaderSeesHalfAFileOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		content := func(c string) string { return strings.Repeat(c, 1<<16) }
@@ -433,7 +433,7 @@ func TestSlowASessionForEachStepTripsLimits(t *testing.T) {
 
 // What a file step of Conn3x does: it creates missing directories, replaces a link and leaves what the link points to, and
 // removes a file with state = "absent".
-func TestFileWithoutItsDirectoryOnEachHost(t *testing.T) {
+func TestSlowFileWithoutItsDirectoryOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.shell(`id f-user >/dev/null 2>&1 || useradd -m f-user

@@ -251,7 +251,7 @@ func TestSlowGitKeepsEditsOnEachHost(t *testing.T) {
 	})
 }
 
-func TestGitRunsNothingOfOtherUsersAsRootOnEachHost(t *testing.T) {
+func TestSlowGitRunsNothingOfOtherUsersAsRootOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		g := newGitBed(b, "/srv/git-users")

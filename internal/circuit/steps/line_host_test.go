@@ -51,7 +51,7 @@ func TestLineKeepsWhatTheFileIsOnEachHost(t *testing.T) {
 }
 
 // Removing a line changes nothing else: no line that awk takes for the same number, no end of the file, and no link.
-func TestRemovalOfALineOnEachHost(t *testing.T) {
+func TestSlowRemovalOfALineOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		for _, row := range []struct{ how, line, regexp, file, left string }{
@@ -165,7 +165,7 @@ func TestWaitForOnEachHost(t *testing.T) {
 }
 
 // The hosts have curl, the wget of GNU, and that of BusyBox.
-func TestWaitForURLOnEachHost(t *testing.T) {
+func TestSlowWaitForURLOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		var asked atomic.Int64

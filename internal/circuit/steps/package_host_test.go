@@ -51,7 +51,7 @@ func (b *bed) useApt() {
 	b.shell(aptRepository)
 }
 
-func TestPackageOnEachHost(t *testing.T) {
+func TestSlowPackageOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.useApt()

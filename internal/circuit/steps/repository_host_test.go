@@ -78,7 +78,7 @@ printf 'Filename: p-served.deb\nSize: %s\nSHA256: %s\n' "$(stat -c %s p-served.d
 	return "http://" + listener.Addr().String(), key
 }
 
-func TestRepositoryOnEachHost(t *testing.T) {
+func TestSlowRepositoryOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, testRepository)
 }
@@ -186,7 +186,7 @@ func TestRepositoryFiles(t *testing.T) {
 	}
 }
 
-func TestKeyFromEnarmorOnEachHost(t *testing.T) {
+func TestSlowKeyFromEnarmorOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		b.useApt()

@@ -100,7 +100,7 @@ kill -STOP $journald
 }
 
 // ansible 23508: "active (exited)" of an init script does not mean that the service runs.
-func TestInitScriptThatExitedIsNotRunningOnEachHost(t *testing.T) {
+func TestSlowInitScriptThatExitedIsNotRunningOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-sysv.service", "[Service]\nType=forking\nRemainAfterExit=yes\nExecStart=/bin/true\n")
@@ -119,7 +119,7 @@ func TestInitScriptThatExitedIsNotRunningOnEachHost(t *testing.T) {
 	})
 }
 
-func TestServiceThatOnlyHasToExistOnEachHost(t *testing.T) {
+func TestSlowServiceThatOnlyHasToExistOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		fails(t, b.Host, newStep(t, "service", Values{"name": "s-exists"}), "does not exist")
@@ -247,7 +247,7 @@ func TestSlowHandlerRunsIntoTheStartLimit(t *testing.T) {
 	})
 }
 
-func TestRemovalOfAServiceOnEachHost(t *testing.T) {
+func TestSlowRemovalOfAServiceOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		unit(b, "s-gone.service", sleeper)

@@ -65,7 +65,7 @@ func TestUserOnEachHost(t *testing.T) {
 	})
 }
 
-func TestPasswordOnEachHost(t *testing.T) {
+func TestSlowPasswordOnEachHost(t *testing.T) {
 	t.Parallel()
 	onEachHost(t, func(t *testing.T, b *bed) {
 		const shadow = "getent shadow p-ada | cut -d: -f2"
@@ -255,7 +255,7 @@ func TestAuthorizedKeyOnEachHost(t *testing.T) {
 }
 
 // A user without any rights manages her own keys. This is the file that let her in.
-func TestAuthorizedKeyOfTheLogin(t *testing.T) {
+func TestSlowAuthorizedKeyOfTheLogin(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "sudo")
 	h := b.as("plain", remote.Become{})

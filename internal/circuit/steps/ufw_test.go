@@ -182,7 +182,7 @@ func TestUFWThatIsMissing(t *testing.T) {
 	removed(t, b.Host, s)
 }
 
-func TestUFWRulesThatTheLoginCannotRead(t *testing.T) {
+func TestSlowUFWRulesThatTheLoginCannotRead(t *testing.T) {
 	t.Parallel()
 	b := realHost(t, "ufw")
 	fails(t, b.as("plain", remote.Become{}), newStep(t, "ufw_rule", Values{"action": "allow", "port": "80"}), "become")
