@@ -248,7 +248,7 @@ func hintWithoutSystems(p *program, dir string) tfhosts.Hint {
 	return tfhosts.Say(`run the same command in the directory of your flake; if your hosts do not run NixOS, write tf-hosts.json yourself, such as {"version": 1, "circuits": ["circuits"]}`)
 }
 
-// askAboutNixConfig asks whether to trust each setting of the flake in dir. Nix cannot ask, because it gets no terminal from tf-hosts.
+// askAboutNixConfig asks whether to trust each setting of the flake in dir. Nix cannot ask, because its stdin and stderr are not terminals.
 func askAboutNixConfig(ctx context.Context, p *program, dir string) error {
 	if !p.isAttended() { // the evaluation then warns about them
 		return nil

@@ -4,7 +4,8 @@ func pictures() []*picture {
 	return []*picture{
 		bootstrapPicture(), applyPicture(), guardPicture(), speedPicture(),
 		terminalPicture("plan", "A plan on a terminal", ""),
-		terminalPicture("first-apply", "An apply that copies systems to two hosts", "MiB/s"),
+		terminalPicture("first-apply", "An apply to twelve hosts", " 3 of 12 done"),
+		undoPicture(),
 		terminalPicture("apply", "An apply on a terminal", ""),
 		terminalPicture("lockout", "A host locks itself out, and returns", ""),
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"embed"
 	"html"
+	"regexp"
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/testbed/emulator"
@@ -37,7 +38,37 @@ func terminalPicture(name, title, with string) *picture {
 		end, _, _ := strings.Cut(text[at:], "\x1b[") // the next frame replaces the live lines
 		text = text[:at] + end
 	}
-	screen, err := emulator.Show(text, columns, 40)
+	return drawTerminal(name, title, rowsOf(text))
+}
+
+// essential matches the commands, the results and the reason for the stop in the recordings of undoPicture.
+var essential = regexp.MustCompile(`^\$ |^NODE |^web\d+ +(degraded|restored) |^web1 and |^tf-hosts: (\[canaries|error)|^  still pending`)
+
+// undoPicture shows a bad release and its undo. "…" replaces the details.
+func undoPicture() *picture {
+	var rows [][]emulator.Cell
+	isCut := false
+	for _, row := range rowsOf(recording("bad-release") + recording("undo")) {
+		var text strings.Builder
+		for _, c := range row {
+			text.WriteRune(c.Rune)
+		}
+		if !essential.MatchString(text.String()) {
+			isCut = true
+			continue
+		}
+		if isCut {
+			rows = append(rows, []emulator.Cell{{Rune: '…', Style: "\x1b[2m"}})
+		}
+		isCut = false
+		rows = append(rows, row)
+	}
+	return drawTerminal("undo", "A bad release stops, and one command undoes it", rows)
+}
+
+// rowsOf returns what a terminal shows after a text.
+func rowsOf(text string) [][]emulator.Cell {
+	screen, err := emulator.Show(text, columns, 100)
 	if err != nil {
 		panic(err)
 	}
@@ -45,6 +76,10 @@ func terminalPicture(name, title, with string) *picture {
 	for len(rows) > 0 && len(rows[len(rows)-1]) == 0 {
 		rows = rows[:len(rows)-1]
 	}
+	return rows
+}
+
+func drawTerminal(name, title string, rows [][]emulator.Cell) *picture {
 	p := &picture{name: "terminal-" + name, title: title, style: terminalStyle, width: 2*margin + columns*charWidth, height: 2*margin + len(rows)*lineHeight}
 	p.add(`<rect x="0" y="0" width="%d" height="%d" style="fill:#0d1117;stroke:none"/>`, p.width, p.height)
 	for i, row := range rows {

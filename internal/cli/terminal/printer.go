@@ -284,7 +284,11 @@ func (p *Printer) printEvent(e tfhosts.Event) {
 		prefix = "[" + e.Group + "] " + prefix
 	}
 	width := p.width()
-	if e.Kind == tfhosts.EventStep || e.Kind == tfhosts.EventHint && hint == nil { // the hint of a verdict is a text with commands
+	isOfVerdict := e.Kind == tfhosts.EventHint && hint == nil // such a hint is a text with a command, which must stay in one line
+	if advice, command, hasAdvice := strings.Cut(e.Message, ": "); isOfVerdict && hasAdvice {
+		e.Message = ""
+		hint = tfhosts.Advise(advice, tfhosts.Shell(command))
+	} else if isOfVerdict || e.Kind == tfhosts.EventStep {
 		width = math.MaxInt
 	}
 	if head := text(e); e.Message == "" && head != "" && hint != nil {
