@@ -84,7 +84,7 @@ test-race: ## Run the quick tests and some applies with the race detector
 test-nix: ## Run the tests of internal/nix and runner/transfer with the Nix of Debian unstable; needs root
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
 	@# The default build hook is /proc/self/exe, which is the dynamic loader here.
-	bin=$$(tools/nix-unstable) && export PATH="$$bin:$$PATH" NIX_CONFIG='build-hook =' && nix --version && \
+	bin=$$(tools/nix-unstable) && export PATH="$$bin:$$PATH" NIX_CONFIG="build-hook = $$bin/nix __build-remote" && nix --version && \
 		go test -count=1 -skip '$(SLOW)' $(TESTFLAGS) ./internal/nix ./runner/transfer
 
 test-nixos: ## Run the scenarios on real NixOS containers, with the nixpkgs in TF_HOSTS_NIXPKGS
@@ -128,7 +128,7 @@ lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and chec
 	go run ./tools/words
 
 bench: deps ## Compare with bare OpenTofu, nix copy and Ansible; prints the ratios
-	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -run '^$$' -bench . -benchtime 1x -p 1 -timeout 60m $(TESTFLAGS) ./...
+	TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) go test -run '^$$' -bench . -benchtime 1x -p 1 -timeout 3h $(TESTFLAGS) ./...
 
 update: ## Write the generated files that tests compare: goldens, reference and man pages, hashes
 	@dirs=$$(git grep -l 'flag.Bool("update"' -- '*_test.go' | xargs -rn1 dirname | sort -u | sed 's|^|./|'); \

@@ -54,8 +54,9 @@ type DriverConfig struct {
 	Nix        *nix.Client
 	// HintFlags is for the commands in hints.
 	HintFlags tfhosts.HintFlags
-	// Events may be nil.
-	Events func(tfhosts.Event)
+	// Events and Terminal may be nil.
+	Events   func(tfhosts.Event)
+	Terminal keys.Terminal
 	// Fault is for tests: its error fails the named operation on a node.
 	Fault func(op string) error
 
@@ -68,7 +69,7 @@ type DriverConfig struct {
 // NewDriver returns a Driver that builds with Nix and reaches the nodes over SSH.
 func NewDriver(cfg DriverConfig) Driver {
 	if cfg.sources == nil {
-		cfg.sources = keys.NewSources(cfg.Dir)
+		cfg.sources = keys.NewSources(cfg.Dir, cfg.Terminal)
 		cfg.kept = &sync.Map{}
 		cfg.answers = &runner.Answers{}
 		cfg.sender = transfer.NewSender()

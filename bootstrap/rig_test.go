@@ -359,7 +359,7 @@ func (*modelHosts) Release(...string) error { return nil }
 func (*modelHosts) RootsBefore(time.Time) ([]string, error) { return nil, nil }
 
 func (m *modelHosts) ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.KeyFile {
-	return keys.NewSources("").Read(ctx, node.Name, node.Keys, nil)
+	return keys.NewSources("", nil).Read(ctx, node.Name, node.Keys, nil)
 }
 
 func (m *modelHosts) Deploy(ctx context.Context, req runner.Request) tfhosts.Verdict {

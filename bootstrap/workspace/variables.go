@@ -2,6 +2,7 @@ package workspace
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"os"
 	"slices"
@@ -27,7 +28,7 @@ func (w *Workspace) askForVariables(ctx context.Context) error {
 		}
 		value, err := w.cfg.Answer(ctx, required[name].question(name), required[name].isSecret())
 		if err != nil {
-			return err
+			return fmt.Errorf("asking for var.%s: %w", name, err)
 		}
 		w.cfg.Environ = append(slices.Clip(w.cfg.Environ), "TF_VAR_"+name+"="+value)
 	}

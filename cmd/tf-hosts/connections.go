@@ -46,7 +46,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 		pool: pool,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
 			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
-			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)),
+			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
 			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
@@ -80,7 +80,10 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins})
 	return &connections{
 		pool: pool, temporary: temporary,
-		driver: bootstrap.NewDriver(bootstrap.DriverConfig{Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Events: events}),
+		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
+			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Events: events,
+			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend,
+		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
 			KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
 		}),

@@ -96,6 +96,10 @@ func (p *program) meetPerson(ctx context.Context) {
 	p.answer = func(ctx context.Context, question string, isSecret bool) (string, error) {
 		return p.log.Answer(ctx, tty, question, isSecret)
 	}
+	p.lend = func(ctx context.Context) (*os.File, func(), error) {
+		giveBack, err := p.log.Lend(ctx)
+		return tty, giveBack, err
+	}
 	p.attend = p.log.Attend(ctx, tty)
 	p.person = remote.NewPerson(func(ctx context.Context, question string) (string, error) { return p.answer(ctx, question, true) })
 	p.person.Attend = p.attend

@@ -104,7 +104,7 @@ func TestSlowHistoryOfANode(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("history (-want +got):\n%s", diff)
 	}
-	wantInOrder(t, r.want(0, "history").stdout, "app", "ann", first[:8], "1.0", "https://ci.test/", "4 <", "restored", "bob", "1.0", "rolled_back", "3.0")
+	wantInOrder(t, r.want(0, "history").stdout, "app", "1.0", first[:8], "ann", "https://ci.test/", "4 <", "restored", "1.0", "bob", "rolled_back", "3.0")
 	r.want(tfhosts.ExitUsage, "history", "nobody")
 }
 

@@ -39,7 +39,10 @@ func checkLogins(ctx context.Context, p *program, draft *setup.Draft, path strin
 				return nil
 			}
 			target.User = user
-			_, err := conns.pool.Dial(ctx, target) // the pool closes it
+			conn, err := conns.pool.Dial(ctx, target) // the pool closes it
+			if err == nil && n.NeedsUser() && !isAdministrator(ctx, conn) {
+				return errNoAdministrator
+			}
 			return err
 		}
 		switch {
@@ -56,7 +59,7 @@ func checkLogins(ctx context.Context, p *program, draft *setup.Draft, path strin
 		}
 	})
 	for i, name := range names {
-		if failed[i] != nil && ctx.Err() == nil {
+		if failed[i] != nil && !errors.Is(failed[i], errNoAdministrator) && ctx.Err() == nil {
 			hint := tfhosts.Say(`add your SSH key to that user, or set the node's "username" or "key_file" in ` + path)
 			tfhosts.Events(p.log.Event).WarnAbout(name, "cannot log in: "+failed[i].Error(), hint)
 		}
@@ -64,10 +67,24 @@ func checkLogins(ctx context.Context, p *program, draft *setup.Draft, path strin
 	return cmp.Or(conns.close(), context.Cause(ctx))
 }
 
-// chooseUser returns the user that ssh would choose, unless the host refuses that one and accepts root. The error is that of the result's login.
+// errNoAdministrator is only a guess, because sudo needs the password before it says whom it allows.
+var errNoAdministrator = errors.New("the user probably cannot become root")
+
+// isAdministrator reports whether the user of a login is in a group that may usually use sudo, or becomes root without a password.
+func isAdministrator(ctx context.Context, conn *remote.Conn) bool {
+	res, err := conn.Run(ctx, remote.Command{Script: "id -nG | grep -qwE 'root|wheel|sudo|admin'"})
+	if err == nil && res.Code == 0 {
+		return true
+	}
+	isRoot, _ := conn.TryRoot(ctx) // the first deploy explains a refusal
+	return isRoot
+}
+
+// chooseUser returns the user that ssh would choose, unless that one cannot deploy and the host accepts root. The error is that of the result's login.
 func chooseUser(ofSSH string, try func(user string) error) (string, error) {
 	err := try(ofSSH)
-	if errors.Is(err, remote.ErrAuth) && ofSSH != "root" && try("root") == nil {
+	cannotDeploy := errors.Is(err, remote.ErrAuth) || errors.Is(err, errNoAdministrator)
+	if cannotDeploy && ofSSH != "root" && try("root") == nil {
 		return "root", nil
 	}
 	return ofSSH, err

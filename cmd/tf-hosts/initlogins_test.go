@@ -18,6 +18,8 @@ func TestChooseUser(t *testing.T) {
 		{remote.ErrAuth, nil, "root"},
 		{remote.ErrAuth, remote.ErrAuth, "me"},
 		{remote.ErrUnreachable, nil, "me"},
+		{errNoAdministrator, nil, "root"},
+		{errNoAdministrator, remote.ErrAuth, "me"},
 	} {
 		logins := map[string]error{"me": c.me, "root": c.root}
 		got, err := chooseUser("me", func(user string) error { return logins[user] })

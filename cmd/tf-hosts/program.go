@@ -17,6 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/trust"
+	"fediversity.eu/tf-hosts/runner/keys"
 )
 
 // program is what the verbs get from outside.
@@ -32,9 +33,10 @@ type program struct {
 	log *terminal.Printer
 	// person is asked for passwords and passphrases.
 	person *remote.Person
-	// answer asks for a value, and attend lets other programs ask. Both are nil if nobody is at a terminal.
+	// answer asks for a value, and attend and lend let other programs ask. All are nil if nobody is at a terminal.
 	answer func(ctx context.Context, question string, isSecret bool) (string, error)
 	attend tfhosts.Attend
+	lend   keys.Terminal
 	// logins is the limit that all connections of the program share.
 	logins *remote.Logins
 	// hints has what only the verb knows of its hintFlags.

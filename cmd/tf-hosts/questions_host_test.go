@@ -48,7 +48,7 @@ func TestSlowEveryQuestionCanBeAnswered(t *testing.T) {
 	r.more = map[string]any{"root_module": "."}
 	r.nodes["web"]["nixos_conf"] = "./web.nix"
 	r.nodes["web"]["ssh_opts"] = []string{"ProxyCommand=sh " + filepath.Join(r.dir, "proxy") + " %h %p"}
-	r.nodes["web"]["keys"] = map[string]any{"token": map[string]any{"command": []string{"sh", "-c", ask + " key && echo secret"}}}
+	r.nodes["web"]["keys"] = map[string]any{"token": map[string]any{"command": []string{"sh", "-c", `printf 'code for the key: ' >&2; read -r code; echo "$code"`}}}
 	r.runner["limits"] = map[string]any{"connect": 10}
 
 	cmd, _, _ := r.with("GIT_SSH_COMMAND=sh "+filepath.Join(r.dir, "git-ssh"), "GIT_SSH_VARIANT=simple", "TERM=xterm", "CI=").command("plan")

@@ -63,8 +63,8 @@ func (c *Client) writeLog(tool, stderr string) string {
 var (
 	// sourceLine matches a line of source code in an error, or its caret.
 	sourceLine = regexp.MustCompile(`^ {8,}\d*\|( |$)`)
-	// secretValue matches a string in such a line that may be a secret, as the text of a colmena key is.
-	secretValue = regexp.MustCompile(`(?i)((?:text|password|passphrase|secret|token|key|psk)"? *= *(?:"|''))((?:[^"\\]|\\.)*)`)
+	// secretValue matches a string in such a line that may be a secret, as the text of a colmena key or DB_PASSWORD=… in it is.
+	secretValue = regexp.MustCompile(`((?i:text|pass(?:word|wd|phrase)?|secret|token|key|psk)(?:"? *= *(?:"|'')|=))((?:[^"\\]|\\.)*)`)
 	// aboutTrace matches what Nix prints about its trace.
 	aboutTrace = regexp.MustCompile(`^ *\((use '--show-trace'|stack trace truncated|\d+ duplicate frames)`)
 	// frameFile matches a file in a frame. The group is set if it is in the store.

@@ -148,7 +148,7 @@ func TestErrorNamesThePlaceAndTheLog(t *testing.T) {
 	c.cfg.LogDir = filepath.Join(t.TempDir(), "logs")
 	dir := t.TempDir()
 	flakeOf(t, dir, `a.config.system.build.toplevel = import ./first.nix [ ];`)
-	writeFile(t, dir, "first.nix", `list: builtins.trace "TRACED" (builtins.head list) # password = "SECRET"`+"\n")
+	writeFile(t, dir, "first.nix", `list: builtins.trace "TRACED" (builtins.head list) # dbPass = "SECRET"; DB_PASSWORD=SECRET`+"\n")
 	for _, flags := range [][]string{nil, {"--show-trace"}} {
 		run, events := recorded(c, flags...)
 		_, err := run.Identity(t.Context(), dir, ".#nixosConfigurations.a", "")

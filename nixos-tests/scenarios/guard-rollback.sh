@@ -21,7 +21,8 @@ before=$(accounts)
 node prod.app1 "$APP1_HOST" "$APP1_KEY" "$APP1_IMMUTABLE"
 setup "$OWN" '"runner": {"health": [{"name": "passwords", "command": ["grep", "-q", "by-hand", "/etc/shadow"], "retries": 0}]}'
 run 6 apply
-says err 'prod.app1: rolled_back: health check'
+says err 'prod.app1: rolled_back: the host rolled back'
+says err ': health check "passwords" failed'
 runs "$APP1_HOST" "$APP1_2" 2
 [ "$(accounts)" = "$before" ] || fail "the host has: $(accounts), want: $before"
 [ -z "$(on "$APP1_HOST" 'find /nix/var /etc -name "tf-hosts-accounts*"')" ] || fail "copies of the passwords are left"

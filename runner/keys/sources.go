@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"strings"
@@ -26,12 +27,18 @@ type Sources struct {
 	slots chan struct{}
 	// terminal is held by a command that may ask for a passphrase.
 	terminal sync.Mutex
+	borrow   Terminal
 	// results has a func() ([]byte, error) for each source.
 	results sync.Map
 }
 
-// NewSources returns Sources whose commands run in dir.
-func NewSources(dir string) *Sources { return &Sources{dir: dir, slots: make(chan struct{}, atOnce)} }
+// Terminal lends the user's terminal: nothing else asks there until giveBack. A command needs the real one, because gpg's pinentry draws on it.
+type Terminal func(ctx context.Context) (tty *os.File, giveBack func(), err error)
+
+// NewSources returns Sources whose commands run in dir. borrow is nil if nobody is at a terminal.
+func NewSources(dir string, borrow Terminal) *Sources {
+	return &Sources{dir: dir, borrow: borrow, slots: make(chan struct{}, atOnce)}
+}
 
 // Read returns the keys of a node, sorted by name. A key whose source fails has an error in place of its content.
 func (s *Sources) Read(ctx context.Context, node string, keys map[string]tfhosts.Key, events tfhosts.Events) []tfhosts.KeyFile {
@@ -81,6 +88,25 @@ func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Ev
 	if f.Text != nil {
 		return f.Text(ctx)
 	}
+	return s.readCommand(ctx, f, events)
+}
+
+// readCommand runs the command of a key, which may ask the user.
+func (s *Sources) readCommand(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Events) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, f.Command[0], f.Command[1:]...)
+	cmd.Dir = s.dir
+	cmd.Stderr = io.Discard
+	if s.borrow != nil {
+		tty, giveBack, err := s.borrow(ctx)
+		if err != nil {
+			return nil, err
+		}
+		defer giveBack()
+		asked := &questions{show: func(question string) { events.Notice("the command of the key " + f.Name + " asks: " + question) }}
+		defer asked.withdraw()
+		cmd.Stdin = tty
+		cmd.Stderr = asked
+	}
 	if tty, err := os.Open("/dev/tty"); err == nil {
 		_ = tty.Close() // it only had to exist
 		s.terminal.Lock()
@@ -89,17 +115,37 @@ func (s *Sources) read(ctx context.Context, f tfhosts.KeyFile, events tfhosts.Ev
 		defer events.Wait("keys.command", "")
 	}
 	events.Step("keys.command", "running the command of the key "+f.Name)
-	return s.run(ctx, f.Command)
+	return outputOf(cmd)
 }
 
-// run returns the output of a command. The error names only the program, because its arguments may be secret.
-func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
+// questions shows what a command asks on stderr, as "read -p" does. It hides the other lines, which may have secrets.
+type questions struct {
+	show  func(question string)
+	timer *time.Timer
+}
+
+func (q *questions) Write(text []byte) (int, error) {
+	const silence = 300 * time.Millisecond
+	q.withdraw()
+	if question := host.Tail(text, 1); tfhosts.IsQuestion(string(text)) {
+		q.timer = time.AfterFunc(silence, func() { q.show(question) })
+	}
+	return len(text), nil
+}
+
+func (q *questions) withdraw() {
+	if q.timer != nil {
+		q.timer.Stop()
+	}
+}
+
+// outputOf runs a command. The error names only the program, because its arguments may be secret.
+func outputOf(cmd *exec.Cmd) ([]byte, error) {
 	var stdout, stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Dir = s.dir
 	cmd.Stdout = &stdout
-	cmd.Stderr = &stderr
-	cmd.WaitDelay = 2 * time.Second // an agent that the command has started may keep the pipes open
+	cmd.Stderr = io.MultiWriter(cmd.Stderr, &stderr)
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // so that it can turn the echo on again
+	cmd.WaitDelay = 2 * time.Second                                       // an agent that the command has started may keep the pipes open
 	err := cmd.Run()
 	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
 		if !isBlank(stdout.Bytes()) {
@@ -117,5 +163,5 @@ func (s *Sources) run(ctx context.Context, argv []string) ([]byte, error) {
 	if reason := host.Tail(message, 3); reason != "" {
 		err = fmt.Errorf("%w: %s", err, reason)
 	}
-	return nil, fmt.Errorf("running %q: %w", argv[0], err)
+	return nil, fmt.Errorf("running %q: %w", cmd.Args[0], err)
 }

@@ -21,7 +21,7 @@ func TestSourcesAreReadOnce(t *testing.T) {
 		"text":    {Text: func(context.Context) ([]byte, error) { texts++; return []byte("from Nix"), nil }},
 	}
 	want := map[string]string{"command": "a\x00b\n", "env": "from a variable", "file": "x", "text": "from Nix"}
-	s := keys.NewSources(dir)
+	s := keys.NewSources(dir, nil)
 	for _, node := range []string{"a", "a", "b"} {
 		for _, f := range s.Read(t.Context(), node, all, nil) {
 			if f.Err != nil || string(f.Content) != want[f.Name] {
@@ -48,7 +48,7 @@ func TestFailedSourcesShowNoSecret(t *testing.T) {
 		"blank":      {Env: "BLANK"},
 		"empty":      {Env: "TOKEN"},
 	}
-	for _, f := range keys.NewSources(t.TempDir()).Read(t.Context(), "a", all, nil) {
+	for _, f := range keys.NewSources(t.TempDir(), nil).Read(t.Context(), "a", all, nil) {
 		if f.Err == nil || f.Content != nil || strings.Contains(f.Err.Error(), "s3cret") {
 			t.Errorf("%s = %q, %v, want only an error without the secret", f.Name, f.Content, f.Err)
 		}

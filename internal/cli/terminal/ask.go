@@ -35,10 +35,25 @@ func (p *Printer) Prompt(ctx context.Context, stdin io.Reader, question string) 
 	defer p.questions.Release(1)
 	p.queue.add(func() { p.progress.run = nil })
 	answer, err := p.prompt(ctx, stdin, question, func() { p.asked = true })
+	if errors.Is(err, ErrNoAnswer) { // a pipe may end without a newline
+		err = nil
+	}
 	return strings.TrimSpace(answer), err
 }
 
+// ErrNoAnswer means that the user has pressed Ctrl-D in place of Enter.
+var ErrNoAnswer = errors.New("the question was not answered")
+
+// Lend lets another program use the terminal: until giveBack, the Printer asks nothing. It waits for the answer to an open question.
+func (p *Printer) Lend(ctx context.Context) (giveBack func(), _ error) {
+	if err := p.questions.Acquire(ctx, 1); err != nil {
+		return nil, context.Cause(ctx)
+	}
+	return func() { p.questions.Release(1) }, nil
+}
+
 // Answer asks a question in the middle of a run. All other output waits for the answer, and the terminal does not show a secret one.
+// The error is ErrNoAnswer, or the cause of ctx.
 func (p *Printer) Answer(ctx context.Context, tty *os.File, question string, isSecret bool) (_ string, err error) {
 	if err := p.questions.Acquire(ctx, 1); err != nil {
 		return "", context.Cause(ctx)
@@ -107,32 +122,33 @@ func (p *Printer) prompt(ctx context.Context, stdin io.Reader, question string, 
 			return "", err
 		}
 	}
-	answer := make(chan string, 1)
-	go func() {
-		line, whole := readLine(stdin)
-		if whole { // the terminal shows the Enter of the user
+	var line string
+	read := make(chan error, 1)
+	go func() { // ends with the process: a read cannot be cancelled
+		var err error
+		if line, err = readLine(stdin); err == nil { // the terminal shows the Enter of the user
 			p.queue.add(func() { p.asked = false })
 		}
-		answer <- line
-	}() // ends with the process: a read cannot be cancelled
+		read <- err
+	}()
 	select {
-	case line := <-answer:
-		return line, nil
+	case err := <-read:
+		return line, err
 	case <-ctx.Done():
 		return "", context.Cause(ctx)
 	}
 }
 
-// readLine reads a line and nothing after it, because the next question has its own answer. whole is false if the input
-// ends before the line does.
-func readLine(r io.Reader) (text string, whole bool) {
+// readLine reads a line and nothing after it, because the next question has its own answer. If the input ends first, it returns
+// what it has read, and ErrNoAnswer.
+func readLine(r io.Reader) (string, error) {
 	var line []byte
-	for b := make([]byte, 1); ; {
-		n, err := r.Read(b)
-		if n == 1 && b[0] != '\n' {
-			line = append(line, b[0])
-		} else if n == 1 || err != nil {
-			return string(line), n == 1
+	for b := make([]byte, 1); ; line = append(line, b[0]) {
+		if _, err := io.ReadFull(r, b); err != nil {
+			return string(line), ErrNoAnswer
+		}
+		if b[0] == '\n' {
+			return string(line), nil
 		}
 	}
 }

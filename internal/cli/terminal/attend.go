@@ -2,8 +2,10 @@ package terminal
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -32,16 +34,18 @@ func (p *Printer) Attend(ctx context.Context, tty *os.File) tfhosts.Attend {
 		}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: 3 + len(cmd.ExtraFiles)}
 		cmd.ExtraFiles = append(cmd.ExtraFiles, theirs)
+		// The end of the program hangs up its terminal, and git's cache of credentials would forget the answers.
+		cmd.Env = withGitSetting(cmd.Environ(), "credentialCache.ignoreSIGHUP", "true")
 
 		ctx, cancel := context.WithCancel(ctx)
-		ask := func(question string) (string, error) {
+		ask := func(ctx context.Context, question string) (string, error) {
 			if onQuestion != nil {
 				defer onQuestion()()
 			}
 			return p.Answer(ctx, tty, question, hidesInput(theirs))
 		}
 		var relaying sync.WaitGroup
-		relaying.Go(func() { p.relay(ours, theirs, ask) })
+		relaying.Go(func() { p.relay(ctx, ours, theirs, ask) })
 		return func() {
 			cancel()
 			_ = ours.Close() // the program has ended, so nothing is lost
@@ -51,39 +55,51 @@ func (p *Printer) Attend(ctx context.Context, tty *os.File) tfhosts.Attend {
 	}
 }
 
-// relay shows what a program writes to its terminal, and types the answers, until that terminal is closed.
-func (p *Printer) relay(ours, theirs *os.File, ask func(question string) (string, error)) {
+// relay shows what a program writes to its terminal, and types the answers, until that terminal is closed. A program that writes more
+// has not waited, so that withdraws its question.
+func (p *Printer) relay(ctx context.Context, ours, theirs *os.File, ask func(ctx context.Context, question string) (string, error)) {
 	const endOfInput = "\x04"
-	echo := ""
-	for {
-		text, err := readUntilPause(ours)
-		if err != nil {
-			return
-		}
-		text = strings.TrimPrefix(nix.WithoutColours(strings.ReplaceAll(text, "\r", "")), echo)
-		echo = ""
+	text, err := readUntilPause(ours)
+	for err == nil {
+		waits, withdraw := context.WithCancel(ctx)
+		var asking sync.WaitGroup
+		typed := ""
 		switch shown := strings.TrimSpace(text); {
 		case shown == "":
-		case isQuestion(text) || hidesInput(theirs):
-			answer, err := ask(shown)
-			echo = answer + "\n"
-			if err != nil {
-				echo = endOfInput
-			}
-			_, _ = ours.WriteString(echo) // the program may have given up
+		case tfhosts.IsQuestion(text) || hidesInput(theirs):
+			asking.Go(func() {
+				if answer, err := ask(waits, shown); err == nil {
+					typed = answer + "\n"
+				} else if waits.Err() == nil || ctx.Err() != nil {
+					typed = endOfInput
+				}
+				_, _ = ours.WriteString(typed) // the program may have given up
+			})
 		default:
 			p.Notice(shown)
 		}
+		text, err = readUntilPause(ours)
+		withdraw()
+		asking.Wait()
+		text = strings.TrimPrefix(text, typed) // the echo
 	}
 }
 
-// isQuestion reports whether a program that has printed a text probably waits for an answer.
-func isQuestion(text string) bool {
-	sentence := strings.TrimSpace(text)
-	return !strings.HasSuffix(text, "\n") || strings.HasSuffix(sentence, ":") || strings.HasSuffix(sentence, "?")
+// withGitSetting adds a setting to those that an environment gives to git. See ENVIRONMENT in git-config(1).
+func withGitSetting(environ []string, key, value string) []string {
+	count := 0
+	for _, kv := range environ {
+		if text, ok := strings.CutPrefix(kv, "GIT_CONFIG_COUNT="); ok {
+			count, _ = strconv.Atoi(text) // empty means none
+		}
+	}
+	return append(environ,
+		fmt.Sprintf("GIT_CONFIG_KEY_%d=%s", count, key),
+		fmt.Sprintf("GIT_CONFIG_VALUE_%d=%s", count, value),
+		fmt.Sprintf("GIT_CONFIG_COUNT=%d", count+1))
 }
 
-// readUntilPause waits for a text, and returns it when nothing more follows.
+// readUntilPause waits for a text, and returns it without colours when nothing more follows.
 func readUntilPause(f *os.File) (string, error) {
 	text := make([]byte, 16<<10)
 	length := 0
@@ -99,7 +115,7 @@ func readUntilPause(f *os.File) (string, error) {
 		}
 		length += n
 	}
-	return string(text[:length]), nil
+	return nix.WithoutColours(strings.ReplaceAll(string(text[:length]), "\r", "")), nil
 }
 
 // openPseudoTerminal is pty.Open, but a deadline or Close ends a read from our side.

@@ -37,7 +37,7 @@ func HostsNix(dir string) ([]string, error) {
 	env := append(NixEnv(), "PATH="+dir+":"+os.Getenv("PATH"))
 	for i, kv := range env {
 		if strings.HasPrefix(kv, "NIX_CONFIG=") {
-			env[i] += "\nbuild-hook =" // the default is /proc/self/exe, which is the dynamic loader here
+			env[i] += "\nbuild-hook = " + filepath.Join(dir, "nix") + " __build-remote" // the default is /proc/self/exe, which is the dynamic loader here
 		}
 	}
 	return env, nil
