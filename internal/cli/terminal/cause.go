@@ -11,58 +11,14 @@ import (
 
 // Hosts with the same change or the same cause share one entry. Otherwise, the one host with another cause is lost among forty equal ones.
 
-// incidental matches what differs between two hosts with the same problem.
-var incidental = regexp.MustCompile(strings.Join([]string{
-	`\b[0-9a-z]{7,32}…?-nixos-system-[\w.+-]+`,  // a system, whose name has that of its host
-	`\b[0-9a-z]{32}\b`,                          // a store hash
-	`SHA256:\S+`,                                // a host key
-	`\S+@\S+:\d+|\bssh .*?\S+@\S+|\blookup \S+`, // a login, and a name that DNS does not know
-	`://[^/\s:]+`,                               // the host of a URL
-	`\d{4}[-/]\d\d[-/]\d\d|\d\d:\d\d(:\d\d([.,]\d+)?)?\b|\d{8}T\d{6}[\w-]*`, // a date, a time and a run
-	`\b\d+(\.\d+){3}(:\d+)?|\[[0-9a-f:]+\](:\d+)?`,                          // an address, or a process ID in brackets
-	`\b(\d+m)?\d+(\.\d+)? ?([nµm]?s|[KMG]i?B)\b`,                            // a duration or a size
-	`(?i:\b(pid|process|tries:|counter is at)[ =])\d+|\b\d+#\d+`,            // other counters
-}, "|"))
-
-// causeOf returns a text about a node without its name, addresses, times and store hashes.
-func causeOf(node, text string) string {
-	text = incidental.ReplaceAllLiteralString(text, "_")
-	last := node[strings.LastIndex(node, ".")+1:]
-	forms := []string{regexp.QuoteMeta(node), regexp.QuoteMeta(strings.ReplaceAll(node, ".", "-")), regexp.QuoteMeta(last)}
-	name, err := regexp.Compile(`\b(` + strings.Join(forms, "|") + `)\b(\.service)?`)
-	if err != nil { // the name is not UTF-8
-		return text
-	}
-	return name.ReplaceAllStringFunc(text, func(found string) string {
-		if strings.HasSuffix(found, ".service") { // on the node "web", web.service is still a unit
-			return found
-		}
-		return "_"
-	})
-}
-
 // bookkeeping matches the lines of systemd that depend on the moment at which a journal is read.
 var bookkeeping = regexp.MustCompile(`^\S+: ((Start(ing|ed)|Stopp(ing|ed)|Failed to start) \S+\.service|Scheduled restart|Consumed|Start request repeated|Failed with result|Deactivated)`)
 
 // causeOfVerdict is equal for verdicts that need the same explanation. A unit that logs another error has another cause.
 func causeOfVerdict(v tfhosts.Verdict) string {
 	log := slices.DeleteFunc(slices.Clone(v.Log), func(line string) bool { return v.Status == tfhosts.Deployed || bookkeeping.MatchString(line) })
-	lines := strings.Split(causeOf(v.Node, strings.Join(log, "\n")), "\n")
-	return fmt.Sprint(v.Result(), causeOf(v.Node, v.Sentence), v.FailedUnits, tfhosts.Sorted(lines))
-}
-
-// groupBy returns the items with equal keys together, in the order of the first of each.
-func groupBy[T any](items []T, key func(T) string) (groups [][]T) {
-	index := map[string]int{}
-	for _, item := range items {
-		k := key(item)
-		if _, isKnown := index[k]; !isKnown {
-			index[k] = len(groups)
-			groups = append(groups, nil)
-		}
-		groups[index[k]] = append(groups[index[k]], item)
-	}
-	return groups
+	lines := strings.Split(tfhosts.CauseOf(v.Node, strings.Join(log, "\n")), "\n")
+	return fmt.Sprint(v.Result(), tfhosts.CauseOf(v.Node, v.Sentence), v.FailedUnits, tfhosts.Sorted(lines))
 }
 
 // byCause groups hosts by the cause of each, unless the user wants to see everything.
@@ -70,7 +26,7 @@ func (t Tables) byCause(names []string, cause func(name string) string) [][]stri
 	if t.Verbose {
 		return slices.Collect(slices.Chunk(names, 1))
 	}
-	return groupBy(names, cause)
+	return tfhosts.GroupBy(names, cause)
 }
 
 // byRow returns the hosts of each row of a table. A small fleet keeps one row for each host.
@@ -120,7 +76,7 @@ func (t Tables) merged(remarks []remark) (all []remark) {
 	if t.Verbose {
 		return remarks
 	}
-	for _, same := range groupBy(remarks, func(r remark) string { return causeOf(r.host, r.text) }) {
+	for _, same := range tfhosts.GroupBy(remarks, func(r remark) string { return tfhosts.CauseOf(r.host, r.text) }) {
 		var names []string
 		for _, r := range same {
 			names = append(names, r.host)

@@ -108,7 +108,7 @@ func fileRows(nodes []tfhosts.PlannedNode) [][]cell {
 // writeEdits prints the changed lines of files. Nodes with the same edit share it.
 func (t Tables) writeEdits(w io.Writer, plan tfhosts.Plan) error {
 	var rows [][]cell
-	for _, same := range groupBy(plan.Edits, func(e tfhosts.Edit) string { return fmt.Sprint(e.File, e.Lines) }) {
+	for _, same := range tfhosts.GroupBy(plan.Edits, func(e tfhosts.Edit) string { return fmt.Sprint(e.File, e.Lines) }) {
 		var names []string
 		for _, e := range same {
 			names = append(names, e.Node)

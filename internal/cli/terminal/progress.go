@@ -357,7 +357,7 @@ func (p *progress) heartbeat() string {
 		}
 		return p.nodes[name].doing + p.nodes[name].wait.Message
 	}
-	for _, same := range groupBy(tfhosts.SortedNames(p.nodes), activity) {
+	for _, same := range tfhosts.GroupBy(tfhosts.SortedNames(p.nodes), activity) {
 		n := *p.nodes[same[0]]
 		n.note = "" // a log has it already
 		all = append(all, rowTitle(same)+" "+n.text(p.now()))

@@ -29,7 +29,7 @@ func causeOfEvent(e tfhosts.Event) string {
 	if e.Op == "connect.banner" { // each host has its own link to follow
 		return e.Node + e.Message
 	}
-	return e.Group + " " + e.Kind + " " + causeOf(e.Node, e.Message)
+	return e.Group + " " + e.Kind + " " + tfhosts.CauseOf(e.Node, e.Message)
 }
 
 func (r *repeats) add(e tfhosts.Event) {
@@ -52,7 +52,7 @@ func (r *repeats) take(isEnd bool) (merged []tfhosts.Event) {
 	if r.printed == nil {
 		r.printed = map[string]bool{}
 	}
-	for _, same := range groupBy(due, causeOfEvent) {
+	for _, same := range tfhosts.GroupBy(due, causeOfEvent) {
 		byNode := map[string]tfhosts.Event{}
 		for _, e := range same {
 			byNode[e.Node] = e
