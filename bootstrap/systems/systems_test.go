@@ -3,6 +3,7 @@ package systems
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -166,5 +167,25 @@ func TestRootsLastWhileANodeNeedsThem(t *testing.T) {
 		if got := strings.ReplaceAll(strings.Join(tfhosts.SortedNames(local.roots), " "), path(""), ""); got != row.want {
 			t.Errorf("%s: the roots are %q, want %q", name, got, row.want)
 		}
+	}
+}
+
+func TestBuildFailureHasEachCauseOnce(t *testing.T) {
+	t.Parallel()
+	s := &Systems{built: map[string]nix.BuildResult{
+		"web1": {Err: errors.New("web1 has no compiler")},
+		"web2": {Err: errors.New("web2 has no compiler")},
+		"db":   {Err: errors.New("the disk is full")},
+		"mail": {},
+	}}
+	set := nodes.Set{}
+	for name := range s.built {
+		var n nodes.Node
+		n.ConfigIdentity = name
+		set[name] = n
+	}
+	const want = "3 of 4 systems do not build: db: the disk is full\nweb1, web2: web1 has no compiler"
+	if got := fmt.Sprint(s.BuildFailure(set)); got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -106,10 +106,9 @@ func (a slowAgent) Sign(key ssh.PublicKey, data []byte) (*ssh.Signature, error) 
 	return a.Agent.Sign(key, data)
 }
 
-func TestSlowGuardWaitsForATouch(t *testing.T) {
-	t.Parallel()
-	const limit = 15
-	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
+// startSlowAgent returns the socket of an agent with the key of a fleet, which takes some time for each signature.
+func startSlowAgent(t *testing.T, fleet *fleettest.Fleet, delay time.Duration) string {
+	t.Helper()
 	ring := agent.NewKeyring()
 	key, err := ssh.ParseRawPrivateKey([]byte(readFile(t, fleet.KeyFile())))
 	if err != nil {
@@ -120,18 +119,38 @@ func TestSlowGuardWaitsForATouch(t *testing.T) {
 	if err := errors.Join(err, ring.Add(agent.AddedKey{PrivateKey: key})); err != nil {
 		t.Fatal(err)
 	}
-	slow := slowAgent{ring, func() { _ = tfhosts.Sleep(t.Context(), (limit+3)*time.Second) }}
+	slow := slowAgent{ring, func() { _ = tfhosts.Sleep(t.Context(), delay) }}
 	var serving sync.WaitGroup
-	defer serving.Wait()
-	defer listener.Close()
+	t.Cleanup(func() {
+		listener.Close()
+		serving.Wait()
+	})
 	serving.Go(func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
-			_ = agent.ServeAgent(slow, conn) // ends with the client
-			conn.Close()
+			serving.Go(func() {
+				_ = agent.ServeAgent(slow, conn) // ends with the client
+				conn.Close()
+			})
 		}
 	})
+	return socket
+}
 
-	r := newRig(t, fleet).with("SSH_AUTH_SOCK=" + socket)
+func TestSlowGuardOfACircuitWaitsForATouch(t *testing.T) {
+	r := newGuardRig(t)
+	r.login += shortTrial
+	r.steps(goodDropIn + " => reload ssh")
+	const file = "circuits/c.circuit.hcl"
+	r.writeFile(file, strings.ReplaceAll(readFile(t, filepath.Join(r.dir, file)), r.fleet.KeyFile(), r.fleet.KeyFile()+".pub"))
+	r.with("SSH_AUTH_SOCK="+startSlowAgent(t, r.fleet, 23*time.Second)).want(0, "apply")
+	r.on("web1", "test -e /etc/ssh/sshd_config.d/00-test.conf")
+}
+
+func TestSlowGuardWaitsForATouch(t *testing.T) {
+	t.Parallel()
+	const limit = 15
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
+	r := newRig(t, fleet).with("SSH_AUTH_SOCK=" + startSlowAgent(t, fleet, (limit+3)*time.Second))
 	r.onHost("web", fleet.Hosts[0])
 	r.nodes["web"]["key_file"] = fleet.KeyFile() + ".pub"
 	r.runner["limits"] = map[string]any{"guard": limit, "connect": limit}

@@ -102,7 +102,7 @@ func (s *Sources) readCommand(ctx context.Context, f tfhosts.KeyFile, events tfh
 			return nil, err
 		}
 		defer giveBack()
-		asked := &questions{show: func(question string) { events.Notice("the command of the key " + f.Name + " asks: " + question) }}
+		asked := &questions{tty: tty}
 		defer asked.withdraw()
 		cmd.Stdin = tty
 		cmd.Stderr = asked
@@ -120,7 +120,7 @@ func (s *Sources) readCommand(ctx context.Context, f tfhosts.KeyFile, events tfh
 
 // questions shows what a command asks on stderr, as "read -p" does. It hides the other lines, which may have secrets.
 type questions struct {
-	show  func(question string)
+	tty   io.Writer
 	timer *time.Timer
 }
 
@@ -128,7 +128,7 @@ func (q *questions) Write(text []byte) (int, error) {
 	const silence = 300 * time.Millisecond
 	q.withdraw()
 	if question := host.Tail(text, 1); tfhosts.IsQuestion(string(text)) {
-		q.timer = time.AfterFunc(silence, func() { q.show(question) })
+		q.timer = time.AfterFunc(silence, func() { fmt.Fprint(q.tty, tfhosts.Printable(question)+" ") })
 	}
 	return len(text), nil
 }

@@ -133,7 +133,7 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string) (r report, err error) {
 	fresh := h.cfg.LogIn()
 	if h.cfg.Guard == g {
-		r, err = g.ask(ctx, fresh, verb, args...)
+		r, err = g.ask(g.waitingForUser(ctx, h), fresh, verb, args...)
 	} else { // this user cannot see the trial
 		_, err = fresh.runGuard(ctx, "renew", "")
 	}
@@ -142,6 +142,22 @@ func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string)
 		g.update(func() { g.refusal = err })
 	}
 	return r, err
+}
+
+// waitingForUser returns the context for a new login. While that waits for the user, who may have to touch a key for each of ten hosts,
+// the old connection renews the trial.
+func (g *Guard) waitingForUser(ctx context.Context, old *Host) context.Context {
+	deadline := g.deadlineFor(old)
+	return remote.OnHold(ctx, func() (resume func()) {
+		return deadline.Renew(ctx, time.Second, func(ctx context.Context) error {
+			trial := g.state().trial
+			if trial == "" || old.user() == "" {
+				return remote.ErrDecided
+			}
+			_, err := old.runGuard(ctx, "renew", trial, wholeSeconds(deadline.Limit))
+			return err
+		})
+	})
 }
 
 // retry repeats an attempt that has returned err, until it succeeds, its error is final, or the time is up.

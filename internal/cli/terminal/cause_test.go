@@ -74,3 +74,14 @@ func TestWarningOfManyHostsIsPrintedOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestMassRebuildListsNoFiles(t *testing.T) {
+	t.Parallel()
+	var d tfhosts.Diff
+	for i := range 200 {
+		d.Files = append(d.Files, fmt.Sprintf("unit%d.service", i))
+	}
+	if rows := fileRows([]tfhosts.PlannedNode{{Name: "web", Diff: d}}); len(rows) != 2 {
+		t.Errorf("%v, want a title and one row", rows)
+	}
+}

@@ -100,9 +100,17 @@ func versionRows(nodes []tfhosts.PlannedNode) [][]cell {
 	})
 }
 
+// massRebuild is the number of changed units and files above which their names tell nothing. A new libc changes some hundred.
+const massRebuild = 100
+
 // fileRows returns a row for each unit and configuration file that changes.
 func fileRows(nodes []tfhosts.PlannedNode) [][]cell {
-	return sharedRows("Units and files:", nodes, func(d tfhosts.Diff) []string { return d.Files })
+	return sharedRows("Units and files:", nodes, func(d tfhosts.Diff) []string {
+		if len(d.Files) > massRebuild {
+			return []string{"most are rebuilt; with --verbose, any changed lines follow"}
+		}
+		return d.Files
+	})
 }
 
 // writeEdits prints the changed lines of files. Nodes with the same edit share it.
