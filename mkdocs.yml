@@ -11,6 +11,8 @@ theme:
     - navigation.sections
     - navigation.top
     - navigation.footer
+extra_css:
+  - site.css
 # In the order of use. TestLinks requires every page, except those that reference/provider/README.md lists.
 nav:
   - Overview: README.md

@@ -18,7 +18,8 @@ func TestSlowInstallFlag(t *testing.T) {
 	c := r.system("web", fleettest.ClosureSpec{})
 	r.want(tfhosts.ExitUsage, "apply", "--install", "web") // it lacks the setting
 	log := filepath.Join(r.dir, "phases")
-	r.nodes["web"]["install"] = map[string]any{"command": fleettest.InstallCommand(log)}
+	const asks = `[ "$TF_HOSTS_INSTALL_PHASE" != disko ] || { printf 'Type "yes": ' >/dev/tty; read -r answer </dev/tty; [ "$answer" = yes ]; } && exec "$@"`
+	r.nodes["web"]["install"] = map[string]any{"command": append([]string{"sh", "-c", asks, "sh"}, fleettest.InstallCommand(log)...)}
 	r.want(tfhosts.ExitUsage, "plan", "--install", "wbe")
 	r.want(tfhosts.ExitUsage, "apply", "--install", "web", "-target=terraform_data.other")
 	r.want(0, "apply")
@@ -39,7 +40,9 @@ func TestSlowInstallFlag(t *testing.T) {
 		t.Errorf("the plan does not announce the installation: %v\n%s\n%s", err, res.stdout, markdown)
 	}
 	r.want(tfhosts.ExitUsage, "apply", "--install", "web", "saved")
-	r.want(0, "apply", "saved")
+	if code, shown := r.onTerminal("yes", "apply", "saved"); code != 0 {
+		t.Fatalf("exit %d with an installer that asks:\n%s", code, shown)
+	}
 	r.wantVerdicts(map[string]tfhosts.Status{"web": tfhosts.Installed})
 	r.wantRuns(h, c, "1")
 

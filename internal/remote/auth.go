@@ -36,6 +36,7 @@ type keys struct {
 	asked    bool     // the host has asked for a key
 	others   []string // the other methods that the host offers
 	partial  bool     // it has accepted a key, but wants more
+	typed    bool     // the user was asked for a password or a code
 	agent    net.Conn
 	// isSigning is set while the agent signs.
 	isSigning atomic.Bool

@@ -138,6 +138,8 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 		return nil, host.err
 	case errors.As(err, &mismatch) && mismatch.What == "host key" && len(host.want) > 0:
 		return nil, host.changed(nil)
+	case errors.Is(err, errHungUp) && keys.typed:
+		return nil, fmt.Errorf("%w: the host has not accepted your answers, or has stopped waiting for them", ErrAuth)
 	case errors.Is(err, errHungUp) && hasReason && !keys.asked: // the policy of Tailscale SSH, for example
 		return nil, fmt.Errorf("%w: %w", ErrAuth, reason)
 	case errors.Is(err, errHungUp) && acceptedNoKey(err):
@@ -326,6 +328,9 @@ func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.Cli
 	})()
 	defer p.holdForProxy(firstByte, r.target.label(), link)()
 	defer holdWhile(handshakeCtx, keys.isSigning.Load, p.reportAgent)()
+	if r.jump && p.cfg.Person.ask != nil {
+		conf.Auth = append(conf.Auth, p.cfg.Person.typedLogins(handshakeCtx, s.login(), func() { keys.typed = true })...)
+	}
 	conf.User = s.User
 	conf.ClientVersion = "SSH-2.0-tf-hosts"
 	conf.Config = ssh.Config{KeyExchanges: s.KexAlgorithms, Ciphers: s.Ciphers, MACs: s.MACs}

@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/crypto/ssh"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -116,6 +119,31 @@ func (p *Person) answers(ctx context.Context, c *Conn, canAsk bool) func(try int
 		password, _ := p.ask(ctx, question) // without an answer, sudo fails
 		return password
 	}
+}
+
+// typedLogins returns the methods in which the user types a password or a one-time code. Only a jump host gets them: a pool logs in there once,
+// while a node must accept a new login when nobody watches. As with ssh, each question names the login, so that it cannot pass for another's.
+func (p *Person) typedLogins(ctx context.Context, login string, onQuestion func()) []ssh.AuthMethod {
+	var givenUp error
+	ask := func(question string) (answer string, _ error) {
+		defer hold(ctx)()
+		onQuestion()
+		if givenUp == nil {
+			answer, givenUp = p.ask(ctx, fmt.Sprintf("the jump host %s asks: %s", login, tfhosts.ShortLine(strings.Join(strings.Fields(question), " "))))
+		}
+		return answer, givenUp
+	}
+	interactive := ssh.KeyboardInteractive(func(_, instruction string, questions []string, _ []bool) (_ []string, err error) {
+		answers := make([]string, len(questions))
+		for i, question := range questions {
+			if answers[i], err = ask(instruction + " " + question); err != nil {
+				return nil, err
+			}
+		}
+		return answers, nil
+	})
+	password := ssh.PasswordCallback(func() (string, error) { return ask("password:") })
+	return []ssh.AuthMethod{ssh.RetryableAuthMethod(interactive, maxTries), ssh.RetryableAuthMethod(password, maxTries)}
 }
 
 // holdKey is the key of a func() (resume func()) in a context, which stops its limits.

@@ -362,3 +362,45 @@ func TestSlowBannerOfALoginThatWaits(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyAJumpHostCanAskForACode(t *testing.T) {
+	t.Parallel()
+	wantsCode := func(_ ssh.ConnMetadata, ask ssh.KeyboardInteractiveChallenge) (*ssh.Permissions, error) {
+		if answers, err := ask("", "", []string{"Code: "}, []bool{false}); err != nil || answers[0] != "4711" {
+			return nil, ErrAuth
+		}
+		return nil, nil
+	}
+	target := (&fakeHost{configure: func(conf *ssh.ServerConfig) {
+		conf.PublicKeyCallback = func(ssh.ConnMetadata, ssh.PublicKey) (*ssh.Permissions, error) {
+			return nil, &ssh.PartialSuccessError{Next: ssh.ServerAuthCallbacks{KeyboardInteractiveCallback: wantsCode}}
+		}
+	}}).start(t)
+	for _, c := range []struct {
+		isJump  bool
+		answers []string
+		want    error
+	}{
+		{true, []string{"typo", "4711"}, nil},
+		{true, []string{"1", "2", "3"}, ErrAuth},
+		{false, nil, ErrAuth},
+	} {
+		left := c.answers
+		cfg := testConfig(t)
+		cfg.Person = NewPerson(func(_ context.Context, question string) (string, error) {
+			if len(left) == 0 || !strings.Contains(question, "deploy@127.0.0.1") || !strings.HasSuffix(question, "Code:") {
+				t.Fatalf("%v: unexpected question %q", c, question)
+			}
+			defer func() { left = left[1:] }()
+			return left[0], nil
+		})
+		pool := newTestPool(t, cfg)
+		settings, err := pool.Resolve(t.Context(), target)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := pool.connect(t.Context(), route{target: target, settings: settings, jump: c.isJump}); !errors.Is(err, c.want) || len(left) > 0 {
+			t.Errorf("%v: %v, with %d answers left", c, err, len(left))
+		}
+	}
+}
