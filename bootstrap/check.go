@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/selection"
 	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
@@ -56,7 +57,7 @@ func readWaves(c *Config) ([][]string, error) {
 	var errs []error
 	for i, patterns := range c.Setup.Runner.Waves {
 		if _, err := tfhosts.Select(c.Setup.Nodes, patterns); err != nil && !c.Setup.HasUnread() && len(c.Setup.Circuits) == 0 {
-			errs = append(errs, fmt.Errorf("runner.waves[%d]: %w", i, err))
+			errs = append(errs, schedule.EmptyWave(i, err))
 		}
 	}
 	return c.Setup.Runner.Waves, errors.Join(errs...)

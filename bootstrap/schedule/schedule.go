@@ -169,12 +169,17 @@ func inTwoCycles(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 	return stages
 }
 
+// EmptyWave returns the error for an entry of runner.waves whose selection has failed, as it does after the removal of the last canary.
+func EmptyWave(index int, err error) error {
+	return fmt.Errorf("runner.waves[%d]: %w; correct or remove that entry in the setup file", index, err)
+}
+
 // check refuses a policy that would have no effect on a proposal.
 func (policy Policy) check(p *proposal.Proposal) error {
 	var errs []error
 	for i, patterns := range policy.Waves {
 		if _, err := p.Hosts.Select(patterns); err != nil && policy.KnowsAllHosts {
-			errs = append(errs, fmt.Errorf("runner.waves[%d]: %w", i, err))
+			errs = append(errs, EmptyWave(i, err))
 		}
 	}
 	if errs != nil {

@@ -174,7 +174,7 @@ func (s Selector) listSelected(ctx context.Context, scope fleet.Scope, skips boo
 	}
 	for i, patterns := range s.Waves {
 		if _, err := listed.Hosts.Select(patterns); err != nil && !s.Setup.HasUnread() && s.Request.Verb == "apply" {
-			return nil, nil, fmt.Errorf("runner.waves[%d]: %w", i, err)
+			return nil, nil, schedule.EmptyWave(i, err)
 		}
 	}
 	names = tfhosts.SortedNames(listed.Hosts)

@@ -53,7 +53,7 @@ func otherToolsFlags() map[string]string {
 		"--dry -n":                                      `use "tf-hosts plan"; to also list the units that would restart, add --what-restarts`,
 		"-a":                                            "use --ask",
 		"-y --yes":                                      "remove the flag: tf-hosts asks only with --ask, or about a change that needs --allow",
-		"--diff -d":                                     `remove the flag: every apply shows the packages that change, and so does "tf-hosts plan --build"`,
+		"--diff -d":                                     `remove the flag: every apply shows the packages that change; for the changed lines of units and files, use "tf-hosts plan --build --verbose"`,
 		"--show-activation-logs --debug":                "use --verbose",
 		"--quiet -q":                                    "remove the flag: the progress is on stderr, and stdout has only the result",
 		"--out-link -o":                                 `tf-hosts makes no link; "tf-hosts plan --build --verbose" prints the new systems`,

@@ -122,7 +122,7 @@ func startSlowAgent(t *testing.T, fleet *fleettest.Fleet, delay time.Duration) s
 	slow := slowAgent{ring, func() { _ = tfhosts.Sleep(t.Context(), delay) }}
 	var serving sync.WaitGroup
 	t.Cleanup(func() {
-		listener.Close()
+		_ = listener.Close()
 		serving.Wait()
 	})
 	serving.Go(func() {

@@ -26,7 +26,8 @@ func TestEdits(t *testing.T) {
 			nil,
 		},
 		"another package": {
-			Texts{a + "etc-shell": a + "bash-5.3/bin/sh"}, Texts{b + "etc-shell": b + "dash-0.5/bin/sh"},
+			Texts{a + "etc-shell": a + "bash-5.3/bin/sh"},
+			Texts{b + "etc-shell": b + "dash-0.5/bin/sh"},
 			[]string{"shell", "- …-bash/bin/sh", "+ …-dash/bin/sh"},
 		},
 		"JSON in one line": {Texts{a + "users.json": `["root"]`}, Texts{b + "users.json": `["bob","root"]`}, []string{"users.json", `+   "bob",`}},

@@ -36,8 +36,9 @@ type keys struct {
 	asked    bool     // the host has asked for a key
 	others   []string // the other methods that the host offers
 	partial  bool     // it has accepted a key, but wants more
-	typed    bool     // the user was asked for a password or a code
 	agent    net.Conn
+	// mayAsk is set if a jump host may ask the user for a password or a code, and typed once it has.
+	ofJumpHost, mayAsk, typed bool
 	// isSigning is set while the agent signs.
 	isSigning atomic.Bool
 }
@@ -65,7 +66,11 @@ func (k *keys) noteMethods(c *ssh.ClientAuthContext) (ssh.AuthMethod, error) {
 // describe returns which keys were offered, for an error.
 func (k *keys) describe() string {
 	others := tfhosts.Printable(strings.Join(k.others, " or "))
+	const toType = "; to type a password or a code for a jump host, use a terminal, and first log in there with ssh, so that its key is in your known_hosts"
 	if others != "" && (k.partial || !k.asked) {
+		if k.ofJumpHost {
+			return "the host requires " + others + toType
+		}
 		return "the host requires " + others + ", but tf-hosts logs in only with keys; let this user log in with a key alone (AuthenticationMethods and PubkeyAuthentication in sshd_config)"
 	}
 	text := "there is no SSH key to log in with: load one with ssh-add, or set the key file"
@@ -79,7 +84,9 @@ func (k *keys) describe() string {
 	if k.more > 0 {
 		text += fmt.Sprintf("; %d more keys were not offered, because the limit is %d: choose one with key_file or IdentityFile", k.more, maxKeys)
 	}
-	if others != "" {
+	if others != "" && k.ofJumpHost {
+		text += toType
+	} else if others != "" {
 		text += "; the host also offers " + others + ", but tf-hosts logs in only with keys: add one with ssh-copy-id"
 	}
 	return strings.Join(append([]string{text}, k.notes...), "; ")

@@ -107,6 +107,8 @@ func (p *Pool) logIn(ctx context.Context, r route, through *Conn) (*Conn, error)
 	if err != nil {
 		return nil, err
 	}
+	keys.ofJumpHost = r.jump
+	keys.mayAsk = r.jump && host.isVerified() && p.cfg.Person.ask != nil
 	if r.settings.ProxyCommand != "" {
 		leave, err := p.cfg.Logins.enterAsProxy(ctx)
 		defer leave()
@@ -328,7 +330,7 @@ func (p *Pool) handshake(ctx context.Context, r route, link *wire, conf *ssh.Cli
 	})()
 	defer p.holdForProxy(firstByte, r.target.label(), link)()
 	defer holdWhile(handshakeCtx, keys.isSigning.Load, p.reportAgent)()
-	if r.jump && p.cfg.Person.ask != nil {
+	if keys.mayAsk {
 		conf.Auth = append(conf.Auth, p.cfg.Person.typedLogins(handshakeCtx, s.login(), func() { keys.typed = true })...)
 	}
 	conf.User = s.User

@@ -221,6 +221,11 @@ func (k *knownKeys) isKnownWithoutPort(key ssh.PublicKey) bool {
 	})
 }
 
+// isVerified reports whether the user has supplied the key of the host. One that was accepted at the first connection may be an impostor's.
+func (k *knownKeys) isVerified() bool {
+	return len(k.pins) > 0 || k.db != nil && k.db == k.all[0]
+}
+
 func (k *knownKeys) isPinned(key ssh.PublicKey) bool {
 	return slices.ContainsFunc(k.pins, func(pin ssh.PublicKey) bool { return bytes.Equal(pin.Marshal(), key.Marshal()) })
 }

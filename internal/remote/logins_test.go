@@ -68,7 +68,9 @@ func TestShellWithoutGzipGetsPlainCode(t *testing.T) {
 		t.Fatal(err)
 	}
 	shell := conn.shells[0].stream
-	fmt.Fprintln(shell, "PATH=/missing")
+	if _, err := fmt.Fprintln(shell, "PATH=/missing"); err != nil {
+		t.Fatal(err)
+	}
 	res, err := conn.RunInPersistentShell(t.Context(), Command{Script: strings.Repeat(":\n", packFrom) + "echo ran", IsCode: true})
 	if err != nil || string(res.Stdout) != "ran\n" || !shell.sent.isPlain {
 		t.Errorf("%+v, %v", res, err)

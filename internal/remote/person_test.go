@@ -376,17 +376,22 @@ func TestOnlyAJumpHostCanAskForACode(t *testing.T) {
 			return nil, &ssh.PartialSuccessError{Next: ssh.ServerAuthCallbacks{KeyboardInteractiveCallback: wantsCode}}
 		}
 	}}).start(t)
+	cfg := testConfig(t)
+	knownHosts := filepath.Join(t.TempDir(), "known_hosts")
+	writeFile(t, knownHosts, "[127.0.0.1]:"+strings.TrimPrefix(target.Options[0], "Port=")+" "+target.HostKey)
+	target.HostKey = ""
 	for _, c := range []struct {
-		isJump  bool
-		answers []string
-		want    error
+		isJump, isKnown bool
+		answers         []string
+		want            error
 	}{
-		{true, []string{"typo", "4711"}, nil},
-		{true, []string{"1", "2", "3"}, ErrAuth},
-		{false, nil, ErrAuth},
+		{true, true, []string{"typo", "4711"}, nil},
+		{true, true, []string{"1", "2", "3"}, ErrAuth},
+		{false, true, nil, ErrAuth},
+		{true, false, nil, ErrAuth},
+		{true, false, nil, ErrAuth}, // now its key is remembered
 	} {
 		left := c.answers
-		cfg := testConfig(t)
 		cfg.Person = NewPerson(func(_ context.Context, question string) (string, error) {
 			if len(left) == 0 || !strings.Contains(question, "deploy@127.0.0.1") || !strings.HasSuffix(question, "Code:") {
 				t.Fatalf("%v: unexpected question %q", c, question)
@@ -398,6 +403,9 @@ func TestOnlyAJumpHostCanAskForACode(t *testing.T) {
 		settings, err := pool.Resolve(t.Context(), target)
 		if err != nil {
 			t.Fatal(err)
+		}
+		if c.isKnown {
+			settings.UserKnownHostsFiles = []string{knownHosts}
 		}
 		if _, err := pool.connect(t.Context(), route{target: target, settings: settings, jump: c.isJump}); !errors.Is(err, c.want) || len(left) > 0 {
 			t.Errorf("%v: %v, with %d answers left", c, err, len(left))

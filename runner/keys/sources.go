@@ -128,7 +128,9 @@ func (q *questions) Write(text []byte) (int, error) {
 	const silence = 300 * time.Millisecond
 	q.withdraw()
 	if question := host.Tail(text, 1); tfhosts.IsQuestion(string(text)) {
-		q.timer = time.AfterFunc(silence, func() { fmt.Fprint(q.tty, tfhosts.Printable(question)+" ") })
+		q.timer = time.AfterFunc(silence, func() {
+			_, _ = fmt.Fprint(q.tty, tfhosts.Printable(question)+" ") // without the terminal, the command fails too
+		})
 	}
 	return len(text), nil
 }

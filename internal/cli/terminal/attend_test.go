@@ -31,9 +31,9 @@ func newDesk(t *testing.T) *desk {
 	reading.Go(func() { _, _ = io.Copy(&d.shown, master) }) // ends with EIO when the tty is closed
 	t.Cleanup(func() {
 		d.printer.Close()
-		tty.Close()
+		_ = tty.Close()
 		reading.Wait()
-		master.Close()
+		_ = master.Close()
 	})
 	return d
 }
@@ -78,7 +78,7 @@ func TestProgramThatGoesOnWithdrawsItsQuestion(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.await(t, "dialing")
-	goOn.Close()
+	_ = goOn.Close()
 	d.await(t, "code:")
 	d.press(t, "4711\n")
 	if err := cmd.Wait(); err != nil {
