@@ -112,6 +112,18 @@ func HasSameRelease(seen tfhosts.Observed, of tfhosts.HistoryEntry) bool {
 	return stillRuns && (isSameCommit || last.Identity == of.Identity)
 }
 
+// RestoredRun returns the run whose system a host gets back when another run is undone, or "". That run has brought the release before, even
+// if it had the same commit, as it does while somebody works with uncommitted changes.
+func RestoredRun(seen tfhosts.Observed, undone string) string {
+	undoing := UndoRun(seen, undone)
+	system := cmp.Or(undoing.To, seen.Running) // it may have returned already
+	brought := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return isAttempt(e) && changesSystem(e) && e.System == system })
+	if !undoing.WasInRun || brought == nil || brought.Run == undone {
+		return ""
+	}
+	return brought.Run
+}
+
 // KeepsFailure reports whether the last deploy of a host has failed, and the host has not left that system. "rollback --on-failed" selects it.
 func KeepsFailure(seen tfhosts.Observed) bool {
 	last := tfhosts.LastChange(seen.History)

@@ -78,3 +78,19 @@ func TestWhichNodesCountAgainstARelease(t *testing.T) {
 		}
 	}
 }
+
+func TestRestoredRun(t *testing.T) {
+	for story, want := range map[string]string{
+		"1:a:deployed 3:b:degraded":              "1",
+		"1:a:deployed 3:b:rolled_back":           "1",
+		"1:a:deployed 3:b:deployed r:a:deployed": "1",
+		"1:a:deployed 2:b:degraded 3:c:degraded": "1",
+		"1:a:deployed 3:a:deployed":              "",
+		"1:a:deployed 2:b:deployed":              "",
+		"3:b:deployed":                           "",
+	} {
+		if got := RestoredRun(hostAfter(story), "3"); got != want {
+			t.Errorf("after %s: %q, want %q", story, got, want)
+		}
+	}
+}

@@ -68,9 +68,14 @@ func (r Rollback) Last(answers map[string]tfhosts.Observed, ofSteps []decide.His
 
 // warnOfEarlierRuns names the hosts that the user may expect to return, although the last run has not changed them.
 func (r Rollback) warnOfEarlierRuns(answers map[string]tfhosts.Observed, last tfhosts.HistoryEntry) {
+	isRestored := map[string]bool{} // by run
+	for _, seen := range answers {
+		isRestored[decide.RestoredRun(seen, last.Run)] = true
+	}
 	staying := slices.DeleteFunc(tfhosts.SortedNames(answers), func(name string) bool {
 		seen := answers[name]
-		isSuspect := decide.KeepsFailure(seen) || decide.HasSameRelease(seen, last)
+		hasRelease := decide.HasSameRelease(seen, last) && !isRestored[tfhosts.LastChange(seen.History).Run]
+		isSuspect := hasRelease || decide.KeepsFailure(seen)
 		return !isSuspect || decide.UndoRun(seen, last.Run).IsDue
 	})
 	if len(staying) > 0 {
