@@ -34,13 +34,14 @@ func checkLogins(ctx context.Context, p *program, draft *setup.Draft, path strin
 	tfhosts.All(len(names), func(i int) {
 		n := draft.Nodes[names[i]]
 		target, err := set[names[i]].Target()
+		isFreeToChoose := n.NeedsUser() && username == "" && p.env.Value("SSH_USER") == ""
 		try := func(user string) error {
 			if n.HostKey == "" { // the host has not answered, which was reported
 				return nil
 			}
 			target.User = user
 			conn, err := conns.pool.Dial(ctx, target) // the pool closes it
-			if err == nil && n.NeedsUser() && !isAdministrator(ctx, conn) {
+			if err == nil && isFreeToChoose && !isAdministrator(ctx, conn) {
 				return errNoAdministrator
 			}
 			return err
@@ -48,7 +49,7 @@ func checkLogins(ctx context.Context, p *program, draft *setup.Draft, path strin
 		switch {
 		case err != nil:
 			failed[i] = err
-		case n.NeedsUser() && username == "" && p.env.Value("SSH_USER") == "":
+		case isFreeToChoose:
 			target.User = ""
 			own, _ := conns.pool.Resolve(ctx, target) // the login has the same error
 			var user string

@@ -149,7 +149,9 @@ func TestSlowKeysOfNodes(t *testing.T) {
 		const asks = `printf 'Type "yes": ' >/dev/tty && read -r answer </dev/tty && [ "$answer" = yes ] && cat "$0"`
 		r.nodes["b"]["keys"] = map[string]any{"token": map[string]any{"command": []string{"sh", "-c", asks, secrets + "/b"}, "restart": restart}}
 		code, shown := r.onTerminal("yes", "apply", "--on-failed")
-		if printed.WriteString(shown); code != 0 || !strings.Contains(shown, `Type "yes": yes`) {
+		untilAnswer, _, _ := strings.Cut(shown, `Type "yes": yes`)
+		isDrawnOver := strings.Contains(untilAnswer, "running the command of the key") // unlike the line that waits, this one has a clock
+		if printed.WriteString(shown); code != 0 || !strings.Contains(shown, `Type "yes": yes`) || isDrawnOver {
 			t.Errorf("exit %d on a terminal, want 0 and no live line during the question:\n%s", code, shown)
 		}
 		wantStarts(b, "1 2 bad 2 3")

@@ -60,11 +60,15 @@ func (c *Client) writeLog(tool, stderr string) string {
 	return "\nfull log: " + c.log
 }
 
+const secretName = `(?i:text|pass(?:word|wd|phrase)?|secret|token|key|psk)`
+
 var (
 	// sourceLine matches a line of source code in an error, or its caret.
 	sourceLine = regexp.MustCompile(`^ {8,}\d*\|( |$)`)
-	// secretValue matches a string in such a line that may be a secret, as the text of a colmena key or DB_PASSWORD=… in it is.
-	secretValue = regexp.MustCompile(`((?i:text|pass(?:word|wd|phrase)?|secret|token|key|psk)(?:"? *= *(?:"|'')|=))((?:[^"\\]|\\.)*)`)
+	// secretString matches a string in such a line that may be a secret, as the text of a colmena key is.
+	secretString = regexp.MustCompile(`(` + secretName + `"? *= *(?:"|''))((?:[^"\\]|\\.)*)`)
+	// secretVariable matches DB_PASSWORD=… in a string of several lines.
+	secretVariable = regexp.MustCompile(`(` + secretName + `=)([^"]*)`)
 	// aboutTrace matches what Nix prints about its trace.
 	aboutTrace = regexp.MustCompile(`^ *\((use '--show-trace'|stack trace truncated|\d+ duplicate frames)`)
 	// frameFile matches a file in a frame. The group is set if it is in the store.
@@ -114,14 +118,19 @@ func parseError(stderr string) (message []string, frames []frame) {
 	return append(shownLines(text), causesBefore(stderr[:i])...), frames
 }
 
+// hideValues replaces the second group of each match with stars.
+func hideValues(setting *regexp.Regexp, line string) string {
+	return setting.ReplaceAllStringFunc(line, func(match string) string {
+		m := setting.FindStringSubmatch(match)
+		return m[1] + strings.Repeat("*", len(m[2]))
+	})
+}
+
 // shownLines returns the lines of a message that have a content. In source lines, stars replace what may be a secret.
 func shownLines(text string) (lines []string) {
 	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
 		if IsSourceLine(line) {
-			line = secretValue.ReplaceAllStringFunc(line, func(setting string) string {
-				m := secretValue.FindStringSubmatch(setting)
-				return m[1] + strings.Repeat("*", len(m[2]))
-			})
+			line = hideValues(secretVariable, hideValues(secretString, line))
 		}
 		if strings.TrimSpace(line) != "" && !aboutTrace.MatchString(line) {
 			lines = append(lines, tfhosts.ShortLine(line))

@@ -229,3 +229,12 @@ func TestBuilderThatRefusesIsNamed(t *testing.T) {
 		t.Errorf("%v, %s", err, failure)
 	}
 }
+
+func TestSourceLinesHideSecrets(t *testing.T) {
+	t.Parallel()
+	for _, source := range []string{`password = "hunter2";`, `DB_PASSWORD=hunter2`, `keys.token={ text = "hunter2"; };`} {
+		if shown := fmt.Sprint(shownLines("syntax error\n            1| " + source)); strings.Contains(shown, "hunter2") || !strings.Contains(shown, "1| ") {
+			t.Errorf("%s is shown as %s", source, shown)
+		}
+	}
+}

@@ -133,7 +133,10 @@ func (g *Guard) rollBack(ctx context.Context, hosts []*Host, reason error) {
 func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string) (r report, err error) {
 	fresh := h.cfg.LogIn()
 	if h.cfg.Guard == g {
-		r, err = g.ask(g.waitingForUser(ctx, h), fresh, verb, args...)
+		if verb != "undo" {
+			ctx = g.waitingForUser(ctx, h)
+		}
+		r, err = g.ask(ctx, fresh, verb, args...)
 	} else { // this user cannot see the trial
 		_, err = fresh.runGuard(ctx, "renew", "")
 	}
@@ -145,13 +148,14 @@ func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string)
 }
 
 // waitingForUser returns the context for a new login. While that waits for the user, who may have to touch a key for each of ten hosts,
-// the old connection renews the trial.
+// the old connection renews the trial. As on a node, that ends after remote.ApprovalLimit, because the user may have left.
 func (g *Guard) waitingForUser(ctx context.Context, old *Host) context.Context {
 	deadline := g.deadlineFor(old)
+	began := time.Now()
 	return remote.OnHold(ctx, func() (resume func()) {
 		return deadline.Renew(ctx, time.Second, func(ctx context.Context) error {
 			trial := g.state().trial
-			if trial == "" || old.user() == "" {
+			if trial == "" || old.user() == "" || time.Since(began) > remote.ApprovalLimit {
 				return remote.ErrDecided
 			}
 			_, err := old.runGuard(ctx, "renew", trial, wholeSeconds(deadline.Limit))
