@@ -47,6 +47,20 @@ func (d Deadline) Renew(ctx context.Context, first time.Duration, renew func(con
 	}
 }
 
+// RenewWhileWaiting returns the context for the login that confirms a trial. While that login waits for the user, who may have to touch a key
+// for each of ten hosts, renew is called as by Renew. That ends after ApprovalLimit, because the user may have left.
+func (d Deadline) RenewWhileWaiting(ctx context.Context, renew func(context.Context) error) context.Context {
+	began := time.Now()
+	return onHold(ctx, func() (resume func()) {
+		return d.Renew(ctx, time.Second, func(ctx context.Context) error {
+			if time.Since(began) > ApprovalLimit {
+				return ErrDecided
+			}
+			return renew(ctx)
+		})
+	})
+}
+
 func (d Deadline) pauseAfter(err error) time.Duration {
 	pause := cmp.Or(d.LoginPause, LoginPause)
 	switch {

@@ -125,11 +125,19 @@ func (p *Person) answers(ctx context.Context, c *Conn, canAsk bool) func(try int
 // while a node must accept a new login when nobody watches. As with ssh, each question names the login, so that it cannot pass for another's.
 func (p *Person) typedLogins(ctx context.Context, login string, onQuestion func()) []ssh.AuthMethod {
 	var givenUp error
+	asked := map[string]bool{} // in this attempt
 	ask := func(question string) (answer string, _ error) {
 		defer hold(ctx)()
 		onQuestion()
+		asks := "asks"
+		if asked[question] {
+			asks = "has refused that, and asks again"
+			clear(asked)
+		}
+		asked[question] = true
 		if givenUp == nil {
-			answer, givenUp = p.ask(ctx, fmt.Sprintf("the jump host %s asks: %s", login, tfhosts.ShortLine(strings.Join(strings.Fields(question), " "))))
+			line := tfhosts.ShortLine(strings.Join(strings.Fields(question), " "))
+			answer, givenUp = p.ask(ctx, fmt.Sprintf("the jump host %s %s: %s", login, asks, line))
 		}
 		return answer, givenUp
 	}
@@ -164,15 +172,15 @@ func WithLimit(parent context.Context, limit time.Duration, cause error) (contex
 			timer.Reset(limit)
 		}
 	}
-	ctx = OnHold(ctx, func() func() {
+	ctx = onHold(ctx, func() func() {
 		add(1)
 		return func() { add(-1) }
 	})
 	return ctx, func() { add(1); cancel(nil) }
 }
 
-// OnHold returns a context under which stop is called whenever the limits of WithLimit stop, and its result when they start again.
-func OnHold(parent context.Context, stop func() (resume func())) context.Context {
+// onHold returns a context under which stop is called whenever the limits of WithLimit stop, and its result when they start again.
+func onHold(parent context.Context, stop func() (resume func())) context.Context {
 	return context.WithValue(parent, holdKey{}, func() func() {
 		resumeOuter := hold(parent)
 		resume := stop()

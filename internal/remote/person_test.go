@@ -396,6 +396,9 @@ func TestOnlyAJumpHostCanAskForACode(t *testing.T) {
 			if len(left) == 0 || !strings.Contains(question, "deploy@127.0.0.1") || !strings.HasSuffix(question, "Code:") {
 				t.Fatalf("%v: unexpected question %q", c, question)
 			}
+			if isRetry := len(left) < len(c.answers); strings.Contains(question, "refused") != isRetry {
+				t.Errorf("%v: with %d answers left, the question is %q", c, len(left), question)
+			}
 			defer func() { left = left[1:] }()
 			return left[0], nil
 		})

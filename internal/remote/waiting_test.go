@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"context"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -28,6 +29,30 @@ func TestLimitsWaitForAPerson(t *testing.T) {
 			stop()
 			if time.Since(began) != c.endsAfter || !slices.Equal(reports, c.reports) {
 				t.Errorf("%s: the limit ends after %v, with the reports %v", name, time.Since(began), reports)
+			}
+		})
+	}
+}
+
+func TestTrialWaitsForAPersonButNotForever(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ waits, lastRenewal time.Duration }{
+		"a quick answer":    {time.Millisecond, 0},
+		"a slow touch":      {100 * time.Second, 91 * time.Second},
+		"the user has left": {time.Hour, 271 * time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			var last time.Duration
+			resume := hold(Deadline{Limit: 90 * time.Second}.RenewWhileWaiting(t.Context(), func(context.Context) error {
+				last = time.Since(began)
+				return nil
+			}))
+			time.Sleep(c.waits)
+			resume()
+			time.Sleep(time.Hour)
+			if last != c.lastRenewal {
+				t.Errorf("%s: the last renewal is after %v, want %v", name, last, c.lastRenewal)
 			}
 		})
 	}

@@ -359,17 +359,14 @@ func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.
 	return err
 }
 
-// logInToConfirm logs in to the new system. While that waits for the user, who may have to touch a key for each of ten hosts, the old connection
-// renews the deadline.
+// logInToConfirm logs in to the new system. While that waits for the user, the old connection renews the deadline.
 func logInToConfirm(ctx context.Context, h *host.Host, record string, deadline remote.Deadline) error {
 	endWait := sync.OnceFunc(h.Waits(loginPatience, "cannot log in to the new system", time.Now().Add(deadline.Limit)))
 	defer endWait()
 	old := h.Conn()
-	patient := remote.OnHold(ctx, func() (resume func()) {
-		return deadline.Renew(ctx, time.Second, func(ctx context.Context) error {
-			endWait()
-			return renew(ctx, h, old, record)
-		})
+	patient := deadline.RenewWhileWaiting(ctx, func(ctx context.Context) error {
+		endWait()
+		return renew(ctx, h, old, record)
 	})
 	return h.AttendedStep(patient, "activate.reconnect", deadline.Limit, h.LogInAgain)
 }

@@ -147,20 +147,16 @@ func (g *Guard) logIn(ctx context.Context, h *Host, verb string, args ...string)
 	return r, err
 }
 
-// waitingForUser returns the context for a new login. While that waits for the user, who may have to touch a key for each of ten hosts,
-// the old connection renews the trial. As on a node, that ends after remote.ApprovalLimit, because the user may have left.
+// waitingForUser returns the context for a new login. While that waits for the user, the old connection renews the trial.
 func (g *Guard) waitingForUser(ctx context.Context, old *Host) context.Context {
 	deadline := g.deadlineFor(old)
-	began := time.Now()
-	return remote.OnHold(ctx, func() (resume func()) {
-		return deadline.Renew(ctx, time.Second, func(ctx context.Context) error {
-			trial := g.state().trial
-			if trial == "" || old.user() == "" || time.Since(began) > remote.ApprovalLimit {
-				return remote.ErrDecided
-			}
-			_, err := old.runGuard(ctx, "renew", trial, wholeSeconds(deadline.Limit))
-			return err
-		})
+	return deadline.RenewWhileWaiting(ctx, func(ctx context.Context) error {
+		trial := g.state().trial
+		if trial == "" || old.user() == "" {
+			return remote.ErrDecided
+		}
+		_, err := old.runGuard(ctx, "renew", trial, wholeSeconds(deadline.Limit))
+		return err
 	})
 }
 
