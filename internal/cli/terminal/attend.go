@@ -59,7 +59,7 @@ func (p *Printer) Attend(ctx context.Context, tty *os.File) tfhosts.Attend {
 // has not waited, so that withdraws its question.
 func (p *Printer) relay(ctx context.Context, ours, theirs *os.File, ask func(ctx context.Context, question string) (string, error)) {
 	const endOfInput = "\x04"
-	text, err := readUntilPause(ours)
+	text, err := readText(ours)
 	for err == nil {
 		waits, withdraw := context.WithCancel(ctx)
 		var asking sync.WaitGroup
@@ -78,7 +78,7 @@ func (p *Printer) relay(ctx context.Context, ours, theirs *os.File, ask func(ctx
 		default:
 			p.Notice(shown)
 		}
-		text, err = readUntilPause(ours)
+		text, err = readText(ours)
 		withdraw()
 		asking.Wait()
 		text = strings.TrimPrefix(text, typed) // the echo
@@ -97,6 +97,16 @@ func withGitSetting(environ []string, key, value string) []string {
 		fmt.Sprintf("GIT_CONFIG_KEY_%d=%s", count, key),
 		fmt.Sprintf("GIT_CONFIG_VALUE_%d=%s", count, value),
 		fmt.Sprintf("GIT_CONFIG_COUNT=%d", count+1))
+}
+
+// readText returns the next text that would change the screen. A program that only moves or shows its cursor still waits for its answer.
+func readText(f *os.File) (string, error) {
+	for {
+		text, err := readUntilPause(f)
+		if err != nil || strings.Trim(text, " \a\b") != "" {
+			return text, err
+		}
+	}
 }
 
 // readUntilPause waits for a text, and returns it without colours when nothing more follows.

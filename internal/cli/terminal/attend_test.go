@@ -86,6 +86,28 @@ func TestProgramThatGoesOnWithdrawsItsQuestion(t *testing.T) {
 	}
 }
 
+func TestQuestionStaysWhileOnlyTheCursorMoves(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t)
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", `exec 3>&1 <>/dev/tty >/dev/tty
+		for text in 'code:' ' \b' '\033[?25h'; do printf "$text"; sleep 0.3; done # longer than pauseAfterQuestion
+		exec 3>&-
+		read -r code; echo "got $code"; read -r _`)
+	drawing, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.printer.Attend(t.Context(), d.tty)(cmd, nil)()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = cmd.Wait() }) // the end of the test kills it
+	_, _ = io.Copy(io.Discard, drawing)
+	d.await(t, "code:")
+	d.press(t, "4711\n")
+	d.await(t, "got 4711")
+}
+
 func TestTerminalIsNotLentDuringAQuestion(t *testing.T) {
 	t.Parallel()
 	d := newDesk(t)
