@@ -18,13 +18,13 @@ func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
 		if len(entries) == 0 && h.Error == "" {
 			below = append(below, h.Host+": no history yet")
 		}
-		for _, e := range entries {
+		for i, e := range entries {
 			system := orDash(versionOf(e.System))
 			if h.Address != "" {
 				system = "steps"
 			}
 			row := []cell{{h.Host, bold}, {clock(e.Time), ""}, generationCell(h.Generations, e), resultCell(e)}
-			rows = append(rows, append(row, cells("", system, commitWord(e), orDash(e.Who), e.Link)...))
+			rows = append(rows, append(row, cells("", system, commitWord(sourceOf(e, entries[:i])), orDash(e.Who), e.Link)...))
 		}
 	}
 	if len(rows) == 1 {
@@ -81,6 +81,20 @@ func resultCell(e tfhosts.HistoryEntry) cell {
 		result.text += " (reboot)"
 	}
 	return result
+}
+
+// sourceOf returns the entry whose commit has the system of e, or an empty one. A rollback may run in any checkout, often that of the bad release.
+func sourceOf(e tfhosts.HistoryEntry, earlier []tfhosts.HistoryEntry) tfhosts.HistoryEntry {
+	if !e.Rollback {
+		return e
+	}
+	for _, deploy := range slices.Backward(earlier) {
+		isDeploy := !deploy.Rollback && !deploy.OnlyKeys && !deploy.OnlyReboot
+		if isDeploy && deploy.System == e.System {
+			return deploy
+		}
+	}
+	return tfhosts.HistoryEntry{}
 }
 
 func commitWord(e tfhosts.HistoryEntry) string {

@@ -23,3 +23,19 @@ func TestNarrowHistoryHasEveryGeneration(t *testing.T) {
 		t.Errorf("%v\n%s", err, &b)
 	}
 }
+
+func TestRestoredSystemHasTheCommitOfItsDeploy(t *testing.T) {
+	t.Parallel()
+	good, bad := tfhosts.Origin{Commit: "good"}, tfhosts.Origin{Commit: "bad"}
+	earlier := []tfhosts.HistoryEntry{
+		{System: "1", Origin: good},
+		{System: "1", Origin: bad, OnlyReboot: true},
+		{System: "2", Origin: bad},
+		{System: "1", Origin: bad, Rollback: true},
+	}
+	for system, want := range map[string]string{"1": "good", "2": "bad", "of another tool": ""} {
+		if got := sourceOf(tfhosts.HistoryEntry{System: system, Origin: bad, Rollback: true}, earlier).Commit; got != want {
+			t.Errorf("the system %s is from %q, want %q", system, got, want)
+		}
+	}
+}

@@ -245,7 +245,7 @@ func planRow(c tfhosts.PlannedNode) []cell {
 		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}
 	}
 	if c.Returns {
-		return []cell{{c.Name, bold}, {versionOf(c.Diff.Old) + " → " + versionOf(c.Diff.New), yellow}, {"its last working system", ""}}
+		return []cell{{c.Name, bold}, {versionOf(c.Diff.Old) + " → " + otherVersion(c.Diff.New, c.Diff.Old), yellow}, {"its last working system", ""}}
 	}
 	if c.OnlyKeys {
 		return []cell{{c.Name, bold}, {"only its keys", yellow}}
@@ -346,6 +346,14 @@ var (
 	systemVersion = regexp.MustCompile(`^(?:.*-)?([0-9][^-]*(?:-git)?)$`)
 	revision      = regexp.MustCompile(`^([0-9]+\.[0-9]+\.[0-9]{8})\.[0-9a-z]+$`)
 )
+
+// otherVersion is versionOf for a system that is shown beside the running one. Between two updates of nixpkgs, all systems have the same version.
+func otherVersion(system, running string) string {
+	if system != running && versionOf(system) == versionOf(running) {
+		return "another build of " + versionOf(system)
+	}
+	return versionOf(system)
+}
 
 // versionOf returns the version in the name of a system's store path or derivation. The name is
 // nixos-system-HOST-VERSION, and VERSION often ends with a revision of nixpkgs, which is left out.

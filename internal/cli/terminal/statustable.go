@@ -93,7 +93,7 @@ func notes(o tfhosts.NodeStatus) string {
 		notes = append(notes, "specialisation "+o.Specialisation)
 	}
 	if o.Default != "" && o.Default != o.Running {
-		notes = append(notes, "boots "+versionOf(o.Default))
+		notes = append(notes, "boots "+otherVersion(o.Default, o.Running))
 	}
 	if o.NeedsReboot {
 		notes = append(notes, "needs a reboot: "+strings.Join(o.RebootFor, ", "))

@@ -148,3 +148,17 @@ To see the differences: tf-hosts plan
 		t.Errorf("a fleet without nodes (%v):\n%s", err, b.String())
 	}
 }
+
+func TestTwoSystemsOfOneVersionAreToldApart(t *testing.T) {
+	t.Parallel()
+	const running = "/nix/store/a-nixos-system-web-26.05"
+	for system, want := range map[string]string{
+		running:                               "26.05",
+		"/nix/store/b-nixos-system-web-26.05": "another build of 26.05",
+		"/nix/store/c-nixos-system-web-26.11": "26.11",
+	} {
+		if got := otherVersion(system, running); got != want {
+			t.Errorf("%s: %q, want %q", system, got, want)
+		}
+	}
+}
