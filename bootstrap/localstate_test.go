@@ -56,6 +56,9 @@ func (r *rig) migrate(code int) outcome {
 	if out.code != code {
 		r.tb.Fatalf("state-migrate: code %d (%v), want %d\n%s", out.code, out.err, code, tail(out.stderr))
 	}
+	if code == 0 && out.says("has moved") == out.says("nothing to move") {
+		r.tb.Errorf("state-migrate does not report what it has done: %v", out.eventsOfTheRun)
+	}
 	return out
 }
 

@@ -57,21 +57,21 @@ func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config, from *tfhosts.Se
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
 	if from != nil {
-		return s.moveFrom(ctx, from)
+		return s.reportMove(s.moveFrom(ctx, from))
 	}
 	switch err := s.prepare(ctx); {
 	case s.backend.movedTo() == tfhosts.LocalState && cfg.Setup.LocalAddress != "" && !cfg.Setup.IsLocal(): // it comes back
 		local := *cfg.Setup
 		local.Backend = tfhosts.HTTPBackend{Address: local.LocalAddress}
 		local.Self = nil
-		return s.moveFrom(ctx, &local)
+		return s.reportMove(s.moveFrom(ctx, &local))
 	case err != nil:
 		return err
 	case s.Place == Unmoved:
 		if err := s.SendToBackend(ctx); err != nil {
 			return err
 		}
-		return s.FinishMove()
+		return s.reportMove(s.FinishMove())
 	case s.backend.body == nil:
 		return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("if you moved the project, a plan finds its state", tfhosts.Cmd("plan")).
 			Advise("if the state is on a server", tfhosts.Cmd("state migrate", "--from", "ADDRESS")).Advise("otherwise deploy the fleet", tfhosts.Cmd("apply")),
@@ -79,6 +79,14 @@ func Migrate(ctx context.Context, dir *workdir.Dir, cfg Config, from *tfhosts.Se
 	}
 	s.Events.Notice("nothing to move: the state is already where the setup expects it")
 	return nil
+}
+
+// reportMove reports a move that has ended without an error, and returns err.
+func (s *State) reportMove(err error) error {
+	if err == nil {
+		s.Events.Notice("the state has moved to " + s.Address())
+	}
+	return err
 }
 
 // moveFrom copies the state of another address here, and then marks the old copy. It holds the lock of the old address
