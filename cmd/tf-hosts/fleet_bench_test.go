@@ -239,7 +239,7 @@ func (p *peers) sshConfig() string {
 	return filepath.Join(p.dir, "ssh_config")
 }
 
-// BenchmarkTwentyHosts changes 20 hosts at once. The activation of each sleeps for 5 s. The metrics
+// BenchmarkTwentyHosts changes 20 hosts, the canaries first. Each activation sleeps for 5 s. The metrics
 // are ratios: of the fleet to one host, of tf-hosts to the minimum (no tool and no guard), and of
 // other tools to tf-hosts if they are installed: ansible-playbook on PATH, and the morph that
 // TF_HOSTS_BENCH_MORPH names.
