@@ -25,6 +25,7 @@ HOST selects nodes and hosts of circuits, as --on does. The default is all.
 A node has an entry for each deploy, rollback and change of its keys. A host of
 a circuit has one for each apply or destroy that changed it. TIME is by the
 host's own clock. A * after the commit means that files had uncommitted changes.
+The row of a rollback has the commit from which its system was deployed.
 
 GEN is the generation that has the system, for "tf-hosts rollback --to". The
 host runs the one with a <. Generations of other tools have a row without BY.

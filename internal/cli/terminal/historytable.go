@@ -88,13 +88,14 @@ func sourceOf(e tfhosts.HistoryEntry, earlier []tfhosts.HistoryEntry) tfhosts.Hi
 	if !e.Rollback {
 		return e
 	}
-	for _, deploy := range slices.Backward(earlier) {
-		isDeploy := !deploy.Rollback && !deploy.OnlyKeys && !deploy.OnlyReboot
-		if isDeploy && deploy.System == e.System {
-			return deploy
-		}
+	deploy := tfhosts.LastEntry(earlier, func(d tfhosts.HistoryEntry) bool {
+		isDeploy := !d.Rollback && !d.OnlyKeys && !d.OnlyReboot
+		return isDeploy && d.System == e.System
+	})
+	if deploy == nil {
+		return tfhosts.HistoryEntry{}
 	}
-	return tfhosts.HistoryEntry{}
+	return *deploy
 }
 
 func commitWord(e tfhosts.HistoryEntry) string {

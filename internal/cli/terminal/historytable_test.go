@@ -2,6 +2,7 @@ package terminal
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -30,12 +31,16 @@ func TestRestoredSystemHasTheCommitOfItsDeploy(t *testing.T) {
 	earlier := []tfhosts.HistoryEntry{
 		{System: "1", Origin: good},
 		{System: "1", Origin: bad, OnlyReboot: true},
+		{System: "1", Origin: bad, OnlyKeys: true},
 		{System: "2", Origin: bad},
 		{System: "1", Origin: bad, Rollback: true},
 	}
-	for system, want := range map[string]string{"1": "good", "2": "bad", "of another tool": ""} {
-		if got := sourceOf(tfhosts.HistoryEntry{System: system, Origin: bad, Rollback: true}, earlier).Commit; got != want {
-			t.Errorf("the system %s is from %q, want %q", system, got, want)
+	for system, want := range map[string]string{"1": "good", "2": "bad", "of another tool": "-"} {
+		restored := tfhosts.HistoryEntry{System: system, Origin: tfhosts.Origin{Commit: "checkout", Who: "ann"}, Rollback: true}
+		var b strings.Builder
+		err := Tables{}.History(&b, []tfhosts.HostHistory{{Host: "web", Entries: append(slices.Clip(earlier), restored)}})
+		if row := regexp.MustCompile(" " + want + " +ann\n$"); err != nil || !row.MatchString(b.String()) {
+			t.Errorf("the system %s is not from %q (%v):\n%s", system, want, err, &b)
 		}
 	}
 }

@@ -157,8 +157,15 @@ func TestTwoSystemsOfOneVersionAreToldApart(t *testing.T) {
 		"/nix/store/b-nixos-system-web-26.05": "another build of 26.05",
 		"/nix/store/c-nixos-system-web-26.11": "26.11",
 	} {
-		if got := otherVersion(system, running); got != want {
-			t.Errorf("%s: %q, want %q", system, got, want)
+		row := planRow(tfhosts.PlannedNode{Returns: true, Diff: tfhosts.Diff{Old: running, New: system}})
+		if got := row[1].text; got != "26.05 → "+want {
+			t.Errorf("a return to %s: %q, want %q", system, got, want)
+		}
+		var status tfhosts.NodeStatus
+		status.Running = running
+		status.Default = system
+		if got := notes(status); system != running && got != "boots "+want {
+			t.Errorf("a host that boots %s: %q, want %q", system, got, want)
 		}
 	}
 }
