@@ -56,6 +56,7 @@ func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []s
 	if err := r.env.Display.Plan(r.planOutput(), table); err != nil {
 		return nil, err
 	}
+	r.view().WarnOfInhibitors(p)
 	if r.req.WhatRestarts {
 		if err := r.env.Fault.At("plan.restarts"); err != nil {
 			return nil, err

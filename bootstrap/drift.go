@@ -53,7 +53,7 @@ func drift(ctx context.Context, r *run, scope fleet.Scope) error {
 		return err
 	}
 	seen.ReportErrors(r.env.Events)
-	return errors.Join(tfhosts.Exit(seen.Code()), others)
+	return errors.Join(tfhosts.Exit(seen.DriftCode()), others)
 }
 
 // compareOthers runs OpenTofu to compare the resources of a state with reality. It returns the text

@@ -24,8 +24,8 @@ func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 	refusing := dbus("refusing", "broker")
 	v := b.deploy(runner.Request{Built: refusing.Out})
 	b.want(v, tfhosts.CheckRefused, first.Out)
-	if !strings.Contains(strings.Join(v.Log, "\n"), "dbus-implementation : dbus -> broker") || !strings.Contains(v.Hint, "on_inhibitor") {
-		t.Errorf("verdict = %+v, want what changed and the setting that boots it", v)
+	if !strings.Contains(strings.Join(v.Log, "\n"), "dbus-implementation : dbus -> broker") || !strings.Contains(v.Hint, "--reboot-if-needed") {
+		t.Errorf("verdict = %+v, want what changed and the flag that boots it", v)
 	}
 
 	// A check that cannot be run does not mean that the system has to be booted.
@@ -41,6 +41,14 @@ func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 			t.Errorf("the verdict of checks that cannot be run = %s", v)
 		}
 	}
+
+	// A container has no trial boots, so the reboot needs more consent. Without it, not even the boot default changes.
+	reboots := tfhosts.NodeSettings{RebootIfNeeded: new(true), Limits: tfhosts.Limits{Steady: 1}}
+	b.want(b.deploy(runner.Request{Built: refusing.Out, Settings: reboots}), tfhosts.CheckRefused, first.Out)
+	reboots.UnguardedReboot = new(true)
+	b.want(b.deploy(runner.Request{Built: refusing.Out, Settings: reboots}), tfhosts.Deployed, refusing.Out)
+	back := runner.Request{Name: "prod.h1", Node: b.node(""), Built: first.Out, Settings: reboots}
+	b.want(runner.New(b.cfg).Rollback(t.Context(), back), tfhosts.Deployed, first.Out)
 
 	dry := b.deploy(runner.Request{Built: refusing.Out, Settings: tfhosts.NodeSettings{Goal: "dry-activate"}})
 	b.want(dry, tfhosts.DryRun, first.Out)

@@ -451,12 +451,11 @@ func (r *Runner) buildOnHost(ctx context.Context, h *host.Host, want system.Want
 	return nil
 }
 
-// checkScript gives the system $1 and the running one the roots of an activation. It exits with 0 if the store has all of $1 and it is a
+// checkScript gives the system $1 the root of an activation. It exits with 0 if the store has all of $1 and it is a
 // NixOS system.
 const checkScript = `
 roots=/nix/var/nix/gcroots/tf-hosts
 ln -sfn "$1" "$roots/new" || exit 6
-[ ! -e /run/current-system ] || ln -sfn "$(cd -P /run/current-system && pwd -P)" "$roots/old" || exit 6
 [ ! "$roots/copied" -ef "$1" ] || rm -f "$roots/copied"
 nix-store --check-validity "$1" || exit 3
 [ -x "$1/bin/switch-to-configuration" ] || { echo "it has no bin/switch-to-configuration"; exit 4; }

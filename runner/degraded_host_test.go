@@ -39,8 +39,8 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 			t.Errorf("%s: the log has earlier starts, or the name of the unit twice:\n%s", try, log)
 		}
 	}
-	if got := note(); got != c.Out+" only needs.service" {
-		t.Errorf("kept on the host: %q, want the system and the unit that it has broken", got)
+	if got := note(); got != "units needs.service" {
+		t.Errorf("kept on the host: %q, want the unit that the deploy has broken", got)
 	}
 	if v := deploy(c, "warn"); v.Status != tfhosts.Degraded || v.Failed() {
 		t.Errorf("with on_degraded = warn: %+v", v)

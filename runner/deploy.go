@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -95,7 +96,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 			return err
 		}
 		succeed(h, want, before, "with new keys", v)
-		return rebootIfNeeded(ctx, h, want, before.Pending, before.Excusable, v)
+		return rebootIfNeeded(ctx, h, want, before.Pending, before.OldFailures, v)
 	}
 	if before.Has(want) && !activateAgain {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
@@ -171,10 +172,13 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 		keys.WarnOfClosedDirectories(begun, h)
 	}
 	err = judge(h, a, after, outcome, unhealthy, v)
+	if after.Running == a.Path {
+		warnOfUnits(begun, h, after, outcome)
+	}
 	if err == nil && len(a.Keys) > 0 {
 		err = verifyKeys(begun, h, after, nil)
 	}
-	settled := guard.Settled{Rooted: a.Goal != system.Test, System: a.Path}
+	settled := guard.Settled{Rooted: a.Goal != system.Test}
 	if failed := failedWith(outcome, after); after.Running == a.Path && len(failed) > len(outcome.FailedNew) {
 		settled.Broken = failed
 	}
@@ -294,7 +298,7 @@ func checkHistory(ctx context.Context, h *host.Host) error {
 func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) (again bool, err error) {
 	if s.Running != want.Path { // the next boot starts it
 		succeed(h, want, s, "", v)
-		return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Excusable, v)
+		return false, rebootIfNeeded(ctx, h, want, s.Pending, s.OldFailures, v)
 	}
 	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil {
 		if failed, ok := errors.AsType[*health.Error](err); ok && failed.Fixable && want.Goal != system.Boot {
@@ -308,7 +312,7 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 		return false, unhealthyHost(err, "already runs this system")
 	}
 	if s.BrokenOutdated {
-		guard.RecordBroken(ctx, h, s.Running, s.Broken)
+		guard.RecordBroken(ctx, h, slices.Concat(s.Broken, s.Unfinished))
 	}
 	if len(s.Broken) > 0 { // only with the goal boot or in a rollback, see deploy
 		return false, degraded(h, s.Broken, "already runs this system")
@@ -316,7 +320,7 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 	v.Status = tfhosts.Unchanged
 	v.Sentence = "already runs this system"
 	mentionRestart(h, want, s, v)
-	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.Excusable, v)
+	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.OldFailures, v)
 }
 
 // checkHealth runs the health checks that are due, and adds their results to the verdict.

@@ -37,7 +37,7 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 	if diff := cmp.Diff(want, b.ops()); diff != "" {
 		t.Errorf("operations (-want +got):\n%s", diff)
 	}
-	if got := b.shell("readlink /nix/var/nix/gcroots/tf-hosts/old; ls /nix/var/nix/gcroots/tf-hosts"); got != old+"\nold" {
+	if got := b.shell("readlink /nix/var/nix/gcroots/tf-hosts/previous; ls /nix/var/nix/gcroots/tf-hosts"); got != old+"\nprevious" {
 		t.Errorf("roots on the host = %q, want the old system's alone", got)
 	}
 

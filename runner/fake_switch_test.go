@@ -114,10 +114,7 @@ func fakeSwitches() []fakeSwitch {
 			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Units: 30}},
 			want:     tfhosts.Deployed,
 		},
-		{
-			name: "a user's units fail, and the deploy succeeds", files: map[string]string{"user-activation/nobody": "exit 1\n"},
-			want: tfhosts.Degraded, says: "user@",
-		},
+		{name: "a user's units fail, and stop the fleet", files: map[string]string{"user-activation/nobody": "exit 1\n"}, want: tfhosts.Deployed},
 		{
 			name: "an empty switch-to-configuration is confirmed", files: map[string]string{"bin/switch-to-configuration": "#!/bin/sh\n"},
 			want: tfhosts.RolledBack, says: "did not activate the system", hint: "nix-store --verify --check-contents",

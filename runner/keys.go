@@ -146,7 +146,7 @@ func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedB
 		again, err = system.FailedAtBoot(ctx, h)
 	}
 	if err == nil && again {
-		guard.RecordReboot(ctx, h, path, failedBefore) // all other failed units are failures of this boot
+		guard.RecordReboot(ctx, h, failedBefore) // all other failed units are failures of this boot
 		var o guard.Outcome
 		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true, Rollback: onlyMissing}
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {

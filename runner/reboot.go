@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -52,7 +53,7 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 		v.Status = tfhosts.RebootPending
 		v.Sentence = "the next boot starts the new system"
 	}
-	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.Excusable, v)
+	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.OldFailures, v)
 }
 
 // rebootReason returns why the host should restart, or "" if it should not. pending are the parts of the system that only
@@ -105,7 +106,10 @@ func activateOrBoot(ctx context.Context, h *host.Host, a guard.Activation, befor
 	if err != nil {
 		return err
 	}
-	reason := rebootReason(h, a.Goal, boot.Pending, a.Goal == system.Boot && before.Running != a.Path)
+	if len(boot.Inhibitors) > 0 {
+		a.OnInhibitor = system.Boot
+	}
+	reason := rebootReason(h, a.Goal, slices.Concat(boot.Pending, boot.Inhibitors), a.Goal == system.Boot && before.Running != a.Path)
 	if reason != "" {
 		possible, err := canTry(ctx, h, boot)
 		if err != nil {
@@ -160,7 +164,7 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 	if boot.Obstacle != "" {
 		h.Warn("reboot.start", "rebooting although the host cannot roll back if the boot fails: "+boot.Obstacle)
 	}
-	bootID, err := reboot(ctx, h, want.Path, failedBefore)
+	bootID, err := reboot(ctx, h, failedBefore)
 	if err == nil {
 		v.Sentence = "runs the new system, rebooted for: " + reason
 		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, failedBefore, v)
@@ -184,7 +188,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 		return err
 	}
 	var after system.State
-	err = system.WatchUnits(ctx, h, path, failedBefore)
+	err = system.WatchUnits(ctx, h, failedBefore)
 	if err == nil {
 		after, err = system.Observe(ctx, h, "verify", path)
 	}
@@ -197,9 +201,10 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	v.NewPath = after.Running
 	v.Generation = after.Generation
 	v.Specialisation = after.Specialisation
-	failed := after.FailedSince(failedBefore)
+	warnOfUnits(ctx, h, after, guard.Outcome{FailedBefore: failedBefore})
+	failed, _ := after.Blame(failedBefore)
 	if after.BrokenOutdated || len(failed) > len(after.Broken) {
-		guard.RecordBroken(ctx, h, after.Running, failed)
+		guard.RecordBroken(ctx, h, failed)
 	}
 	if wrong := after.Differences(system.Wanted{Path: path, Goal: system.Switch}); len(wrong) > 0 {
 		return &failure{
@@ -215,14 +220,12 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	}
 	v.Status = tfhosts.Deployed
 	v.Hint = ""
-	if len(after.Failed) > 0 {
-		v.Sentence += "; units that had failed before: " + strings.Join(after.Failed, " ")
-	}
+	v.Sentence += describeUnits(after)
 	return nil
 }
 
-// reboot restarts the host into the system at path, and returns the boot that it ends.
-func reboot(ctx context.Context, h *host.Host, path string, failedBefore []string) (bootID string, _ error) {
+// reboot restarts the host, and returns the boot that it ends.
+func reboot(ctx context.Context, h *host.Host, failedBefore []string) (bootID string, _ error) {
 	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) error {
 		err := h.WithConn(ctx, func(conn *remote.Conn) (err error) {
 			bootID, err = conn.PrepareRestart(ctx, true)
@@ -231,7 +234,7 @@ func reboot(ctx context.Context, h *host.Host, path string, failedBefore []strin
 		if err != nil {
 			return err
 		}
-		guard.RecordReboot(ctx, h, path, failedBefore)
+		guard.RecordReboot(ctx, h, failedBefore)
 		return h.Conn().Restart(ctx)
 	}); err != nil {
 		return "", &failure{

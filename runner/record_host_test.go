@@ -30,7 +30,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	before := b.listing()
 	want := []string{
-		"/nix/var/nix/gcroots/tf-hosts", "/nix/var/nix/gcroots/tf-hosts/old",
+		"/nix/var/nix/gcroots/tf-hosts", "/nix/var/nix/gcroots/tf-hosts/previous",
 		"/nix/var/nix/profiles/system-2-link", "/nix/var/tf-hosts-deployed", "/nix/var/tf-hosts-history",
 		"/run/tf-hosts", "/run/tf-hosts.activated", "/run/tf-hosts/copy",
 		"/var/log/tf-hosts", "/var/log/tf-hosts/activation.log",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -68,6 +69,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 		seen.Last = last
 	}
 	seen.ScriptFailed = s.ScriptFailed
+	seen.Inhibitors = strings.Join(s.Inhibitors, "\n")
 	seen.BrokenUnits = s.Broken
 	return seen
 }

@@ -2,12 +2,42 @@ package runner_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
+
+// As in the ACME module of NixOS, only another unit wants the job, so the switch does not wait for it.
+func TestDeployIsBlamedOnlyForItsJobs(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	b.shell(`cd /etc/systemd/system
+		printf '[Service]\nType=oneshot\nExecStart=sleep 1\nExecStart=ls /run/dns\n' >order.service
+		printf '[Service]\nType=oneshot\nExecStart=sleep infinity\n' >backup.service
+		systemctl --no-block start backup`)
+	release := func(version string) runner.Request {
+		const unit = "[Unit]\nWants=order.service\nBefore=order.service\n[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=echo "
+		return runner.Request{Built: b.closure(fleettest.ClosureSpec{Name: "acme", Units: map[string]string{"acme.service": unit + version}}).Out}
+	}
+	first := release("1")
+	b.want(b.deploy(first), tfhosts.Degraded, first.Built)
+	b.shell("systemctl reset-failed")
+	b.want(b.deploy(first), tfhosts.Degraded, first.Built)
+
+	b.shell("touch /run/dns")
+	b.want(b.deploy(first), tfhosts.Deployed, first.Built)
+	b.shell("rm /run/dns; systemctl start order || systemctl reset-failed") // a renewal fails, and a later switch resets it
+	update := release("2")
+	update.Settings.OnDegraded = "rollback"
+	v := b.deploy(update)
+	b.want(v, tfhosts.Deployed, update.Built)
+	if !strings.Contains(v.Sentence, "order.service") || strings.Contains(v.Sentence, "backup") {
+		t.Errorf("sentence = %q, want only the old failure in it", v.Sentence)
+	}
+}
 
 // A deploy, status and the next deploy agree on which services are in a crash loop.
 func TestSlowCrashLoops(t *testing.T) {

@@ -67,7 +67,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	if staged { // whatever has failed belongs to the old system
 		failed = nil
 	}
-	if (staged || a.OnlyKeys) && len(a.Keys) > 0 && len(failed) == 0 {
+	if staged && len(a.Keys) > 0 {
 		warnOfFailures(h, after)
 	}
 	switch wrong := after.Differences(a.Wanted); {
@@ -106,10 +106,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		return f
 	case a.OnlyKeys:
 		v.Status = tfhosts.Deployed
-		v.Sentence = "has its keys; the system is unchanged"
-		if len(after.Failed) > 0 {
-			v.Sentence += "; units that had failed before, and still do: " + strings.Join(after.Failed, " ")
-		}
+		v.Sentence = "has its keys; the system is unchanged" + describeUnits(after)
 		return nil
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
@@ -118,9 +115,54 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 
 // failedWith returns the sorted units that have failed during an activation or since, and that count as its failures.
 func failedWith(o guard.Outcome, after system.State) []string {
-	failed := slices.Concat(o.FailedNew, after.FailedSince(o.FailedBefore))
+	failed, _ := after.Blame(o.FailedBefore)
+	failed = append(failed, o.FailedNew...)
 	slices.Sort(failed)
 	return slices.Compact(failed)
+}
+
+// describeUnits returns the end of a sentence about a successful deploy, or "" if all units are well.
+func describeUnits(after system.State) (text string) {
+	if len(after.Failed) > 0 {
+		text += "; units that had failed before: " + strings.Join(after.Failed, " ")
+	}
+	if len(after.Unfinished) > 0 {
+		text += "; still running: " + strings.Join(after.Unfinished, " ")
+	}
+	return text
+}
+
+// journalsShown limits the old failures whose journals a warning has.
+const journalsShown = 3
+
+// warnOfUnits reports the units that do not decide a verdict: old failures, the units of users, and jobs that still run.
+func warnOfUnits(ctx context.Context, h *host.Host, after system.State, o guard.Outcome) {
+	if _, others := after.Blame(o.FailedBefore); len(others) > 0 {
+		journal := system.Journal(ctx, h, others[:min(len(others), journalsShown)])
+		head := "these units fail, but not because of this deploy: " + tfhosts.SomeOf(others)
+		h.Warn("verify", strings.Join(append([]string{head}, tfhosts.LastLines(journal, 10*journalsShown)...), "\n  | "))
+	}
+	if users := guard.FailedUsers(o.Log); len(users) > 0 {
+		h.Warn("verify", "the switch could not activate the units of these users: "+tfhosts.SomeOf(users)+"; its log is in "+guard.SavedLog)
+	}
+	for _, job := range after.Unfinished[:min(len(after.Unfinished), tfhosts.SmallFleet)] {
+		result := "its result is not known yet"
+		if slices.Contains(after.Broken, job) {
+			result = "it counts as failed until it has succeeded"
+		}
+		h.Warn("verify", fmt.Sprintf("%s is still running, so %s; to wait longer than %s s, raise runner.limits.units", job, result, host.Seconds(h.Limits.Units)))
+	}
+}
+
+// AllowReboot returns the advice for a system that NixOS starts only with a reboot.
+func AllowReboot(settings tfhosts.NodeSettings) string {
+	switch {
+	case settings.Goal == system.Test:
+		return "such a system cannot run as a test; deploy it with --reboot-if-needed"
+	case settings.Local:
+		return `set "on_inhibitor": "boot" in the runner settings, run the command again, and then reboot this machine`
+	}
+	return "to allow the reboot, add --reboot-if-needed"
 }
 
 // warnOfFailures names what still fails although the host has its keys. It may need a key, or may have nothing to do with one.
@@ -216,9 +258,7 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 	if reason != "" {
 		v.Sentence += ", " + reason
 	}
-	if len(s.Failed) > 0 {
-		v.Sentence += "; units that had failed before: " + strings.Join(s.Failed, " ")
-	}
+	v.Sentence += describeUnits(s)
 	if s.DefaultUnknown {
 		v.Sentence += "; the boot default could not be read from " + cmp.Or(s.LoaderFile, "any known place")
 	}
@@ -316,10 +356,14 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		}
 	case "init_changed":
 		f.err = errors.New("the new system needs a reboot: its init interface changed (exit 100); nothing was activated")
-		f.hint = `set runner.on_inhibitor to "boot" and apply again, then reboot the host: ` + rebootCommand(h)
+		f.hint = AllowReboot(h.Settings)
 	case "check_refused":
 		f.err = errors.New("the pre-switch checks of the new system failed; nothing was changed")
-		f.hint = "see why: " + h.SSHRoot("cat "+guard.SavedLog) + `; if the system only needs a reboot, set runner.on_inhibitor to "boot" and apply again`
+		f.hint = "see why: " + h.SSHRoot("cat "+guard.SavedLog)
+		if o.Kind == guard.Inhibited {
+			f.err = errors.New("NixOS refuses to switch to the system without a reboot; nothing was changed")
+			f.hint = AllowReboot(h.Settings)
+		}
 	case "stops_deployer":
 		explainStoppedDeployer(o, f)
 		if unit, _, _ := strings.Cut(o.Reason, " "); slices.ContainsFunc(a.Keys, func(k tfhosts.KeyFile) bool { return slices.Contains(k.Restart, unit) }) {

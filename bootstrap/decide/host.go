@@ -296,9 +296,6 @@ func driftOf(facts Facts, system, goal string, waitsForBoot bool) (parts []strin
 	if facts.Running != system && !waitsForBoot {
 		parts = append(parts, "running")
 	}
-	if len(facts.FailedUnits) > 0 {
-		parts = append(parts, "units")
-	}
 	if facts.ScriptFailed {
 		parts = append(parts, "activation")
 	}
@@ -358,11 +355,11 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionUnreachable
 	case s.OnTrial:
 		return tfhosts.ConditionOnTrial
-	case slices.ContainsFunc(s.Drift, func(part string) bool { return part != "units" }):
+	case len(s.Drift) > 0:
 		return tfhosts.ConditionDrifted
 	case s.New && !s.Held:
 		return tfhosts.ConditionPending
-	case len(s.FailedUnits) > 0:
+	case len(s.BrokenUnits) > 0:
 		return tfhosts.ConditionDegraded
 	case s.Reason == tfhosts.ReasonRestored:
 		return tfhosts.ConditionRestored
@@ -372,6 +369,8 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionFailed
 	case s.Wanted == "":
 		return tfhosts.ConditionUnknown
+	case len(s.FailedUnits) > 0: // an old failure must not hide the conditions above
+		return tfhosts.ConditionDegraded
 	case s.Pending != "", slices.ContainsFunc(s.Keys, isCompared):
 		return tfhosts.ConditionPending
 	case len(s.Keys) > 0:

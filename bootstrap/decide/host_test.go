@@ -117,7 +117,8 @@ func TestHost(t *testing.T) {
 		{"broken, and the next system is booted", "3", "2", "1 2:degraded broken", "boot ifneeded", "degraded deploy first reboots release"},
 		{"broken, and tolerated by the setup", "2", "2", "1 2:degraded tolerated 2:unchanged broken", "warn", "degraded"},
 		{"broken, and tolerated", "2", "2", "1 2:degraded tolerated broken", "", "degraded"},
-		{"a backup has failed", "1", "1", "1 backup", "", "degraded"},
+		{"a backup has failed", "1", "1", "1 backup", "drifted", "degraded"},
+		{"an old failure hides no failed deploy", "2", "2!", "1 2:rolled_back backup", "", "failed deploy again:failed first release"},
 		{"a colleague has repaired it", "3", "3", "1 2:degraded 3", "", "ok"},
 
 		{"held", "2", "2", "1 2 <1", "drifted", "restored blocks held warns"},
@@ -190,7 +191,7 @@ func TestHost(t *testing.T) {
 
 func TestTargetOfARollback(t *testing.T) {
 	for events, want := range map[string]string{
-		"1 2": "1", "1 2 keys 3:rolled_back": "1", "1 2:reboot_pending": "1", "1 2 <1": "2", "1 2:degraded <1": "2 is bad", "1 2 =3": "", "=1": "",
+		"1 2": "1", "1 2 keys 3:rolled_back": "1", "1 2:reboot_pending": "1", "1 2 <1": "2", "1 2:degraded <1": "2 is bad", "1 2:recovered 3": "2", "1 2 =3": "", "=1": "",
 	} {
 		facts := after(events)
 		got := SystemBefore(facts.Observed)

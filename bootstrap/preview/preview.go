@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -20,6 +22,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
+	"fediversity.eu/tf-hosts/runner"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
 // View has what the description of a proposal needs besides that proposal.
@@ -196,6 +200,23 @@ func (v View) describeEmpty(p *proposal.Proposal) tfhosts.Hint {
 		return tfhosts.Advise("No node has changed since the last apply. To look at the hosts", tfhosts.Cmd("status"))
 	}
 	return tfhosts.Say("No resource has changed since the last apply.") // an output may have changed
+}
+
+// WarnOfInhibitors names the nodes whose built systems NixOS is going to refuse, because the settings allow no reboot.
+func (v View) WarnOfInhibitors(p *proposal.Proposal) {
+	for _, name := range p.Deployed() {
+		settings := v.Nodes[name].Settings
+		built := v.Systems.Built(v.Nodes[name].ConfigIdentity).Out
+		reboots := p.Decisions[name].Reboot != "" && !settings.Local
+		waitsForBoot := settings.Goal == system.Boot || settings.OnInhibitor == system.Boot
+		if built == "" || reboots || waitsForBoot {
+			continue
+		}
+		next, _ := os.ReadFile(filepath.Join(built, system.InhibitorsFile)) // older systems have none
+		if changed := system.ChangedInhibitors(p.Decisions[name].Inhibitors, string(next)); len(changed) > 0 {
+			v.Events.WarnAbout(name, "NixOS will refuse to switch without a reboot, because of: "+strings.Join(changed, ", "), tfhosts.Say(runner.AllowReboot(settings)))
+		}
+	}
 }
 
 // stagesShown limits the stages that the order names.

@@ -32,15 +32,23 @@ var (
 
 const pathsOfASystem = 600
 
+// listeningService restarts with each system. withoutRestart is the edit after which tf-hosts does not watch it.
+const (
+	listeningService = "[Service]\nRestart=always\nEnvironment=SYSTEM=@toplevel@\nExecStart=systemd-socket-activate --listen=127.0.0.1:8099 true\n"
+	withoutRestart   = "Restart=no\n"
+)
+
 // BenchmarkLinks deploys systems of 600 paths over one uplink of 20 Mbit/s with a round trip of 50 ms, first with the peer and then with
-// tf-hosts. The peer is "nix copy" with the compression and the ControlMaster of OpenSSH, followed by the switch. The metrics are the ratios
+// tf-hosts and its default settings. The peer is "nix copy" with the compression and the ControlMaster of OpenSSH, followed by the switch. The metrics are the ratios
 // of tf-hosts to the peer; tools/docs draws the lines of the log.
 func BenchmarkLinks(b *testing.B) {
 	b.Run("one host", func(b *testing.B) {
 		l := newLinks(b, 1, allPackages, 25*time.Millisecond)
 		old := l.runs
 		l.limit()
-		l.compare("small edit", l.build("old", 1, "edited"))
+		unwatched := l.compare("no Restart=", l.build("old", 1, withoutRestart))
+		watched := l.compare("small edit", l.build("old", 1, "# edited\n"))
+		b.ReportMetric(watched.seconds-unwatched.seconds, "watch-s")
 		l.compare("update", l.build("new", 2, ""))
 		l.compare("mass rebuild", l.build("new", 3, ""))
 		l.deleteHere(l.runs)
@@ -49,11 +57,9 @@ func BenchmarkLinks(b *testing.B) {
 	b.Run("twenty hosts", func(b *testing.B) {
 		l := newLinks(b, 20, fewPackages, 25*time.Millisecond)
 		l.limit()
-		l.compare("small edit", l.build("old", 1, "edited"))
+		l.compare("small edit", l.build("old", 1, "# edited\n"))
 		l.compare("update", l.build("new", 2, ""))
 		l.compare("mass rebuild", l.build("new", 3, ""))
-		delete(l.runner, "limits")
-		b.ReportMetric(l.ours(l.build("new", 3, "watched")).seconds, "with-watch-s")
 		var starts []time.Time
 		for _, v := range l.record().Nodes {
 			starts = append(starts, v.Started)
@@ -81,7 +87,6 @@ type links struct {
 func newLinks(b *testing.B, hosts int, packages []string, delay time.Duration) *links {
 	b.Helper()
 	l := &links{peers: newPeersOn(b, slices.Repeat([]fleettest.HostConfig{{Delay: delay, NoPenalties: true}}, hosts)), b: b, packages: packages}
-	l.runner = map[string]any{"limits": map[string]any{"steady": 1}} // the peer does not watch
 	l.unpacked = unpackRevisions(b)
 	l.runs = l.build("old", 1, "")
 	l.ours(l.runs)
@@ -116,7 +121,7 @@ func unpackRevisions(b *testing.B) string {
 }
 
 // build builds a system with a revision of the packages, and small paths with their Perl modules. Each build of the packages has its own
-// store hashes and build IDs in their files.
+// store hashes and build IDs in their files. edit is added to its service.
 func (l *links) build(revision string, build int, edit string) *fleettest.Closure {
 	l.b.Helper()
 	dir := filepath.Join(l.dir, fmt.Sprint("build", build))
@@ -139,8 +144,8 @@ func (l *links) build(revision string, build int, edit string) *fleettest.Closur
 		}
 	}
 	c, err := fleettest.NewClosure(l.b.TempDir(), fleettest.ClosureSpec{
-		Name: "links", Marker: fmt.Sprint(revision, build, edit), Trees: trees,
-		Units: map[string]string{"web.service": "[Service]\nRestart=always\nEnvironment=SYSTEM=@toplevel@\nExecStart=/bin/sleep infinity\n"},
+		Name: "links", Marker: fmt.Sprint(revision, build), Trees: trees,
+		Units: map[string]string{"web.service": listeningService + edit},
 	})
 	if err == nil {
 		err = c.Build(l.b.Context())
@@ -279,7 +284,7 @@ func (l *links) theirs(c *fleettest.Closure) cost {
 }
 
 // compare has both tools bring the hosts from their system to another one. Before each, the hosts have nothing else.
-func (l *links) compare(name string, next *fleettest.Closure) {
+func (l *links) compare(name string, next *fleettest.Closure) cost {
 	l.b.Helper()
 	const collect = "rm -rf /nix/var/nix/gcroots/tf-hosts/* && nix-collect-garbage --delete-old >/dev/null 2>&1"
 	l.onAll(collect)
@@ -292,4 +297,5 @@ func (l *links) compare(name string, next *fleettest.Closure) {
 	unit := strings.ReplaceAll(name, " ", "-")
 	l.b.ReportMetric(own.seconds/peer.seconds, unit+"-time")
 	l.b.ReportMetric(own.megabytes/peer.megabytes, unit+"-bytes")
+	return own
 }

@@ -487,7 +487,7 @@ func TestSlowLyingHistoryHasAWayPast(t *testing.T) {
 		wayPast       string
 	}{
 		{"the state is lost", entry("lie-1", first.Running, first.Running, `"state":"`+r.address+`"`), tfhosts.ExitLostState, "BOOTSTRAP_ALLOW_LOST_STATE=1"},
-		{"a deploy has broken a unit", "systemd-run --wait --unit=lie false || true; echo " + own.Out + " only lie.service >/nix/var/tf-hosts-broken", tfhosts.ExitNodesFailed, "--no-waves"},
+		{"a deploy has broken a unit", "systemd-run --wait --unit=lie false || true; echo units lie.service >/nix/var/tf-hosts-broken", tfhosts.ExitNodesFailed, "--no-waves"},
 		{
 			"somebody has rolled it back",
 			"systemctl reset-failed; ln -sfn " + first.Running + " /run/current-system; nix-env -p /nix/var/nix/profiles/system --set " + first.Running + "; " +

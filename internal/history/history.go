@@ -101,7 +101,7 @@ func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 			*path = ""
 		}
 	}
-	if e.Verdict != tfhosts.Incomplete && !slices.Contains(tfhosts.Statuses(), e.Verdict) {
+	if !slices.Contains(append(tfhosts.Statuses(), tfhosts.Incomplete, tfhosts.Recovered), e.Verdict) {
 		e.Verdict = ""
 	}
 	return e

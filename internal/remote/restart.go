@@ -23,10 +23,14 @@ var BootIDScript string
 //go:embed restart.sh
 var RestartScript string
 
-// startedScript prints the identifier of the boot once the host has started completely.
+// startedScript prints the identifier of the boot once the host has reached its default target. A job that goes on after that, such as a
+// backup, keeps systemd "starting".
 var startedScript = `
 PATH=$PATH:/run/current-system/sw/bin
-case $(systemctl is-system-running 2>/dev/null) in initializing | starting | stopping) exit 0 ;; esac
+case $(systemctl is-system-running 2>/dev/null) in
+initializing | stopping) exit 0 ;;
+starting) systemctl --quiet is-active default.target || exit 0 ;;
+esac
 ` + BootIDScript
 
 // startingScript prints it as soon as the host has left its initrd and starts its services.

@@ -16,7 +16,7 @@ const (
 	// problem. For init: a host key has changed.
 	ExitFailed = 1
 	// ExitChanges: with -detailed-exitcode, there are changes. For drift and status: a
-	// host has drifted or has failed units, or a node is tainted. For apply: an unchanged node runs another
+	// host has drifted, or a node is tainted. For status also: a unit has failed. For apply: an unchanged node runs another
 	// system, or a removed step may still be on its host. Also: BOOTSTRAP=1 with a command other than apply, or a command
 	// other than the one in TF_VERB.
 	ExitChanges = 2

@@ -46,7 +46,8 @@ type HistoryEntry struct {
 	Identity string `json:"identity,omitempty"`
 	// Keys are the paths of the keys that the node had in this run, one on each line.
 	Keys string `json:"keys,omitempty"`
-	// Verdict is the result as far as the host knows it, or "incomplete" for steps whose apply failed.
+	// Verdict is the result as far as the host knows it, or "incomplete" for steps whose apply failed. A later deploy changes "degraded" to
+	// "recovered" if it finds the units well.
 	// It is empty while the change is running, or if it was cut off.
 	Verdict Status `json:"verdict,omitempty"`
 	// Tolerated means that a degraded node counted as a success because of on_degraded = "warn".

@@ -38,6 +38,8 @@ type Observed struct {
 	Keys []KeyChange `json:"keys,omitempty"`
 	// BrokenUnits are those of FailedUnits that a deploy has broken, and that have not recovered since.
 	BrokenUnits []string `json:"broken_units,omitempty"`
+	// Inhibitors is the text of the switch inhibitors of the running system, or "".
+	Inhibitors string `json:"-"`
 	// ScriptFailed means that the activation script of the running system has failed.
 	ScriptFailed bool `json:"-"`
 	// Last is the last change in the history of the host: who deployed which commit. It is empty if another tool has
@@ -115,7 +117,7 @@ type NodeStatus struct {
 	// RebootPending means that the last deploy left its system for the next boot, and the host has
 	// not booted since.
 	RebootPending bool `json:"reboot_pending,omitempty"`
-	// Drift lists what has changed since the last deploy: running, profile, default, units, activation (its script has failed),
+	// Drift lists what has changed since the last deploy: running, profile, default, activation (its script has failed),
 	// keys (one is missing).
 	Drift []string `json:"drift,omitempty"`
 }
@@ -173,6 +175,15 @@ func (seen StatusResult) Code() int {
 		add(o.Error != "", len(o.Drift) > 0)
 	}
 	return code
+}
+
+// DriftCode is Code for the verb drift, for which a failed unit does not count.
+func (seen StatusResult) DriftCode() int {
+	seen.Nodes = slices.Clone(seen.Nodes)
+	for i := range seen.Nodes {
+		seen.Nodes[i].FailedUnits = nil
+	}
+	return seen.Code()
 }
 
 // ReportErrors reports why nodes and steps could not be checked. It reports the same error only

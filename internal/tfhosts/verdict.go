@@ -58,6 +58,9 @@ const (
 	Incomplete Status = "incomplete"
 )
 
+// Recovered replaces Degraded in the history of a host when a later deploy finds that the failed units have recovered.
+const Recovered Status = "recovered"
+
 // StepCount has the changes that a plan had for a host of a circuit, and how many of them are done.
 type StepCount struct {
 	Steps        int `json:"steps"`
@@ -80,7 +83,7 @@ func (c *StepCount) Add(isHandler, isDone bool) {
 // statusCodes returns the exit codes of "tf-hosts run".
 func statusCodes() map[Status]int {
 	return map[Status]int{
-		Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0,
+		Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
 		Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
 		BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
 		Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,

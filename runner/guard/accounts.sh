@@ -9,7 +9,7 @@
 #   sealed        exists if the files were read-only mounts, as with userborn and immutable users
 
 ETC=/etc
-ACCOUNTS=/nix/var/tf-hosts-accounts.
+ACCOUNTS=/nix/var/tf-hosts-accounts. RESCUED=/nix/var/tf-hosts-passwords.
 ACCOUNTS_UNIT=tf-hosts-accounts.service
 UNIT_DIRS="$ETC/systemd/system.control /usr/local/lib/systemd/system" # the second is for a read-only /etc
 
@@ -89,18 +89,43 @@ restore_account_file() {
 	return 1
 }
 
-# restore_accounts may be repeated. It also removes the read-only mounts of the trial, because a system with mutable users
-# fails on them.
+# unseal_accounts removes the read-only mounts with which userborn covers the files for immutable users, and sets unsealed to their
+# paths. A file from another file system, as in some containers, is not such a mount.
+unseal_accounts() {
+	local name path
+	unsealed=
+	for name in group passwd shadow; do
+		[ ! -w "$ETC/$name" ] && path=$(readlink -e "$ETC/$name") || continue
+		[ "$(findmnt -nfro MAJ:MIN -d backward -T "$path")" = "$(findmnt -nfro MAJ:MIN -d backward -T "${path%/*}")" ] || continue
+		while [ ! -w "$path" ] && umount -l "$path" 2>/dev/null; do among "$path" "$unsealed" || unsealed="$unsealed $path"; done
+	done
+}
+
+# seal_accounts undoes unseal_accounts.
+seal_accounts() {
+	local path
+	for path in $unsealed; do mount --bind -o ro "$path" "$path" || return; done
+}
+
+# unseal_for prepares the action $2 of the system $1. With mutable users, it would fail on the mounts. With immutable ones, userborn
+# makes them again, but the switch runs it only if its unit has changed.
+unseal_for() {
+	local unit=etc/systemd/system/userborn.service
+	unsealed=
+	among "$2" 'test switch' && [ ! -w "$ETC/shadow" ] && [ "$(cur)" != "$1" ] || return 0
+	cmp -s "$1/$unit" "/run/current-system/$unit" || unseal_accounts
+}
+
+# restore_accounts may be repeated.
 restore_accounts() {
-	local name path unsealed result=0
+	local name path result=0
 	[ -d "$ACCOUNTS$record" ] || return 0
+	unseal_accounts
 	for name in group passwd shadow; do
 		path=$(readlink -f "$ETC/$name") || path=$ETC/$name
-		unsealed=
-		while [ ! -w "$path" ] && umount -l "$path" 2>/dev/null; do unsealed=yes; done
 		restore_account_file "$name" "$path" || result=1
-		if [ -n "$unsealed" ] && [ -e "$ACCOUNTS$record/sealed" ]; then mount --bind -o ro "$path" "$path" || result=1; fi
 	done
+	[ ! -e "$ACCOUNTS$record/sealed" ] || seal_accounts || result=1
 	return "$result"
 }
 
@@ -122,6 +147,16 @@ forget_accounts() {
 		remove_boot_unit "$place" "$ACCOUNTS_UNIT"
 		rmdir "$place/sysinit.target.wants" "$place" 2>/dev/null || : # they may have other units
 	done
+}
+
+# rescue_accounts takes the place of forget_accounts after a failed rollback, and sets rescued to a directory with the copies. No later
+# activation removes it. It fails if the host has its passwords.
+rescue_accounts() {
+	rescued=$ACCOUNTS$record/before
+	[ -d "$rescued" ] && ! cmp -s "$rescued/shadow" "$ETC/shadow" || return
+	mv "$rescued" "$RESCUED$record" || return 0
+	rescued=$RESCUED$record
+	forget_accounts
 }
 
 # accounts_at_boot runs early in each boot during an activation.

@@ -143,5 +143,9 @@ func TestRollbackWithoutThePasswordsHasFailed(t *testing.T) {
 	if got := s.outcome().Result; got != "rollback_failed" {
 		t.Errorf("result = %s, want rollback_failed", got)
 	}
+	_, dir, _ := strings.Cut(s.outcome().Reason, s.root)
+	if got := s.inEtc("cd .." + dir + "; stat -c %a . | cat - shadow | paste -sd' '"); got != "700 "+oldPasswords {
+		t.Errorf("the directory that the result names has %s", got)
+	}
 	s.wantPasswords("root:R:200::")
 }

@@ -52,8 +52,8 @@
 #   - With keys, each success passes through committed, from which on the new keys stay.
 #   - After a failed trial boot, back-boot replaces back if the system that the host returns to is not its profile and boot default.
 #
-# systems.sh, bootdefault.sh, failedunits.sh, records.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
-# boot.sh, bootunit.sh and accounts.sh come before this text.
+# systems.sh, bootdefault.sh, failedunits.sh, records.sh, watch.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
+# boot.sh, bootunit.sh, accounts.sh and previous.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD | accounts RECORD
 #
@@ -74,15 +74,15 @@
 #   run who deployer                            the run, for the lock and for people, and how to recognise its process
 #   details                                     the JSON for the history
 #   guard limit check units steady wait checks  times in seconds
+#   settles                                     true if the watch of a service may end before steady
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
-#   failed_before                               profile, the boot default, the boot, and the failed units that stay as they are
-#   failed_old                                  the failed units that no deploy had broken, also those that the new system changes
+#   failed_before                               profile, the boot default, the boot, and the old failures
 #   runs boots                                  what to run and to boot: the new system, or its specialisation with the
 #                                               name of the one that the host ran or booted by default
 #   oldbase                                     the old system, or its parent if it is a specialisation
 #   phase                                       how far the activation has come
 #   watching crashing                           the seconds and the services of the watch; the first of them that have crashed
-#   code failed_new                             exit code of the switch, and units that failed with it
+#   code failed_new unfinished                  exit code of the switch, units that failed with it, and its jobs that still run
 #   verdict kind                                the result: WORD REASON; the kind of the reason
 #
 # The other files of the directory:
@@ -105,7 +105,7 @@
 #   unchecked, patience           for the next switch: skip its checks, and the seconds to wait for another one
 #   locked, waited, entered       this process has the lock, the seconds until it got it, and the history has its entry
 #   unsynced                      patterns of further files that the next put writes to the disk
-#   default, invoked              before the switch: the boot default, and the last starts of the units
+#   default, invoked, judged_before   before the switch: the boot default, the last starts of the units, and their health
 #   placed, key_error, retried, returned   see keys.sh
 #   reason                        why commit has failed, or why the activation is settled
 #
@@ -129,7 +129,7 @@ profile() { unwrap "$P" && echo "$base"; }
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned='' unsynced=''
+unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned='' unsynced='' judged_before=''
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
@@ -185,15 +185,16 @@ end_entry() { # $1 = the first word of the result
 
 # finish ends the activation with a result.
 finish() { # $1 = WORD REASON
-	local word="${1%% *}" text="${1#* \[}"
+	local word="${1%% *}" text="${1#* \[}" root="$ROOTS/old"
 	if [ "$1" = "$word [$text" ]; then
 		note kind "${text%%\] *}"
 		set -- "$word ${text#*\] }"
 	fi
-	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BROKEN.new"
+	[ "$word" != rollback_failed ] || root=''
+	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BROKEN.new" ${root:+"$root"}
 	uncover
 	end_keys "$1"
-	forget_accounts
+	if [ "$word" = rollback_failed ] && rescue_accounts; then set -- "$1; the earlier passwords are in $rescued"; else forget_accounts; fi
 	[ -z "$fallback" ] || end_trial "$word"
 	[ -z "$oldboot" ] || end_entry "$word"
 	put verdict "$1"
@@ -229,11 +230,11 @@ story() { output | sed -E "/$SNIPPET_FAILED|^Failed to run activate script|^warn
 script_failed() { story | grep -Eq "$SNIPPET_FAILED|^Failed to run activate script" || printed "^Failed to restart $REACTIVATION"; }
 
 # complete_switch follows a switch that has activated a system. A switch runs only those activation_units that have changed, so
-# this runs the others if they have read other keys. It fails if any of the units has failed.
+# this runs the others if they have read other keys, and those after them. It fails if any of the units has failed.
 complete_switch() { # $1 = the starts of the units before the switch, if keys have changed
 	local start stale=''
 	for start in ${1:+$(activation_starts)}; do
-		! among "$start" "$1" || stale="$stale ${start%=*}"
+		if [ -n "$stale" ] || among "$start" "$1"; then stale="$stale ${start%=*}"; fi
 	done
 	if [ -n "$stale" ]; then
 		echo "restarting the following units for the keys:$stale"
@@ -280,8 +281,10 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 	while :; do
 		began=$now
 		[ -s "$D/log" ] && logged=$(wc -c <"$D/log") || logged=0
+		unseal_for "$1" "$2"
 		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&-
 		status=$?
+		[ -z "$unsealed" ] || [ "$(cur)" = "$1" ] || seal_accounts
 		uncover
 		if among "$2:$status" 'test:0 test:4 switch:0 switch:4' && ! complete_switch "$starts"; then
 			script_failed || echo "Failed to restart $REACTIVATION"
@@ -447,17 +450,19 @@ restore_running() { # $1 = system
 	esac
 }
 
-# save_broken records the units $2 of the running system $1 as broken. They count for each later deploy, until they have recovered.
-save_broken() { write_broken "$1" only "$2" || { spare && write_broken "$1" only "$2"; } || echo "cannot write $BROKEN"; }
+# save_broken records the units $1 as broken. They count for each later deploy, until they have recovered.
+save_broken() {
+	set -- "$(without "$1" '')"
+	write_broken "$1" || { spare && write_broken "$1"; } || echo "cannot write $BROKEN"
+}
 
 # save_unrecovered adds the units that have failed with the new system, and that the rollback has not repaired.
 save_unrecovered() {
 	local recovered
 	[ -n "$failed_new" ] && scan_units '*.service' || return 0
-	recovered=$(without "$failed_new" "$failed")
-	read_broken
-	find_broken "$oldbase"
-	save_broken "$oldbase" "$(without "$broken $failed_new" "$recovered $failed_old")"
+	recovered=$(without "$failed_new" "$failed $(cleared "$failed_new")")
+	find_broken
+	save_broken "$(without "$broken $failed_new" "$recovered") $unfinished"
 }
 
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
@@ -543,7 +548,8 @@ remember() {
 
 # succeed writes the result for a system that stays.
 succeed() {
-	[ "$action" = boot ] || waits_for_boot || save_broken "$new" "$failed_new"
+	[ "$action" = boot ] || waits_for_boot || save_broken "$failed_new $unfinished"
+	keep_previous
 	[ "$action" = keys ] || remember
 	case $code in
 	100) finish "reboot_pending the init interface changed (exit 100)" ;;
@@ -587,26 +593,20 @@ settle() { # $1 = reason
 		;;
 	esac
 	if deployed_by_reboot; then
-		[ -z "$failed_new" ] || save_broken "$new" "$failed_new"
+		[ -z "$failed_new" ] || save_broken "$failed_new"
+		keep_previous
 		finish "deployed by a reboot"
 	else
 		back "$1"
 	fi
 }
 
-# complaints prints the units that the switch could not start, and the managers of users whose activation failed. systemd
-# does not list these as failed.
+# complaints prints the units that the switch could not start. systemd does not list all of them as failed.
 complaints() {
-	local what name
-	output |
-		sed -n -e '/ user unit /d' -e 's/^Failed to \(start\|restart\) \([^ :]*\).*/unit \2/p' \
-			-e 's/^warning: user activation for \(.*\) failed$/user \1/p' |
-		while read -r what name; do
-			case $what in
-			user) echo "user@$(id -u "$name").service" ;;
-			unit) among "$name" "$retried" || systemctl --quiet is-active "$name" || echo "$name" ;;
-			esac
-		done
+	local name
+	output | sed -En -e '/ user unit /d' -e 's/^Failed to (start|restart) ([^ :]*).*/\2/p' | while read -r name; do
+		among "$name" "$retried" || systemctl --quiet is-active "$name" || printf '%s\n' "$name"
+	done
 }
 
 # invocations lists the links in which systemd publishes the ID of each unit's last start.
@@ -637,10 +637,8 @@ uneventful() {
 # new_failures records the units that failed with the new system, and fails if there are none.
 new_failures() {
 	local bad unit
-	bad=
-	for unit in $failed $(complaints); do
-		among "$unit" "$failed_before $bad" || bad="$bad${bad:+ }$unit"
-	done
+	[ -z "$unfinished" ] || note unfinished "$unfinished"
+	bad=$(blamed "$failed $(complaints)" "$failed_before")
 	[ -n "$bad" ] || return
 	note failed_new "$bad"
 	for unit in $bad; do unit_log "$unit"; done >"$D/journal"
@@ -672,15 +670,11 @@ observe() {
 	read_activation "$old" "$failed"
 	# Otherwise systemd-boot refuses to replace another loader, and GRUB trusts its record of an earlier installation.
 	! changes_loader "$new" || note install 1
-	read_broken
-	find_broken "$oldbase"
-	[ ! -e "$BROKEN" ] || save_broken "$oldbase" "$broken"
-	note failed_old "$excused"
-	failed=$excused
-	[ -z "$failed" ] || failed=$(excusable "$old" "$runs" "$failed" "$(run_keys due)")
-	# Another activation may have changed the running system since the deployer made this root.
-	# shellcheck disable=SC3013 # see uncover
-	[ -z "$old" ] || [ "$old" -ef "$ROOTS/old" ] || ln -sfn "$old" "$ROOTS/old" || return
+	find_broken
+	[ -z "$broken_list" ] || [ -n "$broken$unfinished" ] || note_recovery
+	[ ! -e "$BROKEN" ] || save_broken "$broken $unfinished"
+	failed=$(old_failures) judged_before=$judged
+	[ -z "$old" ] || ln -sfn "$old" "$ROOTS/old" || return # until the activation ends
 	reserve || return
 	[ "$action $trial" = 'boot 0' ] || save_accounts || return
 	note last_activation "$last_activation" && note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
@@ -757,6 +751,8 @@ checked() {
 			note code refused
 			[ "$rollback" != true ] || unchecked=1
 			if commit; then succeed; else back "$reason"; fi
+		elif inhibitors_differ && printed 'nixos-rebuild boot'; then
+			finish "check_refused [inhibited] a switch inhibitor has changed"
 		else
 			finish check_refused
 		fi
@@ -900,7 +896,7 @@ await_decision() {
 # done_meanwhile reports whether another activation has already activated the same system while this one waited for the
 # lock. A second switch would restart the services again.
 done_meanwhile() {
-	[ "$waited" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ -z "$failed" ] && [ "$keys" != true ] && [ -z "$install" ] &&
+	[ "$waited" -gt 0 ] && [ "$action" = switch ] && [ "$trial" = 0 ] && [ ! -e "$BROKEN" ] && [ "$keys" != true ] && [ -z "$install" ] &&
 		find_system /run/current-system "$new" && [ "$base" = "$new" ] && [ "$(profile)" = "$new" ]
 }
 

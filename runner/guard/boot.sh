@@ -103,9 +103,16 @@ arm() {
 	fi
 }
 
-# await_boot waits at most $1 seconds until systemd has started everything.
+# await_boot waits at most $1 seconds until systemd has reached its default target. Jobs that go on after that are for the watch.
 await_boot() {
-	among "$(timeout "$1" systemctl is-system-running --wait)" 'running degraded'
+	local end state
+	clock
+	end=$((now + $1))
+	until state=$(timeout 2 systemctl is-system-running --wait) || [ $? != 124 ]; do
+		! systemctl --quiet is-active default.target || return 0
+		before_end || return
+	done
+	among "$state" 'running degraded'
 }
 
 # resume continues in the trial, after the deployer has logged in. If this unit is killed, settle leaves the trial.

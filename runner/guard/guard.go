@@ -128,6 +128,7 @@ const (
 	Unconfirmed  Kind = "unconfirmed" // the deadline has passed
 	Rejected     Kind = "rejected"    // a deployer has asked for the rollback, and the reason is its own
 	Unwritable   Kind = "unwritable"  // the record or the lock could not be written
+	Inhibited    Kind = "inhibited"   // NixOS refuses to switch to the system without a reboot
 	Meanwhile    Kind = "meanwhile"   // another run has activated the system
 )
 
@@ -202,6 +203,8 @@ var (
 	bootFunctions string
 	//go:embed accounts.sh
 	accountFunctions string
+	//go:embed previous.sh
+	rootFunctions string
 	//go:embed deployer.sh
 	deployerFunction string
 	//go:embed launch.sh
@@ -223,9 +226,9 @@ const shebang = "#!/bin/sh\n# shellcheck disable=SC3043\n"
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + history.Functions + remote.LockFunctions +
-		remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions +
-		steps.BootUnitFunctions + accountFunctions + activateBody)
+	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.WatchFunctions + history.Functions +
+		remote.LockFunctions + remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions +
+		steps.BootUnitFunctions + accountFunctions + rootFunctions + activateBody)
 }
 
 // askWithProgram runs a script that gets activate.sh as its input.
@@ -261,7 +264,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+remote.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
 			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0), "checks "+host.Seconds(health.Limit(h, tfhosts.HealthAfter)),
-			"unattended "+strconv.FormatBool(!needsConfirmation(h)),
+			"unattended "+strconv.FormatBool(!needsConfirmation(h)), "settles "+strconv.FormatBool(h.Limits.EndsWhenSettled),
 			"install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
 		if failed, ok := errors.AsType[*host.ScriptError](err); ok {
 			o = Outcome{Result: "not_started", Kind: Unwritable, Reason: failed.Error(), Log: tfhosts.LastLines(string(failed.Stderr), 20)}
@@ -495,7 +498,7 @@ func (o Outcome) showWatch(h *host.Host, news Outcome) {
 	}
 	if o.watching == "" && news.watching != "" {
 		seconds, services, _ := strings.Cut(news.watching, " ")
-		message := fmt.Sprintf("runs the new system; watching %s for %.5s s", tfhosts.SomeOf(strings.Fields(services)), seconds)
+		message := fmt.Sprintf("runs the new system; watching %s for up to %.5s s", tfhosts.SomeOf(strings.Fields(services)), seconds)
 		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "activate.watch", Message: message})
 	}
 	if o.crashing == "" && news.crashing != "" {
@@ -576,4 +579,17 @@ func Restarts(log []string) (units []string) {
 	units = slices.DeleteFunc(units, func(unit string) bool { return strings.HasSuffix(unit, ".target") })
 	slices.Sort(units)
 	return slices.Compact(units)
+}
+
+// userLine matches the line in which switch-to-configuration reports a failure in the manager of a user.
+var userLine = regexp.MustCompile(`^warning: user activation for (\S+) failed`)
+
+// FailedUsers returns the sorted users whose own units have failed in an activation with this log.
+func FailedUsers(log []string) (users []string) {
+	for _, line := range log {
+		if m := userLine.FindStringSubmatch(line); m != nil {
+			users = append(users, m[1])
+		}
+	}
+	return tfhosts.Sorted(users)
 }

@@ -98,9 +98,8 @@ func FinishEarlier(ctx context.Context, h *host.Host, want system.Wanted, earlie
 type Settled struct {
 	// Rooted: the new system needs no garbage collector root, because the profile is one.
 	Rooted bool
-	// Broken are the units that have failed with System, if there are more than the host has recorded.
+	// Broken are the units that have failed with the new system, if there are more than the host has recorded.
 	Broken []string
-	System string
 }
 
 //go:embed release.sh
@@ -120,7 +119,7 @@ func Release(ctx context.Context, h *host.Host, record string, s Settled) {
 // release removes the record and all others that nobody reads, and reports what the others say.
 func release(ctx context.Context, h *host.Host, record string, s Settled) error {
 	word := map[bool]string{true: "yes", false: "no"}
-	answer, err := h.Ask(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], s.System, strings.Join(s.Broken, " "))
+	answer, err := h.Ask(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], strings.Join(s.Broken, " "))
 	if err != nil {
 		return err
 	}
@@ -138,18 +137,18 @@ func release(ctx context.Context, h *host.Host, record string, s Settled) error 
 
 // RecordReboot makes every failed unit count as broken, except those in failedBefore. That lasts until a deploy has checked the host,
 // so a reboot cannot pass as healthy because its deployer was killed.
-func RecordReboot(ctx context.Context, h *host.Host, path string, failedBefore []string) {
-	writeBroken(ctx, h, path, "except", failedBefore)
+func RecordReboot(ctx context.Context, h *host.Host, failedBefore []string) {
+	writeBroken(ctx, h, system.FailedUnits+`read_broken; write_broken "$(without "$broken_list" "$1")" "reboot $1"`, failedBefore)
 }
 
-// RecordBroken replaces the host's list of the units that deploys have broken. path is the running system.
-func RecordBroken(ctx context.Context, h *host.Host, path string, units []string) {
-	writeBroken(ctx, h, path, "only", units)
+// RecordBroken replaces the host's list of the units that deploys have broken.
+func RecordBroken(ctx context.Context, h *host.Host, units []string) {
+	writeBroken(ctx, h, `write_broken "$1"`, units)
 }
 
-func writeBroken(ctx context.Context, h *host.Host, path, rule string, units []string) {
+func writeBroken(ctx context.Context, h *host.Host, script string, units []string) {
 	err := h.Step(ctx, "units.prove", h.Limits.Command, func(ctx context.Context) error {
-		_, err := h.Ask(ctx, system.RecordFunctions+`write_broken "$@"`, nil, path, rule, strings.Join(units, " "))
+		_, err := h.Ask(ctx, system.RecordFunctions+script, nil, strings.Join(units, " "))
 		return err
 	})
 	if err != nil {

@@ -3,8 +3,8 @@
 #
 # $1 = the name of the record, or nothing
 # $2 = the name of the deploy that has read it
-# $3 = yes: the new system is in the profile, and needs no garbage collector root. The old one keeps its own.
-# $4, $5 = the running system and its broken units, or nothing to leave their list as it is
+# $3 = yes: the new system is in the profile, and needs no garbage collector root.
+# $4 = the broken units, or nothing to leave their list as it is
 
 L=/var/log/tf-hosts
 # systemd may open the log again for the last process of the unit while the directory is being removed.
@@ -36,5 +36,5 @@ for other in "$COPIES"*; do
 	remove
 done
 [ "$3" != yes ] || rm -f /nix/var/nix/gcroots/tf-hosts/new
-[ -z "$5" ] || write_broken "$4" only "$5" || exit
+[ -z "$4" ] || write_broken "$4" || exit
 echo end yes

@@ -196,16 +196,6 @@ func fails(unit string) string {
 // scriptFails is the output of a switch whose activation script has failed.
 const scriptFails = `[ $1 != test ] || { echo "Activation script snippet 'age' failed (1)"; echo Failed to run activate script; }; `
 
-// failedWith returns a host on which bad@1.service has failed, and whose new system has this file among its units.
-func failedWith(file string) func(*stand) {
-	return func(s *stand) {
-		s.write("failed", "Id=bad@1.service\nSubState=failed\n")
-		path := "nix/store/new/etc/systemd/system/" + file
-		s.must(os.MkdirAll(filepath.Dir(s.root+"/"+path), 0o755))
-		s.write(path, "changed")
-	}
-}
-
 // TestActivateScript runs the script. The running system, the profile and the boot
 // default of the host are three different systems.
 func TestActivateScript(t *testing.T) {
@@ -258,10 +248,6 @@ func TestActivateScript(t *testing.T) {
 		{name: "units fail", word: "confirmed", after: fails("bad.service"), verdict: "degraded", has: asWanted},
 		{name: "units fail, and it shall go back", record: map[string]string{"policy": "rollback"}, after: fails("bad.service"), verdict: "rolled_back units failed", has: asBefore},
 		{name: "units fail that had failed before", word: "confirmed", prepare: func(s *stand) { s.write("failed", "Id=bad.service\nSubState=failed\n") }, after: fails("bad.service"), verdict: "deployed", has: asWanted},
-		{name: "a unit fails again after a change", word: "confirmed", prepare: failedWith("bad@1.service"), after: fails("bad@1.service"), verdict: "degraded", has: asWanted},
-		{name: "a unit fails again with another template", word: "confirmed", prepare: failedWith("bad@.service"), after: fails("bad@1.service"), verdict: "degraded", has: asWanted},
-		{name: "a unit fails again with a drop-in", word: "confirmed", prepare: failedWith("bad@1.service.d/a.conf"), after: fails("bad@1.service"), verdict: "degraded", has: asWanted},
-		{name: "a unit fails again, and another has changed", word: "confirmed", prepare: failedWith("bad@2.service"), after: fails("bad@1.service"), verdict: "deployed", has: asWanted},
 		{name: "the script fails beside a failed unit", after: scriptFails + fails("bad.service"), verdict: "rolled_back the activation script failed in its snippet 'age'", has: asBefore},
 		{
 			name: "the script of the old system fails beside a failed unit", verdict: "rollback_failed no confirmation within 1 s", has: asBefore,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -19,6 +20,8 @@ import (
 type Boot struct {
 	// Pending are the parts of the system that only a boot starts, and that differ from the booted ones.
 	Pending []string
+	// Inhibitors are the changes for which NixOS refuses to switch to the system.
+	Inhibitors []string
 	// Booted is the system that the host has booted.
 	Booted string
 	// Proven: the host has booted this very system, so a trial has nothing to return to.
@@ -39,6 +42,7 @@ func CheckBoot(ctx context.Context, h *host.Host, path string) (Boot, error) {
 			return err
 		}
 		facts, err := answer.Facts()
+		var running, next strings.Builder
 		for _, fact := range facts {
 			switch value := fact.Value; fact.Key {
 			case "pending":
@@ -49,8 +53,15 @@ func CheckBoot(ctx context.Context, h *host.Host, path string) (Boot, error) {
 				b.Proven = true
 			case "obstacle":
 				b.Obstacle = value
+			case "inhibitors":
+				running.WriteString(value + "\n")
+			case "next_inhibitors":
+				next.WriteString(value + "\n")
+			case "init":
+				b.Inhibitors = []string{"the init interface"}
 			}
 		}
+		b.Inhibitors = append(b.Inhibitors, system.ChangedInhibitors(running.String(), next.String())...)
 		return err
 	})
 	return b, err

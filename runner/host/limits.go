@@ -9,7 +9,11 @@ import (
 )
 
 // Limits are the time limits of the steps.
-type Limits struct{ Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady, FirstContact, Install time.Duration }
+type Limits struct {
+	Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady, FirstContact, Install time.Duration
+	// EndsWhenSettled lets the watch of a service end before Steady. A user who sets that limit gets all of it.
+	EndsWhenSettled bool
+}
 
 // limitsOf returns the limits of the setup, with defaults for those that it does not set.
 func limitsOf(l tfhosts.Limits) Limits {
@@ -32,6 +36,8 @@ func limitsOf(l tfhosts.Limits) Limits {
 		Steady:       limit(l.Steady, 15),
 		FirstContact: limit(l.FirstContact, 600),
 		Install:      limit(l.Install, 3600),
+
+		EndsWhenSettled: l.Steady <= 0,
 	}
 }
 

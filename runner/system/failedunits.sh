@@ -1,5 +1,13 @@
-# Which units have failed. observe.sh and activate.sh both use this, so that they agree. Units that had failed before a deploy do
-# not fail it, unless it changes them or an earlier deploy has broken them: see excusable, find_broken, and new_failures in activate.sh.
+# Which units have failed, and whose fault that is. observe.sh and activate.sh both use this, so that they agree.
+#
+#   failed        A unit has failed, is in a crash loop, could not be reloaded, or runs again after a failure.
+#   broken        One of our deploys has made it fail. It counts for each later deploy, until it has succeeded or is removed.
+#   old failure   It was failing before the deploy, and is not broken. It only warns.
+#   job           systemd is still starting the unit, or is about to. A oneshot service is in that state until it ends.
+
+# The IDs of messages in the journal, from sd-messages.h.
+UNIT_FAILED=d9b373ed55a64feb8242e02dbe79a49c UNIT_SUCCEEDED=7ad2d189f7e94e70a38c781354912448
+UNIT_RESTARTS=5eb03494b6584870a536b337290809b3 UNIT_STARTED=39f53479d3a045ac8e11786248231fbf
 
 SNIPPET_FAILED="Activation script snippet '.*' failed" # as the activation script of NixOS prints it
 
@@ -13,26 +21,59 @@ without() (
 	printf '%s\n' "${list# }"
 )
 
-# find_broken sets broken to the units in $failed that a deploy has broken, and excused to the units whose failure is not our fault.
-# It needs read_broken in records.sh.
-find_broken() { # $1 = the running system
-	broken=
-	excused=$failed
-	case $broken_rule in
-	only) excused=$(without "$failed" "$broken_list") ;;
-	except) excused=$broken_list ;;
-	*) return 0 ;;
-	esac
-	broken=$(without "$failed" "$excused")
-	# systemd does not list the manager of a user whose activation has failed. It counts until the next switch.
-	[ "$broken_rule $broken_system" != "only $1" ] || for unit in $(without "$broken_list" "$broken"); do
-		case $unit in user@*) broken="$broken${broken:+ }$unit" ;; esac
+# blamed prints those of the failed units $1 that count against a deploy: all except the old failures $2, and the managers of users,
+# which any user can break.
+blamed() (
+	spared=$2
+	for unit in $1; do case $unit in user@*) spared="$spared $unit" ;; esac; done
+	without "$1" "$spared"
+)
+
+# cleared prints those of the units $1 that are inactive, but have not ended with a success. Each switch resets the failed units, and
+# starts only some of them again. A unit that nothing wants any more counts as removed.
+# shellcheck disable=SC2086 # one argument for each unit
+cleared() {
+	[ -n "$1" ] && [ -z "${lacks_journal-}" ] || return 0
+	timeout 10 journalctl --sync >/dev/null 2>&1 </dev/null
+	systemctl list-units --state=inactive --plain --no-legend --no-pager --full -- $1 </dev/null | while read -r unit load _; do
+		shown=$(systemctl show --property=Type,WantedBy,RequiredBy,BoundBy,TriggeredBy -- "$unit" </dev/null)
+		case "$load $shown" in loaded*By=[![:space:]]*) ;; *) continue ;; esac
+		case "$shown $(endings "$unit")" in
+		*Type=oneshot*S) ;;
+		*FRS | *[!S]) printf '%s ' "$unit" ;; # the first was stopped in a crash loop
+		esac
 	done
+}
+
+# has_finished reports whether the job $1 has succeeded since a deploy has listed it as broken. A later failure has another cause.
+has_finished() {
+	journalctl --quiet --no-pager --lines=1 --output=cat --since="@$(($(stat -c %Y "$BROKEN") + 1))" _PID=1 "UNIT=$1" \
+		"MESSAGE_ID=$UNIT_STARTED" 2>/dev/null </dev/null | grep -q '^Finished '
+}
+
+# find_broken follows scan_units. It sets broken, and sets unfinished to the jobs of earlier deploys that still run. It needs records.sh.
+find_broken() {
+	read_broken
+	broken='' unfinished=''
+	[ -z "$unchecked_boot" ] || broken=$(blamed "$failed" "$failed_before_boot")
+	[ -n "$broken_list" ] || return 0
+	set -- "$failed $(cleared "$broken_list")"
+	for unit in $(without "$broken_list" "$broken"); do
+		among "$unit" "$1 $jobs" && ! has_finished "$unit" || continue
+		! among "$unit" "$1" || broken="$broken${broken:+ }$unit"
+		! among "$unit" "$jobs" || unfinished="$unfinished${unfinished:+ }$unit"
+	done
+}
+
+# old_failures follows find_broken, and prints the old failures. Only the journal has those that an earlier switch has reset.
+old_failures() {
+	set -- "$(journalctl --boot --quiet --no-pager --lines=1000 --output=cat --output-fields=UNIT _PID=1 "MESSAGE_ID=$UNIT_FAILED" 2>/dev/null </dev/null)"
+	[ -z "$failed$failed_before_boot$1" ] || without "$failed $failed_before_boot $(cleared "$(without "$1" "$failed")")" "$broken"
 }
 
 # may_be_broken reports whether a failure of the unit $1 would count as the fault of a deploy.
 may_be_broken() {
-	if [ "$broken_rule" = except ]; then ! among "$1" "$broken_list"; else among "$1" "$broken_list"; fi
+	among "$1" "$broken_list" || { [ -n "$unchecked_boot" ] && ! among "$1" "$failed_before_boot"; }
 }
 
 # clock sets now to the uptime, which no switch changes.
@@ -60,29 +101,12 @@ script_has_failed() { # $2 = the result of read_activation
 	esac
 }
 
-# definition prints the files that define the unit $2 in the system $1.
-definition() {
-	set -- "$1/etc/systemd/system/$2" "$1/etc/systemd/system/${2%%@*}@.${2##*.}" # an instance has a template
-	cat "$1" "$1.d"/*.conf "$2" "$2.d"/*.conf 2>/dev/null
-}
-
-# excusable prints those of the failed units $3 that are the same in the systems $1 and $2, except the units $4. If any other
-# one fails again, the deploy that has changed it has failed.
-excusable() (
-	list=
-	for unit in $3; do
-		among "$unit" "${4-}" || [ "$(definition "$1" "$unit")" != "$(definition "$2" "$unit")" ] || list="$list $unit"
-	done
-	printf '%s\n' "${list# }"
-)
-
 # endings reads from the journal how the service $1 has ended lately. systemd itself forgets the result at the next start,
 # and at each switch. It prints how many seconds the last failed run lasted, and then a letter for each event: F for a
 # failure, S for a success and R for an automatic restart.
 endings() {
 	journalctl --boot --quiet --no-pager --lines=4 --output=short-unix _PID=1 "UNIT=$1" \
-		MESSAGE_ID=d9b373ed55a64feb8242e02dbe79a49c MESSAGE_ID=7ad2d189f7e94e70a38c781354912448 \
-		MESSAGE_ID=5eb03494b6584870a536b337290809b3 2>/dev/null </dev/null | {
+		"MESSAGE_ID=$UNIT_FAILED" "MESSAGE_ID=$UNIT_SUCCEEDED" "MESSAGE_ID=$UNIT_RESTARTS" 2>/dev/null </dev/null | {
 		events='' started=0 lasted=0
 		while read -r time text; do
 			case $text in
@@ -96,7 +120,7 @@ endings() {
 }
 
 # judge_unit prints NAME HEALTH SINCE for a unit that has failed or may still fail. HEALTH is "failed" or "well". SINCE is the
-# uptime at which it began to run, "soon" if it may be about to start, or "never" if waiting changes nothing.
+# uptime at which it began to run, "job:ID" for a job, "soon" if it may be about to start, or "never" if waiting changes nothing.
 judge_unit() {
 	case "$transient $state $trigger $description" in
 	# A transient service with a timer is a probe, and may fail at any time. Podman leaves one behind if it stops a container.
@@ -110,6 +134,15 @@ judge_unit() {
 		printf '%s failed never\n' "$id"
 		return
 	fi
+	case "${job:+job} $restarts $state" in
+	'job 0 dead' | 'job 0 condition' | 'job 0 start'* | 'job 0 mounting')
+		health=well
+		# If a timer runs "tf-hosts status", one failure must not make all later runs fail.
+		[ "$stopped" = 0 ] || [ "$invocation" = "${own_invocation:-none}" ] || case $(endings "$id") in *F | *FR) health=failed ;; esac
+		printf '%s %s job:%s\n' "$id" "$health" "$job"
+		return
+		;;
+	esac
 	[ "$restart" != no ] || return 0
 	case $state in
 	running | reload*) age=$((now - since)) ;;
@@ -157,7 +190,7 @@ judge_units() {
 	unset IFS
 	[ $# != 0 ] || return 0
 	shown=$(systemctl show --property=Id,Description,Transient,TriggeredBy,Restart,SubState,Result,ReloadResult,NRestarts \
-		--property=ActiveEnterTimestampMonotonic,InactiveEnterTimestampMonotonic -- "$@") || return
+		--property=Job,InvocationID,ActiveEnterTimestampMonotonic,InactiveEnterTimestampMonotonic -- "$@") || return
 	clock
 	printf '\n%s\n\n' "$shown" | {
 		id=
@@ -167,6 +200,8 @@ judge_units() {
 			Transient) transient=$value ;;
 			TriggeredBy) trigger=$value ;;
 			Description) description=$value ;;
+			Job) job=$value ;;
+			InvocationID) invocation=$value ;;
 			Restart) restart=$value ;;
 			SubState) state=$value ;;
 			Result) result=$value ;;
@@ -176,7 +211,7 @@ judge_units() {
 			InactiveEnterTimestampMonotonic) stopped=$value ;;
 			'')
 				[ -z "$id" ] || judge_unit
-				id='' transient=no trigger='' description=''
+				id='' transient=no trigger='' description='' job='' invocation=''
 				restart=no state='' result=success reload=success restarts=0 since=0 stopped=0
 				;;
 			esac
@@ -184,12 +219,12 @@ judge_units() {
 	}
 }
 
-# scan_units sets failed to the units that have failed, are in a crash loop, or could not be reloaded. It sets judged to the
-# output of judge_units "$@". steady is how many seconds a service has to run before it counts as well.
+# scan_units sets failed and jobs, and sets judged to the output of judge_units "$@".
+# steady is how many seconds a service has to run before it counts as well.
 #
 # This costs the host several milliseconds for each service, more than anything else in our scripts.
 scan_units() {
-	failed='' judged='' tries=0
+	failed='' jobs='' judged='' tries=0
 	until judged=$(judge_units "$@" </dev/null); do # systemd does not answer while it replaces itself
 		[ $((tries += 1)) -lt 5 ] || return
 		sleep 1
@@ -198,52 +233,9 @@ scan_units() {
 	set -- $judged
 	while [ $# != 0 ]; do
 		[ "$2" = well ] || among "$1" "$failed" || failed="$failed${failed:+ }$1"
+		case $3 in job:*) jobs="$jobs $1" ;; esac
 		shift 3
 	done
-}
-
-# on_watch is called while watch_units waits, with the seconds that are left, the services that it waits for, and those among them that
-# have crashed. activate.sh replaces it.
-# shellcheck disable=SC2317 # in activate.sh
-on_watch() { :; }
-
-# watch_units waits until it is clear whether the services that have started since the uptime $began stay up, except those in
-# $failed_before. They have $units seconds to start, and then have to run for $steady seconds. With the $policy "rollback", the first
-# unit that has failed for good decides. It ends with scan_units.
-watch_units() {
-	clock
-	end=$((now + units)) watched=''
-	# shellcheck disable=SC2086 # one argument for each unit
-	while clock && if [ -n "$watched" ]; then scan_units $watched; else scan_units '*.service'; fi; do
-		due=$now scanned=$watched watched='' crashed='' decided=''
-		set -- $judged
-		while [ $# != 0 ]; do
-			next=0
-			if among "$1" "$failed_before"; then
-				:
-			elif [ "$3" = never ]; then
-				[ "${policy-}" != rollback ] || decided=yes
-			elif [ "$3" != soon ] && [ "$3" -ge "$began" ] && [ "$3" -le "$end" ] && [ $(($3 + steady)) -gt "$now" ]; then
-				next=$(($3 + steady))
-			elif [ "$now" -lt "$end" ] && { [ "$3" = soon ] || [ "$2" = failed ]; }; then
-				next=$((now + 1))
-			fi
-			[ "$next" -le "$due" ] || due=$next
-			if [ "$next" != 0 ] && ! among "$1" "$watched"; then
-				watched="$watched${watched:+ }$1"
-				[ "$2" = well ] || crashed="$crashed${crashed:+ }$1"
-			fi
-			shift 3
-		done
-		[ -z "$decided" ] || watched=''
-		if [ -n "$watched" ]; then
-			on_watch $((due - now)) "$watched" "$crashed"
-			sleep $((due - now < 3 ? due - now : 3))
-		elif [ -z "$scanned" ]; then # otherwise, only a look at all services can end the watch
-			return 0
-		fi
-	done
-	return 1
 }
 
 # unit_log prints the last lines in the journal since the unit $1 was started, or also before if systemd has restarted it.

@@ -33,7 +33,7 @@ func FuzzParseState(f *testing.F) {
 			t.Error(err)
 		}
 		s.RebootFor()
-		s.FailedSince(s.Broken)
+		s.Blame(s.Broken)
 	})
 }
 

@@ -4,6 +4,7 @@
 # $1 = the wanted system, or nothing
 # $2 = the step: observe, verify, or status.observe, which also works without root
 # $3 = how many seconds a service has to run before it counts as well
+# $4 = the invocation ID of the unit that runs tf-hosts, or nothing
 
 P=/nix/var/nix/profiles/system
 say() { printf '%s %s\n' "$1" "$2"; }
@@ -56,16 +57,17 @@ done
 
 # A host that gets another system lists its failed units when the activation begins.
 if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" || same "$1" "$profile"; then
-	steady=$3
+	steady=$3 own_invocation=$4
 	read_broken
 	scan_units '*.service' || exit
-	find_broken "$running"
+	find_broken
 	for unit in $failed; do say failed "$unit"; done
 	for unit in $broken; do say broken "$unit"; done
-	[ ! -e "$BROKEN" ] || [ "$broken_rule $(without "$broken_list" "$broken")" = 'only ' ] || say broken_outdated yes
+	for unit in $unfinished; do say unfinished "$unit"; done
+	[ ! -e "$BROKEN" ] || [ -z "$unchecked_boot$(without "$broken_list" "$broken $unfinished")" ] || say broken_outdated yes
 	read_activation /run/current-system "$failed"
 	! script_has_failed /run/current-system "$last_activation" || say script_failed yes
-	[ -z "$excused" ] || for unit in $(excusable /run/current-system "${variant:-/run/current-system}" "$excused"); do say excusable "$unit"; done
+	[ "$2" != observe ] || for unit in $(old_failures); do say old_failure "$unit"; done
 fi
 
 # What a copy needs to know.
@@ -122,6 +124,7 @@ status.observe)
 	esac
 	copied=/nix/var/nix/gcroots/tf-hosts/copied
 	[ ! -h "$copied" ] || say copied_at "$(stat -c %Y "$copied" 2>/dev/null)"
+	print_inhibitors inhibitors /run/current-system
 	print_history "$HISTORY"
 	;;
 esac

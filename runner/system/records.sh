@@ -18,8 +18,8 @@ load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
 	new='' action='' policy='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
-	unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
-	old='' oldgen='' olddefault='' oldboot='' failed_before='' failed_old='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
+	settles='' unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' unfinished='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
 	# shellcheck disable=SC2034 # for wait.sh
 	kind=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
@@ -30,22 +30,24 @@ load_record() {
 	runs=${runs:-$new} boots=${boots:-$new} oldbase=${oldbase:-$old}
 }
 
-# read_broken sets broken_system, broken_rule and broken_list from the file BROKEN. Its line has one of two forms:
+# read_broken sets broken_list, unchecked_boot and failed_before_boot from the file BROKEN, which has up to two lines:
 #
-#   SYSTEM only UNIT...     Deploys have broken these units. A unit leaves the list when a deploy finds that it has recovered.
-#   SYSTEM except UNIT...   We have rebooted the host, and not checked it yet. Every failed unit counts, except these.
+#   units UNIT...    Deploys have broken these units, or have left them running as jobs. A deploy removes those that have recovered.
+#   reboot UNIT...   We have rebooted the host, and not checked it yet. Every failed unit counts, except these.
 read_broken() {
-	broken_system='' broken_rule='' broken_list=''
-	[ ! -e "$BROKEN" ] || read -r broken_system broken_rule broken_list <"$BROKEN"
+	broken_list='' unchecked_boot='' failed_before_boot=''
+	[ ! -e "$BROKEN" ] || while read -r key value; do
+		case $key in units) broken_list=$value ;; reboot) unchecked_boot=yes failed_before_boot=$value ;; esac
+	done <"$BROKEN"
 }
 
 # write_broken replaces that file, or removes it if no unit is broken.
-write_broken() { # $1 = the running system, $2 = only or except, $3 = units
-	if [ "$2 $3" = 'only ' ]; then
+write_broken() { # $1 = the units, $2 = the second line, if there is one
+	if [ -z "$1${2-}" ]; then
 		[ ! -e "$BROKEN" ] || rm -f "$BROKEN"
 		return
 	fi
-	(umask 022 && printf '%s %s %s\n' "${1:--}" "$2" "$3" >"$BROKEN.new") || return
+	(umask 022 && printf '%s\n' "units $1" ${2:+"$2"} >"$BROKEN.new") || return
 	sync "$BROKEN.new" 2>/dev/null || sync
 	mv -f "$BROKEN.new" "$BROKEN"
 }
@@ -60,14 +62,19 @@ read_activation() { # $1 = the running system, $2 = its failed units
 	[ -z "$2" ] || [ -z "$(activation_units failed)" ] || last_activation=$1
 }
 
-# activation_units prints the services that count as a part of the activation script, and are in one of the states $1. NixOS
-# is moving that script into such units. For example, with userborn, sops-nix decrypts in one.
-activation_units() {
-	for required in $(systemctl show --property=Requires --value "$REACTIVATION" </dev/null); do
+# activation_units prints the services that count as a part of the activation script, and are in one of the states $1. NixOS is moving that
+# script into such units. Each follows the services that it wants and waits for: userborn needs the one in which sops-nix decrypts passwords.
+activation_units() (
+	property() { systemctl show --property="$1" --value -- "$2" </dev/null; }
+	for required in $(property Requires "$REACTIVATION"); do
 		case $required in *.service) ;; *) continue ;; esac
-		case " $1 " in *" $(systemctl show --property=ActiveState --value -- "$required" </dev/null) "*) echo "$required" ;; esac
+		earlier=" $(property After "$required") $required "
+		for unit in $(property Wants "$required") "$required"; do
+			case $unit:$earlier in *.service:*" $unit "*) ;; *) continue ;; esac
+			case " $1 " in *" $(property ActiveState "$unit") "*) echo "$unit" ;; esac
+		done
 	done
-}
+)
 
 # in_trial reports whether this boot is the trial boot of the record $1; see boot.sh in package guard.
 in_trial() {

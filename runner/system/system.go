@@ -6,11 +6,13 @@ import (
 	"context"
 	_ "embed" // the scripts
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -68,8 +70,10 @@ type State struct {
 	// ScriptFailed: the activation script of the running system has failed, at the boot or in the last switch by tf-hosts. It
 	// is reported together with Failed.
 	ScriptFailed bool
-	// Excusable are the failed units that no deploy has broken, and that are the same in the wanted system.
-	Excusable []string
+	// Unfinished are the jobs that a deploy has started, and that still run.
+	Unfinished []string
+	// OldFailures are the failing units that no deploy has broken, also those that a switch has reset. Only the step "observe" lists them.
+	OldFailures []string
 	// Pending are the parts of the wanted system that only a boot starts, and that are not
 	// those of the booted system.
 	Pending []string
@@ -97,6 +101,8 @@ type State struct {
 	Unbooted []string
 	OnTrial  bool
 	History  []tfhosts.HistoryEntry
+	// Inhibitors are the lines of InhibitorsFile in the running system.
+	Inhibitors []string
 }
 
 // RebootFor returns why the host needs a reboot. A system that runs only as a test is newer than the profile, and is not a reason.
@@ -124,6 +130,12 @@ var BootDefault string
 //go:embed failedunits.sh
 var FailedUnits string
 
+//go:embed watch.sh
+var watchBody string
+
+// WatchFunctions define watch_units, which waits for the jobs and services of a deploy. They follow FailedUnits and RecordFunctions.
+var WatchFunctions = steps.SettledFunctions + watchBody
+
 // RecordFunctions are the shell functions that read the records of activations.
 //
 //go:embed records.sh
@@ -137,7 +149,8 @@ var observeScript string
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
 	var s State
 	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		answer, err := h.Ask(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+history.Functions+observeScript, nil, wanted, op, host.Seconds(h.Limits.Steady))
+		answer, err := h.Ask(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+history.Functions+observeScript, nil,
+			wanted, op, host.Seconds(h.Limits.Steady), os.Getenv("INVOCATION_ID"))
 		if err == nil {
 			s, err = parseState(answer)
 		}
@@ -195,8 +208,12 @@ func parseState(answer host.Answer) (State, error) {
 			s.BrokenOutdated = true
 		case "script_failed":
 			s.ScriptFailed = true
-		case "excusable":
-			s.Excusable = append(s.Excusable, value)
+		case "old_failure":
+			s.OldFailures = append(s.OldFailures, value)
+		case "unfinished":
+			s.Unfinished = append(s.Unfinished, value)
+		case "inhibitors":
+			s.Inhibitors = append(s.Inhibitors, value)
 		case "pending":
 			s.Pending = append(s.Pending, value)
 		case "complete":
@@ -301,27 +318,31 @@ func (s State) Has(want Wanted) bool { return len(s.Differences(want)) == 0 }
 // HasFailures reports whether a unit or the activation script has failed. Another activation may repair that.
 func (s State) HasFailures() bool { return len(s.Failed) > 0 || s.ScriptFailed }
 
-// FailedSince returns the failed units that are not in before.
-func (s State) FailedSince(before []string) []string {
-	before = slices.Sorted(slices.Values(before)) // a host can list millions of units
-	return slices.DeleteFunc(slices.Clone(s.Failed), func(unit string) bool {
-		_, found := slices.BinarySearch(before, unit)
-		return found
-	})
+// Blame divides the failed units into those that count against a deploy, and the others: old failures, and the managers of users.
+func (s State) Blame(oldFailures []string) (ours, others []string) {
+	oldFailures = slices.Sorted(slices.Values(oldFailures)) // a host can list millions of units
+	for _, unit := range s.Failed {
+		if _, isOld := slices.BinarySearch(oldFailures, unit); isOld || strings.HasPrefix(unit, "user@") {
+			others = append(others, unit)
+		} else {
+			ours = append(ours, unit)
+		}
+	}
+	return ours, others
 }
 
-const watchScript = `began=0 units=$1 steady=$2 failed_before=$3
-! watch_units || write_broken "$4" only "$(without "$failed" "$failed_before")" || :
+const watchScript = `began=0 judged_before='' policy='' units=$1 steady=$2 settles=$3 failed_before=$4
+! watch_units || write_broken "$(blamed "$failed $unfinished" "$failed_before")" || :
 `
 
-// WatchUnits waits after a boot of the system at path until it is clear which services stay up, and records the others as broken. It
+// WatchUnits waits after a boot until it is clear which jobs succeed and which services stay up, and records the others as broken. It
 // ignores those in failedBefore. Observe reports the result, a record that is outdated, or that systemd does not answer.
-func WatchUnits(ctx context.Context, h *host.Host, path string, failedBefore []string) error {
+func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error {
 	l := h.Limits
 	ctx, cancel := context.WithTimeout(ctx, l.Units+l.Steady+l.Command)
 	defer cancel()
-	_, err := h.Ask(ctx, FailedUnits+RecordFunctions+watchScript, nil,
-		host.Seconds(l.Units), host.Seconds(l.Steady), strings.Join(failedBefore, " "), path)
+	_, err := h.Ask(ctx, FailedUnits+RecordFunctions+WatchFunctions+watchScript, nil,
+		host.Seconds(l.Units), host.Seconds(l.Steady), strconv.FormatBool(l.EndsWhenSettled), strings.Join(failedBefore, " "))
 	return err
 }
 

@@ -44,3 +44,8 @@ specialise() {
 	variant=$1
 	[ -z "$special" ] || [ ! -e "$1/specialisation/$special" ] || variant=$(readlink -f "$1/specialisation/$special")
 }
+
+# print_inhibitors prints the switch inhibitors of the system $2, with the word $1 before each line.
+print_inhibitors() {
+	[ ! -e "$2/switch-inhibitors" ] || while read -r line || [ -n "$line" ]; do printf '%s %s\n' "$1" "$line"; done <"$2/switch-inhibitors"
+}

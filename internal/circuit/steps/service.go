@@ -63,7 +63,19 @@ func serviceType() *Type {
 }
 
 func settleAttribute() Attribute {
-	return Attribute{Name: "settle", Type: String, Default: "2s", Inert: true, check: checkDuration, Doc: "How long the unit must stay up before it counts as running."}
+	return Attribute{
+		Name: "settle", Type: String, Inert: true, check: checkDuration,
+		Doc: "How long the unit must stay up before it counts as running. By default, that is 2 seconds. After a start, a service with Restart= is also " +
+			"watched for up to 15 seconds, until it has [settled](../verdicts.md#the-watch-of-services).",
+	}
+}
+
+// settleSeconds returns the argument settle for a script, or "" if it is not set.
+func (s *Step) settleSeconds() string {
+	if !s.Args.Has("settle") {
+		return ""
+	}
+	return strconv.Itoa(s.seconds("settle"))
 }
 
 // unitName returns the full name of a unit.
@@ -169,8 +181,11 @@ func parseUnit(s *Step, block string) Reading {
 // unitLimit is for scripts that wait for systemd, which has a time limit for each unit.
 const unitLimit = 24 * time.Hour
 
+// SettledFunctions define the shell function has_settled, which ends the watch of a service. Nodes use it too.
+var SettledFunctions = loadScript("service/settled.sh")
+
 var (
-	unitFunctions = systemdAnswers + loadScript("service/functions.sh")
+	unitFunctions = systemdAnswers + SettledFunctions + loadScript("service/functions.sh")
 	serviceScript = unitFunctions + loadScript("service/change.sh")
 )
 
@@ -181,7 +196,7 @@ func changeService(s *Step, plan Plan) change {
 	}
 	return change{
 		script: serviceScript, limit: unitLimit,
-		args: []string{s.Target(), strconv.Itoa(s.seconds("settle")), want["enabled"], want["state"], want["masked"]},
+		args: []string{s.Target(), s.settleSeconds(), want["enabled"], want["state"], want["masked"]},
 	}
 }
 

@@ -3,7 +3,6 @@ package steps
 import (
 	"context"
 	"slices"
-	"strconv"
 )
 
 func serviceActionType() *Type {
@@ -53,7 +52,7 @@ func serviceActionType() *Type {
 			action := s.text("action")
 			return h.change(ctx, s, action, change{
 				script: runServiceAction, limit: unitLimit,
-				args: []string{unitName(s.Args.Text("name")), strconv.Itoa(s.seconds("settle")), action, flag(s.Args.Flag("reset_failed"), "r")},
+				args: []string{unitName(s.Args.Text("name")), s.settleSeconds(), action, flag(s.Args.Flag("reset_failed"), "r")},
 			})
 		},
 	}

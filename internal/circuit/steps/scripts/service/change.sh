@@ -17,7 +17,7 @@ esac
 case $state in
 started)
 	up start
-	settled
+	stays_up
 	;;
 stopped) ctl stop -- "$unit" || fail_with_log "stopping the unit failed" ;;
 esac

@@ -37,4 +37,4 @@ start,* | reload,down) up start ;;
 	fi
 	;;
 esac
-settled
+stays_up

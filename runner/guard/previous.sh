@@ -1,0 +1,34 @@
+# These functions are the part of activate.sh that keeps the last working system from the garbage collector, for "tf-hosts rollback".
+
+# degraded_entry prints the ID of the last deploy or reboot of the system $1, if that has left the host degraded. A rollback skips
+# such a system, so this must agree with IsBadSystem in package decide.
+degraded_entry() {
+	awk -v wanted="$1" '
+		NF > 5 && $5 == wanted && !/"(only_keys|rollback)":true/ { ids[++n] = $1 }
+		NF > 1 { verdict[$1] = /"tolerated":true/ ? "deployed" : $2 }
+		END {
+			while (n && verdict[ids[n]] ~ /^(rolled_back|check_refused|locked|not_started)$/) n--
+			if (n && verdict[ids[n]] == "degraded") print ids[n]
+		}
+	' "$HISTORY" 2>/dev/null
+}
+
+# note_recovery adds to the history that the old system works after all, for example because a certificate has arrived.
+note_recovery() {
+	local id
+	id=$(degraded_entry "$oldbase")
+	[ -z "$id" ] || add_history "$HISTORY" "$id" recovered
+}
+
+# keep_previous moves the root "previous" to the system that the new one has replaced, unless that was bad. It may be repeated.
+keep_previous() {
+	local left="$oldbase"
+	! among "$action" 'test keys' || return 0
+	if [ "$left" = "$new" ]; then # it may have run as a test
+		[ -n "$oldgen" ] && unwrap "${P%/*}/$oldgen" && [ "$base" != "$new" ] || return 0
+		left=$base
+	fi
+	[ -n "$left" ] && [ -z "$(degraded_entry "$left")" ] || return 0
+	ln -sfn "$left" "$ROOTS/previous" || { spare && ln -sfn "$left" "$ROOTS/previous"; } || return
+	unsynced="$unsynced $ROOTS"
+}
