@@ -42,7 +42,7 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 		if err := r.approve(ctx, p, stages, earlier); err != nil { // one question, or the check against what was approved
 			return err
 		}
-		if err := r.judge().AddUnchanged(ctx, p, r.hold); err != nil { // to the histories of hosts, so that a squashed branch needs no consent later
+		if err := r.gatherer().AddUnchanged(ctx, p, r.hold); err != nil { // to the histories of hosts, so that a squashed branch needs no consent later
 			return err
 		}
 		if len(stages) == 0 {
@@ -104,7 +104,7 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 	}
 	r.report.Skipped = r.args.note.Skipped
 	for _, name := range r.args.note.Off {
-		r.judge().SkipOff(name, "it was off when the plan was saved")
+		r.gatherer().SkipOff(name, "it was off when the plan was saved")
 	}
 	if err := r.session.Connect(ctx); err != nil || r.args.savedPlan != "" {
 		return scope, err

@@ -11,10 +11,10 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/selection"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -28,7 +28,7 @@ func (c *Config) Check() error {
 
 // readArguments returns the arguments of the verb, after all checks.
 func (c *Config) readArguments() (*arguments, error) {
-	if err := workspace.CheckEnviron(c.Environ); err != nil {
+	if err := tofudir.CheckEnviron(c.Environ); err != nil {
 		return nil, err
 	}
 	args, err := parseArguments(c.Verb, c.Args, c.CallerDir, c.Setup.Runner.AtOnce())
@@ -200,11 +200,11 @@ func (c *Config) checkRedeploy() error {
 	}
 	for _, name := range c.Redeploy {
 		switch {
-		case name == judge.Drifted, slices.Contains(selected, name):
+		case name == gather.Drifted, slices.Contains(selected, name):
 		case slices.Contains(names, name):
 			return tfhosts.WithExit(tfhosts.ExitUsage, "select it with --on too, or remove --on", fmt.Errorf("--redeploy: --on does not select %q", name))
 		default:
-			hint := cmp.Or(tfhosts.Suggest(name, []string{judge.Drifted}), tfhosts.SuggestOrList(name, "node", names))
+			hint := cmp.Or(tfhosts.Suggest(name, []string{gather.Drifted}), tfhosts.SuggestOrList(name, "node", names))
 			return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("--redeploy: unknown node %q", name))
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -103,7 +103,7 @@ type Environment struct {
 	// may be nil.
 	Ask, AskIfNeeded func(question string) (bool, error)
 	// Answer asks for the value of a variable, and Attend lets git ask for the login to a module. Both may be nil.
-	Answer workspace.Answer
+	Answer tofudir.Answer
 	Attend tfhosts.Attend
 	Events tfhosts.Events
 

@@ -43,7 +43,7 @@ func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []s
 			return nil, err
 		}
 	}
-	p.Needs = append(p.Needs, r.judge().NeedsOfSystems(p)...)
+	p.Needs = append(p.Needs, r.gatherer().NeedsOfSystems(p)...)
 	table := r.view().Table(ctx, p)
 	p.Rows = table.Nodes
 	if r.req.ShowEdits {

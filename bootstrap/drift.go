@@ -8,7 +8,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -25,11 +25,11 @@ func drift(ctx context.Context, r *run, scope fleet.Scope) error {
 	// Run OpenTofu first: it passes the logins of the hosts to the provider of the host steps.
 	compared, others := compareOthers(ctx, r, scope, body)
 	r.env.Events.Step("observe", "checking the hosts")
-	stored, err := judge.StoredIn(body)
+	stored, err := gather.StoredIn(body)
 	if err != nil {
 		return err
 	}
-	decisions := judge.Nodes(ctx, r.systems, r.nodes, stored, r.survey.Inspect(ctx, r.nodes), r.req.looking(r.loaded.Setup), true)
+	decisions := gather.Nodes(ctx, r.systems, r.nodes, stored, r.survey.Inspect(ctx, r.nodes), r.req.looking(r.loaded.Setup), true)
 	seen := tfhosts.StatusResult{Nodes: rowsOf(decisions, r.loaded.Setup, r.loaded.Setup.Group != "")}
 	if seen.Steps, err = r.loaded.observeSteps(ctx, body); err != nil {
 		return err

@@ -8,13 +8,13 @@ import (
 	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/rollback"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -27,7 +27,7 @@ import (
 type Driver interface {
 	systems.Nix
 	systems.Reader
-	judge.Hosts
+	gather.Hosts
 	deploy.Runner
 	rollback.Hosts
 	machinefile.Waiter
@@ -107,7 +107,7 @@ func (h *sshDriver) Identities(ctx context.Context, set nodes.Set, found func(no
 	}
 	var ids []string
 	var failed []error
-	err := workspace.WithoutGenerated(ctx, h.cfg.RootModule, h.cfg.Events, func() { ids, failed = h.Client.Identities(ctx, h.cfg.Dir, systems) })
+	err := tofudir.WithoutGenerated(ctx, h.cfg.RootModule, h.cfg.Events, func() { ids, failed = h.Client.Identities(ctx, h.cfg.Dir, systems) })
 	if err != nil {
 		failed = slices.Repeat([]error{err}, len(names))
 	}

@@ -21,7 +21,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -321,7 +321,7 @@ func resultsOfAllVerbs(t *testing.T, r *rig, args ...string) (results []string) 
 	r.looking(nil, "prod.app1")
 	run(tfhosts.ExitChanges, "status")
 	run(tfhosts.ExitChanges, "drift")
-	r.looking([]string{judge.Drifted}, "prod.app1")
+	r.looking([]string{gather.Drifted}, "prod.app1")
 	wantDeployed(t, run(0, "apply"), "prod.app1")
 	r.looking(nil)
 	r.change()

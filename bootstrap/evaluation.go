@@ -78,7 +78,7 @@ func (r *run) readAllNodes(ctx context.Context, scope fleet.Scope) error {
 		return err
 	}
 	r.hasAllNodes = true
-	return r.judge().BeginSurvey(ctx, scope)
+	return r.gatherer().BeginSurvey(ctx, scope)
 }
 
 // identify gives some nodes their config identities. found may be nil.

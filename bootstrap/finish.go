@@ -36,7 +36,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		}
 	}
 	if r.req.Verb.Name == "apply" {
-		r.judge().WarnOfLeftKeys(ctx, failure == nil)
+		r.gatherer().WarnOfLeftKeys(ctx, failure == nil)
 	}
 	if failure == nil {
 		failure = r.state.CheckStored(ctx)
@@ -51,7 +51,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 	failure = errors.Join(failure, r.machines.AfterDeploys(r.report.Nodes()), r.state.Release(ctx))
 	for _, c := range proposal.Where(r.report.Begun, proposal.Change.Deploys) {
 		if _, hasVerdict := r.report.Nodes()[c.Host]; !hasVerdict && ctx.Err() != nil {
-			r.report.AddNode(schedule.Dropped(c.Host))
+			r.report.AddNode(tfhosts.Dropped(c.Host))
 		}
 	}
 	if r.loaded.Steps != nil {

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -65,7 +65,7 @@ func historyOfNode(ctx context.Context, cfg Config, node nodes.Node, on []string
 	}
 	seen := cfg.Driver.Observe(ctx, req)
 	if seen.NoAnswer && cfg.Setup.MayBeOff(node.Name, on) {
-		cfg.Events.Send(judge.Skipping(cfg.Setup, node.Name, seen.Error))
+		cfg.Events.Send(gather.Skipping(cfg.Setup, node.Name, seen.Error))
 		return tfhosts.HostHistory{}
 	}
 	h := tfhosts.HostHistory{Host: node.Name, Entries: seen.History, Error: seen.Error}

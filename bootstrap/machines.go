@@ -82,7 +82,7 @@ func (r *run) changeMachines(ctx context.Context, out *rollout.Rollout, p *propo
 	if err != nil || !hasChanged && !hasPinned {
 		return err
 	}
-	if err := r.judge().BeginSurvey(ctx, p.Scope); err != nil {
+	if err := r.gatherer().BeginSurvey(ctx, p.Scope); err != nil {
 		return err
 	}
 	if err := r.evaluate(ctx, p.Scope, true); err != nil {

@@ -12,7 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/checkout"
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
-	"fediversity.eu/tf-hosts/bootstrap/histories"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
@@ -21,8 +21,8 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/history"
 )
 
@@ -36,7 +36,7 @@ type run struct {
 	nodes  nodes.Set
 
 	dir  *workdir.Dir
-	tofu *workspace.Workspace
+	tofu *tofudir.Dir
 	// jsonInto is the file of -json-into, or nil.
 	jsonInto io.WriteCloser
 	// These three are nil until the state is open.
@@ -47,7 +47,7 @@ type run struct {
 	systems   *systems.Systems
 	survey    *survey.Survey
 	checkout  *checkout.Checkout
-	histories *histories.Histories
+	histories *gather.Histories
 	approver  *approval.Approver
 	copies    *deploy.Copies
 	report    *schedule.Report
@@ -89,11 +89,11 @@ func open(ctx context.Context, cfg Config) (*run, error) {
 	if args.savedPlan != "" || args.json || !IsFlagOn(cfg.Args, "input", true) { // as with tofu
 		answer = nil
 	}
-	r.tofu, err = workspace.Open(ctx, workspace.Config{
+	r.tofu, err = tofudir.Open(ctx, tofudir.Config{
 		Setup: cfg.Setup, Verb: cfg.Verb, Dir: r.dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
 		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
 		Answer: answer, Attend: cfg.Attend,
-		Output: workspace.Output{Stderr: r.env.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: r.report.HasFailed},
+		Output: tofudir.Output{Stderr: r.env.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: r.report.HasFailed},
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.dir.Close())
@@ -127,7 +127,7 @@ func newRun(cfg Config, args *arguments) *run {
 		report:   &schedule.Report{On: cfg.On},
 	}
 	r.restartSurvey()
-	r.histories = histories.New(r.checkout, cfg.Origin, cfg.Allow, cfg.Events)
+	r.histories = gather.NewHistories(r.checkout, cfg.Origin, cfg.Allow, cfg.Events)
 	r.approver = approval.New(approval.Config{
 		Allow: cfg.Allow, AutoApprove: args.autoApprove, IsSavedPlan: args.savedPlan != "", Ask: r.asker(), Events: cfg.Events,
 		Verb: cfg.Verb.Name, MachinesFile: cfg.Setup.MachinesFile, On: cfg.On, Operands: args.operands,

@@ -5,21 +5,20 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/preview"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/rollout"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/selection"
-	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
 
 // The parts in this file are made when they are needed, because a run may read its setup again.
 
-func (r *run) judgeRequest() judge.Request {
-	return judge.Request{
+func (r *run) gatherRequest() gather.Request {
+	return gather.Request{
 		Verb:            r.req.Verb.Name,
 		Origin:          r.req.Origin,
 		On:              r.req.On,
@@ -32,8 +31,8 @@ func (r *run) judgeRequest() judge.Request {
 	}
 }
 
-func (r *run) stateCheck() statecheck.Check {
-	return statecheck.Check{
+func (r *run) stateCheck() gather.StateCheck {
+	return gather.StateCheck{
 		State:     r.state,
 		Address:   r.req.Origin.State,
 		Group:     r.loaded.Setup.Group,
@@ -46,9 +45,9 @@ func (r *run) stateCheck() statecheck.Check {
 	}
 }
 
-func (r *run) judge() judge.Judge {
-	j := judge.Judge{
-		Request:    r.judgeRequest(),
+func (r *run) gatherer() gather.Gatherer {
+	g := gather.Gatherer{
+		Request:    r.gatherRequest(),
 		Setup:      r.loaded.Setup,
 		Nodes:      r.nodes,
 		Systems:    r.systems,
@@ -63,20 +62,20 @@ func (r *run) judge() judge.Judge {
 		Events:     r.env.Events,
 	}
 	if r.tofu.ServesSteps() {
-		j.Steps = r.loaded.Steps.History
+		g.Steps = r.loaded.Steps.History
 	}
-	return j
+	return g
 }
 
 func (r *run) selector() selection.Selector {
 	return selection.Selector{
-		Request:     r.judgeRequest(),
+		Request:     r.gatherRequest(),
 		Waves:       r.args.waves,
 		Setup:       r.loaded.Setup,
 		Nodes:       r.nodes,
 		HasAllNodes: r.hasAllNodes,
 		HasCircuits: r.tofu.HasCircuits(),
-		Judge:       r.judge(),
+		Gatherer:    r.gatherer(),
 		Survey:      r.survey,
 		Session:     r.session,
 		Machines:    r.machines,
@@ -105,7 +104,7 @@ func (r *run) view() preview.View {
 }
 
 func (r *run) newDeployer(p *proposal.Proposal) *deploy.Deployer {
-	j := r.judge()
+	g := r.gatherer()
 	origin := r.req.Origin
 	origin.Also = proposal.BesidesSystems(slices.Concat(r.report.Begun, p.Changes))
 	return deploy.New(deploy.Config{
@@ -114,7 +113,7 @@ func (r *run) newDeployer(p *proposal.Proposal) *deploy.Deployer {
 		RebootsAtOnce: r.args.rebootsAtOnce, Report: r.report, Events: r.env.Events,
 		Authorize: func(ctx context.Context, req *runner.Request) *tfhosts.Verdict {
 			r.machines.AddConsent(req)
-			return j.Authorize(ctx, p, req)
+			return g.Authorize(ctx, p, req)
 		},
 	})
 }

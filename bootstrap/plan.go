@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -29,7 +29,7 @@ func (r *run) planAndCheck(ctx context.Context, scope fleet.Scope) error {
 // build, and warns about each that it cannot check.
 func (r *run) checkSystems(ctx context.Context, scope fleet.Scope) error {
 	covered, _ := scope.Nodes(tfhosts.SortedNames(r.nodes))
-	decisions, err := r.judge().Decide(ctx, r.nodes.Only(covered), judge.OnlyLooks)
+	decisions, err := r.gatherer().Decide(ctx, r.nodes.Only(covered), gather.OnlyLooks)
 	if err != nil {
 		return err
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"fediversity.eu/tf-hosts/backend/foreigntest"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -204,7 +204,7 @@ func TestEvaluationSeesNoGeneratedFiles(t *testing.T) {
 		if op == "project.shown" {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 			defer cancel()
-			_ = workspace.WithoutGenerated(ctx, root, nil, func() { t.Error("Nix sees the generated files") })
+			_ = tofudir.WithoutGenerated(ctx, root, nil, func() { t.Error("Nix sees the generated files") })
 		}
 		return nil
 	}

@@ -23,7 +23,7 @@ import (
 // earlier is nil unless the proposal continues or replaces an approved one.
 func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved) (*proposal.Proposal, error) {
 	if r.req.Verb.Name == "reboot" {
-		return r.judge().ProposeReboots(ctx, scope)
+		return r.gatherer().ProposeReboots(ctx, scope)
 	}
 	p, err := r.proposeGraph(ctx, scope, earlier)
 	if err != nil {
@@ -49,7 +49,7 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	if r.req.Verb.Name != "plan" {
 		r.nodes.FollowPlan(p.Plan.Nodes)
 	}
-	if err := r.judge().AddDecisions(ctx, p, r.policy(p)); err != nil { // before the build, because a key may need a passphrase
+	if err := r.gatherer().AddDecisions(ctx, p, r.policy(p)); err != nil { // before the build, because a key may need a passphrase
 		return nil, err
 	}
 	r.env.Failures.AddEarlier(schedule.Rejecting(p))
@@ -76,7 +76,7 @@ func (r *run) proposeGraph(ctx context.Context, scope fleet.Scope, earlier *appr
 	}
 	// Only a plan that was read has the changes of circuits and machines, and the nodes that a target depends on.
 	_, knowsNodes := scope.Nodes(tfhosts.SortedNames(r.nodes))
-	lacksNodes := !knowsNodes && (r.judgeRequest().AsksAll || r.judge().MayHaveJobs())
+	lacksNodes := !knowsNodes && (r.gatherRequest().AsksAll || r.gatherer().MayHaveJobs())
 	hasFiles := len(r.loaded.Setup.Circuits) > 0
 	how := session.Planning{Scope: scope, Text: r.env.Stderr, Out: r.args.out}
 	how.NeedsDetails = func(hasChanges bool) bool {

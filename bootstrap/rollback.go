@@ -12,10 +12,10 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/rollback"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -94,7 +94,7 @@ func StepHistories(ctx context.Context, cfg Config, state string) []decide.Histo
 	if _, err := cfg.planHosts(ctx, false); err != nil {
 		cfg.Events.Warn("steps", "cannot see whether a later apply has changed only steps: "+err.Error())
 	}
-	all := statecheck.HistoriesOfAllSteps(ctx, cfg.Steps.History, cfg.Events)
+	all := gather.HistoriesOfAllSteps(ctx, cfg.Steps.History, cfg.Events)
 	for i, h := range all { // several projects can have steps on a host
 		all[i].Entries = slices.DeleteFunc(h.Entries, func(e tfhosts.HistoryEntry) bool { return e.State != state })
 	}

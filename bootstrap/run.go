@@ -13,9 +13,8 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -50,7 +49,7 @@ func Run(ctx context.Context, cfg Config) (err error) {
 		return err
 	}
 	if r.req.Verb.NeedsNodes {
-		if err := r.judge().BeginSurvey(ctx, scope); err != nil {
+		if err := r.gatherer().BeginSurvey(ctx, scope); err != nil {
 			return err
 		}
 		if err := r.evaluateFirst(ctx, scope); err != nil {
@@ -130,7 +129,7 @@ func (r *run) runCommand(ctx context.Context, scope fleet.Scope) (err error) {
 	case err == nil && r.req.Verb.Name == "force-unlock":
 		r.env.Events.Send(tfhosts.Event{
 			Kind: tfhosts.EventWarning, Op: "state", Message: "the run that held the lock may have changed hosts without storing that in the state",
-			Hint: tfhosts.Advise("to bring all hosts to your setup", tfhosts.Cmd("apply", "--redeploy", judge.Drifted)),
+			Hint: tfhosts.Advise("to bring all hosts to your setup", tfhosts.Cmd("apply", "--redeploy", gather.Drifted)),
 		})
 		return nil
 	case !isPush:
@@ -165,7 +164,7 @@ func (r *run) checkLostWithoutProposal(ctx context.Context) error {
 	if _, err := r.session.List(ctx, fleet.Scope{}); err != nil {
 		r.env.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
 	}
-	return r.stateCheck().Lost(ctx, statecheck.HistoriesOfAllSteps(ctx, r.loaded.Steps.History, r.env.Events))
+	return r.stateCheck().Lost(ctx, gather.HistoriesOfAllSteps(ctx, r.loaded.Steps.History, r.env.Events))
 }
 
 // VerbReboot is the verb "reboot". It taints the nodes whose reboot has failed.

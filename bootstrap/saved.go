@@ -17,7 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -34,7 +34,7 @@ func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 		why, hint := r.policy(p).Blocked(p, stages[i:])
 		r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
 	}
-	if r.args.out != "" && workspace.IsFile(r.args.out) {
+	if r.args.out != "" && tofudir.IsFile(r.args.out) {
 		note := p.Note()
 		note.Skipped = r.report.Skipped
 		note.Off = r.report.Off
@@ -57,7 +57,7 @@ func followSavedPlan(c *Config, args *arguments) error {
 	if args.savedPlan == "" {
 		return nil
 	}
-	if err := workspace.ReadNote(args.savedPlan, noteEntry, &args.note); err != nil {
+	if err := tofudir.ReadNote(args.savedPlan, noteEntry, &args.note); err != nil {
 		return err
 	}
 	args.scope = args.note.Scope

@@ -13,13 +13,12 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -51,7 +50,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 		n.ConfigIdentity = identities[name]
 		set[name] = n
 	}
-	decisions := judge.Nodes(ctx, systems.New(cfg.Driver, nil), set, stored, facts, cfg.looking(cfg.Setup), true)
+	decisions := gather.Nodes(ctx, systems.New(cfg.Driver, nil), set, stored, facts, cfg.looking(cfg.Setup), true)
 	seen := tfhosts.StatusResult{Nodes: rowsOf(decisions, cfg.Setup, isGrouped)}
 	if unread != nil {
 		return seen, unread
@@ -128,7 +127,7 @@ func (c *Config) readStored(ctx context.Context, names []string, histories []dec
 func storedOrUnknown(names []string, body []byte, err error) (map[string]decide.Stored, error) {
 	var all map[string]decide.Stored
 	if err == nil {
-		all, err = judge.StoredIn(body)
+		all, err = gather.StoredIn(body)
 	}
 	stored := map[string]decide.Stored{}
 	for _, name := range names {
@@ -190,9 +189,9 @@ func (c *Config) warnIfLocked(ctx context.Context, backend any) {
 	}
 }
 
-// Readable is workspace.Readable outside of a run. Args can have variables for the encryption.
+// Readable is tofudir.Readable outside of a run. Args can have variables for the encryption.
 func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error) {
-	if !workspace.NeedsTofu(c.Setup, c.Environ, body) {
+	if !tofudir.NeedsTofu(c.Setup, c.Environ, body) {
 		return body, nil
 	}
 	// Neither the executable nor the steps are used, but the configuration names them.
@@ -246,10 +245,10 @@ func (c *Config) checkUnused(ctx context.Context, ofNodes []decide.History) erro
 		if _, err := c.planHosts(ctx, false); err != nil {
 			c.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
 		}
-		uses = decide.UsedState(statecheck.HistoriesOfAllSteps(ctx, c.Steps.History, c.Events), c.Origin.State, "")
+		uses = decide.UsedState(gather.HistoriesOfAllSteps(ctx, c.Steps.History, c.Events), c.Origin.State, "")
 	}
 	if len(uses) == 0 {
 		return nil
 	}
-	return statecheck.ErrLost(uses[0], c.Setup.Group)
+	return gather.ErrLost(uses[0], c.Setup.Group)
 }

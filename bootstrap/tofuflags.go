@@ -11,7 +11,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -304,7 +304,7 @@ func WithEnvArgs(verb tfhosts.Verb, words, environ []string, rootModule string) 
 	if len(verb.Tofu) == 0 {
 		return words, nil
 	}
-	extra, err := workspace.EnvArgs(environ, strings.TrimSuffix(strings.Join(verb.Tofu, " "), " -refresh-only"))
+	extra, err := tofudir.EnvArgs(environ, strings.TrimSuffix(strings.Join(verb.Tofu, " "), " -refresh-only"))
 	var all []string
 	for _, a := range SplitArguments(extra) {
 		if tofuFlags[a.Flag].file {

@@ -11,7 +11,6 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -80,7 +79,7 @@ func (a *Approver) Refusal(node string, since []consent.Need) *tfhosts.Verdict {
 	if len(missing) == 0 {
 		return nil
 	}
-	return new(schedule.Untouched(node, tfhosts.CheckRefused, strings.Join(reasonsOf(missing), "; ")+"; nothing was changed", a.hint(missing).String()))
+	return new(tfhosts.Untouched(node, tfhosts.CheckRefused, strings.Join(reasonsOf(missing), "; ")+"; nothing was changed", a.hint(missing).String()))
 }
 
 // Check returns an error with those of some needs that are not covered, or nil.
@@ -102,7 +101,7 @@ func (a *Approver) AddTo(settings *tfhosts.NodeSettings, node string) {
 
 // Warn is for the verb plan. It names the needs that the plan itself does not show, and that a saved plan does not cover.
 func (a *Approver) Warn(needs []consent.Need) {
-	needs = slices.DeleteFunc(a.missing(needs), func(n consent.Need) bool { return n.Kind != consent.Undo && !n.Alone })
+	needs = slices.DeleteFunc(a.missing(needs), func(n consent.Need) bool { return n.Kind != consent.StaleCheckout && !n.Alone })
 	if len(needs) > 0 {
 		a.cfg.Events.WarnAbout("", "an apply would stop: "+strings.Join(reasonsOf(needs), "; "), a.hint(needs))
 	}
@@ -130,7 +129,7 @@ func reasonsOf(needs []consent.Need) (reasons []string) {
 func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 	advice := map[consent.Kind]string{
 		consent.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + cmp.Or(a.cfg.MachinesFile, "your setup file"),
-		consent.Undo:           "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
+		consent.StaleCheckout:  "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
 		consent.ReplaceUnknown: "find out who deployed that system",
 		consent.Rename:         "check whether the node has the address or the system of another host",
 	}

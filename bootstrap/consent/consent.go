@@ -17,7 +17,7 @@ const (
 	Destroy        Kind = "destroy"         // destroy or replace a resource of the user that is not a machine
 	DestroyMachine Kind = "destroy-machine" // destroy or replace a machine
 	ChangeMachine  Kind = "change-machine"  // copy a new machine or a new value from the output to the file
-	Undo           Kind = "undo"            // change a host whose last deploy the checkout does not contain
+	StaleCheckout  Kind = "undo"            // change a host whose last deploy the checkout does not contain
 	Rename         Kind = "rename"          // deploy a system with another host name
 	ReplaceUnknown Kind = "replace-unknown" // replace a system that somebody else has made, although replace_unknown is false
 	UnreadKey      Kind = "unread-key"      // leave a key as the host has it, because its source cannot be read
@@ -28,7 +28,7 @@ const (
 // Kinds returns the kinds of consent.
 func Kinds() []string {
 	return []string{
-		string(Destroy), string(DestroyMachine), string(ChangeMachine), string(Undo), string(Rename), string(ReplaceUnknown),
+		string(Destroy), string(DestroyMachine), string(ChangeMachine), string(StaleCheckout), string(Rename), string(ReplaceUnknown),
 		string(UnreadKey), string(Unhealthy), string(Empty),
 	}
 }
@@ -70,7 +70,7 @@ func (a Agreed) Missing(needs []Need) []Need {
 // Concerns reports whether an answer was about what a host runs. That can change while the question waits.
 func (a Agreed) Concerns(host string) bool {
 	return slices.ContainsFunc(a, func(n Need) bool {
-		return n.Host == host && slices.Contains([]Kind{Undo, Rename, ReplaceUnknown}, n.Kind)
+		return n.Host == host && slices.Contains([]Kind{StaleCheckout, Rename, ReplaceUnknown}, n.Kind)
 	})
 }
 

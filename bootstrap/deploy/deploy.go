@@ -77,7 +77,7 @@ func (d *Deployer) System(ctx context.Context, node nodes.Node) tfhosts.Verdict 
 	if !decision.Held {
 		return d.change(ctx, node, proposal.System)
 	}
-	v := schedule.Untouched(node.Name, tfhosts.Unchanged, "keeps the system that a rollback has restored", "")
+	v := tfhosts.Untouched(node.Name, tfhosts.Unchanged, "keeps the system that a rollback has restored", "")
 	v.OldPath = decision.Running
 	v.NewPath = decision.Running
 	v.Generation = decision.Generation
@@ -157,10 +157,10 @@ func (d *Deployer) ShowRestarts(ctx context.Context, names []string) {
 func (d *Deployer) activate(ctx context.Context, node nodes.Node, what proposal.Kind) tfhosts.Verdict {
 	req, err := node.Request()
 	if err != nil {
-		return schedule.Untouched(node.Name, tfhosts.Unreachable, err.Error(), "")
+		return tfhosts.Untouched(node.Name, tfhosts.Unreachable, err.Error(), "")
 	}
 	if seen := d.cfg.Silence(ctx, node); seen != nil {
-		return d.refuse(schedule.Untouched(node.Name, seen.Status, seen.Error, seen.Hint))
+		return d.refuse(tfhosts.Untouched(node.Name, seen.Status, seen.Error, seen.Hint))
 	}
 	select {
 	case d.cfg.Slots <- struct{}{}:
@@ -168,11 +168,11 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	case <-ctx.Done():
 	}
 	if ctx.Err() != nil {
-		return schedule.Dropped(node.Name)
+		return tfhosts.Dropped(node.Name)
 	}
 	req.HasStopped = func() bool { return d.hasStopped(node.Name) }
 	if req.HasStopped() && node.Settings.Goal != "dry-activate" {
-		return schedule.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", "")
+		return tfhosts.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", "")
 	}
 	req.Origin = d.cfg.Origin
 	req.OnlyKeys = what == proposal.Key

@@ -7,7 +7,7 @@ import (
 )
 
 // Scope is the part of the graph that a plan covers, and what the plan does with it. The zero value brings everything up to date.
-// Only package workspace turns it into flags.
+// Only package tofudir turns it into flags.
 type Scope struct {
 	// Destroy, RefreshOnly and SkipRefresh are -destroy, -refresh-only and -refresh=false.
 	Destroy     bool `json:"destroy,omitempty"`

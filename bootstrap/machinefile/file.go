@@ -16,7 +16,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
@@ -458,7 +457,7 @@ func (m *File) WhyDeferred(name string, unevaluated error) (v tfhosts.Verdict, i
 
 // NotReady returns the verdict of a host whose machine does not exist or has failed.
 func NotReady(host, sentence, hint string) tfhosts.Verdict {
-	return schedule.Untouched(host, tfhosts.Unreachable, sentence, hint)
+	return tfhosts.Untouched(host, tfhosts.Unreachable, sentence, hint)
 }
 
 // InstallConsent returns why the disks of a node may be erased.

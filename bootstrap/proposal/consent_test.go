@@ -29,7 +29,7 @@ func needsOf(scope fleet.Scope, plan *tofu.Planned) []consent.Need {
 
 func TestAnswerCoversWhatWasShown(t *testing.T) {
 	destroy := func(resources ...string) consent.Need { return needsOf(fleet.Scope{}, destroying(resources...))[0] }
-	undo := consent.Need{Kind: consent.Undo, Host: "web", Why: "commit 1"}
+	undo := consent.Need{Kind: consent.StaleCheckout, Host: "web", Why: "commit 1"}
 	agreed := consent.Agreed{destroy("a=1", "b=2"), undo}
 	for name, row := range map[string]struct {
 		need      consent.Need
@@ -40,8 +40,8 @@ func TestAnswerCoversWhatWasShown(t *testing.T) {
 		"one more":                    {destroy("a=1", "b=2", "c=3"), false},
 		"a new object at the address": {destroy("a=1", "b=9"), false},
 		"the same commit":             {undo, true},
-		"another commit":              {consent.Need{Kind: consent.Undo, Host: "web", Why: "commit 2"}, false},
-		"another host":                {consent.Need{Kind: consent.Undo, Host: "db", Why: "commit 1"}, false},
+		"another commit":              {consent.Need{Kind: consent.StaleCheckout, Host: "web", Why: "commit 2"}, false},
+		"another host":                {consent.Need{Kind: consent.StaleCheckout, Host: "db", Why: "commit 1"}, false},
 		"another kind":                {consent.Need{Kind: consent.Rename, Host: "web", Why: "commit 1"}, false},
 	} {
 		if got := len(agreed.Missing([]consent.Need{row.need})) == 0; got != row.isCovered {

@@ -80,7 +80,7 @@ func (r Rollback) observe(ctx context.Context, names []string) []tfhosts.Observe
 }
 
 func (r Rollback) refuse(node string, status tfhosts.Status, why, hint string) {
-	v := schedule.Untouched(node, status, why, hint)
+	v := tfhosts.Untouched(node, status, why, hint)
 	v.Rollback = true
 	r.Report.AddNode(v)
 	r.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: node, Verdict: &v, Message: v.Sentence})

@@ -359,17 +359,6 @@ func CountResources(others []tofu.Change, applied bool) string {
 	return strings.Join(parts, ", ")
 }
 
-// Untouched returns the verdict of a node on which nothing was done.
-func Untouched(node string, status tfhosts.Status, sentence, hint string) tfhosts.Verdict {
-	now := time.Now()
-	return tfhosts.Verdict{Node: node, Status: status, Code: status.ExitCode(), Sentence: sentence, Hint: hint, Started: now, Ended: now}
-}
-
-// Dropped is the verdict of a node whose deploy did not begin.
-func Dropped(node string) tfhosts.Verdict {
-	return Untouched(node, tfhosts.NotStarted, "interrupted before its deploy began", "run the same command again")
-}
-
 // WatchCost estimates how much longer a run has taken because only atOnce hosts could watch their services at the same time.
 func WatchCost(verdicts map[string]tfhosts.Verdict, atOnce int) time.Duration {
 	if len(verdicts) <= atOnce {

@@ -8,7 +8,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -24,7 +24,7 @@ func (s Selector) WithRedeploys(ctx context.Context, scope fleet.Scope) (fleet.S
 		members, _ = scope.Nodes(members)
 	}
 	again := slices.Concat(s.Request.Install, s.Request.Redeploy)
-	if s.Judge.RedeploysDrifted(scope) {
+	if s.Gatherer.RedeploysDrifted(scope) {
 		drifted, err := s.driftedNodes(ctx, members)
 		if err != nil {
 			return scope, err
@@ -42,7 +42,7 @@ func (s Selector) WithRedeploys(ctx context.Context, scope fleet.Scope) (fleet.S
 // driftedNodes returns the nodes that are deployed again because their hosts have drifted.
 func (s Selector) driftedNodes(ctx context.Context, names []string) ([]string, error) {
 	s.Events.Step("observe", "checking the hosts for drift")
-	decisions, err := s.Judge.Ask(ctx, names, func(string) decide.Request { return decide.Request{RedeployDrifted: true} })
+	decisions, err := s.Gatherer.Ask(ctx, names, func(string) decide.Request { return decide.Request{RedeployDrifted: true} })
 	if err != nil {
 		return nil, err
 	}
@@ -55,7 +55,7 @@ func (s Selector) driftedNodes(ctx context.Context, names []string) ([]string, e
 	}
 	if len(drifted) > 0 {
 		s.Events.Notice("these hosts have drifted and will be deployed again: " + strings.Join(fields, "; "))
-	} else if slices.Contains(s.Request.Redeploy, judge.Drifted) {
+	} else if slices.Contains(s.Request.Redeploy, gather.Drifted) {
 		s.Events.Notice("no host has drifted; deploying only the planned changes")
 	}
 	return drifted, nil

@@ -9,7 +9,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
@@ -23,7 +23,7 @@ import (
 
 // Selector selects among the hosts of one setup. It keeps nothing between calls.
 type Selector struct {
-	Request judge.Request
+	Request gather.Request
 	// Waves has the selectors of each wave. They are checked here, because a limited plan does not have all hosts.
 	Waves [][]string
 
@@ -32,7 +32,7 @@ type Selector struct {
 	// HasAllNodes is set if the setup was read with the settings of all nodes, and HasCircuits if any module has a circuit.
 	HasAllNodes, HasCircuits bool
 
-	Judge    Judge
+	Gatherer Gatherer
 	Survey   *survey.Survey
 	Session  *session.Session
 	Machines *machinefile.File
@@ -43,8 +43,8 @@ type Selector struct {
 	Events tfhosts.Events
 }
 
-// Judge is the part of judge.Judge that a selection needs.
-type Judge interface {
+// Gatherer is the part of gather.Gatherer that a selection needs.
+type Gatherer interface {
 	Ask(ctx context.Context, names []string, request func(node string) decide.Request) (map[string]decide.Decision, error)
 	RedeploysDrifted(scope fleet.Scope) bool
 	SkipOff(name, reason string)
@@ -70,7 +70,7 @@ func (s Selector) SelectNodes(ctx context.Context, scope fleet.Scope) (_ fleet.S
 	}
 	names := s.Setup.Selected(s.Request.On)
 	if s.Request.OnFailed {
-		decisions, err := s.Judge.Ask(ctx, names, judge.OnlyLooks)
+		decisions, err := s.Gatherer.Ask(ctx, names, gather.OnlyLooks)
 		if err != nil {
 			return scope, false, err
 		}

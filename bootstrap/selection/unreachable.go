@@ -12,7 +12,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -23,7 +22,7 @@ func (s Selector) hasHostsOff(ctx context.Context, scope fleet.Scope) (bool, err
 	if len(names) == 0 || scope.HasUserLimits() || !scope.Updates() { // a scope without the host would replace those limits
 		return false, nil
 	}
-	decisions, err := s.Judge.Ask(ctx, names, func(string) decide.Request { return decide.Request{MayBeOff: true} })
+	decisions, err := s.Gatherer.Ask(ctx, names, func(string) decide.Request { return decide.Request{MayBeOff: true} })
 	return slices.ContainsFunc(names, func(name string) bool { return decisions[name].Off }), err
 }
 
@@ -47,7 +46,7 @@ func (s Selector) skipUnreachable(ctx context.Context, listed *proposal.Proposal
 	started := time.Now()
 	s.Survey.Begin(ctx, s.Nodes.Only(asked))
 	dead := s.connectAll(ctx, listed.Hosts, names)
-	decisions, err := s.Judge.Ask(ctx, asked, request)
+	decisions, err := s.Gatherer.Ask(ctx, asked, request)
 	if err != nil {
 		return err
 	}
@@ -55,11 +54,11 @@ func (s Selector) skipUnreachable(ctx context.Context, listed *proposal.Proposal
 	for _, name := range asked {
 		switch d := decisions[name]; {
 		case d.Off:
-			s.Judge.SkipOff(name, d.Error)
+			s.Gatherer.SkipOff(name, d.Error)
 			delete(dead, name)
 		case d.Action == decide.Skip:
 			s.warnOfSkip(name, ": "+d.Error)
-			s.Report.AddNode(schedule.Untouched(name, d.Status, "", ""))
+			s.Report.AddNode(tfhosts.Untouched(name, d.Status, "", ""))
 		default:
 			continue
 		}

@@ -16,8 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -43,7 +42,7 @@ func NoDetails(bool) bool { return false }
 
 // Plan makes a plan. If it is not read, the result has only the nodes.
 func (s *Session) Plan(ctx context.Context, how Planning) (*tofu.Planned, error) {
-	o := workspace.PlanOptions{
+	o := tofudir.PlanOptions{
 		Scope: how.Scope, Out: how.Out, Flags: s.cfg.Flags, Parallelism: s.cfg.PlanParallelism, JSONInto: s.cfg.JSONInto,
 		Shown: how.Out == "" && (!s.cfg.Verb.Writes || how.Stage.ListsOnly),
 		// A plan must not block an apply, so it takes no lock. It reads the state in a single request.
@@ -65,7 +64,7 @@ func (s *Session) Plan(ctx context.Context, how Planning) (*tofu.Planned, error)
 	summary, err := s.tofu.Plan(ctx, o, how.Text)
 	switch {
 	case err != nil:
-	case workspace.IsFile(o.Out) && (how.NeedsDetails == nil || how.NeedsDetails(summary.Changes)):
+	case tofudir.IsFile(o.Out) && (how.NeedsDetails == nil || how.NeedsDetails(summary.Changes)):
 		planned, err = s.tofu.ReadPlan(ctx, o.Out)
 	default:
 		planned, err = s.fromSummary(ctx, summary, how.Scope)
@@ -80,7 +79,7 @@ func (s *Session) Plan(ctx context.Context, how Planning) (*tofu.Planned, error)
 			lostHosts = machines.LostHosts(s.setup, planned, gone...)
 		}
 		failed := err
-		if err = s.steps.Removals.EndPlan(ctx, failed, lostHosts); err != nil && failed == nil && workspace.IsFile(o.Out) {
+		if err = s.steps.Removals.EndPlan(ctx, failed, lostHosts); err != nil && failed == nil && tofudir.IsFile(o.Out) {
 			err = errors.Join(err, os.Remove(o.Out))
 		}
 	}
@@ -178,7 +177,7 @@ func (s *Session) Apply(ctx context.Context, p *proposal.Proposal, stage provide
 	s.SetStage(p.Scope, stage)
 	writes := s.state.StoredCount()
 	var stream bytes.Buffer
-	failure := s.tofu.Apply(ctx, workspace.ApplyOptions{
+	failure := s.tofu.Apply(ctx, tofudir.ApplyOptions{
 		Plan: p.Plan.File, Lineage: gjson.GetBytes(s.state.Served(), "lineage").Str, Socket: deploys.path,
 		Flags: s.cfg.Flags, Parallelism: max(s.cfg.Parallelism, len(slices.Concat(stage.Serial...))),
 		JSONInto: io.MultiWriter(&stream, cmp.Or[io.Writer](s.cfg.JSONInto, io.Discard)),
@@ -222,7 +221,7 @@ func (s *Session) serialSteps(p *proposal.Proposal) [][]map[string]any {
 
 // ApplyEmpty applies a plan that changes no resource.
 func (s *Session) ApplyEmpty(ctx context.Context, p *proposal.Proposal) error {
-	_, err := s.Apply(ctx, p, provider.Stage{}, func(_ context.Context, name string, _ tfhosts.Node) tfhosts.Verdict { return schedule.Dropped(name) })
+	_, err := s.Apply(ctx, p, provider.Stage{}, func(_ context.Context, name string, _ tfhosts.Node) tfhosts.Verdict { return tfhosts.Dropped(name) })
 	return err
 }
 

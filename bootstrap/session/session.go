@@ -15,7 +15,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -43,7 +43,7 @@ type Config struct {
 // Session is OpenTofu with a state.
 type Session struct {
 	cfg   Config
-	tofu  *workspace.Workspace
+	tofu  *tofudir.Dir
 	state *state.State
 
 	setup *tfhosts.Setup
@@ -56,7 +56,7 @@ type Session struct {
 }
 
 // New returns a session. Call Use, then Connect.
-func New(cfg Config, w *workspace.Workspace, s *state.State) *Session {
+func New(cfg Config, w *tofudir.Dir, s *state.State) *Session {
 	return &Session{cfg: cfg, tofu: w, state: s, nodesInPlan: cfg.SavedPlan != ""}
 }
 
@@ -133,7 +133,7 @@ func (s *Session) Connect(ctx context.Context) (err error) {
 		return nil
 	}
 	s.tofu.Disconnect()
-	w := workspace.Graph{Upgrade: s.cfg.Upgrade, RefreshesAll: s.cfg.RefreshesAll, NodesInPlan: s.nodesInPlan}
+	w := tofudir.Graph{Upgrade: s.cfg.Upgrade, RefreshesAll: s.cfg.RefreshesAll, NodesInPlan: s.nodesInPlan}
 	if w.Nodes, err = s.nodes.Entries(); err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func (s *Session) Disconnect() error {
 }
 
 // ReadableState returns the state as this run saw it last, without its encryption; nil if there is none. See
-// workspace.Readable.
+// tofudir.Readable.
 func (s *Session) ReadableState(ctx context.Context) (body []byte, err error) {
 	body = s.state.Served()
 	if body == nil {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -45,5 +45,5 @@ func circuitSources(ctx context.Context, p *program, paths []string) ([]language
 	case len(s.Circuits) == 0:
 		return nil, err
 	}
-	return workspace.CircuitSources(s, p.dir)
+	return tofudir.CircuitSources(s, p.dir)
 }

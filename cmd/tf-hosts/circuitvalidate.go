@@ -14,7 +14,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/circuit/module"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
@@ -147,7 +147,7 @@ func tofuValidates(ctx context.Context, p *program, parsed *language.Program, tr
 	run := func(dataDir string, command func(tofu.Call) error) error {
 		var text bytes.Buffer
 		stderr := explain.Output(&text, tree.Files(), tree.Generated, tree.SourcePaths)
-		env := append(workspace.Environ(p.environ, p.dir), serving.Env, "TF_DATA_DIR="+dataDir)
+		env := append(tofudir.Environ(p.environ, p.dir), serving.Env, "TF_DATA_DIR="+dataDir)
 		if err := errors.Join(command(tofu.Call{Env: env, Stderr: stderr}), stderr.Flush()); err != nil {
 			return fmt.Errorf("validating with OpenTofu: %s\n%w", bytes.TrimSpace(text.Bytes()), err)
 		}

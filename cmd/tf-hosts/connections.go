@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap"
-	"fediversity.eu/tf-hosts/bootstrap/judge"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
@@ -49,7 +49,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
 	}
@@ -85,7 +85,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: workspace.CircuitDir(s),
+			KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 		}),
 	}, nil
 }
@@ -143,7 +143,7 @@ func (p *program) withLogins(ctx context.Context, on, variables []string, do fun
 		switch {
 		case h.IsNode:
 			if l.target, l.err = set[h.Name].Target(); s.MayBeOff(h.Name, on) {
-				l.ifOff = func(reason error) tfhosts.Event { return judge.Skipping(s, h.Name, reason.Error()) }
+				l.ifOff = func(reason error) tfhosts.Event { return gather.Skipping(s, h.Name, reason.Error()) }
 			}
 		case len(h.Logins()) == 0:
 			l.err = tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("", tfhosts.Cmd("apply")), fmt.Errorf("the login of %q is only known after an apply", h.Name))

@@ -13,7 +13,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/checkout"
 	"fediversity.eu/tf-hosts/bootstrap/consent"
-	"fediversity.eu/tf-hosts/bootstrap/histories"
+	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
@@ -142,7 +142,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	if isLasting(goal) {
 		origin.State = ""                                                 // it uses none
 		allowed, _ := consent.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")) // setDeployFlags has checked it
-		known := histories.New(checkout.New(history.GitDir(s, p.dir), origin.Commit), origin, allowed, p.log.Event)
+		known := gather.NewHistories(checkout.New(history.GitDir(s, p.dir), origin.Commit), origin, allowed, p.log.Event)
 		check = func(req runner.Request, seen tfhosts.Observed) error {
 			return known.CheckAlone(ctx, req, seen, p.hintFlags())
 		}

@@ -15,8 +15,8 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/consent"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -113,7 +113,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		cfg.Ask = p.ask(ctx)
 	}
 	if p.env.Getenv("GOGC") == "" && len(s.Circuits) > 0 { // only the provider of the steps produces that much garbage
-		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/workspace/environ.go
+		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/tofudir/environ.go
 	}
 	if verb.NeedsNodes || verb.Name == "reboot" {
 		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
@@ -242,7 +242,7 @@ func tofuHelp(ctx context.Context, p *program, verb tfhosts.Verb) error {
 		return err
 	}
 	var help strings.Builder
-	if err := runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: workspace.Environ(p.environ, p.dir), Stdout: &help, Stderr: p.log, Color: true}, verb.Tofu); err != nil {
+	if err := runner.Print(ctx, tofu.Call{Flags: []string{"-help"}, Env: tofudir.Environ(p.environ, p.dir), Stdout: &help, Stderr: p.log, Color: true}, verb.Tofu); err != nil {
 		return err
 	}
 	_, err = io.WriteString(p.stdout, withoutRefusedFlags(verb, help.String()))

@@ -204,3 +204,14 @@ func (v Verdict) String() string {
 	}
 	return fmt.Sprintf("%s: %s: %s", v.Node, v.Result(), v.Sentence)
 }
+
+// Untouched returns the verdict of a node on which nothing was done.
+func Untouched(node string, status Status, sentence, hint string) Verdict {
+	now := time.Now()
+	return Verdict{Node: node, Status: status, Code: status.ExitCode(), Sentence: sentence, Hint: hint, Started: now, Ended: now}
+}
+
+// Dropped is the verdict of a node whose deploy did not begin.
+func Dropped(node string) Verdict {
+	return Untouched(node, NotStarted, "interrupted before its deploy began", "run the same command again")
+}

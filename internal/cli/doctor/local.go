@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/bootstrap/workspace"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -26,7 +26,7 @@ import (
 )
 
 func (r *run) checkEnviron(context.Context) {
-	if err := workspace.CheckEnviron(r.Environ); err != nil {
+	if err := tofudir.CheckEnviron(r.Environ); err != nil {
 		r.add("environment", Fail, err.Error(), subject{run: r}.hintOf(err, "unset these variables"))
 		return
 	}

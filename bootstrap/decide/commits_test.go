@@ -46,7 +46,7 @@ func TestUndo(t *testing.T) {
 			}
 			h.Entries = append(h.Entries, e)
 		}
-		needs, warnings := Undo(h, commits, tfhosts.Origin{})
+		needs, warnings := StaleCheckout(h, commits, tfhosts.Origin{})
 		got := strings.Repeat("warning ", len(warnings)) + strings.Repeat("need ", len(needs))
 		if len(needs) > 0 && needs[0].Alone {
 			got += "alone "

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"cmp"
@@ -22,7 +22,7 @@ import (
 )
 
 // enterProject decides where OpenTofu runs for a root module: in the user's directory, or else in a copy.
-func (w *Workspace) enterProject(ctx context.Context) (err error) {
+func (w *Dir) enterProject(ctx context.Context) (err error) {
 	t := w.tree
 	t.Root = w.cfg.Setup.RootModule
 	if t.Dir, err = filepath.EvalSymlinks(t.Root); err != nil {
@@ -46,7 +46,7 @@ func (w *Workspace) enterProject(ctx context.Context) (err error) {
 }
 
 // isRoot reports whether a directory is the root module.
-func (w *Workspace) isRoot(dir string) bool {
+func (w *Dir) isRoot(dir string) bool {
 	return sameFile(absolute(w.cfg.CallerDir, dir), w.cfg.Setup.RootModule)
 }
 

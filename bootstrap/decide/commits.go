@@ -42,9 +42,9 @@ func (h History) Deploys(state string) (lists [][]*tfhosts.HistoryEntry) {
 	return lists
 }
 
-// Undo returns a need if the last deploy of a host came from a commit that the checkout does not contain. If the clone does not have that
+// StaleCheckout returns a need if the last deploy of a host came from a commit that the checkout does not contain. If the clone does not have that
 // commit at all, only the host vouches for it.
-func Undo(h History, commits Commits, origin tfhosts.Origin) (needs []consent.Need, warnings []Warning) {
+func StaleCheckout(h History, commits Commits, origin tfhosts.Origin) (needs []consent.Need, warnings []Warning) {
 	for _, equal := range h.Deploys(origin.State) {
 		last := equal[max(0, slices.IndexFunc(equal, func(e *tfhosts.HistoryEntry) bool { return commits[e.Commit].Contained }))]
 		commit := commits[last.Commit]
@@ -64,7 +64,7 @@ func Undo(h History, commits Commits, origin tfhosts.Origin) (needs []consent.Ne
 				tfhosts.Advise("to fetch all commits", tfhosts.Shell("git fetch --unshallow")))
 		default:
 			why := fmt.Sprintf("your checkout does not contain the last deploy of %s: %s", h.Host, deploy)
-			needs = append(needs, consent.Need{Kind: consent.Undo, Host: h.Host, Why: why, Alone: h.IsNode && !commit.InClone})
+			needs = append(needs, consent.Need{Kind: consent.StaleCheckout, Host: h.Host, Why: why, Alone: h.IsNode && !commit.InClone})
 		}
 	}
 	return needs, warnings

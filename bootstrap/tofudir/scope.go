@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"fmt"
@@ -12,7 +12,7 @@ import (
 
 // flagsOf returns the flags that limit a command to a scope, and writes the files that they need. It is the only place that turns a
 // scope into flags.
-func (w *Workspace) flagsOf(s fleet.Scope) (flags []string, err error) {
+func (w *Dir) flagsOf(s fleet.Scope) (flags []string, err error) {
 	add := func(flag string, values ...string) {
 		for _, value := range values {
 			flags = append(flags, "-"+flag+"="+value)

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -25,7 +25,7 @@ var (
 )
 
 // MayEncrypt reports whether the user's files or TF_ENCRYPTION may configure encryption.
-func (w *Workspace) MayEncrypt() bool {
+func (w *Dir) MayEncrypt() bool {
 	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" ||
 		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return encryptionBlock.Match(f.Text) })
 }
@@ -47,7 +47,7 @@ func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_da
 //
 // It works before and after Connect. It runs OpenTofu unless the last call had the same state, so no other command may be
 // running then.
-func (w *Workspace) Readable(ctx context.Context, state []byte) ([]byte, error) {
+func (w *Dir) Readable(ctx context.Context, state []byte) ([]byte, error) {
 	if state == nil || w.runner == nil || !isEncrypted(state) && !w.MayEncrypt() {
 		return state, nil
 	}
@@ -63,7 +63,7 @@ func (w *Workspace) Readable(ctx context.Context, state []byte) ([]byte, error) 
 }
 
 // pull runs "tofu state pull" on a copy of a state, so that it records nothing and needs no backend.
-func (w *Workspace) pull(ctx context.Context, state []byte) (_ []byte, err error) {
+func (w *Dir) pull(ctx context.Context, state []byte) (_ []byte, err error) {
 	r, err := relay.New(relay.Config{Upstream: stateCopy{state: state}, ReadOnly: true})
 	if err != nil {
 		return nil, err

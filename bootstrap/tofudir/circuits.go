@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -49,7 +49,7 @@ func CircuitSources(s *tfhosts.Setup, callerDir string) ([]language.Source, erro
 
 // readCircuits reads and checks the user's files. It returns nil if the verb only works on the state, and that needs
 // nothing from them. So such verbs work while they are broken.
-func (w *Workspace) readCircuits() (*language.Program, error) {
+func (w *Dir) readCircuits() (*language.Program, error) {
 	if len(w.cfg.Setup.Circuits) == 0 {
 		return nil, nil
 	}
@@ -78,7 +78,7 @@ var (
 
 // MayStoreNodes reports whether a plan for some nodes may store values of the others. OpenTofu updates an output if it
 // depends on a target, so that needs both the variable and the resource of the nodes in the user's files.
-func (w *Workspace) MayStoreNodes() bool {
+func (w *Dir) MayStoreNodes() bool {
 	mentions := func(name *regexp.Regexp) bool {
 		return slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return name.Match(f.Text) })
 	}
@@ -98,7 +98,7 @@ func CircuitDir(s *tfhosts.Setup) string {
 }
 
 // writeCircuits compiles the circuits. upgrade downloads all modules again.
-func (w *Workspace) writeCircuits(ctx context.Context, state []byte, upgrade bool) (err error) {
+func (w *Dir) writeCircuits(ctx context.Context, state []byte, upgrade bool) (err error) {
 	if w.circuits == nil {
 		return nil
 	}
@@ -131,7 +131,7 @@ func (w *Workspace) writeCircuits(ctx context.Context, state []byte, upgrade boo
 }
 
 // downloads returns module.Config.Downloads. In a root module, it is the data directory of plain tofu.
-func (w *Workspace) downloads() string {
+func (w *Dir) downloads() string {
 	if w.tree.Root == "" {
 		return "data"
 	}
@@ -139,7 +139,7 @@ func (w *Workspace) downloads() string {
 }
 
 // prepareDownloads creates the directory for downloaded modules. Before an upgrade, it waits for the runs that use them.
-func (w *Workspace) prepareDownloads(ctx context.Context, upgrade bool) error {
+func (w *Dir) prepareDownloads(ctx context.Context, upgrade bool) error {
 	err := w.cfg.Dir.UseModules(ctx, upgrade, workdir.Options{Wait: w.cfg.LockTimeout, Notice: w.cfg.Events.Notice})
 	dir := absolute(w.tree.Dir, w.downloads())
 	if inside, _ := filepath.Rel(w.tree.Dir, dir); err == nil && !filepath.IsLocal(inside) { // whoever can write the project needs no module
@@ -156,7 +156,7 @@ func (w *Workspace) prepareDownloads(ctx context.Context, upgrade bool) error {
 }
 
 // downloadModules is module.Config.Install.
-func (w *Workspace) downloadModules(ctx context.Context, dataDir string) error {
+func (w *Dir) downloadModules(ctx context.Context, dataDir string) error {
 	w.cfg.Events.Step("get", "checking and downloading modules")
 	var stderr bytes.Buffer
 	err := w.run(ctx, "init", tofu.Call{Stderr: &stderr, Env: []string{"TF_DATA_DIR=" + dataDir}}, func(c tofu.Call) error { return w.runner.InitModules(ctx, c) })
@@ -184,12 +184,12 @@ func instancesIn(state []byte) func(module, resource string) []string {
 }
 
 // HasCircuits reports whether the root module or a module that it calls has a circuit. Call it after Connect.
-func (w *Workspace) HasCircuits() bool {
+func (w *Dir) HasCircuits() bool {
 	return w.steps != nil && slices.ContainsFunc(w.tree.Modules, func(m tfgen.Module) bool { return len(m.Program.Circuits) > 0 })
 }
 
 // Circuit returns a circuit of the module with this address, which has no keys. It returns nil if there is none.
-func (w *Workspace) Circuit(module, name string) *language.Circuit {
+func (w *Dir) Circuit(module, name string) *language.Circuit {
 	for _, m := range w.tree.Modules {
 		if m.Address == module {
 			return m.Program.Circuit(name)
@@ -200,7 +200,7 @@ func (w *Workspace) Circuit(module, name string) *language.Circuit {
 
 // holdOutputs makes the next plans with -target leave these outputs as they are in the state. OpenTofu evaluates an output only if
 // all resources that it reads are targets, so they now read one that never is.
-func (w *Workspace) holdOutputs(names []string) error {
+func (w *Dir) holdOutputs(names []string) error {
 	const source, override = "tf-hosts.held.tf", "tf-hosts.held_override.tf"
 	if len(names) == 0 {
 		return errors.Join(os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), source)), os.RemoveAll(filepath.Join(w.tree.GeneratedDir(), override)))

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -26,7 +26,7 @@ import (
 )
 
 // run calls a method of the runner while the generated files are in the root module. It completes c.
-func (w *Workspace) run(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
+func (w *Dir) run(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
 	if err := tfhosts.Interrupted(ctx, "before tofu "+name); err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func (w *Workspace) run(ctx context.Context, name string, c tofu.Call, method fu
 }
 
 // runQuietly is run for a command whose output matters only if it fails.
-func (w *Workspace) runQuietly(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
+func (w *Dir) runQuietly(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
 	var out bytes.Buffer
 	c.Stdout = &out
 	err := w.run(ctx, name, c, method)
@@ -54,7 +54,7 @@ func (w *Workspace) runQuietly(ctx context.Context, name string, c tofu.Call, me
 const planFile = "plan"
 
 // NewPlan returns a path for a plan. It is removed at the end of the run, because it contains sensitive variables.
-func (w *Workspace) NewPlan() string {
+func (w *Dir) NewPlan() string {
 	first := filepath.Join(w.File(workdir.Spool), planFile)
 	path := first
 	for n := 2; IsFile(path); n++ {
@@ -80,7 +80,7 @@ type PlanOptions struct {
 //
 // Only this user can read the file of the plan, since it contains everything that the state contains. It also gets hashes
 // of the files that the configuration reads, so that an apply notices if they have changed.
-func (w *Workspace) Plan(ctx context.Context, o PlanOptions, stdout io.Writer) (summary tofu.Summary, err error) {
+func (w *Dir) Plan(ctx context.Context, o PlanOptions, stdout io.Writer) (summary tofu.Summary, err error) {
 	if err := w.cfg.Fault.At("plan"); err != nil {
 		return summary, err
 	}
@@ -135,7 +135,7 @@ func privateFile(path string) (created bool, err error) {
 }
 
 // ReadPlan reads a saved plan.
-func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Planned, err error) {
+func (w *Dir) ReadPlan(ctx context.Context, file string) (planned *tofu.Planned, err error) {
 	err = w.run(ctx, "show", tofu.Call{}, func(c tofu.Call) (err error) {
 		c.Stdout = nil
 		planned, err = w.runner.ReadPlan(ctx, c, file)
@@ -165,7 +165,7 @@ func (w *Workspace) ReadPlan(ctx context.Context, file string) (planned *tofu.Pl
 }
 
 // Graph returns the dependencies in the configuration.
-func (w *Workspace) Graph(ctx context.Context) (tofu.Graph, error) {
+func (w *Dir) Graph(ctx context.Context) (tofu.Graph, error) {
 	if w.graph == nil {
 		var dot bytes.Buffer
 		err := w.run(ctx, "graph", tofu.Call{}, func(c tofu.Call) error {
@@ -181,7 +181,7 @@ func (w *Workspace) Graph(ctx context.Context) (tofu.Graph, error) {
 }
 
 // UseVariablesOf gives all further commands the variables of a saved plan. It has no ephemeral ones.
-func (w *Workspace) UseVariablesOf(planned *tofu.Planned) error {
+func (w *Dir) UseVariablesOf(planned *tofu.Planned) error {
 	values := map[string]any{}
 	for input, value := range planned.Inputs {
 		if name, ok := strings.CutPrefix(input, "var."); ok && value != nil && !strings.Contains(name, ".") { // not a file such as var.tf
@@ -209,7 +209,7 @@ type ApplyOptions struct {
 }
 
 // Apply applies a plan. If OpenTofu cannot store the state, that is in the directory of the run afterwards.
-func (w *Workspace) Apply(ctx context.Context, o ApplyOptions) (err error) {
+func (w *Dir) Apply(ctx context.Context, o ApplyOptions) (err error) {
 	if w.overlay != nil {
 		if err := w.cfg.Dir.BeginApply(w.tree.Dir, o.Lineage, w.cfg.Fault); err != nil {
 			return err
@@ -221,14 +221,14 @@ func (w *Workspace) Apply(ctx context.Context, o ApplyOptions) (err error) {
 }
 
 // Taint taints a resource if the state has it, whatever the verb of the run is.
-func (w *Workspace) Taint(ctx context.Context, address string) error {
+func (w *Dir) Taint(ctx context.Context, address string) error {
 	call := tofu.Call{Flags: []string{"-allow-missing"}, Stdout: w.cfg.Stderr}
 	return w.run(ctx, "taint", call, func(c tofu.Call) error { return w.runner.Taint(ctx, c, address) })
 }
 
 // Push replaces the state with a readable one, whatever the verb of the run is. OpenTofu gets it through a named pipe, because the content of an
 // encrypted state must not reach the disk.
-func (w *Workspace) Push(ctx context.Context, state []byte) error {
+func (w *Dir) Push(ctx context.Context, state []byte) error {
 	pipe := filepath.Join(w.File(workdir.Spool), rand.Text())
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		return fmt.Errorf("creating a pipe for the state: %w", err)
@@ -257,12 +257,12 @@ func feed(ctx context.Context, pipe string, content []byte) {
 }
 
 // Forget removes instances from the state, whatever the verb of the run is.
-func (w *Workspace) Forget(ctx context.Context, addresses []string) error {
+func (w *Dir) Forget(ctx context.Context, addresses []string) error {
 	return w.runQuietly(ctx, "state rm", tofu.Call{}, func(c tofu.Call) error { return w.runner.StateRm(ctx, c, addresses[0], addresses[1:]...) })
 }
 
 // RunVerb runs a verb that is a single command of OpenTofu. The number of operands must fit the verb.
-func (w *Workspace) RunVerb(ctx context.Context, scope fleet.Scope, flags, operands []string, parallelism int, stdout io.Writer) error {
+func (w *Dir) RunVerb(ctx context.Context, scope fleet.Scope, flags, operands []string, parallelism int, stdout io.Writer) error {
 	limits, err := w.flagsOf(scope)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -22,7 +22,7 @@ const (
 )
 
 // externalMirror returns the directory from which init should install the provider, or "".
-func (w *Workspace) externalMirror(pinned []byte) string {
+func (w *Dir) externalMirror(pinned []byte) string {
 	if !isReadOnly(filepath.Dir(w.pinnedPath())) {
 		return ""
 	}
@@ -34,7 +34,7 @@ func (w *Workspace) externalMirror(pinned []byte) string {
 
 // offerExternal returns the variables that add a mirror to OpenTofu's default sources. The flag -plugin-dir would
 // turn off all other sources. installed is the directory of the installed providers.
-func (w *Workspace) offerExternal(mirror, installed string) ([]string, error) {
+func (w *Dir) offerExternal(mirror, installed string) ([]string, error) {
 	// If OpenTofu chooses another source, it would unpack the download through the link of an earlier run, into the store.
 	for link := range externalLinks(installed) {
 		if err := os.RemoveAll(link); err != nil {
@@ -58,7 +58,7 @@ func (w *Workspace) offerExternal(mirror, installed string) ([]string, error) {
 
 // unlockExternal removes the provider from the lock file in the copy of a root module, which may have the hash of an
 // older build.
-func (w *Workspace) unlockExternal() error {
+func (w *Dir) unlockExternal() error {
 	lock, err := readLock(w.lockPath())
 	if err != nil {
 		return err

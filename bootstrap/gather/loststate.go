@@ -1,4 +1,4 @@
-package statecheck
+package gather
 
 import (
 	"context"
@@ -16,12 +16,12 @@ import (
 // difference (spec 004, SC-004). This file collects them for decide.UsedState. A run that has a state asks nothing here.
 
 // MayBeLost reports whether the run has no shared state, and only the hosts know whether there was one.
-func (c Check) MayBeLost() bool {
+func (c StateCheck) MayBeLost() bool {
 	return c.StartsSharedState() && c.State.IsUnused()
 }
 
 // Lost refuses a run without a state if a host was changed with that state. It asks the nodes itself; others are more histories.
-func (c Check) Lost(ctx context.Context, others []decide.History) error {
+func (c StateCheck) Lost(ctx context.Context, others []decide.History) error {
 	if !c.MayBeLost() {
 		return nil
 	}
@@ -44,7 +44,7 @@ func (c Check) Lost(ctx context.Context, others []decide.History) error {
 
 // historiesOfAllNodes also asks the nodes that the run leaves out: a new state with only a part of the fleet would hide the loss from all
 // later runs. Their answers decide nothing else, so they have a survey of their own.
-func (c Check) historiesOfAllNodes(ctx context.Context) ([]decide.History, error) {
+func (c StateCheck) historiesOfAllNodes(ctx context.Context) ([]decide.History, error) {
 	unasked := slices.DeleteFunc(tfhosts.SortedNames(c.Nodes), func(name string) bool { return c.Survey.Question(name) != nil })
 	others := c.Survey.Empty()
 	defer others.Stop()

@@ -1,4 +1,4 @@
-package judge
+package gather
 
 import (
 	"context"
@@ -19,16 +19,16 @@ import (
 
 // AddUnchanged adds this run to the histories of the hosts that are as it wants them, if its checkout does not contain their last
 // deploys. Their next change then needs no consent. It calls lock before it writes.
-func (j Judge) AddUnchanged(ctx context.Context, p *proposal.Proposal, lock func(context.Context, *proposal.Proposal) (isStale bool, err error)) error {
-	isCommitted := j.Request.Origin.Commit != "" && !j.Request.Origin.Dirty
-	if !j.Request.AsksAll || !isCommitted || j.Request.FromSavedPlan {
+func (g Gatherer) AddUnchanged(ctx context.Context, p *proposal.Proposal, lock func(context.Context, *proposal.Proposal) (isStale bool, err error)) error {
+	isCommitted := g.Request.Origin.Commit != "" && !g.Request.Origin.Dirty
+	if !g.Request.AsksAll || !isCommitted || g.Request.FromSavedPlan {
 		return nil
 	}
-	unchanged := unchangedNodes(p, j.Nodes)
-	if j.Steps != nil && !p.Scope.IsLimited() {
-		unchanged = append(unchanged, unchangedSteps(p, j.Steps.All())...)
+	unchanged := unchangedNodes(p, g.Nodes)
+	if g.Steps != nil && !p.Scope.IsLimited() {
+		unchanged = append(unchanged, unchangedSteps(p, g.Steps.All())...)
 	}
-	diverged := j.Histories.Diverged(ctx, unchanged)
+	diverged := g.Histories.Diverged(ctx, unchanged)
 	if len(diverged) == 0 {
 		return nil
 	}
@@ -37,25 +37,25 @@ func (j Judge) AddUnchanged(ctx context.Context, p *proposal.Proposal, lock func
 	}
 	tfhosts.All(len(diverged), func(i int) {
 		if h := diverged[i]; h.IsNode {
-			j.addUnchangedNode(ctx, h.Host)
+			g.addUnchangedNode(ctx, h.Host)
 		} else {
-			j.Events.WarnOf("history.write", j.Steps.AddUnchanged(ctx, h.Host))
+			g.Events.WarnOf("history.write", g.Steps.AddUnchanged(ctx, h.Host))
 		}
 	})
 	return nil
 }
 
 // addUnchangedNode adds this run to the history of a node that has answered.
-func (j Judge) addUnchangedNode(ctx context.Context, name string) {
-	req, err := j.Nodes[name].Request()
+func (g Gatherer) addUnchangedNode(ctx context.Context, name string) {
+	req, err := g.Nodes[name].Request()
 	if err != nil {
 		return
 	}
-	keys, _ := j.Survey.Keys(name)
-	req.Origin = j.Request.Origin
-	req.Built = j.Survey.Facts(name).Running
+	keys, _ := g.Survey.Keys(name)
+	req.Origin = g.Request.Origin
+	req.Built = g.Survey.Facts(name).Running
 	req.Keys = keys.Files
-	j.Hosts.AddUnchanged(ctx, req)
+	g.Hosts.AddUnchanged(ctx, req)
 }
 
 // unchangedNodes returns the histories of the nodes that are as a proposal wants them.
@@ -84,27 +84,27 @@ func unchangedSteps(p *proposal.Proposal, byAddress map[string][]tfhosts.History
 // WarnOfLeftKeys names the keys that hosts had in their last deploys, and that have left the setup. They stay, because an earlier
 // generation may need them. Each is named once, because this run then is the last one in the history. A run that has failed or was refused
 // leaves the histories of the other nodes alone: its state may be the wrong one.
-func (j Judge) WarnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
+func (g Gatherer) WarnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
 	var unchanged []string
-	verdicts := j.Report.Nodes()
-	for _, name := range j.Survey.Asked() {
-		node := j.Nodes[name]
-		keys, isCompared := j.Survey.Keys(name)
+	verdicts := g.Report.Nodes()
+	for _, name := range g.Survey.Asked() {
+		node := g.Nodes[name]
+		keys, isCompared := g.Survey.Keys(name)
 		knowsKeys := node.Unread() == nil && (isCompared || len(node.Keys) == 0)
 		_, hasEntry := verdicts[name]
 		if !knowsKeys || !hasEntry && !hasSucceeded {
 			continue
 		}
-		facts := j.Survey.Facts(name)
+		facts := g.Survey.Facts(name)
 		left := decide.LeftKeys(facts.History, tfhosts.PathsOf(keys.Files))
 		if len(left) == 0 {
 			continue
 		}
-		j.Events.WarnAbout(name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
+		g.Events.WarnAbout(name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
 			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(left))))
 		if !hasEntry && facts.Runs(node.ConfigIdentity) && ctx.Err() == nil {
 			unchanged = append(unchanged, name)
 		}
 	}
-	tfhosts.All(len(unchanged), func(i int) { j.addUnchangedNode(ctx, unchanged[i]) })
+	tfhosts.All(len(unchanged), func(i int) { g.addUnchangedNode(ctx, unchanged[i]) })
 }

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"archive/zip"
@@ -31,8 +31,8 @@ import (
 const readsEntry = "tf-hosts-reads"
 
 // hashReads returns the hashes of the configuration and of the files that it may read, except the plan itself.
-// The names are those in the workspace, which are the same on all machines.
-func (w *Workspace) hashReads(except string) map[string]string {
+// The names are those in the directory of OpenTofu, which are the same on all machines.
+func (w *Dir) hashReads(except string) map[string]string {
 	hashes := map[string]string{}
 	if w.circuits == nil {
 		return hashes
@@ -77,7 +77,7 @@ func isConfiguration(path string) bool {
 }
 
 // readPath returns the path on this machine of a file that is named in a plan.
-func (w *Workspace) readPath(name string) string {
+func (w *Dir) readPath(name string) string {
 	if rest, ok := strings.CutPrefix(name, "~"); ok {
 		home, _ := os.UserHomeDir() // without a home the file does not exist
 		return filepath.Join(home, rest)
@@ -97,7 +97,7 @@ func hashOf(path string) string {
 }
 
 // addReads adds the hashes to a plan.
-func (w *Workspace) addReads(plan string, hashes map[string]string) error {
+func (w *Dir) addReads(plan string, hashes map[string]string) error {
 	if len(hashes) == 0 {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (w *Workspace) addReads(plan string, hashes map[string]string) error {
 }
 
 // AddNote adds a value to a plan, as an entry that OpenTofu ignores. It is not encrypted.
-func (w *Workspace) AddNote(plan, name string, value any) error {
+func (w *Dir) AddNote(plan, name string, value any) error {
 	plan, err := filepath.EvalSymlinks(plan)
 	if err != nil {
 		return fmt.Errorf("adding hashes to the plan: %w", err)
@@ -186,7 +186,7 @@ func readHashes(plan string) (hashes map[string]string, err error) {
 }
 
 // CheckReads refuses a plan if a file that was read for it has changed since.
-func (w *Workspace) CheckReads(plan string) error {
+func (w *Dir) CheckReads(plan string) error {
 	hashes, err := readHashes(plan)
 	if err != nil {
 		return err

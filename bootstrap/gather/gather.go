@@ -1,6 +1,6 @@
-// Package judge collects the values for decide.Host from the setup, the state and the survey, and adds its decisions to a proposal. It has no rule
+// Package gather collects the values for decide.Host from the setup, the state and the survey, and adds its decisions to a proposal. It has no rule
 // about a host: those are in package decide.
-package judge
+package gather
 
 import (
 	"context"
@@ -9,12 +9,10 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
-	"fediversity.eu/tf-hosts/bootstrap/histories"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/statecheck"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
@@ -44,8 +42,8 @@ type Hosts interface {
 	AddUnchanged(ctx context.Context, req runner.Request)
 }
 
-// Judge judges the nodes of one setup. It keeps nothing between calls.
-type Judge struct {
+// Gatherer collects the decisions about the nodes of one setup. It keeps nothing between calls.
+type Gatherer struct {
 	Request Request
 
 	// The wanted systems.
@@ -56,13 +54,13 @@ type Judge struct {
 	// The stored ones.
 	State      *state.State
 	Session    *session.Session
-	StateCheck statecheck.Check
+	StateCheck StateCheck
 
 	// The facts of the hosts. Steps is nil if the run has no steps.
 	Survey    *survey.Survey
 	Hosts     Hosts
 	Steps     *provider.History
-	Histories *histories.Histories
+	Histories *Histories
 
 	Approver *approval.Approver
 	Report   *schedule.Report
@@ -104,11 +102,11 @@ func StoredIn(body []byte) (map[string]decide.Stored, error) {
 }
 
 // Decide returns the decisions for some nodes, from the answers that the run has.
-func (j Judge) Decide(ctx context.Context, set nodes.Set, request func(node string) decide.Request) (map[string]decide.Decision, error) {
+func (g Gatherer) Decide(ctx context.Context, set nodes.Set, request func(node string) decide.Request) (map[string]decide.Decision, error) {
 	if len(set) == 0 {
 		return nil, nil
 	}
-	body, err := j.Session.ReadableState(ctx)
+	body, err := g.Session.ReadableState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -118,49 +116,49 @@ func (j Judge) Decide(ctx context.Context, set nodes.Set, request func(node stri
 	}
 	facts := map[string]decide.Facts{}
 	for name := range set {
-		facts[name] = j.Survey.Facts(name)
+		facts[name] = g.Survey.Facts(name)
 	}
-	return Nodes(ctx, j.Systems, set, stored, facts, request, false), nil
+	return Nodes(ctx, g.Systems, set, stored, facts, request, false), nil
 }
 
 // Ask is Decide, but first asks the hosts that were not asked before.
-func (j Judge) Ask(ctx context.Context, names []string, request func(node string) decide.Request) (map[string]decide.Decision, error) {
-	if err := j.askHosts(ctx, names); err != nil {
+func (g Gatherer) Ask(ctx context.Context, names []string, request func(node string) decide.Request) (map[string]decide.Decision, error) {
+	if err := g.askHosts(ctx, names); err != nil {
 		return nil, err
 	}
-	return j.Decide(ctx, j.Nodes.Only(names), request)
+	return g.Decide(ctx, g.Nodes.Only(names), request)
 }
 
 // BeginSurvey asks the nodes of a scope in the background. AddDecisions asks those that only the plan can name.
-func (j Judge) BeginSurvey(ctx context.Context, scope fleet.Scope) (err error) {
-	current := j.State.Served()
-	if !j.State.IsServed() {
-		if current, err = j.State.Known(); err != nil {
+func (g Gatherer) BeginSurvey(ctx context.Context, scope fleet.Scope) (err error) {
+	current := g.State.Served()
+	if !g.State.IsServed() {
+		if current, err = g.State.Known(); err != nil {
 			return err
 		}
 	}
-	j.Survey.UseState(current)
-	checksAddress := j.StateCheck.MayBeElsewhere() && j.Request.Verb == "apply"
-	if !j.Request.FromSavedPlan && (j.Request.AsksAll || checksAddress) {
-		covered, _ := scope.Nodes(tfhosts.SortedNames(j.Nodes))
-		j.Survey.Begin(ctx, j.Nodes.Only(covered))
+	g.Survey.UseState(current)
+	checksAddress := g.StateCheck.MayBeElsewhere() && g.Request.Verb == "apply"
+	if !g.Request.FromSavedPlan && (g.Request.AsksAll || checksAddress) {
+		covered, _ := scope.Nodes(tfhosts.SortedNames(g.Nodes))
+		g.Survey.Begin(ctx, g.Nodes.Only(covered))
 	}
 	return nil
 }
 
 // askHosts waits until the hosts of these nodes have answered.
-func (j Judge) askHosts(ctx context.Context, names []string) error {
-	if j.State.IsServed() {
-		j.Survey.UseState(j.State.Served())
+func (g Gatherer) askHosts(ctx context.Context, names []string) error {
+	if g.State.IsServed() {
+		g.Survey.UseState(g.State.Served())
 	}
-	return j.Survey.Ask(ctx, j.Nodes.Only(names))
+	return g.Survey.Ask(ctx, g.Nodes.Only(names))
 }
 
 // MayHaveJobs reports whether a plan of this run may have to compare keys, or to reboot hosts.
-func (j Judge) MayHaveJobs() bool {
-	for _, n := range j.Nodes {
+func (g Gatherer) MayHaveJobs() bool {
+	for _, n := range g.Nodes {
 		if hasJobs(n) {
-			return j.Request.Verb != "destroy"
+			return g.Request.Verb != "destroy"
 		}
 	}
 	return false
@@ -169,15 +167,15 @@ func (j Judge) MayHaveJobs() bool {
 func hasJobs(n nodes.Node) bool { return len(n.Keys) > 0 || decide.RebootMode(n.Settings) != "" }
 
 // RedeploysDrifted reports whether a flag or the setup asks to deploy the drifted nodes of a scope again.
-func (j Judge) RedeploysDrifted(scope fleet.Scope) bool {
-	bySetup := j.Setup.Runner.RedeployDrifted && scope.Updates() && !scope.SkipRefresh
-	return bySetup || slices.Contains(j.Request.Redeploy, Drifted)
+func (g Gatherer) RedeploysDrifted(scope fleet.Scope) bool {
+	bySetup := g.Setup.Runner.RedeployDrifted && scope.Updates() && !scope.SkipRefresh
+	return bySetup || slices.Contains(g.Request.Redeploy, Drifted)
 }
 
 // SkipOff reports that the run leaves out a node whose host is off.
-func (j Judge) SkipOff(name, reason string) {
-	j.Events.Send(Skipping(j.Setup, name, reason))
-	j.Report.AddOff(name)
+func (g Gatherer) SkipOff(name, reason string) {
+	g.Events.Send(Skipping(g.Setup, name, reason))
+	g.Report.AddOff(name)
 }
 
 // Skipping returns the notice about a node whose host may be off, and is.

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"context"
@@ -21,7 +21,7 @@ import (
 )
 
 // cached returns the file in the working directory with the result of a command, which depends on inputs.
-func (w *Workspace) cached(kind string, inputs ...string) string {
+func (w *Dir) cached(kind string, inputs ...string) string {
 	sum := sha256.Sum256([]byte(strings.Join(inputs, "\x00")))
 	return filepath.Join(workdir.Inits(w.cfg.Dir.Path), kind+"-"+hex.EncodeToString(sum[:16]))
 }
@@ -32,7 +32,7 @@ func (w *Workspace) cached(kind string, inputs ...string) string {
 // that the state names, and the next command would run them: whoever can write the state could run
 // code here. Without the state it installs only the providers of the configuration, even if the
 // state is encrypted.
-func (w *Workspace) initialize(ctx context.Context, stateless string, flags []string, upgrade bool) error {
+func (w *Dir) initialize(ctx context.Context, stateless string, flags []string, upgrade bool) error {
 	env := []string{"TF_HTTP_ADDRESS=" + stateless}
 	if err := w.initBackend(ctx, env); err != nil || w.circuits == nil { // the nodes need no provider
 		return err
@@ -42,7 +42,7 @@ func (w *Workspace) initialize(ctx context.Context, stateless string, flags []st
 
 // initBackend records the backend, which is the same for every address. It uses an empty directory: in the root module,
 // OpenTofu would try to move a terraform.tfstate of earlier days to the backend.
-func (w *Workspace) initBackend(ctx context.Context, env []string) error {
+func (w *Dir) initBackend(ctx context.Context, env []string) error {
 	dir := w.tree.DataDir()
 	cached := w.cached("backend", w.engine.Fingerprint)
 	record := filepath.Join(dir, stateFile)
@@ -70,7 +70,7 @@ func (w *Workspace) initBackend(ctx context.Context, env []string) error {
 }
 
 // initProviders installs the providers into the working directory, where all runs share them.
-func (w *Workspace) initProviders(ctx context.Context, call tofu.Call, upgrade bool) error {
+func (w *Dir) initProviders(ctx context.Context, call tofu.Call, upgrade bool) error {
 	shared := filepath.Join(workdir.Inits(w.cfg.Dir.Path), "providers")
 	pinned, err := w.readPinned()
 	if err = errors.Join(err, workdir.MakePrivate(shared), os.Symlink(shared, filepath.Join(w.tree.DataDir(), "providers"))); err != nil {
@@ -122,7 +122,7 @@ func (w *Workspace) initProviders(ctx context.Context, call tofu.Call, upgrade b
 var namesProvider = regexp.MustCompile(`\bprovider\s*(=|::).*`)
 
 // shape returns the parts of the configuration that determine its providers.
-func (w *Workspace) shape() (parts []string) {
+func (w *Dir) shape() (parts []string) {
 	for _, f := range w.tree.Files().Files {
 		parts = append(parts, f.Name)
 		if strings.HasSuffix(f.Name, ".json") {

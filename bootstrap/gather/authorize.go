@@ -1,4 +1,4 @@
-package judge
+package gather
 
 import (
 	"context"
@@ -10,55 +10,54 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
 
 // Authorize adds to the request of a deploy what the user has allowed. It returns a verdict if the deploy must not begin.
-func (j Judge) Authorize(ctx context.Context, p *proposal.Proposal, req *runner.Request) *tfhosts.Verdict {
+func (g Gatherer) Authorize(ctx context.Context, p *proposal.Proposal, req *runner.Request) *tfhosts.Verdict {
 	var since []consent.Need
-	if j.Approver.HasAnswerAbout(req.Name) { // the state does not show that somebody has switched the host while the question waited
-		seen := j.Hosts.Observe(ctx, runner.Request{Name: req.Name, Node: req.Node, Settings: req.Settings, PinFile: req.PinFile})
+	if g.Approver.HasAnswerAbout(req.Name) { // the state does not show that somebody has switched the host while the question waited
+		seen := g.Hosts.Observe(ctx, runner.Request{Name: req.Name, Node: req.Node, Settings: req.Settings, PinFile: req.PinFile})
 		if seen.Status != "" {
-			return new(schedule.Untouched(req.Name, seen.Status, seen.Error, ""))
+			return new(tfhosts.Untouched(req.Name, seen.Status, seen.Error, ""))
 		}
-		since = j.Histories.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true})
+		since = g.Histories.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true})
 		if !req.OnlyKeys {
 			since = append(since, needsOfSystem(req.Name, req.Settings, seen, req.Built)...)
 		}
 	}
-	if refusal := j.Approver.Refusal(req.Name, since); refusal != nil {
+	if refusal := g.Approver.Refusal(req.Name, since); refusal != nil {
 		return refusal
 	}
-	j.Approver.AddTo(&req.Settings, req.Name)
-	if j.Request.Verb == "apply" {
+	g.Approver.AddTo(&req.Settings, req.Name)
+	if g.Request.Verb == "apply" {
 		req.Expected = p.Decisions[req.Name].Running
-		req.Check = func(seen tfhosts.Observed) error { return j.judgeAgain(ctx, p, *req, seen) }
+		req.Check = func(seen tfhosts.Observed) error { return g.judgeAgain(ctx, p, *req, seen) }
 	}
 	return nil
 }
 
 // judgeAgain is for a host that answers only when it is deployed, or that has changed since its answer. The error refuses that deploy.
-func (j Judge) judgeAgain(ctx context.Context, p *proposal.Proposal, req runner.Request, seen tfhosts.Observed) error {
+func (g Gatherer) judgeAgain(ctx context.Context, p *proposal.Proposal, req runner.Request, seen tfhosts.Observed) error {
 	wanted := decide.Wanted{Name: req.Name, Identity: req.Node.ConfigIdentity, System: req.Built}
-	d := decide.Host(wanted, decide.Stored{}, decide.Facts{Asked: true, Observed: seen}, j.requestIn(p, req.Name))
+	d := decide.Host(wanted, decide.Stored{}, decide.Facts{Asked: true, Observed: seen}, g.requestIn(p, req.Name))
 	if d.Held && !req.OnlyKeys {
 		return errors.New(d.Warning)
 	}
 	history := decide.History{Host: req.Name, Entries: seen.History, IsNode: true}
-	if err := j.StateCheck.OtherAddress([]decide.History{history}); err != nil {
+	if err := g.StateCheck.OtherAddress([]decide.History{history}); err != nil {
 		return err
 	}
-	return j.Approver.Check(j.Histories.Needs(ctx, history))
+	return g.Approver.Check(g.Histories.Needs(ctx, history))
 }
 
 // NeedsOfSystems returns the needs of the systems that a proposal deploys. They must be built.
-func (j Judge) NeedsOfSystems(p *proposal.Proposal) (needs []consent.Need) {
+func (g Gatherer) NeedsOfSystems(p *proposal.Proposal) (needs []consent.Need) {
 	for _, name := range p.Deployed() {
-		if !p.Machines[name].IsNew() && !slices.Contains(j.Request.Install, name) {
-			built := j.Systems.Built(j.Nodes[name].ConfigIdentity).Out
-			needs = append(needs, needsOfSystem(name, j.Nodes[name].Settings, p.Decisions[name].Observed, built)...)
+		if !p.Machines[name].IsNew() && !slices.Contains(g.Request.Install, name) {
+			built := g.Systems.Built(g.Nodes[name].ConfigIdentity).Out
+			needs = append(needs, needsOfSystem(name, g.Nodes[name].Settings, p.Decisions[name].Observed, built)...)
 		}
 	}
 	return needs

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"cmp"
@@ -63,7 +63,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-func (w *Workspace) setEnviron(g Graph) (err error) {
+func (w *Dir) setEnviron(g Graph) (err error) {
 	data := filepath.Base(w.tree.DataDir()) // relative, so that a provisioner that runs tofu elsewhere does not get our backend
 	if w.overlay != nil {
 		data = w.overlay.shownData()

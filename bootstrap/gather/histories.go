@@ -1,5 +1,4 @@
-// Package histories compares the histories of hosts with the checkout, and finds what killed runs have left. Package decide has the rules.
-package histories
+package gather
 
 import (
 	"cmp"
@@ -19,7 +18,7 @@ import (
 	"fediversity.eu/tf-hosts/runner"
 )
 
-// Histories reads histories for one run.
+// Histories compares the histories of hosts with the checkout of one run, and finds what killed runs have left.
 type Histories struct {
 	checkout *checkout.Checkout
 	origin   tfhosts.Origin
@@ -29,24 +28,24 @@ type Histories struct {
 	cutOff map[string]tfhosts.HistoryEntry
 }
 
-// New returns the Histories of a run from a checkout. events may be nil.
-func New(c *checkout.Checkout, origin tfhosts.Origin, allow consent.Allowed, events tfhosts.Events) *Histories {
+// NewHistories returns the Histories of a run from a checkout. events may be nil.
+func NewHistories(c *checkout.Checkout, origin tfhosts.Origin, allow consent.Allowed, events tfhosts.Events) *Histories {
 	return &Histories{checkout: c, origin: origin, allow: allow, events: events, cutOff: map[string]tfhosts.HistoryEntry{}}
 }
 
 // ChecksCommits reports whether Needs can return anything.
 func (h *Histories) ChecksCommits() bool {
-	return h.origin.Commit != "" && !h.allow.Has(consent.Undo, "")
+	return h.origin.Commit != "" && !h.allow.Has(consent.StaleCheckout, "")
 }
 
 // Needs returns a need for each host whose last deploy the checkout does not contain, and warns where it cannot be sure. It is safe for
 // concurrent use.
 func (h *Histories) Needs(ctx context.Context, histories ...decide.History) (all []consent.Need) {
 	for _, one := range histories {
-		if !h.ChecksCommits() || h.allow.Has(consent.Undo, one.Host) {
+		if !h.ChecksCommits() || h.allow.Has(consent.StaleCheckout, one.Host) {
 			continue
 		}
-		needs, warnings := decide.Undo(one, h.checkout.Commits(ctx, one, h.origin.State), h.origin)
+		needs, warnings := decide.StaleCheckout(one, h.checkout.Commits(ctx, one, h.origin.State), h.origin)
 		all = append(all, needs...)
 		for _, w := range warnings {
 			h.events.WarnAbout(w.Host, w.Message, w.Hint)
@@ -57,10 +56,10 @@ func (h *Histories) Needs(ctx context.Context, histories ...decide.History) (all
 
 // CheckAlone is for a deploy without a proposal. It refuses one that would undo a rollback or a colleague's deploy, unless --allow covers that.
 func (h *Histories) CheckAlone(ctx context.Context, req runner.Request, seen tfhosts.Observed, flags tfhosts.HintFlags) error {
-	if h.allow.Has(consent.Undo, req.Name) {
+	if h.allow.Has(consent.StaleCheckout, req.Name) {
 		return nil
 	}
-	hint := tfhosts.Advise("to deploy anyway", flags.Allowing(string(consent.Undo), req.Name))
+	hint := tfhosts.Advise("to deploy anyway", flags.Allowing(string(consent.StaleCheckout), req.Name))
 	wanted := decide.Wanted{Name: req.Name, Identity: req.Node.ConfigIdentity, System: req.Built}
 	if d := decide.Host(wanted, decide.Stored{Unknown: true}, decide.Facts{Asked: true, Observed: seen}, decide.Request{Planned: true}); d.Held {
 		return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(d.Warning))

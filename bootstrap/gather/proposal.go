@@ -1,4 +1,4 @@
-package judge
+package gather
 
 import (
 	"cmp"
@@ -15,91 +15,91 @@ import (
 )
 
 // AddDecisions asks the hosts of a proposal, and adds the decision for each node: with its keys, its reboot, and the consent that its history calls for.
-func (j Judge) AddDecisions(ctx context.Context, p *proposal.Proposal, policy schedule.Policy) (err error) {
-	if j.Request.Verb == "destroy" {
+func (g Gatherer) AddDecisions(ctx context.Context, p *proposal.Proposal, policy schedule.Policy) (err error) {
+	if g.Request.Verb == "destroy" {
 		return nil
 	}
 	inScope := p.Plan.Covers
 	if p.Scope.Only != nil {
 		inScope, _ = p.Scope.Nodes(inScope)
 	}
-	done := j.Report.Nodes()
+	done := g.Report.Nodes()
 	open := slices.DeleteFunc(slices.Clone(inScope), func(name string) bool { _, isDone := done[name]; return isDone })
-	if err := j.Survey.CompareKeys(ctx, j.Nodes.Only(open)); err != nil {
+	if err := g.Survey.CompareKeys(ctx, g.Nodes.Only(open)); err != nil {
 		return err
 	}
 
-	mayChange := slices.DeleteFunc(slices.Clone(open), func(name string) bool { return !j.requestIn(p, name).Planned && !hasJobs(j.Nodes[name]) })
+	mayChange := slices.DeleteFunc(slices.Clone(open), func(name string) bool { return !g.requestIn(p, name).Planned && !hasJobs(g.Nodes[name]) })
 	mayBlock := inScope
-	if j.Request.OnFailed { // it is not a way past a canary
-		mayBlock = j.Setup.Selected(j.Request.On)
+	if g.Request.OnFailed { // it is not a way past a canary
+		mayBlock = g.Setup.Selected(g.Request.On)
 	}
 	asked := slices.Concat(mayChange, policy.Before(p, mayChange, mayBlock))
 	// Nodes that have rejected this release look unchanged to OpenTofu. Without their answers, it could reach more than three others.
-	if j.Request.AsksAll || len(p.Deployed()) > schedule.Canaries {
+	if g.Request.AsksAll || len(p.Deployed()) > schedule.Canaries {
 		asked = append(asked, open...)
 	}
-	if err := j.askHosts(ctx, asked); err != nil {
+	if err := g.askHosts(ctx, asked); err != nil {
 		return err
 	}
-	judged := j.Nodes.Only(slices.Concat(inScope, asked, j.Report.Skipped))
+	judged := g.Nodes.Only(slices.Concat(inScope, asked, g.Report.Skipped))
 	for name, n := range judged { // the run has not evaluated the unchanged nodes of a saved plan
 		n.ConfigIdentity = cmp.Or(n.ConfigIdentity, p.Plan.Systems[name])
 		judged[name] = n
 	}
-	if p.Decisions, err = j.Decide(ctx, judged, func(name string) decide.Request { return j.requestIn(p, name) }); err != nil {
+	if p.Decisions, err = g.Decide(ctx, judged, func(name string) decide.Request { return g.requestIn(p, name) }); err != nil {
 		return err
 	}
-	if err := j.checkHistories(ctx, p, open); err != nil {
+	if err := g.checkHistories(ctx, p, open); err != nil {
 		return err
 	}
-	if err := j.reportDecisions(p, open); err != nil {
+	if err := g.reportDecisions(p, open); err != nil {
 		return err
 	}
 
 	for _, name := range open {
-		keys, _ := j.Survey.Keys(name)
+		keys, _ := g.Survey.Keys(name)
 		p.AddKeys(name, keys.Files, keys.IsSilent)
 	}
-	for _, name := range j.Request.Install {
+	for _, name := range g.Request.Install {
 		p.Changes = append(p.Changes, proposal.Outside(proposal.Install, name, "", "", ""))
 	}
 	for _, name := range inScope {
 		v, isDone := done[name]
-		keptItsSystem := v.OnlyKeys || slices.Contains(j.Report.Held, name)
+		keptItsSystem := v.OnlyKeys || slices.Contains(g.Report.Held, name)
 		if !isDone || keptItsSystem && !v.OnlyReboot {
-			j.addReboot(p, name)
+			g.addReboot(p, name)
 		}
 	}
 	return tfhosts.Interrupted(ctx, "while reading the histories; nothing was changed")
 }
 
 // requestIn returns what a proposal asks for a node.
-func (j Judge) requestIn(p *proposal.Proposal, name string) decide.Request {
+func (g Gatherer) requestIn(p *proposal.Proposal, name string) decide.Request {
 	i := slices.IndexFunc(p.Plan.Nodes, func(c tofu.NodeChange) bool { return c.Name == name && c.Deploys })
 	if i < 0 {
-		return decide.Request{MayBeOff: j.Setup.MayBeOff(name, j.Request.On), SkipUnreachable: j.Request.SkipUnreachable}
+		return decide.Request{MayBeOff: g.Setup.MayBeOff(name, g.Request.On), SkipUnreachable: g.Request.SkipUnreachable}
 	}
 	isReplaced := p.Plan.Nodes[i].Reason == "requested" || p.Scope.Replaces(name)
-	onlyForLoader := j.Setup.Nodes[name].Runner.InstallBootloader && !slices.Contains(j.Request.Redeploy, name)
+	onlyForLoader := g.Setup.Nodes[name].Runner.InstallBootloader && !slices.Contains(g.Request.Redeploy, name)
 	return decide.Request{
 		Planned:         true,
 		Redeploy:        isReplaced && !onlyForLoader,
-		RedeployDrifted: j.RedeploysDrifted(p.Scope),
+		RedeployDrifted: g.RedeploysDrifted(p.Scope),
 		NewMachine:      p.Machines[name].IsNew(),
 	}
 }
 
 // checkHistories refuses a proposal if its hosts belong to a lost state or to another one, and adds the consent that their last deploys call for.
-func (j Judge) checkHistories(ctx context.Context, p *proposal.Proposal, open []string) error {
+func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open []string) error {
 	var changed []decide.History
-	if j.Steps != nil {
-		if j.Histories.ChecksCommits() || j.StateCheck.StartsSharedState() {
-			connects := j.Request.Verb != "plan" || j.StateCheck.MayBeLost() && !p.Scope.SkipRefresh
-			changed = j.Histories.OfSteps(ctx, j.Steps, p, j.Setup, connects)
+	if g.Steps != nil {
+		if g.Histories.ChecksCommits() || g.StateCheck.StartsSharedState() {
+			connects := g.Request.Verb != "plan" || g.StateCheck.MayBeLost() && !p.Scope.SkipRefresh
+			changed = g.Histories.OfSteps(ctx, g.Steps, p, g.Setup, connects)
 		}
-		if j.Request.AsksAll && !p.Scope.IsLimited() && !j.Request.FromSavedPlan {
-			j.Histories.NoteCutOff(j.Steps)
+		if g.Request.AsksAll && !p.Scope.IsLimited() && !g.Request.FromSavedPlan {
+			g.Histories.NoteCutOff(g.Steps)
 		}
 	}
 	for _, name := range open {
@@ -107,74 +107,74 @@ func (j Judge) checkHistories(ctx context.Context, p *proposal.Proposal, open []
 			changed = append(changed, decide.History{Host: name, Entries: d.History, IsNode: true})
 		}
 	}
-	if err := j.StateCheck.OtherAddress(changed); err != nil {
+	if err := g.StateCheck.OtherAddress(changed); err != nil {
 		return err
 	}
-	if err := j.StateCheck.Lost(ctx, changed); err != nil {
+	if err := g.StateCheck.Lost(ctx, changed); err != nil {
 		return err
 	}
-	p.Needs = append(p.Needs, j.Histories.Needs(ctx, changed...)...)
+	p.Needs = append(p.Needs, g.Histories.Needs(ctx, changed...)...)
 	return nil
 }
 
 // reportDecisions prints the warnings of some nodes, and notes those that change the exit code.
-func (j Judge) reportDecisions(p *proposal.Proposal, names []string) error {
-	j.Report.Drifted = nil
-	j.Report.Held = slices.DeleteFunc(j.Report.Held, func(name string) bool { return slices.Contains(names, name) })
+func (g Gatherer) reportDecisions(p *proposal.Proposal, names []string) error {
+	g.Report.Drifted = nil
+	g.Report.Held = slices.DeleteFunc(g.Report.Held, func(name string) bool { return slices.Contains(names, name) })
 	for _, name := range names {
 		d := p.Decisions[name]
 		var hint tfhosts.Hint
 		if d.Blocks != "" && d.Answered {
 			hint = schedule.RedeployHint(name)
 		}
-		if d.Held && j.Setup.Nodes[name].Runner.InstallBootloader {
+		if d.Held && g.Setup.Nodes[name].Runner.InstallBootloader {
 			return tfhosts.WithExit(tfhosts.ExitUsage, hint.Say("or leave the node out with --on"),
 				fmt.Errorf("--install-bootloader would undo the rollback of %q", name))
 		}
 		if d.Held {
-			j.Report.Held = append(j.Report.Held, name)
+			g.Report.Held = append(g.Report.Held, name)
 		}
 		if d.RunsOther {
-			j.Report.Drifted = append(j.Report.Drifted, name)
+			g.Report.Drifted = append(g.Report.Drifted, name)
 		}
 		if d.Warning != "" {
-			j.Events.WarnAbout(name, d.Warning, hint)
+			g.Events.WarnAbout(name, d.Warning, hint)
 		}
 	}
 	return nil
 }
 
 // ProposeReboots is the proposal of the verb "reboot". It has no plan, and needs nothing from the state.
-func (j Judge) ProposeReboots(ctx context.Context, scope fleet.Scope) (*proposal.Proposal, error) {
-	covered, _ := scope.Nodes(tfhosts.SortedNames(j.Nodes))
-	j.Events.Step("ask", "asking the hosts whether they need a reboot")
-	if err := j.askHosts(ctx, covered); err != nil {
+func (g Gatherer) ProposeReboots(ctx context.Context, scope fleet.Scope) (*proposal.Proposal, error) {
+	covered, _ := scope.Nodes(tfhosts.SortedNames(g.Nodes))
+	g.Events.Step("ask", "asking the hosts whether they need a reboot")
+	if err := g.askHosts(ctx, covered); err != nil {
 		return nil, err
 	}
-	p := j.Session.ProposalOf(scope, &tofu.Planned{Covers: covered})
+	p := g.Session.ProposalOf(scope, &tofu.Planned{Covers: covered})
 	p.Decisions = map[string]decide.Decision{}
 	for _, name := range covered {
-		wanted := decide.Wanted{Name: name, Settings: j.Nodes[name].Settings}
-		d := decide.Host(wanted, decide.Stored{Unknown: true}, j.Survey.Facts(name), decide.Request{MayBeOff: j.Setup.MayBeOff(name, j.Request.On)})
+		wanted := decide.Wanted{Name: name, Settings: g.Nodes[name].Settings}
+		d := decide.Host(wanted, decide.Stored{Unknown: true}, g.Survey.Facts(name), decide.Request{MayBeOff: g.Setup.MayBeOff(name, g.Request.On)})
 		p.Decisions[name] = d
 		if d.Off {
-			j.SkipOff(name, d.Error)
-			j.Report.Skipped = append(j.Report.Skipped, name)
+			g.SkipOff(name, d.Error)
+			g.Report.Skipped = append(g.Report.Skipped, name)
 		}
-		j.addReboot(p, name)
+		g.addReboot(p, name)
 	}
 	return p, nil
 }
 
 // addReboot adds the reboot of a node to a proposal, if its decision has one.
-func (j Judge) addReboot(p *proposal.Proposal, name string) {
-	settings := j.Nodes[name].Settings
-	isVerb := j.Request.Verb == "reboot"
+func (g Gatherer) addReboot(p *proposal.Proposal, name string) {
+	settings := g.Nodes[name].Settings
+	isVerb := g.Request.Verb == "reboot"
 	switch mode := decide.RebootMode(settings); {
 	case p.Decisions[name].Reboot == "":
 	case !settings.Local:
 		p.AddReboot(name, mode, !isVerb)
 	case isVerb, mode == decide.RebootAlways: // if only a setting finds that it needs one, status and the verdict say so
-		j.Report.OwnReboot = name
+		g.Report.OwnReboot = name
 	}
 }

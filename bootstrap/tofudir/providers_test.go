@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"errors"
@@ -52,7 +52,7 @@ func TestMergePinned(t *testing.T) {
 // Nix writes a setup as a file of its own, so that the store is its directory: what root
 // wrote there pinned the providers of all fleets of the machine.
 func TestNoLockFileIsWrittenToTheNixStore(t *testing.T) {
-	s := &Workspace{cfg: Config{Setup: &tfhosts.Setup{Dir: nix.DefaultStore}}, tree: &module.Tree{}}
+	s := &Dir{cfg: Config{Setup: &tfhosts.Setup{Dir: nix.DefaultStore}}, tree: &module.Tree{}}
 	chosen := "provider \"example.org/a/b\" {\n  version = \"1.0.0\"\n}\n"
 	if pinned, err := s.pin(nil, []byte(chosen), false); pinned != nil || err != nil {
 		t.Errorf("pin() = %q, %v; want nothing", pinned, err)

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ import (
 )
 
 // Spool saves what can be read only once in a private file, which is removed at the end of the run.
-func (w *Workspace) Spool(r io.Reader, suffix string) (string, error) {
+func (w *Dir) Spool(r io.Reader, suffix string) (string, error) {
 	file := filepath.Join(w.File(workdir.Spool), rand.Text()+suffix)
 	text, err := io.ReadAll(r)
 	return file, errors.Join(err, os.WriteFile(file, text, 0o600))
@@ -32,7 +32,7 @@ func (w *Workspace) Spool(r io.Reader, suffix string) (string, error) {
 const varFileFlag = "-var-file="
 
 // spoolVariables replaces variable files such as <(sops -d secrets.tfvars). They would be empty for the second command.
-func (w *Workspace) spoolVariables() error {
+func (w *Dir) spoolVariables() error {
 	w.cfg.Variables = slices.Clone(w.cfg.Variables)
 	for i, flag := range w.cfg.Variables {
 		file, ok := strings.CutPrefix(flag, varFileFlag)
@@ -69,7 +69,7 @@ func filesIn(dir string, names *regexp.Regexp) (paths []string) {
 }
 
 // checkInputs refuses what would mean something else than under tofu.
-func (w *Workspace) checkInputs() error {
+func (w *Dir) checkInputs() error {
 	if !needsConfiguration(w.cfg.Verb) {
 		return nil
 	}
@@ -86,7 +86,7 @@ func (w *Workspace) checkInputs() error {
 }
 
 // checkReserved refuses the names of the graph (spec 004) in the user's files and variables.
-func (w *Workspace) checkReserved() error {
+func (w *Dir) checkReserved() error {
 	var problems language.Diagnostics
 	for _, f := range cmp.Or(w.circuits, &language.Program{}).Files {
 		for _, item := range f.Items {
@@ -107,7 +107,7 @@ func (w *Workspace) checkReserved() error {
 
 // checkUnread looks for files that only have an effect in the root module. Beside circuits it refuses them, because a
 // variable would silently get its default. Beside the setup they may belong to something else, so it warns.
-func (w *Workspace) checkUnread() error {
+func (w *Dir) checkUnread() error {
 	read := map[string]bool{}
 	for _, f := range cmp.Or(w.circuits, &language.Program{}).Files {
 		file := absolute(w.cfg.CallerDir, f.Name)
@@ -145,7 +145,7 @@ func (w *Workspace) checkUnread() error {
 
 // checkOwnState refuses to plan while plain tofu has left a state in the root module that is not part of the current one.
 // Its resources would be created a second time.
-func (w *Workspace) checkOwnState(current []byte) error {
+func (w *Dir) checkOwnState(current []byte) error {
 	if w.tree.Root == "" || !w.cfg.Verb.NeedsNodes {
 		return nil
 	}

@@ -1,8 +1,8 @@
-// Package workspace is the directory in which OpenTofu runs, with its configuration and environment.
+// Package tofudir is the directory in which OpenTofu runs, with its configuration and environment.
 //
 // If the setup has a root module, that is the user's own directory, so that every path and input means what it means
 // under tofu: see project.go. Otherwise it is the directory of the run.
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -53,8 +53,8 @@ type Config struct {
 	Fault  durable.Fault
 }
 
-// Workspace runs the commands of OpenTofu for one verb. A command that fails returns a *tofu.ExitError.
-type Workspace struct {
+// Dir runs the commands of OpenTofu for one verb. A command that fails returns a *tofu.ExitError.
+type Dir struct {
 	cfg    Config
 	engine *tofu.Engine // without a path if the verb does not run OpenTofu
 	runner *tofu.Runner
@@ -77,13 +77,13 @@ type Workspace struct {
 }
 
 // Open reads and checks the user's files and finds OpenTofu, as far as the verb needs them. You have to close the
-// workspace.
-func Open(ctx context.Context, cfg Config) (*Workspace, error) {
+// directory.
+func Open(ctx context.Context, cfg Config) (*Dir, error) {
 	private, err := filepath.EvalSymlinks(cfg.Dir.RunPath)
 	if err != nil {
 		return nil, fmt.Errorf("opening the directory of the run: %w", err)
 	}
-	w := &Workspace{cfg: cfg, engine: &tofu.Engine{}, tree: &module.Tree{Config: module.Config{Dir: private, Private: private}}}
+	w := &Dir{cfg: cfg, engine: &tofu.Engine{}, tree: &module.Tree{Config: module.Config{Dir: private, Private: private}}}
 	if len(cfg.Verb.Tofu) == 0 {
 		return w, nil
 	}
@@ -111,7 +111,7 @@ func Open(ctx context.Context, cfg Config) (*Workspace, error) {
 }
 
 // UseSetup replaces the setup and the connections of the steps, after the machines have changed. Call Connect afterwards.
-func (w *Workspace) UseSetup(setup *tfhosts.Setup, steps *provider.Runtime) error {
+func (w *Dir) UseSetup(setup *tfhosts.Setup, steps *provider.Runtime) error {
 	err := w.Close()
 	w.cfg.Setup = setup
 	w.cfg.Steps = steps
@@ -120,10 +120,10 @@ func (w *Workspace) UseSetup(setup *tfhosts.Setup, steps *provider.Runtime) erro
 }
 
 // Engine returns the path of OpenTofu without links, or "".
-func (w *Workspace) Engine() string { return w.engine.Resolved }
+func (w *Dir) Engine() string { return w.engine.Resolved }
 
 // File returns the path of a file in the directory of the run.
-func (w *Workspace) File(name string) string { return filepath.Join(w.tree.Private, name) }
+func (w *Dir) File(name string) string { return filepath.Join(w.tree.Private, name) }
 
 // Graph is what the commands work on.
 type Graph struct {
@@ -140,7 +140,7 @@ type Graph struct {
 }
 
 // Connect writes the configuration and initializes OpenTofu. Commands can run until Disconnect.
-func (w *Workspace) Connect(ctx context.Context, g Graph) error {
+func (w *Dir) Connect(ctx context.Context, g Graph) error {
 	if err := w.checkOwnState(g.State); err != nil {
 		return err
 	}
@@ -151,7 +151,7 @@ func (w *Workspace) Connect(ctx context.Context, g Graph) error {
 }
 
 // configure is Connect without the checks of the state.
-func (w *Workspace) configure(ctx context.Context, g Graph) error {
+func (w *Dir) configure(ctx context.Context, g Graph) error {
 	if err := w.setEnviron(g); err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (w *Workspace) configure(ctx context.Context, g Graph) error {
 }
 
 // generate adds a file to the root module.
-func (w *Workspace) generate(name string, text []byte) error {
+func (w *Dir) generate(name string, text []byte) error {
 	if err := os.WriteFile(filepath.Join(w.tree.GeneratedDir(), name), text, 0o600); err != nil {
 		return fmt.Errorf("writing the configuration: %w", err)
 	}
@@ -193,7 +193,7 @@ func (w *Workspace) generate(name string, text []byte) error {
 }
 
 // serveSteps serves the provider of the host steps if the configuration or the state may need it.
-func (w *Workspace) serveSteps(ctx context.Context, g Graph) (err error) {
+func (w *Dir) serveSteps(ctx context.Context, g Graph) (err error) {
 	hosts := w.cfg.Steps
 	if hosts == nil || w.circuits == nil && !bytes.Contains(g.State, []byte(provider.Source)) {
 		return nil
@@ -223,11 +223,11 @@ func (w *Workspace) serveSteps(ctx context.Context, g Graph) (err error) {
 }
 
 // ServesSteps reports whether OpenTofu can use the provider of the host steps.
-func (w *Workspace) ServesSteps() bool { return w.steps != nil }
+func (w *Dir) ServesSteps() bool { return w.steps != nil }
 
 // RecallLogins reads the logins of the last plan on this machine, for a saved plan. Some come from data sources, which
 // OpenTofu does not read again in an apply.
-func (w *Workspace) RecallLogins() error {
+func (w *Dir) RecallLogins() error {
 	if w.steps == nil {
 		return nil
 	}
@@ -235,7 +235,7 @@ func (w *Workspace) RecallLogins() error {
 }
 
 // Disconnect undoes Connect.
-func (w *Workspace) Disconnect() {
+func (w *Dir) Disconnect() {
 	w.env = nil
 	if w.serving != nil {
 		w.serving.Stop()
@@ -244,7 +244,7 @@ func (w *Workspace) Disconnect() {
 }
 
 // Close saves the logins of the host steps for "tf-hosts status", and closes their connections.
-func (w *Workspace) Close() error {
+func (w *Dir) Close() error {
 	w.Disconnect()
 	if w.steps == nil {
 		return nil

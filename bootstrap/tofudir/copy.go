@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"cmp"
@@ -24,7 +24,7 @@ import (
 
 // copyProject updates the copy of a root module without the files in except, and returns its directory. That is the same
 // for each version in the Nix store. Files that resources have written there stay.
-func (w *Workspace) copyProject(ctx context.Context, root string, except []string) (dir string, err error) {
+func (w *Dir) copyProject(ctx context.Context, root string, except []string) (dir string, err error) {
 	top, name := module.StoreEntry(root)
 	top = cmp.Or(top, "/")
 	inside := strings.TrimPrefix(root, top)

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"context"
@@ -17,7 +17,7 @@ type Answer func(ctx context.Context, question string, isSecret bool) (string, e
 
 // askForVariables asks for each required variable without a value, as tofu does. OpenTofu itself must not ask, because a run starts it
 // several times. The answers go into its environment, where other users cannot see them.
-func (w *Workspace) askForVariables(ctx context.Context) error {
+func (w *Dir) askForVariables(ctx context.Context) error {
 	if w.cfg.Answer == nil || w.circuits == nil || !w.cfg.Verb.NeedsNodes {
 		return nil
 	}
@@ -72,13 +72,13 @@ func requiredVariables(program *language.Program) map[string]variable {
 }
 
 // hasValue reports whether the environment, a flag or a file sets a variable.
-func (w *Workspace) hasValue(name string) bool {
+func (w *Dir) hasValue(name string) bool {
 	isSet := func(kv string) bool { return strings.HasPrefix(kv, "TF_VAR_"+name+"=") }
 	return slices.ContainsFunc(w.cfg.Environ, isSet) || w.sourceOf(name) != ""
 }
 
 // sourceOf returns the first file that sets a variable, or "-var" for that flag, or "".
-func (w *Workspace) sourceOf(name string) string {
+func (w *Dir) sourceOf(name string) string {
 	for _, source := range slices.Concat(filesIn(w.tree.Root, variableFile), w.cfg.Variables) {
 		if strings.HasPrefix(source, "-var="+name+"=") {
 			return "-var"

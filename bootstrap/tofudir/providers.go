@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"bytes"
@@ -40,15 +40,15 @@ func readLock(path string) ([]byte, error) {
 }
 
 // lockPath returns the lock file that OpenTofu uses.
-func (w *Workspace) lockPath() string { return filepath.Join(w.tree.Dir, lockFile) }
+func (w *Dir) lockPath() string { return filepath.Join(w.tree.Dir, lockFile) }
 
 // pinnedPath returns the lock file that the user commits: in the root module, or else beside the setup.
-func (w *Workspace) pinnedPath() string {
+func (w *Dir) pinnedPath() string {
 	return filepath.Join(cmp.Or(w.tree.Root, w.cfg.Setup.Dir), lockFile)
 }
 
 // useLock makes OpenTofu use the text of a lock file.
-func (w *Workspace) useLock(text []byte) error {
+func (w *Dir) useLock(text []byte) error {
 	if old, err := readLock(w.lockPath()); err != nil || len(text) == 0 || bytes.Equal(old, text) {
 		return err
 	}
@@ -84,7 +84,7 @@ const terraformRegistry = "registry.terraform.io/"
 
 // readPinned returns the lock file of the setup, or nil if there is none. If Nix wrote the setup as
 // a single file, the file is directly in the store, and has no lock file beside it.
-func (w *Workspace) readPinned() ([]byte, error) {
+func (w *Dir) readPinned() ([]byte, error) {
 	if filepath.Dir(w.pinnedPath()) == nix.DefaultStore {
 		return nil, nil
 	}
@@ -93,7 +93,7 @@ func (w *Workspace) readPinned() ([]byte, error) {
 
 // pin adds the versions that init has chosen to the user's lock file, and returns its new text. If the file cannot be
 // written, only the working directory has them, which is an error for an upgrade.
-func (w *Workspace) pin(pinned, chosen []byte, upgrade bool) ([]byte, error) {
+func (w *Dir) pin(pinned, chosen []byte, upgrade bool) ([]byte, error) {
 	text := chosen
 	if w.overlay == nil {
 		text = mergePinned(pinned, chosen)
@@ -131,14 +131,14 @@ func mergePinned(pinned, chosen []byte) []byte {
 	return merged
 }
 
-func (w *Workspace) pinnedHint() tfhosts.Hint {
+func (w *Dir) pinnedHint() tfhosts.Hint {
 	return tfhosts.Advise("if a pinned provider is the reason, remove its block from "+w.pinnedPath()+" and run the same command again, or run", tfhosts.Cmd("init", "-upgrade"))
 }
 
 // checkProviders refuses a state that needs a provider which the configuration does not
 // name. Init has not installed such a provider, so OpenTofu could only fail and suggest to
 // install it.
-func (w *Workspace) checkProviders(state []byte) error {
+func (w *Dir) checkProviders(state []byte) error {
 	if !needsConfiguration(w.cfg.Verb) || w.cfg.Verb.Name == "validate" {
 		return nil
 	}

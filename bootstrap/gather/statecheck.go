@@ -1,6 +1,4 @@
-// Package statecheck refuses a run whose state is not the one with which its hosts were deployed: because that state is lost, or is at
-// another address. The evidence is in the histories of the hosts, so a new working directory has it too. Package decide has the rules.
-package statecheck
+package gather
 
 import (
 	"errors"
@@ -14,8 +12,9 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Check compares the state of one run with the histories of hosts.
-type Check struct {
+// StateCheck refuses a run whose state is not the one with which its hosts were deployed: because that state is lost, or is at
+// another address. The evidence is in the histories of the hosts, so a new working directory has it too.
+type StateCheck struct {
 	State *state.State
 	// Address is the address of a shared state as histories have it, or "" for a state on this machine. Group may be "".
 	Address, Group string
@@ -30,18 +29,18 @@ type Check struct {
 }
 
 // MayBeElsewhere reports whether the state of the hosts may be at another address.
-func (c Check) MayBeElsewhere() bool {
+func (c StateCheck) MayBeElsewhere() bool {
 	return c.State.Coverage != state.HasHosts && !c.AllowLost
 }
 
 // StartsSharedState reports whether the histories of steps count for OtherAddress. Several projects can have steps on one host.
-func (c Check) StartsSharedState() bool {
+func (c StateCheck) StartsSharedState() bool {
 	return c.MayBeElsewhere() && c.State.Coverage == state.IsNew && c.Address != ""
 }
 
 // OtherAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address.
 // The other address comes from a host, so it is in no command.
-func (c Check) OtherAddress(histories []decide.History) error {
+func (c StateCheck) OtherAddress(histories []decide.History) error {
 	if !c.MayBeElsewhere() {
 		return nil
 	}
@@ -68,7 +67,7 @@ func (c Check) OtherAddress(histories []decide.History) error {
 }
 
 // refuse returns an error with the exit code 3. With OnlyWarns, it warns instead.
-func (c Check) refuse(why string, hint tfhosts.Hint) error {
+func (c StateCheck) refuse(why string, hint tfhosts.Hint) error {
 	if c.OnlyWarns {
 		c.Events.WarnAbout("", "an apply would stop: "+why, hint)
 		return nil

@@ -1,4 +1,4 @@
-package workspace
+package tofudir
 
 import (
 	"cmp"
@@ -31,13 +31,13 @@ type flusher interface {
 }
 
 // isBrief reports whether the text of a command about nodes and steps is left out.
-func (w *Workspace) isBrief(name string) bool {
+func (w *Dir) isBrief(name string) bool {
 	return !w.cfg.Verbose && (name == "plan" || name == "apply" || name == "taint") // a failed reboot taints its node
 }
 
 // explained returns a writer to out for the output of a command of OpenTofu. It replaces places in
 // generated files with places in the circuits. If paths is not nil, it translates the other paths in a message.
-func (w *Workspace) explained(ctx context.Context, name string, flags []string, out io.Writer, paths func(message string) string) flusher {
+func (w *Dir) explained(ctx context.Context, name string, flags []string, out io.Writer, paths func(message string) string) flusher {
 	generated := w.tree.Generated
 	if paths == nil && (name == "output" || name == "state pull") { // values must not change
 		generated = nil
@@ -54,7 +54,7 @@ func (w *Workspace) explained(ctx context.Context, name string, flags []string, 
 }
 
 // ShowCircuits prints what a plan changes, in terms of the circuits.
-func (w *Workspace) ShowCircuits(out io.Writer, planned *tofu.Planned) error {
+func (w *Dir) ShowCircuits(out io.Writer, planned *tofu.Planned) error {
 	if w.circuits == nil {
 		return nil
 	}
