@@ -26,6 +26,7 @@ nav:
       - how-to/from-ansible.md
   - Every day:
       - how-to/some-nodes.md
+      - how-to/rollouts.md
       - how-to/laptops.md
       - how-to/look-at-hosts.md
       - how-to/health-checks.md

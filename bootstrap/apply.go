@@ -61,25 +61,14 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 
 		r.copyAhead(ctx, p, schedule.DeployedFirst(stages)) // in the background
 		out := r.newRollout(p, stages)
-		for i, stage := range stages {
-			err := out.Begin(ctx, i)
-			if err == nil {
-				switch stage.Kind {
-				case schedule.Hosts:
-					err = out.ChangeHosts(ctx, i) // resources, systems and steps; logins and health; keys and reboots
-				case schedule.Machines:
-					err = r.changeMachines(ctx, out, p, stage) // write the file, pin the host keys, evaluate again
-				case schedule.Move:
-					err = r.endFirstCycle(ctx, out, p) // [wait], [migrate], [cycle 2/2]
-				}
+		isRenewed, err := out.Apply(ctx, func(stage schedule.Stage) error { // each stage of hosts, until one fails
+			if stage.Kind == schedule.Machines {
+				return r.changeMachines(ctx, out, p, stage) // write the file, pin the host keys, evaluate again
 			}
-			later := stages[i+1:]
-			if err == nil && stage.RenewsProposal() {
-				break
-			}
-			if err != nil || len(later) == 0 || out.Progress.StopsAfter(stage, later) {
-				return out.End(ctx, stage, later, err)
-			}
+			return r.endFirstCycle(ctx, out, p) // [wait], [migrate], [cycle 2/2]
+		})
+		if !isRenewed {
+			return err
 		}
 		if scope, earlier, err = r.rest(ctx, out, p, stages[0].Kind == schedule.Machines); err != nil {
 			return err
@@ -134,7 +123,8 @@ func (r *run) policy(p *proposal.Proposal) schedule.Policy {
 		Waves: r.args.waves, Rollout: r.req.Rollout, HasHealthCheck: r.req.HealthCheck != "", HasMachines: r.loaded.Setup.MachinesFile != "",
 		// A selection has checked the waves against all hosts. The tags of nodes that were not read are unknown.
 		KnowsAllHosts: p.Plan.IsComplete && !p.Scope.IsLimited() && !r.loaded.Setup.HasUnread(),
-		NoWaves:       r.req.NoWaves,
+		IsSavedPlan:   r.args.savedPlan != "",
+		RebootsAtOnce: r.args.rebootsAtOnce,
 		On:            r.req.On,
 		Local:         r.loaded.Setup.LocalNode(),
 		MovesState:    r.state.Place == state.NoBackend,
@@ -182,7 +172,7 @@ func (r *run) readDependencies(ctx context.Context, p *proposal.Proposal) error 
 	return err
 }
 
-// lock is hold before the first change. Unless the proposal is stale, it notes what a kill must not lose.
+// lock locks the state before the first change. Unless the proposal is stale, it records the plan in case the run is killed.
 func (r *run) lock(ctx context.Context, p *proposal.Proposal) (isStale bool, err error) {
 	if isStale, err := r.hold(ctx, p); isStale || err != nil {
 		return isStale, err
@@ -193,7 +183,7 @@ func (r *run) lock(ctx context.Context, p *proposal.Proposal) (isStale bool, err
 	return false, r.session.RecordPlan(p.Plan, false)
 }
 
-// hold takes the lock for the rest of the run. It reports whether the state has changed since the proposal was made.
+// hold takes the lock for the rest of the run, which gives the run its ID. It reports whether the state has changed since the proposal was made.
 func (r *run) hold(ctx context.Context, p *proposal.Proposal) (isStale bool, err error) {
 	if err := r.session.Connect(ctx); err != nil {
 		return false, err
@@ -205,6 +195,7 @@ func (r *run) hold(ctx context.Context, p *proposal.Proposal) (isStale bool, err
 	if err := r.state.Hold(ctx, hold); err != nil {
 		return false, err
 	}
+	r.report.Run = r.env.RunID()
 	return p.State != "" && p.State != r.session.Version(), nil
 }
 

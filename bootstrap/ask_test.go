@@ -16,9 +16,8 @@ import (
 // askedHosts are model hosts that keep a history, as activate.sh does.
 type askedHosts struct {
 	*rig
-	origin    tfhosts.Origin
-	redeploy  []string
-	allowUndo bool
+	origin     tfhosts.Origin
+	allowStale bool
 	// silent is a node that answers only when it is deployed. afterAnswer is called once.
 	silent      string
 	afterAnswer func()
@@ -39,9 +38,9 @@ func withHistories(r *rig) *askedHosts {
 		return deploy(ctx, req)
 	}
 	r.configure = func(c *Config) {
-		a.asked, c.Origin, c.Redeploy = nil, a.origin, a.redeploy
-		if a.allowUndo {
-			c.Allow = consent.Allowed{"undo"}
+		a.asked, c.Origin = nil, a.origin
+		if a.allowStale {
+			c.Allow = consent.Allowed{"stale-checkout"}
 		}
 		c.Driver.(*modelHosts).observe = func(req runner.Request) tfhosts.Observed {
 			seen := a.host(req.Name)
@@ -71,6 +70,7 @@ func (a *askedHosts) activate(name string, e tfhosts.HistoryEntry) {
 	a.hostsMu.Lock()
 	defer a.hostsMu.Unlock()
 	h := a.hosts[name]
+	e.Kind = tfhosts.EntryDeploy
 	e.Before = h.Running
 	switch e.Verdict {
 	case tfhosts.RolledBack:
@@ -95,93 +95,6 @@ func (a *askedHosts) deploys(code int, nodes string, args ...string) outcome {
 
 const app0, app1 = "prod.app0", "prod.app1"
 
-func TestSlowApplyAsksUnchangedHosts(t *testing.T) {
-	t.Parallel()
-	a := withHistories(newRig(t, 2))
-	a.deploys(0, app0+" "+app1)
-	deployed := a.host(app1).History[0]
-	if o := a.deploys(0, ""); o.warns() || len(a.asked) != 2 {
-		t.Errorf("asked %q, want each host once, and no warning", a.asked)
-	}
-
-	a.activate(app1, tfhosts.HistoryEntry{System: "/nix/store/other"})
-	if o := a.deploys(tfhosts.ExitChanges, ""); !strings.Contains(hintOf(o.err), "--redeploy "+app1) {
-		t.Errorf("the hint is %q", hintOf(o.err))
-	}
-	if a.deploys(0, "", "-refresh=false"); len(a.asked) > 0 {
-		t.Errorf("-refresh=false has asked %q", a.asked)
-	}
-	a.deploys(0, "", "-target="+app0)
-	a.deploys(tfhosts.ExitChanges, "", "-exclude="+app0)
-	a.change()
-	a.want(0, "plan", "-out=plan")
-	a.deploys(tfhosts.ExitChanges, app0, "plan")
-
-	if a.silent = app1; !a.deploys(0, "").warns() {
-		t.Error("there is no warning about the host that does not answer")
-	}
-	a.silent, deployed.Verdict = "", tfhosts.RebootPending
-	a.activate(app1, deployed)
-	a.deploys(0, "")
-
-	a.activate(app1, tfhosts.HistoryEntry{System: "/nix/store/other"})
-	a.setup.Runner.RedeployDrifted = true
-	if o := a.want(0, "apply"); !slices.Contains(o.deployed, app1) {
-		t.Errorf("with redeploy_drifted, the apply has deployed %q", o.deployed)
-	}
-}
-
-func TestSlowRollbackHolds(t *testing.T) {
-	t.Parallel()
-	a := withHistories(newRig(t, 1))
-	rollBack := func() {
-		a.want(0, "taint", app0) // as after a deploy that has failed
-		a.activate(app0, tfhosts.HistoryEntry{Rollback: true, System: "/nix/store/earlier", Identity: a.setup.Nodes[app0].ConfigIdentity, Verdict: tfhosts.Deployed})
-	}
-	a.deploys(0, app0)
-	rollBack()
-	a.silent = app0
-	a.deploys(tfhosts.ExitNodesFailed, app0)
-	if a.silent = ""; a.host(app0).Running != "/nix/store/earlier" {
-		t.Fatal("the rollback of a host that answered late was undone")
-	}
-	if !a.want(0, "plan", "-out=plan", "-detailed-exitcode").warns() {
-		t.Error("the plan does not name the rollback")
-	}
-	a.deploys(0, "", "plan")
-	a.redeploy = []string{"drifted"}
-	if !a.deploys(0, "").warns() {
-		t.Error("the apply does not name the rollback")
-	}
-	a.redeploy = []string{app0}
-	a.deploys(0, app0)
-	rollBack()
-	a.deploys(0, app0)
-
-	a.redeploy = nil
-	rollBack()
-	a.deploys(0, "", "-refresh=false")
-	a.change()
-	a.deploys(0, app0)
-}
-
-func TestSlowInstallBootloaderDeploysUnchangedNodes(t *testing.T) {
-	t.Parallel()
-	a := withHistories(newRig(t, 1))
-	a.deploys(0, app0)
-	a.want(0, "plan", "-out=plan")
-	node := a.setup.Nodes[app0]
-	node.Runner.InstallBootloader = true
-	a.setup.Nodes[app0] = node
-	a.deploys(tfhosts.ExitUsage, "", "plan")
-	a.deploys(0, app0)
-
-	a.activate(app0, tfhosts.HistoryEntry{Rollback: true, System: "/nix/store/earlier", Identity: node.ConfigIdentity, Verdict: tfhosts.Deployed})
-	a.deploys(tfhosts.ExitUsage, "")
-	a.redeploy = []string{app0}
-	a.deploys(0, app0)
-}
-
 func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	t.Parallel()
 	a := withHistories(newRig(t, 2))
@@ -201,7 +114,7 @@ func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	ann.Verdict = tfhosts.Deployed
 	a.activate(app0, ann)
 	a.change()
-	if o := a.deploys(tfhosts.ExitFailed, "", "-refresh=false"); !strings.Contains(o.err.Error(), "ann") || !strings.Contains(hintOf(o.err), "--allow undo:") {
+	if o := a.deploys(tfhosts.ExitFailed, "", "-refresh=false"); !strings.Contains(o.err.Error(), "ann") || !strings.Contains(hintOf(o.err), "--allow stale-checkout:") {
 		t.Errorf("the error is %q, and the hint %q", o.err, hintOf(o.err))
 	}
 	if a.work = "fresh"; !a.want(0, "plan", "-out=plan").says(newer[:12]) {
@@ -210,12 +123,12 @@ func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	a.deploys(tfhosts.ExitFailed, "", "plan")
 	a.silent = app0
 	a.deploys(tfhosts.ExitNodesFailed, app0)
-	a.silent, a.allowUndo = "", true
+	a.silent, a.allowStale = "", true
 	a.deploys(0, app0)
 
 	// Ann's apply ends after the host has answered, and before this one gets the lock.
 	answered := make(chan struct{})
-	a.allowUndo, a.afterAnswer = false, func() { close(answered) }
+	a.allowStale, a.afterAnswer = false, func() { close(answered) }
 	a.setup.Runner.Parallelism = 1
 	a.fault = func(op string) error {
 		if op == "plan" {
@@ -226,28 +139,6 @@ func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 		return nil
 	}
 	a.deploys(tfhosts.ExitFailed, "")
-}
-
-// Root on a host can write any commit into its history.
-func TestSlowUnknownCommitFailsOnlyItsNode(t *testing.T) {
-	t.Parallel()
-	a := withHistories(newRig(t, 2))
-	a.origin.Commit = checkouttest.Run(t, a.dir, "git init -q; c first; git rev-parse HEAD")
-	a.deploys(0, app0+" "+app1)
-	a.activate(app1, tfhosts.HistoryEntry{Origin: tfhosts.Origin{Who: "ann", Commit: strings.Repeat("a", 40)}, System: a.host(app1).Running, Verdict: tfhosts.Deployed})
-	for _, name := range []string{app0, app1} {
-		a.changeNode(name, func(n *tfhosts.SetupNode) { n.ConfigIdentity += "2" })
-	}
-	if !a.onMachine("fresh").want(0, "plan").says("ann") {
-		t.Error("the plan does not name the deploy")
-	}
-	a.deploys(tfhosts.ExitNodesFailed, app0)
-	if v := a.record().Nodes[app1]; v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint, "--allow undo:"+app1) {
-		t.Errorf("the verdict is %+v", v)
-	}
-	a.deploys(tfhosts.ExitNodesFailed, "")
-	a.allowUndo = true
-	a.deploys(0, app1)
 }
 
 func TestSlowFirstApplyLooksForAnotherState(t *testing.T) {

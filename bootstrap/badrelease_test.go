@@ -2,7 +2,6 @@ package bootstrap
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"testing"
 
@@ -29,7 +28,7 @@ func (r *rig) release(version string) {
 
 func TestBadReleaseStopsTheRollout(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 12)
+	r := newRig(t, 4)
 	r.looking(nil)
 	r.release("good")
 	r.want(0, "apply")
@@ -37,19 +36,22 @@ func TestBadReleaseStopsTheRollout(t *testing.T) {
 	r.release("bad")
 	r.failOn(func(string) bool { return true })
 	out := r.want(tfhosts.ExitNodesFailed, "apply")
-	wantDeployed(t, out, app0, app1, "prod.app2")
-	if hint := hintOf(out.err); !strings.Contains(hint, "rollback --last") || !strings.Contains(hint, "--max-failures") {
+	wantDeployed(t, out, app0)
+	if hint := hintOf(out.err); !strings.Contains(hint, "rollback --before") || !strings.Contains(hint, "--on '!"+app0) {
 		t.Errorf("the hint is %q", hint)
 	}
 
 	// The next release passes the canaries, and fails in the middle of a stage.
 	r.release("worse")
-	r.failOn(func(name string) bool { return !slices.Contains(out.deployed, name) })
+	r.failOn(func(name string) bool { return name != app0 && name != app1 })
 	begun := r.want(tfhosts.ExitNodesFailed, "apply", "-parallelism=1").deployed
 	pending := r.record().NotBegun
 	stored, err := state.Nodes(r.state(t))
-	if len(begun) != 6 || len(pending) != 6 || err != nil {
+	if len(begun) != 3 || len(pending) != 1 || err != nil {
 		t.Fatalf("deployed %q, and left %q pending: %v", begun, pending, err)
+	}
+	if !stored[begun[2]].HasFailed {
+		t.Errorf("the state does not show that %s has failed", begun[2])
 	}
 	for _, name := range pending {
 		if n := stored[name]; n.Tainted || !strings.Contains(n.Triggers.ConfigIdentity, "good") {
@@ -58,7 +60,7 @@ func TestBadReleaseStopsTheRollout(t *testing.T) {
 	}
 
 	r.work = "fresh"
-	wantDeployed(t, r.want(tfhosts.ExitNodesFailed, "apply"), slices.Sorted(slices.Values(begun[3:]))...)
+	wantDeployed(t, r.want(tfhosts.ExitNodesFailed, "apply"), begun[2])
 }
 
 func TestSlowKilledWhileNodesBecomePending(t *testing.T) {

@@ -45,7 +45,7 @@ type Request struct {
 	// deploy failed.
 	On       []string
 	OnFailed bool
-	// NoWaves applies to all nodes at once.
+	// NoWaves ignores the waves of the setup.
 	NoWaves bool
 	// Rollout overrides the settings of all circuits. Its batches are for nodes, too.
 	Rollout tfhosts.Rollout
@@ -124,6 +124,8 @@ type Environment struct {
 	CopySlots chan struct{}
 	// Failures counts the nodes that a release has broken, together with those runs. If it is nil, the run counts alone.
 	Failures *schedule.Failures
+	// RunID returns the ID for the histories, which those runs and the steps share. Its first call makes it. If it is nil, the run has its own.
+	RunID func() string
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
 }

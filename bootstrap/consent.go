@@ -2,12 +2,17 @@ package bootstrap
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/approval"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // approve gets the consent for a proposal. The first one of a run gets one question, or one refusal that lists everything. A later
@@ -25,7 +30,7 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 	if len(stages) == 0 {
 		return nil
 	}
-	if stages[0].IsBlocked(0) { // there is nothing to ask for
+	if stages[0].IsBlocked() && !r.isPaused(p) { // there is nothing to ask for
 		return r.policy(p).ErrBlocked(p, stages)
 	}
 	unbuilt, err := r.checkBuilds(ctx, p, stages)
@@ -38,5 +43,36 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 	} else if unbuilt > 0 {
 		question = fmt.Sprintf("%s not build; %s the rest as planned above?", english.Plural(unbuilt, "system does", "systems do"), r.req.Verb.Name)
 	}
-	return r.approver.Approve(p.Needs, question, earlier == nil && r.env.Ask != nil)
+	err = r.approver.Approve(p.Needs, question, earlier == nil && r.env.Ask != nil)
+	if errors.Is(err, approval.ErrDeclined) && r.isPaused(p) && ctx.Err() == nil {
+		return r.restoreLostKeys(ctx, p, err)
+	}
+	return err
+}
+
+// isPaused reports whether a proposal lacks the consent to resume after a rollback.
+func (r *run) isPaused(p *proposal.Proposal) bool {
+	return r.approver.Check(slices.DeleteFunc(slices.Clone(p.Needs), func(n consent.Need) bool { return n.Kind != consent.Resume })) != nil
+}
+
+// restoreLostKeys brings back the keys that hosts have lost during a pause, because their services are down without them. It returns the
+// error of the run, which is refusal if nothing was changed.
+func (r *run) restoreLostKeys(ctx context.Context, p *proposal.Proposal, refusal error) error {
+	names := slices.DeleteFunc(tfhosts.SortedNames(p.Decisions), func(name string) bool {
+		others := slices.DeleteFunc(slices.Clone(p.Needs), func(n consent.Need) bool { return n.Host != name || n.Kind == consent.Resume })
+		return !p.Decisions[name].LacksKeys || r.approver.Check(others) != nil
+	})
+	if len(names) == 0 {
+		return refusal
+	}
+	if ask := r.asker(); ask != nil && approval.Agree(ask, "restore only the lost keys of "+tfhosts.ListHosts(names)+"?") != nil {
+		return refusal
+	}
+	if isStale, err := r.hold(ctx, p); isStale || err != nil {
+		return errors.Join(refusal, err)
+	}
+	r.env.Events.Notice("restoring only the lost keys of " + tfhosts.ListHosts(names))
+	r.report.Run = "" // this is not an apply that "rollback --last" should find
+	r.newDeployer(p).LostKeys(ctx, names)
+	return r.approver.Check(p.Needs)
 }

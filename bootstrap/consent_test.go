@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"fediversity.eu/tf-hosts/bootstrap/checkout/checkouttest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -35,22 +34,4 @@ func TestSlowAnswerDoesNotOutliveItsPlan(t *testing.T) {
 	if len(questions) != 2 || !strings.Contains(questions[1], "database") || !bytes.Contains(r.state(t), []byte("database")) {
 		t.Errorf("the questions were %q, and the state is %s", questions, r.state(t))
 	}
-}
-
-// The state does not change if somebody deploys with another state while the question waits.
-func TestSlowAnswerCoversOneCommit(t *testing.T) {
-	t.Parallel()
-	a := withHistories(newRig(t, 1))
-	a.origin.Commit = checkouttest.Run(t, a.dir, "git init -q; c first; git rev-parse HEAD")
-	deployByAnn := func(digit string) {
-		origin := tfhosts.Origin{Who: "ann", Commit: strings.Repeat(digit, 40)}
-		a.activate(app0, tfhosts.HistoryEntry{Origin: origin, System: "/nix/store/other", Verdict: tfhosts.Deployed})
-	}
-	deployByAnn("a")
-	a.ask = func(string) (bool, error) {
-		deployByAnn("b")
-		return true, nil
-	}
-	a.deploys(tfhosts.ExitNodesFailed, "")
-	a.deploys(0, app0)
 }

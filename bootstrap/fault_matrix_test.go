@@ -12,6 +12,7 @@ import (
 
 	"fediversity.eu/tf-hosts/backend/client"
 	"fediversity.eu/tf-hosts/backend/foreigntest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -190,9 +191,9 @@ func TestSlowFaultMatrix(t *testing.T) {
 		}
 	}
 	t.Run("cells", func(t *testing.T) {
-		for _, row := range rows {
-			for _, s := range servers {
-				if !slices.ContainsFunc(row.cells, func(c faultCell) bool { return c.run != nil && c.not[s] == "" }) {
+		for i, row := range rows {
+			for j, s := range servers {
+				if !rotation.IsDue(i+j) || !slices.ContainsFunc(row.cells, func(c faultCell) bool { return c.run != nil && c.not[s] == "" }) {
 					continue
 				}
 				t.Run(row.name+"/"+s, func(t *testing.T) {

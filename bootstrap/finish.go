@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/dustin/go-humanize/english"
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -60,9 +59,6 @@ func (r *run) finish(ctx context.Context, failure error) error {
 
 	err := r.report.Err(failure, r.args.detailedExitcode)
 	failed := schedule.CountFailed(r.report.Nodes())
-	if r.req.Verb.Name == "reboot" && failed > 0 { // the same command would skip a host that has rolled back
-		err = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("%s failed", english.Plural(failed, "reboot", ""))))
-	}
 	hasApplied := r.req.Verb.Name == "apply" && (failure == nil || failed > 0)
 	if hasApplied && r.state.IsServed() {
 		err = errors.Join(err, printOutputs(ctx, r))

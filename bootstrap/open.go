@@ -8,6 +8,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/checkout"
@@ -24,6 +25,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // run has the parts of one run of a verb. None of them knows the run.
@@ -115,6 +117,9 @@ func newRun(cfg Config, args *arguments) *run {
 	cfg.DeploySlots = cmp.Or(cfg.DeploySlots, make(chan struct{}, args.parallelism))
 	cfg.CopySlots = cmp.Or(cfg.CopySlots, make(chan struct{}, args.parallelism))
 	cfg.Failures = cmp.Or(cfg.Failures, &schedule.Failures{})
+	if cfg.RunID == nil {
+		cfg.RunID = sync.OnceValue(tfhosts.NewRun)
+	}
 	r := &run{
 		req:      cfg.Request,
 		args:     args,
@@ -124,13 +129,13 @@ func newRun(cfg Config, args *arguments) *run {
 		systems:  systems.New(cfg.Driver, cfg.Events),
 		checkout: checkout.New(history.GitDir(cfg.Setup, cfg.CallerDir), cfg.Origin.Commit),
 		copies:   deploy.NewCopies(cfg.CopySlots),
-		report:   &schedule.Report{On: cfg.On},
+		report:   &schedule.Report{},
 	}
 	r.restartSurvey()
 	r.histories = gather.NewHistories(r.checkout, cfg.Origin, cfg.Allow, cfg.Events)
 	r.approver = approval.New(approval.Config{
 		Allow: cfg.Allow, AutoApprove: args.autoApprove, IsSavedPlan: args.savedPlan != "", Ask: r.asker(), Events: cfg.Events,
-		Verb: cfg.Verb.Name, MachinesFile: cfg.Setup.MachinesFile, On: cfg.On, Operands: args.operands,
+		Verb: cfg.Verb.Name, MachinesFile: cfg.Setup.MachinesFile, On: cfg.On,
 	})
 	return r
 }

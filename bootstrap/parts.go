@@ -18,6 +18,7 @@ import (
 // The parts in this file are made when they are needed, because a run may read its setup again.
 
 func (r *run) gatherRequest() gather.Request {
+	plans := r.req.Verb.Name == "apply" || r.req.Verb.Name == "plan"
 	return gather.Request{
 		Verb:            r.req.Verb.Name,
 		Origin:          r.req.Origin,
@@ -26,7 +27,7 @@ func (r *run) gatherRequest() gather.Request {
 		Install:         r.req.Install,
 		OnFailed:        r.req.OnFailed,
 		SkipUnreachable: r.req.SkipUnreachable,
-		AsksAll:         r.req.Verb.Name == "apply" && !r.args.scope.SkipRefresh && r.args.scope.Updates(),
+		AsksAll:         plans && !r.args.scope.SkipRefresh && r.args.scope.Updates(),
 		FromSavedPlan:   r.args.savedPlan != "",
 	}
 }
@@ -34,6 +35,8 @@ func (r *run) gatherRequest() gather.Request {
 func (r *run) stateCheck() gather.StateCheck {
 	return gather.StateCheck{
 		State:     r.state,
+		Place:     r.state.Place,
+		Coverage:  r.state.Coverage,
 		Address:   r.req.Origin.State,
 		Group:     r.loaded.Setup.Group,
 		Self:      r.loaded.Setup.Self,
@@ -106,6 +109,7 @@ func (r *run) view() preview.View {
 func (r *run) newDeployer(p *proposal.Proposal) *deploy.Deployer {
 	g := r.gatherer()
 	origin := r.req.Origin
+	origin.Run = r.report.Run
 	origin.Also = proposal.BesidesSystems(slices.Concat(r.report.Begun, p.Changes))
 	return deploy.New(deploy.Config{
 		Runner: r.loaded.Driver, Nodes: r.nodes, Decisions: p.Decisions, Origin: origin, Built: r.systems.Built, Copies: r.copies,

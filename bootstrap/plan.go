@@ -46,7 +46,7 @@ func (r *run) checkSystems(ctx context.Context, scope fleet.Scope) error {
 		case !isCovered:
 		case unevaluated != nil:
 			notChecked(name, "it does not evaluate before the machines exist: "+unevaluated.Error())
-		case d.Pending == "", d.Held:
+		case d.Pending == "":
 		case node.Settings.BuildOn != "target":
 			checked[name] = node
 		case !r.req.WhatRestarts || slices.Contains(r.report.Skipped, name):

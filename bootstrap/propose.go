@@ -23,7 +23,11 @@ import (
 // earlier is nil unless the proposal continues or replaces an approved one.
 func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved) (*proposal.Proposal, error) {
 	if r.req.Verb.Name == "reboot" {
-		return r.gatherer().ProposeReboots(ctx, scope)
+		p, err := r.gatherer().ProposeReboots(ctx, scope)
+		if err == nil { // they stop other groups too, even if this one has nothing to reboot
+			r.env.Failures.AddNodes(schedule.Unrecovered(p)...)
+		}
+		return p, err
 	}
 	p, err := r.proposeGraph(ctx, scope, earlier)
 	if err != nil {
@@ -52,7 +56,6 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	if err := r.gatherer().AddDecisions(ctx, p, r.policy(p)); err != nil { // before the build, because a key may need a passphrase
 		return nil, err
 	}
-	r.env.Failures.AddEarlier(schedule.Rejecting(p))
 	if r.machines.IsUpdated(scope) && !r.machines.IsDone {
 		silent := r.session.SilentHosts()
 		p.AddUpdates(r.loaded.Setup, func(name string) bool {

@@ -562,9 +562,12 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 // remember changes a model host and its history, as activate.sh does.
 func (r *rig) remember(req runner.Request, v tfhosts.Verdict) {
 	seen := r.observe(req)
-	e := tfhosts.HistoryEntry{Rollback: v.Rollback, Before: seen.Running, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: v.Status}
+	e := tfhosts.HistoryEntry{Kind: req.Kind(), Before: seen.Running, System: req.Built, Identity: req.Node.ConfigIdentity, Verdict: v.Status}
+	if v.Rollback {
+		e.Kind = tfhosts.EntryRollback
+	}
 	if req.OnlyKeys {
-		e = tfhosts.HistoryEntry{OnlyKeys: true, Before: seen.Running, System: seen.Running, Verdict: v.Status}
+		e = tfhosts.HistoryEntry{Kind: tfhosts.EntryKeys, Before: seen.Running, System: seen.Running, Verdict: v.Status}
 	}
 	switch v.Status {
 	case tfhosts.Deployed, tfhosts.Degraded:

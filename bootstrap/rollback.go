@@ -50,9 +50,9 @@ func Rollback(ctx context.Context, cfg Config, to string) error {
 	return finishRollback(ctx, cfg, r.Report, nil)
 }
 
-// RollbackLast undoes the last apply that has changed one of the nodes of On, or any node. It first shows the targets, and calls Ask unless
-// that is nil. ofSteps are the histories of the hosts of circuits, as far as they are known.
-func RollbackLast(ctx context.Context, cfg Config, ofSteps []decide.History) error {
+// RollbackBefore undoes a run and all later ones on the nodes of On, or on all nodes. If run is "", that is the last apply that has changed one of them;
+// ofSteps are then the histories of the hosts of circuits, as far as they are known. It first shows the targets, and calls Ask unless that is nil.
+func RollbackBefore(ctx context.Context, cfg Config, run string, ofSteps []decide.History) error {
 	r, err := newRollback(cfg)
 	if err != nil {
 		return err
@@ -61,7 +61,12 @@ func RollbackLast(ctx context.Context, cfg Config, ofSteps []decide.History) err
 	if err != nil {
 		return err
 	}
-	run, targets, err := r.Last(answers, ofSteps)
+	if run == "" {
+		if run, err = r.Last(answers, ofSteps); err != nil {
+			return finishRollback(ctx, cfg, r.Report, err)
+		}
+	}
+	targets, err := r.Before(run, answers)
 	if err != nil || len(targets) == 0 {
 		return finishRollback(ctx, cfg, r.Report, err)
 	}
@@ -109,6 +114,7 @@ func newRollback(cfg Config) (_ rollback.Rollback, err error) {
 	return rollback.Rollback{
 		Hosts:    cfg.Driver,
 		Nodes:    nodes.Of(cfg.Setup).Only(names),
+		On:       cfg.On,
 		Origin:   cfg.Origin,
 		AtOnce:   cfg.Setup.Runner.AtOnce(),
 		MayBeOff: func(node string) bool { return cfg.Setup.MayBeOff(node, cfg.On) },
@@ -123,7 +129,8 @@ func finishRollback(ctx context.Context, cfg Config, report *schedule.Report, fa
 	if len(verdicts) == 0 {
 		return failure
 	}
-	var failed, held []string
+	var failed []string
+	isPaused := false
 	for _, name := range tfhosts.SortedNames(verdicts) {
 		v := verdicts[name]
 		if v.Failed() && v.Status != tfhosts.NotStarted {
@@ -133,17 +140,17 @@ func finishRollback(ctx context.Context, cfg Config, report *schedule.Report, fa
 			failure = tfhosts.Interrupted(ctx, "during the rollback")
 		}
 		if slices.Contains([]tfhosts.Status{tfhosts.Deployed, tfhosts.RebootPending, tfhosts.Degraded}, v.Status) {
-			held = append(held, name)
+			isPaused = true
 		}
 	}
-	if len(failed) > 0 {
+	if len(failed) > 0 && tfhosts.ExitCodeOf(failure) != tfhosts.ExitNodesFailed {
 		failure = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("the rollback failed on %s", tfhosts.ListHosts(failed))))
 	}
 	cfg.Events.WarnOf("verdict", recordRollback(cfg, verdicts, tfhosts.ExitCodeOf(failure)))
 	cfg.Events.Phase("verdict", "")
 	failure = errors.Join(failure, cfg.Display.Verdicts(cfg.Stderr, verdicts, nil))
-	if len(held) > 0 {
-		cfg.Events.Warn("rollback", tfhosts.ListHosts(held)+": a restored system stays until you change its configuration, or name the node in --redeploy")
+	if isPaused {
+		cfg.Events.Warn("rollback", "deploys are paused until you revert the release, or apply its fix with --allow resume")
 	}
 	return failure
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -68,27 +69,24 @@ func TestTerminalGoldenOfARollback(t *testing.T) {
 	golden(t, "rollback", r.rollBack(0, "").stderr)
 }
 
-func TestCanaryThatWasRolledBackStopsTheNextApply(t *testing.T) {
+func TestRollbackPausesAnOlderSavedPlan(t *testing.T) {
 	t.Parallel()
 	r := newDiffRig(t)
-	r.setup.Runner.Waves = [][]string{{app0}}
 	r.looking(nil)
 	r.remember(runner.Request{Name: app0, Built: systemOf("0")}, tfhosts.Verdict{Status: tfhosts.Deployed})
 	r.want(0, "apply")
-	r.rollBack(0, "")
-
 	r.setup.Nodes[app1] = tfhosts.SetupNode{Node: tfhosts.Node{ConfigIdentity: systemOf("1") + ".drv", NixosConf: "a.nix", Host: "app1.test", SSHOpts: "[]"}}
-	r.work = "fresh"
-	out := r.want(tfhosts.ExitNodesFailed, "apply", "-refresh=false")
-	if len(out.deployed) > 0 || !strings.Contains(out.err.Error(), app0) || !strings.Contains(hintOf(out.err), "--no-waves") {
+	r.want(0, "plan", "-out=saved")
+	r.rollBack(0, "")
+	if out := r.want(tfhosts.ExitFailed, "apply", "saved"); len(out.deployed) > 0 || !strings.Contains(hintOf(out.err), "--allow resume") {
 		t.Errorf("deployed %q: %v, with the hint %q", out.deployed, out.err, hintOf(out.err))
 	}
 
 	looking := r.configure
 	r.configure = func(c *Config) {
 		looking(c)
-		c.NoWaves = c.Verb.Name == "plan"
+		c.Allow = consent.Allowed{"resume"}
 	}
-	r.want(0, "plan", "-out=saved")
-	wantDeployed(t, r.want(0, "apply", "saved"), app1)
+	r.work = "fresh"
+	wantDeployed(t, r.want(0, "apply"), app0, app1)
 }

@@ -30,7 +30,7 @@ const noteEntry = "tf-hosts-proposal"
 // endPlan ends the verb plan.
 func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 	r.approver.Warn(p.Needs)
-	if i := slices.IndexFunc(stages, func(st schedule.Stage) bool { return st.IsBlocked(0) }); i >= 0 {
+	if i := slices.IndexFunc(stages, schedule.Stage.IsBlocked); i >= 0 {
 		why, hint := r.policy(p).Blocked(p, stages[i:])
 		r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
 	}
@@ -45,7 +45,8 @@ func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 			return err
 		}
 	}
-	if p.HasChanges() && r.args.detailedExitcode {
+	needsAttention := !p.IsEmpty() || len(r.report.Drifted) > 0
+	if needsAttention && r.args.detailedExitcode {
 		return tfhosts.Exit(tfhosts.ExitChanges)
 	}
 	return nil

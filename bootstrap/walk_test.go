@@ -20,6 +20,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -348,8 +349,11 @@ func TestSlowFaultWalk(t *testing.T) {
 	var mu sync.Mutex
 	var table []string
 	t.Run("points", func(t *testing.T) {
-		for _, p := range points {
-			for _, fail := range []bool{false, true} {
+		for i, p := range points {
+			for j, fail := range []bool{false, true} {
+				if !rotation.IsDue(i + 2*j) {
+					continue
+				}
 				how := "SIGKILL"
 				if fail {
 					how = "error"
@@ -381,7 +385,7 @@ func TestSlowFaultWalk(t *testing.T) {
 		}
 	})
 	sort.Strings(table)
-	t.Logf("%d operations, each killed and failed:\n%s", len(points), strings.Join(table, "\n"))
+	t.Logf("%d operations:\n%s", len(points), strings.Join(table, "\n"))
 }
 
 // check requires a fleet that shows no trace of the interruption.

@@ -40,8 +40,8 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	if err := awaitLoginIfSkipped(ctx, h, req); err != nil {
 		return err
 	}
-	if req.OnlyKeys && req.Restored {
-		return onEarlierSystem(ctx, h, v, func() error { return deployKeys(ctx, h, v) })
+	if req.OnlyLost {
+		return onEarlierSystem(ctx, h, v, func() error { return deployLostKeys(ctx, h, v) })
 	}
 	if req.OnlyKeys {
 		return deployKeys(ctx, h, v)

@@ -80,6 +80,18 @@ func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 	return changeKeys(ctx, h, before, changes, v)
 }
 
+// deployLostKeys is deployKeys for only the keys that the host lacks.
+func deployLostKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) (err error) {
+	v.OnlyKeys = true
+	if err := h.Connect(ctx); err != nil {
+		return err
+	}
+	if h.Keys, err = lostKeys(ctx, h, true); err != nil {
+		return err
+	}
+	return deployKeys(ctx, h, v)
+}
+
 // changeKeys puts the keys in place, activates the running system again, and restarts their units. It is guarded like a new
 // system, because a key can cut a VPN.
 func changeKeys(ctx context.Context, h *host.Host, before system.State, changes []tfhosts.KeyChange, v *tfhosts.Verdict) error {

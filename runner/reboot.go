@@ -24,7 +24,7 @@ func (r *Runner) Reboot(ctx context.Context, req Request) tfhosts.Verdict {
 	req.Settings.Goal = system.Switch
 	h := r.host(req)
 	defer h.Close()
-	v := tfhosts.Verdict{Node: req.Name, Started: time.Now()}
+	v := tfhosts.Verdict{Node: req.Name, OnlyReboot: req.OnlyReboot, Started: time.Now()}
 	err := r.rebootIntoProfile(ctx, h, &v)
 	return finish(ctx, h, v, err)
 }
@@ -166,6 +166,7 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 	}
 	bootID, err := reboot(ctx, h, failedBefore)
 	if err == nil {
+		v.NewPath = "" // unknown until the next observation
 		v.Sentence = "runs the new system, rebooted for: " + reason
 		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, failedBefore, v)
 	}
@@ -290,7 +291,7 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 	}
 	if len(h.Keys) > 0 {
 		h.NewID()
-		h.Entry.OnlyKeys = true
+		h.Entry.Kind = tfhosts.EntryKeys
 		h.Entry.Identity = ""
 		if err := activateAfterReboot(context.WithoutCancel(ctx), h, o.Old, o.FailedBefore, true); err != nil {
 			f.err = fmt.Errorf("%w; %w", f.err, err)

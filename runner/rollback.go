@@ -18,7 +18,7 @@ import (
 func (r *Runner) Rollback(ctx context.Context, req Request) tfhosts.Verdict {
 	h := r.host(req)
 	defer h.Close()
-	h.Entry.Rollback = true
+	h.Entry.Kind = tfhosts.EntryRollback
 	h.Entry.Identity = ""
 	v := tfhosts.Verdict{Node: req.Name, Rollback: true, Started: time.Now()}
 	err := onEarlierSystem(ctx, h, &v, func() error { return r.rollback(ctx, h, req, &v) })

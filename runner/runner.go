@@ -99,8 +99,8 @@ type Request struct {
 	Keys []tfhosts.KeyFile
 	// OnlyKeys makes Deploy update the keys and Observe compare them. Both leave the system alone.
 	OnlyKeys bool
-	// Restored is set with OnlyKeys if the host runs a system that Rollback has restored. Health checks then only warn.
-	Restored bool
+	// OnlyLost limits OnlyKeys to the keys that the host lacks. Health checks then only warn, because the host may run an earlier system.
+	OnlyLost bool
 	// OnlyReboot is set for Reboot. It marks the verdict and the entry in the history.
 	OnlyReboot bool
 	// Install may allow Deploy to install NixOS first. AwaitLogin checks the host against its OwnMachine.
@@ -119,6 +119,19 @@ type Request struct {
 	PinFile string
 }
 
+// Kind returns the kind of the entry that Deploy or Reboot adds to the history of the host.
+func (req Request) Kind() tfhosts.EntryKind {
+	switch {
+	case req.OnlyKeys:
+		return tfhosts.EntryKeys
+	case req.OnlyReboot:
+		return tfhosts.EntryReboot
+	case req.Settings.Goal == system.Test:
+		return tfhosts.EntryTest
+	}
+	return tfhosts.EntryDeploy
+}
+
 func (req Request) remember(m tfhosts.OwnMachine) error {
 	if req.Remember == nil {
 		return nil
@@ -130,8 +143,8 @@ func (r *Runner) host(req Request) *host.Host {
 	if req.Dial == nil {
 		req.Dial = r.cfg.Dial
 	}
-	entry := tfhosts.HistoryEntry{Origin: req.Origin, OnlyKeys: req.OnlyKeys, OnlyReboot: req.OnlyReboot, Test: req.Settings.Goal == system.Test}
-	if !entry.OnlyKeys && !entry.OnlyReboot && !entry.Test {
+	entry := tfhosts.HistoryEntry{Origin: req.Origin, Kind: req.Kind()}
+	if entry.Is(tfhosts.EntryDeploy) {
 		entry.Identity = req.Node.ConfigIdentity
 	}
 	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")

@@ -58,7 +58,6 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.FailedUnits = s.Failed
 	seen.Specialisation = s.Specialisation
 	seen.Since = s.Since
-	seen.CopiedAt = s.CopiedAt
 	seen.BootedAt = s.BootedAt
 	seen.History = s.History
 	seen.RebootFor = s.RebootFor()

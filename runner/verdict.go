@@ -49,7 +49,6 @@ func finish(ctx context.Context, h *host.Host, v tfhosts.Verdict, err error) tfh
 			v.Log = tfhosts.LastLines(system.Journal(context.WithoutCancel(ctx), h, f.units), 40)
 		}
 	}
-	v.OnlyReboot = h.Entry.OnlyReboot
 	guard.AddToHistory(ctx, h, v)
 	v.Seconds, v.Code, v.Ended = h.Seconds, v.ExitCode(), time.Now()
 	h.Event(tfhosts.Event{Kind: tfhosts.EventVerdict, Verdict: &v, Message: v.Sentence})

@@ -26,9 +26,9 @@ type Config struct {
 	Ask    func(question string) (bool, error)
 	Events tfhosts.Events
 
-	// These are for the commands in hints.
+	// These are for hints. On has the selectors of --on.
 	Verb, MachinesFile string
-	On, Operands       []string
+	On                 []string
 }
 
 // Approver has the answers of a run. Several deploys may read it at once.
@@ -101,7 +101,9 @@ func (a *Approver) AddTo(settings *tfhosts.NodeSettings, node string) {
 
 // Warn is for the verb plan. It names the needs that the plan itself does not show, and that a saved plan does not cover.
 func (a *Approver) Warn(needs []consent.Need) {
-	needs = slices.DeleteFunc(a.missing(needs), func(n consent.Need) bool { return n.Kind != consent.StaleCheckout && !n.Alone })
+	needs = slices.DeleteFunc(a.missing(needs), func(n consent.Need) bool {
+		return n.Kind != consent.StaleCheckout && n.Kind != consent.Resume && !n.Alone
+	})
 	if len(needs) > 0 {
 		a.cfg.Events.WarnAbout("", "an apply would stop: "+strings.Join(reasonsOf(needs), "; "), a.hint(needs))
 	}
@@ -122,10 +124,10 @@ func reasonsOf(needs []consent.Need) (reasons []string) {
 	for _, n := range needs {
 		reasons = append(reasons, tfhosts.Printable(n.Why))
 	}
-	return reasons
+	return slices.Compact(reasons)
 }
 
-// hint returns what to check before some needs are allowed, and the command that allows them all.
+// hint returns what to check before some needs are allowed, and the flag that allows them all.
 func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 	advice := map[consent.Kind]string{
 		consent.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + cmp.Or(a.cfg.MachinesFile, "your setup file"),
@@ -139,16 +141,24 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 			hint = hint.Say(advice[n.Kind])
 		}
 	}
-	verb := "apply"
-	args := []string{"--allow", a.cfg.Allow.With(needs).String()}
 	if a.cfg.Verb == "destroy" {
-		verb = "destroy"
-		args = []string{"-auto-approve"}
+		return hint.Advise("if you want these changes, use a terminal, or add", tfhosts.Flag("-auto-approve"))
 	}
-	if len(a.cfg.On) > 0 {
-		args = append(args, "--on", strings.Join(a.cfg.On, ","))
+	var paused []string
+	for _, n := range needs {
+		if n.Kind == consent.Resume {
+			paused = append(paused, n.Host)
+		}
 	}
-	return hint.Advise("if you want these changes, use a terminal, or add your other flags to", tfhosts.Cmd(verb, append(args, a.cfg.Operands...)...))
+	if len(paused) == 0 {
+		return hint.Advise("if you want these changes, add", tfhosts.Flag("--allow", a.cfg.Allow.With(needs).String()))
+	}
+	allowed := a.cfg.Allow.With([]consent.Need{{Kind: consent.Resume}}).With(needs) // it is about the release, and not about a host
+	hint = hint.Advise("revert the release, or if your setup has the fix, add", tfhosts.Flag("--allow", allowed.String()))
+	if a.cfg.Verb == "run" {
+		return hint
+	}
+	return append(hint, tfhosts.LeaveOut("to deploy only other nodes", paused, a.cfg.On, a.cfg.IsSavedPlan)...)
 }
 
 // AcceptDifferences asks whether to apply changes that the approved proposal did not show. It refuses them if there is nobody to ask.

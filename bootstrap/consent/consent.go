@@ -17,7 +17,8 @@ const (
 	Destroy        Kind = "destroy"         // destroy or replace a resource of the user that is not a machine
 	DestroyMachine Kind = "destroy-machine" // destroy or replace a machine
 	ChangeMachine  Kind = "change-machine"  // copy a new machine or a new value from the output to the file
-	StaleCheckout  Kind = "undo"            // change a host whose last deploy the checkout does not contain
+	StaleCheckout  Kind = "stale-checkout"  // change a host whose last deploy the checkout does not contain
+	Resume         Kind = "resume"          // deploy although a rollback has paused the deploys
 	Rename         Kind = "rename"          // deploy a system with another host name
 	ReplaceUnknown Kind = "replace-unknown" // replace a system that somebody else has made, although replace_unknown is false
 	UnreadKey      Kind = "unread-key"      // leave a key as the host has it, because its source cannot be read
@@ -28,7 +29,7 @@ const (
 // Kinds returns the kinds of consent.
 func Kinds() []string {
 	return []string{
-		string(Destroy), string(DestroyMachine), string(ChangeMachine), string(StaleCheckout), string(Rename), string(ReplaceUnknown),
+		string(Destroy), string(DestroyMachine), string(ChangeMachine), string(StaleCheckout), string(Resume), string(Rename), string(ReplaceUnknown),
 		string(UnreadKey), string(Unhealthy), string(Empty),
 	}
 }
@@ -43,7 +44,7 @@ type Need struct {
 	// Alone is set if only the host vouches for the reason. A host must not be able to stop the others, so without consent only its
 	// own deploy fails.
 	Alone bool
-	// Objects are the addresses and IDs of the resources that are destroyed. Why has only the first few, and no IDs.
+	// Objects are the addresses and IDs of the resources that are destroyed, or the run of a rollback. Why has only the first few, and no IDs.
 	Objects []string
 }
 

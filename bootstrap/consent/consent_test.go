@@ -11,12 +11,12 @@ func TestAllowed(t *testing.T) {
 	if none, err := ParseAllowed(""); err != nil || len(none) > 0 {
 		t.Errorf("without a value: %q, %v", none, err)
 	}
-	allowed, err := ParseAllowed("undo:web1, change-machine")
+	allowed, err := ParseAllowed("stale-checkout:web1, change-machine")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for text, want := range map[string]bool{
-		"undo web1": true, "undo web2": false, "rename web1": false, "change-machine db": true, "destroy-machine db": false, "destroy": false,
+		"stale-checkout web1": true, "stale-checkout web2": false, "rename web1": false, "change-machine db": true, "destroy-machine db": false, "destroy": false,
 	} {
 		kind, host, _ := strings.Cut(text, " ")
 		need := Need{Kind: Kind(kind), Host: host}
@@ -27,7 +27,7 @@ func TestAllowed(t *testing.T) {
 			t.Errorf("the hint for %+v gives %q, %v", need, again, err)
 		}
 	}
-	for _, text := range []string{"all", "undo:", "destroy:db", "web1"} {
+	for _, text := range []string{"all", "stale-checkout:", "destroy:db", "web1"} {
 		if _, err := ParseAllowed(text); tfhosts.ExitCodeOf(err) != tfhosts.ExitUsage {
 			t.Errorf("%q: %v, want a usage error", text, err)
 		}

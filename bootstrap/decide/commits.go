@@ -52,7 +52,7 @@ func StaleCheckout(h History, commits Commits, origin tfhosts.Origin) (needs []c
 		warn := func(text string, hint tfhosts.Hint) {
 			warnings = append(warnings, Warning{h.Host, deploy + text, hint})
 		}
-		hasStepsOfOthers := last.System == "" && last.State != origin.State
+		hasStepsOfOthers := last.Is(tfhosts.EntrySteps) && last.State != origin.State
 		switch {
 		case commit.Contained && last.Dirty && last.Who != origin.Who:
 			warn(" with uncommitted changes, which your checkout may not have", nil)
@@ -89,8 +89,8 @@ func HasDiverged(h History, commits Commits, state string) bool {
 // steps it adds the last deploy with this state.
 func lastDeploys(history []tfhosts.HistoryEntry, state string) []*tfhosts.HistoryEntry {
 	all := []*tfhosts.HistoryEntry{LastDeploy(history)}
-	if last := all[0]; last != nil && last.System == "" && last.State != state {
-		all = append(all, tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.System == "" && e.State == state }))
+	if last := all[0]; last != nil && last.Is(tfhosts.EntrySteps) && last.State != state {
+		all = append(all, tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.Is(tfhosts.EntrySteps) && e.State == state }))
 	}
 	return slices.DeleteFunc(all, func(e *tfhosts.HistoryEntry) bool { return e == nil || e.Commit == "" })
 }
@@ -101,11 +101,11 @@ func equalDeploys(history []tfhosts.HistoryEntry, last *tfhosts.HistoryEntry) []
 	all := []*tfhosts.HistoryEntry{last}
 	for _, e := range slices.Backward(history[:max(0, slices.Index(history, *last))]) {
 		isSame := e.System == last.System && e.State == last.State
-		isDeploy := e.Commit != "" && !e.Rollback
+		isDeploy := e.Commit != "" && !e.Is(tfhosts.EntryRollback)
 		if all[len(all)-1].Verdict != tfhosts.Unchanged || !isSame || !isDeploy {
 			break
 		}
-		if !e.OnlyReboot {
+		if !e.Is(tfhosts.EntryReboot) {
 			all = append(all, &e)
 		}
 	}

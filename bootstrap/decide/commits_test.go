@@ -31,7 +31,10 @@ func TestUndo(t *testing.T) {
 		for text := range strings.SplitSeq(history, ", ") {
 			words := strings.Fields(text)
 			has := func(word string) bool { return slices.Contains(words, word) }
-			e := tfhosts.HistoryEntry{Verdict: tfhosts.Deployed, OnlyReboot: has("reboot"), Rollback: has("rollback")}
+			e := tfhosts.HistoryEntry{Verdict: tfhosts.Deployed, Kind: tfhosts.EntryDeploy}
+			if has("reboot") || has("rollback") || has("steps") {
+				e.Kind = tfhosts.EntryKind(words[1])
+			}
 			e.Origin = tfhosts.Origin{Who: "ann", Commit: words[0], Dirty: has("dirty")}
 			if h.IsNode {
 				e.System = "1"
@@ -62,8 +65,8 @@ func TestUndo(t *testing.T) {
 
 func TestStepsFailed(t *testing.T) {
 	ofOthers := tfhosts.HistoryEntry{Origin: tfhosts.Origin{State: "theirs"}, Verdict: tfhosts.Incomplete}
-	for verdict, want := range map[tfhosts.Status]bool{tfhosts.Deployed: false, tfhosts.Unchanged: false, tfhosts.Incomplete: true, tfhosts.Degraded: true, "": true} {
-		if got := StepsFailed([]tfhosts.HistoryEntry{{Verdict: verdict}, ofOthers}, ""); got != want {
+	for verdict, want := range map[tfhosts.Status]bool{tfhosts.Deployed: false, tfhosts.Unchanged: false, tfhosts.Incomplete: true, tfhosts.Degraded: true, "": true, "unknown": false} {
+		if got := StepsFailed([]tfhosts.HistoryEntry{{Kind: tfhosts.EntrySteps, Verdict: verdict}, ofOthers}, ""); got != want {
 			t.Errorf("after %q: %t, want %t", verdict, got, want)
 		}
 	}

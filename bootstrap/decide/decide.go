@@ -2,7 +2,7 @@
 // the state has, what the host reports, and what the user has asked for. Every verb calls it, and no file on the deployer is among its inputs,
 // so all verbs on all machines agree.
 //
-// host.go answers why a node is skipped, held or deployed again. The package does no I/O.
+// host.go answers why a node is skipped, paused or deployed again. The package does no I/O.
 package decide
 
 import "fediversity.eu/tf-hosts/internal/tfhosts"
@@ -22,6 +22,8 @@ type Stored struct {
 	// Unknown is set if the state could not be read.
 	Unknown         bool
 	Exists, Tainted bool
+	// HasFailed is set if the taint is from a failure, and not from an error such as a host that was down.
+	HasFailed bool
 	// Identity and System are as in Wanted, for the last deploy that OpenTofu has begun.
 	Identity, System string
 }
@@ -40,7 +42,7 @@ func (f Facts) Answered() bool { return f.Asked && f.Status == "" }
 // usually has them.
 func (f Facts) NeedsPaths(stored Stored) bool {
 	lacksStored := stored.Exists && !stored.Tainted && f.DeployOf(stored.Identity) == nil
-	return f.Answered() && (lacksStored || holdOf(f.Observed) != nil)
+	return f.Answered() && (lacksStored || restoredBy(f.Observed) != nil)
 }
 
 // Request is what the user and OpenTofu ask for a node. The zero value only looks at it.
@@ -89,16 +91,35 @@ type Decision struct {
 	// Reboot is why the host reboots, or "".
 	Reboot string
 
-	// FailedLast is set if its last change has failed. --on-failed selects it, and it goes first in its wave.
-	FailedLast bool
-	// BrokeLast is FailedLast for a change that has reached the host, even if it was rolled back since. Such a node is the best canary.
-	BrokeLast bool
-	// Rejects is set if the wanted system has failed on the host, and this run does not try it there again. The node counts against --max-failures.
-	Rejects bool
-	// Blocks is why later waves must not get a release, or "".
-	Blocks string
+	// LacksKeys is set if the host has lost a key that it had, as in a reboot.
+	LacksKeys bool
+
+	// Rollback is the entry of "tf-hosts rollback" if the host is still as that has left it, or nil.
+	Rollback *tfhosts.HistoryEntry
+	// IsDue is set if an apply should deploy it even if OpenTofu sees no change: it was rolled back, or has not recovered from a failure.
+	IsDue bool
+	// HadError is set if its last change did not succeed, for any reason. --on-failed selects it.
+	HadError bool
+	// HasFailed is set if one of our changes has broken its login, a health check or a unit, and it has not recovered. It goes first.
+	HasFailed bool
+	// Blocks is why later waves must not begin, or "". With BlocksAll, no other node may: it has failed, and this run does not try it again.
+	Blocks    string
+	BlocksAll bool
 	// RunsOther is set if it is not deployed, although it runs another system than the state has.
 	RunsOther bool
 	// Warning is for a plan or an apply. It may be "", and may have text from the host.
 	Warning string
+}
+
+// StaysFailed reports whether a node that had failed has not recovered with a new verdict. If it was only down or has refused, another node
+// must not take its place.
+func (d Decision) StaysFailed(v tfhosts.Verdict) bool {
+	return d.HasFailed && v.Failed() && v.Status != tfhosts.NotStarted
+}
+
+// AfterItsTurn returns the decision for a node that the run has changed since it got the facts. They no longer block another node.
+func (d Decision) AfterItsTurn() Decision {
+	d.Blocks = ""
+	d.BlocksAll = false
+	return d
 }

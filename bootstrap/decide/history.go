@@ -11,7 +11,9 @@ import (
 
 // LastDeploy returns the newest entry that has put a configuration on its host, or nil.
 func LastDeploy(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
-	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && !e.OnlyReboot && !e.Undone() })
+	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
+		return e.Is(tfhosts.EntryDeploy, tfhosts.EntryKeys, tfhosts.EntryTest, tfhosts.EntrySteps) && !e.Undone()
+	})
 }
 
 // DescribeRun returns who made an entry and when, as the subject of a sentence.
@@ -22,18 +24,22 @@ func DescribeRun(e *tfhosts.HistoryEntry) string {
 // didNotBoot reports whether the last change of a system in a history is a reboot that was rolled back.
 func didNotBoot(history []tfhosts.HistoryEntry) bool {
 	for _, e := range slices.Backward(history) {
-		if !e.OnlyKeys {
-			return e.OnlyReboot && e.Verdict == tfhosts.RolledBack
+		if !e.Is(tfhosts.EntryKeys) {
+			return e.Is(tfhosts.EntryReboot) && e.Verdict == tfhosts.RolledBack
 		}
 	}
 	return false
 }
 
 // changesSystem reports whether an entry is a deploy or a rollback that was meant to last.
-func changesSystem(e tfhosts.HistoryEntry) bool { return !e.OnlyKeys && !e.Test && !e.OnlyReboot }
+func changesSystem(e tfhosts.HistoryEntry) bool {
+	return e.Is(tfhosts.EntryDeploy, tfhosts.EntryRollback)
+}
 
 // hasFailed reports whether an entry has failed, or was cut off.
-func hasFailed(e tfhosts.HistoryEntry) bool { return e.Verdict.ExitCode() != 0 && !e.Tolerated }
+func hasFailed(e tfhosts.HistoryEntry) bool {
+	return e.Verdict.ExitCode() != 0 && !e.Tolerated && !e.IsUnknown()
+}
 
 // isRefusal reports whether an entry has ended before it changed anything.
 func isRefusal(e tfhosts.HistoryEntry) bool { return e.Undone() && e.Verdict != tfhosts.RolledBack }
@@ -41,7 +47,7 @@ func isRefusal(e tfhosts.HistoryEntry) bool { return e.Undone() && e.Verdict != 
 // lastAttempt returns the newest deploy or rollback, with any result, or nil. A reboot counts only if its failure may have changed the host.
 func lastAttempt(history []tfhosts.HistoryEntry) *tfhosts.HistoryEntry {
 	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		isFailedReboot := e.OnlyReboot && e.Verdict.ExitCode() != 0 && !isRefusal(e)
+		isFailedReboot := e.Is(tfhosts.EntryReboot) && e.Verdict.ExitCode() != 0 && !isRefusal(e)
 		return changesSystem(e) || isFailedReboot
 	})
 }
@@ -51,7 +57,7 @@ func LastApply(history []tfhosts.HistoryEntry, state string) *tfhosts.HistoryEnt
 	return tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.State == state })
 }
 
-// StepsFailed is Decision.FailedLast for the steps on a host.
+// StepsFailed reports whether the last apply of a state has failed for the steps on a host.
 func StepsFailed(history []tfhosts.HistoryEntry, state string) bool {
 	last := LastApply(history, state)
 	return last != nil && hasFailed(*last)
@@ -66,7 +72,7 @@ func LeftKeys(history []tfhosts.HistoryEntry, wanted []string) []string {
 	return slices.DeleteFunc(strings.Split(last.Keys, "\n"), func(path string) bool { return path == "" || slices.Contains(wanted, path) })
 }
 
-// SystemBefore returns the system that a node ran before the last change in its history. It returns "" if there is none, or if another tool has
+// SystemBefore returns the last working system before the last change in its history. It returns "" if there is none, or if another tool has
 // changed the host since. A rollback then takes the previous generation.
 func SystemBefore(seen tfhosts.Observed) string {
 	last := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return e.Before != "" && e.Before != e.System && !e.Undone() })
@@ -74,14 +80,19 @@ func SystemBefore(seen tfhosts.Observed) string {
 		return ""
 	}
 	isStaged := last.Verdict == tfhosts.RebootPending && seen.Running == last.Before
-	if seen.Running == last.System || isStaged {
+	if seen.Running != last.System && !isStaged {
+		return ""
+	}
+	if last.Is(tfhosts.EntryRollback) { // a second rollback undoes the first, and never goes further back
 		return last.Before
 	}
-	return ""
+	return cmp.Or(lastWorking(seen.History[:slices.Index(seen.History, *last)], last.Before), last.Before)
 }
 
-// IsBadSystem reports whether the last activation of a system has left its host degraded. A rollback returns to it only if the user names it.
+// IsBadSystem reports whether the last deploy or reboot of a system has left its host degraded. A rollback returns to it only if the user names it.
 func IsBadSystem(history []tfhosts.HistoryEntry, system string) bool {
-	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.System == system && !e.OnlyKeys && !e.Undone() })
+	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
+		return e.System == system && e.Is(tfhosts.EntryDeploy, tfhosts.EntryReboot) && !e.Undone()
+	})
 	return e != nil && e.Verdict == tfhosts.Degraded && !e.Tolerated
 }

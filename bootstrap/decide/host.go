@@ -21,24 +21,25 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	if wanted.Settings.OnDegraded == "warn" { // the history does not show that if the deployer was killed
 		facts.BrokenUnits = nil
 	}
-	hold := holdOf(facts.Observed)
-	isRestored := hold.covers(stored.Identity, stored.System)
-	d.Held = hold.covers(wanted.Identity, wanted.System)
+	if !request.NewMachine {
+		d.Rollback = restoredBy(facts.Observed)
+	}
+	storedSystem := systemOf(stored.Identity, stored.System, facts)
+	wantedSystem := systemOf(wanted.Identity, wanted.System, facts)
 	if wanted.Identity == "" {
-		d.Held = isRestored
+		wantedSystem = storedSystem
 	}
-	if request.Redeploy || request.NewMachine {
-		d.Held = false
-	}
+	d.Paused = d.Rollback != nil && d.Rollback.System != wantedSystem
+	isRestored := d.Rollback != nil && stored.Exists && d.Rollback.System != storedSystem
 	d.Tainted = stored.Tainted
 	switch {
-	case d.Held, isRestored && !stored.Tainted:
+	case d.Paused, isRestored && !stored.Tainted:
 		d.Reason = tfhosts.ReasonRestored
 	case stored.Tainted:
 		d.Reason = whyTainted(facts.History, stored.Identity)
 	}
 	if !stored.Tainted {
-		d.Wanted = systemOf(stored, facts)
+		d.Wanted = storedSystem
 	}
 	if d.Wanted != "" && wanted.Identity != stored.Identity && facts.Runs(wanted.Identity) { // "tf-hosts run" was ahead of the state
 		d.Wanted = facts.Running
@@ -59,48 +60,62 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 		d.Pending = cmp.Or(wanted.System, wanted.Identity)
 	}
 	d.Condition = conditionOf(d.NodeStatus)
-	d.FailedLast = stored.Tainted || isBroken(facts) || lastChangeFailed(facts.History)
-	d.BrokeLast = isBroken(facts) || lastReleaseFailed(facts.History)
+	isIll := isBroken(facts) || isLeftDegraded(facts.Observed) && wanted.Settings.OnDegraded != "warn"
+	isLost := failedAndVanished(wanted, stored, facts)
+	d.HadError = stored.Tainted || isIll || lastChangeFailed(facts.History)
+	d.HasFailed = !request.NewMachine && (isIll || isLost || lastReleaseFailed(facts.History))
+	hasLeft := !facts.OnTrial && runsOther(facts, stored.Identity, d.Wanted)
+	needsRetry := isIll || d.HasFailed && hasLeft
 
 	// What happens to it.
 	repairsDrift := request.RedeployDrifted && hasDrifted
-	isDue := request.Planned || request.Redeploy || repairsDrift
 	d.RetriesKeys = len(wanted.Keys) > 0 && keysFailed(facts.History)
+	d.LacksKeys = slices.ContainsFunc(facts.Keys, isLostKey(facts, wanted.Keys))
+	d.IsDue = stored.Exists && !stored.Tainted && (d.Rollback != nil || needsRetry && !d.RetriesKeys)
 	switch {
 	case d.Off, request.SkipUnreachable && isUnreachable(facts) && !request.NewMachine:
 		d.Action = Skip
-	case !d.Held && isDue:
+	case request.Planned, request.Redeploy, repairsDrift:
 		d.Action = Deploy
-		d.Again = whyAgain(stored, facts, request, isRestored, repairsDrift)
+		d.Again = whyAgain(d, stored, request, repairsDrift)
 		d.IsRelease = request.NewMachine || !hasSystem(facts, wanted.Identity) || hasNewKeys(facts, wanted.Keys)
 	case len(facts.Keys) > 0, d.RetriesKeys:
 		d.Action = DeployKeys
 		d.IsRelease = hasNewKeys(facts, wanted.Keys)
 	}
-	if d.Action == Skip {
-		return d
+	if d.Action != Skip {
+		d.RunsOther = d.Action != Deploy && hasLeft
+		d.Reboot = whyReboot(wanted.Settings, d)
 	}
-	isLeftAlone := d.Action != Deploy && !d.Held && !facts.OnTrial
-	d.RunsOther = isLeftAlone && runsOther(facts, stored.Identity, d.Wanted)
-	d.Reboot = whyReboot(wanted.Settings, d)
+	if d.Reboot != "" && !request.NewMachine && lastFailed(facts.History, tfhosts.EntryReboot) { // a switch has not shown that it boots
+		d.HasFailed = true
+	}
 
-	// What that means for the others. A node that the run deploys gets a new verdict, which then decides.
+	// What that means for the others. A node that the run changes gets a new verdict, which then decides.
+	isRetried := d.Action == Deploy || d.Action == DeployKeys && !d.RunsOther || d.Reboot != ""
+	d.BlocksAll = !isRetried && (needsRetry || isLost || didNotBoot(facts.History))
 	switch {
-	case d.Held:
-		d.Blocks = DescribeRun(&hold.rollback) + " rolled it back"
+	case d.BlocksAll && isBroken(facts):
+		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits)
+	case d.BlocksAll:
+		d.Blocks = "its last deploy or reboot has failed"
 	case isBroken(facts) && onlyStages(wanted.Settings, d):
 		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits) + ", and its new system starts only with a reboot"
-	case d.Action == Deploy:
+	case d.Action == Deploy, d.Action == Skip:
 	case facts.Status != "":
 		d.Blocks = "it cannot be asked whether it is well"
-	case hasRejected(facts, wanted.Identity):
-		d.Blocks = "its system has failed, or was rolled back"
-	case isBroken(facts) && d.Action == Nothing:
-		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits)
+	case d.RunsOther:
+		d.Blocks = "it does not run the system that was deployed"
 	}
-	d.Rejects = d.Blocks != "" && d.Action != Deploy && failedWith(facts.History, wanted.Identity)
-	d.Warning = warningOf(d, hold, wanted.Identity == stored.Identity)
+	d.Warning = warningOf(d, wanted.Identity == stored.Identity)
 	return d
+}
+
+// failedAndVanished reports whether a node that does not answer has failed with the system that is still wanted. Only the state shows that, and
+// without it, each retry of a release that kills its hosts would cost another one.
+func failedAndVanished(wanted Wanted, stored Stored, facts Facts) bool {
+	isStillWanted := wanted.Identity == "" || wanted.Identity == stored.Identity
+	return facts.Status != "" && stored.HasFailed && isStillWanted
 }
 
 // onlyStages reports whether a deploy leaves its system for the next boot. Its verdict then proves nothing about the units.
@@ -108,49 +123,22 @@ func onlyStages(settings tfhosts.NodeSettings, d Decision) bool {
 	return d.Action == Deploy && settings.Goal == "boot" && d.Reboot == ""
 }
 
-// hold is a rollback by a person, on a host that is still as that rollback has left it. No deployer gives the host the same release again.
-type hold struct {
-	rollback tfhosts.HistoryEntry
-	// left has the config identities and the store paths of the release that the host has left, and of those that were tried after it.
-	left []string
+// restoredBy returns the entry of a person's rollback if the host is still as that has left it, or nil.
+func restoredBy(seen tfhosts.Observed) *tfhosts.HistoryEntry {
+	e := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return changesSystem(e) && !e.Undone() })
+	if e == nil || !e.Is(tfhosts.EntryRollback) || e.System != seen.Profile {
+		return nil
+	}
+	return e
 }
 
-// holdOf returns the hold of a host, or nil. It needs only the history: the state may be older than the deploy that was rolled back.
-func holdOf(seen tfhosts.Observed) *hold {
-	var h *hold
-	var before string
-	for _, e := range slices.Backward(seen.History) {
-		isEarlierDeploy := h != nil && !e.Rollback
-		if !changesSystem(e) || e.Undone() && !isEarlierDeploy {
-			continue
-		}
-		if h == nil {
-			isInEffect := e.System == seen.Profile && e.Explains(seen.Running, seen.Profile)
-			if !e.Rollback || !isInEffect {
-				return nil
-			}
-			h = &hold{rollback: e}
-		}
-		if e.Rollback {
-			before = e.Before // of the first of several rollbacks; another tool may have deployed it
-			continue
-		}
-		if e.System != h.rollback.System { // otherwise, a second rollback has returned to it
-			h.left = append(h.left, e.Identity, e.System)
-		}
-		if !e.Undone() {
-			break
-		}
+// isLeftDegraded reports whether a host still runs what its last change has left degraded. Unlike a unit, a health check shows that only in the history.
+func isLeftDegraded(seen tfhosts.Observed) bool {
+	e := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return !e.Undone() })
+	if e == nil || e.Is(tfhosts.EntryTest) {
+		return false
 	}
-	if h != nil && before != h.rollback.System {
-		h.left = append(h.left, before)
-	}
-	return h
-}
-
-// covers reports whether a hold, which may be nil, keeps a system from its host.
-func (h *hold) covers(identity, system string) bool {
-	return h != nil && slices.ContainsFunc(h.left, func(left string) bool { return left != "" && (left == identity || left == system) })
+	return e.Verdict != "" && hasFailed(*e) && e.System == seen.Running
 }
 
 // isBroken reports whether units that one of our deploys has broken have not recovered. Other failed units stop nothing, and neither do
@@ -159,39 +147,27 @@ func isBroken(facts Facts) bool {
 	return len(facts.BrokenUnits) > 0 && !tfhosts.LastChange(facts.History).Tolerated
 }
 
-// hasRejected reports whether a host has tried a system and left it: by its guard, or after a failure or a rollback by any means. The state may have
-// lost the taint, and a switch by hand ends a hold.
-func hasRejected(facts Facts, identity string) bool {
-	for i, e := range slices.Backward(facts.History) {
-		if e.Identity == "" || e.Identity != identity {
-			continue
-		}
-		wasRolledBack := slices.ContainsFunc(facts.History[i:], func(later tfhosts.HistoryEntry) bool { return later.Rollback && !later.Undone() })
-		return e.System != facts.Profile && (hasFailed(e) || wasRolledBack)
-	}
-	return false
-}
-
 // keysFailed reports whether a host has kept keys whose deploy has failed. The state does not show that, because keys are not in the graph.
 func keysFailed(history []tfhosts.HistoryEntry) bool {
 	last := LastDeploy(history)
-	return last != nil && last.OnlyKeys && hasFailed(*last)
+	return last != nil && last.Is(tfhosts.EntryKeys) && hasFailed(*last)
 }
 
-// lastReleaseFailed reports whether the last system or key that a host has tried has failed there.
+// lastReleaseFailed reports whether the last system that a host has tried has failed there, or a key or a reboot since then.
 func lastReleaseFailed(history []tfhosts.HistoryEntry) bool {
-	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Test && !e.Rollback && !isRefusal(e) })
+	return lastFailed(history, tfhosts.EntryDeploy) ||
+		lastFailed(history, tfhosts.EntryDeploy, tfhosts.EntryKeys) ||
+		lastFailed(history, tfhosts.EntryDeploy, tfhosts.EntryReboot)
+}
+
+// lastFailed reports whether the newest entry of some kinds that has changed its host has failed.
+func lastFailed(history []tfhosts.HistoryEntry, kinds ...tfhosts.EntryKind) bool {
+	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.Is(kinds...) && !isRefusal(e) })
 	return last != nil && hasFailed(*last)
 }
 
-// failedWith reports whether the last activation of a system has failed.
-func failedWith(history []tfhosts.HistoryEntry, identity string) bool {
-	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.Identity == identity && !isRefusal(e) })
-	return identity != "" && last != nil && hasFailed(*last)
-}
-
 func lastChangeFailed(history []tfhosts.HistoryEntry) bool {
-	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Test })
+	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Is(tfhosts.EntryTest) })
 	return last != nil && hasFailed(*last)
 }
 
@@ -203,7 +179,7 @@ func isUnreachable(facts Facts) bool {
 func whyTainted(history []tfhosts.HistoryEntry, identity string) string {
 	switch e := lastAttempt(history); {
 	case e == nil:
-	case e.Identity != identity && !e.OnlyReboot && !e.Rollback: // the deploy has not come as far as the activation
+	case e.Identity != identity && e.Is(tfhosts.EntryDeploy): // the deploy has not come as far as the activation
 		return tfhosts.ReasonFailed
 	case e.Verdict == "":
 		return tfhosts.ReasonInterrupted
@@ -211,7 +187,7 @@ func whyTainted(history []tfhosts.HistoryEntry, identity string) string {
 		return tfhosts.ReasonRolledBack
 	case hasFailed(*e):
 		return tfhosts.ReasonFailed
-	case e.Rollback:
+	case e.Is(tfhosts.EntryRollback):
 		return tfhosts.ReasonRestored
 	}
 	return tfhosts.ReasonTainted // the host does not know, as after "tf-hosts taint"
@@ -221,33 +197,33 @@ func isFailure(reason string) bool {
 	return reason == tfhosts.ReasonFailed || reason == tfhosts.ReasonInterrupted || reason == tfhosts.ReasonRolledBack
 }
 
-// whyAgain returns Decision.Again.
-func whyAgain(stored Stored, facts Facts, request Request, isRestored, repairsDrift bool) string {
+// whyAgain returns why a node is deployed even if its setup has not changed, or "".
+func whyAgain(d Decision, stored Stored, request Request, repairsDrift bool) string {
 	switch {
 	case stored.Tainted:
-		if reason := whyTainted(facts.History, stored.Identity); reason != tfhosts.ReasonRolledBack {
+		if reason := whyTainted(d.History, stored.Identity); reason != tfhosts.ReasonRolledBack {
 			return reason
 		}
+		return tfhosts.ReasonFailed
+	case d.Rollback != nil:
+		return tfhosts.ReasonRestored
+	case d.IsDue:
 		return tfhosts.ReasonFailed
 	case repairsDrift:
 		return tfhosts.ReasonDrifted
 	case request.Redeploy:
 		return tfhosts.ReasonRequested
-	case isRestored:
-		return tfhosts.ReasonRestored
 	}
 	return ""
 }
 
-// systemOf returns the store path of a stored system, or "" if neither Nix nor the host knows it.
-func systemOf(stored Stored, facts Facts) string {
-	e := tfhosts.LastEntry(facts.History, func(e tfhosts.HistoryEntry) bool {
-		return e.Identity != "" && e.Identity == stored.Identity && !e.Rollback
-	})
-	if e != nil && stored.System == "" {
+// systemOf returns the store path of the system with a config identity: path, which Nix has found, or else the one in the history, or "".
+func systemOf(identity, path string, facts Facts) string {
+	e := tfhosts.LastEntry(facts.History, func(e tfhosts.HistoryEntry) bool { return identity != "" && e.Identity == identity })
+	if e != nil && path == "" {
 		return e.System
 	}
-	return stored.System
+	return path
 }
 
 // hasSystem reports whether a deploy has brought a system to the profile of a host, with any result.
@@ -263,16 +239,20 @@ func hasKey(facts Facts, change string) bool {
 // hasNewKeys reports whether a key differs, or may differ because it could not be compared. A key that the host has only lost, as in a reboot, is
 // not new: its services are down until it returns.
 func hasNewKeys(facts Facts, wanted map[string]tfhosts.Key) bool {
-	had := LeftKeys(facts.History, nil)
-	return slices.ContainsFunc(facts.Keys, func(c tfhosts.KeyChange) bool {
-		return c.Change != tfhosts.KeyMissing || !slices.Contains(had, wanted[c.Name].Path)
-	})
+	return len(slices.DeleteFunc(slices.Clone(facts.Keys), isLostKey(facts, wanted))) > 0
+}
+
+// isLostKey returns the test for a key that a host had after its last deploy, and no longer has.
+func isLostKey(facts Facts, wanted map[string]tfhosts.Key) func(tfhosts.KeyChange) bool {
+	return func(c tfhosts.KeyChange) bool {
+		return c.Change == tfhosts.KeyMissing && slices.Contains(LeftKeys(facts.History, nil), wanted[c.Name].Path)
+	}
 }
 
 // waitsForBoot reports whether a host is still as a deploy for its next boot has left it.
 func waitsForBoot(facts Facts, identity string) bool {
 	e := lastAttempt(facts.History)
-	if e == nil || e.Rollback || e.Identity != identity {
+	if e == nil || !e.Is(tfhosts.EntryDeploy) || e.Identity != identity {
 		return false
 	}
 	return isUnbooted(facts, e)
@@ -323,7 +303,7 @@ func RebootMode(settings tfhosts.NodeSettings) string {
 	return ""
 }
 
-// whyReboot returns Decision.Reboot. A reboot would not bring a node that runs another system to the one of its setup.
+// whyReboot returns why a host reboots, or "". A reboot would not bring a node that runs another system to the one of its setup.
 func whyReboot(settings tfhosts.NodeSettings, d Decision) string {
 	mode := RebootMode(settings)
 	switch {
@@ -347,7 +327,7 @@ func whyReboot(settings tfhosts.NodeSettings, d Decision) string {
 
 // conditionOf returns the one word for a node. The first that applies is the most urgent.
 func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
-	isCompared := func(c tfhosts.KeyChange) bool { return c.Change != tfhosts.KeyUnchecked }
+	isUnchecked := func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyUnchecked }
 	switch {
 	case s.Off:
 		return tfhosts.ConditionOff
@@ -357,7 +337,7 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionOnTrial
 	case len(s.Drift) > 0:
 		return tfhosts.ConditionDrifted
-	case s.New && !s.Held:
+	case s.New && !s.Paused:
 		return tfhosts.ConditionPending
 	case len(s.BrokenUnits) > 0:
 		return tfhosts.ConditionDegraded
@@ -367,30 +347,26 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionTainted
 	case s.Tainted:
 		return tfhosts.ConditionFailed
-	case s.Wanted == "":
+	case s.Wanted == "", slices.ContainsFunc(s.Keys, isUnchecked):
 		return tfhosts.ConditionUnknown
 	case len(s.FailedUnits) > 0: // an old failure must not hide the conditions above
 		return tfhosts.ConditionDegraded
-	case s.Pending != "", slices.ContainsFunc(s.Keys, isCompared):
+	case s.Pending != "", len(s.Keys) > 0:
 		return tfhosts.ConditionPending
-	case len(s.Keys) > 0:
-		return tfhosts.ConditionUnknown
 	case s.RebootPending, s.NeedsReboot:
 		return tfhosts.ConditionRebootPending
 	}
 	return tfhosts.ConditionOK
 }
 
-// warningOf returns Decision.Warning.
-func warningOf(d Decision, h *hold, isSameSystem bool) string {
+// warningOf returns what a plan or an apply should warn about, or "".
+func warningOf(d Decision, isSameSystem bool) string {
 	const unchecked = "cannot check what it runs: "
 	switch {
 	case d.Status != "" && d.Action == Nothing: // a deploy would report the error
 		return fmt.Sprintf("%s%s: %s", unchecked, d.Status, d.Error)
 	case !d.Answered:
 		return ""
-	case d.Held:
-		return fmt.Sprintf("%s to %s; it stays there until its system changes", d.Blocks, tfhosts.ShortPath(h.rollback.System))
 	case d.Action == Deploy && isSameSystem && didNotBoot(d.History):
 		return "the last reboot into this system was rolled back; without a reboot, a deploy makes it the boot default again"
 	case d.Action == Deploy:

@@ -44,14 +44,18 @@ func after(events string) Facts {
 			continue
 		}
 		what, verdict, hasVerdict := strings.Cut(event, ":")
-		e := tfhosts.HistoryEntry{Before: f.Running, System: strings.TrimLeft(what, "<="), Rollback: what[0] == '<', OnlyKeys: what == "keys", OnlyReboot: what == "reboot", Verdict: tfhosts.Deployed}
+		e := tfhosts.HistoryEntry{Before: f.Running, System: strings.TrimLeft(what, "<="), Kind: tfhosts.EntryDeploy, Verdict: tfhosts.Deployed}
 		e.Keys = "/k"
 		if hasVerdict {
 			e.Verdict = tfhosts.Status(verdict)
 		}
-		if !changesSystem(e) {
+		switch {
+		case what[0] == '<':
+			e.Kind = tfhosts.EntryRollback
+		case what[0] >= 'a':
+			e.Kind = tfhosts.EntryKind(what)
 			e.System = f.Running
-		} else if !e.Rollback {
+		default:
 			e.Identity = e.System + ".drv"
 		}
 		if !e.Undone() {
@@ -74,7 +78,7 @@ func summary(d Decision) string {
 		words = append(words, "again:"+d.Again)
 	}
 	flags := map[string]bool{
-		"blocks": d.Blocks != "", "first": d.FailedLast, "held": d.Held, "other": d.RunsOther, "reboots": d.Reboot != "", "release": d.IsRelease, "warns": d.Warning != "",
+		"blocks": d.Blocks != "", "first": d.HasFailed, "paused": d.Paused, "other": d.RunsOther, "reboots": d.Reboot != "", "release": d.IsRelease, "warns": d.Warning != "",
 	}
 	for _, flag := range tfhosts.SortedNames(flags) {
 		if flags[flag] {
@@ -91,55 +95,57 @@ func TestHost(t *testing.T) {
 		{"new", "1", "", "=0", "", "pending deploy release"},
 		{"changed", "2", "1", "1", "", "pending deploy release"},
 		{"named", "1", "1", "1", "redeploy", "ok deploy again:requested"},
-		{"tainted by hand", "1", "1!", "1", "", "tainted deploy again:tainted first"},
+		{"tainted by hand", "1", "1!", "1", "", "tainted deploy again:tainted"},
 		{"no state", "1", "?", "1", "", "unknown warns"},
 		{"only the history knows the system", "1", "1", "1", "nopaths", "ok"},
 		{"nobody knows the system", "1", "1", "=1", "nopaths", "unknown warns"},
 
-		{"switched by hand", "1", "1", "1 =0", "", "drifted other warns"},
+		{"switched by hand", "1", "1", "1 =0", "", "drifted blocks other warns"},
 		{"switched by hand, and repaired", "1", "1", "1 =0", "drifted", "drifted deploy again:drifted release"},
 		{"deployed without the state", "2", "1", "1 2", "", "pending deploy"},
 		{"another profile", "1", "1", "1 profile", "", "drifted"},
 		{"another boot default", "1", "1", "1 loader", "", "drifted"},
 		{"failed activation script", "1", "1", "1 script", "drifted", "drifted deploy again:drifted"},
 		{"waits for its boot", "2", "2", "1 2:reboot_pending", "drifted", "reboot_pending"},
-		{"has booted the old system", "2", "2", "1 2:reboot_pending booted", "", "drifted other warns"},
+		{"has booted the old system", "2", "2", "1 2:reboot_pending booted", "", "drifted blocks other warns"},
 		{"in a trial boot", "1", "1", "1 =2 trial", "", "on trial warns"},
 
-		{"failed in the copy", "2", "2!", "1", "", "failed deploy again:failed first release"},
+		{"failed in the copy", "2", "2!", "1", "", "failed deploy again:failed release"},
 		{"rolled back by its guard", "2", "2!", "1 2:rolled_back", "", "failed deploy again:failed first release"},
 		{"interrupted", "2", "2!", "1 2:", "", "failed deploy again:interrupted first"},
 		{"degraded", "2", "2!", "1 2:degraded broken", "", "degraded deploy again:failed first"},
 		{"the failed release was reverted", "1", "2!", "1 2:rolled_back", "", "ok deploy again:failed first"},
-		{"broken without a taint", "2", "2", "1 2:degraded broken", "", "degraded blocks first warns"},
-		{"rolled back by its guard, and untainted", "2", "2", "1 2:rolled_back", "nopaths", "drifted blocks first other warns"},
-		{"broken, and the next system is only staged", "3", "2", "1 2:degraded broken", "boot", "degraded deploy blocks first release warns"},
-		{"broken, and the next system is booted", "3", "2", "1 2:degraded broken", "boot ifneeded", "degraded deploy first reboots release"},
+		{"broken without a taint", "2", "2", "1 2:degraded broken", "", "degraded deploy again:failed first"},
+		{"rolled back by its guard, and untainted", "2", "2", "1 2:rolled_back", "nopaths", "drifted deploy again:failed first release"},
+		{"broken, and the next system is only staged", "3", "2", "1 2:degraded broken", "boot", "degraded deploy again:failed blocks first release warns"},
+		{"broken, and the next system is booted", "3", "2", "1 2:degraded broken", "boot ifneeded", "degraded deploy again:failed first reboots release"},
 		{"broken, and tolerated by the setup", "2", "2", "1 2:degraded tolerated 2:unchanged broken", "warn", "degraded"},
 		{"broken, and tolerated", "2", "2", "1 2:degraded tolerated broken", "", "degraded"},
 		{"a backup has failed", "1", "1", "1 backup", "drifted", "degraded"},
 		{"an old failure hides no failed deploy", "2", "2!", "1 2:rolled_back backup", "", "failed deploy again:failed first release"},
+		{"an unknown verdict", "2", "2", "1 2:soft_rebooted", "", "ok"},
+		{"an unknown kind", "1", "1", "1 kexec:degraded", "", "ok"},
 		{"a colleague has repaired it", "3", "3", "1 2:degraded 3", "", "ok"},
 
-		{"held", "2", "2", "1 2 <1", "drifted", "restored blocks held warns"},
-		{"held and tainted", "2", "2!", "1 2:degraded <1", "", "restored blocks first held warns"},
-		{"held after a killed job", "2", "1", "1 2 <1", "", "restored blocks held warns"},
-		{"held for an empty state", "2", "", "1 2 <1", "", "restored blocks held warns"},
-		{"held after another tool's deploy", "2", "", "=1 =2 <1", "", "restored blocks held warns"},
-		{"held although the old system is degraded", "2", "2", "1 2 <1:degraded", "", "restored blocks first held warns"},
-		{"held until its boot", "2", "2", "1 2 <1:reboot_pending", "", "restored blocks held warns"},
-		{"held after a reboot and new keys", "2", "2", "1 2 <1 reboot keys", "", "restored blocks held warns"},
-		{"held two generations back", "3", "3", "1 2 3 <2 <1", "", "restored blocks held warns"},
-		{"held against a fix that failed before", "3", "3!", "1 2 3:rolled_back <1", "", "restored blocks first held warns"},
-		{"still held after a fix has failed", "2", "3!", "1 2 <1 3:rolled_back", "", "restored blocks first held warns"},
-		{"held, with a new key", "2", "2", "1 2 <1 newkey", "", "restored keys blocks held release warns"},
-		{"a new system ends the hold", "3", "2", "1 2 <1", "", "restored deploy again:restored release"},
-		{"a revert ends the hold", "1", "2", "1 2 <1", "", "restored deploy again:restored"},
-		{"--redeploy ends the hold", "2", "2", "1 2 <1", "redeploy", "restored deploy again:requested release"},
-		{"a new machine ends the hold", "2", "2!", "1 2 <1", "machine", "restored deploy again:restored first release"},
-		{"a second rollback ends the hold", "2", "2", "1 2 <1 <2", "", "ok"},
-		{"a switch by hand ends the hold", "2", "2", "1 2 <1 =0", "", "drifted blocks other warns"},
-		{"a failed rollback holds nothing", "2", "2", "1 2 <1:rolled_back", "", "ok first"},
+		{"paused", "2", "2", "1 2 <1", "drifted", "restored deploy again:restored paused release"},
+		{"paused and tainted", "2", "2!", "1 2:degraded <1", "", "restored deploy again:restored first paused release"},
+		{"paused after a killed job", "2", "1", "1 2 <1", "", "restored deploy again:restored paused release"},
+		{"paused for an empty state", "2", "", "1 2 <1", "", "restored deploy again:restored paused release"},
+		{"paused after another tool's deploy", "2", "", "=1 =2 <1", "", "restored deploy again:restored paused release"},
+		{"paused although the old system is degraded", "2", "2", "1 2 <1:degraded", "", "restored deploy again:restored first paused release"},
+		{"paused until its boot", "2", "2", "1 2 <1:reboot_pending", "", "restored deploy again:restored paused release"},
+		{"paused after a reboot and new keys", "2", "2", "1 2 <1 reboot keys", "", "restored deploy again:restored paused release"},
+		{"paused two generations back", "3", "3", "1 2 3 <2 <1", "", "restored deploy again:restored paused release"},
+		{"paused against a fix that failed before", "3", "3!", "1 2 3:rolled_back <1", "", "restored deploy again:restored first paused release"},
+		{"still paused after a fix has failed", "2", "3!", "1 2 <1 3:rolled_back", "", "restored deploy again:failed first paused release"},
+		{"paused, with a new key", "2", "2", "1 2 <1 newkey", "", "restored deploy again:restored paused release"},
+		{"a new system does not end the pause", "3", "2", "1 2 <1", "", "restored deploy again:restored paused release"},
+		{"a revert ends the pause", "1", "2", "1 2 <1", "", "restored deploy again:restored"},
+		{"--redeploy does not end the pause", "2", "2", "1 2 <1", "redeploy", "restored deploy again:restored paused release"},
+		{"a new machine ends the pause", "2", "2!", "1 2 <1", "machine", "restored deploy again:restored release"},
+		{"a second rollback ends the pause", "2", "2", "1 2 <1 <2", "", "ok deploy again:restored"},
+		{"a switch by hand ends the pause", "2", "2", "1 2 <1 =0", "", "drifted blocks other warns"},
+		{"a failed rollback pauses nothing", "2", "2", "1 2 <1:rolled_back", "", "ok"},
 
 		{"a new key", "1", "1", "1 newkey", "", "pending keys release"},
 		{"a lost key", "1", "1", "1 lostkey", "drifted", "drifted keys"},
@@ -158,7 +164,7 @@ func TestHost(t *testing.T) {
 		{"needs no reboot", "1", "1", "1", "ifneeded", "ok"},
 		{"needs a reboot", "1", "1", "1 kernel", "ifneeded", "reboot_pending reboots"},
 		{"may need a reboot", "1", "1", "silent", "ifneeded", "unreachable blocks reboots warns"},
-		{"a reboot would not help", "1", "1", "1 =0", "reboot", "drifted other warns"},
+		{"a reboot would not help", "1", "1", "1 =0", "reboot", "drifted blocks other warns"},
 		{"did not boot", "1", "1!", "1 reboot:rolled_back =0", "", "failed deploy again:failed first release warns"},
 	} {
 		has := func(flag string) bool { return slices.Contains(strings.Fields(row.flags), flag) }
@@ -183,6 +189,7 @@ func TestHost(t *testing.T) {
 			Planned: row.stored != row.wanted && !stored.Unknown, Redeploy: has("redeploy"), RedeployDrifted: has("drifted"),
 			MayBeOff: has("optional"), SkipUnreachable: has("skip"), NewMachine: has("machine"),
 		}
+		request.Planned = request.Planned || Host(wanted, stored, facts, Request{}).IsDue
 		if got := summary(Host(wanted, stored, facts, request)); got != row.want {
 			t.Errorf("%s: %q, want %q", row.name, got, row.want)
 		}

@@ -12,12 +12,15 @@ func hostAfter(story string) (seen tfhosts.Observed) {
 	seen.Running = "old"
 	for word := range strings.FieldsSeq(story) {
 		parts := strings.Split(word, ":")
-		e := tfhosts.HistoryEntry{Before: seen.Running, System: parts[1], Verdict: tfhosts.Status(parts[2]), Rollback: parts[0] == "r"}
+		e := tfhosts.HistoryEntry{Before: seen.Running, System: parts[1], Verdict: tfhosts.Status(parts[2]), Kind: tfhosts.EntryDeploy}
 		e.Run = parts[0]
-		if e.System == "keys" {
-			e.OnlyKeys = true
+		switch {
+		case e.System == "keys":
+			e.Kind = tfhosts.EntryKeys
 			e.System = seen.Running
-		} else if !e.Rollback {
+		case e.Run == "r":
+			e.Kind = tfhosts.EntryRollback
+		default:
 			e.Identity = e.System
 		}
 		if !e.Undone() && e.Verdict != "" {
@@ -57,40 +60,13 @@ func TestUndoOfTheLastRun(t *testing.T) {
 	}
 }
 
-func TestWhichNodesCountAgainstARelease(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		story                            string
-		brokeLast, rejects, keepsFailure bool
-	}{
-		{"1:v1:deployed", false, false, false},
-		{"1:v2:check_refused", false, false, false},
-		{"1:v2:degraded", true, false, true},
-		{"1:v2:rolled_back", true, false, false},
-		{"1:v2:degraded r:old:deployed", true, true, false},
-		{"1:v1:degraded r:old:deployed", true, false, false},
-		{"1:v2:deployed r:old:deployed", false, false, false},
+func TestKeepsFailure(t *testing.T) {
+	for story, want := range map[string]bool{
+		"1:v1:degraded": true, "1:v1:deployed": false, "1:v1:check_refused": false, "1:v1:rolled_back": false, "1:v1:soft_rebooted": false,
+		"1:v1:degraded r:old:deployed": false,
 	} {
-		seen := hostAfter(c.story)
-		d := Host(Wanted{Identity: "v2"}, Stored{}, Facts{Asked: true, Observed: seen}, Request{Planned: true})
-		if d.BrokeLast != c.brokeLast || d.Rejects != c.rejects || KeepsFailure(seen) != c.keepsFailure {
-			t.Errorf("%+v: got %v, %v, %v", c, d.BrokeLast, d.Rejects, KeepsFailure(seen))
-		}
-	}
-}
-
-func TestRestoredRun(t *testing.T) {
-	for story, want := range map[string]string{
-		"1:a:deployed 3:b:degraded":              "1",
-		"1:a:deployed 3:b:rolled_back":           "1",
-		"1:a:deployed 3:b:deployed r:a:deployed": "1",
-		"1:a:deployed 2:b:degraded 3:c:degraded": "1",
-		"1:a:deployed 3:a:deployed":              "",
-		"1:a:deployed 2:b:deployed":              "",
-		"3:b:deployed":                           "",
-	} {
-		if got := RestoredRun(hostAfter(story), "3"); got != want {
-			t.Errorf("after %s: %q, want %q", story, got, want)
+		if KeepsFailure(hostAfter(story)) != want {
+			t.Errorf("after %s: want %t", story, want)
 		}
 	}
 }

@@ -10,7 +10,9 @@ import (
 // is "". A rollback uses no state, so it does not count.
 func OtherState(history []tfhosts.HistoryEntry, address string) *tfhosts.HistoryEntry {
 	// If a state was moved to somebody's machine, or given up, later entries have no address.
-	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Rollback && (e.State != "" || address == "") })
+	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
+		return !e.Is(tfhosts.EntryRollback) && (e.State != "" || address == "")
+	})
 	if e == nil || e.State == address {
 		return nil
 	}
@@ -45,5 +47,5 @@ func UsedState(histories []History, address, group string) (uses []StateUse) {
 // leavesState reports whether there should be a state after an entry. If a first apply is killed, its entries have no verdict or are
 // undone. "tf-hosts run --goal test" uses no state.
 func leavesState(e tfhosts.HistoryEntry) bool {
-	return e.Verdict != "" && !e.Undone() && !e.Test
+	return e.Verdict != "" && !e.Undone() && !e.Is(tfhosts.EntryTest)
 }

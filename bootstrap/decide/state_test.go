@@ -27,7 +27,7 @@ func TestUsedState(t *testing.T) {
 		{"the first apply was killed", here, "", entries{{Origin: origin}}, false},
 		{"the first apply was not confirmed", here, "", entries{{Origin: origin, System: "s", Verdict: tfhosts.RolledBack}}, false},
 		{"a later apply was killed", here, "", entries{with(here, ""), {Origin: origin}}, true},
-		{"only tested", here, "", entries{{Origin: origin, Test: true, Verdict: tfhosts.Deployed}}, false},
+		{"only tested", here, "", entries{{Origin: origin, Kind: tfhosts.EntryTest, Verdict: tfhosts.Deployed}}, false},
 		{"a group", here, "web", entries{with(here, "web")}, true},
 		{"moved to a new group", here, "db", entries{with(here, "web")}, false},
 		{"the fleet has groups now", here, "", entries{with(here, ""), with(here, "web")}, false},

@@ -3,11 +3,12 @@ package deploy
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
-	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -43,7 +44,7 @@ type Config struct {
 	// No activation begins while Failures has more nodes than are Tolerated.
 	Failures  *schedule.Failures
 	Tolerated int
-	// Silence is survey.Survey.Silence.
+	// Silence returns the error of a host that has not answered twice, or nil.
 	Silence func(ctx context.Context, node nodes.Node) *tfhosts.Observed
 	// Report receives the verdicts.
 	Report *schedule.Report
@@ -71,24 +72,18 @@ func (d *Deployer) HandedOver(ctx context.Context, name string, entry tfhosts.No
 	return d.System(ctx, node)
 }
 
-// System deploys the system of a node, unless a rollback holds it.
+// System deploys the system of a node.
 func (d *Deployer) System(ctx context.Context, node nodes.Node) tfhosts.Verdict {
-	decision := d.cfg.Decisions[node.Name]
-	if !decision.Held {
-		return d.change(ctx, node, proposal.System)
-	}
-	v := tfhosts.Untouched(node.Name, tfhosts.Unchanged, "keeps the system that a rollback has restored", "")
-	v.OldPath = decision.Running
-	v.NewPath = decision.Running
-	v.Generation = decision.Generation
-	d.cfg.Report.AddNode(v)
-	return v
+	return d.change(ctx, node, func(*runner.Request) {})
 }
 
-// change is activate, and adds the result to the report.
-func (d *Deployer) change(ctx context.Context, node nodes.Node, what proposal.Kind) tfhosts.Verdict {
-	v := d.activate(ctx, node, what)
-	if v.Status == tfhosts.NotStarted && d.hasStopped(node.Name) {
+// change calls activate, and adds the result to the report.
+func (d *Deployer) change(ctx context.Context, node nodes.Node, limit func(*runner.Request)) tfhosts.Verdict {
+	v := d.activate(ctx, node, limit)
+	if d.cfg.Decisions[node.Name].StaysFailed(v) {
+		d.cfg.Failures.AddNodes(node.Name)
+	}
+	if v.Status == tfhosts.NotStarted && d.hasStopped() {
 		d.cfg.Report.AddStopped(node.Name)
 	} else {
 		d.cfg.Report.AddNode(v)
@@ -96,8 +91,14 @@ func (d *Deployer) change(ctx context.Context, node nodes.Node, what proposal.Ki
 	return v
 }
 
-func (d *Deployer) hasStopped(node string) bool {
-	return d.cfg.Failures.Stop(d.cfg.Tolerated, d.cfg.Decisions[node].IsRelease)
+func (d *Deployer) hasStopped() bool { return len(d.Failed()) > d.cfg.Tolerated }
+
+// Failed returns the sorted nodes that have failed so far, also in other groups.
+func (d *Deployer) Failed() []string { return d.cfg.Failures.Nodes() }
+
+// IsDown reports whether a node that did not answer in time has not used its second chance either. It waits for that.
+func (d *Deployer) IsDown(ctx context.Context, node string) bool {
+	return d.cfg.Silence(ctx, d.cfg.Nodes[node]) != nil
 }
 
 // refuse announces the verdict of a node that does not come as far as the runner.
@@ -108,10 +109,26 @@ func (d *Deployer) refuse(v tfhosts.Verdict) tfhosts.Verdict {
 
 // Keys deploys only the keys of some nodes.
 func (d *Deployer) Keys(ctx context.Context, names []string) {
-	tfhosts.All(len(names), func(i int) { d.change(ctx, d.cfg.Nodes[names[i]], proposal.Key) })
+	tfhosts.All(len(names), func(i int) {
+		d.change(ctx, d.cfg.Nodes[names[i]], func(req *runner.Request) { req.OnlyKeys = true })
+	})
 }
 
-// Reboot reboots nodes without deploying them, until one fails. Those that could not be checked come first: if one is down, the others stay up.
+// LostKeys brings back the keys that some nodes had, and have lost. It leaves new and changed keys alone.
+func (d *Deployer) LostKeys(ctx context.Context, names []string) {
+	tfhosts.All(len(names), func(i int) {
+		node := d.cfg.Nodes[names[i]]
+		had := decide.LeftKeys(d.cfg.Decisions[node.Name].History, nil)
+		node.Keys = maps.Clone(node.Keys)
+		maps.DeleteFunc(node.Keys, func(_ string, key tfhosts.Key) bool { return !slices.Contains(had, key.Path) })
+		d.change(ctx, node, func(req *runner.Request) {
+			req.OnlyKeys = true
+			req.OnlyLost = true
+		})
+	})
+}
+
+// Reboot reboots nodes without deploying them. Those that could not be checked come first, because they may be in a reboot already.
 func (d *Deployer) Reboot(ctx context.Context, names []string) {
 	var doubtful, sure []string
 	for _, name := range names {
@@ -123,10 +140,8 @@ func (d *Deployer) Reboot(ctx context.Context, names []string) {
 	}
 	for _, part := range [][]string{doubtful, sure} {
 		tfhosts.Each(len(part), d.cfg.RebootsAtOnce, func(i int) {
-			if ctx.Err() == nil && schedule.CountFailed(d.cfg.Report.Nodes()) == 0 {
-				v := d.activate(ctx, d.cfg.Nodes[part[i]], proposal.Reboot)
-				v.OnlyReboot = true // also if it has not come as far as the runner
-				d.cfg.Report.AddNode(v)
+			if ctx.Err() == nil && !d.hasStopped() {
+				d.change(ctx, d.cfg.Nodes[part[i]], func(req *runner.Request) { req.OnlyReboot = true })
 			}
 		})
 	}
@@ -141,7 +156,7 @@ func (d *Deployer) ShowRestarts(ctx context.Context, names []string) {
 			return
 		}
 		node.Settings.Goal = "dry-activate"
-		v := d.activate(ctx, node, proposal.System)
+		v := d.activate(ctx, node, func(*runner.Request) {})
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: node.Name, Op: "plan.restarts"}
 		if v.Status != tfhosts.DryRun {
 			event.Kind = tfhosts.EventWarning
@@ -153,9 +168,11 @@ func (d *Deployer) ShowRestarts(ctx context.Context, names []string) {
 	})
 }
 
-// activate changes the system or only the keys of a node, or only reboots it, when one of the slots is free.
-func (d *Deployer) activate(ctx context.Context, node nodes.Node, what proposal.Kind) tfhosts.Verdict {
+// activate changes a node when one of the slots is free. limit can reduce the request to the keys or the reboot.
+func (d *Deployer) activate(ctx context.Context, node nodes.Node, limit func(*runner.Request)) (v tfhosts.Verdict) {
 	req, err := node.Request()
+	limit(&req)
+	defer func() { v.OnlyReboot = req.OnlyReboot }() // also if it does not come as far as the runner
 	if err != nil {
 		return tfhosts.Untouched(node.Name, tfhosts.Unreachable, err.Error(), "")
 	}
@@ -170,28 +187,30 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, what proposal.
 	if ctx.Err() != nil {
 		return tfhosts.Dropped(node.Name)
 	}
-	req.HasStopped = func() bool { return d.hasStopped(node.Name) }
+	req.HasStopped = d.hasStopped
 	if req.HasStopped() && node.Settings.Goal != "dry-activate" {
 		return tfhosts.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", "")
 	}
 	req.Origin = d.cfg.Origin
-	req.OnlyKeys = what == proposal.Key
-	req.OnlyReboot = what == proposal.Reboot
 	if len(node.Keys) > 0 {
 		req.Keys = d.cfg.Runner.ReadKeys(ctx, node)
 	}
 	if req.OnlyReboot {
-		return d.cfg.Runner.Reboot(ctx, req)
+		v = d.cfg.Runner.Reboot(ctx, req)
+	} else {
+		v = d.deploy(ctx, req)
 	}
-	built := d.cfg.Built(node.ConfigIdentity)
+	d.cfg.Failures.Add(v) // before the next node gets the slot
+	return v
+}
+
+func (d *Deployer) deploy(ctx context.Context, req runner.Request) tfhosts.Verdict {
+	built := d.cfg.Built(req.Node.ConfigIdentity)
 	req.Built = built.Out
 	req.BuildErr = built.Err
-	req.Restored = d.cfg.Decisions[node.Name].Held
 	if refusal := d.cfg.Authorize(ctx, &req); refusal != nil {
 		return d.refuse(*refusal)
 	}
 	req.Copied = d.cfg.Copies.await(ctx, req)
-	v := d.cfg.Runner.Deploy(ctx, req)
-	d.cfg.Failures.Add(v) // before the next node gets the slot
-	return v
+	return d.cfg.Runner.Deploy(ctx, req)
 }

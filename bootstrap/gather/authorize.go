@@ -2,7 +2,6 @@ package gather
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -33,23 +32,18 @@ func (g Gatherer) Authorize(ctx context.Context, p *proposal.Proposal, req *runn
 	g.Approver.AddTo(&req.Settings, req.Name)
 	if g.Request.Verb == "apply" {
 		req.Expected = p.Decisions[req.Name].Running
-		req.Check = func(seen tfhosts.Observed) error { return g.judgeAgain(ctx, p, *req, seen) }
+		req.Check = func(seen tfhosts.Observed) error { return g.judgeAgain(ctx, *req, seen) }
 	}
 	return nil
 }
 
 // judgeAgain is for a host that answers only when it is deployed, or that has changed since its answer. The error refuses that deploy.
-func (g Gatherer) judgeAgain(ctx context.Context, p *proposal.Proposal, req runner.Request, seen tfhosts.Observed) error {
-	wanted := decide.Wanted{Name: req.Name, Identity: req.Node.ConfigIdentity, System: req.Built}
-	d := decide.Host(wanted, decide.Stored{}, decide.Facts{Asked: true, Observed: seen}, g.requestIn(p, req.Name))
-	if d.Held && !req.OnlyKeys {
-		return errors.New(d.Warning)
-	}
+func (g Gatherer) judgeAgain(ctx context.Context, req runner.Request, seen tfhosts.Observed) error {
 	history := decide.History{Host: req.Name, Entries: seen.History, IsNode: true}
 	if err := g.StateCheck.OtherAddress([]decide.History{history}); err != nil {
 		return err
 	}
-	return g.Approver.Check(g.Histories.Needs(ctx, history))
+	return g.Approver.Check(g.Histories.NeedsOfDeploy(ctx, req, seen))
 }
 
 // NeedsOfSystems returns the needs of the systems that a proposal deploys. They must be built.

@@ -10,13 +10,14 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
 	"fediversity.eu/tf-hosts/runner"
 )
 
@@ -42,6 +43,21 @@ type Hosts interface {
 	AddUnchanged(ctx context.Context, req runner.Request)
 }
 
+// State is the state of the run. *state.State is the real one.
+type State interface {
+	IsServed() bool
+	Served() []byte
+	Known() ([]byte, error)
+	Read(context.Context) ([]byte, error)
+	IsUnused() bool
+}
+
+// Session reads that state with OpenTofu. *session.Session is the real one.
+type Session interface {
+	ReadableState(context.Context) ([]byte, error)
+	ProposalOf(fleet.Scope, *tofu.Planned) *proposal.Proposal
+}
+
 // Gatherer collects the decisions about the nodes of one setup. It keeps nothing between calls.
 type Gatherer struct {
 	Request Request
@@ -52,8 +68,8 @@ type Gatherer struct {
 	Systems *systems.Systems
 
 	// The stored ones.
-	State      *state.State
-	Session    *session.Session
+	State      State
+	Session    Session
 	StateCheck StateCheck
 
 	// The facts of the hosts. Steps is nil if the run has no steps.
@@ -96,7 +112,7 @@ func StoredIn(body []byte) (map[string]decide.Stored, error) {
 	all, err := state.Nodes(body)
 	stored := map[string]decide.Stored{}
 	for name, n := range all {
-		stored[name] = decide.Stored{Exists: true, Tainted: n.Tainted, Identity: n.Triggers.ConfigIdentity}
+		stored[name] = decide.Stored{Exists: true, Tainted: n.Tainted, HasFailed: n.HasFailed, Identity: n.Triggers.ConfigIdentity}
 	}
 	return stored, err
 }
@@ -106,11 +122,7 @@ func (g Gatherer) Decide(ctx context.Context, set nodes.Set, request func(node s
 	if len(set) == 0 {
 		return nil, nil
 	}
-	body, err := g.Session.ReadableState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	stored, err := StoredIn(body)
+	stored, err := g.stored(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -119,6 +131,14 @@ func (g Gatherer) Decide(ctx context.Context, set nodes.Set, request func(node s
 		facts[name] = g.Survey.Facts(name)
 	}
 	return Nodes(ctx, g.Systems, set, stored, facts, request, false), nil
+}
+
+func (g Gatherer) stored(ctx context.Context) (map[string]decide.Stored, error) {
+	body, err := g.Session.ReadableState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return StoredIn(body)
 }
 
 // Ask is Decide, but first asks the hosts that were not asked before.

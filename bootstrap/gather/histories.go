@@ -54,20 +54,16 @@ func (h *Histories) Needs(ctx context.Context, histories ...decide.History) (all
 	return all
 }
 
-// CheckAlone is for a deploy without a proposal. It refuses one that would undo a rollback or a colleague's deploy, unless --allow covers that.
-func (h *Histories) CheckAlone(ctx context.Context, req runner.Request, seen tfhosts.Observed, flags tfhosts.HintFlags) error {
-	if h.allow.Has(consent.StaleCheckout, req.Name) {
-		return nil
+// NeedsOfDeploy is for a host that no proposal has judged. It returns the consent that the deploy of req needs, because of a rollback or of a
+// colleague's deploy.
+func (h *Histories) NeedsOfDeploy(ctx context.Context, req runner.Request, seen tfhosts.Observed) []consent.Need {
+	needs := h.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true})
+	if req.OnlyLost {
+		return needs
 	}
-	hint := tfhosts.Advise("to deploy anyway", flags.Allowing(string(consent.StaleCheckout), req.Name))
 	wanted := decide.Wanted{Name: req.Name, Identity: req.Node.ConfigIdentity, System: req.Built}
-	if d := decide.Host(wanted, decide.Stored{Unknown: true}, decide.Facts{Asked: true, Observed: seen}, decide.Request{Planned: true}); d.Held {
-		return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(d.Warning))
-	}
-	if needs := h.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true}); len(needs) > 0 {
-		return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(needs[0].Why))
-	}
-	return nil
+	d := decide.Host(wanted, decide.Stored{Unknown: true}, decide.Facts{Asked: true, Observed: seen}, decide.Request{})
+	return append(needs, decide.Pause(d)...)
 }
 
 // Diverged returns the histories whose last deploy came from another line of commits.

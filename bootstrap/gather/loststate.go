@@ -33,7 +33,7 @@ func (c StateCheck) Lost(ctx context.Context, others []decide.History) error {
 	if len(uses) == 0 {
 		return nil
 	}
-	if c.State.Place == state.NoBackend {
+	if c.Place == state.NoBackend {
 		return secondBootstrapError(uses, c.Self)
 	}
 	if body, err := c.State.Read(ctx); err != nil || body != nil { // somebody else's first apply may have stored it by now

@@ -3,7 +3,6 @@ package gather
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
@@ -30,13 +29,11 @@ func (g Gatherer) AddDecisions(ctx context.Context, p *proposal.Proposal, policy
 	}
 
 	mayChange := slices.DeleteFunc(slices.Clone(open), func(name string) bool { return !g.requestIn(p, name).Planned && !hasJobs(g.Nodes[name]) })
-	mayBlock := inScope
-	if g.Request.OnFailed { // it is not a way past a canary
-		mayBlock = g.Setup.Selected(g.Request.On)
+	asked := slices.Concat(mayChange, policy.Before(p, mayChange, inScope))
+	if g.Request.OnFailed { // it is not a way past a wave or a pause
+		asked = append(asked, g.Setup.Selected(g.Request.On)...)
 	}
-	asked := slices.Concat(mayChange, policy.Before(p, mayChange, mayBlock))
-	// Nodes that have rejected this release look unchanged to OpenTofu. Without their answers, it could reach more than three others.
-	if g.Request.AsksAll || len(p.Deployed()) > schedule.Canaries {
+	if g.Request.AsksAll {
 		asked = append(asked, open...)
 	}
 	if err := g.askHosts(ctx, asked); err != nil {
@@ -53,21 +50,27 @@ func (g Gatherer) AddDecisions(ctx context.Context, p *proposal.Proposal, policy
 	if err := g.checkHistories(ctx, p, open); err != nil {
 		return err
 	}
-	if err := g.reportDecisions(p, open); err != nil {
-		return err
+	var undecided []decide.Decision
+	for _, name := range tfhosts.SortedNames(p.Decisions) {
+		if _, isDone := done[name]; !isDone {
+			undecided = append(undecided, p.Decisions[name])
+		} else if !slices.Contains(g.Report.Skipped, name) { // its facts are from before its deploy in this run
+			p.Decisions[name] = p.Decisions[name].AfterItsTurn()
+		}
 	}
+	p.Needs = append(p.Needs, decide.Pause(undecided...)...)
+	g.reportDecisions(p, open)
 
 	for _, name := range open {
 		keys, _ := g.Survey.Keys(name)
-		p.AddKeys(name, keys.Files, keys.IsSilent)
+		p.AddKeys(name, keys.Files)
 	}
 	for _, name := range g.Request.Install {
 		p.Changes = append(p.Changes, proposal.Outside(proposal.Install, name, "", "", ""))
 	}
 	for _, name := range inScope {
 		v, isDone := done[name]
-		keptItsSystem := v.OnlyKeys || slices.Contains(g.Report.Held, name)
-		if !isDone || keptItsSystem && !v.OnlyReboot {
+		if !isDone || v.OnlyKeys && !v.OnlyReboot {
 			g.addReboot(p, name)
 		}
 	}
@@ -81,10 +84,9 @@ func (g Gatherer) requestIn(p *proposal.Proposal, name string) decide.Request {
 		return decide.Request{MayBeOff: g.Setup.MayBeOff(name, g.Request.On), SkipUnreachable: g.Request.SkipUnreachable}
 	}
 	isReplaced := p.Plan.Nodes[i].Reason == "requested" || p.Scope.Replaces(name)
-	onlyForLoader := g.Setup.Nodes[name].Runner.InstallBootloader && !slices.Contains(g.Request.Redeploy, name)
 	return decide.Request{
 		Planned:         true,
-		Redeploy:        isReplaced && !onlyForLoader,
+		Redeploy:        isReplaced,
 		RedeployDrifted: g.RedeploysDrifted(p.Scope),
 		NewMachine:      p.Machines[name].IsNew(),
 	}
@@ -118,44 +120,40 @@ func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open
 }
 
 // reportDecisions prints the warnings of some nodes, and notes those that change the exit code.
-func (g Gatherer) reportDecisions(p *proposal.Proposal, names []string) error {
-	g.Report.Drifted = nil
-	g.Report.Held = slices.DeleteFunc(g.Report.Held, func(name string) bool { return slices.Contains(names, name) })
+func (g Gatherer) reportDecisions(p *proposal.Proposal, names []string) {
+	g.Report.Drifted = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !p.Decisions[name].RunsOther })
 	for _, name := range names {
 		d := p.Decisions[name]
 		var hint tfhosts.Hint
-		if d.Blocks != "" && d.Answered {
+		if d.RunsOther && g.Request.Verb == "plan" { // an apply ends with this hint
 			hint = schedule.RedeployHint(name)
-		}
-		if d.Held && g.Setup.Nodes[name].Runner.InstallBootloader {
-			return tfhosts.WithExit(tfhosts.ExitUsage, hint.Say("or leave the node out with --on"),
-				fmt.Errorf("--install-bootloader would undo the rollback of %q", name))
-		}
-		if d.Held {
-			g.Report.Held = append(g.Report.Held, name)
-		}
-		if d.RunsOther {
-			g.Report.Drifted = append(g.Report.Drifted, name)
 		}
 		if d.Warning != "" {
 			g.Events.WarnAbout(name, d.Warning, hint)
 		}
 	}
-	return nil
 }
 
-// ProposeReboots is the proposal of the verb "reboot". It has no plan, and needs nothing from the state.
+// ProposeReboots is the proposal of the verb "reboot". It has no plan, and asks the state only whether a silent host has failed.
 func (g Gatherer) ProposeReboots(ctx context.Context, scope fleet.Scope) (*proposal.Proposal, error) {
 	covered, _ := scope.Nodes(tfhosts.SortedNames(g.Nodes))
 	g.Events.Step("ask", "asking the hosts whether they need a reboot")
 	if err := g.askHosts(ctx, covered); err != nil {
 		return nil, err
 	}
+	var stored map[string]decide.Stored
+	if slices.ContainsFunc(covered, func(name string) bool { return !g.Survey.Facts(name).Answered() }) {
+		var err error
+		if stored, err = g.stored(ctx); err != nil {
+			return nil, err
+		}
+	}
 	p := g.Session.ProposalOf(scope, &tofu.Planned{Covers: covered})
 	p.Decisions = map[string]decide.Decision{}
 	for _, name := range covered {
 		wanted := decide.Wanted{Name: name, Settings: g.Nodes[name].Settings}
-		d := decide.Host(wanted, decide.Stored{Unknown: true}, g.Survey.Facts(name), decide.Request{MayBeOff: g.Setup.MayBeOff(name, g.Request.On)})
+		inState := decide.Stored{Unknown: true, HasFailed: stored[name].HasFailed}
+		d := decide.Host(wanted, inState, g.Survey.Facts(name), decide.Request{MayBeOff: g.Setup.MayBeOff(name, g.Request.On)})
 		p.Decisions[name] = d
 		if d.Off {
 			g.SkipOff(name, d.Error)
@@ -173,7 +171,7 @@ func (g Gatherer) addReboot(p *proposal.Proposal, name string) {
 	switch mode := decide.RebootMode(settings); {
 	case p.Decisions[name].Reboot == "":
 	case !settings.Local:
-		p.AddReboot(name, mode, !isVerb)
+		p.AddReboot(name, mode)
 	case isVerb, mode == decide.RebootAlways: // if only a setting finds that it needs one, status and the verdict say so
 		g.Report.OwnReboot = name
 	}

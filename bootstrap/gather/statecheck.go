@@ -15,7 +15,10 @@ import (
 // StateCheck refuses a run whose state is not the one with which its hosts were deployed: because that state is lost, or is at
 // another address. The evidence is in the histories of the hosts, so a new working directory has it too.
 type StateCheck struct {
-	State *state.State
+	State State
+	// Place is where the state is, and Coverage whether it has the hosts of the setup.
+	Place    state.Place
+	Coverage state.Coverage
 	// Address is the address of a shared state as histories have it, or "" for a state on this machine. Group may be "".
 	Address, Group string
 	// Self is the state server that the graph deploys, or nil.
@@ -30,12 +33,12 @@ type StateCheck struct {
 
 // MayBeElsewhere reports whether the state of the hosts may be at another address.
 func (c StateCheck) MayBeElsewhere() bool {
-	return c.State.Coverage != state.HasHosts && !c.AllowLost
+	return c.Coverage != state.HasHosts && !c.AllowLost
 }
 
 // StartsSharedState reports whether the histories of steps count for OtherAddress. Several projects can have steps on one host.
 func (c StateCheck) StartsSharedState() bool {
-	return c.MayBeElsewhere() && c.State.Coverage == state.IsNew && c.Address != ""
+	return c.MayBeElsewhere() && c.Coverage == state.IsNew && c.Address != ""
 }
 
 // OtherAddress refuses hosts that the state does not know, if they were last changed with a shared state at another address.
@@ -49,7 +52,7 @@ func (c StateCheck) OtherAddress(histories []decide.History) error {
 		here = "on this machine"
 	}
 	found := "there is no state " + here
-	if c.State.Coverage == state.LacksNodes {
+	if c.Coverage == state.LacksNodes {
 		found = "the state " + here + " has none of your nodes"
 	}
 	if !c.StartsSharedState() {

@@ -16,7 +16,10 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/approval"
+	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -67,7 +70,7 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 	cfg.DeploySlots = make(chan struct{}, parallelism(&cfg))
 	cfg.CopySlots = make(chan struct{}, parallelism(&cfg))
 	cfg.Failures = &schedule.Failures{}
-	for _, batch := range inOrder(&cfg, groups) {
+	for _, batch := range inOrder(ctx, &cfg, groups) {
 		var running sync.WaitGroup
 		for _, g := range batch {
 			own := cfg
@@ -77,7 +80,7 @@ func Run(ctx context.Context, cfg bootstrap.Config, names []string, run func(con
 			running.Go(func() { g.run(ctx, own, run) })
 		}
 		running.Wait()
-		if failed := firstFailed(batch); failed != nil {
+		if failed := firstFailed(&cfg, batch); failed != nil {
 			for _, g := range groups {
 				if !g.started {
 					g.err = tfhosts.WithExit(tfhosts.ExitCodeOf(failed.err), "", fmt.Errorf("not started, because the group %q failed", failed.name))
@@ -293,11 +296,13 @@ func oneAtATime(ask func(string) (bool, error)) func(string) (bool, error) {
 }
 
 // inOrder returns the groups in batches. Those of a batch run at the same time.
-func inOrder(cfg *bootstrap.Config, groups []*group) [][]*group {
-	if cfg.Verb.Name == "reboot" { // no host may go down after a failure in another group
-		return slices.Collect(slices.Chunk(groups, 1))
-	}
-	if !cfg.Bootstrap && cfg.Verb.Name != "destroy" {
+func inOrder(ctx context.Context, cfg *bootstrap.Config, groups []*group) [][]*group {
+	switch {
+	case cfg.Verb.Name == "reboot": // one host goes down at a time
+		return slices.Collect(slices.Chunk(slices.Concat(byLastRollout(ctx, cfg, groups)...), 1))
+	case cfg.Verb.Name == "apply" && !cfg.Bootstrap:
+		return byLastRollout(ctx, cfg, groups)
+	case !cfg.Bootstrap && cfg.Verb.Name != "destroy":
 		return [][]*group{groups}
 	}
 	var backend, others []*group
@@ -314,10 +319,46 @@ func inOrder(cfg *bootstrap.Config, groups []*group) [][]*group {
 	return [][]*group{others, backend}
 }
 
-// firstFailed returns a group whose failure stops the next batch, or nil.
-func firstFailed(batch []*group) *group {
+// byLastRollout returns the groups with a node that was rolled back, then those with one that has failed, and then the others. Otherwise, the
+// canaries of other groups would get a release before it is paused, or has failed again.
+func byLastRollout(ctx context.Context, cfg *bootstrap.Config, groups []*group) [][]*group {
+	if len(groups) == 1 || cfg.Driver == nil || !bootstrap.IsFlagOn(cfg.Args, "refresh", true) {
+		return [][]*group{groups}
+	}
+	var selected []string
+	for _, g := range groups {
+		selected = append(selected, g.setup.Selected(cfg.On)...)
+	}
+	hosts := survey.New(cfg.Driver, nil)
+	defer hosts.Stop()
+	hosts.Begin(ctx, nodes.Of(cfg.Setup).Only(selected))
+	const restored, failed, well = 0, 1, 2
+	batches := make([][]*group, well+1)
+	for _, g := range groups {
+		rank := well
+		for _, name := range g.setup.Selected(cfg.On) {
+			wanted := decide.Wanted{Settings: cfg.Setup.Nodes[name].Runner}
+			wanted.Settings.Reboot = cfg.Verb.Name == "reboot" // a failed reboot then counts
+			switch d := decide.Host(wanted, decide.Stored{Unknown: true}, hosts.Facts(name), decide.Request{}); {
+			case d.Rollback != nil && cfg.Verb.Name == "apply":
+				rank = restored
+			case d.HasFailed:
+				rank = min(rank, failed)
+			}
+		}
+		batches[rank] = append(batches[rank], g)
+	}
+	return batches
+}
+
+// firstFailed returns a group whose error stops the next batch, or nil. In an ordinary rollout, the shared count of failures decides about nodes.
+func firstFailed(cfg *bootstrap.Config, batch []*group) *group {
+	harmless := []int{tfhosts.ExitOK, tfhosts.ExitChanges}
+	if !cfg.Bootstrap && cfg.Verb.Name != "destroy" {
+		harmless = append(harmless, tfhosts.ExitNodesFailed)
+	}
 	for _, g := range batch {
-		if code := tfhosts.ExitCodeOf(g.err); code != tfhosts.ExitOK && code != tfhosts.ExitChanges {
+		if !slices.Contains(harmless, tfhosts.ExitCodeOf(g.err)) {
 			return g
 		}
 	}

@@ -130,9 +130,6 @@ func (v View) rowsOfSystems(ctx context.Context, p *proposal.Proposal) (rows []t
 		d.Reason = cmp.Or(p.Decisions[c.Name].Again, c.Reason)
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: c.Name, Op: "plan"}
 		switch {
-		case p.Decisions[c.Name].Held:
-			rows = append(rows, tfhosts.PlannedNode{Name: c.Name, Held: true})
-			continue
 		case c.Deploys:
 			event.Kind = tfhosts.EventDiff
 			event.Diff = &d

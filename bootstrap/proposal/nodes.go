@@ -13,8 +13,8 @@ import (
 // Keys and reboots are not in the graph. A node that the plan deploys gets them with its system. The others get them after OpenTofu has applied
 // their wave, and their resources stay as they are (spec 004, story 1).
 
-// AddKeys adds a change for each key of a node with a decision, also for those that stay as they are. isSilent is set if its host has not answered.
-func (p *Proposal) AddKeys(node string, files []tfhosts.KeyFile, isSilent bool) {
+// AddKeys adds a change for each key of a node with a decision, also for those that stay as they are.
+func (p *Proposal) AddKeys(node string, files []tfhosts.KeyFile) {
 	d := p.Decisions[node]
 	for i, file := range files {
 		c := Outside(Key, node, file.Name, actionOfKey(d, file.Name), "")
@@ -22,9 +22,9 @@ func (p *Proposal) AddKeys(node string, files []tfhosts.KeyFile, isSilent bool) 
 			fields := []string{node, file.Path, file.Owner, file.Group, file.Mode, file.When, string(file.Content)}
 			sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", fields, file.Restart))
 			c.Digest = fmt.Sprintf("%x", sum[:2])
+			c.Content = fmt.Sprintf("%x %q", sha256.Sum256(file.Content), file.Restart)
 		}
 		c.WithSystem = d.Action == decide.Deploy
-		c.Unsure = isSilent
 		if i == 0 {
 			c.Lines = describeKeys(d, files)
 		}
@@ -32,13 +32,11 @@ func (p *Proposal) AddKeys(node string, files []tfhosts.KeyFile, isSilent bool) 
 	}
 }
 
-// AddReboot adds the reboot of a node with a decision. mode is decide.RebootAlways or decide.RebootIfNeeded. With mayBeDown, a host that has not
-// answered stops no other.
-func (p *Proposal) AddReboot(node, mode string, mayBeDown bool) {
+// AddReboot adds the reboot of a node with a decision. mode is decide.RebootAlways or decide.RebootIfNeeded.
+func (p *Proposal) AddReboot(node, mode string) {
 	d := p.Decisions[node]
 	c := Outside(Reboot, node, "", "update", mode)
 	c.WithSystem = d.Action == decide.Deploy
-	c.Unsure = mayBeDown && mode == decide.RebootIfNeeded && d.Status != ""
 	p.Changes = append(p.Changes, c)
 }
 

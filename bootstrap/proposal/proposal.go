@@ -43,6 +43,8 @@ type Change struct {
 	tofu.Change
 	// Digest stands for the content of a change outside the graph.
 	Digest string
+	// Content is equal for the keys of two nodes if they have the same content and units. It is never stored or shown.
+	Content string
 	// Lines describe the keys of a node in a plan. Its first key has them.
 	Lines []string
 	Role  Role
@@ -52,8 +54,6 @@ type Change struct {
 	IsMachine bool
 	// WithSystem is set for a key or a reboot that is a part of the deploy of its node.
 	WithSystem bool
-	// Unsure is set for a key or a reboot that may not be needed: its host did not answer.
-	Unsure bool
 }
 
 // Role is the role of a step in its circuit.
@@ -224,24 +224,10 @@ func (p *Proposal) IsEmpty() bool {
 	return !p.Plan.HasChanges && !slices.ContainsFunc(p.Changes, Change.IsPending)
 }
 
-// IsHeld reports whether a change only lets the state catch up with a node that a rollback holds. OpenTofu stores the node as deployed, which
-// ends its taint, and the host stays as it is.
-func (p *Proposal) IsHeld(c Change) bool { return c.Deploys() && p.Decisions[c.Host].Held }
-
-// HasChanges reports whether the proposal changes anything for the user, as -detailed-exitcode asks.
-func (p *Proposal) HasChanges() bool {
-	pending := p.Pending()
-	held := Where(pending, p.IsHeld)
-	if len(held) == 0 {
-		return !p.IsEmpty()
-	}
-	return len(pending) > len(held) || p.Plan.ChangesOutputs || p.HasMoves()
-}
-
 // Deployed returns the sorted nodes that get a system.
 func (p *Proposal) Deployed() (names []string) {
 	for _, c := range p.Plan.Nodes {
-		if c.Deploys && !p.Decisions[c.Name].Held {
+		if c.Deploys {
 			names = append(names, c.Name)
 		}
 	}

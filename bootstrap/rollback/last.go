@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -12,101 +13,106 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Last finds the last apply in the answers of the hosts, and describes it to the user. It returns the ID of that run, and the nodes that still have its
-// systems. ofSteps are the histories of the hosts of circuits: the last apply may have changed only those.
-func (r Rollback) Last(answers map[string]tfhosts.Observed, ofSteps []decide.History) (run string, targets []Target, _ error) {
-	names := tfhosts.SortedNames(answers)
+// Last returns the ID of the last apply. ofSteps are the histories of the hosts of circuits: it may have changed only those. It refuses if a
+// node has not answered, because a release that locks us out is only in the histories that we cannot read.
+func (r Rollback) Last(answers map[string]tfhosts.Observed, ofSteps []decide.History) (run string, _ error) {
 	silent := slices.DeleteFunc(tfhosts.SortedNames(r.Report.Nodes()), func(name string) bool { return slices.Contains(r.Report.Off, name) })
+	if len(silent) > 0 {
+		hint := tfhosts.Say("a host that nobody can log in to rolls back by itself, so try again in two minutes").
+			Advise("or name the apply, as it has printed or as the history shows it", tfhosts.Cmd("rollback", "--before", "RUN"))
+		return "", tfhosts.WithExit(tfhosts.ExitNodesFailed, append(hint, tfhosts.LeaveOut("to undo the last apply of the other nodes", silent, r.On, false)...),
+			fmt.Errorf("cannot find the last apply, because %s cannot be asked; nothing was changed", tfhosts.ListHosts(silent)))
+	}
 	var histories []decide.History
-	for _, name := range names {
+	for _, name := range tfhosts.SortedNames(answers) {
 		histories = append(histories, decide.History{Host: name, Entries: answers[name].History, IsNode: true})
 	}
 	witness, last := decide.LastRun(append(histories, ofSteps...))
-	if last == nil {
-		return "", nil, tfhosts.WithExit(tfhosts.ExitFailed, byName(), errors.New("no host that answers has an apply in its history"))
+	switch {
+	case last == nil:
+		return "", tfhosts.WithExit(tfhosts.ExitFailed, byName(), errors.New("no host has an apply in its history"))
+	case last.IsUnknown():
+		return "", tfhosts.WithExit(tfhosts.ExitFailed, append(tfhosts.Say("update tf-hosts"), byName()...),
+			fmt.Errorf("this version of tf-hosts does not understand the last entry in the history of %s; nothing was changed", witness))
+	case last.Is(tfhosts.EntrySteps):
+		return "", errNoSystem(last, "the steps on "+witness)
 	}
+	return last.Run, nil
+}
 
-	var inRun, awaiting []string
-	for _, name := range names {
-		undoing := decide.UndoRun(answers[name], last.Run)
-		if !undoing.WasInRun {
-			continue
+// Before returns the nodes that still have a system from a run or from a later one, and describes those runs to the user.
+func (r Rollback) Before(run string, answers map[string]tfhosts.Observed) (targets []Target, _ error) {
+	runs := map[string]*tfhosts.HistoryEntry{}
+	var inRun, done []string
+	for _, name := range tfhosts.SortedNames(answers) {
+		for _, e := range decide.Since(answers[name].History, run) {
+			if e.Run == run || decide.IsAttempt(e) {
+				runs[e.Run] = &e
+			}
 		}
-		inRun = append(inRun, name)
-		if decide.AwaitsLaterRun(answers[name]) {
-			awaiting = append(awaiting, name)
-		}
-		if undoing.IsDue && undoing.To == "" {
-			r.refuse(name, tfhosts.CheckRefused, "its history has no working system before that apply; nothing was changed", chooseGeneration(name).String())
-		} else if undoing.IsDue {
-			targets = append(targets, Target{Node: name, From: answers[name].Running, To: undoing.To, check: isStillDue(last.Run, undoing.To)})
+		if decide.UndoRun(answers[name], run).WasInRun {
+			inRun = append(inRun, name)
 		}
 	}
-	if len(silent) > 0 && len(awaiting) > 0 {
-		return "", nil, errHiddenRun(last, silent, awaiting)
+	if runs[run] == nil {
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("to list the runs", tfhosts.Cmd("history")),
+			fmt.Errorf("no selected node that answers has the run %q in its history; nothing was changed", run))
 	}
-
-	r.Events.Notice("the last apply was by " + describe(last))
 	if len(inRun) == 0 {
-		what := cmp.Or(last.Also, "the steps on "+witness)
-		return "", nil, tfhosts.WithExit(tfhosts.ExitFailed, append(tfhosts.Say("revert the change in your files, and apply"), byName()...),
-			fmt.Errorf("by the history of %s, it changed no system, and a rollback cannot undo %s", witness, what))
+		return nil, errNoSystem(runs[run], cmp.Or(runs[run].Also, "what it has done"))
 	}
-	if last.Also != "" {
-		r.Events.WarnAbout("", "a rollback cannot undo the rest of its plan: "+last.Also, tfhosts.Say("for that, revert the change in your files, and apply"))
+
+	for _, id := range slices.Sorted(maps.Keys(runs)) {
+		r.Events.Notice("undoing " + describe(runs[id]))
+		if also := runs[id].Also; also != "" {
+			r.Events.WarnAbout("", "a rollback cannot undo the rest of its plan: "+also, tfhosts.Say("for that, revert the change in your files, and apply"))
+		}
 	}
-	if len(silent) > 0 {
-		r.Events.WarnAbout("", "cannot see or undo what was deployed to "+tfhosts.ListHosts(silent), tfhosts.Say("when they answer, run the same command again"))
+	if unseen := tfhosts.SortedNames(r.Report.Nodes()); len(unseen) > 0 {
+		r.Events.WarnAbout("", "these nodes are off or do not answer, so their deploys are neither known nor undone: "+tfhosts.ListHosts(unseen),
+			tfhosts.Advise("when they answer", tfhosts.Cmd("rollback", "--before", run, "--on", strings.Join(unseen, ","))))
 	}
-	done := slices.DeleteFunc(inRun, func(name string) bool { return decide.UndoRun(answers[name], last.Run).IsDue })
+	for _, name := range inRun {
+		switch undoing := decide.UndoRun(answers[name], run); {
+		case !undoing.IsDue:
+			done = append(done, name)
+		case undoing.Obstacle != "":
+			r.refuse(name, tfhosts.CheckRefused, undoing.Obstacle+"; nothing was changed", chooseGeneration(name).String())
+		default:
+			targets = append(targets, Target{Node: name, From: answers[name].Running, To: undoing.To, check: isStillDue(answers[name], run)})
+		}
+	}
 	if len(done) > 0 {
 		r.Events.Notice("nothing is left to undo on " + tfhosts.ListHosts(done))
 	}
-	r.warnOfEarlierRuns(answers, *last)
-	return last.Run, targets, nil
+	return targets, nil
 }
 
-// warnOfEarlierRuns names the hosts that the user may expect to return, although the last run has not changed them.
-func (r Rollback) warnOfEarlierRuns(answers map[string]tfhosts.Observed, last tfhosts.HistoryEntry) {
-	isRestored := map[string]bool{} // by run
-	for _, seen := range answers {
-		isRestored[decide.RestoredRun(seen, last.Run)] = true
-	}
-	staying := slices.DeleteFunc(tfhosts.SortedNames(answers), func(name string) bool {
-		seen := answers[name]
-		hasRelease := decide.HasSameRelease(seen, last) && !isRestored[tfhosts.LastChange(seen.History).Run]
-		isSuspect := hasRelease || decide.KeepsFailure(seen)
-		return !isSuspect || decide.UndoRun(seen, last.Run).IsDue
-	})
-	if len(staying) > 0 {
-		r.Events.WarnAbout("", "an earlier apply has brought the same release, or one that failed, to "+tfhosts.ListHosts(staying),
-			tfhosts.Advise("to undo that too", tfhosts.Cmd("rollback", "--last", "--on", strings.Join(staying, ","))))
-	}
-}
-
+// describe returns the run of an entry. Its time comes from its ID, and not from the clock of a host.
 func describe(e *tfhosts.HistoryEntry) string {
+	entry := *e
+	entry.Time, _ = tfhosts.TimeOfRun(e.Run)
+	text := fmt.Sprintf("run %s by %s", e.Run, decide.DescribeRun(&entry))
 	if e.Commit == "" {
-		return decide.DescribeRun(e)
+		return text
 	}
-	return fmt.Sprintf("%s, from commit %.8s", decide.DescribeRun(e), e.Commit)
+	return fmt.Sprintf("%s, from commit %.8s", text, e.Commit)
+}
+
+func errNoSystem(e *tfhosts.HistoryEntry, what string) error {
+	return tfhosts.WithExit(tfhosts.ExitFailed, append(tfhosts.Say("revert the change in your files, and apply"), byName()...),
+		fmt.Errorf("%s changed no system, and a rollback cannot undo %s", describe(e), what))
 }
 
 func byName() tfhosts.Hint {
 	return tfhosts.Advise("to return some nodes to their previous systems", tfhosts.Cmd("rollback", "NODE..."))
 }
 
-// errHiddenRun refuses to undo a run that may be the last good one: a release that locks us out is only in the histories that we cannot read.
-func errHiddenRun(found *tfhosts.HistoryEntry, silent, awaiting []string) error {
-	hint := tfhosts.Say("a host that nobody can log in to rolls back by itself, so try again in two minutes").
-		Advise("to undo the earlier apply by "+describe(found), tfhosts.Cmd("rollback", "--last", "--on", "!"+strings.Join(silent, ",!")))
-	return tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf(
-		"nothing was changed: the last apply has only copied a system to %s, and may have changed only hosts that do not answer", tfhosts.ListHosts(awaiting)))
-}
-
 // isStillDue returns the check of a target. While the question waits, a colleague may deploy the fix.
-func isStillDue(run, to string) func(tfhosts.Observed) error {
+func isStillDue(shown tfhosts.Observed, run string) func(tfhosts.Observed) error {
 	return func(seen tfhosts.Observed) error {
-		if seen.Running == to || decide.UndoRun(seen, run).IsDue {
+		wasShown := func(e tfhosts.HistoryEntry) bool { return e.System == seen.Running }
+		if seen.Running == decide.UndoRun(shown, run).To || slices.ContainsFunc(decide.Since(shown.History, run), wasShown) {
 			return nil
 		}
 		return errors.New("somebody has changed the host since it was asked")
@@ -126,5 +132,5 @@ func (r Rollback) CheckEnded(ctx context.Context, run string, answers map[string
 		return nil
 	}
 	return tfhosts.WithExit(tfhosts.ExitNodesFailed, "stop that apply, then run the same command again",
-		fmt.Errorf("the apply was still running, and has since reached %s", tfhosts.ListHosts(reached)))
+		fmt.Errorf("an apply was still running, and has since reached %s", tfhosts.ListHosts(reached)))
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
@@ -26,7 +25,7 @@ func (h hosts) Observe(_ context.Context, req runner.Request) tfhosts.Observed {
 }
 
 func deployedIn(run, system string) tfhosts.Observed {
-	e := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Run: run}, Before: "old", System: system, Verdict: tfhosts.Deployed}
+	e := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Run: run}, Kind: tfhosts.EntryDeploy, Before: "old", System: system, Verdict: tfhosts.Deployed}
 	return tfhosts.Observed{Running: system, Profile: system, History: []tfhosts.HistoryEntry{e}}
 }
 
@@ -44,28 +43,13 @@ func ask(t *testing.T, seen map[string]tfhosts.Observed) (Rollback, map[string]t
 
 func TestLastLeavesAnOlderRunAlone(t *testing.T) {
 	t.Parallel()
-	down := tfhosts.Observed{Status: tfhosts.Unreachable}
-	plain := deployedIn("1", "v1")
-	withCopy := plain
-	withCopy.CopiedAt = time.Now()
-	laterSteps := []decide.History{{Host: "db", Entries: deployedIn("2", "").History}}
-	for _, c := range []struct {
-		name          string
-		a, b          tfhosts.Observed
-		ofSteps       []decide.History
-		targets, code int
-	}{
-		{"a host is down", plain, down, nil, 1, 0},
-		{"the canary of a later run is down", withCopy, down, nil, 0, tfhosts.ExitNodesFailed},
-		{"a later run has only copied", withCopy, plain, nil, 2, 0},
-		{"a later run has only changed steps", plain, plain, laterSteps, 0, tfhosts.ExitFailed},
-		{"a host invents a later run", plain, deployedIn("9", "v9"), nil, 1, 0},
-		{"no history", tfhosts.Observed{}, down, nil, 0, tfhosts.ExitFailed},
-	} {
-		r, answers := ask(t, map[string]tfhosts.Observed{"a": c.a, "b": c.b})
-		if _, targets, err := r.Last(answers, c.ofSteps); len(targets) != c.targets || tfhosts.ExitCodeOf(err) != c.code {
-			t.Errorf("%s: %v, %v", c.name, targets, err)
-		}
+	r, answers := ask(t, map[string]tfhosts.Observed{"a": deployedIn("1", "v1"), "b": deployedIn("1", "v1")})
+	steps := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Run: "2"}, Kind: tfhosts.EntrySteps}
+	if run, err := r.Last(answers, []decide.History{{Host: "db", Entries: []tfhosts.HistoryEntry{steps}}}); err == nil {
+		t.Errorf("the last apply has only changed steps, but run %s is undone", run)
+	}
+	if targets, err := r.Before("0", answers); err == nil {
+		t.Errorf("a mistyped ID undoes %v", targets)
 	}
 }
 
@@ -73,7 +57,8 @@ func TestLastBesideOtherRuns(t *testing.T) {
 	t.Parallel()
 	seen := map[string]tfhosts.Observed{"a": deployedIn("2", "v2"), "b": deployedIn("1", "v1")}
 	r, answers := ask(t, seen)
-	run, targets, err := r.Last(answers, nil)
+	const run = "2"
+	targets, err := r.Before(run, answers)
 	if err := errors.Join(err, r.CheckEnded(t.Context(), run, answers), targets[0].check(seen["a"])); err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,5 @@
 // Package rollback returns nodes to systems that their hosts still have. It needs only SSH: no state, no lock but that of each host, and no
-// OpenTofu. The history of a host records the rollback, which keeps every later apply from deploying the same release there again.
+// OpenTofu. The history of a host records the rollback, which pauses every later apply.
 package rollback
 
 import (
@@ -26,8 +26,9 @@ type Hosts interface {
 // Rollback is one run of "tf-hosts rollback".
 type Rollback struct {
 	Hosts Hosts
-	// Nodes are the selected nodes.
+	// Nodes are the selected nodes, and On their selectors.
 	Nodes  nodes.Set
+	On     []string
 	Origin tfhosts.Origin
 	// AtOnce is how many hosts change at the same time.
 	AtOnce int
@@ -92,6 +93,7 @@ func (r Rollback) Restore(ctx context.Context, targets []Target) {
 	if len(targets) == 0 {
 		return
 	}
+	r.Origin.Run = tfhosts.NewRun()
 	r.Events.Step("rollback", "rolling back")
 	r.Events.Send(tfhosts.Event{Kind: tfhosts.EventRollout, Total: int64(len(targets))})
 	for _, isLocal := range []bool{false, true} {

@@ -24,7 +24,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
-	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/durable"
@@ -32,10 +31,37 @@ import (
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
 
+// Session plans and applies with OpenTofu. *session.Session is the real one.
+type Session interface {
+	Plan(context.Context, session.Planning) (*tofu.Planned, error)
+	ProposalOf(fleet.Scope, *tofu.Planned) *proposal.Proposal
+	List(context.Context, fleet.Scope) (*proposal.Proposal, error)
+	Graph(context.Context) (tofu.Graph, error)
+	ShowCircuits(io.Writer, *tofu.Planned) error
+	UsesSavedPlan() bool
+
+	SetStage(fleet.Scope, provider.Stage)
+	Apply(context.Context, *proposal.Proposal, provider.Stage, session.DeployFunc) (tofu.Progress, error)
+	SilentHosts() map[string]bool
+
+	Version() string
+	ReadableState(context.Context) ([]byte, error)
+	StoreRefresh(context.Context, fleet.Scope) error
+	RecordPlan(planned *tofu.Planned, done bool) error
+	RecordFailure(ctx context.Context, earlier []byte, failed, stopped []string) error
+}
+
+// State is the locked state of the run. *state.State is the real one.
+type State interface {
+	CheckLock(context.Context) error
+	Served() []byte
+	StoredCount() int
+}
+
 // Config has what a rollout works with.
 type Config struct {
 	Setup    *tfhosts.Setup
-	State    *state.State
+	State    State
 	Deployer *deploy.Deployer
 	Approver *approval.Approver
 	// Steps is nil if the run has no steps. HealthCheck has the arguments of a wait_for step for each of their hosts, or is nil.
@@ -48,7 +74,7 @@ type Config struct {
 	// possible.
 	FromSavedPlan, IsSaved bool
 	LeaveSavedPlan         func(context.Context) error
-	// AskAgain is survey.Survey.AskAgain.
+	// AskAgain gives those of some nodes that were silent a second chance, in the background. With isOld, they get their whole time-out.
 	AskAgain func(ctx context.Context, nodes []string, isOld bool)
 	// ReadDependencies sets the Dependencies of the proposal.
 	ReadDependencies func(context.Context) error
@@ -66,7 +92,7 @@ type Rollout struct {
 	Progress *schedule.Progress
 
 	cfg      Config
-	session  *session.Session
+	session  Session
 	approved *proposal.Proposal
 	stages   []schedule.Stage
 	policy   schedule.Policy
@@ -77,7 +103,7 @@ type Rollout struct {
 }
 
 // New returns the rollout of a proposal whose stages were made with a policy.
-func New(cfg Config, s *session.Session, p *proposal.Proposal, stages []schedule.Stage, policy schedule.Policy) *Rollout {
+func New(cfg Config, s Session, p *proposal.Proposal, stages []schedule.Stage, policy schedule.Policy) *Rollout {
 	return &Rollout{Progress: schedule.NewProgress(p, policy), cfg: cfg, session: s, approved: p, stages: stages, policy: policy}
 }
 
@@ -93,15 +119,36 @@ func (o *Rollout) addHostVerdict(name string, v tfhosts.Verdict) {
 	o.cfg.Events.Send(o.cfg.Report.AddHost(name, isNode, v))
 }
 
-// Begin announces a stage, unless the run must not begin anything new.
-func (o *Rollout) Begin(ctx context.Context, i int) error {
+// Apply applies the stages in their order, until one stops the rest. It leaves a stage that renews the proposal to renew. If that succeeds, Apply
+// returns true, and the caller proposes the rest again.
+func (o *Rollout) Apply(ctx context.Context, renew func(schedule.Stage) error) (isRenewed bool, _ error) {
+	for i := 0; ; i++ {
+		st := o.stages[i]
+		err := o.begin(ctx, i)
+		if err == nil && st.RenewsProposal() {
+			if err = renew(st); err == nil {
+				return true, nil
+			}
+		} else if err == nil {
+			err = o.changeHosts(ctx, i) // resources, systems and steps; logins and health; keys and reboots
+		}
+		later := o.stages[i+1:]
+		if err != nil || len(later) == 0 || o.Progress.StopsAfter(st, later, o.cfg.Deployer.Failed()) {
+			return false, o.end(ctx, st, later, err)
+		}
+		o.stages = o.policy.ReplaceCanaries(o.approved, o.stages, i, o.cfg.Report.Nodes(), func(node string) bool { return o.cfg.Deployer.IsDown(ctx, node) })
+	}
+}
+
+// begin announces a stage, unless the run must not begin anything new.
+func (o *Rollout) begin(ctx context.Context, i int) error {
 	st := o.stages[i]
 	if i > 0 || len(o.cfg.Report.Begun) > 0 {
 		if err := cmp.Or(tfhosts.Interrupted(ctx, "before "+cmp.Or(st.Title, "the next stage")), o.cfg.State.CheckLock(ctx)); err != nil {
 			return err
 		}
 	}
-	if st.IsBlocked(o.Progress.FailedHosts()) {
+	if st.IsBlocked() {
 		return o.policy.ErrBlocked(o.approved, o.stages[i:])
 	}
 	if i == 0 {
@@ -122,14 +169,14 @@ func (o *Rollout) Begin(ctx context.Context, i int) error {
 
 // announce sends the number of verdicts that the progress can expect.
 func (o *Rollout) announce() {
-	due := proposal.HostsOf(proposal.Where(o.approved.Pending(), func(c proposal.Change) bool { return c.IsJob() || c.Deploys() && !o.approved.IsHeld(c) }))
+	due := proposal.HostsOf(proposal.Where(o.approved.Pending(), func(c proposal.Change) bool { return c.IsJob() || c.Deploys() }))
 	if len(due) > 0 {
 		o.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventRollout, Total: int64(len(due))})
 	}
 }
 
-// ChangeHosts applies a stage of the kind Hosts.
-func (o *Rollout) ChangeHosts(ctx context.Context, i int) error {
+// changeHosts applies a stage of the kind Hosts.
+func (o *Rollout) changeHosts(ctx context.Context, i int) error {
 	st := o.stages[i]
 	started := time.Now()
 	o.session.SetStage(o.approved.Scope, o.stageOfSteps(st)) // for the health checks, even if nothing is applied
@@ -155,14 +202,14 @@ func (o *Rollout) askSilentHosts(ctx context.Context, i int) {
 	st := o.stages[i]
 	mayStartHosts := len(o.approved.Of(proposal.Resource)) > 0
 	mayHaveBroughtVPN := len(o.cfg.Report.Begun) > 0
-	switch {
-	case mayStartHosts:
-	case i > 0 && o.stages[i-1].IsCanary:
+	if i > 0 && o.stages[i-1].IsAhead && !mayStartHosts {
 		return
-	case st.IsCanary: // canaries have answered, and the others can be asked meanwhile
-		st = o.stages[i+1]
 	}
-	o.cfg.AskAgain(ctx, proposal.HostsOf(st.Changes), mayStartHosts || mayHaveBroughtVPN)
+	changes := st.Changes
+	for ; o.stages[i].IsAhead && !mayStartHosts; i++ { // the rest can be asked meanwhile
+		changes = slices.Concat(changes, o.stages[i+1].Changes)
+	}
+	o.cfg.AskAgain(ctx, proposal.HostsOf(changes), mayStartHosts || mayHaveBroughtVPN)
 }
 
 // applyGraph applies the resources, systems and steps of a stage.
@@ -327,7 +374,7 @@ func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due 
 	before := o.cfg.State.Served()
 	progress, err := o.session.Apply(ctx, now, steps, o.cfg.Deployer.HandedOver)
 	if session.IsOnlyTofu(err) {
-		o.keepPending(ctx, before, changes)
+		o.recordFailure(ctx, before, changes)
 	}
 	if err == nil {
 		o.markApplied(slices.Concat(changes, due))
@@ -358,21 +405,26 @@ func (o *Rollout) ApplyChanges(ctx context.Context, now *proposal.Proposal, due 
 	return nil
 }
 
-// keepPending removes the taint that OpenTofu has given to the nodes that were stopped before their turn. If that fails, the next apply deploys
-// the same nodes anyway.
-func (o *Rollout) keepPending(ctx context.Context, before []byte, changes []proposal.Change) {
-	stopped := o.cfg.Report.Stopped()
-	names := proposal.HostsOf(proposal.Where(changes, func(c proposal.Change) bool { return c.Deploys() && slices.Contains(stopped, c.Host) }))
-	if len(names) == 0 {
+// recordFailure marks the nodes that have failed, in case they no longer answer the next run. It also removes the taint that OpenTofu has given to
+// those that were stopped before their turn. If that fails, the next apply deploys the same nodes anyway.
+func (o *Rollout) recordFailure(ctx context.Context, before []byte, changes []proposal.Change) {
+	deployed := proposal.HostsOf(proposal.Where(changes, proposal.Change.Deploys))
+	failed := among(o.cfg.Deployer.Failed(), deployed)
+	stopped := among(o.cfg.Report.Stopped(), deployed)
+	if len(failed)+len(stopped) == 0 {
 		return
 	}
 	err := o.cfg.Fault.At("apply.pending")
 	if err == nil {
-		err = o.session.RestoreNodes(ctx, before, names)
+		err = o.session.RecordFailure(ctx, before, failed, stopped)
 	}
 	if err != nil {
-		o.cfg.Events.WarnOf("apply.pending", fmt.Errorf("the nodes that were not begun stay tainted: %w", err))
+		o.cfg.Events.WarnOf("apply.pending", fmt.Errorf("the state does not show which nodes have failed, and which were not begun: %w", err))
 	}
+}
+
+func among(names, wanted []string) []string {
+	return slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(wanted, name) })
 }
 
 // stepFailure returns the verdict of a host on which a step has failed. OpenTofu has printed the error.
@@ -398,7 +450,7 @@ func noAnswer() tfhosts.Verdict {
 }
 
 // runJobs deploys the keys and does the reboots of a stage, after its graph has ended with failure. A resource that has failed does not
-// hold keys back, but an apply that could not begin does. No host goes down after anything has failed.
+// hold keys back, but an apply that could not begin does. No host goes down after a resource or a step has failed, or without its keys.
 func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error) error {
 	jobs := proposal.Where(st.Changes, proposal.Change.IsJob)
 	keys := proposal.Where(jobs, func(c proposal.Change) bool { return c.Kind == proposal.Key })
@@ -408,19 +460,20 @@ func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error)
 		o.cfg.Report.Begin(keys)
 		o.cfg.Deployer.Keys(ctx, proposal.HostsOf(keys))
 	}
-	graphFailed := failure != nil || o.failure != nil
-	hostFailed := len(o.Progress.Blamed()) > 0 || schedule.CountFailed(o.cfg.Report.Nodes()) > 0
-	if len(reboots) == 0 || graphFailed || hostFailed {
+	verdicts := o.cfg.Report.Nodes()
+	reboots = slices.DeleteFunc(reboots, func(c proposal.Change) bool { v, hasVerdict := verdicts[c.Host]; return hasVerdict && v.Failed() })
+	graphFailed := failure != nil || o.Progress.ResourceFailed() || len(o.Progress.Blamed()) > 0
+	if len(reboots) == 0 || graphFailed {
 		return failure
 	}
 	o.cfg.Report.Begin(reboots)
 	return o.reboot(ctx, proposal.HostsOf(reboots))
 }
 
-// End ends the rollout after a stage, and adds it to the report. later are the stages that do not begin.
-func (o *Rollout) End(ctx context.Context, st schedule.Stage, later []schedule.Stage, failure error) error {
+// end ends the rollout after a stage, and adds it to the report. later are the stages that do not begin.
+func (o *Rollout) end(ctx context.Context, st schedule.Stage, later []schedule.Stage, failure error) error {
 	hasFailed := failure != nil || o.Progress.FailedParts() > 0 || o.Progress.FailedHosts() > 0
-	hasStopped := hasFailed || len(later) > 0 || len(o.cfg.Report.Stopped()) > 0
+	hasStopped := hasFailed || len(later) > 0 || len(o.cfg.Deployer.Failed()) > o.policy.Tolerated(o.approved)
 	switch {
 	case failure != nil && ctx.Err() != nil:
 		o.cfg.Report.Begin(proposal.Where(o.approved.Changes, proposal.Change.Deploys)) // finish adds their verdicts
@@ -452,16 +505,23 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 			titles = append(titles, st.String())
 		}
 	}
-	isFailedWave := failed.Title != "" && !failed.IsCanary && !failed.IsBlocked(0)
+	isFailedWave := failed.Title != "" && !failed.IsAhead && !failed.IsBlocked()
 	if len(titles) > 0 && isFailedWave && !o.cfg.OnlyReboots {
 		o.cfg.Events.Warn("wave.begin", fmt.Sprintf("%s failed; not started: %s", failed.Title, tfhosts.SomeOf(titles)))
 	}
 	verdicts := o.cfg.Report.Nodes()
-	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool { return c.IsJob() && !verdicts[c.Host].OnlyReboot })
-	ofNodes := proposal.Where(changes, func(c proposal.Change) bool { return c.Component == proposal.NodesComponent && !o.approved.IsHeld(c) })
+	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool {
+		v, hasVerdict := verdicts[c.Host]
+		hadItsTurn := v.OnlyReboot || hasVerdict && v.Failed()
+		return c.IsJob() && !hadItsTurn
+	})
+	ofNodes := proposal.Where(changes, func(c proposal.Change) bool { return c.Component == proposal.NodesComponent })
 	o.cfg.Report.NotBegun = tfhosts.Sorted(slices.Concat(proposal.HostsOf(ofNodes), proposal.HostsOf(reboots), o.cfg.Report.Stopped()))
 	if len(reboots) > 0 {
-		warnNotRebooted(o.cfg.Events, reboots)
+		o.cfg.Events.Warn("reboot", "not rebooted, because the run has stopped: "+tfhosts.ListHosts(proposal.HostsOf(reboots)))
+	}
+	if stopping := o.Progress.StoppingNodes(failed, later, o.cfg.Deployer.Failed()); len(stopping) > 0 && len(o.cfg.Report.NotBegun) > 0 {
+		o.cfg.Report.WayPast = o.policy.WayPast(stopping)
 	}
 }
 

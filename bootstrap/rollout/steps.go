@@ -43,7 +43,7 @@ func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
 		}
 	}
 	isOnly := !slices.ContainsFunc(o.stages, func(other schedule.Stage) bool {
-		return other.Series == st.Series && other.Title != st.Title && !other.IsCanary
+		return other.Series == st.Series && other.Title != st.Title && !other.IsAhead
 	})
 	for _, c := range o.Progress.Open(o.approved.Pending()) {
 		if isOnly && fleet.IsWait(c.Change) && !inStage[c.Part()] {

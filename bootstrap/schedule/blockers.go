@@ -3,43 +3,42 @@ package schedule
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
-	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// A wave protects the later ones not only in the run in which it fails. The next run may have nothing to do on it, because somebody has rolled it
-// back, and must still not pass the release on.
+// A run may have nothing to do on a node that has failed, or on a node of an earlier wave that is not known to be well. It must still not pass the
+// release on.
 
-// blockersOf returns Stage.Blockers and Stage.Rejecting.
-func (policy Policy) blockersOf(p *proposal.Proposal, st Stage) (blockers, rejecting []string) {
-	var blocking []string
-	for name := range p.Decisions {
-		if p.Decisions[name].Blocks != "" {
-			blocking = append(blocking, name)
+// Unrecovered returns the sorted nodes that have failed, and that a proposal does not try again.
+func Unrecovered(p *proposal.Proposal) []string {
+	return slices.DeleteFunc(tfhosts.SortedNames(p.Decisions), func(name string) bool { return !p.Decisions[name].BlocksAll })
+}
+
+// blockersOf returns the nodes that keep a stage from beginning. A stage that only brings back what its hosts had is never blocked.
+func (policy Policy) blockersOf(p *proposal.Proposal, st Stage) []string {
+	var unproven []string
+	hasBlockers := false
+	for name, d := range p.Decisions {
+		hasBlockers = hasBlockers || d.Blocks != ""
+		if d.Blocks != "" && !d.BlocksAll {
+			unproven = append(unproven, name)
 		}
 	}
-	if len(blocking) == 0 {
-		return nil, nil
+	if !hasBlockers {
+		return nil
 	}
-	released := proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool {
+	atRisk := proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool {
 		startsServer := policy.MovesState && c.Host == policy.Server
-		return c.Component == proposal.NodesComponent && p.Decisions[c.Host].IsRelease && !startsServer
+		isRisk := p.Decisions[c.Host].IsRelease || c.Kind == proposal.Reboot
+		return c.Component == proposal.NodesComponent && isRisk && !startsServer
 	}))
-	tolerated := policy.Tolerated(p)
-	if tolerated == math.MaxInt {
-		return nil, nil
+	if failed := Unrecovered(p); len(atRisk) > 0 && len(failed) > policy.Tolerated(p) {
+		return failed
 	}
-	if policy.Rollout.BatchSize != "" { // they were in an earlier batch
-		tolerated = st.MaxFailures
-	}
-	if all := Rejecting(p); len(released) > 0 && len(all) > tolerated {
-		rejecting = all
-	}
-	return policy.Before(p, released, tfhosts.Sorted(blocking)), rejecting
+	return policy.Before(p, atRisk, tfhosts.Sorted(unproven))
 }
 
 // Before returns those of some candidates that are in an earlier wave than one of the hosts.
@@ -52,13 +51,10 @@ func (policy Policy) Before(p *proposal.Proposal, hosts, candidates []string) []
 	return nil
 }
 
-// IsBlocked reports whether the stage must not begin, after a number of other failures in this run.
-func (st Stage) IsBlocked(failed int) bool {
-	byWave := len(st.Blockers) > 0 && len(st.Blockers)+failed > st.MaxFailures
-	return byWave || len(st.Rejecting) > 0
-}
+// IsBlocked reports whether the stage must not begin.
+func (st Stage) IsBlocked() bool { return len(st.Blockers) > 0 }
 
-// Blocked returns why some stages do not begin, and the way past. The first of them is blocked.
+// Blocked returns why some stages do not begin, and the ways on. The first of them is blocked.
 func (policy Policy) Blocked(p *proposal.Proposal, stages []Stage) (why string, hint tfhosts.Hint) {
 	var causes []string
 	var waiting []proposal.Change
@@ -67,23 +63,22 @@ func (policy Policy) Blocked(p *proposal.Proposal, stages []Stage) (why string, 
 		causes = append(causes, name+": "+p.Decisions[name].Blocks)
 	}
 	for _, st := range stages {
-		waiting = append(waiting, proposal.Where(st.Changes, func(c proposal.Change) bool { return !p.IsHeld(c) })...)
+		waiting = append(waiting, st.Changes...)
 	}
-	pending := tfhosts.ListHosts(proposal.HostsOf(waiting))
-	if rejecting := stages[0].Rejecting; len(rejecting) > 0 {
-		why = fmt.Sprintf("not deploying %s, because the release has failed on %s", pending, tfhosts.ListHosts(rejecting))
-		hint = tfhosts.Advise("fix or revert the release, and apply; to try the same one again", applyOn(policy.On, "--redeploy", strings.Join(rejecting, ",")))
-		hint = hint.Advise("if your change has nothing to do with it", tfhosts.Cmd("apply", "--on", "NODES"))
-		return why, hint.Advise("to give it to the other hosts anyway", applyOn(policy.On, tolerateAll))
+	cause := "an earlier wave"
+	if p.Decisions[blockers[0]].BlocksAll {
+		cause = "an earlier failure"
 	}
-	why = fmt.Sprintf("not deploying %s, because of an earlier wave (%s)", pending, tfhosts.SomeOf(causes))
-	if slices.ContainsFunc(blockers, func(name string) bool { return !p.Decisions[name].Answered }) {
-		hint = tfhosts.Advise("to leave out the hosts that do not answer", applyOn(policy.On, "--skip-unreachable"))
-	} else {
-		hint = tfhosts.Advise("fix or revert the release, and apply; to try the same one again", applyOn(policy.On, "--redeploy", strings.Join(blockers, ",")))
+	why = fmt.Sprintf("not changing %s, because of %s (%s)", tfhosts.ListHosts(proposal.HostsOf(waiting)), cause, tfhosts.SomeOf(causes))
+	if answering := slices.DeleteFunc(slices.Clone(blockers), func(name string) bool { return !p.Decisions[name].Answered }); len(answering) > 0 {
+		hint = append(tfhosts.Say("fix or revert the release"), RedeployHint(answering...)...)
 	}
-	hint = hint.Advise("to give the release to the other hosts anyway", applyOn(policy.On, "--no-waves"))
-	return tfhosts.Printable(why), hint
+	return tfhosts.Printable(why), append(hint, policy.WayPast(blockers)...)
+}
+
+// WayPast returns the narrowest way on after some nodes have stopped a rollout.
+func (policy Policy) WayPast(nodes []string) tfhosts.Hint {
+	return tfhosts.LeaveOut("to go on without "+tfhosts.ListHosts(nodes), nodes, policy.On, policy.IsSavedPlan)
 }
 
 // ErrBlocked returns Blocked as an error with the exit code 6.

@@ -2,8 +2,6 @@ package schedule
 
 import (
 	"cmp"
-	"fmt"
-	"math"
 	"slices"
 	"strings"
 
@@ -12,129 +10,194 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// OpenTofu begins ten nodes at once, in any order. So a bad release would reach ten hosts before the first verdict, and ten others with each retry.
-// A stage of canaries prevents both.
+// Nodes that failed last time go first, then one canary, then canaries for the changes that it did not try, then the rest. Without that order,
+// OpenTofu would begin ten nodes at once, and ten others with each retry.
 
-// Canaries is how many nodes go first, unless more may fail.
-const Canaries = defaultTolerated + 1
+const (
+	// canariesFrom is the number of changed nodes from which a rollout has canaries.
+	canariesFrom = 3
+	// mostCanaries limits those that follow the first one.
+	mostCanaries = 10
+)
 
-// withCanaries puts a stage of three nodes before each stage that needs one: if many nodes change and the user has chosen no order, or if enough of
-// its nodes have failed last time to stop that rollout.
+// withCanaries moves the nodes that failed last time ahead of their stages. Unless the user has chosen waves or batches, canaries follow them.
 func (policy Policy) withCanaries(p *proposal.Proposal, stages []Stage) (all []Stage) {
-	if policy.NoWaves || policy.Tolerated(p) == math.MaxInt {
-		return stages
-	}
-	count := max(Canaries, policy.Tolerated(p)+1) // enough to stop the rollout
 	hasOrder := len(policy.Waves) > 0 || policy.Rollout.BatchSize != ""
 	for _, st := range stages {
-		changing := changingNodes(p, st)
-		broken := slices.DeleteFunc(slices.Clone(changing), func(name string) bool { return !p.Decisions[name].BrokeLast })
-		isLarge := len(changing) > max(tfhosts.SmallFleet, count) && !hasOrder
-		isRetry := len(broken) >= count && len(changing) > len(broken)
-		var chosen []string
-		if isLarge || isRetry {
-			chosen = chooseCanaries(p, changing, count)
+		changing := changingNodes(st)
+		failed := slices.DeleteFunc(slices.Clone(changing), func(name string) bool { return !p.Decisions[name].HasFailed })
+		if len(failed) > 0 && len(failed) < len(changing) {
+			var first Stage
+			first, st = takeAhead(st, "failed last time", failed)
+			all = append(all, first)
 		}
-		if len(chosen) == 0 {
+		if hasOrder || len(changing) < canariesFrom {
 			all = append(all, st)
-			continue
+		} else {
+			all = append(all, policy.takeCanaries(p, st, nil, func(string) bool { return false })...)
 		}
-
-		first := Stage{Title: strings.TrimPrefix(st.Title+", canaries", ", "), IsCanary: true, Hosts: chosen, Series: st.Series}
-		first.MaxFailures = policy.Rollout.MaxFailures.Of(len(changing), math.Floor)
-		first.Changes, st.Changes = split(st.Changes, func(c proposal.Change) bool {
-			return c.Component == proposal.NodesComponent && slices.Contains(chosen, c.Host)
-		})
-		left := proposal.HostsOf(st.Changes) // a canary may also have steps
-		st.Hosts = slices.DeleteFunc(st.Hosts, func(name string) bool { return slices.Contains(chosen, name) && !slices.Contains(left, name) })
-		st.Title = cmp.Or(st.Title, "the rest")
-		all = append(all, first, st)
 	}
 	return all
 }
 
-// changingNodes returns the sorted nodes that get a system or keys in a stage.
-func changingNodes(p *proposal.Proposal, st Stage) []string {
-	if st.Kind != Hosts || len(st.Changes) <= Canaries {
+// changingNodes returns the sorted nodes that get a system, keys or a reboot in a stage.
+func changingNodes(st Stage) []string {
+	if st.Kind != Hosts {
 		return nil
 	}
-	return proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool {
-		return c.Kind == proposal.Key || c.Deploys() && !p.IsHeld(c)
-	}))
+	return proposal.HostsOf(proposal.Where(st.Changes, func(c proposal.Change) bool { return c.Deploys() || c.IsJob() }))
 }
 
-// chooseCanaries returns up to count of some nodes: those that have failed last time, and otherwise those whose changes stand for the most others.
-func chooseCanaries(p *proposal.Proposal, names []string, count int) (chosen []string) {
+const theRest = "the rest"
+
+// takeAhead divides a stage into one with some of its nodes, and the rest. The steps on those nodes stay with the rest.
+func takeAhead(st Stage, title string, names []string) (first, rest Stage) {
+	if st.Title != "" && st.Title != theRest {
+		title = st.Title + ", " + title
+	}
+	first = Stage{Title: title, IsAhead: true, Hosts: names, Series: st.Series, MaxFailures: st.MaxFailures, Wave: st.Wave}
+	first.Changes, st.Changes = split(st.Changes, func(c proposal.Change) bool {
+		return c.Component == proposal.NodesComponent && slices.Contains(names, c.Host)
+	})
+	left := proposal.HostsOf(st.Changes)
+	st.Hosts = slices.DeleteFunc(slices.Clone(st.Hosts), func(name string) bool { return slices.Contains(names, name) && !slices.Contains(left, name) })
+	st.Title = cmp.Or(st.Title, theRest)
+	return first, st
+}
+
+// takeCanaries divides a stage into its canaries and the rest. tried are the canaries that the run has activated. If none of the nodes has
+// answered in time, their link may only be slow, so one for which isDown returns false goes first.
+func (policy Policy) takeCanaries(p *proposal.Proposal, st Stage, tried []string, isDown func(node string) bool) (stages []Stage) {
+	changes := policy.changesByNode(p)
+	untried := map[string]int{} // how many nodes share a change that no canary has
+	var candidates, silent []string
+	for _, name := range changingNodes(st) {
+		for _, change := range changes[name] {
+			untried[change]++
+		}
+		switch {
+		case len(changes[name]) == 0:
+		case p.Decisions[name].Answered:
+			candidates = append(candidates, name)
+		default:
+			silent = append(silent, name)
+		}
+	}
+	try := func(name string) {
+		for _, change := range changes[name] {
+			delete(untried, change)
+		}
+	}
+	gain := func(name string) (sum int) {
+		for _, change := range changes[name] {
+			sum += max(0, untried[change]-1) // a change that one node has needs no canary
+		}
+		return sum
+	}
+	take := func(title string, most int) {
+		var chosen []string
+		for len(chosen) < most {
+			candidates = slices.DeleteFunc(candidates, func(name string) bool { return gain(name) == 0 })
+			if len(candidates) == 0 {
+				break
+			}
+			best := slices.MaxFunc(candidates, func(a, b string) int { return cmp.Or(policy.fitness(p, a)-policy.fitness(p, b), gain(a)-gain(b)) })
+			chosen = append(chosen, best)
+			try(best)
+		}
+		if len(chosen) > 0 {
+			var first Stage
+			first, st = takeAhead(st, title, tfhosts.Sorted(chosen))
+			first.IsCanary = true
+			stages = append(stages, first)
+		}
+	}
+
+	for _, name := range tried {
+		try(name)
+	}
+	if len(tried) == 0 && len(candidates) == 0 {
+		candidates = slices.DeleteFunc(silent, isDown)
+	}
+	if len(tried) == 0 {
+		take("canary", 1)
+	}
+	take("more canaries", mostCanaries)
+	return append(stages, st)
+}
+
+// fitness is higher for a better canary. One that is going to be refused proves nothing, and a broken state server would make the repair harder.
+func (policy Policy) fitness(p *proposal.Proposal, name string) int {
+	switch {
+	case slices.ContainsFunc(p.Needs, func(n consent.Need) bool { return n.Alone && n.Host == name }):
+		return 0
+	case name == policy.Server:
+		return 1
+	}
+	return 2
+}
+
+// anyChange is the change that all nodes of a release share, so that one of them goes first.
+const anyChange = "the release"
+
+// changesByNode returns what is new for each node that can be a canary, in texts that are equal for a shared change. A node that has failed has
+// had its turn, a new machine has nothing to lose, and reboots that come one at a time need no canary.
+func (policy Policy) changesByNode(p *proposal.Proposal) map[string][]string {
 	rows := map[string]tfhosts.PlannedNode{}
 	for _, row := range p.Rows {
 		rows[row.Name] = row
 	}
-	traits := map[string][]string{}
-	untried := map[string]int{} // how many nodes have a trait that no canary has
-	var candidates []string
-	for _, name := range names {
-		traits[name] = traitsOf(name, rows[name], p.Hosts[name].Words)
-		for _, trait := range traits[name] {
-			untried[trait]++
+	all := map[string][]string{}
+	for _, c := range p.Pending() {
+		d := p.Decisions[c.Host]
+		row := rows[c.Host]
+		isNewMachine := p.Machines[c.Host].IsNew() || slices.Contains(policy.Bare, c.Host)
+		var changes []string
+		switch {
+		case d.HasFailed, isNewMachine, row.BuildErr != nil:
+		case c.Kind == proposal.Reboot && (c.WithSystem || policy.RebootsAtOnce > 1):
+			changes = []string{"reboot"}
+		case !d.IsRelease:
+		case c.Kind == proposal.Key && c.Content != "":
+			_, key, _ := strings.Cut(c.Address, "/")
+			changes = []string{"key " + key, "key " + c.Content}
+		case c.Deploys() && row.Diff.Parts != nil:
+			changes = row.Diff.Parts
+		case c.Deploys() && (row.Diff.Old != row.Diff.New || row.Diff.New == ""): // without a comparison, only names and tags show its role
+			changes = append([]string{"name " + strings.TrimRight(c.Host, "0123456789")}, p.Hosts[c.Host].Words...)
 		}
-		if p.Decisions[name].Answered && rows[name].BuildErr == nil {
-			candidates = append(candidates, name)
-		}
-	}
-	gain := func(name string) (sum int) {
-		for _, trait := range traits[name] {
-			sum += untried[trait]
-		}
-		return sum
-	}
-	for len(chosen) < count && len(candidates) > 0 {
-		best := slices.MaxFunc(candidates, func(a, b string) int { return cmp.Or(fitness(p, a)-fitness(p, b), gain(a)-gain(b)) })
-		chosen = append(chosen, best)
-		candidates = slices.DeleteFunc(candidates, func(name string) bool { return name == best })
-		for _, trait := range traits[best] {
-			delete(untried, trait)
+		if len(changes) > 0 {
+			all[c.Host] = slices.Concat(all[c.Host], changes, []string{anyChange})
 		}
 	}
-	return tfhosts.Sorted(chosen)
+	for name, changes := range all {
+		slices.Sort(changes)
+		all[name] = slices.Compact(changes)
+	}
+	return all
 }
 
-// fitness is higher for a node whose deploy proves more about the release. One that is going to be refused proves nothing.
-func fitness(p *proposal.Proposal, name string) int {
-	d := p.Decisions[name]
-	mayBeRefused := d.FailedLast || slices.ContainsFunc(p.Needs, func(n consent.Need) bool { return n.Alone && n.Host == name })
-	switch {
-	case d.BrokeLast:
-		return 2
-	case mayBeRefused, !d.IsRelease:
-		return 0
+// ReplaceCanaries returns the stages after the one at an index has ended. If one of its canaries was not activated, other nodes take its place.
+// isDown reports whether a node that did not answer in time is still silent.
+func (policy Policy) ReplaceCanaries(p *proposal.Proposal, stages []Stage, ended int, verdicts map[string]tfhosts.Verdict, isDown func(node string) bool) []Stage {
+	provesNothing := func(name string) bool {
+		v := verdicts[name]
+		return v.Status == tfhosts.Unchanged || v.Failed() && !v.FailedAfterChange()
 	}
-	return 1
-}
-
-// traitsOf returns what a node may have in common with others: the parts of its change, that change as a whole, its tags, and its name without a number.
-func traitsOf(name string, row tfhosts.PlannedNode, words []string) []string {
-	traits := slices.Concat(row.Diff.Files, row.Keys)
-	for _, c := range slices.Concat(row.Diff.Added, row.Diff.Changed, row.Diff.Removed) {
-		if !strings.HasPrefix(c.Name, "nixos-system-") { // it has the name of the host
-			traits = append(traits, fmt.Sprint(c.Name, c.Old, c.New))
+	if !stages[ended].IsCanary || !slices.ContainsFunc(stages[ended].Hosts, provesNothing) {
+		return stages
+	}
+	var tried []string
+	for _, st := range stages[:ended+1] {
+		if st.IsCanary {
+			tried = append(tried, st.Hosts...)
 		}
 	}
-	whole := fmt.Sprint(traits, row.Reboot, row.OnlyKeys, row.Diff.Rebuilt)
-	traits = append(traits, whole, fmt.Sprint("size ", row.Diff.SizeDelta), "name "+strings.TrimRight(name, "0123456789"))
-	return append(traits, words...)
-}
-
-// countAgainst returns how many nodes have failed after they were changed. A canary that has refused its deploy counts too, if it is still broken
-// from last time, or if no other canary has shown that the release works.
-func countAgainst(p *proposal.Proposal, st Stage, verdicts map[string]tfhosts.Verdict) (count int) {
-	isProven := slices.ContainsFunc(st.Hosts, func(name string) bool { return !verdicts[name].Failed() })
-	refusals := []tfhosts.Status{tfhosts.CheckRefused, tfhosts.CopyFailed, tfhosts.Locked}
-	for name, v := range verdicts {
-		hasRefused := slices.Contains(refusals, v.Status) && slices.Contains(st.Hosts, name)
-		leavesDoubt := p.Decisions[name].BrokeLast || !isProven
-		if v.FailedAfterChange() || hasRefused && leavesDoubt {
-			count++
-		}
+	at := ended + slices.IndexFunc(stages[ended:], func(st Stage) bool { return !st.IsAhead })
+	rest := stages[at]
+	for _, st := range stages[ended+1 : at] {
+		rest.Changes = slices.Concat(rest.Changes, st.Changes)
+		rest.Hosts = tfhosts.Sorted(slices.Concat(rest.Hosts, st.Hosts))
 	}
-	return count
+	return slices.Concat(stages[:ended+1], policy.takeCanaries(p, rest, slices.DeleteFunc(tried, provesNothing), isDown), stages[at+1:])
 }

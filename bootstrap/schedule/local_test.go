@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
-	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func TestThisMachineGoesLast(t *testing.T) {
@@ -34,28 +33,6 @@ func TestThisMachineGoesLast(t *testing.T) {
 		}
 		if !slices.Equal(addresses(all), addresses(r.p.Pending())) {
 			t.Fatalf("seed %d: %q do not have each change once", seed, stages)
-		}
-	}
-}
-
-func TestOnlyWavesKeepAFailureFromThisMachine(t *testing.T) {
-	t.Parallel()
-	for _, waves := range [][][]string{nil, {{"web"}}} {
-		r := newRandomRun(0)
-		r.p.Changes = nil
-		for _, name := range []string{"desk", "web"} {
-			r.addHost(name, nil)
-		}
-		r.p.Changes = []proposal.Change{proposal.Outside(proposal.Key, "desk", "k", "update", ""), proposal.Outside(proposal.Key, "web", "k", "update", "")}
-		policy := Policy{Local: "desk", Waves: waves}
-		stages, err := Of(r.p, policy)
-		if err != nil || len(stages) != 2 {
-			t.Fatalf("%q, %v", stages, err)
-		}
-		g := NewProgress(r.p, policy)
-		g.NoteVerdicts(stages[0], map[string]tfhosts.Verdict{"web": {Status: tfhosts.RolledBack}})
-		if stops := g.StopsAfter(stages[0], stages[1:]); stops != (waves != nil) {
-			t.Errorf("with the waves %q, the run stops: %t", waves, stops)
 		}
 	}
 }

@@ -21,8 +21,6 @@ type Progress struct {
 	failed  map[proposal.Part]bool
 	reasons map[string]tfhosts.Verdict
 	turns   map[string]turn // by host
-	// broken counts the nodes that speak against the release; see countAgainst.
-	broken int
 }
 
 // turn is when the first stage of a host began, and its last one ended. verified is set if that stage has come to its end.
@@ -172,27 +170,37 @@ func (g *Progress) ResourceFailed() bool {
 	return false
 }
 
-// NoteVerdicts records the nodes of a stage that have failed. A node that may have had nothing to change does not count if it is only
-// down: a host without changes stops no other.
+// NoteVerdicts records the nodes of a stage that have not succeeded.
 func (g *Progress) NoteVerdicts(st Stage, verdicts map[string]tfhosts.Verdict) {
-	g.broken = countAgainst(g.proposal, st, verdicts)
 	for _, c := range st.Changes {
-		v, hasVerdict := verdicts[c.Host]
-		isOnlyDown := c.Unsure && (v.Status == tfhosts.Unreachable || v.Status == tfhosts.Timeout) && v.OldPath == ""
-		if c.Component == proposal.NodesComponent && hasVerdict && v.Failed() && !isOnlyDown {
+		if v, hasVerdict := verdicts[c.Host]; c.Component == proposal.NodesComponent && hasVerdict && v.Failed() {
 			g.Fail(c.Part())
 		}
 	}
 }
 
-// StopsAfter reports whether the later stages must not begin. A new series needs all hosts of the earlier ones.
-func (g *Progress) StopsAfter(st Stage, later []Stage) bool {
-	failed := g.FailedHosts()
-	if st.IsCanary {
-		failed = g.broken
+// StoppingNodes returns the sorted nodes because of which the later stages must not begin: those that have failed, if they are more than the user
+// accepts, or else those without their change if another wave follows. failed are the nodes of Failures.
+func (g *Progress) StoppingNodes(st Stage, later []Stage, failed []string) (names []string) {
+	if len(failed) > g.policy.Tolerated(g.proposal) {
+		return failed
 	}
-	beginsSeries := len(later) > 0 && later[0].Series != st.Series
-	return g.ResourceFailed() || failed > st.MaxFailures || failed > 0 && beginsSeries
+	if len(later) == 0 || later[0].Wave <= st.Wave {
+		return nil
+	}
+	for part := range g.failed {
+		if part.Component == proposal.NodesComponent && !slices.Contains(failed, part.Host) {
+			names = append(names, part.Host)
+		}
+	}
+	return tfhosts.Sorted(names)
+}
+
+// StopsAfter reports whether the later stages must not begin. A new series needs all hosts of the earlier ones.
+func (g *Progress) StopsAfter(st Stage, later []Stage, failed []string) bool {
+	hasTooManyHosts := len(g.reasons) > 0 && len(tfhosts.Sorted(append(g.Blamed(), failed...))) > st.MaxFailures
+	lacksSeries := len(later) > 0 && later[0].Series != st.Series && g.FailedHosts() > 0
+	return g.ResourceFailed() || hasTooManyHosts || lacksSeries || len(g.StoppingNodes(st, later, failed)) > 0
 }
 
 // InLockstep reports whether the first step that fails has ended the whole apply, as under plain OpenTofu.

@@ -31,10 +31,9 @@ type Report struct {
 	// NotBegun are the nodes that stay pending, because the rollout has stopped. Skipped are the hosts that were left out because they do not answer, Off the
 	// optional nodes among them, and Drifted the unchanged nodes that run another system.
 	NotBegun, Skipped, Off, Drifted []string
-	// On has the selectors of --on, for hints.
-	On []string
-	// Held are the nodes that stay as a rollback has left them.
-	Held []string
+	// Run is the ID of the run, once it has the lock. WayPast is the way on if nodes have stopped the rollout.
+	Run     string
+	WayPast tfhosts.Hint
 	// OwnReboot is the node of this machine if the user has asked for its reboot, which no run can do.
 	OwnReboot string
 	// LeftOnHosts counts the removed steps whose targets had to stay, and WithoutReceipt those of them that should have gone.
@@ -82,7 +81,7 @@ func (r *Report) HasFailed(node string) bool {
 	return ok && v.Failed() || slices.Contains(r.Stopped(), node)
 }
 
-// AddStopped records that a node was left alone in a stage that had begun, because too many others had failed.
+// AddStopped records that a node was left alone in a stage that had begun, because another had failed.
 func (r *Report) AddStopped(node string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -140,7 +139,7 @@ func (r *Report) Err(failure error, detailed bool) error {
 	}
 	for _, c := range proposal.Where(r.Begun, proposal.Change.Deploys) {
 		if _, ok := tried[c.Host]; !ok && !slices.Contains(r.NotBegun, c.Host) {
-			tried[c.Host] = tfhosts.Verdict{Status: tfhosts.Deployed} // only its number counts
+			tried[c.Host] = tfhosts.Verdict{Status: tfhosts.Unchanged} // only its number counts
 		}
 	}
 	hosts := maps.Clone(r.Hosts)
@@ -155,8 +154,7 @@ func (r *Report) Err(failure error, detailed bool) error {
 		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, `see the warnings above; to remove a target, use a step with state = "absent"`,
 			fmt.Errorf("%s left the state, but may still be on a host that has no receipt", english.Plural(r.WithoutReceipt, "step", ""))))
 	}
-	isChange := func(c proposal.Change) bool { return !c.Deploys() || !slices.Contains(r.Held, c.Host) }
-	if detailed && slices.ContainsFunc(r.Begun, isChange) {
+	if detailed && len(r.Begun) > 0 {
 		errs = append(errs, tfhosts.Exit(tfhosts.ExitChanges))
 	}
 	return errors.Join(errs...)
@@ -199,7 +197,7 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 			broken = append(broken, v)
 		}
 	}
-	if failed+len(r.Stopped()) == 0 || errors.Is(failure, ErrNothingBuilds) {
+	if failed+len(r.WayPast) == 0 || errors.Is(failure, ErrNothingBuilds) {
 		return failure
 	}
 	if end, ok := errors.AsType[*tofu.ExitError](failure); ok && failure.Error() == end.Error() { // OpenTofu failed only because nodes failed
@@ -210,30 +208,33 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 	}
 	text := fmt.Sprintf("%d of %s failed", failed, english.Plural(len(tried), "node", ""))
 	if failed == 0 {
-		text = "the release has failed in other groups"
+		text = "a node of another group has failed"
 	}
 	if len(r.NotBegun) > 0 {
 		text += fmt.Sprintf("; the rollout has stopped, and %s still pending", english.Plural(len(r.NotBegun), "node is", "nodes are"))
 	}
-	isBadRelease := failed == 0 || len(broken) > 0
-	isBadKey := len(broken) > 0 && !slices.ContainsFunc(broken, func(v tfhosts.Verdict) bool { return !v.OnlyKeys })
 	hint := tfhosts.Say("fix the errors above, then run the same command again")
+	keepsBadKey := slices.ContainsFunc(broken, func(v tfhosts.Verdict) bool { return v.OnlyKeys && v.Status != tfhosts.RolledBack })
 	switch {
-	case tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted: // it has its own hint, and there may be nothing to fix
-		hint = nil
-	case isBadKey && len(r.NotBegun) > 0: // a rollback restores no key
-		hint = tfhosts.Advise("to undo this apply, restore the source of the key, then", applyOn(r.On)).Advise("to go on anyway", applyOn(r.On, tolerateAll))
-	case isBadKey:
-	case len(r.NotBegun) > 0 && isBadRelease:
-		hint = tfhosts.Advise("to undo this apply", tfhosts.Cmd("rollback", "--last")).Advise("to go on anyway", applyOn(r.On, tolerateAll))
-	case len(r.NotBegun) > 0:
-		hint = hint.Advise("to go on anyway", applyOn(r.On, tolerateAll))
-	case isBadRelease && len(tried) > 1:
-		hint = hint.Advise("to undo this apply", tfhosts.Cmd("rollback", "--last"))
-	case failed < len(tried):
+	case len(broken) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(tried)), keepsNewSystem):
+		hint = hint.Advise("to undo this apply", tfhosts.Cmd("rollback", "--before", r.Run))
+	case keepsBadKey: // a rollback restores no key
+		hint = hint.Say("to undo this apply, restore the source of the key, and apply")
+	case failed < len(tried) && len(r.NotBegun) == 0:
 		hint = hint.Say("the other nodes are done")
 	}
+	hint = append(hint, r.WayPast...)
+	if tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted { // it has its own hint, and there may be nothing to fix
+		hint = nil
+	}
 	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, errors.New(text)))
+}
+
+// keepsNewSystem reports whether a verdict may have left something for a rollback to undo.
+func keepsNewSystem(v tfhosts.Verdict) bool {
+	hasChanged := v.Status == tfhosts.Deployed || v.Status == tfhosts.RebootPending || v.FailedAfterChange()
+	isOfSystem := !v.OnlyKeys && !v.OnlyReboot
+	return hasChanged && isOfSystem && v.Status != tfhosts.RolledBack && v.Status != tfhosts.InstallFailed
 }
 
 // CountFailed returns how many verdicts are failures.

@@ -1,5 +1,5 @@
 // Package schedule divides a proposal into stages, follows what becomes of them, and has the report of a run. Machines, the cycles of a
-// bootstrap, waves and batches are all rules of Of. The package does no I/O.
+// bootstrap, waves and batches are all rules of Of. canaries.go has the order of the nodes, and failures.go what stops them. The package does no I/O.
 package schedule
 
 import (
@@ -38,14 +38,14 @@ type Stage struct {
 	IsWhole bool
 	// ChecksHealth is set if the waits of the hosts are checked after their handlers.
 	ChecksHealth bool
-	// Series is equal for the stages whose failures count together, and MaxFailures is their limit.
+	// Series is equal for the stages whose failures count together. MaxFailures is the limit if hosts of circuits are among those.
 	Series, MaxFailures int
-	// Blockers are the nodes of earlier waves that are held, broken or silent, if the stage brings a release. They count as failures.
+	// Wave is the index of its wave. The hosts that are in none come last.
+	Wave int
+	// Blockers are nodes that the run does not change, and that keep the stage from beginning.
 	Blockers []string
-	// Rejecting is the result of that function if the stage brings a release, and these nodes are more than the rollout tolerates.
-	Rejecting []string
-	// IsCanary is set for the nodes that go first although the user has not asked for that. Only the failures of countAgainst stop the others.
-	IsCanary bool
+	// IsAhead is set for nodes that go ahead of the rest of their stage: those that failed last time, or canaries, which have IsCanary too.
+	IsAhead, IsCanary bool
 }
 
 func (st Stage) String() string {
@@ -60,7 +60,7 @@ func (st Stage) RenewsProposal() bool { return st.Kind == Machines || st.Kind ==
 // systems and machines.
 func DeployedFirst(stages []Stage) (names []string) {
 	for _, st := range stages {
-		if st.RenewsProposal() || st.IsBlocked(0) {
+		if st.RenewsProposal() || st.IsBlocked() {
 			break
 		}
 		names = append(names, proposal.HostsOf(proposal.Where(st.Changes, proposal.Change.Deploys))...)
@@ -73,9 +73,11 @@ type Policy struct {
 	// Waves has the selectors of each wave. If KnowsAllHosts is set, each must match a host of the proposal.
 	Waves         [][]string
 	KnowsAllHosts bool
-	// NoWaves is --no-waves, which also turns off the canaries. On has the selectors of --on, for hints.
-	NoWaves bool
-	On      []string
+	// On has the selectors of --on, and IsSavedPlan is set if they come from a plan. Both are for hints.
+	On          []string
+	IsSavedPlan bool
+	// RebootsAtOnce is how many hosts may reboot at the same time without a deploy.
+	RebootsAtOnce int
 	// Rollout overrides the settings of all circuits. Its batches are for nodes, too.
 	Rollout        tfhosts.Rollout
 	HasHealthCheck bool
@@ -120,7 +122,7 @@ func Of(p *proposal.Proposal, policy Policy) (stages []Stage, err error) {
 		first.IsWhole = !slices.ContainsFunc(stages[1:], isLater)
 	}
 	for i := range stages {
-		stages[i].Blockers, stages[i].Rejecting = policy.blockersOf(p, stages[i])
+		stages[i].Blockers = policy.blockersOf(p, stages[i])
 	}
 	return stages, checkRunOnce(p, stages)
 }

@@ -70,7 +70,7 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 
 	stepsComeFirst := slices.ContainsFunc(stages[:max(len(stages)-1, 0)], func(st Stage) bool { return slices.ContainsFunc(st.Changes, hasSteps) })
 	checksHealth := policy.isBatched(p, changes) || policy.HasHealthCheck || stepsComeFirst
-	stages = withRest(withLocal(p, stages, local), rest, checksHealth, policy)
+	stages = withRest(withLocal(p, stages, local, policy), rest, checksHealth, policy)
 	if policy.HasHealthCheck && !slices.ContainsFunc(changes, hasSteps) { // the last host of an earlier rollout may still be down
 		last := &stages[len(stages)-1]
 		for _, h := range p.Hosts.WithSteps() {
@@ -89,11 +89,11 @@ func rollOut(p *proposal.Proposal, changes []proposal.Change, policy Policy) (st
 
 // withLocal adds the node of this machine after the other hosts, because its new system may cut their connections. Only steps that
 // depend on the nodes come later.
-func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change) []Stage {
+func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change, policy Policy) []Stage {
 	if len(local) == 0 {
 		return stages
 	}
-	if len(stages) == 1 && stages[0].Title == "" { // without waves or batches, a host that fails stops no other
+	if len(stages) == 1 && stages[0].Title == "" { // without waves or batches, a step that fails stops no node
 		stages[0].Title = "other hosts"
 		stages[0].MaxFailures = math.MaxInt
 	}
@@ -106,7 +106,7 @@ func withLocal(p *proposal.Proposal, stages []Stage, local []proposal.Change) []
 	}
 	before := stages[max(at-1, 0)]
 	return slices.Insert(stages, at, Stage{
-		Title: "this machine", Hosts: proposal.HostsOf(local), Changes: local, Series: before.Series, MaxFailures: before.MaxFailures,
+		Title: "this machine", Hosts: proposal.HostsOf(local), Changes: local, Series: before.Series, MaxFailures: before.MaxFailures, Wave: len(policy.Waves),
 	})
 }
 
@@ -124,7 +124,7 @@ func withRest(stages []Stage, rest []proposal.Change, checksHealth bool, policy 
 		if hasWaves && !checksHealth {
 			title = lastWave
 		}
-		stages = append(stages, Stage{Title: title, Series: stages[n-1].Series, MaxFailures: math.MaxInt})
+		stages = append(stages, Stage{Title: title, Wave: len(policy.Waves), Series: stages[n-1].Series, MaxFailures: math.MaxInt})
 	}
 	last := &stages[len(stages)-1]
 	last.Changes = append(last.Changes, rest...)
@@ -179,7 +179,7 @@ func splitSeries(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 			if settings.BatchSize != "" {
 				title = strings.TrimPrefix(fmt.Sprintf("%s, batch %d/%d", title, i+1, len(batches)), ", ")
 			}
-			st := Stage{Title: title, Hosts: slices.Clone(batch), MaxFailures: settings.MaxFailures.Of(changed, math.Floor)}
+			st := Stage{Title: title, Wave: wave, Hosts: slices.Clone(batch), MaxFailures: settings.MaxFailures.Of(changed, math.Floor)}
 			for _, host := range batch {
 				st.Changes = append(st.Changes, byHost[host]...)
 			}
@@ -196,7 +196,7 @@ func rank(p *proposal.Proposal, host string, changes []proposal.Change) int {
 		return 0
 	case h != nil && h.Unhealthy:
 		return 1
-	case h != nil && h.FailedBefore, p.Decisions[host].FailedLast:
+	case h != nil && h.FailedBefore, p.Decisions[host].HasFailed:
 		return 2
 	}
 	return 3

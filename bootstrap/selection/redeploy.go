@@ -12,7 +12,8 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// WithRedeploys returns a scope that also replaces its nodes of --install, --redeploy and --install-bootloader.
+// WithRedeploys returns a scope that also replaces its nodes of --install, --redeploy and --install-bootloader, and those that were
+// rolled back or have not recovered from a failure. OpenTofu would see no change in them.
 func (s Selector) WithRedeploys(ctx context.Context, scope fleet.Scope) (fleet.Scope, error) {
 	for _, name := range s.Request.Install {
 		if _, inGraph := s.Nodes[name]; !inGraph && s.Setup.InGraph(name) {
@@ -31,8 +32,16 @@ func (s Selector) WithRedeploys(ctx context.Context, scope fleet.Scope) (fleet.S
 		}
 		again = append(again, drifted...)
 	}
+	var decisions map[string]decide.Decision
+	if s.Request.AsksAll {
+		covered, _ := scope.Nodes(members)
+		var err error
+		if decisions, err = s.Gatherer.Ask(ctx, covered, gather.OnlyLooks); err != nil {
+			return scope, err
+		}
+	}
 	for _, name := range members {
-		if slices.Contains(again, name) || s.Setup.Nodes[name].Runner.InstallBootloader {
+		if slices.Contains(again, name) || decisions[name].IsDue || s.Setup.Nodes[name].Runner.InstallBootloader {
 			scope = scope.Replacing(tfhosts.NodeAddress(name))
 		}
 	}

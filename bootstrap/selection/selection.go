@@ -14,7 +14,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
-	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -34,7 +33,7 @@ type Selector struct {
 
 	Gatherer Gatherer
 	Survey   *survey.Survey
-	Session  *session.Session
+	Session  Session
 	Machines *machinefile.File
 	Steps    *provider.Runtime
 
@@ -48,6 +47,13 @@ type Gatherer interface {
 	Ask(ctx context.Context, names []string, request func(node string) decide.Request) (map[string]decide.Decision, error)
 	RedeploysDrifted(scope fleet.Scope) bool
 	SkipOff(name, reason string)
+}
+
+// Session lists the graph with OpenTofu. *session.Session is the real one.
+type Session interface {
+	List(context.Context, fleet.Scope) (*proposal.Proposal, error)
+	ProposalOf(fleet.Scope, *tofu.Planned) *proposal.Proposal
+	Graph(context.Context) (tofu.Graph, error)
 }
 
 // ErrNeedsAllNodes is returned by SelectHosts if a selected step runs on a node whose settings were not read. Read them, and select again.
@@ -75,11 +81,11 @@ func (s Selector) SelectNodes(ctx context.Context, scope fleet.Scope) (_ fleet.S
 			return scope, false, err
 		}
 		for _, name := range names {
-			if d := decisions[name]; !d.FailedLast && d.Status != "" && !s.Setup.MayBeOff(name, s.Request.On) {
+			if d := decisions[name]; !d.HadError && d.Status != "" && !s.Setup.MayBeOff(name, s.Request.On) {
 				s.Events.WarnAbout(name, d.Warning, nil)
 			}
 		}
-		names = slices.DeleteFunc(names, func(name string) bool { return !decisions[name].FailedLast })
+		names = slices.DeleteFunc(names, func(name string) bool { return !decisions[name].HadError })
 	}
 	if len(names) == 0 && !CoversSteps(s.Request.Verb, s.Setup, scope) {
 		s.Events.Notice(nothingFailed)

@@ -99,8 +99,9 @@ func (s *Session) Taint(ctx context.Context, node string) error {
 	return errors.Join(s.Explain(ctx, s.tofu.Taint(ctx, tfhosts.NodeAddress(node))), s.state.SaveRejected())
 }
 
-// RestoreNodes gives some nodes the entries that they had in an earlier state, which may be nil or encrypted.
-func (s *Session) RestoreNodes(ctx context.Context, earlier []byte, names []string) error {
+// RecordFailure marks the failed nodes in the state, and gives the stopped ones the entries that they had in an earlier state, which may be nil
+// or encrypted.
+func (s *Session) RecordFailure(ctx context.Context, earlier []byte, failed, stopped []string) error {
 	earlier, err := s.tofu.Readable(ctx, earlier)
 	if err != nil {
 		return err
@@ -109,8 +110,8 @@ func (s *Session) RestoreNodes(ctx context.Context, earlier []byte, names []stri
 	if err != nil {
 		return err
 	}
-	next, err := state.WithNodesOf(current, earlier, names)
-	if err != nil {
+	next, err := state.AfterFailure(current, earlier, failed, stopped)
+	if err != nil || next == nil {
 		return err
 	}
 	return errors.Join(s.Explain(ctx, s.tofu.Push(ctx, next)), s.state.SaveRejected())

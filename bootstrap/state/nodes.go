@@ -20,7 +20,12 @@ type Node struct {
 	Triggers tfhosts.Node
 	// Tainted is set if that deploy failed, so that the host may run something else.
 	Tainted bool
+	// HasFailed is set if the taint is from a failure on the host, and not from an error such as a host that was down.
+	HasFailed bool
 }
+
+// failedID is the ID of the tainted resource of such a node. The next apply replaces it.
+const failedID = "failed"
 
 // ErrEncrypted is returned for a state that only OpenTofu can read.
 var ErrEncrypted = errors.New("the state is encrypted")
@@ -47,7 +52,8 @@ func Nodes(state []byte) (map[string]Node, error) {
 				continue
 			}
 			triggers, _ := tfhosts.FromTriggers(i.Get("attributes.triggers_replace.value").Value())
-			nodes[i.Get("index_key").Str] = Node{Tainted: i.Get("status").Str == "tainted", Triggers: triggers}
+			isTainted := i.Get("status").Str == "tainted"
+			nodes[i.Get("index_key").Str] = Node{Triggers: triggers, Tainted: isTainted, HasFailed: isTainted && i.Get("attributes.id").Str == failedID}
 		}
 	}
 	return nodes, nil
@@ -66,21 +72,28 @@ func Endpoint(n tfhosts.Node) string {
 	return net.JoinHostPort(n.Host, port)
 }
 
-// WithNodesOf returns a readable state in which some nodes are as in an earlier one, or missing if they were. It has the next serial.
-func WithNodesOf(current, earlier []byte, names []string) ([]byte, error) {
+// AfterFailure returns a readable state with the next serial. The failed nodes are tainted and marked, and the stopped ones are as in an earlier
+// state, or missing if they were. It returns nil if the state has no nodes.
+func AfterFailure(current, earlier []byte, failed, stopped []string) ([]byte, error) {
 	at, now := nodeInstances(current)
 	if at < 0 {
-		return nil, errors.New("the state has no nodes")
+		return nil, nil
 	}
 	_, before := nodeInstances(earlier)
 	var instances []string
 	for _, instance := range now {
-		if !slices.Contains(names, instance.Get("index_key").Str) {
+		switch name := instance.Get("index_key").Str; {
+		case slices.Contains(stopped, name):
+		case slices.Contains(failed, name):
+			tainted, _ := sjson.Set(instance.Raw, "status", "tainted") // these paths are valid
+			marked, _ := sjson.Set(tainted, "attributes.id", failedID)
+			instances = append(instances, marked)
+		default:
 			instances = append(instances, instance.Raw)
 		}
 	}
 	for _, instance := range before {
-		if slices.Contains(names, instance.Get("index_key").Str) {
+		if slices.Contains(stopped, instance.Get("index_key").Str) {
 			instances = append(instances, instance.Raw)
 		}
 	}

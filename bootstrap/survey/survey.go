@@ -87,8 +87,6 @@ func (q *Question) Await(ctx context.Context) decide.Facts {
 type Keys struct {
 	Files   []tfhosts.KeyFile
 	Changes []tfhosts.KeyChange
-	// IsSilent is set if the host has not answered.
-	IsSilent bool
 }
 
 // New returns a survey without answers. events may be nil.
@@ -224,7 +222,7 @@ func (s *Survey) compare(ctx context.Context, node nodes.Node, files []tfhosts.K
 		}
 		err = errors.New(seen.Error)
 	}
-	return Keys{Files: files, Changes: keys.Unchecked(files, err), IsSilent: true}
+	return Keys{Files: files, Changes: keys.Unchecked(files, err)}
 }
 
 // Inspect returns new facts about some nodes, with their keys. It is for verbs whose whole result they are, so a slow host gets as much

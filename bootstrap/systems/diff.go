@@ -94,6 +94,7 @@ func (s *Systems) compare(n nodes.Node, d tfhosts.Diff, before, after []nix.Path
 		complete := nix.Diff(before, after)
 		complete.Old = d.Old
 		complete.New = d.New
+		complete.Parts = nix.ChangedParts(d.Old, d.New, before, after)
 		return complete
 	}
 	return d

@@ -40,7 +40,8 @@ them all and changes nothing, unless --allow has their kinds:
   destroy          destroy or replace one of your own OpenTofu resources
   destroy-machine  destroy or replace a machine
   change-machine   copy a new address, host key or value of a machine
-  undo             change a host whose last deploy your checkout lacks
+  stale-checkout   change a host whose last deploy your checkout lacks
+  resume           deploy although a rollback has paused the deploys
   rename           deploy a system that changes the host name
   replace-unknown  replace an unknown system although replace_unknown is false
   empty            let DEPLOYMENT turn off all nodes
@@ -52,9 +53,11 @@ a PLAN-FILE covers the first three. Two more kinds are for emergencies:
 If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. The next apply deploys a failed node again.
 
-If more than ten nodes change, three canaries go first, and a failure there
-stops the rest. In any fleet, no further activation begins after three nodes
-have failed with their change. "tf-hosts rollback --last" undoes the apply.
+Nodes that failed last time go first. If three or more nodes change, one canary
+follows, then canaries for the changes that it did not try, then the rest. Your
+waves or batches replace the canaries. After a failure, no further node begins.
+A node that --on leaves out stops nothing. With "tf-hosts all", each group has
+its own canary. Hosts of circuits get no canaries; they need batch_size.
 
 With --batch-size, hosts change in batches, and those that failed last time go
 first. A batch of circuits ends with a health check: the wait_for steps of its

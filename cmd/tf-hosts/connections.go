@@ -49,7 +49,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
+			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, OriginRun: p.runID, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
 	}

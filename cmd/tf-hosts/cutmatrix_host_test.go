@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -50,14 +51,16 @@ func (c cutCell) String() string { return fmt.Sprintf("%s at %q", c.kind, c.op) 
 // then agree. With -v, it prints the table.
 func TestSlowApplyCutMatrix(t *testing.T) {
 	t.Parallel()
-	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(7)})
 	cuts := make(chan cutCell, 3*len(cutOps))
-	for _, op := range slices.Backward(cutOps) { // the long waits first
-		for _, kind := range []cutKind{dies, cutShort, cutLong} {
-			cuts <- cutCell{op: op, kind: kind}
+	for i, op := range slices.Backward(cutOps) { // the long waits first
+		for j, kind := range []cutKind{dies, cutShort, cutLong} {
+			if rotation.IsDue(i + j) {
+				cuts <- cutCell{op: op, kind: kind}
+			}
 		}
 	}
 	close(cuts)
+	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1 + len(cuts)/8)})
 	show := func(c cutCell) {
 		t.Logf("%-18s %-24s exit %2d %-14s host %s, next apply: %s", c.op, c.kind, c.code, c.first, c.whole, cmp.Or(c.next, "-"))
 	}
@@ -72,9 +75,11 @@ func TestSlowApplyCutMatrix(t *testing.T) {
 			}
 			if i == 0 { // each failed apply starts with what the last one has left
 				var c cutCell
-				for _, op := range cutOps {
-					c = r.disturb(cutCell{op: op, kind: fails})
-					show(c)
+				for j, op := range cutOps {
+					if rotation.IsDue(j + 3) {
+						c = r.disturb(cutCell{op: op, kind: fails})
+						show(c)
+					}
 				}
 				r.applyAgain(c)
 			}

@@ -27,11 +27,14 @@ a circuit has one for each apply or destroy that changed it. TIME is by the
 host's own clock. A * after the commit means that files had uncommitted changes.
 The row of a rollback has the commit from which its system was deployed.
 
+RUN is the same on all hosts of an apply, for "tf-hosts rollback --before".
 GEN is the generation that has the system, for "tf-hosts rollback --to". The
 host runs the one with a <. Generations of other tools have a row without BY.
 
 RESULT is a verdict, or
   incomplete   the apply of the steps failed or was interrupted
+  recovered    it was degraded, but the next deploy found its units well
+  unknown      a newer version of tf-hosts has written the entry
   unfinished   the run is still going on, or was killed
 
 The exit code is 6 if a host could not be asked.`,

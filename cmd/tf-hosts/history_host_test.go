@@ -84,9 +84,9 @@ func TestSlowHistoryOfANode(t *testing.T) {
 	names := map[string]string{first: "first", second: "second", one.Drv: "1", two.Drv: "2", three.Drv: "3"}
 	var got []string
 	for _, e := range all {
-		got = append(got, fmt.Sprintf("%s %s %s %s keys=%t rollback=%t", e.Who, names[e.Commit], names[e.Identity], e.Verdict, e.OnlyKeys, e.Rollback))
+		got = append(got, fmt.Sprintf("%s %s %s %s keys=%t rollback=%t", e.Who, names[e.Commit], names[e.Identity], e.Verdict, e.Is(tfhosts.EntryKeys), e.Is(tfhosts.EntryRollback)))
 		state := "http://localhost/state/test/fleet"
-		if e.Rollback {
+		if e.Is(tfhosts.EntryRollback) {
 			state = "" // it uses none, and evaluates no system
 		}
 		if e.Link != "https://ci.test/a/b/actions/runs/7" || e.State != state || e.Before == "" || e.System == "" {

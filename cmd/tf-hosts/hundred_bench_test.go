@@ -44,7 +44,7 @@ func BenchmarkHundredHosts(b *testing.B) {
 	for _, part := range []struct {
 		name string
 		run  func()
-	}{{"edit", h.smallEdit}, {"undo", h.undoAll}, {"bad", h.badReleases}, {"causes", h.twoCauses}, {"silent", h.silentHosts}} {
+	}{{"canary", h.canaryCost}, {"edit", h.smallEdit}, {"undo", h.undoAll}, {"bad", h.badReleases}, {"causes", h.twoCauses}, {"silent", h.silentHosts}} {
 		b.Run(part.name, func(b *testing.B) {
 			h.b = b
 			h.t = b
@@ -97,7 +97,7 @@ func (h *hundred) undoAll() {
 	environ := h.environ
 	defer func() { h.environ = environ }()
 	h.environ = append(slices.Clip(environ), "TF_HTTP_ADDRESS=http://127.0.0.1:1/down")
-	cmd := h.built("rollback", "--last")
+	cmd := h.built("rollback", "--last", "--auto-approve")
 	var said watched
 	cmd.Stderr = &said
 	if err := cmd.Start(); err != nil {
@@ -107,48 +107,57 @@ func (h *hundred) undoAll() {
 	_ = cmd.Wait() // it was killed
 	h.show(0, "rollback", "--last", "--auto-approve")
 	h.wantHaving(0)
-	h.run(0, "rollback", "--last")
+	h.run(0, "rollback", "--last", "--auto-approve")
 	h.wantHaving(0)
 }
 
-func (h *hundred) badReleases() {
-	const isFifth = "[ ! -e /var/lib/fifth ]" // no plan can show which hosts these are
-	for i := 4; i < len(h.names); i += 5 {
-		if _, err := h.fleet.Hosts[i].Shell(h.b.Context(), fmt.Sprintf("echo %s >/var/lib/fifth", []string{"no database", "no licence"}[i%2])); err != nil {
-			h.b.Fatal(err)
-		}
+// canaryCost compares small edits of eight hosts with and without canaries, with a service that is watched.
+func (h *hundred) canaryCost() {
+	const rounds = 3
+	eight := *h
+	eight.peers = new(*h.peers)
+	eight.names = h.names[:8]
+	edit := func(flags ...string) float64 {
+		eight.release(func(s *fleettest.ClosureSpec) { s.Units = map[string]string{"web.service": listeningService} })
+		return eight.run(0, append([]string{"apply", "--on=" + strings.Join(eight.names, ",")}, flags...)...).seconds
 	}
+	added := 0.0
+	for range rounds {
+		added += edit() - edit("--batch-size=100%")
+	}
+	h.version = eight.version
+	h.b.ReportMetric(added/rounds, "canary-s")
+}
+
+// badReleases requires that each breaks one host, also after a retry, a rollback and a resume without a fix.
+func (h *hundred) badReleases() {
 	service := func(text string) func(*fleettest.ClosureSpec) {
 		return func(s *fleettest.ClosureSpec) { s.Units = map[string]string{"web.service": text} }
 	}
+	const oneshot = "[Service]\nType=oneshot\nRemainAfterExit=yes\n"
 	for _, c := range []struct {
 		name   string
-		most   int
 		change func(*fleettest.ClosureSpec)
 	}{
-		{"failed-unit", 3, service(fleettest.FailingUnit())},
-		{"crash-loop", 3, service("[Service]\nRestart=always\nExecStart=/bin/sh -c 'sleep 1; exit 1'\n")},
-		{"lockout", 3, func(s *fleettest.ClosureSpec) {
-			s.Units = map[string]string{"web.service": "[Service]\nType=oneshot\nRemainAfterExit=yes\n" +
-				"ExecStart=/bin/systemctl stop ssh.socket ssh\nExecStop=/bin/systemctl --no-block start ssh\n"}
+		{"failed-unit", service(fleettest.FailingUnit())},
+		{"crash-loop", service("[Service]\nRestart=always\nExecStart=/bin/sh -c 'sleep 1; exit 1'\n")},
+		{"lockout", service(oneshot + "ExecStart=/bin/systemctl stop ssh.socket ssh\nExecStop=/bin/systemctl --no-block start ssh\n")},
+		{"one-role", func(s *fleettest.ClosureSpec) {
+			role := []string{"web", "db", "mail", "cache", "dns"}[s.Name[len(s.Name)-1]%5]
+			s.Units = map[string]string{role + ".service": fmt.Sprintf("%sExecStart=/bin/%t\n", oneshot, role != "mail")}
 		}},
-		{"fifth", 12, service("[Service]\nType=oneshot\nExecStart=/bin/sh -c '" + isFifth + " || { cat /var/lib/fifth; sleep 0.3; exit 1; }'\n")},
 	} {
 		h.release(c.change)
-		h.show(tfhosts.ExitNodesFailed, "apply")
-		h.run(tfhosts.ExitNodesFailed, "apply")
+		h.show(tfhosts.ExitNodesFailed, "apply", "--allow=resume")
+		h.run(tfhosts.ExitNodesFailed, "apply", "--allow=resume")
 		h.show(0, "rollback", "--last", "--auto-approve")
-		h.run(tfhosts.ExitNodesFailed, "apply")
 		h.wantHaving(0)
-		const wasActivated = `grep -qF "$system" /nix/var/tf-hosts-history`
-		reached := h.count(wasActivated)
-		if c.name == "fifth" {
-			h.b.ReportMetric(float64(reached), "fifth-with-healthy-hosts")
-			reached = h.count(wasActivated + " && ! " + isFifth)
-		}
-		h.b.ReportMetric(float64(reached), c.name+"-hosts")
-		if reached > c.most {
-			h.b.Errorf("%s has reached %d hosts", c.name, reached)
+		h.run(tfhosts.ExitNodesFailed, "apply", "--allow=resume")
+		const history = " /nix/var/tf-hosts-history"
+		broken := h.count(`grep -E '^[^ ]+ (degraded|rolled_back)'` + history + ` | cut -d ' ' -f 1 | grep -Ff -` + history + ` | cut -d ' ' -f 5 | grep -qF "$system"`)
+		h.b.ReportMetric(float64(broken), c.name+"-hosts")
+		if broken != 1 {
+			h.b.Errorf("%s has broken %d hosts", c.name, broken)
 		}
 	}
 }
@@ -160,11 +169,13 @@ func (h *hundred) twoCauses() {
 			s.Units = map[string]string{unit + ".service": fleettest.FailingUnit()}
 		}
 	})
-	h.show(tfhosts.ExitNodesFailed, "apply", "--max-failures=100%")
+	h.show(tfhosts.ExitNodesFailed, "apply", "--max-failures=100%", "--allow=resume")
 }
 
 // silentHosts compares runs on all hosts, of which three in ten drop their packets, with runs on only the others.
 func (h *hundred) silentHosts() {
+	h.release(nil)
+	h.run(0, "apply", "--allow=resume")
 	var living []string
 	for i, name := range h.names {
 		if i%10 >= 3 {

@@ -25,7 +25,7 @@ func TestOneFixGetsThroughAtNight(t *testing.T) {
 	if code, shown := night.onTerminal("yes", "rollback", "--last"); code != 0 {
 		t.Fatalf("exit %d\n%s", code, shown)
 	}
-	night.want(0, "rollback", "--last", "web")
+	night.want(0, "rollback", "--last", "--auto-approve", "web")
 	night.want(tfhosts.ExitUsage, "rollback", "--last", "--on", "typo")
 	night.want(tfhosts.CheckRefused.ExitCode(), "run", "web", "--allow", "unread-key") // it is the release that was undone
 	day.wantRuns(h, good, "1")

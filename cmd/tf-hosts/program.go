@@ -41,6 +41,8 @@ type program struct {
 	logins *remote.Logins
 	// hints has what only the verb knows of its hintFlags.
 	hints tfhosts.HintFlags
+	// runID returns the ID of the run for the histories, and makes it at its first call. It is nil for verbs without the graph.
+	runID func() string
 	// json is --json, and verbose is --verbose; see setDisplay.
 	json, verbose bool
 	// nixFlags are the flags of Nix on the command line. nix is the last result of nixClient, and has nixOptions.

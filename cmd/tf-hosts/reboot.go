@@ -25,8 +25,9 @@ then deploys the node again. A host that cannot boot on trial, such as a
 container, reboots only with --unguarded-reboot.
 
 The hosts reboot one at a time, in the order of runner.waves. After a failure,
-no further host reboots, and the exit code is 6. A host that does not answer is
-a failure, too. To continue without it, use --on '!NODE'.
+no further host reboots, and the exit code is 6. That also holds for the next
+try, until the node has recovered. To go on without it, use --on '!NODE'. A host
+that does not answer is an error, but stops only later waves.
 
 It never reboots the machine that it runs on. If that needs a reboot, the exit
 code is 2.

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/checkout"
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/gather"
@@ -37,7 +38,8 @@ func newRunCommand(p *program) *cobra.Command {
 		Long: `Deploys one node, with its keys, its health checks and the automatic rollback,
 but without the state, its lock or OpenTofu. Use it for a fix that cannot wait
 for the state server. The next apply finds that the host runs the system, and
-only records it. The exit code is 0, or 10 to 22.
+only records it. After a rollback of the node, it needs --allow resume. The exit
+code is 0, or 10 to 22.
 
 --goal accepts two more values than in an apply. "test" runs the system until
 the next boot. "dry-activate" only prints what an activation would do.
@@ -144,7 +146,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 		allowed, _ := consent.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")) // setDeployFlags has checked it
 		known := gather.NewHistories(checkout.New(history.GitDir(s, p.dir), origin.Commit), origin, allowed, p.log.Event)
 		check = func(req runner.Request, seen tfhosts.Observed) error {
-			return known.CheckAlone(ctx, req, seen, p.hintFlags())
+			return approval.New(approval.Config{Allow: allowed, Verb: "run"}).Check(known.NeedsOfDeploy(ctx, req, seen))
 		}
 	}
 	showsTable := isLasting(goal) && !p.verbose && !p.json
@@ -238,6 +240,7 @@ func buildAndDeploy(ctx context.Context, hosts bootstrap.Driver, node nodes.Node
 	}
 	req.Node.ConfigIdentity, req.Built, req.BuildErr = identity, built[identity].Out, built[identity].Err
 	req.Origin = origin
+	req.Origin.Run = tfhosts.NewRun()
 	if check != nil {
 		req.Check = func(seen tfhosts.Observed) error { return check(req, seen) }
 	}

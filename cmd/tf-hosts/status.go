@@ -48,8 +48,7 @@ If tf-hosts cannot read the state, it still shows what the nodes run, calls them
 unknown, and fails with the reason.
 
 The exit code is 6 if a node or step could not be checked or is unknown. It is 0
-if all are ok, off, pending or reboot_pending, and no unit has failed. Otherwise
-it is 2.`,
+if all are ok, off, pending or reboot_pending. Otherwise it is 2.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
 		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },

@@ -148,7 +148,7 @@ func TestStatus(t *testing.T) {
 		t.Errorf("the working dir or the state changed (-before +after):\n%s", diff)
 	}
 
-	// Another system in the setup is pending and does not count as drift. A failed unit does.
+	// Another system in the setup is pending and does not count as drift. Neither does a failed unit.
 	r.system("prod.good", fleettest.ClosureSpec{Version: "2"})
 	if o := r.observed(0, "--on", "prod.good")["prod.good"]; o.Pending == "" || o.Wanted != out {
 		t.Errorf("a change of the setup: %+v", o)
@@ -156,7 +156,7 @@ func TestStatus(t *testing.T) {
 	if _, err := good.Shell(ctx, "systemd-run --quiet --unit=bad.service false; while ! systemctl is-failed --quiet bad.service; do sleep 0.1; done"); err != nil {
 		t.Fatal(err)
 	}
-	if o := r.observed(tfhosts.ExitChanges, "--on", "prod.good")["prod.good"]; cmp.Diff([]string{"units"}, o.Drift) != "" || cmp.Diff([]string{"bad.service"}, o.FailedUnits) != "" {
+	if o := r.observed(tfhosts.ExitChanges, "--on", "prod.good")["prod.good"]; len(o.Drift) > 0 || cmp.Diff([]string{"bad.service"}, o.FailedUnits) != "" {
 		t.Errorf("a failed unit: %+v", o)
 	}
 	if _, err := good.Exec(ctx, "systemctl", "reset-failed"); err != nil {

@@ -176,7 +176,7 @@ func TestSlowTeam(t *testing.T) {
 	ann.says(0, "apply")
 	annsCommit := ann.git("rev-parse", "HEAD")[:7]
 	db2 := bob.commit("db", "2", nil)
-	bob.says(tfhosts.ExitFailed, "apply", "ann@", annsCommit, "--allow undo:")
+	bob.says(tfhosts.ExitFailed, "apply", "ann@", annsCommit, "--allow stale-checkout:")
 	tm.wantRuns(tm.web, web2, "2")
 	if strings.Contains(tm.on(tm.db, "cat ~ops/.ssh/authorized_keys"), leaver) {
 		t.Error("the revoked key is back")

@@ -10,6 +10,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -118,6 +119,8 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	if verb.NeedsNodes || verb.Name == "reboot" {
 		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
 	}
+	p.runID = sync.OnceValue(tfhosts.NewRun)
+	cfg.RunID = p.runID
 	var all []*connections // the tunnel to the state server may use the first ones until the end
 	connect := func(s *tfhosts.Setup) bootstrap.Loaded {
 		conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)

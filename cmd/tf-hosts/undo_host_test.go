@@ -61,7 +61,7 @@ func TestSlowHistoriesStopAnApply(t *testing.T) {
 	write("key", "revoked")
 	r.want(tfhosts.ExitFailed, "apply")
 	write("renamed", "revoked")
-	if res := r.want(0, "plan", "-out=saved"); !strings.Contains(res.stderr, "--allow undo:") {
+	if res := r.want(0, "plan", "-out=saved"); !strings.Contains(res.stderr, "--allow stale-checkout:") {
 		t.Errorf("the plan does not warn:\n%s", res.stderr)
 	}
 	r.elsewhere("runner").want(tfhosts.ExitFailed, "apply", "saved")
@@ -73,7 +73,7 @@ func TestSlowHistoriesStopAnApply(t *testing.T) {
 	older := r.system("app", fleettest.ClosureSpec{Version: "1"})
 	r.want(tfhosts.ExitFailed, "apply")
 	r.wantRuns(r.hosts["app"], system, "2")
-	r.want(0, "apply", "--allow=undo")
+	r.want(0, "apply", "--allow=stale-checkout")
 	r.wantRuns(r.hosts["app"], older, "1")
 
 	r.want(0, "rollback", "app")

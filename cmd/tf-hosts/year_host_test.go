@@ -224,7 +224,7 @@ func (e *estate) goThrough(incident []string, who *rig) {
 			case "rollback": // it is refused if the system before is bad, too
 				return e.freshRunner().tfHosts("rollback", "n1")
 			case "undo":
-				res := e.freshRunner().tfHosts("rollback", "--last")
+				res := e.freshRunner().tfHosts("rollback", "--last", "--auto-approve")
 				_, err := e.host("n1").Shell(e.t.Context(), "! grep -s 'on purpose' /run/current-system/etc/systemd/system/app.service")
 				if unit != good && (res.code != 0 || err != nil) { // it cannot undo a key
 					e.t.Fatalf("exit %d for the undo: %v\n%s", res.code, err, res.stderr)

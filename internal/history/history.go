@@ -43,10 +43,10 @@ func OfSteps(output string) []tfhosts.HistoryEntry {
 	return slices.DeleteFunc(Parse(output), func(e tfhosts.HistoryEntry) bool { return !isOfSteps(e) })
 }
 
-func isOfSteps(e tfhosts.HistoryEntry) bool { return e.System == "" }
+func isOfSteps(e tfhosts.HistoryEntry) bool { return e.Is(tfhosts.EntrySteps) || e.System == "" }
 
 // Parse returns the entries in the output of print_history, oldest first. It ignores all other lines, and leaves out
-// lines and values that are not valid.
+// lines and values that are not valid. It keeps the kinds and verdicts of later versions.
 func Parse(output string) []tfhosts.HistoryEntry {
 	var all []tfhosts.HistoryEntry
 	index := map[string]int{}
@@ -83,14 +83,16 @@ func parseEntry(words []string) (e tfhosts.HistoryEntry, complete bool) {
 
 var (
 	commitForm = regexp.MustCompile(`^([0-9a-f]{40}|[0-9a-f]{64})$`)
-	runForm    = regexp.MustCompile(`^\d{8}T\d{6}\.\d{3}\w{4}$`)
+	wordForm   = regexp.MustCompile(`^\w{1,40}$`)
 	linkForm   = regexp.MustCompile(`^https?://[!-~]{1,300}$`)
 )
 
 // clean returns an entry whose values are safe to print, and to pass to Git and Nix.
 func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Who, e.State, e.Link, e.Commit = oneLine(e.Who, 80), oneLine(e.State, 300), linkForm.FindString(e.Link), commitForm.FindString(e.Commit)
-	e.Run = runForm.FindString(e.Run)
+	if _, isID := tfhosts.TimeOfRun(e.Run); !isID {
+		e.Run = ""
+	}
 	e.Also = oneLine(e.Also, 300)
 	e.Group = oneLine(e.Group, 300)
 	e.Tree = commitForm.FindString(e.Tree)
@@ -101,8 +103,11 @@ func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 			*path = ""
 		}
 	}
-	if !slices.Contains(append(tfhosts.Statuses(), tfhosts.Incomplete, tfhosts.Recovered), e.Verdict) {
+	e.Kind = tfhosts.EntryKind(wordForm.FindString(string(e.Kind)))
+	if e.Verdict == "-" {
 		e.Verdict = ""
+	} else if e.Verdict != "" && !wordForm.MatchString(string(e.Verdict)) {
+		e.Verdict = "unknown"
 	}
 	return e
 }

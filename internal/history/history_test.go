@@ -42,11 +42,11 @@ func TestWriteAndRead(t *testing.T) {
 		origin := tfhosts.Origin{Who: `Ann "O'Hara" $(x) \n`, Link: "https://ci.test/1", Commit: strings.Repeat("c", 40), Dirty: true, State: "s3://b/k"}
 		want := []tfhosts.HistoryEntry{
 			{Origin: origin, Before: path("1"), System: path("2"), Identity: path("2.drv"), Verdict: tfhosts.Degraded},
-			{Origin: origin, Before: path("2"), System: path("1"), Rollback: true},
+			{Origin: origin, Before: path("2"), System: path("1"), Kind: tfhosts.EntryRollback},
 		}
 		got := Parse(sh(`add_history h a - "$1" "$2" "$3"; printf '\ncut - 17' >>h; add_history h b - "$2" "$1" "$4"
 			add_history h a deployed; add_history h a degraded; add_history h gone deployed; print_history h`,
-			path("1"), path("2"), Details(want[0]), Details(tfhosts.HistoryEntry{Origin: origin, Rollback: true})))
+			path("1"), path("2"), Details(want[0]), Details(tfhosts.HistoryEntry{Origin: origin, Kind: tfhosts.EntryRollback})))
 		if diff := cmp.Diff(want, got, cmpopts.IgnoreTypes(time.Time{})); diff != "" || got[0].Time.IsZero() {
 			t.Errorf("%s (-want +got):\n%s", shell, diff)
 		}

@@ -3,7 +3,6 @@ package history
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"maps"
 	"net"
 	"net/url"
@@ -11,7 +10,6 @@ import (
 	"os/exec"
 	"os/user"
 	"strings"
-	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -24,7 +22,7 @@ func GitDir(s *tfhosts.Setup, callerDir string) string {
 	return s.Dir
 }
 
-// Origin returns where a run comes from. Whatever cannot be found out stays empty.
+// Origin returns where a run comes from. Whatever cannot be found out stays empty, and so does the ID of the run.
 func Origin(ctx context.Context, s *tfhosts.Setup, callerDir string, environ []string) tfhosts.Origin {
 	env := map[string]string{}
 	for _, pair := range environ {
@@ -57,7 +55,6 @@ func Origin(ctx context.Context, s *tfhosts.Setup, callerDir string, environ []s
 		o.Tree = strings.TrimSpace(string(out))
 	}
 	o.State = stateOf(s)
-	o.Run = time.Now().UTC().Format("20060102T150405.000") + rand.Text()[:4]
 	return clean(tfhosts.HistoryEntry{Origin: o}).Origin
 }
 

@@ -51,6 +51,32 @@ func Diff(before, after []Path) tfhosts.Diff {
 	return d
 }
 
+// ChangedParts returns a text for each thing that differs between two systems: the name of each package or file that changes, and its new
+// content. Two nodes can have other contents under one name, so both count.
+func ChangedParts(old, system string, before, after []Path) []string {
+	parts := []string{system}
+	was := group(before)
+	is := group(after)
+	for _, p := range slices.Concat(before, after) {
+		name, _ := p.Package()
+		isNew := !was[name].paths[p.Path]
+		switch {
+		case isGlue(name):
+		case isNew:
+			parts = append(parts, name, p.Path)
+		case !is[name].paths[p.Path]:
+			parts = append(parts, name)
+		}
+	}
+	// The system has files of its own, such as the activation script. If this machine lacks the old ones, all count as changed.
+	oldTexts, _ := ReadTexts([]string{old})
+	newTexts, _ := ReadTexts([]string{system})
+	for _, edit := range Edits(oldTexts, newTexts) {
+		parts = append(parts, edit.File, edit.File+strings.Join(edit.Lines, "\n"))
+	}
+	return parts
+}
+
 // isGlue reports whether NixOS only collects other store paths in one with this name, so that it changes whenever they do.
 func isGlue(name string) bool {
 	hasPrefix := func(prefix string) bool { return strings.HasPrefix(name, prefix) }

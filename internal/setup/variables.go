@@ -64,7 +64,7 @@ func Variables() []Variable {
 		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select hosts: names, patterns or @tags, separated by commas; ! excludes"},
 		{Name: "TF_HOSTS_NO_WAVES", Flag: "no-waves", Bool: true, Doc: "ignore the waves of the setup"},
 		{Name: "DEPLOYMENT", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
-		{Name: "TF_HOSTS_ALLOW", Flag: "allow", List: true, Value: "KIND[:HOST]", Doc: "allow changes that need consent, such as undo:web1; separate several by commas"},
+		{Name: "TF_HOSTS_ALLOW", Flag: "allow", List: true, Value: "KIND[:HOST]", Doc: "allow changes that need consent, such as resume or rename:web1; separate several by commas"},
 		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel or a staged system"},
 		{Name: "TF_HOSTS_UNGUARDED_REBOOT", Flag: "unguarded-reboot", Bool: true, Doc: "allow reboots of hosts that cannot boot a system on trial"},
 		{Name: "TF_HOSTS_INSTALL_BOOTLOADER", Flag: "install-bootloader", Bool: true, Doc: "install the boot loader again, also on nodes that have not changed"},

@@ -53,7 +53,7 @@ type Event struct {
 
 // Diff lists the packages that a deploy changes on a node.
 type Diff struct {
-	// Old and New are the store paths of the two systems. Old comes from the last verdict.
+	// Old and New are the store paths of the two systems. Old is what the host runs, or else what was deployed last.
 	// New is a derivation if its output is not known yet.
 	Old string `json:"old,omitempty"`
 	New string `json:"new,omitempty"`
@@ -71,6 +71,8 @@ type Diff struct {
 	Rebuilt int `json:"rebuilt,omitempty"`
 	// Files are the units and configuration files that differ, with the units first.
 	Files []string `json:"files,omitempty"`
+	// Parts has a text for each thing that changes. Nodes that share a change have the same text.
+	Parts []string `json:"-"`
 	// OldSize and NewSize are the unpacked sizes of the systems in bytes.
 	OldSize   int64 `json:"old_size,omitempty"`
 	NewSize   int64 `json:"new_size,omitempty"`

@@ -91,6 +91,21 @@ func Cmd(verb string, args ...string) Command {
 	return Command{Verb: verb, Args: shellescape.QuoteCommand(args)}
 }
 
+// Flag returns words that the user adds to their own command. It quotes them.
+func Flag(words ...string) Command { return Shell(shellescape.QuoteCommand(words)) }
+
+// LeaveOut returns the advice to repeat a run without some hosts. on has its selectors, which are repeated because the flag replaces TF_HOSTS_ON.
+func LeaveOut(purpose string, hosts, on []string, isSavedPlan bool) Hint {
+	how := ", add"
+	if isSavedPlan {
+		how = ", make a new plan with"
+	}
+	if len(hosts) > SmallFleet {
+		return Say(purpose + how + " --on and their names")
+	}
+	return Advise(purpose+how, Flag("--on", joinNonEmpty(",", strings.Join(on, ","), "!"+strings.Join(hosts, ",!"))))
+}
+
 // Shell returns the command line of another program, which must be quoted already.
 func Shell(line string) Command { return Command{Args: line} }
 

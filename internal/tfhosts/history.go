@@ -2,12 +2,14 @@ package tfhosts
 
 import (
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 )
 
 // Origin says where a run comes from. Each host that the run changes stores it in its history.
 type Origin struct {
-	// Run is the same on all hosts of a run. It begins with the time of the deployer, so a later run has a greater one.
+	// Run is the ID of the run, for "tf-hosts rollback --before". It is the time at which the run got its lock, so a later run has a greater one.
 	Run string `json:"run,omitempty"`
 	// Also describes the keys, steps and resources that the run was to change besides systems, or is "". A rollback cannot undo those.
 	Also string `json:"also,omitempty"`
@@ -25,22 +27,38 @@ type Origin struct {
 	Group string `json:"group,omitempty"`
 }
 
+// NewRun returns the ID of a run that begins to change hosts now: the milliseconds since 1970 in base 36. It has eight characters until 2059.
+func NewRun() string { return strconv.FormatInt(time.Now().UnixMilli(), 36) }
+
+// TimeOfRun returns the time in the ID of a run, by the clock of its deployer. It returns false if id is not such an ID.
+func TimeOfRun(id string) (time.Time, bool) {
+	millis, err := strconv.ParseUint(id, 36, 63)
+	return time.UnixMilli(int64(millis)).UTC(), err == nil && len(id) == 8 && id == strings.ToLower(id)
+}
+
+// EntryKind is what an entry of a history was to change. Later versions may write other kinds.
+type EntryKind string
+
+// The kinds of entries.
+const (
+	EntryDeploy   EntryKind = "deploy"   // a system from the setup, with its keys
+	EntryRollback EntryKind = "rollback" // an earlier system, by "tf-hosts rollback"
+	EntryKeys     EntryKind = "keys"     // only keys
+	EntryReboot   EntryKind = "reboot"   // a boot into a system that the host already had
+	EntryTest     EntryKind = "test"     // a system until the next boot
+	EntrySteps    EntryKind = "steps"    // the steps of circuits
+)
+
 // HistoryEntry is an entry in the history of a host. The host may lie, so a history can inform or stop a run, but never
 // chooses what is deployed.
 type HistoryEntry struct {
 	Origin
 	// Time is when the change began, by the clock of the host.
 	Time time.Time `json:"time,omitzero"`
-	// Rollback means that "tf-hosts rollback" made the change.
-	Rollback bool `json:"rollback,omitempty"`
-	// OnlyKeys means that the run left the system alone, and deployed only keys. Test means that the system was activated
-	// with the goal "test". Neither changes what the state has for the node, and neither has an Identity.
-	OnlyKeys bool `json:"only_keys,omitempty"`
-	Test     bool `json:"test,omitempty"`
-	// OnlyReboot means that the run rebooted the host into a system that it already had. It has no Identity either.
-	OnlyReboot bool `json:"only_reboot,omitempty"`
+	// Kind is deploy, rollback, keys, reboot, test or steps.
+	Kind EntryKind `json:"kind,omitempty"`
 	// System is the store path that was activated, and Before the one that ran until then. Identity is the config identity
-	// of System; a rollback has none. All are empty for the steps of circuits.
+	// of System; only a deploy has one. All are empty for the steps of circuits.
 	System   string `json:"system,omitempty"`
 	Before   string `json:"before,omitempty"`
 	Identity string `json:"identity,omitempty"`
@@ -52,6 +70,17 @@ type HistoryEntry struct {
 	Verdict Status `json:"verdict,omitempty"`
 	// Tolerated means that a degraded node counted as a success because of on_degraded = "warn".
 	Tolerated bool `json:"tolerated,omitempty"`
+}
+
+// Is reports whether the entry has one of some kinds.
+func (e HistoryEntry) Is(kinds ...EntryKind) bool { return slices.Contains(kinds, e.Kind) }
+
+// IsUnknown reports whether the entry has a kind or a verdict that this version does not write. Such an entry is never a failure, and is
+// never rolled back.
+func (e HistoryEntry) IsUnknown() bool {
+	_, hasCode := statusCodes[e.Verdict]
+	knowsVerdict := hasCode || e.Verdict == "" || e.Verdict == Incomplete
+	return !knowsVerdict || !e.Is(EntryDeploy, EntryRollback, EntryKeys, EntryReboot, EntryTest, EntrySteps)
 }
 
 // Undone reports whether a node was the same after the entry as before it. If a host of a circuit rolls back, it undoes only
@@ -68,7 +97,7 @@ func (e HistoryEntry) Explains(running, profile string) bool {
 
 // LastChange returns the newest entry that the host has not undone, or the zero entry. A reboot is not a change.
 func LastChange(history []HistoryEntry) HistoryEntry {
-	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() && !e.OnlyReboot }); e != nil {
+	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() && !e.Is(EntryReboot) }); e != nil {
 		return *e
 	}
 	return HistoryEntry{}
@@ -100,7 +129,7 @@ func LastEntry(history []HistoryEntry, matches func(HistoryEntry) bool) *History
 // DeployOf returns the newest deploy of the system with a config identity that the host has not undone, or nil.
 func (o Observed) DeployOf(identity string) *HistoryEntry {
 	return LastEntry(o.History, func(e HistoryEntry) bool {
-		return e.Identity == identity && identity != "" && e.System != "" && !e.Rollback && !e.Undone()
+		return e.Identity == identity && identity != "" && e.System != "" && e.Is(EntryDeploy) && !e.Undone()
 	})
 }
 

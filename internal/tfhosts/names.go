@@ -56,7 +56,7 @@ func Sorted(names []string) []string {
 	return slices.Compact(slices.SortedFunc(slices.Values(names), CompareNatural))
 }
 
-// SmallFleet is the number of hosts up to which messages name each of them, tables have a row for each, and a rollout needs no canaries.
+// SmallFleet is the number of hosts up to which messages name each of them, and tables have a row for each.
 const SmallFleet = 10
 
 // ListHosts returns the names of some hosts for a message. If they are many, it returns the first three and how many follow.

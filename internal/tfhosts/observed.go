@@ -52,8 +52,6 @@ type Observed struct {
 	Status Status `json:"status,omitempty"`
 	// NoAnswer means that nothing answers at the address of the host, whether it is optional or not.
 	NoAnswer bool `json:"-"`
-	// CopiedAt is when a run has copied a system to the host that nobody has activated since, by the clock of the host.
-	CopiedAt time.Time `json:"-"`
 	// IsSilent is set if the login has ended with a time-out, so that a second attempt would cost as much time.
 	IsSilent bool `json:"-"`
 	// Error and Hint explain Status.
@@ -79,6 +77,17 @@ const (
 	ConditionUnreachable   Condition = "unreachable"
 	ConditionUnknown       Condition = "unknown"
 )
+
+// ExitCode returns the exit code of "tf-hosts status" for a node in this condition: 0, 2 or 6.
+func (c Condition) ExitCode() int {
+	switch c {
+	case ConditionOK, ConditionOff, ConditionPending, ConditionRebootPending:
+		return ExitOK
+	case ConditionUnreachable, ConditionUnknown:
+		return ExitNodesFailed
+	}
+	return ExitChanges
+}
 
 // The values of NodeStatus.Reason and Diff.Reason.
 const (
@@ -106,14 +115,14 @@ type NodeStatus struct {
 	// somebody tainted the node. New means that the node is not in the state.
 	Tainted bool `json:"tainted,omitempty"`
 	New     bool `json:"new,omitempty"`
-	// Reason is why the node is tainted or held: "failed" (the last deploy or rollback), "rolled_back" (it
+	// Reason is why the node is tainted or paused: "failed" (the last deploy or rollback), "rolled_back" (it
 	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
 	// the host has no record of the cause.
 	Reason string `json:"reason,omitempty"`
 	// Off means that the host of an optional node does not answer.
 	Off bool `json:"off,omitempty"`
-	// Held means that the host is as a rollback has left it. An apply leaves it alone until its system changes.
-	Held bool `json:"held,omitempty"`
+	// Paused means that the host is as a rollback has left it, and the setup wants another system. An apply needs "--allow resume".
+	Paused bool `json:"paused,omitempty"`
 	// RebootPending means that the last deploy left its system for the next boot, and the host has
 	// not booted since.
 	RebootPending bool `json:"reboot_pending,omitempty"`
@@ -151,38 +160,26 @@ type StatusResult struct {
 	LastApplies map[string]HistoryEntry `json:"last_applies,omitempty"`
 }
 
-// Code returns the exit code: 6 if a node, a key or a step could not be checked, otherwise 2 if one has drifted,
-// is tainted or has failed units. A change of the setup that is not applied yet does not count.
+// Code returns the worst exit code of the nodes' conditions and of the steps: 6 if a step could not be checked, and 2 if it has drifted.
 func (seen StatusResult) Code() int {
-	code := ExitOK
-	add := func(unseen, wrong bool) {
-		switch {
-		case unseen:
-			code = WorstExit(code, ExitNodesFailed)
-		case wrong:
-			code = WorstExit(code, ExitChanges)
-		}
-	}
+	var codes []int
 	for _, o := range seen.Nodes {
-		if o.Off {
-			continue
-		}
-		hasUncheckedKey := slices.ContainsFunc(o.Keys, func(c KeyChange) bool { return c.Change == KeyUnchecked })
-		isWrong := len(o.Drift)+len(o.FailedUnits) > 0 || o.Reason != "" || o.OnTrial
-		add(o.Status != "" || o.Unknown() || hasUncheckedKey, isWrong)
+		codes = append(codes, o.Condition.ExitCode())
 	}
 	for _, o := range seen.Steps {
-		add(o.Error != "", len(o.Drift) > 0)
+		if o.Error != "" {
+			codes = append(codes, ExitNodesFailed)
+		} else if len(o.Drift) > 0 {
+			codes = append(codes, ExitChanges)
+		}
 	}
-	return code
+	return WorstExit(codes...)
 }
 
-// DriftCode is Code for the verb drift, for which a failed unit does not count.
+// DriftCode is Code for the verb drift, for which a failed unit counts only if a deploy has broken it.
 func (seen StatusResult) DriftCode() int {
-	seen.Nodes = slices.Clone(seen.Nodes)
-	for i := range seen.Nodes {
-		seen.Nodes[i].FailedUnits = nil
-	}
+	hasOnlyOldFailures := func(o NodeStatus) bool { return o.Condition == ConditionDegraded && len(o.BrokenUnits) == 0 }
+	seen.Nodes = slices.DeleteFunc(slices.Clone(seen.Nodes), hasOnlyOldFailures)
 	return seen.Code()
 }
 

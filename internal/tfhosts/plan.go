@@ -53,8 +53,6 @@ type PlannedNode struct {
 	// LosesMachine: the plan destroys its machine.
 	LosesMachine  bool
 	AfterMachines bool
-	// Held is set if the host keeps the system that a rollback has restored.
-	Held bool
 	// Returns is set in the plan of a rollback. Diff then has only the two systems.
 	Returns bool
 	// Skipped is set if its change stays pending, because the host does not answer.

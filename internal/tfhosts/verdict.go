@@ -56,10 +56,10 @@ const (
 	StepFailed Status = "failed"
 	// Incomplete: some steps have run, but the apply failed elsewhere or was interrupted. Handlers may still be due.
 	Incomplete Status = "incomplete"
-)
 
-// Recovered replaces Degraded in the history of a host when a later deploy finds that the failed units have recovered.
-const Recovered Status = "recovered"
+	// Recovered: only in a history. It was degraded, but a later deploy has found its units well.
+	Recovered Status = "recovered"
+)
 
 // StepCount has the changes that a plan had for a host of a circuit, and how many of them are done.
 type StepCount struct {
@@ -80,14 +80,12 @@ func (c *StepCount) Add(isHandler, isDone bool) {
 	}
 }
 
-// statusCodes returns the exit codes of "tf-hosts run".
-func statusCodes() map[Status]int {
-	return map[Status]int{
-		Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
-		Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
-		BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
-		Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,
-	}
+// statusCodes has the exit codes of "tf-hosts run".
+var statusCodes = map[Status]int{
+	Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
+	Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
+	BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
+	Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,
 }
 
 // Statuses returns all results in the order of their exit codes.
@@ -100,7 +98,7 @@ func Statuses() []Status {
 
 // ExitCode returns the exit code of "tf-hosts run": 0, or 10 to 22.
 func (s Status) ExitCode() int {
-	code, ok := statusCodes()[s]
+	code, ok := statusCodes[s]
 	if !ok {
 		return ExitFailed
 	}
@@ -159,14 +157,14 @@ type Verdict struct {
 // Failed reports whether the node counts as failed.
 func (v Verdict) Failed() bool { return v.ExitCode() != 0 }
 
-// FailedAfterChange reports whether the node has failed after its activation or installation began. Only such a failure is evidence against a
+// FailedAfterChange reports whether the node has failed after its activation, reboot or installation began. Only such a failure is evidence against a
 // release; a host that is down, or a system that does not build, is not.
 func (v Verdict) FailedAfterChange() bool {
 	switch v.Status {
 	case Degraded, RolledBack, RollbackFailed, InstallFailed:
 		return v.Failed()
 	case Unreachable, AuthFailed, HostKeyChanged, Timeout:
-		return v.Unit != ""
+		return v.Unit+v.OldPath != "" && v.NewPath == "" // nobody knows what it runs now
 	}
 	return false
 }

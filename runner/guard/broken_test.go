@@ -74,11 +74,11 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 		"a staged release":        {history: good, record: "action boot", want: "ran"},
 		"after a bad release":     {history: bad, want: "default"},
 		"and a refused retry":     {history: bad + "c check_refused 3 RAN RAN {}\n", want: "default"},
-		"and a good key":          {history: bad + `c deployed 3 RAN RAN {"only_keys":true}`, want: "default"},
+		"and a good key":          {history: bad + `c deployed 3 RAN RAN {"kind":"keys"}`, want: "default"},
 		"and a good retry":        {history: bad + good, want: "ran"},
 		"its unit has recovered":  {history: bad, broken: "app", want: "ran"},
 		"its failure was allowed": {history: bad + `b degraded 2 OLD RAN {"tolerated":true}`, want: "ran"},
-		"after a bad key":         {history: good + `c degraded 3 RAN RAN {"only_keys":true}`, want: "ran"},
+		"after a bad key":         {history: good + `c degraded 3 RAN RAN {"kind":"keys"}`, want: "ran"},
 		"a retry or a redeploy":   {history: good, record: "new RAN", want: "default"},
 		"a new key":               {history: good, record: "action keys", want: "default"},
 		"a test":                  {history: good, record: "action test", want: "default"},
@@ -88,7 +88,7 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newStand(t)
-			paths := strings.NewReplacer("OLD", s.store("default"), "RAN", s.store("ran"))
+			paths := strings.NewReplacer("{}", `{"kind":"deploy"}`, "OLD", s.store("default"), "RAN", s.store("ran"))
 			s.inEtc(paths.Replace("cd ../nix/var/nix; ln -s OLD gcroots/tf-hosts/previous; ln -sfn RAN profiles/system-5-link"))
 			s.write("nix/var/tf-hosts-history", paths.Replace(row.history))
 			s.write("nix/var/tf-hosts-broken", "units "+row.broken+"\n")

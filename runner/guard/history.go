@@ -16,7 +16,7 @@ func AddToHistory(ctx context.Context, h *host.Host, v tfhosts.Verdict) {
 	switch {
 	case v.Status != tfhosts.Degraded && (v.Failed() || v.Status == tfhosts.DryRun), v.Status == e.Verdict && !v.Tolerated:
 		return
-	case e.Origin == tfhosts.Origin{}, e.Rollback && v.Unit == "": // there is nothing to record, or nothing was rolled back
+	case e.Origin == tfhosts.Origin{}, e.Is(tfhosts.EntryRollback) && v.Unit == "": // there is nothing to record, or nothing was rolled back
 		return
 	case e.System == "":
 		e.System = v.NewPath

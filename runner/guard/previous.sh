@@ -4,7 +4,7 @@
 # such a system, so this must agree with IsBadSystem in package decide.
 degraded_entry() {
 	awk -v wanted="$1" '
-		NF > 5 && $5 == wanted && !/"(only_keys|rollback)":true/ { ids[++n] = $1 }
+		NF > 5 && $5 == wanted && /"kind":"(deploy|reboot)"/ { ids[++n] = $1 }
 		NF > 1 { verdict[$1] = /"tolerated":true/ ? "deployed" : $2 }
 		END {
 			while (n && verdict[ids[n]] ~ /^(rolled_back|check_refused|locked|not_started)$/) n--
@@ -20,11 +20,16 @@ note_recovery() {
 	[ -z "$id" ] || add_history "$HISTORY" "$id" recovered
 }
 
+# was_only_tested reports whether the system $1 has run only with the goal test.
+was_only_tested() {
+	! was_installed "$1" && grep -aqs " $1 {.*\"kind\":\"test\"" "$HISTORY"
+}
+
 # keep_previous moves the root "previous" to the system that the new one has replaced, unless that was bad. It may be repeated.
 keep_previous() {
 	local left="$oldbase"
 	! among "$action" 'test keys' || return 0
-	if [ "$left" = "$new" ]; then # it may have run as a test
+	if [ "$left" = "$new" ] || was_only_tested "$left"; then # a rollback returns to the system before the test
 		[ -n "$oldgen" ] && unwrap "${P%/*}/$oldgen" && [ "$base" != "$new" ] || return 0
 		left=$base
 	fi

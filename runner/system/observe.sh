@@ -122,8 +122,6 @@ status.observe)
 		is_undecided "$name" && say trial yes
 		;;
 	esac
-	copied=/nix/var/nix/gcroots/tf-hosts/copied
-	[ ! -h "$copied" ] || say copied_at "$(stat -c %Y "$copied" 2>/dev/null)"
 	print_inhibitors inhibitors /run/current-system
 	print_history "$HISTORY"
 	;;

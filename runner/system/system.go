@@ -96,18 +96,16 @@ type State struct {
 	// For "tf-hosts status" only: when the host switched to the system, when it booted, and when it got a profile that it does
 	// not run. Unbooted is like Pending, for the profile. OnTrial is set during a trial boot that has no verdict yet.
 	Since, BootedAt, ProfileSince time.Time
-	// CopiedAt is tfhosts.Observed.CopiedAt.
-	CopiedAt time.Time
-	Unbooted []string
-	OnTrial  bool
-	History  []tfhosts.HistoryEntry
+	Unbooted                      []string
+	OnTrial                       bool
+	History                       []tfhosts.HistoryEntry
 	// Inhibitors are the lines of InhibitorsFile in the running system.
 	Inhibitors []string
 }
 
 // RebootFor returns why the host needs a reboot. A system that runs only as a test is newer than the profile, and is not a reason.
 func (s State) RebootFor() []string {
-	last := tfhosts.LastEntry(s.History, func(e tfhosts.HistoryEntry) bool { return !e.OnlyKeys && !e.Undone() })
+	last := tfhosts.LastEntry(s.History, func(e tfhosts.HistoryEntry) bool { return !e.Is(tfhosts.EntryKeys) && !e.Undone() })
 	staged := s.ProfileSince.After(s.Since) || last != nil && last.Verdict == tfhosts.RebootPending && last.System == s.Profile
 	if staged && s.Profile != s.Running {
 		return append([]string{"staged system"}, s.Unbooted...)
@@ -226,8 +224,6 @@ func parseState(answer host.Answer) (State, error) {
 			if numberErr == nil {
 				s.FreeInodes = number
 			}
-		case "copied_at":
-			s.CopiedAt = time.Unix(number, 0)
 		case "boot_id":
 			s.BootID = value
 		case "machine":

@@ -42,7 +42,7 @@ func terminalPicture(name, title, with string) *picture {
 }
 
 // essential matches the commands, the results and the reason for the stop in the recordings of undoPicture.
-var essential = regexp.MustCompile(`^\$ |^NODE |^web\d+ +(degraded|restored) |^web1 and |^tf-hosts: (\[canaries|error)|^  still pending`)
+var essential = regexp.MustCompile(`^\$ |^NODE |^web\d+ +(degraded|restored) |^web1: |^tf-hosts: (\[canary|error)|^  (still )?pending`)
 
 // undoPicture shows a bad release and its undo. "…" replaces the details.
 func undoPicture() *picture {

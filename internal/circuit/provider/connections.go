@@ -172,7 +172,7 @@ func (c *Connections) host(l login) *host {
 	made := &host{login: l, arrival: c.arrivals[l.endpoint()]}
 	pool, target := c.reachLocked(l)
 	cfg := steps.Config{
-		Name: l.address(), Become: l.become(), Fault: c.cfg.Fault, Run: c.run, Origin: c.cfg.Origin,
+		Name: l.address(), Become: l.become(), Fault: c.cfg.Fault, Run: c.run, Origin: c.cfg.Origin, OriginRun: c.cfg.OriginRun,
 		Dial: func(ctx context.Context) (*remote.Conn, error) {
 			if err := os.MkdirAll(filepath.Dir(c.cfg.KnownHosts), 0o700); err != nil {
 				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)

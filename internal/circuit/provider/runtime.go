@@ -40,8 +40,9 @@ type RuntimeConfig struct {
 	ConfirmAfter time.Duration
 	// RunID is steps.Config.Run. The default is random.
 	RunID string
-	// Origin is that of steps.Config.
-	Origin tfhosts.Origin
+	// Origin is for the histories of hosts. OriginRun returns its ID at the first change, and can be nil.
+	Origin    tfhosts.Origin
+	OriginRun func() string
 	// Fault is that of steps.Config, for tests.
 	Fault func(op string) error
 }

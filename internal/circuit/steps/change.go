@@ -70,7 +70,10 @@ func (h *Host) change(ctx context.Context, s *Step, action string, c change) (*R
 		guard = "found() (\nset -- " + quoteAll(q.args) + "\n" + q.script + "\n)\n" + `case $(found </dev/null) in - | "-
 "*) ;; *) exit ` + strconv.Itoa(codeFound) + " ;; esac\n"
 	}
-	entry := flag(action != "receipt", h.beginEntry())
+	entry := ""
+	if action != "receipt" { // a plan may write one, before the run has its ID
+		entry = h.beginEntry()
+	}
 	b.add(section{script: guard + entry + s.receiptFunctions() + c.script, args: c.args, stdin: true, raw: c.output == nil})
 	queries := b.addQueries([]*Step{s})
 	answers, res, err := b.run(ctx, h, script{input: c.input, limit: c.limit, ownSession: c.ownSession})

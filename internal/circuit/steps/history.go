@@ -24,7 +24,15 @@ func (h *Host) beginEntry() string {
 		return ""
 	}
 	return fmt.Sprintf("(\n%s"+`[ -f "$history" ] && grep -q ^%[2]s "$history" || { mkdir -p "$state_dir" && add_history "$history" %[2]s - - - %s; }`+"\n) </dev/null 2>/dev/null\n",
-		historyFunctions, quote(h.cfg.Run), quote(history.Details(tfhosts.HistoryEntry{Origin: h.cfg.Origin})))
+		historyFunctions, quote(h.cfg.Run), quote(h.entryDetails()))
+}
+
+func (h *Host) entryDetails() string {
+	e := tfhosts.HistoryEntry{Origin: h.cfg.Origin, Kind: tfhosts.EntrySteps}
+	if h.cfg.OriginRun != nil {
+		e.Run = h.cfg.OriginRun()
+	}
+	return history.Details(e)
 }
 
 // EndEntry writes the verdict of this run to the history, if the run has changed the host. It does not log in again,
@@ -80,7 +88,7 @@ func (h *Host) addEntry(ctx context.Context, verdict tfhosts.Status) error {
 		}
 	}
 	_, err := h.runHistory(ctx, historyLimit, historyFunctions+`add_history "$history" "$@"`,
-		h.cfg.Run, string(verdict), "-", "-", history.Details(tfhosts.HistoryEntry{Origin: h.cfg.Origin}))
+		h.cfg.Run, string(verdict), "-", "-", h.entryDetails())
 	return err
 }
 

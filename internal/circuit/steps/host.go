@@ -30,6 +30,8 @@ type Config struct {
 	Run string
 	// Origin is for the history of the host. Without it, no history is written.
 	Origin tfhosts.Origin
+	// OriginRun returns Origin.Run, which a run gets only with its lock. It can be nil.
+	OriginRun func() string
 	// Fault is called with the name of each operation, "observe" or "file.create", right before it.
 	// An error fails the operation. For tests.
 	Fault func(op string) error

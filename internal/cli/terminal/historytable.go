@@ -11,7 +11,7 @@ import (
 
 // History prints a row for each entry of each host, and for each generation that another tool has added.
 func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
-	rows := [][]cell{cells(dim, "HOST", "TIME", "GEN", "RESULT", "SYSTEM", "COMMIT", "BY", "LINK")}
+	rows := [][]cell{cells(dim, "HOST", "RUN", "TIME", "GEN", "RESULT", "SYSTEM", "COMMIT", "BY", "LINK")}
 	var below []string
 	for _, h := range all {
 		entries := withOtherGenerations(h)
@@ -23,7 +23,7 @@ func (t Tables) History(w io.Writer, all []tfhosts.HostHistory) error {
 			if h.Address != "" {
 				system = "steps"
 			}
-			row := []cell{{h.Host, bold}, {clock(e.Time), ""}, generationCell(h.Generations, e), resultCell(e)}
+			row := []cell{{h.Host, bold}, {orDash(e.Run), ""}, {clock(e.Time), ""}, generationCell(h.Generations, e), resultCell(e)}
 			rows = append(rows, append(row, cells("", system, commitWord(sourceOf(e, entries[:i])), orDash(e.Who), e.Link)...))
 		}
 	}
@@ -65,32 +65,28 @@ func resultCell(e tfhosts.HistoryEntry) cell {
 	if e.Verdict == byOtherTool {
 		return cell{text: string(byOtherTool)}
 	}
-	result := cell{cmp.Or(tfhosts.Verdict{Status: e.Verdict, Rollback: e.Rollback, OnlyKeys: e.OnlyKeys, OnlyReboot: e.OnlyReboot}.Result(), "unfinished"), green}
+	if e.IsUnknown() {
+		return cell{fmt.Sprintf("unknown (%s %s)", orDash(string(e.Kind)), orDash(string(e.Verdict))), yellow}
+	}
+	v := tfhosts.Verdict{Status: e.Verdict, Rollback: e.Is(tfhosts.EntryRollback), OnlyKeys: e.Is(tfhosts.EntryKeys), OnlyReboot: e.Is(tfhosts.EntryReboot)}
+	result := cell{cmp.Or(v.Result(), "unfinished"), green}
 	if e.Verdict.ExitCode() != 0 {
 		result.colour = red
 	}
-	switch {
-	case e.Test:
-		result.text += " (test)"
-	case e.Verdict == tfhosts.Deployed:
-	case e.Rollback:
-		result.text += " (rollback)"
-	case e.OnlyKeys:
-		result.text += " (keys)"
-	case e.OnlyReboot:
-		result.text += " (reboot)"
+	showsKind := v.Result() != string(e.Verdict) || e.Is(tfhosts.EntryDeploy, tfhosts.EntrySteps)
+	if !showsKind {
+		result.text += " (" + string(e.Kind) + ")"
 	}
 	return result
 }
 
 // sourceOf returns the entry whose commit has the system of e, or an empty one. A rollback may run in any checkout, often that of the bad release.
 func sourceOf(e tfhosts.HistoryEntry, earlier []tfhosts.HistoryEntry) tfhosts.HistoryEntry {
-	if !e.Rollback {
+	if !e.Is(tfhosts.EntryRollback) {
 		return e
 	}
 	deploy := tfhosts.LastEntry(earlier, func(d tfhosts.HistoryEntry) bool {
-		isDeploy := !d.Rollback && !d.OnlyKeys && !d.OnlyReboot
-		return isDeploy && d.System == e.System
+		return d.Is(tfhosts.EntryDeploy, tfhosts.EntryTest) && d.System == e.System
 	})
 	if deploy == nil {
 		return tfhosts.HistoryEntry{}
@@ -108,11 +104,11 @@ func commitWord(e tfhosts.HistoryEntry) string {
 // lastChange returns who made an entry, and from which commit. The commit of a rollback is not that of its system.
 func lastChange(e tfhosts.HistoryEntry) string {
 	switch {
-	case e.Rollback:
+	case e.Is(tfhosts.EntryRollback):
 		return e.Who + " (rollback)"
 	case e.Commit == "":
 		return orDash(e.Who)
-	case e.OnlyKeys:
+	case e.Is(tfhosts.EntryKeys):
 		return e.Who + " " + commitWord(e) + " (keys)"
 	}
 	return e.Who + " " + commitWord(e)

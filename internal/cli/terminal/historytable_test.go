@@ -17,7 +17,7 @@ func TestNarrowHistoryHasEveryGeneration(t *testing.T) {
 	var b strings.Builder
 	err := Tables{Columns: func() int { return 80 }}.History(&b, []tfhosts.HostHistory{{
 		Host:        "web",
-		Entries:     []tfhosts.HistoryEntry{{Time: at.Add(time.Hour), System: deployed, Verdict: tfhosts.Deployed, Origin: tfhosts.Origin{Who: "ann@desk", Commit: "0123456789"}}},
+		Entries:     []tfhosts.HistoryEntry{{Time: at.Add(time.Hour), Kind: tfhosts.EntryDeploy, System: deployed, Verdict: tfhosts.Deployed, Origin: tfhosts.Origin{Who: "ann@desk", Commit: "0123456789"}}},
 		Generations: tfhosts.Generations{Running: deployed, Current: 8, List: []tfhosts.Generation{{Number: 7, System: byHand, Time: at}, {Number: 8, System: deployed, Time: at.Add(time.Hour)}}},
 	}})
 	if want := regexp.MustCompile(`\nweb .* 7 +- .*\nweb .* 8 < +deployed +26.11.20260715 +01234567 +ann@desk\n`); err != nil || !want.MatchString(b.String()) {
@@ -29,14 +29,14 @@ func TestRestoredSystemHasTheCommitOfItsDeploy(t *testing.T) {
 	t.Parallel()
 	good, bad := tfhosts.Origin{Commit: "good"}, tfhosts.Origin{Commit: "bad"}
 	earlier := []tfhosts.HistoryEntry{
-		{System: "1", Origin: good},
-		{System: "1", Origin: bad, OnlyReboot: true},
-		{System: "1", Origin: bad, OnlyKeys: true},
-		{System: "2", Origin: bad},
-		{System: "1", Origin: bad, Rollback: true},
+		{System: "1", Origin: good, Kind: tfhosts.EntryDeploy},
+		{System: "1", Origin: bad, Kind: tfhosts.EntryReboot},
+		{System: "1", Origin: bad, Kind: tfhosts.EntryKeys},
+		{System: "2", Origin: bad, Kind: tfhosts.EntryDeploy},
+		{System: "1", Origin: bad, Kind: tfhosts.EntryRollback},
 	}
 	for system, want := range map[string]string{"1": "good", "2": "bad", "of another tool": "-"} {
-		restored := tfhosts.HistoryEntry{System: system, Origin: tfhosts.Origin{Commit: "checkout", Who: "ann"}, Rollback: true}
+		restored := tfhosts.HistoryEntry{System: system, Origin: tfhosts.Origin{Commit: "checkout", Who: "ann"}, Kind: tfhosts.EntryRollback}
 		var b strings.Builder
 		err := Tables{}.History(&b, []tfhosts.HostHistory{{Host: "web", Entries: append(slices.Clip(earlier), restored)}})
 		if row := regexp.MustCompile(" " + want + " +ann\n$"); err != nil || !row.MatchString(b.String()) {

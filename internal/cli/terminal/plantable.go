@@ -241,9 +241,6 @@ func planRow(c tfhosts.PlannedNode) []cell {
 	if c.Skipped {
 		return []cell{{c.Name, bold}, {"is skipped; its new system stays pending", yellow}}
 	}
-	if c.Held {
-		return []cell{{c.Name, bold}, {"keeps the system that a rollback has restored", yellow}}
-	}
 	if c.Returns {
 		return []cell{{c.Name, bold}, {versionOf(c.Diff.Old) + " → " + otherVersion(c.Diff.New, c.Diff.Old), yellow}, {"its last working system", ""}}
 	}

@@ -135,8 +135,8 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	case o.Status != "": // see ReportErrors
 	case o.OnTrial:
 		hint = tfhosts.Say("it has booted this system on trial, and boots the old one again unless a run of tf-hosts confirms it")
-	case o.Held:
-		hint = hint.Advise("it stays until its system changes; to deploy it anyway", tfhosts.Cmd("apply", "--on", on, "--redeploy", on))
+	case o.Paused:
+		hint = hint.Advise("deploys are paused until you revert the release; if you have fixed it", tfhosts.Cmd("apply", "--allow", "resume"))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
 		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:

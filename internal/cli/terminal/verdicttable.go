@@ -71,10 +71,6 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		v := all[same[0]]
 		v.Node = t.list(same)
 		notes = append(notes, t.explain(v)...)
-		keepsBadSystem := v.Status == tfhosts.Degraded && v.Failed() && !v.OnlyKeys
-		if keepsBadSystem && v.Steps == nil && len(same) == 1 { // for more, the error of the run has the command
-			notes = append(notes, t.hint(tfhosts.Advise("  to return to the previous system", tfhosts.Cmd("rollback", v.Node))))
-		}
 	}
 	return t.write(w, rows, notes...)
 }

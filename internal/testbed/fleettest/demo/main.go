@@ -138,12 +138,12 @@ func story() []scene {
 	return []scene{
 		{name: "first-apply", text: "The first apply deploys every host.", command: "apply", running: allOld},
 		{
-			name: "bad-release", text: "In the next release, a service fails. The rollout stops after three hosts.", release: badVersion,
-			command: "apply", exit: tfhosts.ExitNodesFailed, running: map[string]int{oldVersion: fleetSize - 3, badVersion: 3},
+			name: "bad-release", text: "In the next release, a service fails. The rollout stops at the first host.", release: badVersion,
+			command: "apply", exit: tfhosts.ExitNodesFailed, running: map[string]int{oldVersion: fleetSize - 1, badVersion: 1},
 		},
 		{name: "undo", text: "One command undoes it.", command: "rollback --last --auto-approve", running: allOld},
-		{name: "plan", text: "The plan shows what the fixed release would change.", release: fixedVersion, command: "plan --build web1 web2", running: allOld},
-		{name: "apply", text: "Two hosts get it.", command: "apply web1 web2", running: twoFixed},
+		{name: "plan", text: "The plan shows what the fixed release would change.", release: fixedVersion, command: "plan --build web2 web3", running: allOld},
+		{name: "apply", text: "The rollback has paused deploys. Resume them, for two hosts.", command: "apply --allow resume web1 web2", running: twoFixed},
 		{
 			name: "lockout", text: "This release stops sshd. Nobody can log in, so the host rolls back by itself.", release: lockoutVersion,
 			command: "apply web1", exit: tfhosts.ExitNodesFailed, running: twoFixed,
