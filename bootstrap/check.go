@@ -66,7 +66,7 @@ func readWaves(c *Config) ([][]string, error) {
 // check refuses arguments and options that are wrong, or that cannot be combined.
 func (c *Config) check(args *arguments) error {
 	if c.Verb.Name == "apply" && c.Ask == nil && !IsFlagOn(c.Args, "auto-approve", true) {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("apply", "--ask")), errors.New("-auto-approve=false has no effect: apply asks about every plan only with --ask"))
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("replace it with", tfhosts.Flag("--ask")), errors.New("-auto-approve=false has no effect: apply asks about every plan only with --ask"))
 	}
 	if err := c.checkOperands(args); err != nil {
 		return err
@@ -98,7 +98,7 @@ func (c *Config) checkOperands(args *arguments) error {
 	}
 	selectors := strings.Join(operands, ",")
 	if _, err := tfhosts.Select(c.Setup.Nodes, operands); err == nil {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd(c.Verb.Command(), "--on", selectors)),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes, write", tfhosts.Flag("--on", selectors)),
 			fmt.Errorf("%q could be a node, a goal or a saved plan", selectors))
 	}
 	for _, word := range operands {
@@ -118,7 +118,7 @@ func (c *Config) checkCount(operands []string) error {
 	if len(operands) >= len(needed) || strings.HasPrefix(needed[0], "[") {
 		return nil
 	}
-	return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Command{Verb: c.Verb.Command(), Args: c.Verb.Operands}),
+	return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Command{Verb: c.Verb.Command(), Line: c.Verb.Operands}),
 		fmt.Errorf("%s needs %s, but got %d", c.Verb.Command(), english.Plural(len(needed), "argument", ""), len(operands)))
 }
 
@@ -133,25 +133,24 @@ func (c *Config) checkSavedPlan(args *arguments) error {
 	case args.savedPlan == "":
 		return nil
 	}
-	refuse := func(option string, again ...string) error {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("use it when you make the plan", tfhosts.Cmd("plan", again...)), fmt.Errorf("%s cannot change a saved plan", option))
+	refuse := func(option string) error {
+		return tfhosts.WithExit(tfhosts.ExitUsage, "use it when you make the plan", fmt.Errorf("%s cannot change a saved plan", option))
 	}
-	out := "-out=" + args.operands[0]
 	switch {
 	case len(args.operands) > 1:
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("to select nodes", tfhosts.Cmd("plan", "--on", "NODES", out)).Say("then apply that plan"), fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
+		return tfhosts.WithExit(tfhosts.ExitUsage, "to select nodes, add --on when you make the plan", fmt.Errorf("apply does not accept the argument %q", args.operands[len(args.operands)-1]))
 	case len(c.Redeploy) > 0:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --redeploy, or apply without the saved plan", fmt.Errorf("--redeploy cannot change the saved plan %q", args.operands[0]))
 	case installsLoader:
 		return tfhosts.WithExit(tfhosts.ExitUsage, "remove --install-bootloader, or apply without the saved plan", fmt.Errorf("--install-bootloader cannot change the saved plan %q", args.operands[0]))
 	case c.OnFailed:
-		return refuse("--on-failed", "--on-failed", out)
+		return refuse("--on-failed")
 	case len(c.On) > 0:
-		return refuse("--on", "--on", strings.Join(c.On, ","), out)
+		return refuse("--on")
 	case c.SkipUnreachable:
-		return refuse("--skip-unreachable", "--skip-unreachable", out)
+		return refuse("--skip-unreachable")
 	case len(args.ofScope) > 0:
-		return refuse(args.ofScope[0].String(), out, args.ofScope[0].String())
+		return refuse(args.ofScope[0].String())
 	}
 	return nil
 }
@@ -167,7 +166,7 @@ func (c *Config) checkSelection(args *arguments) error {
 	choosesHosts := (c.Verb.Name == "apply" || c.Verb.Name == "reboot") && args.savedPlan == ""
 	switch {
 	case selectsAll && choosesHosts && c.Setup.Hive.NeedsSelection:
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them", tfhosts.Cmd(c.Verb.Name, "--on", "*")),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("select nodes with --on; to select all of them, add", tfhosts.Flag("--on", "*")),
 			errors.New("the hive sets meta.allowApplyAll to false"))
 	case selectsAll:
 		return nil

@@ -80,7 +80,7 @@ func checkServerReady(r *run, deferred map[string]tfhosts.Verdict) error {
 	if _, isDeferred := deferred[self.Node]; !isDeferred && !r.loaded.Setup.Nodes[self.Node].AwaitsMachine {
 		return nil
 	}
-	hint := tfhosts.Advise("the state is safe on this machine; to continue", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).Advise("to remove the machines", tfhosts.Cmd("destroy"))
+	hint := tfhosts.Advise("the state is safe on this machine; to continue, apply again with", tfhosts.Variable("BOOTSTRAP")).Advise("to remove the machines", tfhosts.Cmd("destroy"))
 	return tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, fmt.Errorf("no node was deployed, because the machine of %q, which runs the state server, is not ready", self.Node))
 }
 

@@ -93,7 +93,7 @@ func (r *run) showVerdicts() error {
 	all := r.report.Table()
 	for name, v := range r.report.Nodes() {
 		if r.systems.Built(r.nodes[name].ConfigIdentity).Err != nil { // the table of the plan explains it
-			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Started: v.Started, Ended: v.Ended}
+			all[name] = tfhosts.Verdict{Node: name, Status: v.Status, Hint: v.Hint, Started: v.Started, Ended: v.Ended}
 		}
 	}
 	switch {

@@ -22,9 +22,9 @@ func GoalHint(goal string, on []string) tfhosts.Hint {
 	}
 	switch goal {
 	case "switch":
-		return advise("to activate the new systems now", "apply", "--goal", goal)
+		return tfhosts.Advise("to activate the new systems now, apply with", tfhosts.Flag("--goal", goal))
 	case "boot":
-		return advise("to activate the new systems at the next boot", "apply", "--goal", goal)
+		return tfhosts.Advise("to activate the new systems at the next boot, apply with", tfhosts.Flag("--goal", goal))
 	case "test":
 		return tfhosts.Advise("to run the new system of a node until its next boot", tfhosts.Cmd("run", "--goal", goal, node))
 	case "dry-activate", "push":

@@ -127,14 +127,15 @@ func newRun(cfg Config, args *arguments) *run {
 		loaded:   cfg.Loaded,
 		nodes:    cfg.graphNodes(cfg.Setup),
 		systems:  systems.New(cfg.Driver, cfg.Events),
-		checkout: checkout.New(history.GitDir(cfg.Setup, cfg.CallerDir), cfg.Origin.Commit),
+		checkout: checkout.New(history.GitDir(cfg.Setup, cfg.CallerDir), cfg.Origin),
 		copies:   deploy.NewCopies(cfg.CopySlots),
 		report:   &schedule.Report{},
 	}
 	r.restartSurvey()
 	r.histories = gather.NewHistories(r.checkout, cfg.Origin, cfg.Allow, cfg.Events)
 	r.approver = approval.New(approval.Config{
-		Allow: cfg.Allow, AutoApprove: args.autoApprove, IsSavedPlan: args.savedPlan != "", Ask: r.asker(), Events: cfg.Events,
+		Selected: len(r.loaded.Setup.Selected(r.req.On)) + len(r.loaded.Setup.Circuits),
+		Allow:    cfg.Allow, AutoApprove: args.autoApprove, IsSavedPlan: args.savedPlan != "", Ask: r.asker(), Events: cfg.Events,
 		Verb: cfg.Verb.Name, MachinesFile: cfg.Setup.MachinesFile, On: cfg.On,
 	})
 	return r

@@ -191,7 +191,7 @@ func TestTerminalGolden(t *testing.T) {
 		v := deploy(ctx, req)
 		v.Status, v.Sentence = tfhosts.Degraded, "the new system runs, but these units failed: nginx.service"
 		v.FailedUnits, v.Log = []string{"nginx.service"}, []string{"nginx.service: bind() to 0.0.0.0:80 failed (98: Address in use)"}
-		v.Hint = "ssh root@web02.test 'journalctl -u nginx.service -n 100'"
+		v.Hint = tfhosts.Advise("", tfhosts.Shell("ssh root@web02.test 'journalctl -u nginx.service -n 100'"))
 		return v
 	}
 	golden(t, "failed", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply"))
@@ -249,7 +249,7 @@ resource "terraform_data" "site" {
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		v := deploy(ctx, req)
-		v.Status, v.Sentence, v.Hint = tfhosts.Unreachable, "connecting to web01.test: no route to host", "check whether the host can be reached: ssh root@web01.test true"
+		v.Status, v.Sentence, v.Hint = tfhosts.Unreachable, "connecting to web01.test: no route to host", tfhosts.Advise("check whether the host can be reached", tfhosts.Shell("ssh root@web01.test true"))
 		return v
 	}
 	golden(t, "others-failed", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply", "-auto-approve"))

@@ -37,12 +37,16 @@ func (r *run) checkSystems(ctx context.Context, scope fleet.Scope) error {
 		r.env.Events.Send(tfhosts.Event{Kind: tfhosts.EventWarning, Node: node, Op: "build", Message: "its system was not built: " + why})
 	}
 	checked := nodes.Set{}
+	var shown []string
 	for _, name := range tfhosts.SortedNames(r.nodes) {
 		node := r.nodes[name]
 		unevaluated := cmp.Or(r.loaded.Setup.Nodes[name].Deferred, r.systems.Unevaluated()[name])
 		switch d, isCovered := decisions[name]; {
 		case r.systems.HasTried(node.ConfigIdentity):
 			checked[name] = node
+			if !slices.Contains(r.report.Skipped, name) {
+				shown = append(shown, name)
+			}
 		case !isCovered:
 		case unevaluated != nil:
 			notChecked(name, "it does not evaluate before the machines exist: "+unevaluated.Error())
@@ -63,7 +67,7 @@ func (r *run) checkSystems(ctx context.Context, scope fleet.Scope) error {
 			delete(checked, name)
 		}
 	}
-	return r.systems.BuildFailure(checked)
+	return r.systems.BuildFailure(checked, shown)
 }
 
 // lacksOtherAttribute reports whether an evaluation has failed for an attribute that the entries of some awaited machines are not going to have,

@@ -531,6 +531,7 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 		},
 		Environment: Environment{
 			StateDir:   r.stateDir(),
+			RunID:      func() string { return "myef3k9z" },
 			CallerDir:  r.dir,
 			Fault:      r.fault,
 			Wait:       20 * time.Second,

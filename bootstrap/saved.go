@@ -146,7 +146,7 @@ func (r *run) checkSavedNodes(ctx context.Context, p *proposal.Proposal) error {
 
 func errOtherCheckout(args *arguments, what string) error {
 	return tfhosts.WithExit(tfhosts.ExitFailed,
-		tfhosts.Advise("check out the commit of the plan, or make and review a new plan", tfhosts.Cmd("plan", "-out="+args.operands[0])),
+		tfhosts.Say("check out the commit of the plan, or make and review a new plan"),
 		fmt.Errorf("the saved plan was made from another configuration: this checkout differs in %s", what))
 }
 
@@ -179,7 +179,7 @@ func checkSavedNote(r *run, p *proposal.Proposal) error {
 
 // errOutOfDate returns the error for a saved plan in which some resources are no longer right.
 func errOutOfDate(args *arguments, addresses []string) error {
-	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("make and review a new one, with the same flags as before", tfhosts.Cmd("plan", "-out="+args.operands[0])),
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Say("make and review a new one, with the same flags as before"),
 		fmt.Errorf("the saved plan is out of date, and a new one differs in %s", proposal.List(addresses)))
 }
 

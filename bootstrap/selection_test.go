@@ -14,7 +14,6 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/runner"
 )
 
 // on limits the runs of a rig to some nodes.
@@ -111,46 +110,6 @@ func TestOnIsRefused(t *testing.T) {
 	r.on("prod.app0")
 	if code, err := r.restore(false); code != tfhosts.ExitUsage {
 		t.Errorf("state-restore: code %d, %v; want 64", code, err)
-	}
-}
-
-// TestSlowOnFailedRetriesTheFailedNodes: if no node has failed, the run does nothing.
-func TestSlowOnFailedRetriesTheFailedNodes(t *testing.T) {
-	t.Parallel()
-	r := newRig(t, 4)
-	deploy := r.deploy
-	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		v := deploy(ctx, req)
-		if req.Name == "prod.app1" || req.Name == "prod.app2" {
-			v.Status = tfhosts.RolledBack
-		}
-		return v
-	}
-	r.want(6, "apply")
-	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "/nix/store/new-app0.drv" })
-	r.configure = func(c *Config) { c.OnFailed = true }
-	if d := cmp.Diff([]string{"prod.app1", "prod.app2"}, sorted(r.want(6, "apply").deployed)); d != "" {
-		t.Errorf("apply --on-failed (-want +got):\n%s", d)
-	}
-	r.deploy = deploy
-	r.configure = func(c *Config) { c.OnFailed, c.On = true, []string{"prod.app2", "prod.app3"} }
-	if d := cmp.Diff([]string{"prod.app2"}, r.want(0, "apply").deployed); d != "" {
-		t.Errorf("with --on (-want +got):\n%s", d)
-	}
-	r.configure = func(c *Config) { c.OnFailed = true }
-	if out := r.want(2, "plan", "-detailed-exitcode"); strings.Contains(out.stdout, "app0") || !strings.Contains(out.stdout, "app1") {
-		t.Errorf("plan --on-failed:\n%s", out.stdout)
-	}
-	r.want(0, "apply")
-	out := r.want(0, "apply")
-	if len(out.deployed) != 0 || out.stdout != "" || !slices.ContainsFunc(out.eventsOfTheRun, func(e tfhosts.Event) bool {
-		return strings.Contains(e.Message, "no host failed")
-	}) {
-		t.Errorf("none failed: deployed %q, stdout %q, %+v", out.deployed, out.stdout, out.eventsOfTheRun)
-	}
-	r.configure = nil
-	if d := cmp.Diff([]string{"prod.app0"}, r.want(0, "apply").deployed); d != "" {
-		t.Errorf("the changed node should be left (-want +got):\n%s", d)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 	refusing := dbus("refusing", "broker")
 	v := b.deploy(runner.Request{Built: refusing.Out})
 	b.want(v, tfhosts.CheckRefused, first.Out)
-	if !strings.Contains(strings.Join(v.Log, "\n"), "dbus-implementation : dbus -> broker") || !strings.Contains(v.Hint, "--reboot-if-needed") {
+	if !strings.Contains(strings.Join(v.Log, "\n"), "dbus-implementation : dbus -> broker") || !strings.Contains(v.Hint.String(), "--reboot-if-needed") {
 		t.Errorf("verdict = %+v, want what changed and the flag that boots it", v)
 	}
 
@@ -185,7 +185,7 @@ func TestSlowRolledBackAndNobodyCanLogIn(t *testing.T) {
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "deaf", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh; systemctl mask --runtime ssh.socket ssh"}}})
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 5, Connect: 10}}})
-	if v.Status != tfhosts.RollbackFailed || !strings.Contains(v.Sentence, "cannot log in") || !strings.Contains(v.Hint, "console") {
+	if v.Status != tfhosts.RollbackFailed || !strings.Contains(v.Sentence, "cannot log in") || !strings.Contains(v.Hint.String(), "console") {
 		t.Errorf("verdict = %+v, want rollback_failed and the way out", v)
 	}
 	if s := b.system(); s.Running != old {

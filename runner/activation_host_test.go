@@ -207,7 +207,7 @@ func TestSlowVerdictsAfterEarlierFailures(t *testing.T) {
 		if log := strings.Join(v.Log, "\n"); !strings.Contains(log, "no identity matches") || strings.Contains(log, "backup.service") {
 			t.Errorf("the log is not about the cause of the rollback:\n%s", log)
 		}
-		if !strings.Contains(v.Hint, guard.SavedLog) {
+		if !strings.Contains(v.Hint.String(), guard.SavedLog) {
 			t.Errorf("the hint does not name the log: %s", v.Hint)
 		}
 		b.shell("grep -q 'no identity matches' " + guard.SavedLog)
@@ -277,7 +277,7 @@ func TestSlowSwitchesThatBreakTheNextOne(t *testing.T) {
 		impatient := tfhosts.NodeSettings{Limits: tfhosts.Limits{Activate: 15}}
 		v := b.deploy(runner.Request{Built: c.Out, Settings: impatient, Keys: []tfhosts.KeyFile{late}})
 		b.want(v, tfhosts.RolledBack, first)
-		if !strings.Contains(v.Hint, late.Name) {
+		if !strings.Contains(v.Hint.String(), late.Name) {
 			t.Errorf("the hint does not name the key: %s", v.Hint)
 		}
 	})

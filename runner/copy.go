@@ -214,7 +214,7 @@ func checkProcessor(h *host.Host, path, machine string) error {
 	return &failure{
 		status: tfhosts.CheckRefused,
 		err:    fmt.Errorf("the system is built for %s, but the host is %s; nothing was changed", platform, machine),
-		hint:   fmt.Sprintf("check whether nixos_conf of %q names the system of another host", h.Name),
+		hint:   tfhosts.Say(fmt.Sprintf("check whether nixos_conf of %q names the system of another host", h.Name)),
 	}
 }
 
@@ -308,8 +308,12 @@ func checkSpace(h *host.Host, missing []nix.Info, before system.State) error {
 	return &failure{status: tfhosts.CopyFailed, err: err, hint: freeSpace(h)}
 }
 
-func freeSpace(h *host.Host) string {
-	return "free some space: " + h.SSHRoot("nix-collect-garbage --delete-older-than 14d")
+func freeSpace(h *host.Host) tfhosts.Hint {
+	return tfhosts.Advise("free some space", collectGarbage(h))
+}
+
+func collectGarbage(h *host.Host) tfhosts.Command {
+	return h.Exec("nix-collect-garbage", "--delete-older-than", "14d")
 }
 
 // room returns transfer.Copy.Room: half of what is free after a copy of some bytes.
@@ -345,7 +349,7 @@ func (r *Runner) send(ctx context.Context, h *host.Host, c transfer.Copy, missin
 			err = h.Reconnect(ctx, conn)
 		case errors.Is(failed, transfer.ErrBase) && c.Bases != nil:
 			c.Bases = nil
-			h.Warn("copy", failed.Error()+"; sending the rest without them; to look for damage: "+h.SSHRoot("nix-store --verify --check-contents"))
+			h.Warn("copy", failed.Error()+"; sending the rest without them; to look for damage: "+h.SSHRoot("nix-store --verify --check-contents").String())
 		case !wasCollected && strings.Contains(failed.Error(), "is not valid"):
 			wasCollected = true
 			h.Notice("copy", "the host removed a path during the copy; copying again")
@@ -375,7 +379,7 @@ func copyFailure(ctx context.Context, h *host.Host, err error, missing []nix.Inf
 		err = fmt.Errorf("the host refuses the copy: %s", tfhosts.Printable(host.Tail([]byte(cmp.Or(strings.TrimSpace(reason), err.Error())), 4)))
 	}
 	if errors.Is(err, nix.ErrDamaged) || strings.Contains(err.Error(), "hash mismatch") {
-		return &failure{status: tfhosts.CopyFailed, err: err, hint: "repair the store of this machine: nix-store --verify --check-contents --repair"}
+		return &failure{status: tfhosts.CopyFailed, err: err, hint: tfhosts.Advise("repair the store of this machine", tfhosts.Shell("nix-store --verify --check-contents --repair"))}
 	}
 	if errors.Is(err, remote.ErrBecome) || !strings.Contains(err.Error(), "No space left on device") {
 		return err
@@ -421,10 +425,14 @@ func (r *Runner) realise(ctx context.Context, h *host.Host, drv string) error {
 	if !ok {
 		return err
 	}
-	log := nix.WithoutColours(string(failed.Stderr))
+	log := nix.WithoutPages(nix.WithoutColours(string(failed.Stderr)))
+	hint := nix.HintOfCache(log)
+	if strings.Contains(log, "No space left on device") {
+		hint = freeSpace(h)
+	}
 	return &failure{
 		status: tfhosts.BuildFailed, err: fmt.Errorf("building %q on the host: %s", drv, cmp.Or(nix.FirstError(log), host.Tail([]byte(log), 1), "see the log above")),
-		log: tfhosts.LastLines(log, 20),
+		log: tfhosts.LastLines(log, 20), hint: hint.Advise("to see the whole log, build the system on the host", h.SSHRoot("nix-store --realise "+drv)),
 	}
 }
 
@@ -501,15 +509,15 @@ func checkSystem(h *host.Host, want system.Wanted, before system.State, answer h
 	reason := host.Tail([]byte(answer), 1)
 	switch host.ExitCode(err) {
 	case 4:
-		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason), hint: "correct nixos_conf"}
+		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%s is not a NixOS system: %s", want.Path, reason), hint: tfhosts.Say("correct nixos_conf")}
 	case 6:
 		return fmt.Errorf("adding a garbage collector root on the host: %w", err)
 	case 5:
 		return &failure{
 			status: tfhosts.CheckRefused, err: fmt.Errorf("%s; nothing was changed", reason),
-			hint: "delete old generations, then their kernels in /boot: " + h.SSHRoot("nix-collect-garbage --delete-older-than 14d") +
-				" && " + h.SSHRoot("/run/current-system/bin/switch-to-configuration boot") +
-				"; to keep fewer generations, set configurationLimit of the boot loader",
+			hint: tfhosts.Advise("delete old generations", collectGarbage(h)).
+				Advise("then their kernels in /boot", h.Exec("/run/current-system/bin/switch-to-configuration", "boot")).
+				Say("to keep fewer generations, set configurationLimit of the boot loader"),
 		}
 	}
 	return &failure{status: tfhosts.CopyFailed, err: fmt.Errorf("the copy has finished, but parts of %s are missing on the host", want.Path)}

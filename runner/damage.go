@@ -77,10 +77,10 @@ func (r *Runner) repairStore(ctx context.Context, h *host.Host, want system.Want
 		if err != nil || len(damaged) == 0 {
 			return err
 		}
-		hint := "give the host a binary cache that has these paths, or delete them there with nix-store --delete; then run the same command again"
+		hint := tfhosts.Say("give the host a binary cache that has these paths, or delete them there with nix-store --delete; then run the same command again")
 		if want.Source == "" {
 			hint = tfhosts.Advise("a rollback or a reboot sends nothing; to send the paths, put this system into your setup and deploy it",
-				tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.HintFlags).String()
+				tfhosts.Cmd("apply", "--on", h.Name, "--redeploy", h.Name))
 		}
 		return &failure{
 			status: tfhosts.CopyFailed, hint: hint, log: tfhosts.LastLines(string(output), 3),

@@ -109,7 +109,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 		return err
 	}
 	if req.HasStopped != nil && req.HasStopped() {
-		return &failure{status: tfhosts.NotStarted, err: errors.New("the rollout has stopped; nothing was changed"), hint: "apply again to deploy the node"}
+		return &failure{status: tfhosts.NotStarted, err: errors.New("the rollout has stopped; nothing was changed"), hint: tfhosts.Say("apply again to deploy the node")}
 	}
 	a := activationOf(h, want, before, len(newKeys) > 0)
 	a.Begun = endTurn
@@ -250,7 +250,7 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			if err == nil && want.Path == profileLink && was.Running == was.Profile && s.Profile != was.Profile {
 				err = &failure{
 					status: tfhosts.RolledBack, err: fmt.Errorf("an earlier run did not confirm %s, so the host has returned to %s", was.Profile, s.Profile),
-					hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.HintFlags).String(),
+					hint: tfhosts.Advise("to deploy the node again, apply with", tfhosts.Flag("--on", h.Name, "--redeploy", h.Name)),
 				}
 			}
 		}
@@ -258,13 +258,13 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 	if err == nil && !s.HasNix {
 		err = &failure{
 			status: tfhosts.CopyFailed, err: errors.New("the host has no nix-store on its PATH"),
-			hint: "install Nix on the host; tf-hosts deploys NixOS systems",
+			hint: tfhosts.Say("install Nix on the host; tf-hosts deploys NixOS systems"),
 		}
 	}
 	if err == nil && s.LacksSystemd {
 		err = &failure{
 			status: tfhosts.CheckRefused, err: errors.New("the host does not run systemd, which the activation needs; nothing was changed"),
-			hint: "check the address of the node; tf-hosts deploys NixOS systems",
+			hint: tfhosts.Say("check the address of the node; tf-hosts deploys NixOS systems"),
 		}
 	}
 	v.OldPath = s.Running
@@ -284,9 +284,9 @@ func checkHistory(ctx context.Context, h *host.Host) error {
 		return err
 	}
 	if err := h.Check(tfhosts.Observed{Running: s.Running, Profile: s.Profile, History: s.History}); err != nil {
-		hint := "run the same command again to see what you can do"
-		if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok {
-			hint = cmp.Or(exit.Hint.In(h.HintFlags).String(), hint)
+		hint := tfhosts.Say("run the same command again to see what you can do")
+		if exit, ok := errors.AsType[*tfhosts.ExitError](err); ok && exit.Hint != nil {
+			hint = exit.Hint
 		}
 		return &failure{status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err), hint: hint}
 	}
@@ -342,7 +342,7 @@ func checkHealthBefore(ctx context.Context, h *host.Host, v *tfhosts.Verdict) er
 	}
 	return &failure{
 		status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err),
-		hint: unhealthy.Hint + "\nif this deploy is the fix: " + h.HintFlags.Allowing("unhealthy", h.Name).String(),
+		hint: unhealthy.Hint.Advise("if this deploy is the fix, add", tfhosts.Allow("unhealthy", h.Name)),
 	}
 }
 

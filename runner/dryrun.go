@@ -29,13 +29,13 @@ func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Want
 		case code != 0 && strings.Contains(output, "Could not acquire lock"):
 			return &failure{
 				status: tfhosts.Locked, log: tfhosts.LastLines(output, 20), err: errors.New("another switch-to-configuration is running on the host"),
-				hint: "wait until it has ended, then run the command again",
+				hint: tfhosts.Say("wait until it has ended, then run the command again"),
 			}
 		case code != 0:
 			return &failure{
 				status: tfhosts.CheckRefused, log: tfhosts.LastLines(output, 20),
 				err:  fmt.Errorf("dry-activate of the new system failed with exit code %d; nothing was changed", code),
-				hint: "see why: " + h.SSHRoot(want.Path+"/bin/switch-to-configuration dry-activate"),
+				hint: tfhosts.Advise("see why", h.SSHRoot(want.Path+"/bin/switch-to-configuration dry-activate")),
 			}
 		case err != nil:
 			return err

@@ -199,7 +199,7 @@ func TestSlowFakeSwitches(t *testing.T) {
 			}
 			settings.Limits.Activate, settings.Limits.Units, settings.Limits.Steady = cmp.Or(settings.Limits.Activate, 60), cmp.Or(settings.Limits.Units, 1), 5
 			v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
-			if !strings.Contains(v.Hint, row.hint) {
+			if !strings.Contains(v.Hint.String(), row.hint) {
 				t.Errorf("hint = %q, want %q in it", v.Hint, row.hint)
 			}
 			if !strings.Contains(v.Sentence, row.says) {

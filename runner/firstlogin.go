@@ -64,10 +64,10 @@ func awaitLogin(ctx context.Context, h *host.Host, req Request) (hostKey string,
 	f := failureOf(h, err)
 	switch f.status {
 	case tfhosts.HostKeyChanged:
-		f.hint = `check on the machine's console that it has the pinned key; if a circuit has the host_key of an earlier machine, remove that; then apply again`
+		f.hint = tfhosts.Say(`check on the machine's console that it has the pinned key; if a circuit has the host_key of an earlier machine, remove that; then apply again`)
 	case tfhosts.Unreachable, tfhosts.Timeout:
 		f.status = tfhosts.Unreachable
-		f.hint = "check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact"
+		f.hint = tfhosts.Say("check the machine's console and firewall, then apply again; to wait longer, raise runner.limits.first_contact")
 	}
 	return "", f
 }
@@ -102,7 +102,7 @@ func checkNew(h *host.Host, req Request, c contact) error {
 	return &failure{
 		status: tfhosts.CheckRefused,
 		err:    errors.New(olderHost(req, c.age) + "; its key was not pinned, and nothing was changed"),
-		hint:   fmt.Sprintf(`correct the address in the output "machines"; if it is the right host, set its host_key there to %q`, c.hostKey),
+		hint:   tfhosts.Say(fmt.Sprintf(`correct the address in the output "machines"; if it is the right host, set its host_key there to %q`, c.hostKey)),
 	}
 }
 

@@ -76,7 +76,7 @@ func TestHealthCheckRefusesTheDeploy(t *testing.T) {
 			t.Errorf("sentence = %q, want %q in it", v.Sentence, says)
 		}
 	}
-	if !strings.Contains(v.Hint, "systemctl status absent.service") {
+	if !strings.Contains(v.Hint.String(), "systemctl status absent.service") {
 		t.Errorf("hint = %q, want the first check as a command", v.Hint)
 	}
 	if ops := b.ops(); slices.Contains(ops, "root.link") {

@@ -29,7 +29,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 	case install.IsWrongUser(err) && user != "" && user != own.User:
 		f := failureOf(h, err)
 		f.err = fmt.Errorf("%w; the user %q of \"install\" cannot log in either", f.err, user)
-		f.hint = fmt.Sprintf("if NixOS is not installed yet, add your key to the user %q; otherwise %s", user, f.hint)
+		f.hint = append(tfhosts.Say(fmt.Sprintf("if NixOS is not installed yet, add your key to the user %q", user)), f.hint...)
 		return true, f
 	case err != nil:
 		return true, err
@@ -39,7 +39,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 		}
 		return facts.Stranger != nil, facts.Stranger
 	case want.Goal == system.DryActivate || want.Goal == system.Test:
-		return true, refuseInstall("NixOS is not installed on the host yet", "apply first")
+		return true, refuseInstall("NixOS is not installed on the host yet", tfhosts.Say("apply first"))
 	}
 	if facts.Layout == "" { // before the evaluation, which takes a while
 		if err := mayErase(ctx, h, req, facts); err != nil {
@@ -70,7 +70,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 		}
 	}
 	if err := runInstaller(ctx, job, req, facts); err != nil {
-		return true, installFailed(err, job.Log, runAgain)
+		return true, installFailed(err, job.Log, tfhosts.Say(runAgain))
 	}
 	h.Node = req.Node
 	if err := firstBoot(ctx, h, own, facts.BootID); err != nil {
@@ -102,21 +102,21 @@ func refuseInstaller(ctx context.Context, h *host.Host, want system.Wanted, befo
 		return err
 	}
 	return refuseInstall("the host runs the NixOS installer from memory, so its next boot would lose the system",
-		tfhosts.Advise(`boot its installed system; or give the node the setting "install", and to ERASE its disks and install NixOS`,
-			tfhosts.Cmd("apply", "--install", h.Name)).In(h.HintFlags).String())
+		tfhosts.Advise(`boot its installed system; or give the node the setting "install", and to ERASE its disks and install NixOS, apply with`,
+			tfhosts.Flag("--install", h.Name)))
 }
 
 const runAgain = "fix the error above, then run the same command again"
 
-func refuseInstall(why, hint string) error {
+func refuseInstall(why string, hint tfhosts.Hint) error {
 	return &failure{status: tfhosts.CheckRefused, err: errors.New(why + "; nothing was changed"), hint: hint}
 }
 
 // installFailed describes an error after the installer has begun to change the host.
-func installFailed(err error, log []string, hint string) error {
+func installFailed(err error, log []string, hint tfhosts.Hint) error {
 	f := &failure{status: tfhosts.InstallFailed, err: fmt.Errorf("the installation is incomplete: %w", err), log: log, hint: hint}
 	if step, ok := errors.AsType[*host.StepError](err); ok && step.Op == "install.kexec" && step.Limit > 0 {
-		f.hint = "check the host's console: the installer needs 1.5 GB of memory, and must keep the address and the host key"
+		f.hint = tfhosts.Say("check the host's console: the installer needs 1.5 GB of memory, and must keep the address and the host key")
 	}
 	return f
 }
@@ -124,12 +124,12 @@ func installFailed(err error, log []string, hint string) error {
 // mayErase returns an error unless this is a host that may be erased. checkDisks then decides about each disk.
 func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) error {
 	consent := req.Install
-	request := tfhosts.Advise("check the address of the node; to ERASE the disks of this host and install NixOS", tfhosts.Cmd("apply", "--install", h.Name)).In(h.HintFlags).String()
+	request := tfhosts.Advise("check the address of the node; to ERASE the disks of this host and install NixOS, apply with", tfhosts.Flag("--install", h.Name))
 	switch {
 	case f.Kind != install.Installer && f.Kind != install.Other:
-		return refuseInstall("cannot rule out that NixOS is installed on the host", "boot it completely, or boot the NixOS installer; to see what it runs: "+h.SSH("cat /etc/os-release"))
+		return refuseInstall("cannot rule out that NixOS is installed on the host", tfhosts.Advise("boot it completely, or boot the NixOS installer; to see what it runs", h.SSH("cat /etc/os-release")))
 	case f.Below && f.Layout == "":
-		return refuseInstall("the host has an installed NixOS below /mnt", "reboot the host to start it; to erase it, unmount /mnt and apply with --install")
+		return refuseInstall("the host has an installed NixOS below /mnt", tfhosts.Say("reboot the host to start it; to erase it, unmount /mnt and apply with --install"))
 	case consent.Requested:
 	case !consent.IsRecent():
 		return refuseInstall("the host is not an installed NixOS, and tf-hosts has not just created it", request)
@@ -141,7 +141,7 @@ func mayErase(ctx context.Context, h *host.Host, req Request, f install.Facts) e
 	}
 	own, err := h.RunsDeployer(ctx)
 	if own {
-		return refuseInstall("tf-hosts runs on this host", "install it from another machine")
+		return refuseInstall("tf-hosts runs on this host", tfhosts.Say("install it from another machine"))
 	}
 	return err
 }
@@ -151,7 +151,7 @@ func (r *Runner) prepareInstall(ctx context.Context, h *host.Host, want system.W
 	job := &install.Job{Host: h, Dir: r.cfg.Dir, System: want.Path, Source: want.Source}
 	settings := h.Settings.Install
 	if err := FindInstaller(r.cfg.Dir, settings); err != nil {
-		return nil, refuseInstall(err.Error(), "install it, or correct the setting \"install\" of the node")
+		return nil, refuseInstall(err.Error(), tfhosts.Say("install it, or correct the setting \"install\" of the node"))
 	}
 	err := h.Step(ctx, "build", h.Limits.Build, func(ctx context.Context) (err error) {
 		job.Config, err = r.cfg.Nix.Installation(ctx, r.cfg.Dir, h.Node.NixosConf, nix.InstallOptions{
@@ -167,16 +167,16 @@ func (r *Runner) prepareInstall(ctx context.Context, h *host.Host, want system.W
 	case err != nil:
 		f := failureOf(h, err)
 		if f.status == tfhosts.BuildFailed {
-			f.hint = "fix the disko configuration of the node, then run the same command again"
+			f.hint = tfhosts.Say("fix the disko configuration of the node, then run the same command again")
 		}
 		return nil, f
 	case c.Output != "" && c.Output != want.Path && c.Derivation != h.Node.ConfigIdentity:
-		return nil, refuseInstall("nixos_conf no longer evaluates to the planned system, so its disks may differ too", "make a new plan, without config_identity")
+		return nil, refuseInstall("nixos_conf no longer evaluates to the planned system, so its disks may differ too", tfhosts.Say("make a new plan, without config_identity"))
 	case settings.With != "" && c.Disko == "":
 		return nil, refuseInstall("nixos_conf has no config.system.build.diskoScript",
-			"describe the disks with disko, and let nixos_conf name the configuration, such as .#nixosConfigurations.NAME")
+			tfhosts.Say("describe the disks with disko, and let nixos_conf name the configuration, such as .#nixosConfigurations.NAME"))
 	case len(c.HostKeys) > 0 && !slices.ContainsFunc(c.HostKeys, keepsKey):
-		return nil, refuseInstall("the system would not use the host key of the node", "add a key of its type to services.openssh.hostKeys")
+		return nil, refuseInstall("the system would not use the host key of the node", tfhosts.Say("add a key of its type to services.openssh.hostKeys"))
 	}
 	return job, nil
 }
@@ -188,7 +188,7 @@ func checkInstaller(ctx context.Context, job *install.Job, f install.Facts, eras
 	}
 	err := job.Check(ctx, f.Kind, erase)
 	if refusal, ok := errors.AsType[*install.Refusal](err); ok {
-		return refuseInstall(refusal.Why, refusal.Hint)
+		return refuseInstall(refusal.Why, tfhosts.Say(refusal.Hint))
 	}
 	return err
 }
@@ -237,7 +237,7 @@ func eraseDisks(ctx context.Context, job *install.Job, req Request, own remote.T
 			disks, err = job.Disks(ctx)
 		}
 		if err != nil {
-			return f, installFailed(err, job.Log, runAgain)
+			return f, installFailed(err, job.Log, tfhosts.Say(runAgain))
 		}
 		if log, refusal = checkDisks(h, req.Install, disks); refusal != nil {
 			return f, installFailed(fmt.Errorf("after kexec, %w; no disk was changed", refusal.err), refusal.log, refusal.hint)
@@ -247,7 +247,7 @@ func eraseDisks(ctx context.Context, job *install.Job, req Request, own remote.T
 		h.Notice("install.disk", line)
 	}
 	if err := job.Erase(ctx, disks); err != nil {
-		return f, installFailed(err, job.Log, runAgain)
+		return f, installFailed(err, job.Log, tfhosts.Say(runAgain))
 	}
 	return f, nil
 }
@@ -266,7 +266,7 @@ func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disk
 			withData = append(withData, d.String())
 		}
 	}
-	force := tfhosts.Cmd("apply", "--install", h.Name)
+	force := tfhosts.Flag("--install", h.Name)
 	switch {
 	case consent.Requested:
 	case len(withData) > 0:
@@ -277,13 +277,13 @@ func checkDisks(h *host.Host, consent tfhosts.InstallConsent, disks install.Disk
 		return nil, &failure{
 			status: tfhosts.CheckRefused, log: log,
 			err:  fmt.Errorf("the installer could erase data on %s", strings.Join(withData, " and ")),
-			hint: tfhosts.Advise(keep+"; to install anyway, and ERASE the disks", force).In(h.HintFlags).String(),
+			hint: tfhosts.Advise(keep+"; to install anyway, and ERASE the disks, apply with", force),
 		}
 	case len(disks.Missing) > 0:
 		return nil, &failure{
 			status: tfhosts.CheckRefused, log: log,
 			err:  fmt.Errorf("disko erases %s, but the host has no such disk", strings.Join(disks.Missing, " and ")),
-			hint: "attach the disk, or correct its device in disko; to list the disks: " + h.SSH("ls -l /dev/disk/by-id"),
+			hint: tfhosts.Advise("attach the disk, or correct its device in disko; to list the disks", h.SSH("ls -l /dev/disk/by-id")),
 		}
 	}
 	return log, nil
@@ -332,11 +332,11 @@ func firstBoot(ctx context.Context, h *host.Host, own remote.Target, bootID stri
 		err = errors.New("the host has not booted the installed system")
 	}
 	if errors.Is(err, host.ErrInterrupted) {
-		return installFailed(err, nil, "run the same command again")
+		return installFailed(err, nil, tfhosts.Say("run the same command again"))
 	} else if errors.As(err, new(*remote.HostKeyError)) {
-		return installFailed(err, nil, "if the host is waiting for its disk password, unlock the disk, then apply again; otherwise "+console)
+		return installFailed(err, nil, tfhosts.Say("if the host is waiting for its disk password, unlock the disk, then apply again; otherwise "+console))
 	} else if err != nil {
-		return installFailed(err, nil, console)
+		return installFailed(err, nil, tfhosts.Say(console))
 	}
 	return nil
 }

@@ -80,7 +80,7 @@ func (b *installBed) phases() string {
 func (b *installBed) wantDeploy(req runner.Request, status tfhosts.Status, phases string) tfhosts.Verdict {
 	b.t.Helper()
 	v := b.deploy(req)
-	if got := b.phases(); v.Status != status || got != phases || v.Failed() && (v.Hint == "" || v.NewPath != "") {
+	if got := b.phases(); v.Status != status || got != phases || v.Failed() && (v.Hint == nil || v.NewPath != "") {
 		b.t.Fatalf("got %+v after the phases %q, want %s after %q", v, got, status, phases)
 	}
 	return v
@@ -153,7 +153,7 @@ func TestSlowInstallerWithItsOwnUser(t *testing.T) {
 	b.shell("echo VARIANT_ID=installer >>/etc/os-release; rm -r /root/.ssh")
 	req := b.req
 	req.Node.Username, req.Settings.Install = "nixos", nil
-	if v := b.deploy(req); v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint, "--install") {
+	if v := b.deploy(req); v.Status != tfhosts.CheckRefused || !strings.Contains(v.Hint.String(), "--install") {
 		t.Errorf("a deploy to the running installer: %+v", v)
 	}
 
@@ -236,7 +236,7 @@ func TestSlowInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
 		"absent.tar.gz":          request("{ }", "--kexec", "absent.tar.gz"),
 		"ssh_host_ed25519_key":   request("{ }", "--extra-files", dir),
 	} {
-		if v := b.wantDeploy(req, tfhosts.CheckRefused, ""); !strings.Contains(v.Sentence+v.Hint, word) {
+		if v := b.wantDeploy(req, tfhosts.CheckRefused, ""); !strings.Contains(v.Sentence+v.Hint.String(), word) {
 			t.Errorf("the verdict lacks %q", word)
 		}
 	}
@@ -247,7 +247,7 @@ func TestSlowInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
 	b.wantDeploy(req, tfhosts.CheckRefused, "")
 
 	b.shell("rm -r /home/nixos/.ssh") // as on the ISO, before ssh-copy-id
-	if v := b.wantDeploy(req, tfhosts.AuthFailed, ""); !strings.Contains(v.Hint, `"nixos"`) {
+	if v := b.wantDeploy(req, tfhosts.AuthFailed, ""); !strings.Contains(v.Hint.String(), `"nixos"`) {
 		t.Errorf("the hint lacks the user of the installer: %s", v.Hint)
 	}
 }

@@ -59,7 +59,7 @@ func TestWrongDefaultNamesItsSource(t *testing.T) {
 	} {
 		s.Running, s.Profile, s.Default = "new", "new", "old"
 		f := failureOf(h, judge(h, guard.Activation{Wanted: system.Wanted{Path: "new"}}, s, guard.Outcome{}, nil, &tfhosts.Verdict{}))
-		if !strings.Contains(f.Error()+f.hint, want) {
+		if !strings.Contains(f.Error()+f.hint.String(), want) {
 			t.Errorf("%v; hint: %s; want %s", f, f.hint, want)
 		}
 	}

@@ -22,11 +22,11 @@ func checkSources(ctx context.Context, h *host.Host) error {
 		return nil
 	}
 	const fix = "fix the source of the key, then run the same command again"
-	refuse := func(why, hint string) error {
+	refuse := func(why string, hint tfhosts.Hint) error {
 		return &failure{status: tfhosts.CheckRefused, err: errors.New(listChanges(unread) + why + "; nothing was changed"), hint: hint}
 	}
 	if !h.Settings.KeepUnreadKeys {
-		return refuse("", fix+"; to leave the key as the host has it: "+h.HintFlags.Allowing("unread-key", h.Name).String())
+		return refuse("", tfhosts.Say(fix).Advise("to leave the key as the host has it, add", tfhosts.Allow("unread-key", h.Name)))
 	}
 	if err := h.Connect(ctx); err != nil {
 		return err
@@ -39,9 +39,9 @@ func checkSources(ctx context.Context, h *host.Host) error {
 		switch {
 		case f.Err == nil:
 		case slices.ContainsFunc(changes, func(c tfhosts.KeyChange) bool { return c.Name == f.Name }):
-			return refuse("; the host does not have "+f.Path+" either", fix)
+			return refuse("; the host does not have "+f.Path+" either", tfhosts.Say(fix))
 		case mayReboot(h, goalOf(h.Settings)) && strings.HasPrefix(f.Path, "/run/"):
-			return refuse("; a reboot would remove "+f.Path, "deploy without --reboot and reboot_if_needed, or "+fix)
+			return refuse("; a reboot would remove "+f.Path, tfhosts.Say("deploy without --reboot and reboot_if_needed, or "+fix))
 		default:
 			h.Warn("keys.compare", fmt.Sprintf("key %s stays as the host has it: %v", f.Name, f.Err))
 		}
@@ -129,7 +129,7 @@ func verifyKeys(ctx context.Context, h *host.Host, s system.State, counts func(t
 	if err != nil {
 		return &failure{
 			status: tfhosts.Degraded, err: fmt.Errorf("checking the keys after the activation: %w", err),
-			hint: "check that nothing else on the host writes or removes the file, then apply again",
+			hint: tfhosts.Say("check that nothing else on the host writes or removes the file, then apply again"),
 		}
 	}
 	return nil
@@ -171,7 +171,7 @@ func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedB
 		}
 	}
 	if err != nil {
-		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys or could not be checked: %w", err), hint: "apply again"}
+		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys or could not be checked: %w", err), hint: tfhosts.Say("apply again")}
 	}
 	return verifyKeys(ctx, h, system.State{}, countsAfterReboot(onlyMissing))
 }

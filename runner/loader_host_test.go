@@ -79,7 +79,7 @@ func TestSlowBootLoaderIsInstalledAgain(t *testing.T) {
 
 	b.shell("rm /boot/sd.efi; echo other >/boot/firmware")
 	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Unchanged, systemdBoot, "other")
-	if v := b.wantLoader(runner.Request{Built: b.withLoader("next", "systemd-boot")}, tfhosts.RolledBack, systemdBoot, "other"); !strings.Contains(v.Hint, "--install-bootloader") {
+	if v := b.wantLoader(runner.Request{Built: b.withLoader("next", "systemd-boot")}, tfhosts.RolledBack, systemdBoot, "other"); !strings.Contains(v.Hint.String(), "--install-bootloader") {
 		t.Errorf("hint = %q, want the flag", v.Hint)
 	}
 	b.wantLoader(runner.Request{Built: systemdBoot, Settings: tfhosts.NodeSettings{InstallBootloader: true}}, tfhosts.Deployed, systemdBoot, "systemd-boot")

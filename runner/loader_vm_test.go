@@ -29,7 +29,7 @@ func TestVMChangeOfTheBootLoader(t *testing.T) {
 	deploy := func(system string, install bool, status tfhosts.Status, hint string) {
 		t.Helper()
 		v := b.deploy(runner.Request{Built: system, Settings: tfhosts.NodeSettings{InstallBootloader: install}})
-		if v.Status != status || !strings.Contains(v.Hint, hint) {
+		if v.Status != status || !strings.Contains(v.Hint.String(), hint) {
 			t.Fatalf("status = %s, want %s with %q in the hint", v.Status, status, hint)
 		}
 	}

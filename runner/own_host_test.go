@@ -108,7 +108,7 @@ func hostDeploysItself(t *testing.T, main bool) {
 				running = req.Built
 			}
 			b.want(v, row.want, running)
-			if !strings.Contains(v.Hint, row.hint) {
+			if !strings.Contains(v.Hint.String(), row.hint) {
 				t.Errorf("hint = %q, want %s in it", v.Hint, row.hint)
 			}
 		})

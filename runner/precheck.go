@@ -51,7 +51,7 @@ func checkName(h *host.Host, before system.State, name string) error {
 	return &failure{
 		status: tfhosts.CheckRefused,
 		err:    fmt.Errorf("the host is named %q, but the system has networking.hostName = %q; nothing was changed", old, name),
-		hint:   "check whether the node has the address or the system of another host; to rename the host, run the command again with --allow rename:" + h.Name,
+		hint:   tfhosts.Advise("check whether the node has the address or the system of another host; to rename the host, add", tfhosts.Allow("rename", h.Name)),
 	}
 }
 
@@ -152,6 +152,6 @@ func checkKnown(ctx context.Context, h *host.Host, want system.Wanted, before sy
 	return &failure{
 		status: tfhosts.CheckRefused,
 		err:    fmt.Errorf("the host has %s, which tf-hosts did not deploy and this machine does not have; nothing was changed", strings.Join(unknown, " and ")),
-		hint:   "find out who deployed it; replace_unknown is false, so to replace it anyway, run the command again with --allow replace-unknown:" + h.Name,
+		hint:   tfhosts.Advise("find out who deployed it; replace_unknown is false, so to replace it anyway, add", tfhosts.Allow("replace-unknown", h.Name)),
 	}
 }

@@ -40,7 +40,7 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 	if s.Profile == "" || s.Default != "" && s.Default != s.Profile {
 		return &failure{
 			status: tfhosts.CheckRefused, err: fmt.Errorf("the host would boot %q, but its profile is %q; nothing was changed", s.Default, s.Profile),
-			hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--redeploy", h.Name)).In(h.HintFlags).String(),
+			hint: tfhosts.Advise("deploy the node again", tfhosts.Cmd("apply", "--on", h.Name, "--redeploy", h.Name)),
 		}
 	}
 	if _, err := r.repairUnbooted(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Boot}, s); err != nil {
@@ -92,7 +92,7 @@ func canTry(ctx context.Context, h *host.Host, boot guard.Boot) (bool, error) {
 	}
 	return false, &failure{
 		status: tfhosts.CheckRefused, err: fmt.Errorf("refusing to reboot a host that cannot roll back if the boot fails: %s", boot.Obstacle),
-		hint: "if you can reach its console, run the command again with --unguarded-reboot, or set unguarded_reboot in the runner of the node",
+		hint: tfhosts.Say("if you can reach its console, run the command again with --unguarded-reboot, or set unguarded_reboot in the runner of the node"),
 	}
 }
 
@@ -194,7 +194,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 		after, err = system.Observe(ctx, h, "verify", path)
 	}
 	if err != nil {
-		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: "apply again"}
+		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: tfhosts.Say("apply again")}
 	}
 	if v.Specialisation != "" && v.Specialisation != after.Specialisation {
 		h.Warn("verify", fmt.Sprintf("the reboot has ended the specialisation %q, because it is not the boot default", v.Specialisation))
@@ -210,7 +210,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	if wrong := after.Differences(system.Wanted{Path: path, Goal: system.Switch}); len(wrong) > 0 {
 		return &failure{
 			status: tfhosts.Degraded, err: errors.New("the host has rebooted, but not into the new system: " + joined(wrong)),
-			hint: "see what it booted: " + h.SSH(printSystems), units: failed,
+			hint: tfhosts.Advise("see what it booted", h.SSH(printSystems)), units: failed,
 		}
 	}
 	if len(failed) > 0 {
@@ -220,7 +220,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 		return unhealthyHost(err, "the host has rebooted into the new system")
 	}
 	v.Status = tfhosts.Deployed
-	v.Hint = ""
+	v.Hint = nil
 	v.Sentence += describeUnits(after)
 	return nil
 }
@@ -240,7 +240,7 @@ func reboot(ctx context.Context, h *host.Host, failedBefore []string) (bootID st
 	}); err != nil {
 		return "", &failure{
 			status: tfhosts.Degraded, err: fmt.Errorf("the new system needs a reboot, but the reboot could not be started: %w", err),
-			hint: "reboot the host yourself: " + h.SSHRoot("systemctl reboot"),
+			hint: tfhosts.Advise("reboot the host yourself", h.Exec("systemctl", "reboot")),
 		}
 	}
 	return bootID, nil
@@ -263,12 +263,12 @@ func notBack(err error, oldSystem string) error {
 	switch {
 	case errors.As(err, new(*remote.HostKeyError)):
 		f.status = tfhosts.HostKeyChanged
-		f.hint = "if the host is waiting for its disk password, its initrd shows another host key: unlock the disk, then apply again; otherwise check the host's console"
+		f.hint = tfhosts.Say("if the host is waiting for its disk password, its initrd shows another host key: unlock the disk, then apply again; otherwise check the host's console")
 	case errors.Is(err, remote.ErrAuth):
 		f.status = tfhosts.AuthFailed
-		f.hint = "check the host's console: it refuses a login that it accepted before the reboot"
+		f.hint = tfhosts.Say("check the host's console: it refuses a login that it accepted before the reboot")
 	default:
-		f.hint = "check the host's console, where you can select the system that booted last, " + oldSystem + "; if the host just boots slowly, raise runner.limits.reboot"
+		f.hint = tfhosts.Say("check the host's console, where you can select the system that booted last, " + oldSystem + "; if the host just boots slowly, raise runner.limits.reboot")
 	}
 	return f
 }
@@ -280,11 +280,11 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 	if !ok || f.status != tfhosts.RolledBack {
 		return err
 	}
-	f.hint = "watch the host's console during the next try; if the host boots slowly or asks for a password, raise runner.limits.boot_guard"
+	f.hint = tfhosts.Say("watch the host's console during the next try; if the host boots slowly or asks for a password, raise runner.limits.boot_guard")
 	if o.TrialBoot == "" && h.Seconds["reboot"] < h.Limits.BootGuard.Seconds() {
-		f.hint = "the boot failed before its deadline, and left no journal: check the kernel, the initrd and their parameters, or watch the host's console during the next try"
+		f.hint = tfhosts.Say("the boot failed before its deadline, and left no journal: check the kernel, the initrd and their parameters, or watch the host's console during the next try")
 	} else if o.TrialBoot != "" {
-		f.hint = "fix the system and apply again; to see the journal of the failed boot: " + h.SSHRoot("journalctl --boot="+o.TrialBoot)
+		f.hint = tfhosts.Advise("fix the system and apply again; to see the journal of the failed boot", h.SSHRoot("journalctl --boot="+o.TrialBoot))
 	}
 	if o.Rejected != nil && o.Kind != guard.Rejected {
 		f.err = fmt.Errorf("%w: %w", f.err, o.Rejected)

@@ -36,7 +36,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	without.RebootIfNeeded = nil
 	v := deploy(one, without)
 	b.want(v, tfhosts.Deployed, one.Out)
-	if !strings.Contains(v.Sentence, "kernel") || !strings.Contains(v.Hint, "tf-hosts reboot") {
+	if !strings.Contains(v.Sentence, "kernel") || !strings.Contains(v.Hint.String(), "tf-hosts reboot") {
 		t.Errorf("verdict = %+v, want it to say that the kernel waits for a boot", v)
 	}
 	wantBoots(0)
@@ -51,7 +51,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	v = deploy(one, settings)
 	b.want(v, tfhosts.Deployed, one.Out)
 	wantBoots(1)
-	if !strings.Contains(v.Sentence, "rebooted for: kernel") || v.Hint != "" {
+	if !strings.Contains(v.Sentence, "rebooted for: kernel") || v.Hint != nil {
 		t.Errorf("verdict = %+v, want it to say why it was restarted", v)
 	}
 	if ops := b.ops(); slices.Index(ops, "reboot.start") < 0 || slices.Index(ops, "reboot.wait") < slices.Index(ops, "reboot.start") || ops[len(ops)-1] != "health.after" {
@@ -156,7 +156,7 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	if err := b.host.Restore(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if v.Status != tfhosts.Timeout || !strings.Contains(v.Sentence, "not come back") || !strings.Contains(v.Hint, "console") {
+	if v.Status != tfhosts.Timeout || !strings.Contains(v.Sentence, "not come back") || !strings.Contains(v.Hint.String(), "console") {
 		t.Errorf("verdict = %+v, want timeout with a hint", v)
 	}
 }

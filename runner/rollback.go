@@ -80,7 +80,7 @@ func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, v *tfh
 		return &failure{
 			status: tfhosts.CheckRefused,
 			err:    fmt.Errorf("%s is no longer on the host; nothing was changed", want.Path),
-			hint:   "list the systems on the host: " + h.SSH("ls -l /nix/var/nix/profiles") + "; or undo the change in your setup, then apply",
+			hint:   tfhosts.Advise("list the generations", tfhosts.Cmd("history", h.Name)).Say("or undo the change in your setup, then apply"),
 		}
 	}
 	if err := r.repairExisting(ctx, h, want, before); err != nil {

@@ -87,7 +87,7 @@ func TestStatusOf(t *testing.T) {
 		{late("activate.wait", context.DeadlineExceeded), tfhosts.Timeout},
 	} {
 		f := failureOf(host.New(host.Config{}), tt.err)
-		if f.status != tt.want || f.hint == "" {
+		if f.status != tt.want || f.hint == nil {
 			t.Errorf("%v: status %s with hint %q, want %s with a hint", tt.err, f.status, f.hint, tt.want)
 		}
 	}
@@ -116,7 +116,7 @@ func TestJudge(t *testing.T) {
 			name: "a unit had failed before", after: with(good, func(s *system.State) { s.Failed = []string{"a.service"} }),
 			outcome: guard.Outcome{FailedBefore: []string{"a.service"}}, want: tfhosts.Deployed, passes: true,
 		},
-		{name: "a health check failed", after: good, unhealthy: &health.Error{Failed: []string{"web"}, Hint: "curl"}, policy: "warn", want: tfhosts.Degraded},
+		{name: "a health check failed", after: good, unhealthy: &health.Error{Failed: []string{"web"}, Hint: tfhosts.Say("curl")}, policy: "warn", want: tfhosts.Degraded},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			if row.goal == "" {
@@ -155,7 +155,7 @@ func TestActivationThatFailed(t *testing.T) {
 	} {
 		row.outcome.Record = "r"
 		f := failureOf(h, notActivated(h, guard.Activation{}, row.outcome, &tfhosts.Verdict{}))
-		if f.status != row.want || f.hint == "" || row.outcome.Unchanged() != row.unchanged {
+		if f.status != row.want || f.hint == nil || row.outcome.Unchanged() != row.unchanged {
 			t.Errorf("%s: %s with hint %q, unchanged: %v; want %s", row.outcome.Result, f.status, f.hint, row.outcome.Unchanged(), row.want)
 		}
 	}
@@ -170,7 +170,7 @@ func TestHintOfAFailedLogin(t *testing.T) {
 		{remote.ErrAuth, "ssh -i /key"},
 		{fmt.Errorf("%w: %w", remote.ErrAuth, fs.ErrNotExist), "correct key_file"},
 	} {
-		if got := failureOf(h, &host.StepError{Op: "connect", Err: tt.err}).hint; !strings.Contains(got, tt.want) {
+		if got := failureOf(h, &host.StepError{Op: "connect", Err: tt.err}).hint.String(); !strings.Contains(got, tt.want) {
 			t.Errorf("the hint for %v is %q, want %q in it", tt.err, got, tt.want)
 		}
 	}
@@ -246,7 +246,7 @@ func TestWaitForATurnIsLimited(t *testing.T) {
 func TestHintForFailedUnits(t *testing.T) {
 	hint := degraded(host.New(host.Config{Node: tfhosts.Node{Host: "h"}}), []string{`a\x2db.service`, "c.service"}, "it runs").hint
 	far := `ssh() { for last; do :; done; journalctl() { printf '<%s>' "$@"; }; eval "$last"; }; `
-	if out, err := exec.Command("sh", "-c", far+hint).CombinedOutput(); err != nil || string(out) != `<-u><a\x2db.service><-u><c.service><-n><100>` {
+	if out, err := exec.Command("sh", "-c", far+hint.String()).CombinedOutput(); err != nil || string(out) != `<-u><a\x2db.service><-u><c.service><-n><100>` {
 		t.Errorf("%s\nasks %q, %v", hint, out, err)
 	}
 }

@@ -104,6 +104,9 @@ func (r *Runner) Closure(ctx context.Context, req Request) (path string, closure
 	if err == nil {
 		closures, err = read(ctx, h, func() ([]system.Closure, error) { return system.Closures(ctx, h) })
 	}
+	if errors.Is(err, remote.ErrBecome) && strings.Contains(err.Error(), "daemon") {
+		err = fmt.Errorf("its Nix does not allow this user (see nix.settings.allowed-users): %w", err)
+	}
 	if err != nil {
 		f := failureOf(h, err)
 		return "", nil, f.withExit()
@@ -125,9 +128,9 @@ func (r *Runner) Generations(ctx context.Context, req Request) (all tfhosts.Gene
 	return all, nil
 }
 
-// withExit returns a failure with an exit code. Its hint may end with a command, so it must stay in one line.
+// withExit returns a failure with an exit code.
 func (f *failure) withExit() error {
-	return tfhosts.WithExit(tfhosts.ExitNodesFailed, tfhosts.Advise("", tfhosts.Shell(f.hint)), f)
+	return tfhosts.WithExit(tfhosts.ExitNodesFailed, f.hint, f)
 }
 
 // AddUnchanged adds a deploy without a change to the history of a host that already runs req.Built. A failure is only a warning.

@@ -13,6 +13,7 @@ import (
 
 	"al.essio.dev/pkg/shellescape"
 
+	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/guard"
@@ -25,7 +26,7 @@ import (
 type failure struct {
 	status    tfhosts.Status
 	err       error
-	hint      string
+	hint      tfhosts.Hint
 	log       []string
 	units     []string // that failed
 	tolerated bool     // by the settings of the node
@@ -74,7 +75,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		f := &failure{
 			status: tfhosts.Degraded, units: failed, log: v.Log,
 			err:  errors.New("the activation has ended, but the host does not use the new system everywhere: " + joined(wrong)),
-			hint: "apply again; to see what the host runs: " + h.SSH(printSystems),
+			hint: tfhosts.Advise("apply again; to see what the host runs", h.SSH(printSystems)),
 		}
 		if len(wrong) == 1 && wrong[0].Part == "default" {
 			explainDefault(h, after, f)
@@ -179,7 +180,7 @@ func warnOfFailures(h *host.Host, s system.State) {
 func scriptFailed(h *host.Host, what string, cause []string) *failure {
 	return &failure{
 		status: tfhosts.Degraded, err: errors.New(what + ", but the activation script has failed"), log: cause,
-		hint: "fix the error above, then apply again; to see the whole log: " + h.SSHRoot("cat "+guard.SavedLog),
+		hint: tfhosts.Advise("fix the error above, then apply again; to see the whole log", h.SSHRoot("cat "+guard.SavedLog)),
 	}
 }
 
@@ -189,12 +190,12 @@ func explainDefault(h *host.Host, s system.State, f *failure) {
 	switch {
 	case s.EarlierLoader != "":
 		source += ", because the firmware still starts " + s.EarlierLoader
-		f.hint = "put the new boot loader first in the firmware's boot order, for example with efibootmgr; or set boot.loader.efi.canTouchEfiVariables, and apply with --install-bootloader"
+		f.hint = tfhosts.Say("put the new boot loader first in the firmware's boot order, for example with efibootmgr; or set boot.loader.efi.canTouchEfiVariables, and apply with --install-bootloader")
 	case s.LoaderVariable != "":
 		source = "the EFI variable LoaderEntry" + s.LoaderVariable
-		f.hint = "remove the variable, then apply again: " + h.SSHRoot("bootctl set-"+strings.ToLower(s.LoaderVariable)+` ""`)
+		f.hint = tfhosts.Advise("remove the variable, then apply again", h.Exec("bootctl", "set-"+strings.ToLower(s.LoaderVariable), ""))
 	default:
-		f.hint = "check whether the boot partition is mounted, and whether the system selects another entry, as GRUB does with default = \"saved\"; to install the boot loader again, apply with --install-bootloader"
+		f.hint = tfhosts.Say("check whether the boot partition is mounted, and whether the system selects another entry, as GRUB does with default = \"saved\"; to install the boot loader again, apply with --install-bootloader")
 	}
 	f.err = fmt.Errorf("%w; the default is from %s", f.err, source)
 }
@@ -217,13 +218,13 @@ func degraded(h *host.Host, failed []string, what string) *failure {
 	return &failure{
 		status: tfhosts.Degraded, units: failed, tolerated: h.Settings.OnDegraded == "warn",
 		err:  fmt.Errorf("%s, but these units failed: %s", what, strings.Join(failed, " ")),
-		hint: h.Journal(failed...),
+		hint: tfhosts.Advise("", h.Journal(failed...)),
 	}
 }
 
 // unhealthyHost describes a host that runs the wanted system, but fails its health checks.
 func unhealthyHost(err error, what string) *failure {
-	f := &failure{status: tfhosts.Degraded, err: fmt.Errorf("%s, but %w", what, err), hint: "apply again"}
+	f := &failure{status: tfhosts.Degraded, err: fmt.Errorf("%s, but %w", what, err), hint: tfhosts.Say("apply again")}
 	if failed, ok := errors.AsType[*health.Error](err); ok {
 		f.hint = failed.Hint
 	}
@@ -243,7 +244,7 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 	}
 	v.Status = tfhosts.Deployed
 	v.Sentence = "runs the new system"
-	v.Hint = ""
+	v.Hint = nil
 	if v.Rollback {
 		_, name, _ := strings.Cut(filepath.Base(want.Path), "-")
 		v.Sentence = "runs " + name + " again"
@@ -268,11 +269,11 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 }
 
 // rebootCommand returns the command that reboots the host, on trial unless it is this machine.
-func rebootCommand(h *host.Host) string {
+func rebootCommand(h *host.Host) tfhosts.Hint {
 	if h.Settings.Local {
-		return h.SSHRoot("systemctl reboot")
+		return tfhosts.Advise("on this machine", h.SSHRoot("systemctl reboot"))
 	}
-	return tfhosts.Advise("", tfhosts.Cmd("reboot", "--on", h.Name)).In(h.HintFlags).String()
+	return tfhosts.Advise("", tfhosts.Cmd("reboot", "--on", h.Name)).In(h.HintFlags)
 }
 
 func mentionRestart(h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) {
@@ -293,7 +294,7 @@ func unknownResult(h *host.Host, o guard.Outcome, err error, log []string) error
 	return &failure{
 		status: statusOf(err), log: log,
 		err:  fmt.Errorf("the activation started, but its result is unknown: %w", err),
-		hint: "the host finishes the activation on its own; to see the result: " + h.SSHRoot("tail -n 20 "+guard.LogFile(o.Record)+" "+guard.RecordFile(o.Record)),
+		hint: tfhosts.Advise("the host finishes the activation on its own; to see the result", h.SSHRoot("tail -n 20 "+guard.LogFile(o.Record)+" "+guard.RecordFile(o.Record))),
 	}
 }
 
@@ -327,55 +328,54 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		if o.Stranded != nil {
 			f.status = tfhosts.RollbackFailed
 			f.err = fmt.Errorf("%w, but tf-hosts cannot log in: %w", f.err, o.Stranded)
-			f.hint = "use the host's console to check whether sshd and the network are running"
+			f.hint = tfhosts.Say("use the host's console to check whether sshd and the network are running")
 			if errors.Is(o.Stranded, remote.ErrBecome) {
-				f.hint = "log in as root, for example on the host's console, and repair sudo for " + h.Node.Username
+				f.hint = tfhosts.Say("log in as root, for example on the host's console, and repair sudo for " + h.Node.Username)
 			}
 			break
 		}
 		explainRollback(h, o, f)
 		if a.OnlyKeys || o.Kind == guard.KeyFailed {
-			f.hint = "correct the key and apply again; to see what the host has logged: " + h.SSHRoot("journalctl --boot --lines=200")
+			f.hint = tfhosts.Advise("correct the key and apply again; to see what the host has logged", h.SSHRoot("journalctl --boot --lines=200"))
 		} else if v.Rollback && len(o.Cause) > 0 && o.Kind == guard.ScriptFailed {
-			f.hint = "fix the error above; if the host has lost a key, bring it back with an apply first, because a rollback sends none"
+			f.hint = tfhosts.Say("fix the error above; if the host has lost a key, bring it back with an apply first, because a rollback sends none")
 		} else if late := lateKeys(a.Keys); len(late) > 0 && o.Kind == guard.TimedOut {
-			f.hint = "these keys arrive only after the switch: " + strings.Join(late, " ") +
-				`; if a service waits for one, set its "when" to "before", or its uploadAt to "pre-activation"`
+			f.hint = tfhosts.Say("these keys arrive only after the switch: " + strings.Join(late, " ")).
+				Say(`if a service waits for one, set its "when" to "before", or its uploadAt to "pre-activation"`)
 		}
 	case "rollback_failed":
 		f.status = tfhosts.RollbackFailed
 		f.err = fmt.Errorf("%s, and the host could not roll back to %s completely", o.Reason, old)
-		f.hint = "see what the host runs: " + h.SSH(printSystems)
+		f.hint = tfhosts.Advise("see what the host runs", h.SSH(printSystems))
 		if a.OnlyKeys {
-			f.hint = "if the activation fails with the old keys too, they are not its cause; another apply then keeps the new keys"
+			f.hint = tfhosts.Say("if the activation fails with the old keys too, they are not its cause; another apply then keeps the new keys")
 		}
 		if loaderFailed(o) {
-			f.hint = "do not reboot before the boot loader is complete; fix the error above, then install it: " +
-				h.SSHRoot("env NIXOS_INSTALL_BOOTLOADER=1 /nix/var/nix/profiles/system/bin/switch-to-configuration boot")
+			f.hint = tfhosts.Advise("do not reboot before the boot loader is complete; fix the error above, then install it", h.Exec("env", "NIXOS_INSTALL_BOOTLOADER=1", "/nix/var/nix/profiles/system/bin/switch-to-configuration", "boot"))
 		}
 	case "init_changed":
 		f.err = errors.New("the new system needs a reboot: its init interface changed (exit 100); nothing was activated")
-		f.hint = AllowReboot(h.Settings)
+		f.hint = tfhosts.Say(AllowReboot(h.Settings))
 	case "check_refused":
 		f.err = errors.New("the pre-switch checks of the new system failed; nothing was changed")
-		f.hint = "see why: " + h.SSHRoot("cat "+guard.SavedLog)
+		f.hint = tfhosts.Advise("see why", h.SSHRoot("cat "+guard.SavedLog))
 		if o.Kind == guard.Inhibited {
 			f.err = errors.New("NixOS refuses to switch to the system without a reboot; nothing was changed")
-			f.hint = AllowReboot(h.Settings)
+			f.hint = tfhosts.Say(AllowReboot(h.Settings))
 		}
 	case "stops_deployer":
 		explainStoppedDeployer(o, f)
 		if unit, _, _ := strings.Cut(o.Reason, " "); slices.ContainsFunc(a.Keys, func(k tfhosts.KeyFile) bool { return slices.Contains(k.Restart, unit) }) {
-			f.hint += `; if a key has changed, remove the unit from its "restart"`
+			f.hint = f.hint.Say(`if a key has changed, remove the unit from its "restart"`)
 		}
 	case "check_timeout":
 		f.status = tfhosts.Timeout
 		f.err = fmt.Errorf("the new system's pre-switch checks did not end within %s; nothing was changed", h.Limits.Command)
 	case "check_failed":
 		f.err = fmt.Errorf("the new system's pre-switch checks could not be run (exit %s); nothing was changed", o.Reason)
-		f.hint = "see why: " + h.SSHRoot(check)
+		f.hint = tfhosts.Advise("see why", h.SSHRoot(check))
 		if o.Reason == "127" {
-			f.hint = "the checks need the program \"timeout\"; to see whether the host has it: " + h.SSHRoot("command -v timeout")
+			f.hint = tfhosts.Advise("the checks need the program \"timeout\"; to see whether the host has it", h.SSHRoot("command -v timeout"))
 		}
 	case "locked":
 		f.status = tfhosts.Locked
@@ -383,21 +383,21 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		if o.Reason != "" {
 			f.err = fmt.Errorf("%w: %s", f.err, o.Reason)
 		}
-		f.hint = "wait until it has ended, then apply again"
+		f.hint = tfhosts.Say("wait until it has ended, then apply again")
 	case "not_started":
 		f.err = fmt.Errorf("the activation could not be started; nothing was changed: %s", o.Reason)
-		f.hint = "see the log on the host: " + h.SSHRoot("cat "+guard.SavedLog)
+		f.hint = tfhosts.Advise("see the log on the host", h.SSHRoot("cat "+guard.SavedLog))
 		if o.Kind == guard.Unwritable {
-			f.hint = "check whether the disk of the host is full: " + h.SSHRoot("df --output=file,avail,iavail /nix/var /run")
+			f.hint = tfhosts.Advise("check whether the disk of the host is full", h.SSHRoot("df --output=file,avail,iavail /nix/var /run"))
 		}
 	case "unread":
 		f.status = tfhosts.Timeout
 		f.err = errors.New("the result of the activation is unknown, because a later run has deleted its record")
-		f.hint = "see what the host runs: " + h.SSH(printSystems)
+		f.hint = tfhosts.Advise("see what the host runs", h.SSH(printSystems))
 	default:
 		f.status = tfhosts.RollbackFailed
 		f.err = errors.New("the activation ended without a result")
-		f.hint = "see its log on the host: " + h.SSHRoot("cat "+guard.LogFile(o.Record))
+		f.hint = tfhosts.Advise("see its log on the host", h.SSHRoot("cat "+guard.LogFile(o.Record)))
 	}
 	return f
 }
@@ -410,9 +410,9 @@ func explainStoppedDeployer(o guard.Outcome, f *failure) {
 		what = stopped + " and with it " + own
 	}
 	f.err = fmt.Errorf("the switch would stop or restart %s, which runs tf-hosts; nothing was changed", what)
-	f.hint = "run tf-hosts from a login session or on another machine"
+	f.hint = tfhosts.Say("run tf-hosts from a login session or on another machine")
 	if name, ok := strings.CutSuffix(stopped, ".service"); ok {
-		f.hint += fmt.Sprintf("; or keep the service in the system, set systemd.services.%q.restartIfChanged = false, and restart it after the deploy", name)
+		f.hint = f.hint.Say(fmt.Sprintf("or keep the service in the system, set systemd.services.%q.restartIfChanged = false, and restart it after the deploy", name))
 	}
 }
 
@@ -422,35 +422,35 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	unhealthy, isUnhealthy := errors.AsType[*health.Error](o.Rejected)
 	switch {
 	case o.Kind == guard.Hollow:
-		f.hint = "the host has the system as it was built, so the build is wrong; look for damaged inputs on the machine that built it: nix-store --verify --check-contents"
+		f.hint = tfhosts.Say("the host has the system as it was built, so the build is wrong; look for damaged inputs on the machine that built it: nix-store --verify --check-contents")
 	case o.Kind == guard.Restarted:
-		f.hint = "apply again; if it was not a power cut or somebody's reboot, see the end of the last boot: " + h.SSHRoot("journalctl --boot=-1 --lines=50")
+		f.hint = tfhosts.Advise("apply again; if it was not a power cut or somebody's reboot, see the end of the last boot", h.SSHRoot("journalctl --boot=-1 --lines=50"))
 	case loaderFailed(o) && !h.Settings.InstallBootloader:
-		f.hint = "fix the error of the boot loader above; if the loader is missing or damaged, apply with --install-bootloader"
+		f.hint = tfhosts.Say("fix the error of the boot loader above; if the loader is missing or damaged, apply with --install-bootloader")
 	case isUnhealthy: // a check by hand would ask the old system
-		f.hint = "see what the new system logged before the rollback: " + h.SSHRoot("journalctl --boot --lines=200")
+		f.hint = tfhosts.Advise("see what the new system logged before the rollback", h.SSHRoot("journalctl --boot --lines=200"))
 		if len(f.units) == 0 {
 			f.units = unhealthy.Units
 			f.log = append(f.log, unhealthy.Journal...)
 		}
 	case o.Late:
 		f.err = fmt.Errorf("%w; the health checks passed, but too late", f.err)
-		f.hint = fmt.Sprintf("the host has heard nothing from tf-hosts for %s; if your link has such gaps, raise runner.limits.guard", h.Limits.Guard)
+		f.hint = tfhosts.Say(fmt.Sprintf("the host has heard nothing from tf-hosts for %s; if your link has such gaps, raise runner.limits.guard", h.Limits.Guard))
 	case errors.Is(o.LoginFailed, remote.ErrBecome) && o.Kind != guard.ScriptFailed:
 		if o.Kind != guard.Rejected { // otherwise, it is the reason already
 			f.err = fmt.Errorf("%w; on the new system: %w", f.err, o.LoginFailed)
 		}
-		f.hint = "let " + h.Node.Username + " keep sudo and its password in the new system; to change either, deploy once as another user"
+		f.hint = tfhosts.Say("let " + h.Node.Username + " keep sudo and its password in the new system; to change either, deploy once as another user")
 	case errors.Is(o.LoginFailed, remote.ErrAuth):
 		user := h.Node.Username
-		f.hint = "the new system refuses the login of " + user + ": add your public key to users.users." + user + ".openssh.authorizedKeys.keys"
+		f.hint = tfhosts.Say("the new system refuses the login of " + user + ": add your public key to users.users." + user + ".openssh.authorizedKeys.keys")
 	case o.Kind == guard.Unconfirmed:
 		if o.LoginFailed != nil {
 			f.err = fmt.Errorf("%w; tf-hosts could not log in to the new system: %w", f.err, o.LoginFailed)
 		}
-		f.hint = "to change the address or the SSH port, first let the host listen on both; for other causes, see its warnings: " + journal
+		f.hint = tfhosts.Advise("to change the address or the SSH port, first let the host listen on both; for other causes, see its warnings", journal)
 	default:
-		f.hint = "fix the system and apply again; to see the whole log of the activation: " + h.SSHRoot("cat "+guard.SavedLog)
+		f.hint = tfhosts.Advise("fix the system and apply again; to see the whole log of the activation", h.SSHRoot("cat "+guard.SavedLog))
 	}
 }
 
@@ -461,17 +461,18 @@ func failureOf(h *host.Host, err error) *failure {
 		f = &failure{status: statusOf(err), err: err}
 	}
 	switch {
-	case f.hint != "":
+	case f.hint != nil:
 	case f.status == tfhosts.NotStarted:
 		f.err = errors.New("interrupted before the activation; nothing was changed")
-		f.hint = "apply again to deploy the node"
+		f.hint = tfhosts.Say("apply again to deploy the node")
 	case errors.Is(err, tfhosts.ErrElsewhere):
-		f.hint = `run tf-hosts on that machine, whose host name must be the name of the node; or set "host" of the node`
-	case errors.Is(err, remote.ErrBecome):
-		f.hint = "allow sudo without a password, or set runner.become_password_file; to see sudo's error: " + h.SSH("sudo -n true")
+		f.hint = tfhosts.Say(`run tf-hosts on that machine, whose host name must be the name of the node; or set "host" of the node`)
+	case errors.Is(err, remote.ErrBecome), errors.Is(err, remote.ErrPrompt):
+		f.hint = tfhosts.Advise("to test whether the user gets a root shell", h.SSHRoot("/bin/sh -c id"))
 	default:
 		f.hint = hintFor(h, f.status, err)
 	}
+	f.hint = f.hint.In(h.HintFlags)
 	return f
 }
 
@@ -505,35 +506,38 @@ func statusOf(err error) tfhosts.Status {
 	return tfhosts.Unreachable
 }
 
-func hintFor(h *host.Host, s tfhosts.Status, err error) string {
+func hintFor(h *host.Host, s tfhosts.Status, err error) tfhosts.Hint {
 	switch s {
 	case tfhosts.Unreachable:
 		if remote.IsOff(err) {
-			return `an apply of all hosts skips those that are "optional"; to check whether this one can be reached: ` + h.SSH("true")
+			return tfhosts.Advise(`an apply of all hosts skips those that are "optional"; to check whether this one can be reached`, h.SSH("true"))
 		}
 		if host.ExitCode(err) == 0 {
-			return "to check whether the host can be reached: " + h.SSH("true")
+			return tfhosts.Advise("to check whether the host can be reached", h.SSH("true"))
 		}
 	case tfhosts.AuthFailed:
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-			return "correct key_file in the setup file, or let your user read that file"
+			return tfhosts.Say("correct key_file in the setup file, or let your user read that file")
 		}
-		return "correct username or key_file in the setup file, or add your public key to the host; to test the login: " + h.SSH("true")
+		return tfhosts.Advise("correct username or key_file in the setup file, or add your public key to the host; to test the login", h.SSH("true"))
 	case tfhosts.HostKeyChanged:
 		place := "your setup file"
 		if h.PinFile != "" {
 			place = h.PinFile + `, and to the output "machines" if that has a host_key`
 		}
-		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("init", h.Name)).In(h.HintFlags).String()
+		return tfhosts.Advise("if the host is new or was reinstalled, copy its new key to "+place+"; to see it", tfhosts.Cmd("init", h.Name))
 	case tfhosts.BuildFailed:
-		if h.Node.ConfigIdentity == "" {
-			return "fix the build, then run the same command again"
+		if hint := nix.HintOfMachine(err); hint != nil {
+			return hint
 		}
-		return "build the system alone to see the whole log: nix-store --realise " + shellescape.Quote(h.Node.ConfigIdentity)
+		if h.Node.ConfigIdentity == "" || h.Settings.BuildOn == "target" {
+			return tfhosts.Say("fix the build, then run the same command again")
+		}
+		return tfhosts.Advise("build the system alone to see the whole log", tfhosts.Shell("nix-store --realise "+shellescape.Quote(h.Node.ConfigIdentity)))
 	case tfhosts.CopyFailed:
-		return "run the same command again; it only copies what the host does not have yet"
+		return tfhosts.Say("run the same command again; it only copies what the host does not have yet")
 	case tfhosts.Timeout:
-		return "raise the time limit of this step in runner.limits, or see what the host is waiting for: " + h.SSH("systemctl list-jobs")
+		return tfhosts.Advise("raise the time limit of this step in runner.limits, or see what the host is waiting for", h.SSH("systemctl list-jobs"))
 	}
-	return "try to log in and look for errors: " + h.SSH("systemctl --failed")
+	return tfhosts.Advise("try to log in and look for errors", h.SSH("systemctl --failed"))
 }

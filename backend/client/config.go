@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"fediversity.eu/tf-hosts/internal/resolve"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -122,7 +123,7 @@ func NewTransport(cfg Config) (http.RoundTripper, error) {
 	}
 	dial, proxy := cfg.DialContext, (func(*http.Request) (*url.URL, error))(nil)
 	if dial == nil {
-		dial, proxy = (&net.Dialer{KeepAlive: 15 * time.Second}).DialContext, proxyUnlessLoopback
+		dial, proxy = resolve.Dialer{}.DialContext, proxyUnlessLoopback
 	}
 	return &http.Transport{
 		Proxy: proxy,

@@ -19,6 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"fediversity.eu/tf-hosts/backend/client"
+	"fediversity.eu/tf-hosts/internal/resolve"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -96,6 +97,7 @@ func configure(u url.URL, query url.Values, getenv func(string) string) (*pgx.Co
 	protect(config, mode != "")
 	config.Password = cmp.Or(getenv("PGPASSWORD"), config.Password)
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, 10*time.Second)
+	config.LookupFunc = resolve.LookupHost
 	config.DefaultQueryExecMode = pgx.QueryExecModeExec // one round trip
 	config.RuntimeParams["application_name"] = "tf-hosts"
 	config.RuntimeParams["client_encoding"] = "UTF8"

@@ -26,9 +26,10 @@ type Config struct {
 	Ask    func(question string) (bool, error)
 	Events tfhosts.Events
 
-	// These are for hints. On has the selectors of --on.
+	// These are for hints. On has the selectors of --on, and Selected counts their nodes and the circuits.
 	Verb, MachinesFile string
 	On                 []string
+	Selected           int
 }
 
 // Approver has the answers of a run. Several deploys may read it at once.
@@ -79,7 +80,7 @@ func (a *Approver) Refusal(node string, since []consent.Need) *tfhosts.Verdict {
 	if len(missing) == 0 {
 		return nil
 	}
-	return new(tfhosts.Untouched(node, tfhosts.CheckRefused, strings.Join(reasonsOf(missing), "; ")+"; nothing was changed", a.hint(missing).String()))
+	return new(tfhosts.Untouched(node, tfhosts.CheckRefused, strings.Join(reasonsOf(missing), "; ")+"; nothing was changed", a.hint(missing)))
 }
 
 // Check returns an error with those of some needs that are not covered, or nil.
@@ -137,7 +138,7 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 	}
 	advice[consent.ChangeMachine] = advice[consent.DestroyMachine]
 	for _, n := range needs {
-		if !slices.Contains(hint, tfhosts.Advice{Text: advice[n.Kind]}) {
+		if !slices.ContainsFunc(hint, func(given tfhosts.Advice) bool { return given.Text == advice[n.Kind] }) {
 			hint = hint.Say(advice[n.Kind])
 		}
 	}
@@ -155,7 +156,7 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 	}
 	allowed := a.cfg.Allow.With([]consent.Need{{Kind: consent.Resume}}).With(needs) // it is about the release, and not about a host
 	hint = hint.Advise("revert the release, or if your setup has the fix, add", tfhosts.Flag("--allow", allowed.String()))
-	if a.cfg.Verb == "run" {
+	if len(paused) >= a.cfg.Selected {
 		return hint
 	}
 	return append(hint, tfhosts.LeaveOut("to deploy only other nodes", paused, a.cfg.On, a.cfg.IsSavedPlan)...)
@@ -204,6 +205,6 @@ func Agree(ask func(string) (bool, error), question string) error {
 // ErrForeign returns the error for proposal.Differences.Foreign.
 func ErrForeign(addresses []string) error {
 	target, _, _ := strings.Cut(addresses[0], `["`)
-	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("apply that first, on all hosts", tfhosts.Cmd("apply", "-target="+target)),
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("apply that first, on all hosts, with", tfhosts.Flag("-target="+target)),
 		fmt.Errorf("OpenTofu cannot plan these hosts without changing others: %s", proposal.List(addresses)))
 }

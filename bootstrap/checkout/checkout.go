@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -17,7 +18,7 @@ import (
 
 // Checkout is a Git repository at a commit. It is safe for concurrent use.
 type Checkout struct {
-	dir, head string
+	dir, head, who string
 
 	mu sync.Mutex
 	// recent lists the last commits of head, and known has the results of Commits so far.
@@ -25,8 +26,10 @@ type Checkout struct {
 	known  decide.Commits
 }
 
-// New returns the checkout in a directory. head is its commit.
-func New(dir, head string) *Checkout { return &Checkout{dir: dir, head: head, known: decide.Commits{}} }
+// New returns the checkout in a directory. origin has its commit and its user.
+func New(dir string, origin tfhosts.Origin) *Checkout {
+	return &Checkout{dir: dir, head: origin.Commit, who: origin.Who, known: decide.Commits{}}
+}
 
 // Commits returns how the last deploys in a history relate to the checkout. state is the address in tfhosts.Origin.
 func (c *Checkout) Commits(ctx context.Context, h decide.History, state string) decide.Commits {
@@ -49,11 +52,13 @@ func (c *Checkout) Commits(ctx context.Context, h decide.History, state string) 
 
 func (c *Checkout) relationTo(ctx context.Context, deploy *tfhosts.HistoryEntry) decide.Commit {
 	switch commit := deploy.Commit; {
+	case c.head == "":
+		return decide.Commit{Unknown: true}
 	case commit == c.head, c.isRecent(ctx, commit), c.reaches(ctx, commit, c.head):
 		return decide.Commit{Contained: true}
 	case c.reaches(ctx, c.head, commit): // the checkout is older, however it got there
 		return decide.Commit{InClone: true, Newer: true}
-	case c.reaches(ctx, commit, c.rewritten(ctx)...), c.repeats(ctx, deploy):
+	case c.reaches(ctx, commit, c.rewritten(ctx)...), c.repeats(ctx, deploy), c.hasReplacedOwn(ctx, deploy):
 		return decide.Commit{Contained: true}
 	}
 	shallow, _ := c.git(ctx, "rev-parse", "--is-shallow-repository")
@@ -101,6 +106,26 @@ func (c *Checkout) repeats(ctx context.Context, deploy *tfhosts.HistoryEntry) bo
 	}
 	trees, _ := c.git(ctx, "log", "--no-show-signature", "--format=%T", fmt.Sprintf("--max-age=%d", deploy.Time.Unix()+1), c.head, "--")
 	return slices.Contains(strings.Fields(trees), deploy.Tree)
+}
+
+var changeID = regexp.MustCompile(`\nchange-id \w+\n`)
+
+// hasReplacedOwn reports whether the user has deployed a commit, and has since rewritten it in a way that no reflog names, as "git reset --soft"
+// and jujutsu do. Then the checkout has its change ID, or is newer while no branch has the commit any more.
+func (c *Checkout) hasReplacedOwn(ctx context.Context, deploy *tfhosts.HistoryEntry) bool {
+	if deploy.Who != c.who || deploy.Link != "" {
+		return false
+	}
+	header, isInClone := c.git(ctx, "rev-list", "--timestamp", "--header", "--max-count=1", deploy.Commit, "--")
+	if !isInClone {
+		return false
+	}
+	committedAt, _, _ := strings.Cut(header, " ")
+	since, _ := c.git(ctx, "rev-list", "--header", "--max-age="+committedAt, c.head, "--not", deploy.Commit, "--")
+	if id := changeID.FindString(header); id != "" && strings.Contains(since, id) {
+		return true
+	}
+	return since != "" && !c.reaches(ctx, deploy.Commit, "--branches", "--remotes")
 }
 
 // rewritten returns the head, and the commits that were amended or rebased in this clone to make it. Other entries of the reflogs

@@ -47,8 +47,36 @@ func TestSlowWhetherACheckoutContainsACommit(t *testing.T) {
 		deployed := checkouttest.Run(t, dir, "git init -qb other; c first; git branch main; c aside; git checkout -q main; c deployed; git rev-parse HEAD")
 		entry := &tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: deployed, Tree: checkouttest.Run(t, dir, "git rev-parse HEAD^{tree}")}, Time: time.Now()}
 		head := checkouttest.Run(t, dir, "{ "+script+"; } >&2; git rev-parse HEAD")
-		if got := New(dir, head).relationTo(t.Context(), entry); got.Contained != (want == contained) || got.Unknown != (want == cutOff) {
+		if got := New(dir, tfhosts.Origin{Commit: head, Who: "me"}).relationTo(t.Context(), entry); got.Contained != (want == contained) || got.Unknown != (want == cutOff) {
 			t.Errorf("after %q: relation %+v, want %s", script, got, want)
+		}
+	}
+}
+
+func TestOwnRewrittenCommit(t *testing.T) {
+	t.Parallel()
+	const squash = "git reset -q --soft HEAD~; c more"
+	// withID gives HEAD the header with which jujutsu follows a change.
+	const withID = `; git reset -q $(git cat-file commit HEAD | awk '1; /^committer/ { print "change-id kkk" }' | git hash-object -t commit -w --stdin)`
+	for _, row := range []struct {
+		who, script string
+		want        bool
+	}{
+		{"me", squash, true},
+		{"ann", squash, false},
+		{"me", "git branch hotfix; " + squash, false},
+		{"me", "git update-ref refs/remotes/origin/main HEAD; " + squash, false},
+		{"me", "git update-ref refs/remotes/origin/main HEAD; " + squash + withID, true},
+		{"me", "git update-ref refs/jj/keep/1 HEAD; " + squash, true},
+		{"me", "git reset -q --hard HEAD~", false},
+		{"me", "export GIT_COMMITTER_DATE=2020-01-01T00:00; " + squash, false},
+	} {
+		dir := t.TempDir()
+		deployed := checkouttest.Run(t, dir, "git init -q; c first; c deployed"+withID+"; git rev-parse HEAD")
+		head := checkouttest.Run(t, dir, row.script+"; git rev-parse HEAD")
+		entry := &tfhosts.HistoryEntry{Origin: tfhosts.Origin{Commit: deployed, Who: row.who}}
+		if got := New(dir, tfhosts.Origin{Commit: head, Who: "me"}).relationTo(t.Context(), entry); got.Contained != row.want {
+			t.Errorf("%+v: got %+v", row, got)
 		}
 	}
 }

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Sources returns a hash of each file that systems may be built from, except the file of the machines. They are the same in all checkouts of a commit.
@@ -35,8 +37,8 @@ func (c *Checkout) Sources(ctx context.Context, machinesFile string) map[string]
 
 // sourceFiles returns the sorted files that systems may be built from: those that Git tracks, and all files of Nix. The names start in top.
 func sourceFiles(ctx context.Context, dir string) (top string, names []string) {
-	if top, ok := New(dir, "").git(ctx, "rev-parse", "--show-toplevel"); ok {
-		repository := New(top, "")
+	if top, ok := New(dir, tfhosts.Origin{}).git(ctx, "rev-parse", "--show-toplevel"); ok {
+		repository := New(top, tfhosts.Origin{})
 		tracked, _ := repository.git(ctx, "ls-files", "-z", "--recurse-submodules")
 		others, _ := repository.git(ctx, "ls-files", "-z", "--others", "--exclude-standard", "*.nix")
 		names = strings.Split(tracked+others, "\x00")

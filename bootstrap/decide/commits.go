@@ -57,6 +57,8 @@ func StaleCheckout(h History, commits Commits, origin tfhosts.Origin) (needs []c
 		case commit.Contained && last.Dirty && last.Who != origin.Who:
 			warn(" with uncommitted changes, which your checkout may not have", nil)
 		case commit.Contained:
+		case commit.Unknown && origin.Commit == "":
+			warn("; cannot check whether your files contain it, because they are not in a Git checkout", tfhosts.Say("with jujutsu, use a colocated repository"))
 		case hasStepsOfOthers && !commit.InClone:
 			warn(" with another state; your clone does not have it, so it counts as another project", nil)
 		case commit.Unknown:

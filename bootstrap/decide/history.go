@@ -92,7 +92,8 @@ func SystemBefore(seen tfhosts.Observed) string {
 // IsBadSystem reports whether the last deploy or reboot of a system has left its host degraded. A rollback returns to it only if the user names it.
 func IsBadSystem(history []tfhosts.HistoryEntry, system string) bool {
 	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		return e.System == system && e.Is(tfhosts.EntryDeploy, tfhosts.EntryReboot) && !e.Undone()
+		wasChosen := e.Is(tfhosts.EntryRollback) && !hasFailed(e)
+		return e.System == system && (wasChosen || e.Is(tfhosts.EntryDeploy, tfhosts.EntryReboot) && !e.Undone())
 	})
 	return e != nil && e.Verdict == tfhosts.Degraded && !e.Tolerated
 }

@@ -7,11 +7,11 @@ import (
 )
 
 // OtherState returns the entry of a history that names another shared state than the one at an address, or nil. The address of a local state
-// is "". A rollback uses no state, so it does not count.
+// is "". A rollback and "tf-hosts run" use no state, so they do not count.
 func OtherState(history []tfhosts.HistoryEntry, address string) *tfhosts.HistoryEntry {
 	// If a state was moved to somebody's machine, or given up, later entries have no address.
 	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		return !e.Is(tfhosts.EntryRollback) && (e.State != "" || address == "")
+		return !e.Is(tfhosts.EntryRollback) && !e.Stateless && (e.State != "" || address == "")
 	})
 	if e == nil || e.State == address {
 		return nil

@@ -38,3 +38,10 @@ func TestUsedState(t *testing.T) {
 		}
 	}
 }
+
+func TestRunHidesNoSharedState(t *testing.T) {
+	history := []tfhosts.HistoryEntry{{Origin: tfhosts.Origin{State: "s3://bucket/fleet"}}, {Origin: tfhosts.Origin{Stateless: true}}}
+	if OtherState(history, "") == nil {
+		t.Error("a machine without the address of the state may start a second one")
+	}
+}

@@ -174,7 +174,7 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, limit func(*ru
 	limit(&req)
 	defer func() { v.OnlyReboot = req.OnlyReboot }() // also if it does not come as far as the runner
 	if err != nil {
-		return tfhosts.Untouched(node.Name, tfhosts.Unreachable, err.Error(), "")
+		return tfhosts.Untouched(node.Name, tfhosts.Unreachable, err.Error(), nil)
 	}
 	if seen := d.cfg.Silence(ctx, node); seen != nil {
 		return d.refuse(tfhosts.Untouched(node.Name, seen.Status, seen.Error, seen.Hint))
@@ -189,7 +189,7 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, limit func(*ru
 	}
 	req.HasStopped = d.hasStopped
 	if req.HasStopped() && node.Settings.Goal != "dry-activate" {
-		return tfhosts.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", "")
+		return tfhosts.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", nil)
 	}
 	req.Origin = d.cfg.Origin
 	if len(node.Keys) > 0 {

@@ -19,7 +19,7 @@ func (g Gatherer) Authorize(ctx context.Context, p *proposal.Proposal, req *runn
 	if g.Approver.HasAnswerAbout(req.Name) { // the state does not show that somebody has switched the host while the question waited
 		seen := g.Hosts.Observe(ctx, runner.Request{Name: req.Name, Node: req.Node, Settings: req.Settings, PinFile: req.PinFile})
 		if seen.Status != "" {
-			return new(tfhosts.Untouched(req.Name, seen.Status, seen.Error, ""))
+			return new(tfhosts.Untouched(req.Name, seen.Status, seen.Error, nil))
 		}
 		since = g.Histories.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true})
 		if !req.OnlyKeys {

@@ -33,7 +33,7 @@ func NewHistories(c *checkout.Checkout, origin tfhosts.Origin, allow consent.All
 	return &Histories{checkout: c, origin: origin, allow: allow, events: events, cutOff: map[string]tfhosts.HistoryEntry{}}
 }
 
-// ChecksCommits reports whether Needs can return anything.
+// ChecksCommits reports whether a history can call for consent.
 func (h *Histories) ChecksCommits() bool {
 	return h.origin.Commit != "" && !h.allow.Has(consent.StaleCheckout, "")
 }
@@ -42,7 +42,7 @@ func (h *Histories) ChecksCommits() bool {
 // concurrent use.
 func (h *Histories) Needs(ctx context.Context, histories ...decide.History) (all []consent.Need) {
 	for _, one := range histories {
-		if !h.ChecksCommits() || h.allow.Has(consent.StaleCheckout, one.Host) {
+		if h.allow.Has(consent.StaleCheckout, one.Host) {
 			continue
 		}
 		needs, warnings := decide.StaleCheckout(one, h.checkout.Commits(ctx, one, h.origin.State), h.origin)
@@ -57,7 +57,10 @@ func (h *Histories) Needs(ctx context.Context, histories ...decide.History) (all
 // NeedsOfDeploy is for a host that no proposal has judged. It returns the consent that the deploy of req needs, because of a rollback or of a
 // colleague's deploy.
 func (h *Histories) NeedsOfDeploy(ctx context.Context, req runner.Request, seen tfhosts.Observed) []consent.Need {
-	needs := h.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true})
+	var needs []consent.Need
+	if changesNothing := seen.Runs(req.Node.ConfigIdentity) && len(req.Keys) == 0; !changesNothing {
+		needs = h.Needs(ctx, decide.History{Host: req.Name, Entries: seen.History, IsNode: true})
+	}
 	if req.OnlyLost {
 		return needs
 	}

@@ -76,7 +76,7 @@ func describeLoss(use decide.StateUse) string {
 func lostStateHint() tfhosts.Hint {
 	return tfhosts.Advise("restore it from the machine that deployed last", tfhosts.Cmd("state restore")).
 		Advise("or from a backup", tfhosts.Cmd("state push", "FILE")).
-		Advise("or start with a new state, which creates all resources again", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		Advise("or, to start with a new state, which creates all resources again, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 }
 
 // secondBootstrapError refuses the bootstrap of a fleet that was deployed before. self may be nil.
@@ -94,7 +94,7 @@ func secondBootstrapError(uses []decide.StateUse, self *tfhosts.SelfBackend) err
 	}
 	hint = hint.Say("after a destroy or an unfinished bootstrap, continue on the machine that ran it").
 		Advise("if the server is gone, continue on the machine that deployed last, after", tfhosts.Cmd("state restore", "--local")).
-		Advise("or start with a new state, which creates all resources again", tfhosts.Cmd("apply", "--allow-lost-state").With("BOOTSTRAP", "1"))
+		Advise("or, to start with a new state, which creates all resources again, add", tfhosts.Flag("--allow-lost-state"))
 	return tfhosts.WithExit(code, hint, fmt.Errorf("not starting a second bootstrap: the state server does not answer, but %s", use))
 }
 

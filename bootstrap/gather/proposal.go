@@ -96,10 +96,9 @@ func (g Gatherer) requestIn(p *proposal.Proposal, name string) decide.Request {
 func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open []string) error {
 	var changed []decide.History
 	if g.Steps != nil {
-		if g.Histories.ChecksCommits() || g.StateCheck.StartsSharedState() {
-			connects := g.Request.Verb != "plan" || g.StateCheck.MayBeLost() && !p.Scope.SkipRefresh
-			changed = g.Histories.OfSteps(ctx, g.Steps, p, g.Setup, connects)
-		}
+		mayRefuse := g.Histories.ChecksCommits() || g.StateCheck.StartsSharedState()
+		connects := g.Request.Verb != "plan" || g.StateCheck.MayBeLost() && !p.Scope.SkipRefresh
+		changed = g.Histories.OfSteps(ctx, g.Steps, p, g.Setup, mayRefuse && connects)
 		if g.Request.AsksAll && !p.Scope.IsLimited() && !g.Request.FromSavedPlan {
 			g.Histories.NoteCutOff(g.Steps)
 		}
@@ -115,6 +114,10 @@ func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open
 	if err := g.StateCheck.Lost(ctx, changed); err != nil {
 		return err
 	}
+	changed = slices.DeleteFunc(changed, func(h decide.History) bool { // such a deploy only updates the state
+		d := p.Decisions[h.Host]
+		return h.IsNode && !d.IsRelease && len(d.Keys) == 0 && d.Running == d.Profile
+	})
 	p.Needs = append(p.Needs, g.Histories.Needs(ctx, changed...)...)
 	return nil
 }

@@ -63,7 +63,7 @@ func (c StateCheck) OtherAddress(histories []decide.History) error {
 		if e == nil {
 			continue
 		}
-		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to use this one anyway`, tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		hint := tfhosts.Advise(`check the address ("state", http_backend, TF_HTTP_ADDRESS); to use this one anyway, apply once with`, tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 		return c.refuse(fmt.Sprintf("%s, but %s", found, decide.StateUse{Host: h.Host, Entry: e}), hint)
 	}
 	return nil

@@ -89,7 +89,7 @@ func TestAnswerCoversOneCommit(t *testing.T) {
 		return deployedFrom{origin: tfhosts.Origin{Who: "ann", Commit: strings.Repeat(digit, 40)}}
 	}
 	g := Gatherer{
-		Histories: NewHistories(checkout.New(dir, head), tfhosts.Origin{Commit: head}, nil, nil),
+		Histories: NewHistories(checkout.New(dir, tfhosts.Origin{Commit: head}), tfhosts.Origin{Commit: head}, nil, nil),
 		Approver:  approval.New(approval.Config{Ask: func(string) (bool, error) { return true, nil }}),
 	}
 	if err := g.Approver.Approve(g.Histories.Needs(t.Context(), byAnn("a").history()), "apply?", false); err != nil {

@@ -200,7 +200,7 @@ func checkBackendNode(cfg *bootstrap.Config, chosen []string) error {
 // are refused: for them, the user must name a group.
 func route(cfg *bootstrap.Config, chosen []string) (map[string][]string, error) {
 	verb := cfg.Verb
-	hint := tfhosts.Advise("name the group", tfhosts.Cmd(cfg.Verb.Command())).In(tfhosts.HintFlags{Group: "GROUP"})
+	hint := tfhosts.Advise("name the group with", tfhosts.Flag("--group", "GROUP"))
 	refuse := func(format string, args ...any) (map[string][]string, error) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf(format, args...))
 	}

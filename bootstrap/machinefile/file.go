@@ -457,7 +457,7 @@ func (m *File) WhyDeferred(name string, unevaluated error) (v tfhosts.Verdict, i
 
 // NotReady returns the verdict of a host whose machine does not exist or has failed.
 func NotReady(host, sentence, hint string) tfhosts.Verdict {
-	return tfhosts.Untouched(host, tfhosts.Unreachable, sentence, hint)
+	return tfhosts.Untouched(host, tfhosts.Unreachable, sentence, tfhosts.Say(hint))
 }
 
 // InstallConsent returns why the disks of a node may be erased.

@@ -77,7 +77,7 @@ func (r Rollback) Before(run string, answers map[string]tfhosts.Observed) (targe
 		case !undoing.IsDue:
 			done = append(done, name)
 		case undoing.Obstacle != "":
-			r.refuse(name, tfhosts.CheckRefused, undoing.Obstacle+"; nothing was changed", chooseGeneration(name).String())
+			r.refuse(name, tfhosts.CheckRefused, undoing.Obstacle+"; nothing was changed", chooseGeneration(name))
 		default:
 			targets = append(targets, Target{Node: name, From: answers[name].Running, To: undoing.To, check: isStillDue(answers[name], run)})
 		}

@@ -51,7 +51,7 @@ func (r Rollback) Previous(ctx context.Context, answers map[string]tfhosts.Obser
 		case len(r.Nodes) == 1:
 			return nil, errs[i]
 		default:
-			r.refuse(name, tfhosts.CheckRefused, errs[i].Error(), chooseGeneration(name).String())
+			r.refuse(name, tfhosts.CheckRefused, errs[i].Error(), chooseGeneration(name))
 		}
 	}
 	return targets, nil
@@ -63,7 +63,7 @@ func listGenerations(node string) tfhosts.Hint {
 }
 
 func chooseGeneration(node string) tfhosts.Hint {
-	return listGenerations(node).Advise("then choose one", tfhosts.Cmd("rollback", node, "--to", "GENERATION"))
+	return listGenerations(node).Advise("then choose one for each node", tfhosts.Cmd("rollback", "NODE", "--to", "GENERATION"))
 }
 
 // systemOfGeneration returns the system of a generation on the host of a node.

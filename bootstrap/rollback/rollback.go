@@ -60,7 +60,7 @@ func (r Rollback) Ask(ctx context.Context) (map[string]tfhosts.Observed, error) 
 		case seen.NoAnswer && r.MayBeOff(seen.Node):
 			r.Report.AddOff(seen.Node)
 		case seen.NoAnswer:
-			r.refuse(seen.Node, seen.Status, seen.Error, "") // the hint would be about an apply
+			r.refuse(seen.Node, seen.Status, seen.Error, nil) // the hint would be about an apply
 		default:
 			r.refuse(seen.Node, seen.Status, seen.Error, seen.Hint)
 		}
@@ -80,7 +80,7 @@ func (r Rollback) observe(ctx context.Context, names []string) []tfhosts.Observe
 	return all
 }
 
-func (r Rollback) refuse(node string, status tfhosts.Status, why, hint string) {
+func (r Rollback) refuse(node string, status tfhosts.Status, why string, hint tfhosts.Hint) {
 	v := tfhosts.Untouched(node, status, why, hint)
 	v.Rollback = true
 	r.Report.AddNode(v)
@@ -104,7 +104,7 @@ func (r Rollback) Restore(ctx context.Context, targets []Target) {
 
 func (r Rollback) restore(ctx context.Context, t Target) {
 	if ctx.Err() != nil {
-		r.refuse(t.Node, tfhosts.NotStarted, "interrupted before its rollback began", "")
+		r.refuse(t.Node, tfhosts.NotStarted, "interrupted before its rollback began", nil)
 		return
 	}
 	node := r.Nodes[t.Node]

@@ -174,10 +174,10 @@ func (r *Report) LeftErr() error {
 	return errors.Join(errs...)
 }
 
-// RedeployHint returns the command that deploys unchanged nodes.
+// RedeployHint returns the flags that deploy unchanged nodes.
 func RedeployHint(names ...string) tfhosts.Hint {
 	list := strings.Join(names, ",")
-	return tfhosts.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", list, "--redeploy", list))
+	return tfhosts.Advise("to deploy the system of your setup, apply with", tfhosts.Flag("--on", list, "--redeploy", list))
 }
 
 // ErrNothingBuilds ends a run whose only changes are systems that do not build.

@@ -173,7 +173,8 @@ func inTwoCycles(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 
 // EmptyWave returns the error for an entry of runner.waves whose selection has failed, as it does after the removal of the last canary.
 func EmptyWave(index int, err error) error {
-	return fmt.Errorf("runner.waves[%d]: %w; correct or remove that entry in the setup file", index, err)
+	return tfhosts.WithExit(tfhosts.ExitUsage, "if you have removed or renamed a node, correct or remove that entry of runner.waves in the setup file",
+		fmt.Errorf("runner.waves[%d]: %s", index, err.Error())) // the hints of err are for a selector on the command line
 }
 
 // check refuses a policy that would have no effect on a proposal.
@@ -207,7 +208,7 @@ func checkRunOnce(p *proposal.Proposal, stages []Stage) error {
 	for _, st := range stages {
 		for _, c := range st.Changes {
 			if first := begun[c.Component]; first != "" && c.Role.RunsOnce {
-				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put that host into the first wave, or begin with it", tfhosts.Cmd("apply", "--on", c.Host)),
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put that host into the first wave, or first apply with", tfhosts.Flag("--on", c.Host)),
 					fmt.Errorf("circuit %s has a step with run_once on %s, but %s would come first", p.Circuits[c.Component].Name, c.Host, first))
 			}
 		}

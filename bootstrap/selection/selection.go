@@ -159,7 +159,7 @@ func (s Selector) SelectHosts(ctx context.Context, scope fleet.Scope) (fleet.Sco
 	}
 	for _, c := range listed.Changes {
 		if c.Kind == proposal.Step && c.Was != "" && !slices.Contains(only.Instances, c.Address) {
-			return scope, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("first store the new names, which changes no host", tfhosts.Cmd("apply", "-refresh-only")),
+			return scope, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("first store the new names, which changes no host; apply to all hosts with", tfhosts.Flag("-refresh-only")),
 				fmt.Errorf("OpenTofu cannot plan only some hosts while a moved block renames %s", c.Was))
 		}
 	}

@@ -58,7 +58,7 @@ func (s Selector) skipUnreachable(ctx context.Context, listed *proposal.Proposal
 			delete(dead, name)
 		case d.Action == decide.Skip:
 			s.warnOfSkip(name, ": "+d.Error)
-			s.Report.AddNode(tfhosts.Untouched(name, d.Status, "", ""))
+			s.Report.AddNode(tfhosts.Untouched(name, d.Status, "", nil))
 		default:
 			continue
 		}

@@ -217,7 +217,7 @@ func (s *Session) Explain(ctx context.Context, failure error) error {
 		hint = s.skipHint()
 	}
 	if hint == nil && name == "apply" && s.cfg.SavedPlan != "" && s.state.StoredCount() == 0 {
-		hint = tfhosts.Advise("if your configuration has changed since the plan, make and review a new one", tfhosts.Cmd("plan", "-out="+s.cfg.SavedPlan))
+		hint = tfhosts.Say("if your configuration has changed since the plan, make and review a new one")
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, failure)
 }
@@ -229,7 +229,7 @@ func (s *Session) skipHint() tfhosts.Hint {
 	if !plans || s.cfg.SkipUnreachable || len(dead) == 0 {
 		return nil
 	}
-	return tfhosts.Advise("to leave out the hosts that do not answer ("+strings.Join(dead, ", ")+")", tfhosts.Cmd(s.cfg.Verb.Name, "--skip-unreachable"))
+	return tfhosts.Advise("to leave out the hosts that do not answer ("+strings.Join(dead, ", ")+"), add", tfhosts.Flag("--skip-unreachable"))
 }
 
 // SilentHosts returns the addresses of the hosts of circuits that have not answered in the last plan or apply.

@@ -83,7 +83,7 @@ func StartHint(node string) tfhosts.Hint {
 // ever had a state.
 func (c Config) unreachableError(err error, known bool) error {
 	if down, ok := errors.AsType[*stoppedError](err); ok && (known || !c.Bootstrap) {
-		hint := StartHint(down.node).Advise("if you have not deployed it yet", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
+		hint := StartHint(down.node).Advise("if you have not deployed it yet, apply with", tfhosts.Variable("BOOTSTRAP"))
 		if known {
 			hint = StartHint(down.node).
 				Advise("if that unit no longer exists", tfhosts.Cmd("state restore", "--local")).
@@ -99,7 +99,7 @@ func (c Config) unreachableError(err error, known bool) error {
 		hint = tfhosts.Advise("make sure that you can log in to the node that runs the state server", tfhosts.Cmd("ssh", c.Setup.Self.Node))
 	}
 	if c.SelfServed && !known && !c.Bootstrap {
-		hint = hint.Advise("if you have not deployed the state server yet", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
+		hint = hint.Advise("if you have not deployed the state server yet, apply with", tfhosts.Variable("BOOTSTRAP"))
 	}
 	if c.Bootstrap && c.Setup.Self == nil {
 		hint = hint.Say("or set self_backend to the node that runs the state server, so that tf-hosts asks only this node")

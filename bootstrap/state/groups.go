@@ -46,8 +46,8 @@ func CheckNoGroups(stateDir, address string, verb tfhosts.Verb) error {
 	if err != nil || len(used) == 0 {
 		return err
 	}
-	hint := tfhosts.Advise("for all groups", tfhosts.Cmd("all "+verb.Command())).Advise("for one group", tfhosts.Cmd(verb.Command()))
-	return tfhosts.WithExit(tfhosts.ExitUsage, hint.In(tfhosts.HintFlags{Group: used[0]}),
+	hint := tfhosts.Advise("begin your command with", tfhosts.Cmd("all")).Advise("for only one group, add", tfhosts.Flag("--group", used[0]))
+	return tfhosts.WithExit(tfhosts.ExitUsage, hint,
 		fmt.Errorf(`the fleet at %s is deployed with "tf-hosts all" (group %q); without "all", its nodes would be in two states`, address, used[0]))
 }
 

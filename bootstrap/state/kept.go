@@ -90,9 +90,9 @@ func (c Config) keptElsewhere(sit situation, other bool) decision {
 		refused.hint = tfhosts.Advise("continue", tfhosts.Cmd("state migrate"))
 	case other:
 		refused.lost += ", and the server has another one"
-		refused.hint = tfhosts.Advise("to use the one on the server instead of the one on this machine", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		refused.hint = tfhosts.Advise("to use the one on the server instead of the one on this machine, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	case c.SelfServed && !sit.reachable:
-		refused.hint = tfhosts.Advise("deploy the state server and move the state there", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))
+		refused.hint = tfhosts.Advise("to deploy the state server and move the state there, apply with", tfhosts.Variable("BOOTSTRAP"))
 	}
 	return refused
 }

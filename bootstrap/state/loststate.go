@@ -229,7 +229,7 @@ func (s *State) refuse(d decision) error {
 // decideMoved refuses to use the old copy of a state that was moved away.
 func decideMoved(to string) decision {
 	hint := tfhosts.Say(SetupAdvice(to)).Advise("or move the state back", tfhosts.Cmd("state migrate", "--from", to)).
-		Advise("or, to use the old copy", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		Advise("or, to use the old copy, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	if to == tfhosts.LocalState {
 		to = "the machine of the person who moved it"
 	}
@@ -358,10 +358,10 @@ func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
 	}
 	if stored == nil {
 		return tfhosts.Advise("restore the last known state", tfhosts.Cmd("state restore")).
-			Advise("or start with a new state", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+			Advise("or, to start with a new state, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	}
 	if !r.known() {
-		return tfhosts.Advise("check the address (http_backend, TF_HTTP_ADDRESS); to use that state", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+		return tfhosts.Advise("check the address (http_backend, TF_HTTP_ADDRESS); to use that state, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	}
 	path := r.journal.dir
 	if last, err := r.lastKnown(); err == nil {
@@ -371,5 +371,5 @@ func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
 	if have, err := api.ParseMeta(stored); err == nil && have.Compare(r.State) == api.Older {
 		hint = hint.Advise("to restore the newer one", tfhosts.Cmd("state push", path))
 	}
-	return hint.Advise("to continue with the one on the backend", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+	return hint.Advise("to continue with the one on the backend, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 }

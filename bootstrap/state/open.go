@@ -166,7 +166,7 @@ func (l *location) beforeServer(sit situation, d decision) decision {
 	switch {
 	case l.Verb.Name == forceUnlock && sit.reachable:
 	case unfinished && l.Verb.Name == "apply":
-		d.hint = tfhosts.Advise("continue the bootstrap", tfhosts.Cmd("apply").With("BOOTSTRAP", "1")).Advise("or remove its machines", tfhosts.Cmd("destroy"))
+		d.hint = tfhosts.Advise("to continue the bootstrap, apply with", tfhosts.Variable("BOOTSTRAP")).Advise("or remove its machines", tfhosts.Cmd("destroy"))
 	case unfinished:
 		return decision{place: InFile, notice: "the bootstrap has not finished; using the local state"}
 	case nothingYet && (l.Verb.Name == "plan" || l.Verb.Name == "show" || l.Verb.Name == "destroy" && l.records.Mode == ModeBootstrapping):

@@ -260,7 +260,7 @@ func (c Config) wrongAddress(other *Ledger, why string) decision {
 	} else if c.Setup.Group == "" {
 		d.hint = d.hint.Advise("to move the other state here", tfhosts.Cmd("state migrate", "--from", other.Address))
 	}
-	d.hint = d.hint.Advise("to start a new state here", tfhosts.Cmd("apply").With("BOOTSTRAP_ALLOW_LOST_STATE", "1"))
+	d.hint = d.hint.Advise("to start a new state here, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	return d
 }
 

@@ -69,7 +69,7 @@ func (c Config) needsNewState(sit situation, d decision) bool {
 func (c Config) noState() decision {
 	return decision{
 		elsewhere: true, lost: "there is no state at " + c.Setup.Backend.Address,
-		hint: tfhosts.Say(`check "state" in the setup file`).Advise("if this is a new project", tfhosts.Cmd("apply", "--new-state")).
+		hint: tfhosts.Say(`check "state" in the setup file`).Advise("if this is a new project, apply with", tfhosts.Flag("--new-state")).
 			Advise("if the state is somewhere else", tfhosts.Cmd("state migrate", "--from", "ADDRESS")).
 			Advise("if it was deleted, run this on the machine that deployed last", tfhosts.Cmd("state restore")),
 	}

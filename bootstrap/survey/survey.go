@@ -258,8 +258,12 @@ func (s *Survey) Closures(ctx context.Context, set nodes.Set) map[string][]nix.P
 	names := tfhosts.SortedNames(set)
 	found := make([][]nix.Path, len(names))
 	tfhosts.All(len(names), func(i int) {
-		if req, err := set[names[i]].Request(); err == nil {
-			_, found[i], _ = s.observer.Running(ctx, req) // the plan says that it cannot list the packages
+		req, err := set[names[i]].Request()
+		if err == nil {
+			_, found[i], err = s.observer.Running(ctx, req)
+		}
+		if err != nil && ctx.Err() == nil {
+			s.events.WarnAbout(names[i], "cannot list the packages on the host: "+err.Error(), nil)
 		}
 	})
 	closures := map[string][]nix.Path{}

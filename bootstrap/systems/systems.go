@@ -169,18 +169,21 @@ func (s *Systems) HasTried(identity string) bool {
 // Built returns that result, or the zero value.
 func (s *Systems) Built(identity string) nix.BuildResult { return s.built[identity] }
 
-// BuildFailure returns an error with the nodes whose systems do not build, or nil. It has each cause once.
-func (s *Systems) BuildFailure(set nodes.Set) error {
+// BuildFailure returns an error with the nodes whose systems do not build, or nil. It has each cause once, except those of the
+// nodes that a plan has shown.
+func (s *Systems) BuildFailure(set nodes.Set, shown []string) error {
 	errorOf := func(name string) error { return s.built[set[name].ConfigIdentity].Err }
 	failed := slices.DeleteFunc(tfhosts.SortedNames(set), func(name string) bool { return errorOf(name) == nil })
 	if len(failed) == 0 {
 		return nil
 	}
-	var causes []error
+	errs := []error{fmt.Errorf("%d of %d systems do not build: %s", len(failed), len(set), tfhosts.ListHosts(failed))}
 	for _, names := range tfhosts.GroupBy(failed, func(name string) string { return tfhosts.CauseOf(name, errorOf(name).Error()) }) {
-		causes = append(causes, fmt.Errorf("%s: %w", tfhosts.SomeOf(names), errorOf(names[0])))
+		if !slices.ContainsFunc(names, func(name string) bool { return slices.Contains(shown, name) }) {
+			errs = append(errs, fmt.Errorf("%s: %w", tfhosts.SomeOf(names), errorOf(names[0])))
+		}
 	}
-	return fmt.Errorf("%d of %d systems do not build: %w", len(failed), len(set), errors.Join(causes...))
+	return tfhosts.WithExit(tfhosts.ExitFailed, nix.HintOfMachine(errorOf(failed[0])), errors.Join(errs...))
 }
 
 // Paths returns the store paths of systems by their config identities, as far as this machine knows them. It builds nothing.

@@ -184,8 +184,8 @@ func TestBuildFailureHasEachCauseOnce(t *testing.T) {
 		n.ConfigIdentity = name
 		set[name] = n
 	}
-	const want = "3 of 4 systems do not build: db: the disk is full\nweb1, web2: web1 has no compiler"
-	if got := fmt.Sprint(s.BuildFailure(set)); got != want {
+	const want = "3 of 4 systems do not build: db, web1, web2\nweb1, web2: web1 has no compiler"
+	if got := fmt.Sprint(s.BuildFailure(set, []string{"db"})); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -16,14 +16,12 @@
 //	planned/ID.json  the systems that a plan built, until an apply supersedes it
 //	packages/        the packages of the systems on the hosts
 //	verdict.json     the last verdict of each node
-//	known_hosts      host keys that were accepted on the first connection
 //	pins/NODE        the pinned host key of a node, for the system's ssh
 //	step-logins.json the logins of the hosts of steps
 //	groups.json      the addresses that "tf-hosts all" uses for its groups
 package workdir
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -32,7 +30,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -48,8 +45,9 @@ import (
 // configured one, never that of a tunnel.
 func Path(stateDir, address string) string { return filepath.Join(stateDir, api.StateKey(address)) }
 
-// KnownHosts returns the path of the known_hosts file.
-func KnownHosts(path string) string { return filepath.Join(path, "known_hosts") }
+// KnownHosts returns the file with the host keys that were accepted on a first connection. All working directories share it, because a host
+// has the same key with every state.
+func KnownHosts(path string) string { return filepath.Join(filepath.Dir(path), "known_hosts") }
 
 // StepLogins returns the path of the file with the logins of the hosts of steps.
 func StepLogins(path string) string { return filepath.Join(path, "step-logins.json") }
@@ -152,25 +150,18 @@ func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
 }
 
 // CopyHostData copies what the directory knows about the hosts to the directory of another state
-// that replaces this one: their keys, logins and verdicts. It can be repeated.
+// that replaces this one: their logins and verdicts. It can be repeated.
 func (d *Dir) CopyHostData(to string, fault durable.Fault) error {
-	for _, path := range []func(string) string{KnownHosts, StepLogins, RecordPath} {
+	for _, path := range []func(string) string{StepLogins, RecordPath} {
 		body, err := os.ReadFile(path(d.Path))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("copying host keys and verdicts: %w", err)
+			return fmt.Errorf("copying logins and verdicts: %w", err)
 		}
-		have, err := os.ReadFile(path(to))
-		switch {
-		case errors.Is(err, fs.ErrNotExist):
-		case err != nil:
-			return fmt.Errorf("copying host keys and verdicts: %w", err)
-		case path(to) != KnownHosts(to) || bytes.Contains(have, body):
+		if _, err := os.Stat(path(to)); err == nil {
 			continue
-		default: // a bootstrap has connected to the node of the state server
-			body = slices.Concat(have, body)
 		}
 		if err := durable.Replace(path(to), body, 0o600, "knowledge", fault); err != nil {
 			return err

@@ -78,7 +78,7 @@ func TestSlowOneBadNode(t *testing.T) {
 			if !strings.Contains(sentence, row.says) || !strings.Contains(res.stderr, sentence) {
 				t.Errorf("verdict %q, want it with %q, and on stderr", sentence, row.says)
 			}
-			if hint := r.record().Nodes["prod.bad"].Hint; hint == "" {
+			if hint := r.record().Nodes["prod.bad"].Hint; hint == nil {
 				t.Error("the verdict has no hint")
 			}
 			after, err := row.host.System(context.Background())

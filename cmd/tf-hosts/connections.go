@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
 	"fediversity.eu/tf-hosts/bootstrap"
@@ -25,19 +23,19 @@ type connections struct {
 	pool   *remote.Pool
 	driver bootstrap.Driver
 	steps  *provider.Runtime
-	// temporary is a directory to remove, or "".
-	temporary string
 }
 
 func (c *connections) close() error {
-	return errors.Join(c.steps.Close(), c.pool.Close(), os.RemoveAll(c.temporary))
+	return errors.Join(c.steps.Close(), c.pool.Close())
 }
 
-// newConnections is for a verb that changes hosts. The keys of new hosts are added to the known_hosts of workDir.
+// newConnections is for a verb that changes hosts.
 func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhosts.Origin) *connections {
 	known := workdir.KnownHosts(workDir)
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins})
 	run := runner.NewRunID() // with the same one, its steps and its deploys do not wait for each other
+	flags := p.hintFlags()
+	flags.NoSetup = s.Path == ""
 	var all []tfhosts.Node
 	for _, name := range tfhosts.SortedNames(s.Nodes) {
 		all = append(all, s.Nodes[name].Node)
@@ -45,47 +43,38 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 	return &connections{
 		pool: pool,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
-			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
+			Dir: s.Dir, RootModule: s.RootModule, HintFlags: flags, Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, OriginRun: p.runID, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
+			KnownHosts: known, WorkDir: workDir, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, OriginRun: p.runID, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
 	}
 }
 
-// newReadOnlyConnections is for a verb that changes nothing. It uses a copy of the known_hosts,
-// and reports only the warnings and waits of connections. events receives those of Nix, and may be nil.
+// newReadOnlyConnections is for a verb that keeps no systems in the working directory.
+// It reports only the warnings, waits and new host keys of connections. events receives those of Nix, and may be nil.
 func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.Event)) (*connections, error) {
 	workDir, err := workDirOf(p.env, s)
 	if err != nil {
 		return nil, err
 	}
-	temporary, err := os.MkdirTemp("", "tf-hosts-look-")
-	if err != nil {
-		return nil, fmt.Errorf("creating a temporary directory: %w", err)
-	}
-	known := filepath.Join(temporary, "known_hosts")
-	if text, err := os.ReadFile(workdir.KnownHosts(workDir)); err == nil {
-		if err := os.WriteFile(known, text, 0o600); err != nil {
-			return nil, errors.Join(fmt.Errorf("copying known_hosts: %w", err), os.RemoveAll(temporary))
-		}
-	}
+	known := workdir.KnownHosts(workDir)
 	warnings := func(e tfhosts.Event) {
-		if e.Kind == tfhosts.EventWarning || e.Kind == tfhosts.EventWait {
+		if e.Kind == tfhosts.EventWarning || e.Kind == tfhosts.EventWait || e.Op == "connect.hostkey" {
 			p.log.Event(e)
 		}
 	}
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins})
 	return &connections{
-		pool: pool, temporary: temporary,
+		pool: pool,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
 			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Events: events,
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
+			KnownHosts: known, WorkDir: workDir, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 		}),
 	}, nil
 }

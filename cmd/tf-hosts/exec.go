@@ -105,7 +105,7 @@ func runExec(ctx context.Context, p *program, opts *execOptions, argv []string) 
 	}
 	if n := failedOn(results); n > 0 {
 		code := execCode(results)
-		err = errors.Join(tfhosts.WithExit(code, shellHint(code, opts.on, argv), fmt.Errorf("the command failed on %d of %s", n, english.Plural(len(results), "host", ""))), err)
+		err = errors.Join(tfhosts.WithExit(code, shellHint(code, argv), fmt.Errorf("the command failed on %d of %s", n, english.Plural(len(results), "host", ""))), err)
 	}
 	return err
 }
@@ -129,11 +129,11 @@ func execCode(results []execResult) int {
 
 // shellHint returns a hint if the whole command was quoted as one word, as for ssh. Without a shell, that is the name
 // of a program, which the host does not find (exit code 127).
-func shellHint(code int, on, argv []string) tfhosts.Hint {
+func shellHint(code int, argv []string) tfhosts.Hint {
 	if code != 127 || len(argv) != 1 || !strings.ContainsAny(argv[0], " \t\n") {
 		return nil
 	}
-	return tfhosts.Advise("the command runs without a shell; to start one", tfhosts.Cmd("exec", "--on", strings.Join(on, ","), "--", "sh", "-c", argv[0]))
+	return tfhosts.Advise("the command runs without a shell; to start one, end it with", tfhosts.Flag("--", "sh", "-c", argv[0]))
 }
 
 func failedOn(results []execResult) int {

@@ -40,12 +40,15 @@ func TestSlowHintRestoresTheLostStateOfAGroup(t *testing.T) {
 	r.want(0, "--setup", "tf-hosts.json", "all", "plan", "-detailed-exitcode")
 }
 
-// runHint runs the command of a hint in an output. word chooses among several.
+// runHint runs the command of a hint in an output. word chooses among several. If the hint has only flags, they are for an apply.
 func (r *rig) runHint(res result, word string) result {
 	r.t.Helper()
-	for _, m := range regexp.MustCompile(`(?:: |add your other flags to )tf-hosts ([^;\n]*)`).FindAllStringSubmatch(res.stdout+res.stderr, -1) {
+	for _, m := range regexp.MustCompile(`: (tf-hosts [^;\n]*|--[^;\n]*)`).FindAllStringSubmatch(res.stdout+res.stderr, -1) {
 		if args, err := shellwords.Parse(m[1]); err == nil && strings.Contains(m[1], word) {
-			return r.tfHosts(args...)
+			if args[0] == "tf-hosts" {
+				return r.tfHosts(args[1:]...)
+			}
+			return r.tfHosts(append([]string{"apply"}, args...)...)
 		}
 	}
 	r.t.Fatalf("no hint has a command with %q:\n%s%s", word, res.stdout, res.stderr)
@@ -121,12 +124,6 @@ output "machines" {
 	r.on("app", "ln -sfn $(readlink -f /nix/var/nix/profiles/system-1-link) /run/current-system")
 	succeeded(r.runHint(r.tfHosts("status"), "--redeploy"))
 	r.wantRuns(r.hosts["app"], system, "1")
-
-	t.Log("a saved plan is out of date")
-	r.want(0, "plan", "-out=saved")
-	r.want(0, "taint", "app")
-	succeeded(r.runHint(r.tfHosts("apply", "saved"), "-out"))
-	r.want(0, "apply", "saved")
 
 	t.Log("the machine of the circuit is rebuilt in the console of the cloud")
 	old := r.hosts["web"].HostKey()

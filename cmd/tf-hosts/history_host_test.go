@@ -74,7 +74,7 @@ func TestSlowHistoryOfANode(t *testing.T) {
 
 	three := r.system("app", fleettest.ClosureSpec{Version: "3.0"})
 	r.runner["limits"] = map[string]any{"steady": 2, "guard": 5}
-	(&guardRig{circuitRig: &circuitRig{rig: r.asJobOf("eve")}}).killAt("activate.reconnect")
+	(&guardRig{circuitRig: &circuitRig{rig: r.asJobOf("eve").with("TF_HOSTS_ALLOW=resume")}}).killAt("activate.reconnect")
 	r.server.Close()
 	var all []tfhosts.HistoryEntry
 	eventually(t, time.Minute, "the end of the trial", func() bool {

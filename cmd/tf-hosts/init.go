@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
@@ -228,7 +230,7 @@ func readFlake(ctx context.Context, p *program, path string, file *setup.File) (
 		return draft, nil
 	}
 	if p.warnOfVariables(""); len(draft.Nodes)+len(draft.Others) == 0 {
-		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hintWithoutSystems(p, dir), errors.New("found no NixOS system in nixosConfigurations, a hive or deploy.nodes"))
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hintWithoutSystems(p, dir), fmt.Errorf("found no NixOS system in %q", dir))
 	}
 	return draft, nil
 }
@@ -236,12 +238,28 @@ func readFlake(ctx context.Context, p *program, path string, file *setup.File) (
 // hintWithoutSystems returns what to do if a directory has no systems.
 func hintWithoutSystems(p *program, dir string) tfhosts.Hint {
 	has := func(name string) bool { _, err := os.Stat(filepath.Join(dir, name)); return err == nil }
+	nixos := "<nixpkgs/nixos>"
+	for _, pins := range []string{"npins", "nix/sources.nix", "lon.nix"} { // the second is from niv
+		if has(pins) {
+			nixos = `"${(import ./` + pins + `).nixpkgs}/nixos"`
+		}
+	}
+	example := "{ web1 = import " + nixos + " { configuration = ./web1/configuration.nix; }; }"
+	hasNixFiles := slices.ContainsFunc([]string{"*.nix", "*/configuration.nix", "*/*/configuration.nix"}, func(pattern string) bool {
+		found, _ := fs.Glob(os.DirFS(dir), pattern) // the patterns are valid
+		return len(found) > 0
+	})
 	switch flake := cmp.Or(p.env.Getenv("NH_OS_FLAKE"), p.env.Getenv("NH_FLAKE")); {
 	case has(setup.FlakeFile):
 		return tfhosts.Say("add your systems to nixosConfigurations in flake.nix")
-	case has("configuration.nix"):
+	case has(setup.HiveFile):
+		return tfhosts.Say("add your nodes to " + setup.HiveFile)
+	case has("configuration.nix") && !has("system.nix"):
+		system := "import " + nixos + " { configuration = ./configuration.nix; }"
 		return tfhosts.Advise("make a system of your configuration, and run init again",
-			tfhosts.Shell(`echo 'import <nixpkgs/nixos> { configuration = ./configuration.nix; }' >system.nix`))
+			tfhosts.Shell("echo "+shellescape.Quote(system)+" >"+shellescape.Quote(filepath.Join(dir, "system.nix"))))
+	case hasNixFiles:
+		return tfhosts.Advise("let system.nix or default.nix return your systems by their names, without needing arguments", tfhosts.Shell(example))
 	case flake != "":
 		return tfhosts.Say("run the same command in the directory of your flake, " + flake)
 	}
@@ -298,12 +316,12 @@ func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *init
 				tfhosts.Say(`if it is another machine, replace its "local" with a "host" in the setup file`)...)
 		}
 	}
-	return completeAddresses(ctx, p, draft, opts.hosts, username)
+	return completeAddresses(ctx, p, draft, username)
 }
 
-// completeAddresses finds the missing addresses of nodes in the OpenSSH configuration, or asks for them. given are the
-// values of --host, and username is setup.File.Username.
-func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, given []string, username string) error {
+// completeAddresses finds the missing addresses of nodes in the OpenSSH configuration, or asks for them.
+// username is the default user of the setup file, or "".
+func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, username string) error {
 	var missing []string
 	for _, name := range tfhosts.SortedNames(draft.Nodes) {
 		if draft.Nodes[name].NeedsAddress() && !draft.HasMachines && !useOpenSSHConfig(name, draft.Nodes[name]) {
@@ -315,13 +333,10 @@ func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, give
 	}
 	if !p.hasTerminal() {
 		var flags []string
-		for _, host := range given {
-			flags = append(flags, "--host", host)
-		}
 		for _, name := range missing {
 			flags = append(flags, "--host", name+"="+addressOfName(name))
 		}
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("if their names are their addresses", tfhosts.Cmd("init", flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("if their names are their addresses, add", tfhosts.Flag(flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
 			fmt.Errorf("no address is known for %s", strings.Join(missing, ", ")))
 	}
 	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], nothing to use its name, or - to leave it out; the default user is " + cmp.Or(strings.Trim(username, tfhosts.OwnLogin), "the one that ssh chooses"))

@@ -358,7 +358,7 @@ in { colmenaHive = import ./tools/eval.nix { rawHive = {` + fmt.Sprintf(nodes, a
 	n.system("web", "2")
 	hive(`web = node ./web { targetHost = %q; }; meta.allowApplyAll = false;`+dbNode, three.Addr(), two.Addr())
 	fails(tfhosts.ExitUsage, "apply")
-	n.types("tf-hosts apply --on db")
+	n.types("tf-hosts apply --on db --allow resume")
 	wantPlan("delete web " + three.Addr())
 	fails(tfhosts.ExitNodesFailed, "apply --on *")
 	r.wantRuns(one, web, "1")

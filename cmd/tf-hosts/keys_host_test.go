@@ -22,7 +22,7 @@ ExecStartPre=/bin/sh -c 'read -r _ version </var/lib/keys/token && echo $$versio
 ExecStart=/bin/sleep infinity
 `
 
-// The health checks of a setup are for its system, and not for the one that a rollback has restored.
+// During a pause, a lost key returns, and a new one waits. The health checks of a setup are for its system, and not for the one that a rollback has restored.
 func TestSlowKeysOfARestoredNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{})
@@ -35,9 +35,13 @@ func TestSlowKeysOfARestoredNode(t *testing.T) {
 	r.runner["health"] = []map[string]any{{"name": "new", "command": []string{"grep", "2", fleettest.DemoFile}, "retries": 0}}
 	r.with("TOKEN=1").want(0, "apply")
 	r.want(0, "rollback", "a")
-	r.with("TOKEN=2").want(0, "apply")
-	if got, err := fleet.Hosts[0].Shell(t.Context(), "cat /var/lib/keys/token "+fleettest.DemoFile); err != nil || got != "21\n" {
-		t.Errorf("the key and the version of the host are %q, %v, want 2 and 1", got, err)
+	if _, err := fleet.Hosts[0].Shell(t.Context(), "rm /var/lib/keys/token"); err != nil {
+		t.Fatal(err)
+	}
+	r.with("TOKEN=1").want(tfhosts.ExitFailed, "apply")
+	r.with("TOKEN=2").want(tfhosts.ExitFailed, "apply")
+	if got, err := fleet.Hosts[0].Shell(t.Context(), "cat /var/lib/keys/token "+fleettest.DemoFile); err != nil || got != "11\n" {
+		t.Errorf("the key and the version of the host are %q, %v, want 1 and 1", got, err)
 	}
 }
 
@@ -118,7 +122,7 @@ func TestSlowKeysOfNodes(t *testing.T) {
 		rotate("b", "bad")
 		spec.Version = "2"
 		r.system("b", spec)
-		run(r, tfhosts.ExitNodesFailed, "apply")
+		run(r, tfhosts.ExitNodesFailed, "apply", "--max-failures=1")
 		r.wantVerdicts(map[string]tfhosts.Status{"a": tfhosts.RolledBack, "b": tfhosts.RolledBack})
 		wantStarts(a, "1 2 bad 2")
 		wantStarts(b, "1 2 bad 2")
@@ -137,7 +141,7 @@ func TestSlowKeysOfNodes(t *testing.T) {
 			t.Errorf("the plan does not show the failed source:\n%s", res.stdout)
 		}
 		before := r.historyFile(b)
-		run(r, tfhosts.ExitNodesFailed, "apply")
+		run(r, tfhosts.ExitNodesFailed, "apply", "--max-failures=1")
 		r.wantVerdicts(map[string]tfhosts.Status{"a": tfhosts.Deployed, "b": tfhosts.CheckRefused})
 		wantStarts(a, "1 2 bad 2 2")
 		if after := r.historyFile(b); after != before {

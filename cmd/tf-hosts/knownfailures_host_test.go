@@ -69,7 +69,7 @@ func TestSlowKnownFailures(t *testing.T) {
 			case <-time.After(time.Minute):
 				t.Error("no other host activates beside this one")
 			}
-		}).want(0, "apply")
+		}).want(0, "apply", "--batch-size=100%")
 		r.wantVerdicts(deployed(names...))
 	})
 
@@ -132,7 +132,7 @@ func TestSlowKnownFailures(t *testing.T) {
 		r.want(tfhosts.ExitNodesFailed, "apply")
 		r.wantVerdicts(map[string]tfhosts.Status{"prod.one": tfhosts.AuthFailed})
 		v := r.record().Nodes["prod.one"]
-		if !strings.Contains(v.Sentence, "password is required") || !strings.Contains(v.Hint, "become_password_file") {
+		if !strings.Contains(v.Sentence, "password is required") || !strings.Contains(v.Hint.String(), "become_password_file") {
 			t.Errorf("verdict = %+v, want the reason and the setting that helps", v)
 		}
 		r.writeFile("sudo-password", password+"\n")

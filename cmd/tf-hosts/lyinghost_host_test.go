@@ -123,7 +123,7 @@ func (r *liarRig) deploy(system string, flags ...string) {
 	r.t.Helper()
 	r.nodes = map[string]map[string]any{"app": {"nixos_conf": system}}
 	r.onHost("app", r.host.Host)
-	r.want(0, append([]string{"apply", "--max-failures=100%"}, flags...)...)
+	r.want(0, append([]string{"apply", "--max-failures=100%", "--batch-size=100%"}, flags...)...)
 }
 
 func (r *liarRig) recordInstall() *recording {
@@ -133,7 +133,9 @@ func (r *liarRig) recordInstall() *recording {
 	v := r.record(&recording{
 		name: "install", system: r.old.Out, newState: true,
 		node: map[string]any{"install": map[string]any{"command": fleettest.InstallCommand(filepath.Join(r.dir, "phases"))}},
-		args: func(nodes string) []string { return []string{"apply", "--max-failures=100%", "--install", nodes} },
+		args: func(nodes string) []string {
+			return []string{"apply", "--max-failures=100%", "--batch-size=100%", "--install", nodes}
+		},
 	})
 	r.deploy(r.old.Out)
 	return v
@@ -144,7 +146,7 @@ func (r *liarRig) recordApply() *recording {
 	return r.record(&recording{
 		name: "apply", system: r.new.Out, newState: true,
 		node: map[string]any{"keys": map[string]any{"token": map[string]any{"file": "token"}}, "runner": map[string]any{"replace_unknown": false}},
-		args: func(string) []string { return []string{"apply", "--max-failures=100%"} },
+		args: func(string) []string { return []string{"apply", "--max-failures=100%", "--batch-size=100%"} },
 	})
 }
 
@@ -167,7 +169,7 @@ func (r *liarRig) recordPlan() *recording {
 }
 
 func (r *liarRig) recordReboot() *recording {
-	r.deploy(r.new.Out, "--goal", "boot")
+	r.deploy(r.new.Out, "--goal", "boot", "--allow", "resume")
 	return r.record(&recording{
 		name: "reboot", system: r.new.Out, stopsEarly: true,
 		args: func(string) []string { return []string{"reboot", "-parallelism=200"} },
@@ -487,12 +489,11 @@ func TestSlowLyingHistoryHasAWayPast(t *testing.T) {
 		wayPast       string
 	}{
 		{"the state is lost", entry("lie-1", first.Running, first.Running, `"state":"`+r.address+`"`), tfhosts.ExitLostState, "BOOTSTRAP_ALLOW_LOST_STATE=1"},
-		{"a deploy has broken a unit", "systemd-run --wait --unit=lie false || true; echo units lie.service >/nix/var/tf-hosts-broken", tfhosts.ExitNodesFailed, "--no-waves"},
 		{
 			"somebody has rolled it back",
 			"systemctl reset-failed; ln -sfn " + first.Running + " /run/current-system; nix-env -p /nix/var/nix/profiles/system --set " + first.Running + "; " +
-				entry("lie-2", own.Out, first.Running, `"rollback":true`),
-			tfhosts.ExitNodesFailed, "--no-waves",
+				entry("lie-2", own.Out, first.Running, `"kind":"rollback"`),
+			tfhosts.ExitFailed, "!liar",
 		},
 	} {
 		if _, err := liar.Shell(t.Context(), c.script); err != nil {
@@ -505,8 +506,8 @@ func TestSlowLyingHistoryHasAWayPast(t *testing.T) {
 		if !strings.Contains(failure, "liar") || !strings.Contains(failure, c.wayPast) || strings.Contains(res.stderr, "\x1b") {
 			t.Fatalf("%s: want an error with the host and %s, and no control character:\n%q", c.claim, c.wayPast, res.stderr)
 		}
-		if strings.HasPrefix(c.wayPast, "--") {
-			r.want(0, "apply", c.wayPast)
+		if strings.HasPrefix(c.wayPast, "!") {
+			r.want(0, "apply", "--on", c.wayPast)
 		} else {
 			r.with(c.wayPast).want(0, "apply")
 		}

@@ -1,14 +1,13 @@
 package main
 
 import (
-	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Production is broken, the state server is down, and the person on call cannot read a key. Each refusal prints the command that gets further.
+// Production is broken, the state server is down, and the person on call cannot read a key. Each refusal prints the flag that gets further.
 func TestOneFixGetsThroughAtNight(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(1)})
@@ -33,9 +32,8 @@ func TestOneFixGetsThroughAtNight(t *testing.T) {
 	fix := day.system("web", fleettest.ClosureSpec{Version: "3"})
 	day.runner["health"] = []map[string]any{{"name": "fixed", "command": []string{"grep", "3", fleettest.DemoFile}, "when": "both", "retries": 0}}
 	args := []string{"run", "web"}
-	for range 2 {
-		_, command, _ := strings.Cut(night.want(tfhosts.CheckRefused.ExitCode(), args...).stderr, ": tf-hosts ")
-		args = strings.Fields(command)
+	for range 3 {
+		args = append(args, "--allow", night.found(night.want(tfhosts.CheckRefused.ExitCode(), args...), `add: --allow (\S+)`))
 	}
 	night.want(0, args...)
 	day.wantRuns(h, fix, "3")
@@ -48,4 +46,12 @@ func TestOneFixGetsThroughAtNight(t *testing.T) {
 		t.Fatal(err)
 	}
 	colleague.want(tfhosts.ExitNodesFailed, "apply", "--allow", "unread-key")
+
+	// Without a pin, the key that one command has seen counts for the others, also with another state.
+	delete(day.nodes["web"], "host_key")
+	day.found(day.want(0, "history"), `SHA256:`)
+	if _, err := h.Shell(t.Context(), "rm /etc/ssh/ssh_host_*; ssh-keygen -A; systemctl restart ssh"); err != nil {
+		t.Fatal(err)
+	}
+	night.with("TOKEN=secret").want(tfhosts.HostKeyChanged.ExitCode(), "run", "web")
 }

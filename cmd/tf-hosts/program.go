@@ -16,7 +16,6 @@ import (
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
-	"fediversity.eu/tf-hosts/internal/trust"
 	"fediversity.eu/tf-hosts/runner/keys"
 )
 
@@ -39,8 +38,6 @@ type program struct {
 	lend   keys.Terminal
 	// logins is the limit that all connections of the program share.
 	logins *remote.Logins
-	// hints has what only the verb knows of its hintFlags.
-	hints tfhosts.HintFlags
 	// runID returns the ID of the run for the histories, and makes it at its first call. It is nil for verbs without the graph.
 	runID func() string
 	// json is --json, and verbose is --verbose; see setDisplay.
@@ -81,14 +78,11 @@ func (p *program) main(args []string) int {
 }
 
 // hintFlags returns the flags of this command that the commands in hints need too.
-func (p *program) hintFlags() tfhosts.HintFlags {
-	scope := p.hints
+func (p *program) hintFlags() (flags tfhosts.HintFlags) {
 	if file, from := p.env.Lookup("TF_HOSTS_SETUP"); from == setup.FromFlag {
-		scope.Setup = file
+		flags.Setup = file
 	}
-	scope.On = p.env.Value("TF_HOSTS_ON")
-	scope.Allow = p.env.Value("TF_HOSTS_ALLOW")
-	return scope
+	return flags
 }
 
 // isReaderGone reports whether err only means that nobody reads stdout any more, as after "| head". Like other programs,
@@ -115,11 +109,7 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 	root.SetIn(p.stdin)
 	root.SetOut(p.stdout)
 	root.SetErr(p.stderr)
-	err = root.ExecuteContext(ctx)
-	if hint := trust.HintOfOwner(err); hint != nil {
-		return tfhosts.WithExit(tfhosts.ExitCodeOf(err), hint, err)
-	}
-	return p.withInitHint(ctx, err)
+	return p.withInitHint(ctx, root.ExecuteContext(ctx))
 }
 
 // untilSignal returns a context that ends at the first INT, TERM or HUP. Later signals change

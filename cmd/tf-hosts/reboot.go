@@ -36,7 +36,6 @@ To reboot hosts that do not need it, use "tf-hosts apply --reboot".`,
 		Example: "  tf-hosts reboot\n  tf-hosts reboot --on @web --parallelism 2",
 		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, _ []string) error {
-			p.hints.DeployVerb = c.Name()
 			need := setup.Need{On: p.onOrAll(), IfBroken: setup.Fail}
 			return runGraph(c.Context(), p, bootstrap.VerbReboot(), need, args, func(ctx context.Context, cfg bootstrap.Config) error {
 				if ask {

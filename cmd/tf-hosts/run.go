@@ -56,7 +56,7 @@ main process, which deploys it.`,
 			}
 			if len(args) > 0 && commandNamed(c.Root(), args[0]) != nil { // as in "terragrunt run --all apply"
 				verb := strings.Join(args, " ")
-				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd(verb)).Advise("for groups of nodes", tfhosts.Cmd("all "+verb)),
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("begin your command with", tfhosts.Cmd(verb)).Advise("or for groups of nodes, with", tfhosts.Cmd("all "+verb)),
 					fmt.Errorf("unexpected argument %q", args[0]))
 			}
 			if len(args) > 1 {
@@ -71,7 +71,6 @@ main process, which deploys it.`,
 			if install, _ := isSet(p.env, "TF_HOSTS_INSTALL_BOOTLOADER"); install && !isLasting(goal) {
 				return errLoaderUntouched(goal)
 			}
-			p.hints.DeployVerb = c.Name()
 			if len(args) == 1 {
 				return runFromSetup(c.Context(), p, args[0], goal)
 			}
@@ -140,20 +139,21 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	}
 	node.Settings.Goal = cmp.Or(goal, node.Settings.Goal)
 	origin := history.Origin(ctx, s, p.dir, p.environ)
+	origin.State = ""
+	origin.Stateless = true
 	var check func(runner.Request, tfhosts.Observed) error
 	if isLasting(goal) {
-		origin.State = ""                                                 // it uses none
 		allowed, _ := consent.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")) // setDeployFlags has checked it
-		known := gather.NewHistories(checkout.New(history.GitDir(s, p.dir), origin.Commit), origin, allowed, p.log.Event)
+		known := gather.NewHistories(checkout.New(history.GitDir(s, p.dir), origin), origin, allowed, p.log.Event)
 		check = func(req runner.Request, seen tfhosts.Observed) error {
-			return approval.New(approval.Config{Allow: allowed, Verb: "run"}).Check(known.NeedsOfDeploy(ctx, req, seen))
+			return approval.New(approval.Config{Allow: allowed}).Check(known.NeedsOfDeploy(ctx, req, seen))
 		}
 	}
 	showsTable := isLasting(goal) && !p.verbose && !p.json
 	if showsTable {
 		p.brief()
 	}
-	conns, err := p.newReadOnlyConnections(s, p.log.Event) // the working directory stays as it is, too
+	conns, err := p.newReadOnlyConnections(s, p.log.Event)
 	if err != nil {
 		return err
 	}
@@ -167,17 +167,15 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 	return reportRun(p, verdict)
 }
 
-// reportRun prints the result of a dry run, or the hint of a failure, and returns the exit code of a verdict.
+// reportRun prints the result of a dry run, or a hint, and returns the exit code of a verdict.
 func reportRun(p *program, verdict tfhosts.Verdict) error {
 	if verdict.Status == tfhosts.DryRun {
 		for _, line := range verdict.Log {
 			_, _ = fmt.Fprintln(p.stdout, tfhosts.Printable(line)) // a reader that went away does not make the deploy fail
 		}
 	}
-	if verdict.Failed() {
-		for line := range strings.Lines(verdict.Hint) {
-			p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Message: strings.TrimSpace(line)})
-		}
+	if verdict.Hint != nil {
+		p.log.Event(tfhosts.Event{Kind: tfhosts.EventHint, Hint: verdict.Hint})
 	}
 	return tfhosts.Exit(verdict.ExitCode())
 }

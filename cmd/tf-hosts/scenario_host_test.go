@@ -145,8 +145,8 @@ func bootstrapTwoHosts(t *testing.T, st stage, prepare func(*selfRig)) {
 	s.wantVerdicts(map[string]tfhosts.Status{})
 	s.want(0, "plan", "--", "-detailed-exitcode")
 	wantNode := node // the server is reached through SSH
-	wantNode.Connections, wantNode.Accepted = node.Connections+3, node.Accepted+3
-	app.Connections, app.Accepted = app.Connections+1, app.Accepted+1 // the apply asks both hosts
+	wantNode.Connections, wantNode.Accepted = node.Connections+4, node.Accepted+4
+	app.Connections, app.Accepted = app.Connections+2, app.Accepted+2 // each run asks both hosts
 	if got := s.sshCount(s.state); got != wantNode {
 		t.Errorf("SSH to the backend's host after two steady runs: %+v, want %+v", got, wantNode)
 	}

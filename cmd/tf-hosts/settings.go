@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -57,19 +58,22 @@ func (p *program) onOrAll() []string { return []string{cmp.Or(p.env.Value("TF_HO
 // stateDirOf returns BOOTSTRAP_STATE_DIR, absolute.
 func stateDirOf(env setup.Environment) (string, error) {
 	dir, err := directory(env, "BOOTSTRAP_STATE_DIR", "XDG_STATE_HOME", ".local/state")
-	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir))
+	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir), trust.CheckOwn(dir))
 }
 
 // workDirOf returns the working directory of a setup.
 func workDirOf(env setup.Environment, s *tfhosts.Setup) (string, error) {
 	stateDir, err := stateDirOf(env)
 	dir := workdir.Path(stateDir, s.Backend.Address)
-	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir))
+	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir), trust.CheckOwn(dir))
 }
 
 // cacheDirOf returns TF_HOSTS_CACHE, absolute.
 func cacheDirOf(env setup.Environment) (string, error) {
 	dir, err := directory(env, "TF_HOSTS_CACHE", "XDG_CACHE_HOME", ".cache")
+	if err == nil && os.Geteuid() == 0 { // another user can only read a cache of root, which is enough
+		err = trust.CheckOwn(dir)
+	}
 	return dir, cmp.Or(err, checkWriters("TF_HOSTS_CACHE", dir, filepath.Join(dir, "tofu"), filepath.Join(dir, "identities"), filepath.Join(dir, "logs")))
 }
 

@@ -34,7 +34,7 @@ func TestSlowBackendNodeWithoutItsServer(t *testing.T) {
 		t.Errorf("stderr lacks the check:\n%s", res.stderr)
 	}
 	s.wantNodes(s.served(), stateNode+" (tainted)")
-	if n := s.record().Nodes[stateNode]; len(n.Health) != 1 || n.Health[0].OK || n.Hint == "" {
+	if n := s.record().Nodes[stateNode]; len(n.Health) != 1 || n.Health[0].OK || n.Hint == nil {
 		t.Errorf("verdict.json has %+v, want the check that failed and a hint", n)
 	}
 

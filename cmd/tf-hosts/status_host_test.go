@@ -134,7 +134,7 @@ func TestStatus(t *testing.T) {
 	if o := all["prod.byhand"]; cmp.Diff([]string{"profile"}, o.Drift) != "" || o.Profile != old.Running || o.Running != closures["prod.byhand"].Out {
 		t.Errorf("prod.byhand: %+v", o)
 	}
-	if o := all["prod.cut"]; o.Status != tfhosts.Unreachable || o.Error == "" || o.Hint == "" || o.Running != "" {
+	if o := all["prod.cut"]; o.Status != tfhosts.Unreachable || o.Error == "" || o.Hint == nil || o.Running != "" {
 		t.Errorf("prod.cut: %+v", o)
 	}
 	r.observed(tfhosts.ExitChanges, "--on", "!prod.cut")

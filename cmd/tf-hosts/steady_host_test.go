@@ -37,7 +37,7 @@ func TestSteadyApply(t *testing.T) {
 		}
 	}
 
-	// Nothing changed: nothing is deployed, and only the apply asks the hosts.
+	// Nothing changed: nothing is deployed, and each run asks each host once.
 	r.want(0, "plan", "--", "-detailed-exitcode")
 	again := r.want(0, "apply")
 	if again.stdout != first.stdout {
@@ -45,8 +45,8 @@ func TestSteadyApply(t *testing.T) {
 	}
 	r.wantVerdicts(map[string]tfhosts.Status{})
 	for _, h := range fleet.Hosts {
-		if n := r.sshCount(h); n.Connections != 4 {
-			t.Errorf("host %q after an apply without changes: %+v, want one new connection", h.Name, n)
+		if n := r.sshCount(h); n.Connections != 5 {
+			t.Errorf("host %q after an apply without changes: %+v, want one connection for each run", h.Name, n)
 		}
 	}
 
@@ -58,8 +58,8 @@ func TestSteadyApply(t *testing.T) {
 	r.wantRuns(h1, one, "2")
 	r.wantRuns(h2, two, "1")
 	r.want(0, "plan", "--", "-detailed-exitcode")
-	if n := r.sshCount(h2); n.Connections != 5 {
-		t.Errorf("host %q, unchanged: %+v, want one new connection", h2.Name, n)
+	if n := r.sshCount(h2); n.Connections != 8 {
+		t.Errorf("host %q, unchanged: %+v, want one connection for each run", h2.Name, n)
 	}
 
 	// The pinned key and the SSH options are triggers, too (FR-002). The host already runs its

@@ -49,7 +49,6 @@ func newTofuCommand(p *program, verb tfhosts.Verb, run flow) *cobra.Command {
 			if err := operandsToOn(c, hosts); err != nil {
 				return err
 			}
-			p.hints.FromSavedPlan = appliesSavedPlan(verb, args)
 			need := p.needOf(verb, args)
 			if f := c.Flag("on-failed"); f != nil && f.Changed { // only the run knows which nodes it selects
 				need.IfBroken, need.Systems = setup.LeaveUnread, false

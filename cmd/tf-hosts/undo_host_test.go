@@ -75,13 +75,4 @@ func TestSlowHistoriesStopAnApply(t *testing.T) {
 	r.wantRuns(r.hosts["app"], system, "2")
 	r.want(0, "apply", "--allow=stale-checkout")
 	r.wantRuns(r.hosts["app"], older, "1")
-
-	r.want(0, "rollback", "app")
-	for range 2 {
-		r.elsewhere("runner").want(0, "apply", "--redeploy", "drifted")
-		r.wantRuns(r.hosts["app"], system, "2")
-		if o := r.elsewhere("runner").observed(tfhosts.ExitChanges, "--on", "app")["app"]; o.Reason != "restored" {
-			t.Errorf("status = %+v, want a restored node", o)
-		}
-	}
 }

@@ -102,7 +102,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 			t.Errorf("step %q took %v s", step, seconds)
 		}
 	}
-	if !strings.HasPrefix(first.Hint, "ssh ") || !strings.HasSuffix(first.Hint, "'journalctl -u bad.service -n 100'") ||
+	if !strings.HasPrefix(first.Hint.String(), "ssh ") || !strings.HasSuffix(first.Hint.String(), "'journalctl -u bad.service -n 100'") ||
 		!strings.HasPrefix(first.Unit, "tf-hosts-prod.app1-") || first.BytesArrived < 50000 || !first.Ended.After(first.Started) {
 		t.Errorf("verdict = %+v", first)
 	}

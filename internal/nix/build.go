@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -45,7 +46,7 @@ func (c *Client) build(ctx context.Context, identities []string, check func(out 
 		return results, nil
 	}
 
-	progress := &buildProgress{Client: c, names: map[int64]string{}, started: map[int]int{}, planned: map[int]int{}}
+	progress := &buildProgress{Client: c, names: map[int64]string{}, started: map[int]int{}, planned: map[int]int{}, requests: map[int64]*time.Timer{}}
 	var buildErr error
 	outs, missing, err := c.outputs(ctx, wanted)
 	if err != nil {
@@ -68,6 +69,9 @@ func (c *Client) build(ctx context.Context, identities []string, check func(out 
 		}
 		argv := c.argv("nix-store", slices.Concat([]string{"--realise", "--keep-going", "--log-format", "internal-json"}, flags, missing)...)
 		_, buildErr = c.runFiltered(ctx, "", argv, progress.read)
+		for _, timer := range progress.requests {
+			timer.Stop()
+		}
 		if buildErr != nil && !errors.As(buildErr, new(*commandError)) {
 			return nil, fmt.Errorf("building %s: %w", english.Plural(len(missing), "system", ""), buildErr)
 		}
@@ -273,9 +277,6 @@ func (c *Client) buildFailure(ctx context.Context, id string, progress *buildPro
 		}
 		causes = slices.Compact(causes)
 		lines := slices.Concat([]string{text}, causes[:min(len(causes), 3)], progress.refusals)
-		if hint := HintOfMachine(errors.New(strings.Join(lines, "\n"))); hint != nil {
-			lines = append(lines, hint.String())
-		}
 		return fmt.Errorf("building %q: %s%s", id, strings.Join(lines, "\n"), failed.log)
 	}
 	if ok && len(progress.refusals) > 0 {

@@ -6,10 +6,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 // The numbers that Nix uses in the log format "internal-json".
 const (
+	activityTransfer = 101
 	activityBuild    = 105
 	activityDownload = 108
 	resultLogLine    = 101
@@ -27,6 +29,8 @@ type buildProgress struct {
 	// started and planned count builds and downloads, by their activity. listing is the one that Nix is listing.
 	started, planned map[int]int
 	listing          int
+	// requests has a timer for each question to a cache.
+	requests map[int64]*time.Timer
 	// errors are the messages of Nix, in their order.
 	errors []string
 	// refusals are its messages about remote builders, and what ssh has printed. Nix goes on after them, and may then fail for another reason.
@@ -49,8 +53,14 @@ func (p *buildProgress) read(line string) string {
 	}
 	switch {
 	case e.Action == "msg" && e.Level <= levelInfo:
-		return p.message(e.Level, WithoutColours(e.Msg))
+		return p.message(e.Level, WithoutPages(WithoutColours(e.Msg)))
+	case e.Action == "stop" && p.requests[e.ID] != nil:
+		p.requests[e.ID].Stop()
 	case len(e.Fields) == 0:
+	case e.Action == "start" && e.Type == activityTransfer:
+		if timer := p.warnOfSilence(fmt.Sprint(e.Fields[0])); timer != nil {
+			p.requests[e.ID] = timer
+		}
 	case e.Action == "start" && (e.Type == activityBuild || e.Type == activityDownload):
 		_, p.names[e.ID], _ = strings.Cut(strings.TrimSuffix(fmt.Sprint(e.Fields[0]), ".drv"), "-")
 		p.started[e.Type]++

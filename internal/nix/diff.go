@@ -69,12 +69,22 @@ func ChangedParts(old, system string, before, after []Path) []string {
 		}
 	}
 	// The system has files of its own, such as the activation script. If this machine lacks the old ones, all count as changed.
-	oldTexts, _ := ReadTexts([]string{old})
-	newTexts, _ := ReadTexts([]string{system})
-	for _, edit := range Edits(oldTexts, newTexts) {
+	for _, edit := range compare(textsOfGlue(old, before), textsOfGlue(system, after)) {
 		parts = append(parts, edit.File, edit.File+strings.Join(edit.Lines, "\n"))
 	}
 	return parts
+}
+
+// textsOfGlue returns those files of a system that have no store path of their own, by name. It returns none if this machine lacks them.
+func textsOfGlue(system string, closure []Path) map[string][]string {
+	roots := []string{system}
+	for _, p := range closure {
+		if name, _ := p.Package(); hasOwnFiles(name) {
+			roots = append(roots, p.Path)
+		}
+	}
+	texts, _ := ReadTexts(roots)
+	return texts.byName()
 }
 
 // isGlue reports whether NixOS only collects other store paths in one with this name, so that it changes whenever they do.

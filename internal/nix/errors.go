@@ -156,7 +156,7 @@ func causesBefore(output string) []string {
 // user's files, and the innermost remarks of the module system, which have no position. whole keeps everything.
 func errorText(stderr string, whole bool) string {
 	const mostLines, mostFrames = 20, 3
-	lines, frames := parseError(stderr)
+	lines, frames := parseError(WithoutPages(stderr))
 	if more := len(lines) - mostLines; more > 0 && !whole {
 		lines = append(lines[:mostLines], "("+english.Plural(more, "more line", "")+"; --show-trace shows everything)")
 	}
@@ -235,6 +235,10 @@ func HintOfMachine(err error) tfhosts.Hint {
 		return tfhosts.Advise("the Nix daemon does not answer on this machine", tfhosts.Shell("systemctl start nix-daemon.socket"))
 	case strings.Contains(text, "No space left on device"), strings.Contains(text, "database or disk is full"):
 		return tfhosts.Advise("a disk is full; to free space in the Nix store of this machine", tfhosts.Shell("nix-collect-garbage"))
+	case strings.Contains(text, "cannot open connection to remote store 'daemon'"), strings.Contains(text, "not allowed to connect to the Nix daemon"):
+		return tfhosts.Say("the Nix daemon of this machine refuses the connection; add your user to allowed-users in nix.conf, or to nix.settings.allowed-users")
+	case cacheFailure.MatchString(text):
+		return HintOfCache(text)
 	case notFetched.MatchString(text):
 		return tfhosts.Say("a download has failed; check its address, your network and your login there, then run the same command again")
 	}

@@ -130,23 +130,26 @@ func notOne(printed string) error {
 
 // systemsExpr returns the attribute path of each system in a file, by the system's name. The file may be one system, a set of
 // systems, or have nixosConfigurations, as with flake-compat.
-const systemsExpr = `{ path }:
+const systemsExpr = `{ path, wanted }:
 let
   v = import (/. + path);
   hasDefaults = builtins.all (x: x) (builtins.attrValues (builtins.functionArgs v));
   top = if !builtins.isFunction v then v else if hasDefaults then v { } else { };
   isSystem = x: (builtins.tryEval (x ? config && (x ? options || x ? config.system.build.toplevel))).value;
+  isWanted = name: wanted == [ ] || builtins.elem name wanted || !builtins.all (name: top ? ${name}) wanted;
   pathsIn = prefix: builtins.mapAttrs (name: _: prefix ++ [ name ]);
 in
 if !builtins.isAttrs top then { }
 else if isSystem top then { ${top.config.networking.hostName or "nixos"} = [ ]; }
 else if top ? nixosConfigurations then pathsIn [ "nixosConfigurations" ] top.nixosConfigurations
 else if top ? outputs.nixosConfigurations then pathsIn [ "outputs" "nixosConfigurations" ] top.outputs.nixosConfigurations
-else pathsIn [ ] (removeAttrs top (builtins.filter (name: !isSystem top.${name}) (builtins.attrNames top)))`
+else pathsIn [ ] (removeAttrs top (builtins.filter (name: !(isWanted name && isSystem top.${name})) (builtins.attrNames top)))`
 
-// SystemsInFile returns the nixos_conf of each system in one of the SystemsFiles in dir, by the system's name.
-func (c *Client) SystemsInFile(ctx context.Context, dir, file string) (map[string]string, error) {
-	res, err := c.evaluate(ctx, dir, c.argv("nix-instantiate", "--eval", "--strict", "--json", "--read-write-mode", "-E", systemsExpr, "--argstr", "path", filepath.Join(dir, file)))
+// SystemsInFile returns the nixos_conf of each system in one of the SystemsFiles in dir, by the system's name. If the file has all
+// wanted names, it evaluates no other system, and may leave those out.
+func (c *Client) SystemsInFile(ctx context.Context, dir, file string, wanted ...string) (map[string]string, error) {
+	res, err := c.evaluate(ctx, dir, c.argv("nix-instantiate", "--eval", "--strict", "--json", "--read-write-mode", "-E", systemsExpr,
+		"--arg", "wanted", nixList(wanted), "--argstr", "path", filepath.Join(dir, file)))
 	if err != nil {
 		return nil, err
 	}

@@ -72,6 +72,10 @@ func (c *Client) warnOnce(text string, hint ...tfhosts.Advice) {
 	if c.cfg.Events == nil {
 		return
 	}
+	text, _, _ = strings.Cut(WithoutPages(text), "; retrying in ")
+	if m := cacheFailure.FindStringSubmatch(text); m != nil { // Nix warns for each file
+		text = "the binary cache " + m[1] + m[2] + " fails: " + m[3]
+	}
 	if _, shown := c.warned.LoadOrStore(text, true); !shown {
 		c.cfg.Events.Warn("nix", text, hint...)
 	}

@@ -5,15 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
+	"os"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/agent"
 
+	"fediversity.eu/tf-hosts/internal/resolve"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -175,16 +180,39 @@ func (c *Conn) forwardAgent(session *ssh.Session) {
 	_, _ = session.SendRequest("auth-agent-req@openssh.com", false, nil) // the next request reports a lost connection
 }
 
-// orLost returns the error of the connection if it has ended, and err otherwise.
+// orLost returns the error of the connection if it has ended, and err otherwise. A session can see the end before the connection has recorded it.
 func (c *Conn) orLost(err error) error {
+	if err != nil && !c.target.Local && isCutOff(err) {
+		c.awaitLoss()
+	}
 	return cmp.Or(c.Err(), err)
+}
+
+// isCutOff reports whether package ssh returns an error if the connection ends under a session.
+func isCutOff(err error) bool {
+	causes := []error{io.EOF, io.ErrUnexpectedEOF, io.ErrClosedPipe, os.ErrClosed, net.ErrClosed, syscall.EPIPE, syscall.ECONNRESET}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) || strings.HasSuffix(err.Error(), "channel open: <nil>")
+}
+
+// lossFollowsWithin is how long a connection may outlive its programs if the service that carries it stops, as tailscaled does in a restart.
+const lossFollowsWithin = time.Second
+
+// awaitLoss returns when the connection has ended, or has answered after lossFollowsWithin.
+func (c *Conn) awaitLoss() {
+	select {
+	case <-c.ended:
+	case <-time.After(lossFollowsWithin):
+		if _, _, err := c.client.SendRequest("keepalive@openssh.com", true, nil); err != nil {
+			<-c.ended
+		}
+	}
 }
 
 // DialContext connects from the host to addr: "host:port" for the network "tcp", or a path
 // for "unix". It needs no session. The result has no deadlines. The error wraps ErrLost if
 // the connection has ended, and ErrForward if sshd does not allow the forward.
 func (c *Conn) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	dial := new(net.Dialer).DialContext
+	dial := resolve.Dialer{}.DialContext
 	if !c.target.Local {
 		dial = c.client.DialContext
 	}

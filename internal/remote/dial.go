@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"fediversity.eu/tf-hosts/internal/resolve"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -278,7 +279,7 @@ func (p *Pool) openOnce(ctx context.Context, s Settings, through *Conn) (net.Con
 
 func (s Settings) dialTCP(ctx context.Context) (net.Conn, error) {
 	network := map[string]string{"any": "tcp", "inet": "tcp4", "inet6": "tcp6"}[s.AddressFamily]
-	var d net.Dialer
+	var d resolve.Dialer
 	if s.BindAddress != "" {
 		local, err := net.ResolveTCPAddr(network, net.JoinHostPort(s.BindAddress, "0"))
 		if err != nil {

@@ -11,8 +11,10 @@ import (
 	"io"
 	"net"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"al.essio.dev/pkg/shellescape"
@@ -376,6 +378,12 @@ func (s *Stream) exitCode() (int, error) {
 	switch {
 	case err == nil:
 		return 0, nil
+	case errors.As(err, &exit) && wasKilled(exit):
+		s.conn.awaitLoss()
+		if lost := s.conn.Err(); lost != nil {
+			return -1, lost
+		}
+		return exit.ExitStatus(), nil
 	case errors.As(err, &exit):
 		return exit.ExitStatus(), nil
 	case errors.As(err, &localExit):
@@ -386,6 +394,12 @@ func (s *Stream) exitCode() (int, error) {
 		err = errNoExitCode
 	}
 	return -1, s.conn.orLost(fmt.Errorf("%w: %w", ErrLost, err))
+}
+
+// wasKilled reports whether a program has got one of the signals with which systemd stops a service. A server in Go may report a signal as -1.
+func wasKilled(exit *ssh.ExitError) bool {
+	code := exit.ExitStatus()
+	return code < 0 || code > 255 || slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGKILL, syscall.SIGTERM}, syscall.Signal(code-128))
 }
 
 // Read reads from the stdout of the program.

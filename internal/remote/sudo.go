@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -26,7 +27,8 @@ type Become struct {
 	PasswordFile string
 }
 
-func (b Become) argv() []string {
+// Command returns Argv or its default.
+func (b Become) Command() []string {
 	if len(b.Argv) == 0 {
 		return []string{"sudo", "-n"}
 	}
@@ -35,12 +37,12 @@ func (b Become) argv() []string {
 
 // isSudo reports whether the command is a sudo that can get its password from us.
 func (b Become) isSudo() bool {
-	return filepath.Base(b.argv()[0]) == "sudo" && !slices.Contains(b.Argv, "-A")
+	return filepath.Base(b.Command()[0]) == "sudo" && !slices.Contains(b.Argv, "-A")
 }
 
 // withoutPrompt returns the command with the flag that keeps sudo from asking. A prompt without an answer counts as a failure.
 func (b Become) withoutPrompt() []string {
-	argv := b.argv()
+	argv := b.Command()
 	if filepath.Base(argv[0]) != "sudo" || slices.ContainsFunc(argv, isNonInteractive) {
 		return argv
 	}
@@ -225,7 +227,7 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 	ctx, cancel := WithLimit(ctx, becomeLimit, timeoutError(becomeLimit))
 	defer cancel()
 	b := c.target.Become
-	shell := &rootShell{argv: b.argv()}
+	shell := &rootShell{argv: b.Command()}
 	isSudo := b.isSudo()
 	// "sudo -n" does not try the forwarded agent either.
 	canAnswer := isSudo && (b.PasswordFile != "" || c.pool.cfg.Person.ask != nil && !c.target.Untrusted || c.settings.ForwardAgent != "")
@@ -241,8 +243,11 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 	switch {
 	case errors.Is(err, ErrBecome) && strings.Contains(err.Error(), " tty"):
 		err = fmt.Errorf("%w (tf-hosts uses no terminal on the host; for sudo, add \"Defaults:%s !requiretty\" to sudoers)", err, c.settings.User)
+	case errors.Is(err, ErrBecome) && notInstalled.MatchString(err.Error()):
+		err = fmt.Errorf("%w (install %s on the host, log in as root, or name another program: runner.become for a node, become_method for a circuit)", err, shell.argv[0])
 	case errors.Is(err, ErrBecome) && !isSudo:
-		err = fmt.Errorf("%w (only sudo can get a password; allow %s without one)", err, shell.argv[0])
+		err = fmt.Errorf("%w (only sudo can get a password; let %s run /bin/sh without one)", err, shell.argv[0])
+	case errors.Is(err, ErrBecome) && notAllowed.MatchString(err.Error()): // no password would help
 	case errors.Is(err, ErrBecome) && !canAnswer:
 		err = c.withAdvice(err, ", or run tf-hosts in a terminal")
 	case errors.Is(err, ErrBecome) && b.PasswordFile != "":
@@ -250,11 +255,18 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 	case errors.Is(err, ErrBecome):
 		stream, err = c.startWithPerson(ctx, shell, err)
 	}
+	if errors.Is(err, ErrBecome) && isSudo && notAllowed.MatchString(err.Error()) {
+		err = fmt.Errorf("%w (sudo must let %s run /bin/sh as root; rules for single commands are not enough)", err, c.settings.User)
+	}
 	if errors.Is(err, ErrBecome) && shell.password != nil {
 		err = passwordError{err}
 	}
 	if errors.Is(err, ErrTimeout) {
-		err = fmt.Errorf("waiting for %q: %w", shell.argv[0], err)
+		advice := "let it run /bin/sh without asking"
+		if isSudo {
+			advice = `if that is the password, add "Defaults passprompt_override" to sudoers; a second factor needs a NOPASSWD rule`
+		}
+		err = fmt.Errorf("waiting for %q: %w (%w; %s)", shell.argv[0], err, ErrPrompt, advice)
 	}
 	if err != nil {
 		return nil, err
@@ -262,6 +274,15 @@ func (c *Conn) findRootShell(ctx context.Context) (*rootShell, error) {
 	c.root.spare.Store(stream)
 	return shell, nil
 }
+
+// These match the last line of a shell, of sudo and of sudo-rs.
+var (
+	notInstalled = regexp.MustCompile(`not found$|No such file or directory$`)
+	notAllowed   = regexp.MustCompile(`not allowed to (execute|run)|not in the sudoers|may not run sudo|afraid I can't do that|incident (will be|has been) reported`)
+)
+
+// ErrPrompt comes with ErrTimeout if the become command has neither started a shell nor ended.
+var ErrPrompt = errors.New("it may be asking something that tf-hosts does not recognise")
 
 // ErrPassword comes with ErrBecome if sudo was allowed to ask for a password. The host may count such attempts, and lock the account.
 var ErrPassword = errors.New("sudo has refused the password")
@@ -273,7 +294,8 @@ func (e passwordError) Unwrap() []error { return []error{e.error, ErrPassword} }
 
 // withAdvice adds how to give sudo a password to an error.
 func (c *Conn) withAdvice(err error, alternative string) error {
-	return fmt.Errorf("%w (to give sudo a password, set %s%s)", err, cmp.Or(c.pool.cfg.PasswordFlag, "become_password_file"), alternative)
+	return fmt.Errorf("%w (to give sudo a password, set %s%s; a NOPASSWD rule must allow /bin/sh, and not only single commands)",
+		err, cmp.Or(c.pool.cfg.PasswordFlag, "become_password_file"), alternative)
 }
 
 // startWithFile starts a root shell with the password in the password file.

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"fediversity.eu/tf-hosts/internal/resolve"
 )
 
 // IsThisMachine reports whether this machine can prove that it is the host of t. If a key is pinned, it must have that host key.
@@ -27,8 +29,11 @@ func IsThisMachine(ctx context.Context, t Target, cfg Config) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.cfg.DialTimeout)
 	defer cancel()
-	addresses, err := net.DefaultResolver.LookupIP(ctx, "ip", s.HostName)
-	return err == nil && !slices.ContainsFunc(addresses, isForeignAddress)
+	addresses, err := resolve.LookupHost(ctx, s.HostName)
+	return err == nil && !slices.ContainsFunc(addresses, func(address string) bool {
+		ip := net.ParseIP(address)
+		return ip == nil || isForeignAddress(ip)
+	})
 }
 
 // hasHostKey reports whether the sshd with its configuration in dir has a pinned key. A file that cannot be read proves nothing.

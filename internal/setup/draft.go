@@ -93,7 +93,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 	if err := l.machines(ctx, doc.Machines); err != nil {
 		return nil, err
 	}
-	found, err := findNodes(ctx, client, l.setup.Dir)
+	found, err := findNodes(ctx, client, l.setup.Dir, tfhosts.Selectors(o.Need.On))
 	if err != nil {
 		return nil, err
 	}
@@ -150,15 +150,19 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 			d.Nodes[name] = n
 		}
 	}
-	d.readTraits(ctx, client.WithEvents(nil), l.setup.Dir, found.systems)
+	d.readTraits(ctx, client.WithEvents(nil), l.setup.Dir, found.systems, o)
 	return d, nil
 }
 
-// readTraits evaluates the traits of the new systems, and moves the images to the Others. systems is findings.systems.
-func (d *Draft) readTraits(ctx context.Context, client *nix.Client, dir string, systems map[string]string) {
+// readTraits evaluates the traits of the new systems that are selected, and moves the images to the Others. systems has the nixos_conf of each.
+func (d *Draft) readTraits(ctx context.Context, client *nix.Client, dir string, systems map[string]string, o Options) {
 	all := maps.Clone(d.Nodes)
 	maps.Copy(all, d.Others)
-	names := tfhosts.SortedNames(all)
+	names, _ := tfhosts.Select(d.systems(), o.Need.On) // Select reports the error
+	names = slices.DeleteFunc(names, func(name string) bool { return all[name] == nil })
+	if len(names) > 0 {
+		o.Events.Step("init", "evaluating "+tfhosts.SomeOf(names))
+	}
 	tfhosts.All(len(names), func(i int) {
 		n := all[names[i]]
 		conf := systems[names[i]] // a node of deploy-rs has only the derivation of its system
@@ -188,7 +192,7 @@ func (d *Draft) SelfUpgrading() []string {
 
 // HasSystem reports whether the flake or the Nix file in dir has a system with a name. It is for hints, so it ignores errors.
 func HasSystem(ctx context.Context, client *nix.Client, dir, name string) bool {
-	found, _ := findNodes(ctx, client, dir)
+	found, _ := findNodes(ctx, client, dir, []string{name})
 	return found.systems[name] != ""
 }
 
@@ -202,7 +206,7 @@ type findings struct {
 }
 
 // findNodes looks at the flake in dir, or else at its hive, or else at its other Nix files.
-func findNodes(ctx context.Context, client *nix.Client, dir string) (found findings, err error) {
+func findNodes(ctx context.Context, client *nix.Client, dir string, wanted []string) (found findings, err error) {
 	if exists(filepath.Join(dir, FlakeFile)) {
 		if found, err = findInFlake(ctx, client, dir); err != nil {
 			return found, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("evaluating the flake in %q: %w", dir, err))
@@ -213,7 +217,7 @@ func findNodes(ctx context.Context, client *nix.Client, dir string) (found findi
 	}
 	for _, file := range nix.SystemsFiles() {
 		if exists(filepath.Join(dir, file)) && len(found.sets)+len(found.systems) == 0 && (file != "default.nix" || !exists(filepath.Join(dir, FlakeFile))) {
-			if found.systems, err = client.SystemsInFile(ctx, dir, file); err != nil {
+			if found.systems, err = client.SystemsInFile(ctx, dir, file, wanted...); err != nil {
 				return found, tfhosts.WithExit(tfhosts.ExitFailed, "", fmt.Errorf("evaluating %q: %w", filepath.Join(dir, file), err))
 			}
 		}

@@ -55,44 +55,79 @@ func (h Hint) String() string {
 	return joinNonEmpty("; ", parts...)
 }
 
+// MarshalText returns String, which is the form of a hint in JSON.
+func (h Hint) MarshalText() ([]byte, error) { return []byte(h.String()), nil }
+
+// UnmarshalText reads a hint as one text.
+func (h *Hint) UnmarshalText(text []byte) error {
+	*h = Say(string(text))
+	return nil
+}
+
+// MergeHints returns one hint for some hosts with the same problem. Arguments that differ become a comma-separated list, so that a command of
+// tf-hosts or a flag covers all these hosts. The command of another program only shows the problem, so the one for the first host is enough.
+func MergeHints(hosts []string, hintOf func(host string) Hint) (merged Hint) {
+	type kindOfAdvice struct {
+		text, verb, group string
+		args              int
+	}
+	index := map[kindOfAdvice]int{}
+	for _, host := range hosts {
+		for _, a := range hintOf(host) {
+			kind := kindOfAdvice{CauseOf(host, a.Text), a.Command.Verb, a.Command.Group, len(a.Command.Args)}
+			at, isKnown := index[kind]
+			if !isKnown {
+				index[kind] = len(merged)
+				a.Command.Args = slices.Clone(a.Command.Args)
+				merged = append(merged, a)
+				continue
+			}
+			for i, list := range merged[at].Command.Args {
+				merged[at].Command.Args[i] = union(list, a.Command.Args[i])
+			}
+		}
+	}
+	return merged
+}
+
+// union returns a comma-separated list with the items of another one that it lacks.
+func union(list, other string) string {
+	items := strings.Split(list, ",")
+	missing := slices.DeleteFunc(strings.Split(other, ","), func(item string) bool { return slices.Contains(items, item) })
+	return strings.Join(append(items, missing...), ",")
+}
+
 // HintFlags has the values of --setup and --group. Without them, a command would work on another fleet or state.
 type HintFlags struct {
 	Setup, Group string
-	// DeployVerb is the verb with which this run deploys; "" is apply. On and Allow are the values of its flags, or "". Only Allowing uses them.
-	DeployVerb, On, Allow string
-	// FromSavedPlan is set if that plan has the selection. It is used up, so a hint names its node.
-	FromSavedPlan bool
+	// NoSetup is set if the run has no setup file, so that no command of tf-hosts can reach its host.
+	NoSetup bool
 }
 
-// Allowing returns the command that repeats the deploy of a node with one more value of --allow.
-func (f HintFlags) Allowing(kind, node string) Command {
-	args := []string{"--allow", joinNonEmpty(",", f.Allow, kind)}
-	if f.DeployVerb == "run" || f.FromSavedPlan {
-		args = append(args, node)
-	} else if f.On != "" {
-		args = append(args, "--on", f.On)
-	}
-	again := Cmd(cmp.Or(f.DeployVerb, "apply"), args...)
-	again.HintFlags = f
-	return again
-}
-
-// Command is a command line that the user can paste.
+// Command is a command line that the user can paste, or words to add to their own. A hint never repeats the user's command, because it would lose
+// flags such as --goal.
 type Command struct {
-	// Verb is a command of tf-hosts, such as "state push". It is empty for other programs.
+	// Verb is a command of tf-hosts, such as "state push". It is empty for other programs and for flags.
 	Verb string
-	// Env is the text for the shell before the program, and Args the text after the verb.
-	Env, Args string
+	Args []string
+	// Env is the text for the shell before the program, and Line the text after the arguments.
+	Env, Line string
 	HintFlags
 }
 
 // Cmd returns a command of tf-hosts. It quotes the arguments.
 func Cmd(verb string, args ...string) Command {
-	return Command{Verb: verb, Args: shellescape.QuoteCommand(args)}
+	return Command{Verb: verb, Args: args}
 }
 
 // Flag returns words that the user adds to their own command. It quotes them.
-func Flag(words ...string) Command { return Shell(shellescape.QuoteCommand(words)) }
+func Flag(words ...string) Command { return Command{Args: words} }
+
+// Allow returns the flag that gives one kind of consent for one host.
+func Allow(kind, host string) Command { return Flag("--allow", kind+":"+host) }
+
+// Variable returns a variable that the user sets to 1 for their own command.
+func Variable(name string) Command { return Command{}.With(name, "1") }
 
 // LeaveOut returns the advice to repeat a run without some hosts. on has its selectors, which are repeated because the flag replaces TF_HOSTS_ON.
 func LeaveOut(purpose string, hosts, on []string, isSavedPlan bool) Hint {
@@ -107,7 +142,7 @@ func LeaveOut(purpose string, hosts, on []string, isSavedPlan bool) Hint {
 }
 
 // Shell returns the command line of another program, which must be quoted already.
-func Shell(line string) Command { return Command{Args: line} }
+func Shell(line string) Command { return Command{Line: line} }
 
 // With returns the command with an environment variable.
 func (c Command) With(variable, value string) Command {
@@ -117,8 +152,12 @@ func (c Command) With(variable, value string) Command {
 
 // String returns the command line, with the parts of its scope that its verb accepts.
 func (c Command) String() string {
+	args := joinNonEmpty(" ", shellescape.QuoteCommand(c.Args), c.Line)
+	if isVariable := c.Env != "" && c.Verb+args == ""; isVariable && c.Group != "" {
+		return c.Env + ", with --group " + c.Group
+	}
 	if c.Verb == "" {
-		return joinNonEmpty(" ", c.Env, c.Args)
+		return joinNonEmpty(" ", c.Env, args)
 	}
 	words := []string{"tf-hosts"}
 	withoutSetup := []string{"--help", "--version", "--setup", "backend serve", "circuit fmt", "pass", "provider install", "schema"}
@@ -128,7 +167,7 @@ func (c Command) String() string {
 	if _, ofTofu := LookupVerb(c.Verb); c.Group != "" && (ofTofu || c.Verb == "reboot" || strings.HasPrefix(c.Verb, "state ")) {
 		words = append(words, "all", "--group", c.Group)
 	}
-	return joinNonEmpty(" ", c.Env, shellescape.QuoteCommand(words), c.Verb, c.Args)
+	return joinNonEmpty(" ", c.Env, shellescape.QuoteCommand(words), c.Verb, args)
 }
 
 func joinNonEmpty(separator string, parts ...string) string {

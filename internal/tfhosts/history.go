@@ -23,6 +23,8 @@ type Origin struct {
 	Tree string `json:"tree,omitempty"`
 	// State is the address of a shared state without credentials, or "" for a local one.
 	State string `json:"state,omitempty"`
+	// Stateless means that the run has used no state at all, as "tf-hosts run" does.
+	Stateless bool `json:"stateless,omitempty"`
 	// Group is the group of "tf-hosts all", which has its own state next to that address.
 	Group string `json:"group,omitempty"`
 }

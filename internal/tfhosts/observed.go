@@ -56,7 +56,7 @@ type Observed struct {
 	IsSilent bool `json:"-"`
 	// Error and Hint explain Status.
 	Error string `json:"error,omitempty"`
-	Hint  string `json:"hint,omitempty"`
+	Hint  Hint   `json:"hint,omitempty"`
 }
 
 // Condition describes a node in a word or two. The help of "tf-hosts status" explains each.
@@ -199,8 +199,8 @@ func (seen StatusResult) ReportErrors(events func(Event)) {
 			continue
 		}
 		events(Event{Kind: EventError, Node: o.Node, Message: Printable(fmt.Sprintf("%s: %s", o.Status, o.Error))})
-		if o.Hint != "" {
-			events(Event{Kind: EventHint, Node: o.Node, Message: Printable(o.Hint)})
+		if o.Hint != nil {
+			events(Event{Kind: EventHint, Node: o.Node, Hint: o.Hint})
 		}
 	}
 	reported := map[string]bool{}

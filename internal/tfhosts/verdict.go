@@ -115,7 +115,7 @@ type Verdict struct {
 	Code int `json:"exit_code"`
 	// Sentence describes what happened, and Hint what to do.
 	Sentence string `json:"sentence,omitempty"`
-	Hint     string `json:"hint,omitempty"`
+	Hint     Hint   `json:"hint,omitempty"`
 	// OldPath and NewPath are the systems that ran before and after the deploy. Generation is
 	// the number of the profile.
 	OldPath    string `json:"old_path,omitempty"`
@@ -204,12 +204,12 @@ func (v Verdict) String() string {
 }
 
 // Untouched returns the verdict of a node on which nothing was done.
-func Untouched(node string, status Status, sentence, hint string) Verdict {
+func Untouched(node string, status Status, sentence string, hint Hint) Verdict {
 	now := time.Now()
 	return Verdict{Node: node, Status: status, Code: status.ExitCode(), Sentence: sentence, Hint: hint, Started: now, Ended: now}
 }
 
 // Dropped is the verdict of a node whose deploy did not begin.
 func Dropped(node string) Verdict {
-	return Untouched(node, NotStarted, "interrupted before its deploy began", "run the same command again")
+	return Untouched(node, NotStarted, "interrupted before its deploy began", Say("run the same command again"))
 }

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
 
 	"al.essio.dev/pkg/shellescape"
@@ -83,24 +82,24 @@ func isOwnGroup(gid uint32) bool {
 	return err == nil && group.Name == me.Username
 }
 
-// HintOfOwner returns how to take back a file that could not be used because it belongs to another user, as after a run with "sudo -E". It
-// returns nil for other errors, and for files outside the home directory.
-func HintOfOwner(err error) tfhosts.Hint {
-	failed, ok := errors.AsType[*fs.PathError](err)
-	home, unknown := os.UserHomeDir()
-	if !ok || unknown != nil || !errors.Is(failed, fs.ErrPermission) {
+// CheckOwn refuses a directory of another user, with the exit code 64. The files of this run would break that user's next one. Under sudo or
+// doas, it also refuses to create the directory inside one of another user.
+func CheckOwn(dir string) error {
+	info, err := os.Stat(dir)
+	actsForUser := os.Geteuid() == 0 && os.Getenv("SUDO_USER")+os.Getenv("DOAS_USER") != ""
+	if errors.Is(err, fs.ErrNotExist) && actsForUser && filepath.Dir(dir) != dir {
+		return CheckOwn(filepath.Dir(dir))
+	}
+	if info == nil { // whoever needs it reports the error
 		return nil
 	}
-	path, _ := filepath.Abs(failed.Path) // after an error, it is not in the home directory
-	foreign := ""
-	for ; strings.HasPrefix(path, home+"/"); path = filepath.Dir(path) {
-		if info, err := os.Lstat(path); err == nil && int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
-			foreign = path
-		}
-	}
-	if foreign == "" {
+	owner := int(info.Sys().(*syscall.Stat_t).Uid)
+	if owner == os.Geteuid() {
 		return nil
 	}
-	command := fmt.Sprintf("sudo chown -R %d %s", os.Geteuid(), shellescape.Quote(foreign))
-	return tfhosts.Advise(foreign+" belongs to another user; if a run with sudo has created it, take it back", tfhosts.Shell(command))
+	hint := tfhosts.Say("run tf-hosts as that user, without sudo; it calls sudo itself where it needs root")
+	if owner == 0 {
+		hint = tfhosts.Advise("if a run with sudo has created it, take it back", tfhosts.Shell(fmt.Sprintf("sudo chown -R %d %s", os.Geteuid(), shellescape.Quote(dir))))
+	}
+	return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("%s belongs to another user (uid %d); nothing was written", dir, owner))
 }

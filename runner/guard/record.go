@@ -83,7 +83,7 @@ func FinishEarlier(ctx context.Context, h *host.Host, want system.Wanted, earlie
 		}
 		if o.state == "gone" {
 			h.Warn("record.settle", "an earlier activation was interrupted, and the host cannot finish it; to see its record, which you can then remove: "+
-				h.SSHRoot("cat "+RecordFile(r.name)))
+				h.SSHRoot("cat "+RecordFile(r.name)).String())
 		}
 	}
 	if unread {

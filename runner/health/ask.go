@@ -19,6 +19,7 @@ import (
 	"al.essio.dev/pkg/shellescape"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/resolve"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 )
@@ -88,7 +89,7 @@ func askUnit(unit string) question {
 // connection, so that the node needs no tool for it.
 func dialer(from string, conn *remote.Conn) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	if from == "deployer" {
-		return new(net.Dialer).DialContext
+		return resolve.Dialer{}.DialContext
 	}
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		nc, err := conn.DialContext(ctx, network, addr)
@@ -207,15 +208,14 @@ func authorities(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// byHand returns a hint with a command that does the same as the check.
-func byHand(h *host.Host, c tfhosts.HealthCheck) string {
-	const intro = "check it yourself: "
+// byHand returns a command that does the same as the check.
+func byHand(h *host.Host, c tfhosts.HealthCheck) tfhosts.Command {
 	command := ""
 	switch {
 	case len(c.Command) > 0:
-		return intro + h.SSHRoot(shellescape.QuoteCommand(c.Command))
+		return h.SSHRoot(shellescape.QuoteCommand(c.Command))
 	case c.Unit != "":
-		return intro + h.SSHRoot("systemctl status "+shellescape.Quote(c.Unit))
+		return h.SSHRoot("systemctl status " + shellescape.Quote(c.Unit))
 	case c.TCP != "":
 		address, port, _ := net.SplitHostPort(c.TCP)
 		command = shellescape.QuoteCommand([]string{"nc", "-zv", address, port})
@@ -223,7 +223,7 @@ func byHand(h *host.Host, c tfhosts.HealthCheck) string {
 		command = shellescape.QuoteCommand([]string{"curl", "--include", c.HTTP.URL})
 	}
 	if c.From == "deployer" {
-		return intro + command
+		return tfhosts.Shell(command)
 	}
-	return intro + h.SSH(command)
+	return h.SSH(command)
 }

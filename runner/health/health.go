@@ -19,7 +19,7 @@ import (
 type Error struct {
 	Failed []string
 	// Hint has a command that repeats the first failed check, or shows the status of its unit.
-	Hint string
+	Hint tfhosts.Hint
 	// Fixable means that the reason may be a service that is not running.
 	Fixable bool
 	// Units are the units of the failed checks that have failed, and Journal has their last lines.
@@ -82,13 +82,15 @@ func failureOf(ctx context.Context, h *host.Host, due []tfhosts.HealthCheck, res
 		if r.OK {
 			continue
 		}
-		hint := byHand(h, due[i])
+		hint := tfhosts.Advise("check it yourself", byHand(h, due[i]))
 		if errors.As(errs[i], new(*unitError)) {
 			unit := unitOf(due[i])
 			failed.Units = append(failed.Units, unit)
-			hint = "see why: " + h.Journal(unit)
+			hint = tfhosts.Advise("see why", h.Journal(unit))
 		}
-		failed.Hint = cmp.Or(failed.Hint, hint)
+		if failed.Hint == nil {
+			failed.Hint = hint
+		}
 		failed.Failed = append(failed.Failed, fmt.Sprintf("health check %q failed: %s", r.Name, r.Message))
 		failed.Fixable = failed.Fixable || !errors.As(errs[i], new(*finalError))
 	}

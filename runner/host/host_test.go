@@ -20,11 +20,11 @@ func TestIDsAreNamesOfUnits(t *testing.T) {
 
 func TestSSHLines(t *testing.T) {
 	h := New(Config{Node: tfhosts.Node{Host: "10.0.0.7", Username: "deploy", KeyFile: "/my keys/id", SSHOpts: `["Port=2222"]`}})
-	if got, want := h.SSHRoot("true"), "ssh -i '/my keys/id' -o Port=2222 deploy@10.0.0.7 'sudo true'"; got != want {
+	if got, want := h.SSHRoot("true").String(), "ssh -i '/my keys/id' -o Port=2222 deploy@10.0.0.7 'sudo true'"; got != want {
 		t.Errorf("SSHRoot() = %q, want %q", got, want)
 	}
 	h.Node.Host = "[fd00::7]"
-	if got := h.SSH("true"); !strings.HasSuffix(got, " deploy@fd00::7 true") {
+	if got := h.SSH("true").String(); !strings.HasSuffix(got, " deploy@fd00::7 true") {
 		t.Errorf("SSH() = %q, want the address as ssh takes it", got)
 	}
 }

@@ -2,12 +2,14 @@ package host
 
 import (
 	"al.essio.dev/pkg/shellescape"
+
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // SSH returns a line that the operator can paste to run a command on the host.
-func (c *Config) SSH(command string) string {
+func (c *Config) SSH(command string) tfhosts.Command {
 	if c.Settings.Local {
-		return command
+		return tfhosts.Shell(command)
 	}
 	argv := []string{"ssh"}
 	if c.Node.KeyFile != "" {
@@ -17,19 +19,31 @@ func (c *Config) SSH(command string) string {
 	for _, option := range options {
 		argv = append(argv, "-o", option)
 	}
-	return shellescape.QuoteCommand(append(argv, c.Node.Destination(), command))
+	return tfhosts.Shell(shellescape.QuoteCommand(append(argv, c.Node.Destination(), command)))
 }
 
 // SSHRoot is SSH for a command that needs root.
-func (c *Config) SSHRoot(command string) string {
+func (c *Config) SSHRoot(command string) tfhosts.Command {
+	become := "sudo"
+	if len(c.Settings.Become) > 0 {
+		become = shellescape.QuoteCommand(c.Settings.Become)
+	}
 	if c.Node.Username != "" && c.Node.Username != "root" {
-		command = "sudo " + command
+		command = become + " " + command
 	}
 	return c.SSH(command)
 }
 
+// Exec is SSHRoot for a command that changes the host. In a merged hint, it covers all hosts.
+func (c *Config) Exec(argv ...string) tfhosts.Command {
+	if c.HintFlags.NoSetup {
+		return c.SSHRoot(shellescape.QuoteCommand(argv))
+	}
+	return tfhosts.Cmd("exec", append([]string{"--on", c.Name, "--sudo", "--"}, argv...)...)
+}
+
 // Journal returns the command that shows why some units have failed. "systemctl status" would have only the ten lines that we show too.
-func (h *Host) Journal(units ...string) string {
+func (h *Host) Journal(units ...string) tfhosts.Command {
 	words := []string{"journalctl"}
 	for _, unit := range units {
 		words = append(words, "-u", unit)

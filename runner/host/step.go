@@ -33,6 +33,8 @@ func (e *StepError) Error() string {
 	switch {
 	case isLogin && isDial && !errors.Is(failed, context.DeadlineExceeded): // whoever prints it names the node
 		return fmt.Sprintf("%s: %v", failed.Login, failed.Err)
+	case errors.Is(e.Err, remote.ErrPrompt):
+		return e.Err.Error()
 	case isLogin && e.Limit > 0:
 		return fmt.Sprintf("no login within %s", e.Limit)
 	case isLogin && errors.Is(e.Err, remote.ErrBecome):

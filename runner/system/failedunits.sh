@@ -83,11 +83,12 @@ clock() {
 }
 
 # boot_errors prints the snippets of the activation script that have failed during the boot, and fails if there are none.
-# Where their output is depends on the initrd, and on whether the host is a container.
+# Where their output is depends on the initrd, and on whether the host is a container. Any user can choose an identifier.
 boot_errors() {
 	{
 		cat /run/log/stage-2-init.log
-		journalctl --boot --quiet --no-pager --output=cat SYSLOG_IDENTIFIER=stage-2-init + _SYSTEMD_UNIT=initrd-nixos-activation.service
+		journalctl --boot --quiet --no-pager --output=cat SYSLOG_IDENTIFIER=stage-2-init _TRANSPORT=kernel + \
+			SYSLOG_IDENTIFIER=stage-2-init _UID=0 + _SYSTEMD_UNIT=initrd-nixos-activation.service
 	} 2>/dev/null </dev/null | grep -E "$SNIPPET_FAILED"
 }
 

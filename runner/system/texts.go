@@ -10,10 +10,14 @@ import (
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
-// textsScript prints "BASE64 PATH" for each file below its arguments that has fewer than $1 bytes.
-const textsScript = `size=$1
+// textsScript prints "link PATH TARGET" for each link below its arguments, and "file PATH MODE SIZE .BASE64" for each file, with tabs after the first word. A
+// file with more than $1 bytes has no content.
+const textsScript = `largest=$1
 shift
-find "$@" -type f -size "-${size}c" | while IFS= read -r file; do printf '%s %s\n' "$(base64 -w 0 <"$file")" "$file"; done
+find "$@" -type l -printf 'link %p\t%l\n'
+find "$@" -type f -printf '%M %s %p\n' | while read -r mode size file; do
+	printf 'file %s\t%s\t%s\t.%s\n' "$file" "$mode" "$size" "$([ "$size" -gt "$largest" ] || base64 -w 0 <"$file")"
+done
 echo end yes`
 
 // Texts is nix.ReadTexts on a host.
@@ -23,18 +27,29 @@ func Texts(ctx context.Context, h *host.Host, roots []string) (nix.Texts, error)
 	}
 	ctx, cancel := context.WithTimeout(ctx, h.Limits.Command)
 	defer cancel()
-	answer, err := h.Ask(ctx, textsScript, nil, append([]string{strconv.Itoa(nix.LargestText + 1)}, roots...)...)
+	answer, err := h.Ask(ctx, textsScript, nil, append([]string{strconv.Itoa(nix.LargestText)}, roots...)...)
 	if err != nil {
 		return nil, err
 	}
 	files, err := answer.Facts()
 	texts := nix.Texts{}
+	targets := map[string]string{}
 	for _, file := range files {
-		content, err := base64.StdEncoding.DecodeString(file.Key)
-		if err != nil || len(content) > nix.LargestText || !strings.HasPrefix(file.Value, nix.DefaultStore+"/") {
+		fields := strings.Split(file.Value, "\t")
+		switch isInStore := strings.HasPrefix(file.Value, nix.DefaultStore+"/"); {
+		case isInStore && file.Key == "link" && len(fields) == 2:
+			targets[fields[0]] = fields[1]
+		case isInStore && file.Key == "file" && len(fields) == 4:
+			size, badSize := strconv.ParseInt(fields[2], 10, 64)
+			content, badContent := base64.StdEncoding.DecodeString(strings.TrimPrefix(fields[3], "."))
+			if badSize != nil || badContent != nil || len(content) > nix.LargestText {
+				return nil, host.ErrIncomplete
+			}
+			texts.AddFile(fields[0], content, size, strings.Contains(fields[1], "x"))
+		default:
 			return nil, host.ErrIncomplete
 		}
-		texts[file.Value] = string(content)
 	}
+	texts.AddLinks(targets)
 	return texts, err
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/lines"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Others is a writer for the output of OpenTofu, with colours, that passes on only what is not about
@@ -25,7 +26,8 @@ type Others struct {
 	end, stop *regexp.Regexp
 	// box has the lines of an error or warning, until its end. Flush passes on boxes, so that the output of
 	// another stream does not come between their lines.
-	box, boxes []string
+	box   []string
+	boxes [][]string
 	// held are headings and empty lines, which are printed only if something follows them. inHeading is
 	// set until the last line of a heading.
 	held      []string
@@ -45,7 +47,7 @@ func NewOthers(w *lines.Writer, colours bool, isShown func(node string) bool) *O
 // Flush passes on errors and warnings, also one that has no end, and flushes the writer below.
 func (o *Others) Flush() error {
 	err := o.Writer.Flush()
-	all := append(o.boxes, o.box...)
+	all := append(mergeBoxes(o.boxes), o.box...)
 	o.box, o.boxes, o.held = nil, nil, nil // nothing follows the headings
 	return errors.Join(err, o.show(all...), o.w.Flush())
 }
@@ -162,6 +164,37 @@ func (o *Others) inBox(text, plain string) error {
 			return nil
 		}
 	}
-	o.boxes = append(o.boxes, box...)
+	o.boxes = append(o.boxes, box)
 	return nil
+}
+
+// stepFailed is the place of an error about a step of a circuit. Its group is the host.
+var stepFailed = regexp.MustCompile(`with \S*conn3x_\w+\.[\w-]+\["([^"/]+)`)
+
+// mergeBoxes returns the lines of some errors and warnings. If a step has the same one on several hosts, it appears once, and names them.
+func mergeBoxes(boxes [][]string) (all []string) {
+	wordsOf := func(box []string) string { // OpenTofu wraps the lines
+		return strings.Join(strings.Fields(strings.ReplaceAll(style.ReplaceAllLiteralString(strings.Join(box, " "), ""), "│", "")), " ")
+	}
+	cause := func(box []string) string {
+		if m := stepFailed.FindStringSubmatch(wordsOf(box)); m != nil {
+			return tfhosts.CauseOf(m[1], wordsOf(box))
+		}
+		return wordsOf(box)
+	}
+	for _, same := range tfhosts.GroupBy(boxes, cause) {
+		var hosts []string
+		for _, box := range same {
+			if m := stepFailed.FindStringSubmatch(wordsOf(box)); m != nil {
+				hosts = append(hosts, m[1])
+			}
+		}
+		box := same[0]
+		if hosts = tfhosts.Sorted(hosts); len(hosts) > 1 {
+			border, _, _ := strings.Cut(box[1], " ")
+			box = slices.Insert(box, len(box)-1, border, border+" This has happened on "+tfhosts.ListHosts(hosts)+".")
+		}
+		all = append(all, box...)
+	}
+	return all
 }

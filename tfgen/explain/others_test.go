@@ -2,6 +2,7 @@ package explain
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -87,5 +88,15 @@ func TestOthers(t *testing.T) {
 				t.Errorf("(-want +got):\n%s", diff)
 			}
 		})
+	}
+}
+
+func TestHostsWithTheSameErrorShareABox(t *testing.T) {
+	box := func(host, text string) []string {
+		return []string{"╷", "│ Error: step failed", `│   with conn3x_file.web__motd["` + host + `"],`, "│ " + text, "╵"}
+	}
+	got := strings.Join(mergeBoxes([][]string{box("b", "on 192.0.2.2: full"), box("c", "on 192.0.2.3: denied"), box("a", "on 192.0.2.1: full")}), "\n")
+	if strings.Count(got, "╷") != 2 || !strings.Contains(got, " a, b.") || !strings.Contains(got, "denied") {
+		t.Error(got)
 	}
 }

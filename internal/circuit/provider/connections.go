@@ -8,8 +8,6 @@ import (
 	"maps"
 	"math"
 	"net"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -113,6 +111,9 @@ func (one *host) dial(ctx context.Context, pool *remote.Pool, target remote.Targ
 	if errors.As(err, new(*remote.HostKeyError)) && one.isNew() && target.HostKey == "" {
 		err = fmt.Errorf("%w. %s", err, pinHint)
 	}
+	if pool.Config().ConfigFile == "none" && (errors.Is(err, remote.ErrAuth) || errors.As(err, new(*net.DNSError))) {
+		err = fmt.Errorf(`%w; if ssh logs in with your OpenSSH configuration, add ssh_config_file = "~/.ssh/config" to the ssh block`, err)
+	}
 	return conn, err
 }
 
@@ -174,9 +175,6 @@ func (c *Connections) host(l login) *host {
 	cfg := steps.Config{
 		Name: l.address(), Become: l.become(), Fault: c.cfg.Fault, Run: c.run, Origin: c.cfg.Origin, OriginRun: c.cfg.OriginRun,
 		Dial: func(ctx context.Context) (*remote.Conn, error) {
-			if err := os.MkdirAll(filepath.Dir(c.cfg.KnownHosts), 0o700); err != nil {
-				return nil, fmt.Errorf("creating the directory of the known hosts: %w", err)
-			}
 			conn, err := made.dial(ctx, pool, target, !c.stage.givesUp(l), func(limit time.Duration, err error) { c.noteRetries(l.address(), limit, err) })
 			if err == nil || ctx.Err() == nil {
 				c.mu.Lock()

@@ -199,11 +199,11 @@ func (l login) keyWithoutBecome() string {
 	return l.with(login{}, "become", "become_method", "become_password_file", "guard", "confirm_after").key()
 }
 
-// factsDir is the directory with the last facts of each host, next to the known hosts.
+// factsDir is the directory with the last facts of each host.
 type factsDir string
 
 func (r *reader) factsDir() factsDir {
-	return factsDir(filepath.Join(filepath.Dir(r.conns.cfg.KnownHosts), "facts"))
+	return factsDir(filepath.Join(r.conns.cfg.WorkDir, "facts"))
 }
 
 func (d factsDir) file(address string) string {

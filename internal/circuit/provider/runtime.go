@@ -17,6 +17,8 @@ type RuntimeConfig struct {
 	// KnownHosts is the file for the keys of unknown hosts. Default known_hosts in the user's state directory of
 	// tf-hosts.
 	KnownHosts string
+	// WorkDir keeps the facts and the configuration between runs of OpenTofu. Default the directory of KnownHosts.
+	WorkDir string
 	// Events receives messages. It can be nil.
 	Events func(tfhosts.Event)
 	// Person is asked for passwords. It can be nil.
@@ -94,6 +96,7 @@ func NewRuntime(cfg RuntimeConfig) *Runtime {
 		}
 		cfg.KnownHosts = filepath.Join(base, "tf-hosts", "known_hosts")
 	}
+	cfg.WorkDir = cmp.Or(cfg.WorkDir, filepath.Dir(cfg.KnownHosts))
 	h := &Runtime{stage: &stage{}, warnings: &warnings{}, keys: &hmacKeys{getenv: cfg.Getenv, home: cfg.Home, events: cfg.Events}}
 	h.configured = &configured{
 		scopes: make(map[string][]string),

@@ -163,7 +163,7 @@ func recordOfTofu(hosts *Runtime) (file, run string) {
 			run += " " + fields[startTime]
 		}
 	}
-	return filepath.Join(filepath.Dir(hosts.Conns.cfg.KnownHosts), "configured", hex.EncodeToString(sum[:8])+".json"), run
+	return filepath.Join(hosts.Conns.cfg.WorkDir, "configured", hex.EncodeToString(sum[:8])+".json"), run
 }
 
 // startTime is the index of the start time among the fields that follow the process

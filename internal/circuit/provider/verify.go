@@ -141,7 +141,8 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 			}
 		}
 		if err := vf.verify(ctx, others[machine], applied[machine]); err != nil {
-			v.Sentence, v.Hint = err.Error(), "if a later step undoes an earlier one, let only one of them manage it, as a git step does without force; or change their order; then apply again"
+			v.Sentence = err.Error()
+			v.Hint = tfhosts.Say("if a later step undoes an earlier one, let only one of them manage it, as a git step does without force; or change their order; then apply again")
 		}
 		return v
 	})

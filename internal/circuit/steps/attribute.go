@@ -230,6 +230,8 @@ func (a Attribute) wrong(value any) string {
 		return fmt.Sprintf("must be a %s", a.Type)
 	case slices.ContainsFunc(texts, func(s string) bool { return strings.ContainsRune(s, 0) }):
 		return "must not contain a NUL byte"
+	case strings.HasSuffix(a.Name, "_wo") && slices.ContainsFunc(texts, func(s string) bool { return strings.TrimSpace(s) == "" }):
+		return "a secret must not be empty; check the variable that it comes from, which is empty in CI if the secret is missing"
 	case len(a.OneOf) > 0 && !slices.Contains(a.OneOf, texts[0]):
 		return fmt.Sprintf("%q is not valid; use one of: %s", texts[0], strings.Join(a.OneOf, ", "))
 	case a.check != nil && a.Type == StringList:

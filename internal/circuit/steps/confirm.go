@@ -177,7 +177,7 @@ func (g *Guard) retry(ctx context.Context, end time.Time, err error, isFinal fun
 type LockoutError struct{ tfhosts.Verdict }
 
 func (e *LockoutError) Error() string {
-	return strings.Join(slices.Concat([]string{e.String()}, e.Log, []string{"hint: " + e.Hint}), "\n")
+	return strings.Join(slices.Concat([]string{e.String()}, e.Log, []string{"hint: " + e.Hint.String()}), "\n")
 }
 
 func (e *LockoutError) Unwrap() error { return ErrLockedOut }
@@ -198,25 +198,27 @@ const consoleHint = "log in at the host's console, and undo what a command, a pa
 func rolledBack(h *Host, r report, reason error) *LockoutError {
 	v := tfhosts.Verdict{
 		Node: h.cfg.Name, Status: tfhosts.RolledBack, Sentence: reasonOf(reason), Log: r["log"],
-		Hint: "fix the steps, then apply again; to change the port, user or key of the login, add the new one and switch to it before you remove the old one",
+		Hint: tfhosts.Say("fix the steps, then apply again; to change the port, user or key of the login, add the new one and switch to it before you remove the old one"),
 	}
 	if _, invalid := r["invalid"]; invalid {
-		v.Sentence, v.Hint = "sshd would not start at the next boot", "fix the steps, then apply again"
+		v.Sentence = "sshd would not start at the next boot"
+		v.Hint = tfhosts.Say("fix the steps, then apply again")
 	} else if reason == nil || errors.As(reason, new(*ScriptError)) {
-		v.Hint = "check the steps, then apply again"
+		v.Hint = tfhosts.Say("check the steps, then apply again")
 	}
 	if errors.Is(reason, remote.ErrBecome) {
-		v.Hint += "; to change the password for sudo, turn the guard off for one apply"
+		v.Hint = v.Hint.Say("to change the password for sudo, turn the guard off for one apply")
 	}
 	if slices.ContainsFunc(v.Log, func(line string) bool { return strings.Contains(line, "removal of ") }) {
-		v.Hint += `; to remove a step but keep its effect, apply it with on_remove = "forget" first`
+		v.Hint = v.Hint.Say(`to remove a step but keep its effect, apply it with on_remove = "forget" first`)
 	}
 	switch r.one("state") {
 	case string(tfhosts.RollbackFailed):
-		v.Status, v.Hint = tfhosts.RollbackFailed, "check the host before it restarts; the old files are in "+stateDir+"/guard/"+r.one("trial")+".saved"
+		v.Status = tfhosts.RollbackFailed
+		v.Hint = tfhosts.Say("check the host before it restarts; the old files are in " + stateDir + "/guard/" + r.one("trial") + ".saved")
 	case "lost":
 		v.Status, v.Sentence = tfhosts.RollbackFailed, "the record of the trial is gone, so the host may or may not undo the changes"
-		v.Hint = "if a step removes or mounts over " + stateDir + ", apply it on its own; wait for confirm_after, then apply again"
+		v.Hint = tfhosts.Say("if a step removes or mounts over " + stateDir + ", apply it on its own; wait for confirm_after, then apply again")
 	}
 	return &LockoutError{v}
 }
@@ -225,7 +227,7 @@ func rolledBack(h *Host, r report, reason error) *LockoutError {
 func lockedOut(h *Host, err error) *LockoutError {
 	v := tfhosts.Verdict{
 		Node: h.cfg.Name, Status: tfhosts.Unreachable, Sentence: reasonOf(err) + "; the guard has saved nothing that it could undo",
-		Hint: consoleHint + "; if you meant to end this login, turn the guard off",
+		Hint: tfhosts.Say(consoleHint + "; if you meant to end this login, turn the guard off"),
 	}
 	if errors.As(err, new(*remote.HostKeyError)) {
 		v.Status = tfhosts.HostKeyChanged
@@ -239,9 +241,13 @@ func lockedOut(h *Host, err error) *LockoutError {
 // connection has seen it.
 func stillLockedOut(h *Host, seen *LockoutError, err error) *LockoutError {
 	e := lockedOut(h, err)
-	e.Sentence, e.Hint = "the host should have rolled back by now, but "+reasonOf(err), "check the network; if it works, "+consoleHint
+	e.Sentence = "the host should have rolled back by now, but " + reasonOf(err)
+	e.Hint = tfhosts.Say("check the network; if it works, " + consoleHint)
 	if seen != nil {
-		e.Status, e.Log, e.Sentence, e.Hint = tfhosts.RollbackFailed, seen.Log, "after the rollback, "+reasonOf(err), consoleHint
+		e.Status = tfhosts.RollbackFailed
+		e.Log = seen.Log
+		e.Sentence = "after the rollback, " + reasonOf(err)
+		e.Hint = tfhosts.Say(consoleHint)
 	}
 	return e
 }

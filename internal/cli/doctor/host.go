@@ -123,8 +123,8 @@ func (n node) checkBecome(ctx context.Context, conn *remote.Conn, user string) b
 		err = fmt.Errorf("%w: the command runs with user ID %.100q (exit code %d)", remote.ErrBecome, strings.TrimSpace(string(res.Stdout)), res.Code)
 	}
 	if err != nil {
-		n.add(check, Fail, err.Error(), fmt.Sprintf("as root on the host: echo %s >/etc/sudoers.d/%s (on NixOS: security.sudo.extraRules); or set runner.become_password_file; to see the error of sudo: %s",
-			shellescape.Quote(user+" ALL=(ALL:ALL) NOPASSWD: ALL"), shellescape.Quote(user), n.ssh("sudo -n true")))
+		become := shellescape.QuoteCommand(conn.Target().Become.Command())
+		n.add(check, Fail, err.Error(), "to test whether the user gets a root shell: "+n.ssh(become+" /bin/sh -c id"))
 		return false
 	}
 	n.add(check, OK, user+" can become root", "")
@@ -137,7 +137,7 @@ func (n node) judge(f facts) {
 	if f.nixos {
 		n.add("system", OK, "NixOS ("+name+")", "")
 	} else if n.installs {
-		n.add("system", Warn, "not NixOS yet, but "+name, n.text(tfhosts.Advise("to erase its disks and install NixOS", tfhosts.Cmd("apply", "--install", n.name))))
+		n.add("system", Warn, "not NixOS yet, but "+name, n.text(tfhosts.Advise("to erase its disks and install NixOS", tfhosts.Cmd("apply", "--on", n.name, "--install", n.name))))
 		return
 	} else {
 		n.add("system", Fail, "not NixOS, but "+name, "install NixOS on the host first; or remove the node, and configure the host with a circuit")

@@ -71,10 +71,10 @@ type node struct {
 }
 
 // ssh returns a command line that the user can paste.
-func (n node) ssh(command string) string { return n.host.SSH(command) }
+func (n node) ssh(command string) string { return n.host.SSH(command).String() }
 
 // sshRoot is ssh for a command that needs root.
-func (n node) sshRoot(command string) string { return n.host.SSHRoot(command) }
+func (n node) sshRoot(command string) string { return n.host.SSHRoot(command).String() }
 
 func (r *run) checkNode(ctx context.Context, name string) {
 	s := r.links[name].node

@@ -255,6 +255,8 @@ func (p *Printer) event(e tfhosts.Event) {
 		}
 	case p.brief && e.Kind == tfhosts.EventVerdict && p.progress.total > tfhosts.SmallFleet: // the table has each cause, once
 		p.printEvent(tfhosts.Event{Kind: tfhosts.EventNotice, Group: e.Group, Node: e.Node, Message: e.Verdict.Result() + " (" + p.progress.count() + ")"})
+	case e.Kind == tfhosts.EventVerdict && e.Verdict.Status == tfhosts.BuildFailed && p.brief: // the table has its log
+		p.printEvent(tfhosts.Event{Kind: tfhosts.EventNotice, Group: e.Group, Node: e.Node, Message: e.Verdict.Result()})
 	default:
 		p.printRepeats(false)
 		p.printEvent(e)
@@ -284,11 +286,7 @@ func (p *Printer) printEvent(e tfhosts.Event) {
 		prefix = "[" + e.Group + "] " + prefix
 	}
 	width := p.width()
-	isOfVerdict := e.Kind == tfhosts.EventHint && hint == nil // such a hint is a text with a command, which must stay in one line
-	if advice, command, hasAdvice := strings.Cut(e.Message, ": "); isOfVerdict && hasAdvice {
-		e.Message = ""
-		hint = tfhosts.Advise(advice, tfhosts.Shell(command))
-	} else if isOfVerdict || e.Kind == tfhosts.EventStep {
+	if e.Kind == tfhosts.EventStep {
 		width = math.MaxInt
 	}
 	if head := text(e); e.Message == "" && head != "" && hint != nil {

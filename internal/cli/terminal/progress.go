@@ -339,7 +339,10 @@ func doing(op string) string {
 		"activate.result": "waiting for the result", "health": "checking its health",
 		"verify": "verifying", "units": "verifying", "history": "finishing", "root.release": "finishing",
 		"keys": "syncing keys", "rollback": "rolling back", "reboot": "rebooting", "reboot.check": "checking its boot loader",
-		"contact": "waiting for its machine", "install": "installing",
+		"contact": "waiting for its machine", "install": "checking the host for the installation",
+		"install.kexec": "starting the installer (kexec), and waiting for its network", "install.disko": "formatting the disks (disko)",
+		"install.keys": "copying the keys", "install.system": "copying and installing the system", "install.reboot": "leaving the installer",
+		"install.boot": "waiting for the first boot",
 	}
 	return cmp.Or(words[op], words[first], op)
 }

@@ -1,8 +1,8 @@
 package terminal
 
 import (
+	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -29,7 +29,7 @@ func causeOfEvent(e tfhosts.Event) string {
 	if e.Op == "connect.banner" { // each host has its own link to follow
 		return e.Node + e.Message
 	}
-	return e.Group + " " + e.Kind + " " + tfhosts.CauseOf(e.Node, e.Message)
+	return e.Group + " " + e.Kind + " " + tfhosts.CauseOf(e.Node, cmp.Or(e.Message, e.Hint.String()))
 }
 
 func (r *repeats) add(e tfhosts.Event) {
@@ -60,27 +60,9 @@ func (r *repeats) take(isEnd bool) (merged []tfhosts.Event) {
 		names := tfhosts.SortedNames(byNode)
 		e := byNode[names[0]]
 		r.printed[causeOfEvent(e)] = true
-		e.Hint = selecting(e.Hint, e.Node, selector(names))
+		e.Hint = tfhosts.MergeHints(names, func(name string) tfhosts.Hint { return byNode[name].Hint })
 		e.Node = tfhosts.ListHosts(names)
 		merged = append(merged, e)
 	}
 	return merged
-}
-
-// selecting returns a hint whose commands select other nodes in place of one.
-func selecting(hint tfhosts.Hint, node, others string) tfhosts.Hint {
-	hint = slices.Clone(hint)
-	flags := strings.NewReplacer("--on "+node, "--on "+others, "--redeploy "+node, "--redeploy "+others)
-	for i := range hint {
-		hint[i].Command.Args = flags.Replace(hint[i].Command.Args)
-	}
-	return hint
-}
-
-// selector returns the value of --on for some nodes, or a placeholder if the command would fill the screen.
-func selector(names []string) string {
-	if len(names) > tfhosts.SmallFleet {
-		return "NODES"
-	}
-	return strings.Join(names, ",")
 }

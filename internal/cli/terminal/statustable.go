@@ -68,7 +68,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 	var below []string
 	for _, same := range t.byCause(notOK, cause) {
 		o := byName[same[0]]
-		if hint := explainState(o, selector(same)); hint != nil {
+		if hint := explainState(o, strings.Join(same, ",")); hint != nil {
 			below = append(below, wrapHint(t.list(same)+": ", hint.In(tfhosts.HintFlags{Setup: t.HintFlags.Setup, Group: o.Group}), t.Width()))
 		}
 	}
@@ -136,7 +136,7 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	case o.OnTrial:
 		hint = tfhosts.Say("it has booted this system on trial, and boots the old one again unless a run of tf-hosts confirms it")
 	case o.Paused:
-		hint = hint.Advise("deploys are paused until you revert the release; if you have fixed it", tfhosts.Cmd("apply", "--allow", "resume"))
+		hint = hint.Advise("deploys are paused until you revert the release; if you have fixed it, apply with", tfhosts.Flag("--allow", "resume"))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
 		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:

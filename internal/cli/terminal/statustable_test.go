@@ -25,7 +25,7 @@ func TestObservedTable(t *testing.T) {
 			Condition: tfhosts.ConditionDrifted, Wanted: one, Drift: []string{"running", "units"}, Pending: two,
 		},
 		{
-			Observed:  tfhosts.Observed{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: "do this"},
+			Observed:  tfhosts.Observed{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: tfhosts.Say("do this")},
 			Condition: tfhosts.ConditionUnreachable,
 		},
 		{

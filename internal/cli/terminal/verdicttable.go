@@ -36,7 +36,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 		colour := green
 		if v.Failed() {
 			colour = red
-		} else if v.Hint != "" || v.Tolerated {
+		} else if v.Hint != nil || v.Tolerated {
 			colour = yellow
 		}
 		row := []cell{{name, bold}, {v.Result(), colour}, {v.Ended.Sub(v.Started).Round(time.Second).String(), ""}}
@@ -70,6 +70,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	for _, same := range t.byCause(names, cause) {
 		v := all[same[0]]
 		v.Node = t.list(same)
+		v.Hint = tfhosts.MergeHints(same, func(name string) tfhosts.Hint { return all[name].Hint })
 		notes = append(notes, t.explain(v)...)
 	}
 	return t.write(w, rows, notes...)
@@ -90,7 +91,7 @@ func sumOf(names []string, all map[string]tfhosts.Verdict) (sum cost) {
 	return sum
 }
 
-func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != "" || v.Failed() && v.Sentence != "" }
+func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != nil || v.Failed() && v.Sentence != "" }
 
 // restarts names the units that the deploys have restarted. Nodes with the same units share a line.
 func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {
@@ -143,21 +144,10 @@ func (t Tables) explain(v tfhosts.Verdict) []string {
 			lines = append(lines, "  | "+l)
 		}
 	}
-	for hint := range strings.Lines(v.Hint) {
-		lines = append(lines, t.hintOf(strings.TrimSpace(hint)))
+	if v.Hint != nil {
+		lines = append(lines, wrapHint("  hint: ", v.Hint.In(t.HintFlags), t.Width()))
 	}
 	return lines
-}
-
-// hintOf returns a hint of a verdict. If that is too long for a line, the command after its colon gets a line of its own, and is not
-// wrapped, so that you can paste it.
-func (t Tables) hintOf(hint string) string {
-	const prefix = "  hint: "
-	advice, command, hasCommand := strings.Cut(hint, ": ")
-	if !hasCommand || len(prefix+hint) <= t.Width() {
-		return prefix + hint
-	}
-	return tfhosts.Wrap(prefix+advice+":", t.Width()) + "\n    " + command
 }
 
 func sizeOrDash(bytes int64) string {

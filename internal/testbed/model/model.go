@@ -140,7 +140,7 @@ func (f *Fleet) gatherer(flags Flags, tofu *engine, report *schedule.Report) gat
 	return gather.Gatherer{
 		Request: flags.Request, Setup: f.Setup, Nodes: set, Systems: systems.New(driver, nil), Report: report,
 		State: tofu, Session: tofu, StateCheck: gather.StateCheck{Coverage: state.HasHosts},
-		Hosts: driver, Survey: survey.New(driver, nil), Histories: gather.NewHistories(checkout.New("", ""), tfhosts.Origin{}, flags.Allow, nil),
+		Hosts: driver, Survey: survey.New(driver, nil), Histories: gather.NewHistories(checkout.New("", tfhosts.Origin{}), tfhosts.Origin{}, flags.Allow, nil),
 		Approver: approval.New(approval.Config{Allow: flags.Allow, On: flags.On}),
 	}
 }
