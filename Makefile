@@ -2,7 +2,6 @@
 .DEFAULT_GOAL := help
 .PHONY: help build release deps test test-slow test-vm test-race test-nix test-nixos unit demo fleet docs pictures macos lint bench update clean clean-cache
 
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 # As root, the tests on real hosts must run: if something is missing, they fail instead of being skipped.
 HOSTS := $(if $(filter 0,$(shell id -u)),1,0)
 # More flags for go test: make test TESTFLAGS=-v
@@ -17,7 +16,7 @@ export GOFLAGS := $(shell go env GOFLAGS) -trimpath
 test test-slow test-vm test-race test-nix unit: export TMPDIR := $(shell if ! grep -q ' /dev/shm .*noexec' /proc/mounts && \
 	[ "$$(df -Pk /dev/shm | awk 'END { print $$4 }')" -gt 4000000 ]; then echo /dev/shm; else echo "$${TMPDIR:-/tmp}"; fi 2>/dev/null)
 # Without -buildvcs=false, a clone, a worktree and an archive of one commit would give different binaries.
-BUILD := go build -buildvcs=false -ldflags "-s -w -X main.version=$(VERSION)"
+BUILD := go build -buildvcs=false -ldflags "-s -w"
 # "make test-slow" runs the tests that match this pattern, and "make test" runs all others.
 SLOW := ^TestSlow|OnEachHost$$/^(bookworm|busybox)$$
 CORES := $(shell getconf _NPROCESSORS_ONLN)
@@ -39,15 +38,8 @@ help: ## Show the targets
 build: ## Build ./tf-hosts
 	$(BUILD) -o tf-hosts ./cmd/tf-hosts
 
-release: ## Build ./dist: the binaries for Linux and macOS, with checksums and lists of their modules
-	@rm -rf dist && mkdir dist
-	@sbom=$$(tools/deps sbom) && for platform in linux/amd64 linux/arm64 darwin/amd64 darwin/arm64; do \
-		export GOOS=$${platform%/*} GOARCH=$${platform#*/}; \
-		file=dist/tf-hosts_$${GOOS}_$$GOARCH; \
-		$(BUILD) -o "$$file" ./cmd/tf-hosts || exit; \
-		"$$sbom" bin -json -noserial -notimestamp -std -version "$(VERSION)" -output "$$file.cdx.json" "$$file" || exit; \
-	done
-	@cd dist && sha256sum tf-hosts_* >SHA256SUMS && cat SHA256SUMS
+release: LICENSE ## Build ./dist: archives for Linux and macOS with man pages, completions and licences
+	@tools/release $< $(BUILD)
 
 deps: ## Install what is missing: Debian packages, OpenTofu, the base image of the hosts
 	@tools/deps
@@ -123,7 +115,7 @@ lint: ## Run golangci-lint (built once from tools/lint) and shellcheck, and chec
 	dir=$$(mktemp -d) && trap 'rm -rf "$$dir"' EXIT && \
 		TF_HOSTS_REQUIRE_HOSTS=1 go test -run '^TestScriptsForShellcheck$$' -artifacts -outputdir "$$dir" $(SCRIPTED) && \
 		[ "$$(find "$$dir" -mindepth 2 -maxdepth 2 -type d | wc -l)" -eq $(words $(SCRIPTED)) ] && \
-		find "$$dir" -name '*.sh' -exec shellcheck .ci/run tools/deps tools/times internal/cli/doctor/facts.sh {} +
+		find "$$dir" -name '*.sh' -exec shellcheck .ci/run tools/deps tools/release tools/times internal/cli/doctor/facts.sh {} +
 	go mod tidy -diff
 	go run ./tools/words
 

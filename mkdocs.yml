@@ -71,6 +71,7 @@ nav:
       - reference/nix.md
       - reference/nixos-modules.md
       - reference/http-api.md
+      - reference/upgrades.md
   - How it works:
       - explanation/relay.md
       - explanation/copy.md

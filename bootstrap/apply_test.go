@@ -52,7 +52,7 @@ func TestFailedNodeIsTaintedAndOthersAreDeployed(t *testing.T) {
 		if req.Name == "prod.app1" {
 			status = tfhosts.CopyFailed
 		}
-		return tfhosts.Verdict{Node: req.Name, Status: status, Sentence: "as the test wants it"}
+		return tfhosts.Verdict{Node: req.Name, Status: status, Message: "as the test wants it"}
 	}
 	out := r.want(tfhosts.ExitNodesFailed, "apply")
 	if len(out.deployed) != 3 {

@@ -34,8 +34,6 @@ type Request struct {
 	// TF_RECLAIM_OWN_LOCK=1, and SelfBackend BOOTSTRAP_SELF_BACKEND=1: the graph deploys the
 	// backend of its state, although the setup does not name its node.
 	Bootstrap, AllowLost, ReclaimOwnLock, SelfBackend bool
-	// NewState is TF_HOSTS_NEW_STATE=1.
-	NewState bool
 	// MoveFrom is the setup with the address from which Migrate moves the state; nil is this machine.
 	MoveFrom *tfhosts.Setup
 	// Deployment is DEPLOYMENT: a JSON object, or the path of a file with one. published_names_expr

@@ -44,7 +44,7 @@ type Driver interface {
 
 // DriverConfig configures NewDriver. Pool and Nix are required.
 type DriverConfig struct {
-	// RunID is that of runner.Config.
+	// RunID names the run in units, records and locks on the hosts.
 	RunID string
 	// Dir is the directory of relative paths in nixos_conf.
 	Dir string
@@ -57,11 +57,13 @@ type DriverConfig struct {
 	// Events and Terminal may be nil.
 	Events   func(tfhosts.Event)
 	Terminal keys.Terminal
+	// OnHistory gets the history of each node that is asked. It may be nil.
+	OnHistory func(node string, entries []tfhosts.HistoryEntry)
 	// Fault is for tests: its error fails the named operation on a node.
 	Fault func(op string) error
 
 	sources *keys.Sources    // all groups share them
-	kept    *sync.Map        // and the connections, see host.Config
+	kept    *sync.Map        // and the open connections, by node
 	answers *runner.Answers  // and what was learned over them
 	sender  *transfer.Sender // and what was packed
 }
@@ -136,7 +138,11 @@ func (h *sshDriver) ReadKeys(ctx context.Context, node nodes.Node) []tfhosts.Key
 }
 
 func (h *sshDriver) Observe(ctx context.Context, req runner.Request) tfhosts.Observed {
-	return h.quiet.Observe(ctx, req)
+	seen := h.quiet.Observe(ctx, req)
+	if h.cfg.OnHistory != nil {
+		h.cfg.OnHistory(req.Name, seen.History)
+	}
+	return seen
 }
 
 func (h *sshDriver) AddUnchanged(ctx context.Context, req runner.Request) {

@@ -64,7 +64,7 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 	r.env.Events.Step("health", "checking the health of the hosts")
 	failures := r.loaded.Steps.Verifier.CheckOnce(ctx, checked, r.req.healthCheck())
 	for _, h := range p.Hosts.WithSteps() {
-		h.Unhealthy = h.Unhealthy || failures[h.Endpoint].Sentence != ""
+		h.Unhealthy = h.Unhealthy || failures[h.Endpoint].Message != ""
 	}
 	return tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed")
 }

@@ -12,6 +12,7 @@ import (
 // The next run may find a rescue system on a machine whose installation has finished.
 func TestSlowNewMachineIsErasedOnlyOnce(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
+	r.maxFailures = "2"
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		deploy(ctx, req)
@@ -29,6 +30,7 @@ func TestSlowNewMachineIsErasedOnlyOnce(t *testing.T) {
 // Our installation fails, and a colleague installs the machine. After a failed deploy, our note must not hold again.
 func TestSlowNoteEndsWhenAColleagueHasDeployed(t *testing.T) {
 	r := newRoundsRig(t, cloudText)
+	r.maxFailures = "2"
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		deploy(ctx, req)

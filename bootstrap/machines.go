@@ -164,7 +164,7 @@ func (r *run) withoutDeferred(scope fleet.Scope) (fleet.Scope, error) {
 		}
 		m.Deferred[name] = v
 		r.report.AddNode(v)
-		r.env.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence})
+		r.env.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Message})
 	}
 	if len(m.Deferred) == 0 && m.Failure == nil {
 		return scope, nil

@@ -12,6 +12,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/checkout"
+	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/deploy"
 	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/machinefile"
@@ -221,7 +222,7 @@ func (r *run) stateConfig() state.Config {
 		ask = nil
 	}
 	return state.Config{
-		NewState: r.req.NewState, Ask: ask,
+		NewState: r.req.Allow.Has(consent.NewState, ""), Ask: ask,
 		Setup: r.loaded.Setup, Nodes: r.req.graphNodes(r.loaded.Setup).KnownEntries(), Verb: r.req.Verb, StateDir: r.env.StateDir,
 		Force: r.req.Verb.Name == "state-push" && IsFlagOn(r.args.flags, "force", false), ExitCodeMatters: r.args.detailedExitcode,
 		Bootstrap: r.req.Bootstrap, AllowLost: r.req.AllowLost, ReclaimOwnLock: r.req.ReclaimOwnLock, SelfServed: r.servesItself(),

@@ -152,7 +152,7 @@ func newPersonRig(t *testing.T, nodes int) *rig {
 			r.onEvent(e)
 		}
 		v := tfhosts.Verdict{
-			Node: req.Name, Status: tfhosts.Deployed, Sentence: "runs the new system", NewPath: req.Built,
+			Node: req.Name, Status: tfhosts.Deployed, Message: "runs the new system", NewPath: req.Built,
 			BytesCopied: 6 << 20, BytesArrived: 40 << 20, Started: ended.Add(-4 * time.Second), Ended: ended,
 		}
 		r.onEvent(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: req.Name, Verdict: &v})
@@ -189,7 +189,7 @@ func TestTerminalGolden(t *testing.T) {
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		v := deploy(ctx, req)
-		v.Status, v.Sentence = tfhosts.Degraded, "the new system runs, but these units failed: nginx.service"
+		v.Status, v.Message = tfhosts.Degraded, "the new system runs, but these units failed: nginx.service"
 		v.FailedUnits, v.Log = []string{"nginx.service"}, []string{"nginx.service: bind() to 0.0.0.0:80 failed (98: Address in use)"}
 		v.Hint = tfhosts.Advise("", tfhosts.Shell("ssh root@web02.test 'journalctl -u nginx.service -n 100'"))
 		return v
@@ -201,7 +201,7 @@ func TestTerminalGolden(t *testing.T) {
 		return map[string]nix.BuildResult{ids[0]: {Err: errors.New("building \"…-web02.drv\": builder for \"…-nginx.conf.drv\" failed; the last lines of its log:\nunexpected \"}\" in line 7")}}, nil
 	}
 	r.deploy = func(_ context.Context, req runner.Request) tfhosts.Verdict {
-		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.BuildFailed, Sentence: strings.Split(req.BuildErr.Error(), "\n")[0]}
+		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.BuildFailed, Message: strings.Split(req.BuildErr.Error(), "\n")[0]}
 	}
 	golden(t, "does-not-build", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply"))
 	golden(t, "destroy", r.onTerminal(t, 0, columns, rows, "destroy", "-auto-approve"))
@@ -249,7 +249,7 @@ resource "terraform_data" "site" {
 	deploy := r.deploy
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		v := deploy(ctx, req)
-		v.Status, v.Sentence, v.Hint = tfhosts.Unreachable, "connecting to web01.test: no route to host", tfhosts.Advise("check whether the host can be reached", tfhosts.Shell("ssh root@web01.test true"))
+		v.Status, v.Message, v.Hint = tfhosts.Unreachable, "connecting to web01.test: no route to host", tfhosts.Advise("check whether the host can be reached", tfhosts.Shell("ssh root@web01.test true"))
 		return v
 	}
 	golden(t, "others-failed", r.onTerminal(t, tfhosts.ExitNodesFailed, columns, rows, "apply", "-auto-approve"))

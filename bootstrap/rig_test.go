@@ -116,6 +116,7 @@ type rig struct {
 	fault                    func(string) error
 	ask                      func(string) (bool, error)
 	buildPlan                bool
+	maxFailures              tfhosts.Amount
 	// configure, when set, changes the Config of each run.
 	configure func(*Config)
 	// wrap is the command that starts a process; its last argument is the program.
@@ -528,6 +529,7 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 			AllowLost:      r.allowLost,
 			ReclaimOwnLock: r.reclaim,
 			BuildPlan:      r.buildPlan,
+			Rollout:        tfhosts.Rollout{MaxFailures: r.maxFailures},
 		},
 		Environment: Environment{
 			StateDir:   r.stateDir(),
@@ -571,7 +573,7 @@ func (r *rig) remember(req runner.Request, v tfhosts.Verdict) {
 		e = tfhosts.HistoryEntry{Kind: tfhosts.EntryKeys, Before: seen.Running, System: seen.Running, Verdict: v.Status}
 	}
 	switch v.Status {
-	case tfhosts.Deployed, tfhosts.Degraded:
+	case tfhosts.Deployed, tfhosts.Restored, tfhosts.Degraded:
 		seen.Running = e.System
 		seen.Profile = e.System
 	case tfhosts.RolledBack:

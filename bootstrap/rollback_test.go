@@ -18,7 +18,7 @@ func (r *rig) rollBack(code int, to string) outcome {
 		hosts := cfg.Driver.(*modelHosts)
 		hosts.observe = r.observe
 		hosts.rollback = func(_ context.Context, req runner.Request) tfhosts.Verdict {
-			v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed, Rollback: true, OldPath: r.observe(req).Running, NewPath: req.Built}
+			v := tfhosts.Verdict{Node: req.Name, Status: tfhosts.Restored, Rollback: true, OldPath: r.observe(req).Running, NewPath: req.Built}
 			r.remember(req, v)
 			return v
 		}

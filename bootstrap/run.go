@@ -4,6 +4,8 @@
 //
 // It does not know the output device: text goes to the writers of Config, tables to its Display, and
 // everything else is an event.
+//
+// The packages of this module are not an API, and change without notice.
 package bootstrap
 
 import (

@@ -36,6 +36,7 @@ func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 	}
 	if r.args.out != "" && tofudir.IsFile(r.args.out) {
 		note := p.Note()
+		note.Version = r.req.Origin.Version
 		note.Skipped = r.report.Skipped
 		note.Off = r.report.Off
 		note.Goal = r.req.Goal
@@ -58,7 +59,8 @@ func followSavedPlan(c *Config, args *arguments) error {
 	if args.savedPlan == "" {
 		return nil
 	}
-	if err := tofudir.ReadNote(args.savedPlan, noteEntry, &args.note); err != nil {
+	unread := tofudir.ReadNote(args.savedPlan, noteEntry, &args.note)
+	if err := cmp.Or(args.note.CheckVersion(c.Origin.Version), unread); err != nil {
 		return err
 	}
 	args.scope = args.note.Scope

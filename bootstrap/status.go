@@ -189,7 +189,7 @@ func (c *Config) warnIfLocked(ctx context.Context, backend any) {
 	}
 }
 
-// Readable is tofudir.Readable outside of a run. Args can have variables for the encryption.
+// Readable returns a state without its encryption, outside of a run. Args can have variables for the encryption.
 func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error) {
 	if !tofudir.NeedsTofu(c.Setup, c.Environ, body) {
 		return body, nil

@@ -73,7 +73,7 @@ func TestSlowGroupsInStores(t *testing.T) {
 	if out := r.wantAll(tfhosts.ExitLostState, "apply"); len(out.deployed) != 0 {
 		t.Errorf("deployed %q", out.deployed)
 	}
-	r.configure = func(cfg *Config) { cfg.NewState = true }
+	r.configure = func(cfg *Config) { cfg.Allow = []string{"new-state"} }
 	if out := r.wantAll(0, "apply"); len(out.deployed) != 6 {
 		t.Errorf("deployed %q", out.deployed)
 	}

@@ -7,7 +7,7 @@
 let
   # Do not use the commit here. Otherwise every commit would rebuild the program and deploy all state
   # servers again.
-  version = "0.1.0";
+  version = builtins.head (builtins.match ".*\nvar version = \"([^\"]+)\".*" (builtins.readFile ../cmd/tf-hosts/version.go));
 in
 buildGoModule {
   pname = "tf-hosts";
@@ -48,7 +48,6 @@ buildGoModule {
   ldflags = [
     "-s"
     "-w"
-    "-X main.version=${version}"
   ];
 
   # CI runs the tests, because they need OpenTofu, Nix and hosts.

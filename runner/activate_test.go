@@ -37,7 +37,7 @@ func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 	for _, c := range []*fleettest.Closure{lacking, foreign} {
 		v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnInhibitor: "boot"}})
 		b.want(v, tfhosts.CheckRefused, first.Out)
-		if !strings.Contains(v.Sentence, "could not be run") {
+		if !strings.Contains(v.Message, "could not be run") {
 			t.Errorf("the verdict of checks that cannot be run = %s", v)
 		}
 	}
@@ -45,10 +45,10 @@ func TestSlowInhibitorStopsTheFleet(t *testing.T) {
 	// A container has no trial boots, so the reboot needs more consent. Without it, not even the boot default changes.
 	reboots := tfhosts.NodeSettings{RebootIfNeeded: new(true), Limits: tfhosts.Limits{Steady: 1}}
 	b.want(b.deploy(runner.Request{Built: refusing.Out, Settings: reboots}), tfhosts.CheckRefused, first.Out)
-	reboots.UnguardedReboot = new(true)
+	reboots.Allow = []string{tfhosts.AllowUnguardedReboot}
 	b.want(b.deploy(runner.Request{Built: refusing.Out, Settings: reboots}), tfhosts.Deployed, refusing.Out)
 	back := runner.Request{Name: "prod.h1", Node: b.node(""), Built: first.Out, Settings: reboots}
-	b.want(runner.New(b.cfg).Rollback(t.Context(), back), tfhosts.Deployed, first.Out)
+	b.want(runner.New(b.cfg).Rollback(t.Context(), back), tfhosts.Restored, first.Out)
 
 	dry := b.deploy(runner.Request{Built: refusing.Out, Settings: tfhosts.NodeSettings{Goal: "dry-activate"}})
 	b.want(dry, tfhosts.DryRun, first.Out)
@@ -88,13 +88,13 @@ func testInhibitorBoots(t *testing.T, settings tfhosts.NodeSettings) {
 	c := b.closure(fleettest.ClosureSpec{Name: "inhibited", Behaviour: map[string]fleettest.Behaviour{"activate": {Exit: 100, Nothing: true}}})
 	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.CheckRefused, old)
-	if !strings.Contains(v.Sentence, "reboot") {
-		t.Errorf("sentence = %q, want the reboot in it", v.Sentence)
+	if !strings.Contains(v.Message, "reboot") {
+		t.Errorf("sentence = %q, want the reboot in it", v.Message)
 	}
 	settings.OnInhibitor = "boot"
 	v = b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.wantEach(v, tfhosts.RebootPending, old, c.Out, c.Out)
-	if v.Failed() || !strings.Contains(v.Sentence, "exit 100") {
+	if v.Failed() || !strings.Contains(v.Message, "exit 100") {
 		t.Errorf("verdict = %+v, want a success that says why", v)
 	}
 	if err := b.host.Reboot(t.Context()); err != nil {
@@ -115,8 +115,8 @@ try_lock other system && echo run-of-alice >"$lock_file" && sleep 600`, 0o600); 
 	b.shell("setsid sh /run/hold >/dev/null 2>&1 </dev/null & until grep -qs . /run/tf-hosts.lock.*; do sleep 0.1; done")
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 10, Guard: 1}}})
 	b.want(v, tfhosts.Locked, old)
-	if !strings.Contains(v.Sentence, "run-of-alice") {
-		t.Errorf("sentence = %q, want the holder", v.Sentence)
+	if !strings.Contains(v.Message, "run-of-alice") {
+		t.Errorf("sentence = %q, want the holder", v.Message)
 	}
 }
 
@@ -133,14 +133,14 @@ func TestSlowBootDefaultComesFromTheBootLoader(t *testing.T) {
 	forgets := b.closure(fleettest.ClosureSpec{Name: "forgets", Behaviour: map[string]fleettest.Behaviour{"boot": {Nothing: true}}})
 	v := b.deploy(runner.Request{Built: forgets.Out, Settings: tfhosts.NodeSettings{OnDegraded: "warn"}})
 	b.wantEach(v, tfhosts.Degraded, forgets.Out, forgets.Out, writes.Out)
-	if !v.Failed() || !strings.Contains(v.Sentence, "default: "+writes.Out+" instead of "+forgets.Out) {
+	if !v.Failed() || !strings.Contains(v.Message, "default: "+writes.Out+" instead of "+forgets.Out) {
 		t.Errorf("verdict = %+v, want a failure that names the boot default", v)
 	}
 	unread := b.closure(fleettest.ClosureSpec{Name: "unread", Behaviour: map[string]fleettest.Behaviour{"boot": {Shell: "echo 'default other.conf' >/boot/loader/loader.conf"}}})
 	v = b.deploy(runner.Request{Built: unread.Out})
 	b.want(v, tfhosts.Deployed, unread.Out)
-	if !strings.Contains(v.Sentence, "the boot default could not be read") {
-		t.Errorf("sentence = %q, want what is not known", v.Sentence)
+	if !strings.Contains(v.Message, "the boot default could not be read") {
+		t.Errorf("sentence = %q, want what is not known", v.Message)
 	}
 }
 
@@ -157,8 +157,8 @@ func TestSlowSwitchByHandIsUnderWay(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "wanted"})
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Command: 10, Guard: 1}}})
 	b.want(v, tfhosts.Locked, old)
-	if !strings.Contains(v.Sentence, "nixos-rebuild-switch-to-configuration.service") {
-		t.Errorf("sentence = %q, want the holder's name", v.Sentence)
+	if !strings.Contains(v.Message, "nixos-rebuild-switch-to-configuration.service") {
+		t.Errorf("sentence = %q, want the holder's name", v.Message)
 	}
 	b.shell("systemd-run --quiet sh -c 'sleep 4; touch /run/ends'")
 	b.want(b.deploy(runner.Request{Built: c.Out}), tfhosts.Deployed, c.Out)
@@ -185,7 +185,7 @@ func TestSlowRolledBackAndNobodyCanLogIn(t *testing.T) {
 	old := b.system().Running
 	c := b.closure(fleettest.ClosureSpec{Name: "deaf", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "systemctl stop ssh.socket ssh; systemctl mask --runtime ssh.socket ssh"}}})
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 5, Connect: 10}}})
-	if v.Status != tfhosts.RollbackFailed || !strings.Contains(v.Sentence, "cannot log in") || !strings.Contains(v.Hint.String(), "console") {
+	if v.Status != tfhosts.RollbackFailed || !strings.Contains(v.Message, "cannot log in") || !strings.Contains(v.Hint.String(), "console") {
 		t.Errorf("verdict = %+v, want rollback_failed and the way out", v)
 	}
 	if s := b.system(); s.Running != old {
@@ -232,20 +232,20 @@ func TestSlowUnitsThatFail(t *testing.T) {
 	v := b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnDegraded: "rollback"}})
 	b.want(v, tfhosts.RolledBack, old)
 	wantUnits(v)
-	if !strings.Contains(v.Sentence, "units failed") {
-		t.Errorf("sentence = %q, want the reason of the rollback", v.Sentence)
+	if !strings.Contains(v.Message, "units failed") {
+		t.Errorf("sentence = %q, want the reason of the rollback", v.Message)
 	}
 	b.shell("systemctl reset-failed")
 
 	v = b.deploy(runner.Request{Built: c.Out})
 	b.want(v, tfhosts.Degraded, c.Out)
 	wantUnits(v)
-	if !v.Failed() || !strings.Contains(v.Sentence, "bad.service") {
+	if !v.Failed() || !strings.Contains(v.Message, "bad.service") {
 		t.Errorf("verdict = %+v, want a failure that names the unit", v)
 	}
 
 	// The unit fails again after a reboot. A deploy has broken it, so it still counts.
-	reboot := tfhosts.NodeSettings{Reboot: true, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}}
+	reboot := tfhosts.NodeSettings{Reboot: true, Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: tfhosts.Limits{Steady: 1}}
 	b.want(runner.New(b.cfg).Reboot(t.Context(), runner.Request{Name: "prod.h1", Node: b.node(""), Settings: reboot}), tfhosts.Degraded, c.Out)
 }
 
@@ -262,8 +262,8 @@ func TestSlowUnitsThatFailAgainOrLater(t *testing.T) {
 	for range 2 {
 		v = b.deploy(runner.Request{Built: next.Out})
 		b.want(v, tfhosts.Degraded, next.Out)
-		if !strings.Contains(v.Sentence, "bad.service") {
-			t.Errorf("sentence = %q, want the broken unit", v.Sentence)
+		if !strings.Contains(v.Message, "bad.service") {
+			t.Errorf("sentence = %q, want the broken unit", v.Message)
 		}
 	}
 

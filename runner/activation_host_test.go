@@ -80,7 +80,7 @@ func TestSlowKeysThatUnlockSecrets(t *testing.T) {
 			systemctl -q enable --runtime other; ! systemctl start other; rm ` + path)
 		v := onlyKeys(one)
 		b.want(v, tfhosts.Deployed, first)
-		if !strings.Contains(v.Sentence, "other.service") || !b.warned("other.service") {
+		if !strings.Contains(v.Message, "other.service") || !b.warned("other.service") {
 			t.Errorf("neither a warning nor the verdict names the failed unit: %s", v)
 		}
 		b.shell("rm " + path)
@@ -94,7 +94,7 @@ func TestSlowKeysThatUnlockSecrets(t *testing.T) {
 		next := b.closure(spec).Out
 		v := b.deploy(runner.Request{Built: next, Settings: settings, Keys: []tfhosts.KeyFile{one, key("/var/lib/app/token", "1")}})
 		b.want(v, tfhosts.Degraded, next)
-		if !strings.Contains(v.Sentence, "/var/lib/app/token") {
+		if !strings.Contains(v.Message, "/var/lib/app/token") {
 			t.Errorf("the verdict does not name the key: %s", v)
 		}
 	})
@@ -103,7 +103,7 @@ func TestSlowKeysThatUnlockSecrets(t *testing.T) {
 func TestSlowSecretsAfterABoot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	reboots := tfhosts.NodeSettings{Reboot: true, UnguardedReboot: new(true), Limits: quickLimits()}
+	reboots := tfhosts.NodeSettings{Reboot: true, Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: quickLimits()}
 	deploy := func(spec fleettest.ClosureSpec, settings tfhosts.NodeSettings, keys ...tfhosts.KeyFile) (tfhosts.Verdict, string) {
 		c := b.closure(spec)
 		return b.deploy(runner.Request{Built: c.Out, Settings: settings, Keys: keys}), c.Out
@@ -223,7 +223,7 @@ func TestSlowVerdictsAfterEarlierFailures(t *testing.T) {
 			req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: system, Settings: strict, Origin: tfhosts.Origin{Who: "bob"}}
 			return runner.New(b.cfg).Rollback(t.Context(), req)
 		}
-		b.want(rollback(base), tfhosts.Deployed, base)
+		b.want(rollback(base), tfhosts.Restored, base)
 		if !b.warned(`"never" failed`) {
 			t.Error("no warning names the failed check")
 		}
@@ -314,7 +314,7 @@ func TestSlowGRUBThatBootsASavedEntry(t *testing.T) {
 	b.shell("echo 'saved_entry=All>system-2-link' >/mirror/grub/grubenv")
 	v := b.deploy(runner.Request{Built: second})
 	b.want(v, tfhosts.Degraded, second)
-	if !strings.Contains(v.Sentence, first) {
+	if !strings.Contains(v.Message, first) {
 		t.Errorf("the verdict does not name the system that GRUB boots: %s", v)
 	}
 }

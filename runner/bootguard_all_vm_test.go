@@ -51,7 +51,7 @@ func (m machine) losesPassword() {
 	req.Settings.BecomePasswordFile = m.passwordFile("secret")
 	v := m.deploy(req)
 	m.wantSettled(v, tfhosts.RolledBack, old, old)
-	if !strings.Contains(v.Sentence, "sudo:") {
+	if !strings.Contains(v.Message, "sudo:") {
 		m.t.Errorf("the verdict lacks sudo's error: %s", v)
 	}
 }
@@ -75,7 +75,7 @@ func TestVMGRUBOnBtrfsDoesNotLoop(t *testing.T) {
 	old, bad := m.system().Running, m.bootable("bad", fleettest.BootSpec{Defect: fleettest.Panics})
 	v := m.try(bad, rebooting(0), 0)
 	m.wantSettled(v, tfhosts.CheckRefused, old, old)
-	if !strings.Contains(v.Sentence, "btrfs") {
+	if !strings.Contains(v.Message, "btrfs") {
 		t.Errorf("the verdict does not name the obstacle: %s", v)
 	}
 

@@ -55,7 +55,7 @@ func TestVMKeysOfATrial(t *testing.T) {
 		c := b.closure(fleettest.ClosureSpec{Boot: &boot, Bare: true, Files: map[string]string{"activation/age": "echo no identity matches; exit 1"}})
 		v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 		b.want(v, tfhosts.RolledBack, good)
-		if !strings.Contains(v.Sentence, "'age'") || !strings.Contains(strings.Join(v.Log, "\n"), "no identity matches") {
+		if !strings.Contains(v.Message, "'age'") || !strings.Contains(strings.Join(v.Log, "\n"), "no identity matches") {
 			t.Errorf("the verdict does not show the error of the script: %s\n%q", v, v.Log)
 		}
 	})

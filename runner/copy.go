@@ -20,7 +20,7 @@ import (
 	"fediversity.eu/tf-hosts/runner/transfer"
 )
 
-// Copied is the result of CopyAhead.
+// Copied describes a copy that was made before the deploy began.
 type Copied struct {
 	// Sent and Arrived are for tfhosts.Verdict.BytesCopied and BytesArrived.
 	Sent, Arrived int64

@@ -155,8 +155,8 @@ func TestSlowDamageInEveryKindOfDeploy(t *testing.T) {
 	b.row(t, "nobody can repair it", func(t *testing.T) {
 		v := rollback(one.Out) // its derivation is damaged, too
 		b.want(v, tfhosts.CopyFailed, c.Out)
-		if _, err := os.Stat(one.Out); err == nil || !strings.Contains(v.Sentence, one.Out) {
-			t.Errorf("sentence = %q, want the damaged path, which this machine does not have", v.Sentence)
+		if _, err := os.Stat(one.Out); err == nil || !strings.Contains(v.Message, one.Out) {
+			t.Errorf("sentence = %q, want the damaged path, which this machine does not have", v.Message)
 		}
 	})
 	b.row(t, "the host builds the same system", func(*testing.T) {
@@ -166,7 +166,7 @@ func TestSlowDamageInEveryKindOfDeploy(t *testing.T) {
 	b.row(t, "reboot", func(t *testing.T) {
 		b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, one.Out, c.Out, c.Out)
 		b.damage(c.Out)
-		req := runner.Request{Name: "prod.h1", Node: b.node(""), Settings: tfhosts.NodeSettings{UnguardedReboot: new(true)}}
+		req := runner.Request{Name: "prod.h1", Node: b.node(""), Settings: tfhosts.NodeSettings{Allow: []string{tfhosts.AllowUnguardedReboot}}}
 		b.wantEach(runner.New(b.cfg).Reboot(t.Context(), req), tfhosts.CopyFailed, one.Out, c.Out, c.Out)
 		b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, one.Out, c.Out, c.Out)
 		b.want(runner.New(b.cfg).Reboot(t.Context(), req), tfhosts.Deployed, c.Out)

@@ -49,8 +49,8 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 	b.shell("touch /root/fixed")
 	v := deploy(c, "fail")
 	b.want(v, tfhosts.Deployed, c.Out)
-	if !strings.Contains(v.Sentence, "units that had failed before: old.service") {
-		t.Errorf("sentence = %q, want it to list old.service", v.Sentence)
+	if !strings.Contains(v.Message, "units that had failed before: old.service") {
+		t.Errorf("sentence = %q, want it to list old.service", v.Message)
 	}
 	if got := note(); got != "" {
 		t.Errorf("kept on the host once the units are well: %q", got)

@@ -318,7 +318,7 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 		return false, degraded(h, s.Broken, "already runs this system")
 	}
 	v.Status = tfhosts.Unchanged
-	v.Sentence = "already runs this system"
+	v.Message = "already runs this system"
 	mentionRestart(h, want, s, v)
 	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.OldFailures, v)
 }
@@ -337,12 +337,12 @@ func checkHealthBefore(ctx context.Context, h *host.Host, v *tfhosts.Verdict) er
 	switch {
 	case !isUnhealthy:
 		return err
-	case h.Settings.AllowUnhealthy: // each failed check has been a warning
+	case h.Settings.Allows(tfhosts.AllowUnhealthy): // each failed check has been a warning
 		return nil
 	}
 	return &failure{
 		status: tfhosts.CheckRefused, err: fmt.Errorf("%w; nothing was changed", err),
-		hint: unhealthy.Hint.Advise("if this deploy is the fix, add", tfhosts.Allow("unhealthy", h.Name)),
+		hint: unhealthy.Hint.Advise("if this deploy is the fix, add", tfhosts.Allow(tfhosts.AllowUnhealthy, h.Name)),
 	}
 }
 

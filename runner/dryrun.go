@@ -14,7 +14,7 @@ import (
 
 // dryActivate copies the system to the host, and has it print what an activation would do.
 func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Wanted, before system.State, ahead Copied, v *tfhosts.Verdict) error {
-	h.Settings.AllowRename = new(true) // nothing changes, so a warning is enough
+	h.Settings = h.Settings.Allowing(tfhosts.AllowRename) // nothing changes, so a warning is enough
 	if err := r.copySystem(ctx, h, want, before, ahead, v); err != nil {
 		return err
 	}
@@ -41,10 +41,10 @@ func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Want
 			return err
 		}
 		v.Status = tfhosts.DryRun
-		v.Sentence = "nothing was changed; the system is on the host"
+		v.Message = "nothing was changed; the system is on the host"
 		v.Log = tfhosts.LastLines(output, len(output))
 		if before.Running == want.Path {
-			v.Sentence += " and already runs"
+			v.Message += " and already runs"
 		}
 		return nil
 	})

@@ -202,8 +202,8 @@ func TestSlowFakeSwitches(t *testing.T) {
 			if !strings.Contains(v.Hint.String(), row.hint) {
 				t.Errorf("hint = %q, want %q in it", v.Hint, row.hint)
 			}
-			if !strings.Contains(v.Sentence, row.says) {
-				t.Errorf("sentence = %q, want %q in it", v.Sentence, row.says)
+			if !strings.Contains(v.Message, row.says) {
+				t.Errorf("sentence = %q, want %q in it", v.Message, row.says)
 			}
 			if row.want == tfhosts.RolledBack || row.want == tfhosts.Timeout {
 				b.wantEach(v, row.want, before.Running, before.Profile, before.Default)

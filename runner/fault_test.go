@@ -52,8 +52,8 @@ func TestSlowHostThatCannotBeReached(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			v := b.deploy(runner.Request{Node: tt.node, Built: c.Out})
 			b.want(v, tt.want, old)
-			if !strings.Contains(v.Sentence, tt.says) {
-				t.Errorf("sentence = %q, want %q in it", v.Sentence, tt.says)
+			if !strings.Contains(v.Message, tt.says) {
+				t.Errorf("sentence = %q, want %q in it", v.Message, tt.says)
 			}
 		})
 	}
@@ -74,8 +74,8 @@ func TestSlowHostThatCannotBeReached(t *testing.T) {
 		}
 		v := b.deploy(runner.Request{Node: b.node(broken.File)})
 		b.want(v, tfhosts.BuildFailed, old)
-		if !strings.Contains(v.Sentence, "this system does not build") {
-			t.Errorf("sentence = %q, want the builder's words", v.Sentence)
+		if !strings.Contains(v.Message, "this system does not build") {
+			t.Errorf("sentence = %q, want the builder's words", v.Message)
 		}
 	})
 }
@@ -88,7 +88,7 @@ func TestSlowDiskFull(t *testing.T) {
 		c := b.closure(fleettest.ClosureSpec{Name: "big", PayloadPaths: 3, PayloadBytes: 8 << 20})
 		v := b.deploy(runner.Request{Built: c.Out})
 		b.want(v, tfhosts.CopyFailed, old)
-		if v.BytesCopied != 0 || !strings.Contains(v.Sentence, "24.") {
+		if v.BytesCopied != 0 || !strings.Contains(v.Message, "24.") {
 			t.Errorf("verdict = %+v, want it before the first byte, with the size", v)
 		}
 	})
@@ -104,8 +104,8 @@ func TestSlowDiskFull(t *testing.T) {
 		b.ops()
 		v := b.deploy(runner.Request{Built: fits.Out})
 		b.want(v, tfhosts.CopyFailed, old)
-		if !strings.Contains(v.Sentence, "disk is full") {
-			t.Errorf("sentence = %q, want the full disk", v.Sentence)
+		if !strings.Contains(v.Message, "disk is full") {
+			t.Errorf("sentence = %q, want the full disk", v.Message)
 		}
 		if ops := b.ops(); slices.Contains(ops, "activate.start") {
 			t.Errorf("operations = %v, want none after the copy", ops)
@@ -128,8 +128,8 @@ func TestSlowDiskFull(t *testing.T) {
 			leave(row.left)
 			v := b.deploy(runner.Request{Built: c.Out})
 			b.want(v, tfhosts.CopyFailed, old)
-			if !strings.Contains(v.Sentence, row.says) || (v.BytesCopied == 0) != (row.left == 2) {
-				t.Errorf("with %d inodes: %q after %d bytes, want %q", row.left, v.Sentence, v.BytesCopied, row.says)
+			if !strings.Contains(v.Message, row.says) || (v.BytesCopied == 0) != (row.left == 2) {
+				t.Errorf("with %d inodes: %q after %d bytes, want %q", row.left, v.Message, v.BytesCopied, row.says)
 			}
 		}
 	})
@@ -140,8 +140,8 @@ func TestSlowDiskFull(t *testing.T) {
 		b.ops()
 		v := b.deploy(runner.Request{Built: c.Out})
 		b.want(v, tfhosts.CheckRefused, old)
-		if !strings.Contains(v.Sentence, "/boot/kernels") || slices.Contains(b.ops(), "activate.start") {
-			t.Errorf("sentence = %q, want the boot partition, and no activation", v.Sentence)
+		if !strings.Contains(v.Message, "/boot/kernels") || slices.Contains(b.ops(), "activate.start") {
+			t.Errorf("sentence = %q, want the boot partition, and no activation", v.Message)
 		}
 	})
 	b.row(t, "nothing can be recorded, and the record stays", func(t *testing.T) {
@@ -149,8 +149,8 @@ func TestSlowDiskFull(t *testing.T) {
 		c := b.closure(fleettest.ClosureSpec{Name: "unrecorded"})
 		v := b.deploy(runner.Request{Built: c.Out})
 		b.want(v, tfhosts.CheckRefused, old)
-		if !strings.Contains(v.Sentence, "could not be started") {
-			t.Errorf("sentence = %q, want an activation that could not be started", v.Sentence)
+		if !strings.Contains(v.Message, "could not be started") {
+			t.Errorf("sentence = %q, want an activation that could not be started", v.Message)
 		}
 	})
 }
@@ -162,8 +162,8 @@ func TestSlowSystemThatCannotRun(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "omit", Omit: []string{"nixos-version"}})
 	v := b.deploy(runner.Request{Built: c.Out})
 	b.want(v, tfhosts.CheckRefused, old)
-	if !strings.Contains(v.Sentence, "nixos-version") {
-		t.Errorf("sentence = %q, want nixos-version", v.Sentence)
+	if !strings.Contains(v.Message, "nixos-version") {
+		t.Errorf("sentence = %q, want nixos-version", v.Message)
 	}
 
 	// A system for another processor is refused before the copy.
@@ -171,7 +171,7 @@ func TestSlowSystemThatCannotRun(t *testing.T) {
 	c = b.closure(fleettest.ClosureSpec{Name: "riscv", Files: map[string]string{"system": other}})
 	v = b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnInhibitor: "boot"}})
 	b.want(v, tfhosts.CheckRefused, old)
-	if !strings.Contains(v.Sentence, other) || v.BytesCopied != 0 {
+	if !strings.Contains(v.Message, other) || v.BytesCopied != 0 {
 		t.Errorf("verdict = %+v, want both processors and nothing copied", v)
 	}
 }
@@ -334,7 +334,7 @@ func TestSlowFaultAtALeftRecord(t *testing.T) {
 
 		b.failAt(tt.op)
 		b.ops()
-		if v := b.deploy(req); !v.Failed() || !strings.Contains(v.Sentence, tt.op) {
+		if v := b.deploy(req); !v.Failed() || !strings.Contains(v.Message, tt.op) {
 			t.Errorf("a fault at %s = %s, want a failure that names it", tt.op, v)
 		}
 		if ops := b.ops(); ops[len(ops)-1] != tt.op {

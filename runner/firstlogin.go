@@ -25,7 +25,7 @@ func (r *Runner) AwaitLogin(ctx context.Context, req Request) (hostKey string, f
 		return hostKey, nil
 	}
 	f := failureOf(h, err)
-	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Sentence: f.Error(), Hint: f.hint, Seconds: h.Seconds, Started: started, Ended: time.Now()}
+	v := tfhosts.Verdict{Node: req.Name, Status: f.status, Message: f.Error(), Hint: f.hint, Seconds: h.Seconds, Started: started, Ended: time.Now()}
 	v.Code = v.ExitCode()
 	return "", &v
 }

@@ -30,8 +30,8 @@ func testGoalTest(t *testing.T, guard *bool) {
 	settings := tfhosts.NodeSettings{Goal: "test", Guard: guard, OnInhibitor: "boot"}
 	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.wantEach(v, tfhosts.Deployed, c.Out, old, old)
-	if !strings.Contains(v.Sentence, "until the next boot") {
-		t.Errorf("sentence = %q, want how long it holds", v.Sentence)
+	if !strings.Contains(v.Message, "until the next boot") {
+		t.Errorf("sentence = %q, want how long it holds", v.Message)
 	}
 	b.wantEach(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Unchanged, c.Out, old, old)
 

@@ -72,8 +72,8 @@ func TestHealthCheckRefusesTheDeploy(t *testing.T) {
 		`health check "slow" failed: the command did not end within 1 s`,
 		"nothing was changed",
 	} {
-		if !strings.Contains(v.Sentence, says) {
-			t.Errorf("sentence = %q, want %q in it", v.Sentence, says)
+		if !strings.Contains(v.Message, says) {
+			t.Errorf("sentence = %q, want %q in it", v.Message, says)
 		}
 	}
 	if !strings.Contains(v.Hint.String(), "systemctl status absent.service") {
@@ -99,20 +99,20 @@ func TestSlowHealthCheckFailsAfterAnUnguardedActivation(t *testing.T) {
 	}}
 	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.Degraded, c.Out)
-	if !v.Failed() || !strings.Contains(v.Sentence, `the host keeps the new system, but health check "web" failed: `) || !strings.Contains(v.Sentence, "onnection refused") {
+	if !v.Failed() || !strings.Contains(v.Message, `the host keeps the new system, but health check "web" failed: `) || !strings.Contains(v.Message, "onnection refused") {
 		t.Errorf("verdict = %+v, want a failure that says what stays", v)
 	}
 	v = b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.Degraded, c.Out)
-	if !strings.Contains(v.Sentence, "already runs this system, but") {
-		t.Errorf("sentence = %q, want it to say that nothing was activated", v.Sentence)
+	if !strings.Contains(v.Message, "already runs this system, but") {
+		t.Errorf("sentence = %q, want it to say that nothing was activated", v.Message)
 	}
 
 	b.shell("echo 'AllowTcpForwarding no' >/etc/ssh/sshd_config.d/05-forward.conf; systemctl restart ssh") // it waits until sshd listens
 	v = b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.Degraded, c.Out)
-	if !strings.Contains(v.Sentence, "forbids forwarding") || !strings.Contains(v.Sentence, "AllowTcpForwarding") {
-		t.Errorf("sentence = %q, want the option that forbids it", v.Sentence)
+	if !strings.Contains(v.Message, "forbids forwarding") || !strings.Contains(v.Message, "AllowTcpForwarding") {
+		t.Errorf("sentence = %q, want the option that forbids it", v.Message)
 	}
 }
 
@@ -134,8 +134,8 @@ func TestSlowStoppedServiceIsStartedAgain(t *testing.T) {
 	settings.Health = append(settings.Health, tfhosts.HealthCheck{Name: "absent", Unit: "absent.service", Retries: &none})
 	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.Degraded, c.Out)
-	if !strings.Contains(v.Sentence, `already runs this system, but health check "absent" failed`) {
-		t.Errorf("sentence = %q, want the check that an activation cannot fix", v.Sentence)
+	if !strings.Contains(v.Message, `already runs this system, but health check "absent" failed`) {
+		t.Errorf("sentence = %q, want the check that an activation cannot fix", v.Message)
 	}
 }
 
@@ -155,8 +155,8 @@ func TestSlowHealthCheckEndsWhenItsUnitHasFailed(t *testing.T) {
 		}}
 		v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 		b.want(v, tfhosts.RolledBack, old)
-		if len(v.Health) != 1 || v.Health[0].Tries > 20 || !strings.Contains(v.Sentence, "web.service has failed") {
-			t.Errorf("%s: %q after %+v, want an end of the check and its reason", name, v.Sentence, v.Health)
+		if len(v.Health) != 1 || v.Health[0].Tries > 20 || !strings.Contains(v.Message, "web.service has failed") {
+			t.Errorf("%s: %q after %+v, want an end of the check and its reason", name, v.Message, v.Health)
 		}
 		if !slices.Contains(v.Log, "web.service: no users file") || !slices.Contains(v.FailedUnits, "web.service") {
 			t.Errorf("%s: units %q, log %q, want the unit and its last lines", name, v.FailedUnits, v.Log)

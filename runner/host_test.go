@@ -163,7 +163,7 @@ func (b *bed) wantEach(v tfhosts.Verdict, status tfhosts.Status, running, profil
 	if v.Status != status {
 		b.t.Errorf("status = %s, want %s", v.Status, status)
 	}
-	if v.Status.ExitCode() != 0 && (v.Sentence == "" || v.Hint == nil) {
+	if v.Status.ExitCode() != 0 && (v.Message == "" || v.Hint == nil) {
 		b.t.Errorf("a failed verdict needs a sentence and a hint: %+v", v)
 	}
 	s := b.system()

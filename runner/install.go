@@ -83,7 +83,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 		}
 		return err != nil, err
 	}
-	v.Sentence = "runs the new system, after the installation of NixOS"
+	v.Message = "runs the new system, after the installation of NixOS"
 	ctx = context.WithoutCancel(ctx) // an interrupt must not leave the installation without its verdict
 	if err = recordInstalled(ctx, h, want.Path); err == nil {
 		err = judgeBoot(ctx, h, want.Path, facts.BootID, want.Path, nil, v)

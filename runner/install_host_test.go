@@ -236,7 +236,7 @@ func TestSlowInstallerThatCannotFinishDoesNotBegin(t *testing.T) {
 		"absent.tar.gz":          request("{ }", "--kexec", "absent.tar.gz"),
 		"ssh_host_ed25519_key":   request("{ }", "--extra-files", dir),
 	} {
-		if v := b.wantDeploy(req, tfhosts.CheckRefused, ""); !strings.Contains(v.Sentence+v.Hint.String(), word) {
+		if v := b.wantDeploy(req, tfhosts.CheckRefused, ""); !strings.Contains(v.Message+v.Hint.String(), word) {
 			t.Errorf("the verdict lacks %q", word)
 		}
 	}
@@ -374,8 +374,8 @@ func TestSlowDisksAreCheckedAgainAfterKexec(t *testing.T) {
 		}
 		return nil
 	}
-	if v := b.wantDeploy(b.req, tfhosts.InstallFailed, "kexec"); !strings.Contains(v.Sentence, "/dev/sdb") {
-		t.Errorf("the verdict does not name the disk: %s", v.Sentence)
+	if v := b.wantDeploy(b.req, tfhosts.InstallFailed, "kexec"); !strings.Contains(v.Message, "/dev/sdb") {
+		t.Errorf("the verdict does not name the disk: %s", v.Message)
 	}
 	b.wantDeploy(b.req, tfhosts.CheckRefused, "")
 }

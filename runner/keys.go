@@ -25,8 +25,8 @@ func checkSources(ctx context.Context, h *host.Host) error {
 	refuse := func(why string, hint tfhosts.Hint) error {
 		return &failure{status: tfhosts.CheckRefused, err: errors.New(listChanges(unread) + why + "; nothing was changed"), hint: hint}
 	}
-	if !h.Settings.KeepUnreadKeys {
-		return refuse("", tfhosts.Say(fix).Advise("to leave the key as the host has it, add", tfhosts.Allow("unread-key", h.Name)))
+	if !h.Settings.Allows(tfhosts.AllowUnreadKey) {
+		return refuse("", tfhosts.Say(fix).Advise("to leave the key as the host has it, add", tfhosts.Allow(tfhosts.AllowUnreadKey, h.Name)))
 	}
 	if err := h.Connect(ctx); err != nil {
 		return err

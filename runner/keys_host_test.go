@@ -114,7 +114,7 @@ func TestSlowKeysReturnAfterAReboot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	yes := true
-	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1, Units: 1, Reboot: 120}}
+	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: tfhosts.Limits{Steady: 1, Units: 1, Reboot: 120}}
 	k, onDisk := key("/run/keys/token", "1"), key("/var/lib/keys/token", "1")
 	k.Owner, k.Group = "app", "app"
 	spec := fleettest.ClosureSpec{Files: map[string]string{"kernel": "1"}, Units: map[string]string{
@@ -132,7 +132,7 @@ func TestSlowKeysReturnAfterAReboot(t *testing.T) {
 	two := b.closure(spec)
 	b.want(b.deploy(runner.Request{Built: two.Out, Settings: settings, Keys: []tfhosts.KeyFile{k, onDisk}}), tfhosts.Deployed, two.Out)
 	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: one.Out, Settings: settings, Keys: []tfhosts.KeyFile{k, key(onDisk.Path, "2")}}
-	b.want(runner.New(b.cfg).Rollback(t.Context(), req), tfhosts.Deployed, one.Out)
+	b.want(runner.New(b.cfg).Rollback(t.Context(), req), tfhosts.Restored, one.Out)
 	b.wantKeys(k, onDisk)
 }
 

@@ -45,13 +45,13 @@ func Renames(seen tfhosts.Observed, path string) (old, name string) {
 // checkName refuses a system with another host name. It is probably for another host, and the guard would not notice.
 func checkName(h *host.Host, before system.State, name string) error {
 	old := oldName(before.HostNames, name)
-	if allowed := h.Settings.AllowRename; old == "" || allowed != nil && *allowed {
+	if old == "" || h.Settings.Allows(tfhosts.AllowRename) {
 		return nil
 	}
 	return &failure{
 		status: tfhosts.CheckRefused,
 		err:    fmt.Errorf("the host is named %q, but the system has networking.hostName = %q; nothing was changed", old, name),
-		hint:   tfhosts.Advise("check whether the node has the address or the system of another host; to rename the host, add", tfhosts.Allow("rename", h.Name)),
+		hint:   tfhosts.Advise("check whether the node has the address or the system of another host; to rename the host, add", tfhosts.Allow(tfhosts.AllowRename, h.Name)),
 	}
 }
 

@@ -65,10 +65,10 @@ func TestSlowSystemOfAnotherHostIsRefused(t *testing.T) {
 	}
 
 	// A rename has to be allowed only once, also if it waits for the next boot.
-	v := b.deploy(runner.Request{Built: web.Out, Settings: tfhosts.NodeSettings{Goal: "boot", AllowRename: new(true)}})
+	v := b.deploy(runner.Request{Built: web.Out, Settings: tfhosts.NodeSettings{Goal: "boot", Allow: []string{tfhosts.AllowRename}}})
 	b.wantEach(v, tfhosts.RebootPending, db.Out, web.Out, web.Out)
 	b.want(b.deploy(runner.Request{Built: web.Out}), tfhosts.Deployed, web.Out)
-	b.want(b.rollback(db.Out), tfhosts.Deployed, db.Out)
+	b.want(b.rollback(db.Out), tfhosts.Restored, db.Out)
 }
 
 // specialised builds a system with the specialisation "gpu".
@@ -117,7 +117,7 @@ func TestSlowHostBootsItsSpecialisation(t *testing.T) {
 	unhealthy := []tfhosts.HealthCheck{{Name: "false", Command: []string{"false"}, When: tfhosts.HealthAfter, Retries: new(0)}}
 	b.wantEach(b.deploy(runner.Request{Built: three, Settings: tfhosts.NodeSettings{Health: unhealthy}}), tfhosts.RolledBack, twoGPU, two, twoGPU)
 	b.wantEach(b.deploy(runner.Request{Built: three, Settings: tfhosts.NodeSettings{Goal: "test"}}), tfhosts.Deployed, threeGPU, two, twoGPU)
-	b.wantEach(b.rollback(one), tfhosts.Deployed, oneGPU, one, oneGPU)
+	b.wantEach(b.rollback(one), tfhosts.Restored, oneGPU, one, oneGPU)
 	b.wantEach(b.deploy(runner.Request{Built: two, Settings: tfhosts.NodeSettings{Goal: "boot"}}), tfhosts.RebootPending, oneGPU, two, twoGPU)
 	b.wantEach(b.deploy(runner.Request{Built: three}), tfhosts.Deployed, threeGPU, three, threeGPU)
 	if b.warned("gpu") {
@@ -127,7 +127,7 @@ func TestSlowHostBootsItsSpecialisation(t *testing.T) {
 	if b.want(b.deploy(runner.Request{Built: plain}), tfhosts.Deployed, plain); !b.warned("gpu") {
 		t.Error("the host has left the specialisation without a warning")
 	}
-	b.wantEach(b.rollback(three), tfhosts.Deployed, threeGPU, three, threeGPU)
+	b.wantEach(b.rollback(three), tfhosts.Restored, threeGPU, three, threeGPU)
 
 	// A specialisation that was deployed by its own path is a system like any other.
 	b.want(b.deploy(runner.Request{Built: twoGPU}), tfhosts.Deployed, twoGPU)
@@ -167,7 +167,7 @@ func TestSlowGenerationsOfDeployRS(t *testing.T) {
 	broken.Behaviour = map[string]fleettest.Behaviour{"boot": {Exit: 1}}
 	b.wantEach(b.deploy(runner.Request{Built: b.closure(broken).Out}), tfhosts.RolledBack, two, twoWrapped, two)
 	b.wantEach(b.deploy(runner.Request{Built: oneWrapped}), tfhosts.CheckRefused, two, twoWrapped, two)
-	b.want(b.rollback(oneWrapped), tfhosts.Deployed, one)
+	b.want(b.rollback(oneWrapped), tfhosts.Restored, one)
 }
 
 func TestSlowUnknownSystemIsNotReplaced(t *testing.T) {

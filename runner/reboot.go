@@ -48,10 +48,10 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 	}
 	h.Entry.System = s.Profile
 	v.Status = tfhosts.Unchanged
-	v.Sentence = "needs no reboot"
+	v.Message = "needs no reboot"
 	if s.Running != s.Profile {
 		v.Status = tfhosts.RebootPending
-		v.Sentence = "the next boot starts the new system"
+		v.Message = "the next boot starts the new system"
 	}
 	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.OldFailures, v)
 }
@@ -87,12 +87,12 @@ func canTry(ctx context.Context, h *host.Host, boot guard.Boot) (bool, error) {
 	}); err != nil || own { // reboot refuses such a host
 		return false, err
 	}
-	if allowed := h.Settings.UnguardedReboot; boot.Obstacle == "" || allowed != nil && *allowed {
+	if boot.Obstacle == "" || h.Settings.Allows(tfhosts.AllowUnguardedReboot) {
 		return boot.Obstacle == "", nil
 	}
 	return false, &failure{
 		status: tfhosts.CheckRefused, err: fmt.Errorf("refusing to reboot a host that cannot roll back if the boot fails: %s", boot.Obstacle),
-		hint: tfhosts.Say("if you can reach its console, run the command again with --unguarded-reboot, or set unguarded_reboot in the runner of the node"),
+		hint: tfhosts.Advise("if you can reach its console, add", tfhosts.Allow(tfhosts.AllowUnguardedReboot, h.Name)),
 	}
 }
 
@@ -132,7 +132,7 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 	}
 	if ctx.Err() != nil {
 		v.Status = tfhosts.RebootPending
-		v.Sentence += "; interrupted before the reboot"
+		v.Message += "; interrupted before the reboot"
 		return nil
 	}
 	ctx = context.WithoutCancel(ctx)
@@ -142,7 +142,7 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 		possible, err = canTry(ctx, h, boot)
 	}
 	if f, ok := errors.AsType[*failure](err); ok && v.Unit != "" {
-		f.status, f.err = tfhosts.Degraded, fmt.Errorf("%s; %w", v.Sentence, f.err)
+		f.status, f.err = tfhosts.Degraded, fmt.Errorf("%s; %w", v.Message, f.err)
 	}
 	if err != nil {
 		return err
@@ -167,7 +167,7 @@ func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot
 	bootID, err := reboot(ctx, h, failedBefore)
 	if err == nil {
 		v.NewPath = "" // unknown until the next observation
-		v.Sentence = "runs the new system, rebooted for: " + reason
+		v.Message = "runs the new system, rebooted for: " + reason
 		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, failedBefore, v)
 	}
 	return err
@@ -221,7 +221,7 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	}
 	v.Status = tfhosts.Deployed
 	v.Hint = nil
-	v.Sentence += describeUnits(after)
+	v.Message += describeUnits(after)
 	return nil
 }
 

@@ -17,7 +17,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	node := b.node("")
 	node.Username = "deploy"
 	yes := true
-	settings := tfhosts.NodeSettings{RebootIfNeeded: &yes, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}, Health: []tfhosts.HealthCheck{{Name: "demo", Unit: fleettest.DemoUnit}}}
+	settings := tfhosts.NodeSettings{RebootIfNeeded: &yes, Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: tfhosts.Limits{Steady: 1}, Health: []tfhosts.HealthCheck{{Name: "demo", Unit: fleettest.DemoUnit}}}
 	boots := b.host.Boots()
 	deploy := func(c *fleettest.Closure, s tfhosts.NodeSettings) tfhosts.Verdict {
 		b.t.Helper()
@@ -36,13 +36,13 @@ func TestRebootIfNeeded(t *testing.T) {
 	without.RebootIfNeeded = nil
 	v := deploy(one, without)
 	b.want(v, tfhosts.Deployed, one.Out)
-	if !strings.Contains(v.Sentence, "kernel") || !strings.Contains(v.Hint.String(), "tf-hosts reboot") {
+	if !strings.Contains(v.Message, "kernel") || !strings.Contains(v.Hint.String(), "tf-hosts reboot") {
 		t.Errorf("verdict = %+v, want it to say that the kernel waits for a boot", v)
 	}
 	wantBoots(0)
 
 	guarded := settings
-	guarded.UnguardedReboot = nil
+	guarded.Allow = nil
 	b.want(deploy(one, guarded), tfhosts.CheckRefused, one.Out) // a container has no trial boot
 	other := b.closure(fleettest.ClosureSpec{Name: "other", Files: map[string]string{"kernel": "linux 3"}})
 	b.want(deploy(other, guarded), tfhosts.CheckRefused, one.Out)
@@ -51,7 +51,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	v = deploy(one, settings)
 	b.want(v, tfhosts.Deployed, one.Out)
 	wantBoots(1)
-	if !strings.Contains(v.Sentence, "rebooted for: kernel") || v.Hint != nil {
+	if !strings.Contains(v.Message, "rebooted for: kernel") || v.Hint != nil {
 		t.Errorf("verdict = %+v, want it to say why it was restarted", v)
 	}
 	if ops := b.ops(); slices.Index(ops, "reboot.start") < 0 || slices.Index(ops, "reboot.wait") < slices.Index(ops, "reboot.start") || ops[len(ops)-1] != "health.after" {
@@ -82,7 +82,7 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	b := newBed(t, fleettest.HostConfig{})
 	old := b.system().Running
 	yes := true
-	boot := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, UnguardedReboot: new(true), Limits: tfhosts.Limits{Steady: 1}}
+	boot := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: &yes, Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: tfhosts.Limits{Steady: 1}}
 
 	failing := b.closure(fleettest.ClosureSpec{Name: "failing", Units: map[string]string{"broken.service": fleettest.FailingUnit()}})
 	v := b.deploy(runner.Request{Built: failing.Out, Settings: boot})
@@ -120,8 +120,8 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	}
 	v = b.deploy(runner.Request{Built: other.Out, Settings: boot})
 	b.wantEach(v, tfhosts.Degraded, old, other.Out, old)
-	if !strings.Contains(v.Sentence, "running: "+old+" instead of "+other.Out) {
-		t.Errorf("sentence = %q, want what runs instead", v.Sentence)
+	if !strings.Contains(v.Message, "running: "+old+" instead of "+other.Out) {
+		t.Errorf("sentence = %q, want what runs instead", v.Message)
 	}
 
 	// While it starts, a host may refuse all logins. This one accepts them again after it has refused one.
@@ -156,7 +156,7 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	if err := b.host.Restore(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if v.Status != tfhosts.Timeout || !strings.Contains(v.Sentence, "not come back") || !strings.Contains(v.Hint.String(), "console") {
+	if v.Status != tfhosts.Timeout || !strings.Contains(v.Message, "not come back") || !strings.Contains(v.Hint.String(), "console") {
 		t.Errorf("verdict = %+v, want timeout with a hint", v)
 	}
 }

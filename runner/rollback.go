@@ -38,7 +38,7 @@ func onEarlierSystem(ctx context.Context, h *host.Host, v *tfhosts.Verdict, chan
 	}
 	h.Settings.Health = advisory
 	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil { // each failed check has been a warning
-		v.Sentence += "; " + err.Error()
+		v.Message += "; " + err.Error()
 	}
 	return nil
 }
@@ -57,7 +57,7 @@ func splitChecks(all []tfhosts.HealthCheck) (server, others []tfhosts.HealthChec
 
 func (r *Runner) rollback(ctx context.Context, h *host.Host, req Request, v *tfhosts.Verdict) error {
 	want := system.Wanted{Path: req.Built, Goal: goalOf(req.Settings)}
-	h.Settings.AllowRename = new(true) // a rollback also undoes a rename
+	h.Settings = h.Settings.Allowing(tfhosts.AllowRename) // a rollback also undoes a rename
 	before, err := observe(ctx, h, want, v)
 	if err == nil && before.Unwrapped != "" && before.Unwrapped != want.Path {
 		want.Path = before.Unwrapped

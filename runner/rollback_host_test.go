@@ -83,7 +83,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 		return v, ops
 	}
 	v, ops := rollback(beds[0], "")
-	if v.Status != tfhosts.Deployed || v.OldPath != two.Out || v.NewPath != one.Out {
+	if v.Status != tfhosts.Restored || v.OldPath != two.Out || v.NewPath != one.Out {
 		t.Fatalf("an undisturbed rollback: %+v", v)
 	}
 	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check activate.start activate.wait activate.reconnect activate.confirm activate.result verify root.release health.after")
@@ -120,7 +120,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 				}
 				b.waitUnread()
 				next := deploy(b, two)
-				status := tfhosts.Deployed
+				status := tfhosts.Restored
 				if whole == two.Out {
 					status = tfhosts.Unchanged
 				}

@@ -50,7 +50,7 @@ func TestSlowRollbackReturnsTheWayToRoot(t *testing.T) {
 			const failures = "journalctl --sync; journalctl -q --cursor-file=/root/cursor | grep -c 'sudo:auth.*authentication failure' || :"
 			v := deploy(row.guard, row.more)
 			b.want(v, tfhosts.RolledBack, old)
-			if !strings.Contains(v.Sentence, "sudo:") || b.shell(shadow) != before {
+			if !strings.Contains(v.Message, "sudo:") || b.shell(shadow) != before {
 				t.Errorf("want sudo's error and the old passwords: %s", v)
 			}
 			if got := b.shell(failures); got != "1" {
@@ -94,7 +94,7 @@ func TestSlowUnitsOfTheActivation(t *testing.T) {
 		v := deploy(built, identity)
 		b.want(v, tfhosts.RolledBack, good)
 		b.shell(hasOldSecret)
-		if !strings.Contains(v.Sentence, "sops.service") || !strings.Contains(strings.Join(v.Log, "\n"), "sops.service: ") {
+		if !strings.Contains(v.Message, "sops.service") || !strings.Contains(strings.Join(v.Log, "\n"), "sops.service: ") {
 			t.Errorf("the verdict lacks the unit or its log: %s\n%q", v, v.Log)
 		}
 	}

@@ -11,13 +11,14 @@
 //
 // Each step has a stable name, such as "copy" or "activate.start". Events, fault tests and docs
 // use it.
+//
+// The packages of this module are not an API, and change without notice.
 package runner
 
 import (
 	"context"
 	"crypto/rand"
 	"runtime"
-	"strings"
 	"sync"
 	"time"
 
@@ -48,7 +49,7 @@ type Config struct {
 	Events tfhosts.Events
 	// Fault is called before each step, and its error fails the step. It is for tests.
 	Fault func(op string) error
-	// RunID names the run in units, records and locks on the hosts. It is the result of NewRunID, which is also the default.
+	// RunID names the run in units, records and locks on the hosts. The default is a new one.
 	RunID string
 	// HintFlags is for the commands in hints.
 	HintFlags tfhosts.HintFlags
@@ -89,7 +90,7 @@ type Request struct {
 	// Built is the store path of the system. If it is empty, Deploy builds the system, and
 	// Observe compares nothing.
 	Built string
-	// Copied is the result of CopyAhead, if the caller has called that.
+	// Copied is what was sent to the host ahead of this deploy, or the zero value.
 	Copied Copied `json:"-"`
 	// HasStopped is called after the copy, right before the activation. If it returns true, the verdict is not_started. It may be nil.
 	HasStopped func() bool `json:"-"`
@@ -147,7 +148,7 @@ func (r *Runner) host(req Request) *host.Host {
 	if entry.Is(tfhosts.EntryDeploy) {
 		entry.Identity = req.Node.ConfigIdentity
 	}
-	entry.Keys = strings.Join(tfhosts.PathsOf(req.Keys), "\n")
+	entry.Keys = tfhosts.PathsOf(req.Keys)
 	flags := r.cfg.HintFlags
 	flags.Group = req.Origin.Group
 	return host.New(host.Config{

@@ -34,8 +34,8 @@ func TestDeployIsBlamedOnlyForItsJobs(t *testing.T) {
 	update.Settings.OnDegraded = "rollback"
 	v := b.deploy(update)
 	b.want(v, tfhosts.Deployed, update.Built)
-	if !strings.Contains(v.Sentence, "order.service") || strings.Contains(v.Sentence, "backup") {
-		t.Errorf("sentence = %q, want only the old failure in it", v.Sentence)
+	if !strings.Contains(v.Message, "order.service") || strings.Contains(v.Message, "backup") {
+		t.Errorf("sentence = %q, want only the old failure in it", v.Message)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestSlowCrashLoopAfterAReboot(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	c := b.closure(fleettest.ClosureSpec{Name: "booted", Units: restarting("sleep 6; exit 1", 0)})
-	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: new(true), UnguardedReboot: new(true), Limits: tfhosts.Limits{Units: 1, Steady: 9}}
+	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: new(true), Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: tfhosts.Limits{Units: 1, Steady: 9}}
 	b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Degraded, c.Out)
 }
 
@@ -106,5 +106,5 @@ func TestSlowRollbackSkipsPreSwitchChecks(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "earlier", PreSwitch: "[ $2 != switch ]"})
 	req := runner.Request{Name: "prod.h1", Node: b.node(""), Built: c.Out}
 	b.want(b.deploy(req), tfhosts.CheckRefused, old)
-	b.want(runner.New(b.cfg).Rollback(t.Context(), req), tfhosts.Deployed, c.Out)
+	b.want(runner.New(b.cfg).Rollback(t.Context(), req), tfhosts.Restored, c.Out)
 }

@@ -41,7 +41,7 @@ func finish(ctx context.Context, h *host.Host, v tfhosts.Verdict, err error) tfh
 	if err != nil {
 		f := failureOf(h, err)
 		v.Status = f.status
-		v.Sentence = f.Error()
+		v.Message = f.Error()
 		v.Hint = f.hint
 		v.Log = f.log
 		v.FailedUnits = f.units
@@ -51,8 +51,11 @@ func finish(ctx context.Context, h *host.Host, v tfhosts.Verdict, err error) tfh
 		}
 	}
 	guard.AddToHistory(ctx, h, v)
+	if v.Rollback && v.Status == tfhosts.Deployed {
+		v.Status = tfhosts.Restored
+	}
 	v.Seconds, v.Code, v.Ended = h.Seconds, v.ExitCode(), time.Now()
-	h.Event(tfhosts.Event{Kind: tfhosts.EventVerdict, Verdict: &v, Message: v.Sentence})
+	h.Event(tfhosts.Event{Kind: tfhosts.EventVerdict, Verdict: &v, Message: v.Message})
 	return v
 }
 
@@ -106,7 +109,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		return f
 	case a.OnlyKeys:
 		v.Status = tfhosts.Deployed
-		v.Sentence = "has its keys; the system is unchanged" + describeUnits(after)
+		v.Message = "has its keys; the system is unchanged" + describeUnits(after)
 		return nil
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
@@ -235,35 +238,35 @@ func unhealthyHost(err error, what string) *failure {
 func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v *tfhosts.Verdict) {
 	if want.Goal == system.Boot && s.Running != want.Path {
 		v.Status = tfhosts.RebootPending
-		v.Sentence = "the next boot starts the new system"
+		v.Message = "the next boot starts the new system"
 		v.Hint = rebootCommand(h)
 		if reason != "" {
-			v.Sentence += ": " + reason
+			v.Message += ": " + reason
 		}
 		return
 	}
 	v.Status = tfhosts.Deployed
-	v.Sentence = "runs the new system"
+	v.Message = "runs the new system"
 	v.Hint = nil
 	if v.Rollback {
 		_, name, _ := strings.Cut(filepath.Base(want.Path), "-")
-		v.Sentence = "runs " + name + " again"
+		v.Message = "runs " + name + " again"
 	}
 	if s.Specialisation != "" {
-		v.Sentence += " in the specialisation " + s.Specialisation
+		v.Message += " in the specialisation " + s.Specialisation
 	}
 	if want.Goal == system.Test {
-		v.Sentence += " until the next boot; profile and boot default are unchanged"
+		v.Message += " until the next boot; profile and boot default are unchanged"
 	}
 	if reason != "" {
-		v.Sentence += ", " + reason
+		v.Message += ", " + reason
 	}
-	v.Sentence += describeUnits(s)
+	v.Message += describeUnits(s)
 	if s.DefaultUnknown {
-		v.Sentence += "; the boot default could not be read from " + cmp.Or(s.LoaderFile, "any known place")
+		v.Message += "; the boot default could not be read from " + cmp.Or(s.LoaderFile, "any known place")
 	}
 	if h.Settings.InstallBootloader && s.LoaderFile != "" {
-		v.Sentence += "; the boot loader was installed"
+		v.Message += "; the boot loader was installed"
 	}
 	mentionRestart(h, want, s, v)
 }
@@ -278,7 +281,7 @@ func rebootCommand(h *host.Host) tfhosts.Hint {
 
 func mentionRestart(h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) {
 	if len(s.Pending) > 0 && want.Goal != system.Test {
-		v.Sentence += "; needs a reboot for: " + strings.Join(s.Pending, " ")
+		v.Message += "; needs a reboot for: " + strings.Join(s.Pending, " ")
 		v.Hint = rebootCommand(h)
 	}
 }

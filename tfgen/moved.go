@@ -11,7 +11,7 @@ import (
 type moves struct {
 	program *language.Program
 	all     []*language.Move // of all files
-	// instances is that of CircuitOptions.
+	// instances returns the instance keys of a resource in the state.
 	instances func(resource string) []string
 	problems  language.Diagnostics
 }

@@ -5,6 +5,8 @@
 // package setup encodes.
 //
 // Circuits turns circuits into resources (spec 000 and 001).
+//
+// The packages of this module are not an API, and change without notice.
 package tfgen
 
 import (

@@ -43,7 +43,7 @@ func inCheck(s *language.Step) []language.Argument {
 }
 
 // loginArguments returns the arguments for the login module of the module that a module block calls. ok is false without
-// a login module, or if OpenTofu knows an argument too late. logins is that of CircuitOptions.
+// a login module, or if OpenTofu knows an argument too late. logins has the variables of each login module.
 func (t timing) loginArguments(call language.Item, logins map[string][]string) (args []language.Argument, ok bool) {
 	needs := logins[call.Labels[0]]
 	if needs == nil {

@@ -4,6 +4,8 @@
 //
 // The protocol is that of OpenTofu's http backend: GET, POST (or the configured update
 // method), LOCK, UNLOCK and DELETE on one address.
+//
+// The packages of this module are not an API, and change without notice.
 package api
 
 import (

@@ -66,7 +66,7 @@ func (p *pair) read() error {
 	return nil
 }
 
-// get is tls.Config.GetCertificate.
+// get returns the current certificate for a handshake.
 func (p *pair) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

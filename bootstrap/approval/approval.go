@@ -202,7 +202,7 @@ func Agree(ask func(string) (bool, error), question string) error {
 	return nil
 }
 
-// ErrForeign returns the error for proposal.Differences.Foreign.
+// ErrForeign returns the error for a plan that would change hosts outside of its selection.
 func ErrForeign(addresses []string) error {
 	target, _, _ := strings.Cut(addresses[0], `["`)
 	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("apply that first, on all hosts, with", tfhosts.Flag("-target="+target)),

@@ -21,7 +21,7 @@ type Checkout struct {
 	dir, head, who string
 
 	mu sync.Mutex
-	// recent lists the last commits of head, and known has the results of Commits so far.
+	// recent lists the last commits of head, and known has the commits that were compared with it.
 	recent *string
 	known  decide.Commits
 }

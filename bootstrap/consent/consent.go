@@ -14,23 +14,25 @@ type Kind string
 
 // The kinds of consent. None covers another.
 const (
-	Destroy        Kind = "destroy"         // destroy or replace a resource of the user that is not a machine
-	DestroyMachine Kind = "destroy-machine" // destroy or replace a machine
-	ChangeMachine  Kind = "change-machine"  // copy a new machine or a new value from the output to the file
-	StaleCheckout  Kind = "stale-checkout"  // change a host whose last deploy the checkout does not contain
-	Resume         Kind = "resume"          // deploy although a rollback has paused the deploys
-	Rename         Kind = "rename"          // deploy a system with another host name
-	ReplaceUnknown Kind = "replace-unknown" // replace a system that somebody else has made, although replace_unknown is false
-	UnreadKey      Kind = "unread-key"      // leave a key as the host has it, because its source cannot be read
-	Unhealthy      Kind = "unhealthy"       // deploy although a health check fails before the deploy
-	Empty          Kind = "empty"           // let DEPLOYMENT turn off all nodes
+	Destroy         Kind = "destroy"                    // destroy or replace a resource of the user that is not a machine
+	DestroyMachine  Kind = "destroy-machine"            // destroy or replace a machine
+	ChangeMachine   Kind = "change-machine"             // copy a new machine or a new value from the output to the file
+	StaleCheckout   Kind = "stale-checkout"             // change a host whose last deploy the checkout does not contain
+	Resume          Kind = "resume"                     // deploy although a rollback has paused the deploys
+	Rename          Kind = tfhosts.AllowRename          // deploy a system with another host name
+	ReplaceUnknown  Kind = "replace-unknown"            // replace a system that somebody else has made, although replace_unknown is false
+	UnreadKey       Kind = tfhosts.AllowUnreadKey       // leave a key as the host has it, because its source cannot be read
+	Unhealthy       Kind = tfhosts.AllowUnhealthy       // deploy although a health check fails before the deploy
+	UnguardedReboot Kind = tfhosts.AllowUnguardedReboot // reboot a host that cannot boot a system on trial
+	NewState        Kind = "new-state"                  // start a new state if the bucket or the database has none
+	Empty           Kind = "empty"                      // let DEPLOYMENT turn off all nodes
 )
 
 // Kinds returns the kinds of consent.
 func Kinds() []string {
 	return []string{
 		string(Destroy), string(DestroyMachine), string(ChangeMachine), string(StaleCheckout), string(Resume), string(Rename), string(ReplaceUnknown),
-		string(UnreadKey), string(Unhealthy), string(Empty),
+		string(UnreadKey), string(Unhealthy), string(UnguardedReboot), string(NewState), string(Empty),
 	}
 }
 
@@ -87,7 +89,7 @@ func ParseAllowed(text string) (a Allowed, err error) {
 			continue
 		case !slices.Contains(Kinds(), kind):
 			return nil, tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.SuggestOrList(kind, "kind", Kinds()), fmt.Errorf("--allow: unknown kind %q", kind))
-		case hasHost && (Kind(kind) == Destroy || Kind(kind) == Empty):
+		case hasHost && slices.Contains([]Kind{Destroy, NewState, Empty}, Kind(kind)):
 			return nil, tfhosts.WithExit(tfhosts.ExitUsage, "write only "+kind, fmt.Errorf("--allow: %s is not about a host", kind))
 		case hasHost && host == "":
 			return nil, tfhosts.WithExit(tfhosts.ExitUsage, "to allow it on all hosts, write only "+kind, fmt.Errorf("--allow: %q names no host", word))
@@ -119,14 +121,14 @@ func (a Allowed) Missing(needs []Need) []Need {
 
 // AddTo turns on the settings of a node that stand for what is allowed on its host.
 func (a Allowed) AddTo(s *tfhosts.NodeSettings, host string) {
-	if a.Has(Rename, host) {
-		s.AllowRename = new(true)
+	for _, kind := range []Kind{Rename, UnguardedReboot, UnreadKey, Unhealthy} {
+		if a.Has(kind, host) {
+			*s = s.Allowing(string(kind))
+		}
 	}
 	if a.Has(ReplaceUnknown, host) {
 		s.ReplaceUnknown = new(true)
 	}
-	s.KeepUnreadKeys = a.Has(UnreadKey, host)
-	s.AllowUnhealthy = a.Has(Unhealthy, host)
 }
 
 func (a Allowed) String() string { return strings.Join(a, ",") }

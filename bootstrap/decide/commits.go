@@ -101,7 +101,7 @@ func lastDeploys(history []tfhosts.HistoryEntry, state string) []*tfhosts.Histor
 // newest is first. A checkout that contains one of them undoes nothing.
 func equalDeploys(history []tfhosts.HistoryEntry, last *tfhosts.HistoryEntry) []*tfhosts.HistoryEntry {
 	all := []*tfhosts.HistoryEntry{last}
-	for _, e := range slices.Backward(history[:max(0, slices.Index(history, *last))]) {
+	for _, e := range slices.Backward(tfhosts.EntriesBefore(history, last)) {
 		isSame := e.System == last.System && e.State == last.State
 		isDeploy := e.Commit != "" && !e.Is(tfhosts.EntryRollback)
 		if all[len(all)-1].Verdict != tfhosts.Unchanged || !isSame || !isDeploy {

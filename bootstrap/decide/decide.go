@@ -24,7 +24,7 @@ type Stored struct {
 	Exists, Tainted bool
 	// HasFailed is set if the taint is from a failure, and not from an error such as a host that was down.
 	HasFailed bool
-	// Identity and System are as in Wanted, for the last deploy that OpenTofu has begun.
+	// Identity and System are the config identity and the store path of the last deploy that OpenTofu has begun.
 	Identity, System string
 }
 

@@ -69,7 +69,7 @@ func LeftKeys(history []tfhosts.HistoryEntry, wanted []string) []string {
 	if last == nil {
 		return nil
 	}
-	return slices.DeleteFunc(strings.Split(last.Keys, "\n"), func(path string) bool { return path == "" || slices.Contains(wanted, path) })
+	return slices.DeleteFunc(slices.Clone(last.Keys), func(path string) bool { return slices.Contains(wanted, path) })
 }
 
 // SystemBefore returns the last working system before the last change in its history. It returns "" if there is none, or if another tool has
@@ -86,7 +86,7 @@ func SystemBefore(seen tfhosts.Observed) string {
 	if last.Is(tfhosts.EntryRollback) { // a second rollback undoes the first, and never goes further back
 		return last.Before
 	}
-	return cmp.Or(lastWorking(seen.History[:slices.Index(seen.History, *last)], last.Before), last.Before)
+	return cmp.Or(lastWorking(tfhosts.EntriesBefore(seen.History, last), last.Before), last.Before)
 }
 
 // IsBadSystem reports whether the last deploy or reboot of a system has left its host degraded. A rollback returns to it only if the user names it.

@@ -39,14 +39,14 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 		d.Reason = whyTainted(facts.History, stored.Identity)
 	}
 	if !stored.Tainted {
-		d.Wanted = storedSystem
+		d.Deployed = storedSystem
 	}
-	if d.Wanted != "" && wanted.Identity != stored.Identity && facts.Runs(wanted.Identity) { // "tf-hosts run" was ahead of the state
-		d.Wanted = facts.Running
+	if d.Deployed != "" && wanted.Identity != stored.Identity && facts.Runs(wanted.Identity) { // "tf-hosts run" was ahead of the state
+		d.Deployed = facts.Running
 	}
 	d.RebootPending = waitsForBoot(facts, stored.Identity)
-	if d.Answered && d.Wanted != "" && d.Reason == "" {
-		d.Drift = driftOf(facts, d.Wanted, wanted.Settings.Goal, d.RebootPending)
+	if d.Answered && d.Deployed != "" && d.Reason == "" {
+		d.Drift = driftOf(facts, d.Deployed, wanted.Settings.Goal, d.RebootPending)
 	}
 	hasDrifted := len(d.Drift) > 0
 	if !d.New && hasKey(facts, tfhosts.KeyMissing) { // deploying the keys is enough
@@ -55,7 +55,7 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	if isFailure(d.Reason) && facts.Runs(wanted.Identity) && !isBroken(facts) { // only the state remembers that run
 		d.Tainted = false
 		d.Reason = ""
-		d.Wanted = facts.Running
+		d.Deployed = facts.Running
 	} else if !stored.Unknown && (wanted.Identity != stored.Identity || stored.Tainted) {
 		d.Pending = cmp.Or(wanted.System, wanted.Identity)
 	}
@@ -64,7 +64,7 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	isLost := failedAndVanished(wanted, stored, facts)
 	d.HadError = stored.Tainted || isIll || lastChangeFailed(facts.History)
 	d.HasFailed = !request.NewMachine && (isIll || isLost || lastReleaseFailed(facts.History))
-	hasLeft := !facts.OnTrial && runsOther(facts, stored.Identity, d.Wanted)
+	hasLeft := !facts.OnTrial && runsOther(facts, stored.Identity, d.Deployed)
 	needsRetry := isIll || d.HasFailed && hasLeft
 
 	// What happens to it.
@@ -347,7 +347,7 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionTainted
 	case s.Tainted:
 		return tfhosts.ConditionFailed
-	case s.Wanted == "", slices.ContainsFunc(s.Keys, isUnchecked):
+	case s.Deployed == "", slices.ContainsFunc(s.Keys, isUnchecked):
 		return tfhosts.ConditionUnknown
 	case len(s.FailedUnits) > 0: // an old failure must not hide the conditions above
 		return tfhosts.ConditionDegraded
@@ -373,7 +373,7 @@ func warningOf(d Decision, isSameSystem bool) string {
 	case d.OnTrial:
 		return unchecked + "it is in a trial boot, and may still return to its old system"
 	case d.RunsOther:
-		return fmt.Sprintf("runs %s instead of %s", tfhosts.ShortPath(d.Running), tfhosts.ShortPath(d.Wanted))
+		return fmt.Sprintf("runs %s instead of %s", tfhosts.ShortPath(d.Running), tfhosts.ShortPath(d.Deployed))
 	case d.Running != "" && d.Unknown():
 		return unchecked + "this machine does not know which system was deployed"
 	}

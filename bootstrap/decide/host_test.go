@@ -45,7 +45,7 @@ func after(events string) Facts {
 		}
 		what, verdict, hasVerdict := strings.Cut(event, ":")
 		e := tfhosts.HistoryEntry{Before: f.Running, System: strings.TrimLeft(what, "<="), Kind: tfhosts.EntryDeploy, Verdict: tfhosts.Deployed}
-		e.Keys = "/k"
+		e.Keys = []string{"/k"}
 		if hasVerdict {
 			e.Verdict = tfhosts.Status(verdict)
 		}
@@ -108,7 +108,7 @@ func TestHost(t *testing.T) {
 		{"failed activation script", "1", "1", "1 script", "drifted", "drifted deploy again:drifted"},
 		{"waits for its boot", "2", "2", "1 2:reboot_pending", "drifted", "reboot_pending"},
 		{"has booted the old system", "2", "2", "1 2:reboot_pending booted", "", "drifted blocks other warns"},
-		{"in a trial boot", "1", "1", "1 =2 trial", "", "on trial warns"},
+		{"in a trial boot", "1", "1", "1 =2 trial", "", "on_trial warns"},
 
 		{"failed in the copy", "2", "2!", "1", "", "failed deploy again:failed release"},
 		{"rolled back by its guard", "2", "2!", "1 2:rolled_back", "", "failed deploy again:failed first release"},

@@ -103,7 +103,7 @@ func (d *Deployer) IsDown(ctx context.Context, node string) bool {
 
 // refuse announces the verdict of a node that does not come as far as the runner.
 func (d *Deployer) refuse(v tfhosts.Verdict) tfhosts.Verdict {
-	d.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: v.Node, Verdict: &v, Message: v.Sentence})
+	d.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: v.Node, Verdict: &v, Message: v.Message})
 	return v
 }
 
@@ -160,7 +160,7 @@ func (d *Deployer) ShowRestarts(ctx context.Context, names []string) {
 		event := tfhosts.Event{Kind: tfhosts.EventNotice, Node: node.Name, Op: "plan.restarts"}
 		if v.Status != tfhosts.DryRun {
 			event.Kind = tfhosts.EventWarning
-			v.Log = []string{"cannot list the units that would restart: " + v.Sentence}
+			v.Log = []string{"cannot list the units that would restart: " + v.Message}
 		}
 		for _, event.Message = range v.Log {
 			d.cfg.Events.Send(event)

@@ -97,7 +97,7 @@ func TestLostKeysBringNoNewOne(t *testing.T) {
 	r := &sameVerdict{}
 	cfg := newConfig(r)
 	var d decide.Decision
-	d.History = []tfhosts.HistoryEntry{{Kind: tfhosts.EntryDeploy, Keys: "/old"}}
+	d.History = []tfhosts.HistoryEntry{{Kind: tfhosts.EntryDeploy, Keys: []string{"/old"}}}
 	cfg.Decisions = map[string]decide.Decision{"a": d}
 	New(cfg).LostKeys(t.Context(), []string{"a"})
 	if req := r.requests[0]; !req.OnlyLost || len(req.Keys) != 1 || req.Keys[0].Name != "old" {

@@ -20,7 +20,7 @@ type Host struct {
 	// Words select it, too: its keys and its address, and as tags the names of its circuits and the tags of its node.
 	Words  []string
 	IsNode bool
-	// Address and Endpoint are the results of provider.Address and provider.Endpoint for its steps. They are "" if it has no steps, or
+	// Address is where its steps log in, and Endpoint adds the route, such as a jump host. They are "" if it has no steps, or
 	// if they are known only after the apply.
 	Address, Endpoint string
 	// Steps are the instances of its steps and handlers, in the order of the plan.
@@ -179,7 +179,7 @@ func (hosts Hosts) Select(patterns []string) ([]string, error) {
 	return hosts.choices().Select(noun, patterns)
 }
 
-// Matching is Select for selectors that may match nothing.
+// Matching returns the hosts that some selectors match, which may be none.
 func (hosts Hosts) Matching(patterns []string) []string { return hosts.choices().Matching(patterns) }
 
 // HasNodes reports whether one of the hosts is a node.

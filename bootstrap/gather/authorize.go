@@ -59,8 +59,7 @@ func (g Gatherer) NeedsOfSystems(p *proposal.Proposal) (needs []consent.Need) {
 
 // needsOfSystem returns a need if a built system has another host name than its host, and one if it replaces an unknown system.
 func needsOfSystem(node string, settings tfhosts.NodeSettings, seen tfhosts.Observed, built string) (needs []consent.Need) {
-	mayRename := settings.AllowRename != nil && *settings.AllowRename
-	if old, name := runner.Renames(seen, built); old != "" && !mayRename {
+	if old, name := runner.Renames(seen, built); old != "" && !settings.Allows(tfhosts.AllowRename) {
 		why := fmt.Sprintf("the host of %s is named %q, but the system has networking.hostName = %q", node, old, name)
 		needs = append(needs, consent.Need{Kind: consent.Rename, Host: node, Why: why, Alone: true})
 	}

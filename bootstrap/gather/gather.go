@@ -141,7 +141,7 @@ func (g Gatherer) stored(ctx context.Context) (map[string]decide.Stored, error) 
 	return StoredIn(body)
 }
 
-// Ask is Decide, but first asks the hosts that were not asked before.
+// Ask returns the decisions for some nodes, after it has asked the hosts that were not asked before.
 func (g Gatherer) Ask(ctx context.Context, names []string, request func(node string) decide.Request) (map[string]decide.Decision, error) {
 	if err := g.askHosts(ctx, names); err != nil {
 		return nil, err

@@ -11,7 +11,7 @@ const fleet = "db1 db2 web1 web2 web3"
 func TestWhichHostsAreAsked(t *testing.T) {
 	model.Stories(t, fleet, map[string]string{
 		"all that are selected": `
-			switch db1 other; apply => 2; apply on=web* => 0`,
+			switch db1 other; apply => 6; apply on=web* => 0`,
 		"an unchanged host that is down only warns": `
 			down db1; apply => 0`,
 		"without a refresh, not the unchanged ones": `

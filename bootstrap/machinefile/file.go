@@ -78,7 +78,7 @@ func (m *File) Use(setup *tfhosts.Setup, set nodes.Set, steps *provider.Runtime,
 	m.waiter = waiter
 }
 
-// AddTo adds the result of Compare to a proposal, with the first logins that are due, and what needs consent in its graph.
+// AddTo adds the changes of the machines to a proposal, with the first logins that are due, and what needs consent in its graph.
 func (m *File) AddTo(p *proposal.Proposal, changes machines.Changes) {
 	var unmet []string
 	if m.IsUpdated(p.Scope) && !p.Scope.HasUserLimits() && !m.IsDone {
@@ -473,7 +473,7 @@ func (m *File) AddConsent(req *runner.Request) {
 	req.Remember = func(own tfhosts.OwnMachine) error { return m.remember(req.Name, own) }
 }
 
-// remember is runner.Request.Remember. The machine stays new, so the next run waits for it, in case it is rebooting.
+// remember stores what an installation has found on a new machine, in case the run is killed. The machine stays new, so the next run waits for it, in case it is rebooting.
 func (m *File) remember(name string, own tfhosts.OwnMachine) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

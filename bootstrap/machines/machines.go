@@ -125,7 +125,7 @@ func (k Known) checkEntries(entries map[string]outputEntry) error {
 	return nil
 }
 
-// compareEntry returns the change of an entry of the output, or the zero value. lost is its result of Lost.
+// compareEntry returns the change of an entry of the output, or the zero value. lost has the resources of its machine that the plan destroys.
 func (k Known) compareEntry(planned *tofu.Planned, name string, entry outputEntry, lost []string) Change {
 	file, inFile := k.Setup.Machines[name]
 	is, _ := owners(planned, entry.ID, true)

@@ -30,10 +30,10 @@ type Node struct {
 	Keys                      map[string]tfhosts.Key
 
 	username, keyFile string
-	pinFile           string   // see runner.Request
+	pinFile           string   // the file of the machines, if its host key comes from there
 	address           *address // nil if it is not known yet
 	localAddress      *address // the address for which the setup has found that it is this machine, or nil
-	unread            error    // see tfhosts.SetupNode
+	unread            error    // why its settings were not read, or nil
 	awaitsMachine     bool     // its address in a plan is a placeholder
 }
 
@@ -89,7 +89,7 @@ func (n Node) Known() bool { return n.address != nil && !n.awaitsMachine }
 // AwaitsMachine reports whether the address of the node is going to come from the output "machines".
 func (n Node) AwaitsMachine() bool { return n.awaitsMachine }
 
-// Unread returns an error if the settings of the node are missing; see tfhosts.SetupNode.
+// Unread returns an error if the settings of the node were not read from its flake.
 func (n Node) Unread() error {
 	if n.unread == nil {
 		return nil

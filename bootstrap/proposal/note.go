@@ -1,6 +1,7 @@
 package proposal
 
 import (
+	"fmt"
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
@@ -10,8 +11,10 @@ import (
 
 // Note is the part of a proposal that OpenTofu's plan does not have. A saved plan carries it, without encryption.
 type Note struct {
-	Scope fleet.Scope `json:"scope"`
-	// State is the lineage and serial of the state, and Sources the result of Sources.Digest.
+	// Version is the version of tf-hosts that has made the plan.
+	Version string      `json:"version"`
+	Scope   fleet.Scope `json:"scope"`
+	// State is the lineage and serial of the state, and Sources a hash of the files from which the systems are built.
 	State   string  `json:"state"`
 	Sources string  `json:"sources,omitempty"`
 	Changes []Noted `json:"changes,omitempty"`
@@ -49,6 +52,16 @@ func (p *Proposal) Note() Note {
 		}
 	}
 	return n
+}
+
+// CheckVersion refuses a plan of another version, which would ignore the fields that it does not know, such as a goal. A plan that was
+// written to a pipe has no note.
+func (n Note) CheckVersion(version string) error {
+	if n.Version == "" || n.Version == version {
+		return nil
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, "apply it with that version, or make a new plan",
+		fmt.Errorf("the plan was saved by version %.40q of tf-hosts, but this is version %q; nothing was changed", n.Version, version))
 }
 
 // Digests returns the digest of each noted change of a kind, by host.

@@ -84,7 +84,7 @@ func (r Rollback) refuse(node string, status tfhosts.Status, why string, hint tf
 	v := tfhosts.Untouched(node, status, why, hint)
 	v.Rollback = true
 	r.Report.AddNode(v)
-	r.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: node, Verdict: &v, Message: v.Sentence})
+	r.Events.Send(tfhosts.Event{Kind: tfhosts.EventVerdict, Node: node, Verdict: &v, Message: v.Message})
 }
 
 // Restore activates the systems of some targets. A failure stops no other host, because each of them is better off without the release. The node of

@@ -442,11 +442,11 @@ func (o *Rollout) stepFailure(ctx context.Context, c proposal.Change, silent map
 	} else if c.Role.Position > 0 {
 		what = fmt.Sprintf("step %q of circuit %s", name, circuit)
 	}
-	return tfhosts.Verdict{Status: tfhosts.StepFailed, Sentence: what + "; its error is above"}
+	return tfhosts.Verdict{Status: tfhosts.StepFailed, Message: what + "; its error is above"}
 }
 
 func noAnswer() tfhosts.Verdict {
-	return tfhosts.Verdict{Status: tfhosts.Unreachable, Sentence: "the host does not answer"}
+	return tfhosts.Verdict{Status: tfhosts.Unreachable, Message: "the host does not answer"}
 }
 
 // runJobs deploys the keys and does the reboots of a stage, after its graph has ended with failure. A resource that has failed does not

@@ -147,7 +147,7 @@ func (o *Rollout) findOutdated(ctx context.Context) error {
 		}
 		if c.Part().HasSteps() && o.Progress.Applied[c.Address] && c.Before != nil && hasArgument(c.Change, differs) {
 			delete(o.Progress.Applied, c.Address)
-			o.Progress.Blame(c.Host, tfhosts.Verdict{Status: tfhosts.Incomplete, Sentence: c.Address + " uses a result that a later batch or wave has changed"})
+			o.Progress.Blame(c.Host, tfhosts.Verdict{Status: tfhosts.Incomplete, Message: c.Address + " uses a result that a later batch or wave has changed"})
 		}
 	}
 	return nil

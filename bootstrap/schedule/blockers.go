@@ -81,7 +81,7 @@ func (policy Policy) WayPast(nodes []string) tfhosts.Hint {
 	return tfhosts.LeaveOut("to go on without "+tfhosts.ListHosts(nodes), nodes, policy.On, policy.IsSavedPlan)
 }
 
-// ErrBlocked returns Blocked as an error with the exit code 6.
+// ErrBlocked returns why some stages do not begin, as an error with the exit code 6.
 func (policy Policy) ErrBlocked(p *proposal.Proposal, stages []Stage) error {
 	why, hint := policy.Blocked(p, stages)
 	return tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, errors.New(why))

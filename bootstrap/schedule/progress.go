@@ -49,7 +49,7 @@ func (g *Progress) Open(changes []proposal.Change) []proposal.Change {
 // Fail records that a part cannot finish.
 func (g *Progress) Fail(part proposal.Part) { g.failed[part] = true }
 
-// HasFailed reports whether Fail was called for a part.
+// HasFailed reports whether a part cannot finish.
 func (g *Progress) HasFailed(part proposal.Part) bool { return g.failed[part] }
 
 // FailedParts returns the number of parts that have failed.
@@ -76,7 +76,7 @@ func (g *Progress) FailHost(st Stage, host string, v tfhosts.Verdict) {
 	}
 }
 
-// Blamed returns the sorted hosts of Blame.
+// Blamed returns the sorted hosts of circuits that have failed.
 func (g *Progress) Blamed() []string { return tfhosts.SortedNames(g.reasons) }
 
 // HasBegun reports whether a stage of a host has ended.
@@ -180,7 +180,7 @@ func (g *Progress) NoteVerdicts(st Stage, verdicts map[string]tfhosts.Verdict) {
 }
 
 // StoppingNodes returns the sorted nodes because of which the later stages must not begin: those that have failed, if they are more than the user
-// accepts, or else those without their change if another wave follows. failed are the nodes of Failures.
+// accepts, or else those without their change if another wave follows. failed are the nodes that have failed in this run.
 func (g *Progress) StoppingNodes(st Stage, later []Stage, failed []string) (names []string) {
 	if len(failed) > g.policy.Tolerated(g.proposal) {
 		return failed

@@ -88,7 +88,7 @@ func (r *Report) AddStopped(node string) {
 	r.stopped = append(r.stopped, node)
 }
 
-// Stopped returns the sorted nodes of AddStopped.
+// Stopped returns the sorted nodes that a failure has kept from their turn in a stage.
 func (r *Report) Stopped() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -100,14 +100,12 @@ func (r *Report) AddHost(name string, isNode bool, v tfhosts.Verdict) tfhosts.Ev
 	v.Node = name
 	v.Code = v.ExitCode()
 	v.Steps = cmp.Or(v.Steps, &tfhosts.StepCount{})
-	if isNode { // "deployed" must not look like a new system
-		v.Node += " (steps)"
-	}
+	v.OfNode = isNode
 	if r.Hosts == nil {
 		r.Hosts = map[string]tfhosts.Verdict{}
 	}
 	r.Hosts[name] = v
-	return tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Sentence}
+	return tfhosts.Event{Kind: tfhosts.EventVerdict, Node: name, Verdict: &v, Message: v.Message}
 }
 
 // Begin records that the apply of some changes begins.
@@ -123,7 +121,7 @@ func (r *Report) Begin(changes []proposal.Change) {
 func (r *Report) Table() map[string]tfhosts.Verdict {
 	all := r.Nodes()
 	for _, v := range r.Hosts {
-		all[v.Node] = v
+		all[v.Title()] = v
 	}
 	return all
 }
@@ -151,7 +149,7 @@ func (r *Report) Err(failure error, detailed bool) error {
 			fmt.Errorf("skipped hosts that do not answer: %s", tfhosts.ListHosts(missed))))
 	}
 	if r.WithoutReceipt > 0 { // such as a revoked SSH key
-		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, `see the warnings above; to remove a target, use a step with state = "absent"`,
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, `see the warnings above; to remove a target, use a step with state = "absent"`,
 			fmt.Errorf("%s left the state, but may still be on a host that has no receipt", english.Plural(r.WithoutReceipt, "step", ""))))
 	}
 	if detailed && len(r.Begun) > 0 {
@@ -160,15 +158,15 @@ func (r *Report) Err(failure error, detailed bool) error {
 	return errors.Join(errs...)
 }
 
-// LeftErr returns the error for what the run has left to the user: Drifted and OwnReboot. It has the exit code 2, and may be nil.
+// LeftErr returns the error for what the run has left to the user: drifted nodes, and the reboot of this machine. It has the exit code 6, and may be nil.
 func (r *Report) LeftErr() error {
 	var errs []error
 	if len(r.Drifted) > 0 {
-		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, RedeployHint(r.Drifted...),
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, RedeployHint(r.Drifted...),
 			fmt.Errorf("not deployed, because their setup has not changed, but these nodes run another system: %s", tfhosts.ListHosts(r.Drifted))))
 	}
 	if r.OwnReboot != "" {
-		errs = append(errs, tfhosts.WithExit(tfhosts.ExitChanges, tfhosts.Advise("when you are ready", tfhosts.Shell("sudo systemctl reboot")),
+		errs = append(errs, tfhosts.WithExit(tfhosts.ExitNodesFailed, tfhosts.Advise("when you are ready", tfhosts.Shell("sudo systemctl reboot")),
 			fmt.Errorf("%s was not rebooted, because tf-hosts runs on it", r.OwnReboot)))
 	}
 	return errors.Join(errs...)

@@ -18,7 +18,7 @@ func TestSelection(t *testing.T) {
 			up db1; revert web1 own-lockout; add * v3; apply on-failed => 0 web1 | db1
 			apply on-failed => 0`,
 		"--redeploy": `
-			switch db* other; apply => 2; apply redeploy=db1 => 2 db1`,
+			switch db* other; apply => 6; apply redeploy=db1 => 6 db1`,
 		"--redeploy drifted stays within --on": `
 			switch db1,web1 other; apply redeploy=drifted on=web* => 0 web1`,
 		"a failed unit is not drift": `

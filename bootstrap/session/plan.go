@@ -236,7 +236,7 @@ func (s *Session) StoreRefresh(ctx context.Context, within fleet.Scope) error {
 	return s.ApplyEmpty(ctx, s.ProposalOf(scope, planned))
 }
 
-// RecordPlan is state.RecordPlan for a plan that was read.
+// RecordPlan notes a plan in the ledger, before and after its apply, if its file was read.
 func (s *Session) RecordPlan(planned *tofu.Planned, done bool) error {
 	if !planned.IsComplete {
 		return nil

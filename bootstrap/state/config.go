@@ -24,7 +24,7 @@ type Config struct {
 	// Bootstrap is BOOTSTRAP=1, AllowLost BOOTSTRAP_ALLOW_LOST_STATE=1, ReclaimOwnLock
 	// TF_RECLAIM_OWN_LOCK=1.
 	Bootstrap, AllowLost, ReclaimOwnLock bool
-	// NewState is TF_HOSTS_NEW_STATE=1. Without it, Ask is used before a new state is started in a store; it may be nil.
+	// NewState is "--allow new-state". Without it, Ask is used before a new state is started in a store; it may be nil.
 	NewState bool
 	Ask      func(question string) (bool, error)
 	// SelfServed is set if the graph deploys the node that serves its state.

@@ -33,7 +33,7 @@ type finder struct {
 	localStore string
 	// readOnly is set if localStore must not be created.
 	readOnly bool
-	// forward is Forward of Config.
+	// forward opens an SSH connection to a node, through which its state server is reached.
 	forward func(ctx context.Context, name string) (Forward, error)
 	// limit is how long wait waits.
 	limit  time.Duration
@@ -129,7 +129,7 @@ func (f *finder) find(ctx context.Context, before *Served) (*server, error) {
 	return nil, cmp.Or(errors.Join(unreachable...), api.ErrUnreachable)
 }
 
-// wait is find, repeated until the backend answers.
+// wait looks for the backend until it answers.
 func (f *finder) wait(ctx context.Context, before *Served) (*server, error) {
 	start := time.Now()
 	tick := time.NewTicker(time.Second)

@@ -108,7 +108,7 @@ func ClaimGroups(ctx context.Context, cfg Config, addresses map[string]string, w
 	if !cfg.Verb.Writes || maps.Equal(now, have) {
 		return nil
 	}
-	b, err := json.MarshalIndent(groups{Version: 1, Groups: now}, "", "  ")
+	b, err := json.MarshalIndent(groups{Version: workdir.Format, Groups: now}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encoding the groups: %w", err)
 	}

@@ -101,7 +101,7 @@ func (j journal) add(op, run string, body []byte) (string, error) {
 	return path, readBack(path, body)
 }
 
-// addOnce is add, unless the state is already the last one of the run.
+// addOnce adds a state to the journal, unless it is already the last one of the run.
 func (j journal) addOnce(op, run string, body []byte) (string, error) {
 	last, err := j.lastOf(run)
 	if err == nil && last != nil && bytes.Equal(last.body, body) {

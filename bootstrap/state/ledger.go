@@ -121,7 +121,7 @@ type ledger struct {
 // openLedger reads the ledger for an address. Another address can have the same working
 // directory, since the name of the directory is not unique; that is an error.
 func openLedger(workDir, address string, fault durable.Fault) (*ledger, error) {
-	l := &ledger{path: ledgerPath(workDir), fault: fault, Ledger: Ledger{Version: 1, Address: address}}
+	l := &ledger{path: ledgerPath(workDir), fault: fault, Ledger: Ledger{Version: workdir.Format, Address: address}}
 	have, err := ReadLedger(workDir)
 	switch {
 	case err != nil:

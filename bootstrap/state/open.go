@@ -33,7 +33,7 @@ func (s *State) Close() error {
 	return errors.Join(append(errs, s.backend.Close())...)
 }
 
-// OpenLocal is Open for a verb that reads the configuration only, such as validate.
+// OpenLocal returns a state without a backend, for a verb that reads the configuration only, such as validate.
 func OpenLocal(dir *workdir.Dir, cfg Config) (*State, error) {
 	s, err := newState(dir, cfg)
 	if err != nil {

@@ -142,7 +142,7 @@ func (r *records) archive(run string) error {
 			return fmt.Errorf("archiving the lost state: %w", err)
 		}
 	}
-	r.Ledger = Ledger{Version: 1, Address: r.Address, Run: r.Run, Locks: r.Locks} // to clean up after earlier runs
+	r.Ledger = Ledger{Version: workdir.Format, Address: r.Address, Run: r.Run, Locks: r.Locks} // to clean up after earlier runs
 	r.written = nil
 	return errors.Join(durable.SyncDir(dir), durable.SyncDir(r.dir))
 }

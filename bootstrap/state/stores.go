@@ -69,7 +69,7 @@ func (c Config) needsNewState(sit situation, d decision) bool {
 func (c Config) noState() decision {
 	return decision{
 		elsewhere: true, lost: "there is no state at " + c.Setup.Backend.Address,
-		hint: tfhosts.Say(`check "state" in the setup file`).Advise("if this is a new project, apply with", tfhosts.Flag("--new-state")).
+		hint: tfhosts.Say(`check "state" in the setup file`).Advise("if this is a new project, apply with", tfhosts.Flag("--allow", "new-state")).
 			Advise("if the state is somewhere else", tfhosts.Cmd("state migrate", "--from", "ADDRESS")).
 			Advise("if it was deleted, run this on the machine that deployed last", tfhosts.Cmd("state restore")),
 	}
@@ -78,7 +78,7 @@ func (c Config) noState() decision {
 // checkNewState returns d, or a refusal if the verb would start a new state that nobody has asked for.
 func (c Config) checkNewState(sit situation, d decision) (decision, error) {
 	if c.NewState && sit.backend != nil && tfhosts.IsStore(c.Setup.Backend.Address) {
-		c.Events.Warn("state", "the state exists, so remove --new-state: it would hide a mistyped address or a deleted state")
+		c.Events.Warn("state", "the state exists, so remove --allow new-state: it would hide a mistyped address or a deleted state")
 	}
 	if !c.needsNewState(sit, d) || c.NewState || c.AllowLost || c.Verb.Name == push || c.Verb.Name == migrate || c.Verb.Name == forceUnlock {
 		return d, nil

@@ -117,7 +117,7 @@ func (s *Survey) Begin(ctx context.Context, set nodes.Set) {
 	})
 }
 
-// Ask is Begin, but waits for the answers. It fails only if ctx ends.
+// Ask asks those of some hosts that were not asked before, and waits for all answers. It fails only if ctx ends.
 func (s *Survey) Ask(ctx context.Context, set nodes.Set) error {
 	s.Begin(ctx, set)
 	s.asking.Wait()
@@ -147,7 +147,7 @@ func (s *Survey) Histories() (all []decide.History) {
 	return all
 }
 
-// Keys returns the result of CompareKeys for a node.
+// Keys returns the keys of a node and how its host differs, if they were compared.
 func (s *Survey) Keys(node string) (keys Keys, isCompared bool) {
 	keys, isCompared = s.keys[node]
 	return keys, isCompared
@@ -206,7 +206,7 @@ func (s *Survey) readKeys(ctx context.Context, set nodes.Set, names []string) []
 
 // compare returns how the host of a node differs from its keys. If a source has failed, it does not connect.
 func (s *Survey) compare(ctx context.Context, node nodes.Node, files []tfhosts.KeyFile) Keys {
-	if unread := keys.Unread(files); len(unread) > 0 && !node.Settings.KeepUnreadKeys {
+	if unread := keys.Unread(files); len(unread) > 0 && !node.Settings.Allows(tfhosts.AllowUnreadKey) {
 		return Keys{Files: files, Changes: unread}
 	}
 	req, err := node.Request()

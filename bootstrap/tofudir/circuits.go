@@ -155,7 +155,7 @@ func (w *Dir) prepareDownloads(ctx context.Context, upgrade bool) error {
 	return errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(filepath.Join(dir, ".gitignore"), []byte("*\n"), 0o644))
 }
 
-// downloadModules is module.Config.Install.
+// downloadModules lets OpenTofu install the modules, so that their circuits can be read.
 func (w *Dir) downloadModules(ctx context.Context, dataDir string) error {
 	w.cfg.Events.Step("get", "checking and downloading modules")
 	var stderr bytes.Buffer

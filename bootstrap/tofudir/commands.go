@@ -39,7 +39,7 @@ func (w *Dir) run(ctx context.Context, name string, c tofu.Call, method func(tof
 	return errors.Join(w.overlay.during(ctx, func() error { return method(c) }), stdout.Flush(), stderr.Flush())
 }
 
-// runQuietly is run for a command whose output matters only if it fails.
+// runQuietly runs a command of OpenTofu, and prints its output only if it fails.
 func (w *Dir) runQuietly(ctx context.Context, name string, c tofu.Call, method func(tofu.Call) error) error {
 	var out bytes.Buffer
 	c.Stdout = &out

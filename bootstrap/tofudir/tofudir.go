@@ -65,7 +65,7 @@ type Dir struct {
 	tree     *module.Tree
 	overlay  *overlay // nil without a root module
 
-	// pulled is the last result of Readable, for the state pulledFrom.
+	// pulled is the decrypted form of the state pulledFrom.
 	pulledFrom, pulled []byte
 
 	graph       tofu.Graph // nil until Graph is called
@@ -150,7 +150,7 @@ func (w *Dir) Connect(ctx context.Context, g Graph) error {
 	return w.checkProviders(g.State)
 }
 
-// configure is Connect without the checks of the state.
+// configure prepares OpenTofu for a backend, and does not check its state.
 func (w *Dir) configure(ctx context.Context, g Graph) error {
 	if err := w.setEnviron(g); err != nil {
 		return err

@@ -2,6 +2,7 @@ package workdir
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -44,7 +45,7 @@ func RecordPath(path string) string { return filepath.Join(path, "verdict.json")
 // ReadRecord reads verdict.json. If the file does not exist, the record is empty.
 func ReadRecord(path string) (*Record, error) {
 	file := RecordPath(path)
-	r := Record{Version: 1}
+	r := Record{Version: Format}
 	if _, err := ReadJSON(file, &r); err != nil {
 		return nil, fmt.Errorf("reading the verdicts: %w", err)
 	}
@@ -66,12 +67,15 @@ func (r *Record) Write(path string, fault durable.Fault) error {
 // UpdateRecord lets change add the verdicts of a run to verdict.json. A damaged file is renamed, with a warning.
 func UpdateRecord(path string, events tfhosts.Events, fault durable.Fault, change func(*Record)) error {
 	record, err := ReadRecord(path)
+	if errors.Is(err, ErrNewerFormat) {
+		return err
+	}
 	if err != nil {
 		events.Warn("verdict", "cannot read verdict.json; renaming it to verdict.json.broken and starting a new one: "+err.Error())
 		if err := os.Rename(RecordPath(path), RecordPath(path)+".broken"); err != nil {
 			return fmt.Errorf("renaming the damaged verdict.json: %w", err)
 		}
-		record = &Record{Version: 1, Nodes: map[string]NodeRecord{}}
+		record = &Record{Version: Format, Nodes: map[string]NodeRecord{}}
 	}
 	record.Ended = time.Now()
 	record.NotBegun = nil

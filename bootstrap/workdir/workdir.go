@@ -34,6 +34,7 @@ import (
 	"time"
 
 	"github.com/gofrs/flock"
+	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/durable"
@@ -73,6 +74,12 @@ func MakePrivate(path string) error {
 	return trust.Check(path)
 }
 
+// Format is the "version" of the JSON files in a working directory.
+const Format = 1
+
+// ErrNewerFormat is returned for a file with a higher one.
+var ErrNewerFormat = errors.New("a newer version of tf-hosts has written it")
+
 // ReadJSON decodes a JSON file into v. If the file does not exist, it returns false and leaves v as it is.
 func ReadJSON(file string, v any) (exists bool, err error) {
 	text, err := os.ReadFile(file)
@@ -81,6 +88,9 @@ func ReadJSON(file string, v any) (exists bool, err error) {
 	}
 	if err != nil {
 		return false, err
+	}
+	if format := gjson.GetBytes(text, "version"); format.Num > Format {
+		return true, tfhosts.WithExit(tfhosts.ExitFailed, "update tf-hosts on this machine", fmt.Errorf("%q has format %s: %w", file, format.Raw, ErrNewerFormat))
 	}
 	if err := json.Unmarshal(text, v); err != nil {
 		return true, fmt.Errorf("decoding %q: %w", file, err)
@@ -116,6 +126,11 @@ type Options struct {
 // Open prepares a working directory for a new run. If the run may write, Open waits for the
 // lock of the directory and returns an error with the exit code 4 if it does not get it.
 func Open(ctx context.Context, path string, opts Options) (*Dir, error) {
+	for _, name := range []string{"ledger.json", "groups.json", "verdict.json"} { // before anything is cleaned up, or taken for damaged
+		if _, err := ReadJSON(filepath.Join(path, name), &struct{}{}); errors.Is(err, ErrNewerFormat) {
+			return nil, err
+		}
+	}
 	now := time.Now()
 	run, err := ThisRun(NewRunID(now))
 	if err != nil {

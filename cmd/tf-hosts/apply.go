@@ -44,6 +44,8 @@ them all and changes nothing, unless --allow has their kinds:
   resume           deploy although a rollback has paused the deploys
   rename           deploy a system that changes the host name
   replace-unknown  replace an unknown system although replace_unknown is false
+  unguarded-reboot reboot a host that cannot boot on trial
+  new-state        start a state in a bucket or database that has none
   empty            let DEPLOYMENT turn off all nodes
 Write KIND:HOST to allow it for only one host. -auto-approve covers destroy, and
 a PLAN-FILE covers the first three. Two more kinds are for emergencies:
@@ -64,7 +66,7 @@ first. A batch of circuits ends with a health check: the wait_for steps of its
 hosts, and --health-check. After a failure, the next batch does not begin.
 
 It also asks the hosts of unchanged nodes, unless you use -refresh=false. If one
-runs another system, the exit code is 2.
+runs another system, the exit code is 6.
 
 With --goal boot, the new systems start at the next boot, and the nodes count
 as deployed. To switch to one of them before that, use --redeploy.

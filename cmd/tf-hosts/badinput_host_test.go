@@ -74,7 +74,7 @@ func TestSlowOneBadNode(t *testing.T) {
 			res := r.want(tfhosts.ExitNodesFailed, "apply")
 			r.wantVerdicts(map[string]tfhosts.Status{"prod.good": tfhosts.Deployed, "prod.bad": row.status})
 			r.wantRuns(good, fine, version)
-			sentence := r.record().Nodes["prod.bad"].Sentence
+			sentence := r.record().Nodes["prod.bad"].Message
 			if !strings.Contains(sentence, row.says) || !strings.Contains(res.stderr, sentence) {
 				t.Errorf("verdict %q, want it with %q, and on stderr", sentence, row.says)
 			}

@@ -31,7 +31,7 @@ func TestSeparateTofuFlags(t *testing.T) {
 		"one of another command's":               {"apply --group=g0", "apply --group=g0"},
 		"the version":                            {"--version plan", "--version plan"},
 		"one of the verb, before it":             {"--build plan", "plan --build"},
-		"no verb of OpenTofu's":                  {"doctor --format json", "doctor --format json"},
+		"no verb of OpenTofu's":                  {"doctor --json", "doctor --json"},
 		"a verb's name as another command's":     {"backend serve show -x", "backend serve show -x"},
 		"OpenTofu's, near to a flag of tf-hosts": {"plan --out=p --lock=false", "plan -- --out=p --lock=false"},
 	} {

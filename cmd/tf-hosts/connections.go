@@ -23,9 +23,14 @@ type connections struct {
 	pool   *remote.Pool
 	driver bootstrap.Driver
 	steps  *provider.Runtime
+	// onHistory gets the history of each host of steps that the verb has read.
+	onHistory func(host string, entries []tfhosts.HistoryEntry)
 }
 
 func (c *connections) close() error {
+	for address, entries := range c.steps.History.All() {
+		c.onHistory(address, entries)
+	}
 	return errors.Join(c.steps.Close(), c.pool.Close())
 }
 
@@ -41,10 +46,10 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 		all = append(all, s.Nodes[name].Node)
 	}
 	return &connections{
-		pool: pool,
+		pool: pool, onHistory: p.warnOfNewerVersion,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
 			Dir: s.Dir, RootModule: s.RootModule, HintFlags: flags, Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
-			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend,
+			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend, OnHistory: p.warnOfNewerVersion,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
 			KnownHosts: known, WorkDir: workDir, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, OriginRun: p.runID, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
@@ -68,10 +73,10 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	}
 	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins})
 	return &connections{
-		pool: pool,
+		pool: pool, onHistory: p.warnOfNewerVersion,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
 			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Events: events,
-			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend,
+			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend, OnHistory: p.warnOfNewerVersion,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
 			KnownHosts: known, WorkDir: workDir, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),

@@ -68,8 +68,8 @@ func TestReferenceGolden(t *testing.T) {
 		"package-change": func(t *testing.T) string {
 			return fieldsDoc(t, "internal/tfhosts/event.go", "PackageChange", reflect.TypeFor[tfhosts.PackageChange]())
 		},
-		"event-kinds": eventKindsDoc, "operations": operationsDoc,
-		"routes": routesDoc, "answers": answersDoc, "users": usersDoc, "nix": nixDoc,
+		"event-kinds": eventKindsDoc,
+		"routes":      routesDoc, "answers": answersDoc, "users": usersDoc, "nix": nixDoc,
 		"ssh-options": sshOptionsDoc, "nixos-options": nixosOptionsDoc,
 	}
 	used := map[string]bool{}

@@ -4,7 +4,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"maps"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -144,53 +143,6 @@ func jsonType(typ reflect.Type) string {
 		return "text"
 	}
 	return "number"
-}
-
-// operationsDoc lists the names of the operations that events report and that fault tests use.
-func operationsDoc(t *testing.T) string {
-	names := map[string]bool{}
-	op := regexp.MustCompile(`^[a-z][a-z0-9]*(\.[a-z0-9]+)*$`)
-	add := func(exprs ...ast.Expr) { // the first one that is text
-		for _, e := range exprs {
-			if lit, ok := e.(*ast.BasicLit); ok && lit.Kind == token.STRING {
-				if name := strings.Trim(lit.Value, `"`); op.MatchString(name) {
-					names[name] = true
-				}
-				return
-			}
-		}
-	}
-	for _, folder := range []string{"bootstrap", "bootstrap/*", "runner", "runner/*", "backend/relay", "internal/remote", "internal/nix"} {
-		files, err := filepath.Glob(filepath.Join(repository, folder, "*.go"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, file := range files {
-			if strings.HasSuffix(file, "_test.go") {
-				continue
-			}
-			rel, _ := filepath.Rel(repository, file)
-			ast.Inspect(parsed(t, rel), func(n ast.Node) bool {
-				switch n := n.(type) {
-				case *ast.CallExpr:
-					fun, ok := n.Fun.(*ast.SelectorExpr)
-					if ok && slices.Contains([]string{"step", "fault", "Fault", "Step", "Notice", "Warn", "Observe"}, fun.Sel.Name) {
-						add(n.Args...)
-					}
-				case *ast.KeyValueExpr:
-					if key, ok := n.Key.(*ast.Ident); ok && key.Name == "Op" {
-						add(n.Value)
-					}
-				}
-				return true
-			})
-		}
-	}
-	var all []string
-	for _, name := range slices.Sorted(maps.Keys(names)) {
-		all = append(all, code(name))
-	}
-	return strings.Join(all, ", ") + "."
 }
 
 // routesDoc returns the table in the comment of package server.

@@ -18,7 +18,6 @@ import (
 )
 
 func newDoctorCommand(p *program) *cobra.Command {
-	format := ""
 	var variables []string
 	c := &cobra.Command{
 		Use:   "doctor [NODE...]",
@@ -27,23 +26,20 @@ func newDoctorCommand(p *program) *cobra.Command {
 to fix each problem. It does not check the hosts of circuits. It changes
 nothing, but locks the state for a moment.
 
-It only counts the checks that passed. With --verbose, it prints them too.
+It only counts the checks that passed. With --verbose, it prints them too. With
+--json, it prints all checks as one JSON object.
 
 The exit code is 1 if a check has failed, and 0 otherwise, even if there are
 warnings.`,
 		Args: operandsToOn, ValidArgsFunction: p.completeHosts,
-		RunE: func(c *cobra.Command, _ []string) error { return runDoctor(c.Context(), p, format, variables) },
+		RunE: func(c *cobra.Command, _ []string) error { return runDoctor(c.Context(), p, variables) },
 	}
-	c.Flags().StringVar(&format, "format", "text", "print the results as `FORMAT`: text or json")
 	c.Flags().BoolVar(&p.verbose, "verbose", false, "also print the checks that passed")
 	addTofuVariables(c, &variables, "the encryption of the state")
 	return c
 }
 
-func runDoctor(ctx context.Context, p *program, format string, variables []string) error {
-	if format != "text" && format != "json" {
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("", tfhosts.Cmd("doctor", "--format", "json")), fmt.Errorf("unknown --format %q: must be text or json", format))
-	}
+func runDoctor(ctx context.Context, p *program, variables []string) error {
 	cfg, done, err := doctorConfig(ctx, p)
 	if err != nil {
 		return err
@@ -58,7 +54,7 @@ func runDoctor(ctx context.Context, p *program, format string, variables []strin
 	}
 	results := doctor.Run(ctx, cfg)
 	switch {
-	case format == "json":
+	case p.json:
 		err = printJSON(p.stdout, "the checks", struct {
 			OK     bool            `json:"ok"`
 			Checks []doctor.Result `json:"checks"`

@@ -81,7 +81,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 
 	// With all hosts, each has its own problem.
 	r.nodes = all
-	res = r.want(tfhosts.ExitFailed, "doctor", "--format", "json")
+	res = r.want(tfhosts.ExitFailed, "doctor", "--json")
 	if strings.Contains(res.stdout+res.stderr, password) {
 		t.Error("the sudo password shows in the output")
 	}
@@ -90,7 +90,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 		Checks []doctor.Result
 	}
 	if err := json.Unmarshal([]byte(res.stdout), &doc); err != nil || doc.OK {
-		t.Fatalf("stdout of --format json: ok is %v, %v\n%s", doc.OK, err, res.stdout)
+		t.Fatalf("stdout of --json: ok is %v, %v\n%s", doc.OK, err, res.stdout)
 	}
 	if strings.Contains(res.stdout, `"check": "setup",
       "level": "fail"`) {

@@ -27,15 +27,15 @@ func TestExecCode(t *testing.T) {
 }
 
 func TestShellHint(t *testing.T) {
-	if got := shellHint(127, []string{"web1", "@db"}, []string{"cd /etc && ls"}).String(); !strings.Contains(got, "--on web1,@db -- sh -c 'cd /etc && ls'") {
+	if got := shellHint(127, []string{"cd /etc && ls"}).String(); !strings.Contains(got, "-- sh -c 'cd /etc && ls'") {
 		t.Errorf("the hint has no command to paste: %q", got)
 	}
 	for _, argv := range [][]string{{"uptime"}, {"sh", "-c", "cd /etc && ls"}} {
-		if got := shellHint(127, []string{"*"}, argv).String(); got != "" {
+		if got := shellHint(127, argv).String(); got != "" {
 			t.Errorf("%q: unexpected hint %q", argv, got)
 		}
 	}
-	if got := shellHint(tfhosts.ExitNodesFailed, []string{"web1"}, []string{"cd /etc && ls"}).String(); got != "" {
+	if got := shellHint(tfhosts.ExitNodesFailed, []string{"cd /etc && ls"}).String(); got != "" {
 		t.Errorf("the host does not answer: unexpected hint %q", got)
 	}
 }

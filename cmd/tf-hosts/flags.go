@@ -17,8 +17,8 @@ import (
 // variablesByCommand returns the variables with a flag that each command reads.
 func variablesByCommand() map[string][]string {
 	file := []string{"TF_HOSTS_SETUP"}
-	graph := slices.Concat(file, []string{"BOOTSTRAP_ALLOW_LOST_STATE", "TF_HOSTS_NEW_STATE", "TF_RECLAIM_OWN_LOCK", "TF_HOSTS_ALLOW"})
-	deploy := []string{"TF_HOSTS_INSTALL_BOOTLOADER", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"}
+	graph := slices.Concat(file, []string{"BOOTSTRAP_ALLOW_LOST_STATE", "TF_RECLAIM_OWN_LOCK", "TF_HOSTS_ALLOW"})
+	deploy := []string{"TF_HOSTS_INSTALL_BOOTLOADER", "TF_HOSTS_REBOOT_IF_NEEDED"}
 	apply := slices.Concat(graph, deploy, []string{"TF_HOSTS_ON", "BOOTSTRAP", "TF_HOSTS_NO_WAVES"})
 	commands := map[string][]string{
 		"all":              apply, // they can stand before the verb
@@ -32,8 +32,8 @@ func variablesByCommand() map[string][]string {
 		"init":             append(slices.Clone(graph), "TF_HOSTS_ON"),
 		"pass":             nil,
 		"provider install": nil,
-		"reboot":           append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_NO_WAVES", "TF_HOSTS_UNGUARDED_REBOOT"),
-		"rollback":         append(slices.Clone(file), "TF_HOSTS_ON", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_UNGUARDED_REBOOT"),
+		"reboot":           append(slices.Clone(graph), "TF_HOSTS_ON", "TF_HOSTS_NO_WAVES"),
+		"rollback":         append(slices.Clone(file), "TF_HOSTS_ON", "TF_HOSTS_REBOOT_IF_NEEDED", "TF_HOSTS_ALLOW"),
 		"run":              slices.Concat(file, deploy, []string{"TF_HOSTS_ALLOW"}),
 		"schema":           nil,
 		"ssh":              file,

@@ -34,7 +34,7 @@ func everydayCommands() []commandGroup {
 // isRare reports whether "tf-hosts COMMAND --help" leaves out a flag.
 func isRare(c *cobra.Command, f *pflag.Flag) bool {
 	return f.Name == "allow" && c.Name() != "apply" || slices.Contains([]string{
-		"json", "no-color", "setup", "allow-lost-state", "new-state", "reclaim-own-lock", "bootstrap", "install", "install-bootloader", "unguarded-reboot",
+		"json", "no-color", "setup", "allow-lost-state", "reclaim-own-lock", "bootstrap", "install", "install-bootloader",
 		"no-waves", "max-failures", "strategy", "health-check", "health-timeout", "var", "var-file",
 	}, f.Name)
 }

@@ -284,7 +284,7 @@ func askAboutNixConfig(ctx context.Context, p *program, dir string) error {
 	return err
 }
 
-// chooseHosts decides which systems become nodes, and completes their addresses. username is as for completeAddresses.
+// chooseHosts decides which systems become nodes, and completes their addresses. username is the default user of the setup file, or "".
 func chooseHosts(ctx context.Context, p *program, draft *setup.Draft, opts *initOptions, username string) error {
 	for _, text := range opts.hosts {
 		name, address, ok := strings.Cut(text, "=")

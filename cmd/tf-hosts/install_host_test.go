@@ -31,7 +31,7 @@ func TestSlowInstallFlag(t *testing.T) {
 	if res := r.want(tfhosts.ExitNodesFailed, "apply", "--redeploy", "web"); !strings.Contains(res.stdout+res.stderr, "--install web") {
 		t.Errorf("the refusal does not name the flag:\n%s%s", res.stdout, res.stderr)
 	}
-	if res := r.want(0, "doctor", "--format", "json"); !strings.Contains(res.stdout, "node web install") {
+	if res := r.want(0, "doctor", "--json"); !strings.Contains(res.stdout, "node web install") {
 		t.Errorf("the doctor has not looked for the installer:\n%s", res.stdout)
 	}
 	res := r.want(0, "plan", "--install", "web", "-out=saved", "--markdown", "plan.md")

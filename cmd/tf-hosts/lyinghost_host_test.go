@@ -66,7 +66,7 @@ func newLiarRig(t *testing.T) *liarRig {
 	t.Cleanup(func() { pool.Close() })
 	r.host = &realHost{Host: fleet.Hosts[0], pool: pool, keyFile: fleet.KeyFile()}
 	r.more = map[string]any{"http_backend": nil} // the state is on this machine
-	r.runner = map[string]any{"parallelism": 48, "unguarded_reboot": true, "limits": map[string]any{"steady": 1, "connect": 60, "command": 120}}
+	r.runner = map[string]any{"parallelism": 48, "allow": []string{"unguarded-reboot"}, "limits": map[string]any{"steady": 1, "connect": 60, "command": 120}}
 	r.old, r.new = r.build(fleettest.ClosureSpec{Version: "1"}), r.build(fleettest.ClosureSpec{Version: "2"})
 
 	// This ssh has no configuration, so it is not asked about each of hundreds of liars.

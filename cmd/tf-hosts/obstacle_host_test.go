@@ -87,7 +87,7 @@ var waiters = map[string]func(r obstacleRig) []string{
 	"the reboot of a node": func(r obstacleRig) []string {
 		r.withNode()
 		r.arm()
-		return []string{"apply", "--reboot", "--unguarded-reboot"}
+		return []string{"apply", "--reboot", "--allow=unguarded-reboot"}
 	},
 	"a reboot step": func(r obstacleRig) []string {
 		r.withStep(`{ address = "{h}" }`, "reboot {}")

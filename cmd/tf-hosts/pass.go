@@ -31,7 +31,9 @@ func newPassCommand(p *program) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "pass CIRCUIT...",
 		Short: "run circuits on one host, without OpenTofu or a state",
-		Long: `Runs the steps of circuits on this machine, or on the host in --host. It
+		Long: `This command is experimental, and may change or go away.
+
+Runs the steps of circuits on this machine, or on the host in --host. It
 ignores the hosts and the ssh block in the circuits. CIRCUIT is a file, or a
 directory with *.circuit.hcl and *.tf files. A pass changes only one host, so it
 stays within any batch_size and max_failures.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/signal"
 	"slices"
+	"sync"
 	"syscall"
 
 	"fediversity.eu/tf-hosts/internal/cli/terminal"
@@ -39,10 +40,11 @@ type program struct {
 	// logins is the limit that all connections of the program share.
 	logins *remote.Logins
 	// runID returns the ID of the run for the histories, and makes it at its first call. It is nil for verbs without the graph.
-	runID func() string
+	runID           func() string
+	warnedOfVersion sync.Once
 	// json is --json, and verbose is --verbose; see setDisplay.
 	json, verbose bool
-	// nixFlags are the flags of Nix on the command line. nix is the last result of nixClient, and has nixOptions.
+	// nixFlags are the flags of Nix on the command line. nix is the client that was made last, with nixOptions.
 	nixFlags, nixOptions []string
 	nix                  *nix.Client
 	// fault, when set, is called before each operation on a node, and runFault before the others; for tests.
@@ -109,7 +111,7 @@ func (p *program) run(ctx context.Context, args []string) (err error) {
 	root.SetIn(p.stdin)
 	root.SetOut(p.stdout)
 	root.SetErr(p.stderr)
-	return p.withInitHint(ctx, root.ExecuteContext(ctx))
+	return withVersionHint(p.withInitHint(ctx, root.ExecuteContext(ctx)))
 }
 
 // untilSignal returns a context that ends at the first INT, TERM or HUP. Later signals change

@@ -16,7 +16,9 @@ func newProviderCommand(p *program) *cobra.Command {
 	return newParentCommand("provider", "use the steps of circuits in your own OpenTofu project", &cobra.Command{
 		Use:   "install DIR",
 		Short: "install the provider into a filesystem mirror",
-		Long: `Installs this program as the provider ` + provider.Source + `
+		Long: `This command is experimental, and may change or go away.
+
+Installs this program as the provider ` + provider.Source + `
 into the filesystem mirror DIR, and prints the lines that your OpenTofu
 configuration (~/.tofurc) needs for it. Without a configuration, OpenTofu looks
 in ~/.terraform.d/plugins.

@@ -22,7 +22,7 @@ and why. It builds and copies nothing. To only look, use "tf-hosts status".
 Each host boots its system on trial. If tf-hosts cannot log in, or a health
 check fails, the host returns to the system that it booted last. The next apply
 then deploys the node again. A host that cannot boot on trial, such as a
-container, reboots only with --unguarded-reboot.
+container, reboots only with --allow unguarded-reboot.
 
 The hosts reboot one at a time, in the order of runner.waves. After a failure,
 no further host reboots, and the exit code is 6. That also holds for the next
@@ -30,7 +30,7 @@ try, until the node has recovered. To go on without it, use --on '!NODE'. A host
 that does not answer is an error, but stops only later waves.
 
 It never reboots the machine that it runs on. If that needs a reboot, the exit
-code is 2.
+code is 6.
 
 To reboot hosts that do not need it, use "tf-hosts apply --reboot".`,
 		Example: "  tf-hosts reboot\n  tf-hosts reboot --on @web --parallelism 2",

@@ -40,10 +40,10 @@ func TestSlowStageNowRebootLater(t *testing.T) {
 	r.want(0, "apply", "--goal", "boot")
 	wantReasons("staged system")
 	if v, _ := verdictEvent(t, wantReboots(0, tfhosts.ExitNodesFailed, "reboot", "--json").stderr); v.Status != tfhosts.CheckRefused || !v.OnlyReboot {
-		t.Errorf("without --unguarded-reboot: %+v", v)
+		t.Errorf("without --allow unguarded-reboot: %+v", v)
 	}
 	wantReasons("staged system")
-	wantReboots(1, 0, "reboot", "--unguarded-reboot")
+	wantReboots(1, 0, "reboot", "--allow=unguarded-reboot")
 	r.wantRuns(h, one, "one")
 	wantReasons()
 	wantReboots(0, 0, "reboot")
@@ -51,7 +51,7 @@ func TestSlowStageNowRebootLater(t *testing.T) {
 		t.Errorf("the history lacks the reboot:\n%s", got)
 	}
 
-	r.runner["unguarded_reboot"] = true
+	r.runner["allow"] = []string{"unguarded-reboot"}
 	two := r.system("app", fleettest.ClosureSpec{Version: "2", Marker: "two", Files: map[string]string{"kernel": "new"}})
 	r.want(0, "apply")
 	wantReasons("kernel")
@@ -87,7 +87,7 @@ func TestSlowRebootOfTheStateServer(t *testing.T) {
 	fleet := fleettest.New(t, fleettest.Config{Hosts: fleettest.Hosts(2)})
 	s := newSelfRig(t, st, fleet, fleet.Hosts)
 	s.pin(false) // through the tunnel
-	s.runner["unguarded_reboot"], s.runner["waves"] = true, [][]string{{stateNode}}
+	s.runner["allow"], s.runner["waves"] = []string{"unguarded-reboot"}, [][]string{{stateNode}}
 	s.version("1")
 	s.with("BOOTSTRAP=1").want(0, "apply")
 	s.before = 10

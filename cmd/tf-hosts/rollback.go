@@ -9,7 +9,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -97,7 +96,7 @@ func runRollback(ctx context.Context, p *program, opts rollbackOptions) error {
 	cfg.Verb.Name = "rollback"
 	p.setDisplay(&cfg)
 	cfg.Fault = p.runFault
-	cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
+	cfg.Origin = p.origin(ctx, s)
 	state := cfg.Origin.State
 	cfg.Origin.State = "" // it uses none
 	cfg.OnFailed = opts.onFailed

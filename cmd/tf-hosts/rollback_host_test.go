@@ -96,11 +96,11 @@ func TestSlowRollbackNode(t *testing.T) {
 
 	res = r.want(0, "rollback", "--verbose", "prod.app")
 	r.wantRuns(h, one, "one")
-	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.Deployed})
-	if !strings.Contains(res.stderr, "--redeploy") || res.stdout != "" {
+	r.wantVerdicts(map[string]tfhosts.Status{"prod.app": tfhosts.Restored})
+	if !strings.Contains(res.stderr, "--allow resume") || res.stdout != "" {
 		t.Errorf("stdout %q, stderr:\n%s", res.stdout, res.stderr)
 	}
-	r.wantPlan(0)
+	r.wantPlan(tfhosts.ExitChanges)
 
 	// A rollback to the running system changes nothing. A second rollback returns to the newer one.
 	r.want(0, "rollback", "prod.app", "--to", one.Out)
@@ -113,9 +113,9 @@ func TestSlowRollbackNode(t *testing.T) {
 	r.want(0, "rollback", "prod.app")
 	r.wantRuns(h, one, "one")
 
-	r.want(0, "apply")
+	r.want(tfhosts.ExitFailed, "apply")
 	r.wantRuns(h, one, "one")
-	r.want(0, "apply", "--redeploy", "prod.app")
+	r.want(0, "apply", "--allow", "resume")
 	r.wantRuns(h, two, "two")
 	r.wantPlan(0)
 
@@ -161,16 +161,16 @@ func TestSlowRollbackOfTheBackendNode(t *testing.T) {
 	lineage := s.served().Get("lineage").Str
 
 	res := s.want(0, "rollback", "--verbose", stateNode)
-	s.wantVerdicts(deployed(stateNode))
+	s.wantVerdicts(map[string]tfhosts.Status{stateNode: tfhosts.Restored})
 	if now, err := s.state.System(t.Context()); err != nil || now != one {
 		t.Errorf("the host has %+v, %v, want %+v", now, err, one)
 	}
-	if !strings.Contains(res.stderr, "--redeploy") {
+	if !strings.Contains(res.stderr, "--allow resume") {
 		t.Errorf("stderr:\n%s", res.stderr)
 	}
 	s.wantNodes(s.served(), stateNode)
 	s.want(0, "plan", "-lock=true", "-lock-timeout=0s") // nobody holds the lock
-	s.want(0, "apply", "--redeploy", stateNode)
+	s.want(0, "apply", "--allow", "resume")
 	s.wantVerdicts(deployed(stateNode))
 	s.wantNodes(s.served(), stateNode)
 	s.wantNoGap()

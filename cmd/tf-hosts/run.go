@@ -138,7 +138,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 		return err
 	}
 	node.Settings.Goal = cmp.Or(goal, node.Settings.Goal)
-	origin := history.Origin(ctx, s, p.dir, p.environ)
+	origin := p.origin(ctx, s)
 	origin.State = ""
 	origin.Stateless = true
 	var check func(runner.Request, tfhosts.Observed) error
@@ -146,6 +146,7 @@ func runFromSetup(ctx context.Context, p *program, name, goal string) error {
 		allowed, _ := consent.ParseAllowed(p.env.Value("TF_HOSTS_ALLOW")) // setDeployFlags has checked it
 		known := gather.NewHistories(checkout.New(history.GitDir(s, p.dir), origin), origin, allowed, p.log.Event)
 		check = func(req runner.Request, seen tfhosts.Observed) error {
+			p.warnOfNewerVersion(name, seen.History)
 			return approval.New(approval.Config{Allow: allowed}).Check(known.NeedsOfDeploy(ctx, req, seen))
 		}
 	}
@@ -210,7 +211,7 @@ func runAlone(ctx context.Context, p *program, node tfhosts.Node, goal string) (
 		return verdict, err
 	}
 	conns := p.newConnections(s, workDir, tfhosts.Origin{})
-	verdict, err = buildAndDeploy(ctx, conns.driver, nodes.Of(s)[node.Host], history.Origin(ctx, s, p.dir, p.environ), nil)
+	verdict, err = buildAndDeploy(ctx, conns.driver, nodes.Of(s)[node.Host], p.origin(ctx, s), nil)
 	return verdict, errors.Join(err, conns.close())
 }
 

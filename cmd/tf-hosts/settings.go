@@ -128,11 +128,10 @@ func colored(env setup.Environment, w io.Writer) bool {
 	return err == nil && !off && env.Getenv("TERM") != "dumb" && terminal.Is(w)
 }
 
-// setDeployFlags applies --reboot-if-needed, --unguarded-reboot, --install-bootloader and --allow to the nodes.
+// setDeployFlags applies --reboot-if-needed, --install-bootloader and --allow to the nodes.
 func setDeployFlags(env setup.Environment, s *tfhosts.Setup) error {
 	for variable, turnOn := range map[string]func(*tfhosts.NodeSettings){
 		"TF_HOSTS_REBOOT_IF_NEEDED":   func(n *tfhosts.NodeSettings) { n.RebootIfNeeded = new(true) },
-		"TF_HOSTS_UNGUARDED_REBOOT":   func(n *tfhosts.NodeSettings) { n.UnguardedReboot = new(true) },
 		"TF_HOSTS_INSTALL_BOOTLOADER": func(n *tfhosts.NodeSettings) { n.InstallBootloader = true },
 	} {
 		set, err := isSet(env, variable)

@@ -219,7 +219,7 @@ systemctl reload ssh`)
 	}
 	// The plans fail, because these hosts cannot be cleaned up. The other forged steps have no receipts.
 	r.want(0, "forget", "-auto-approve", evil.Addr(), "proxied")
-	r.want(tfhosts.ExitChanges, "destroy")
+	r.want(tfhosts.ExitNodesFailed, "destroy")
 	if ran := r.on("web1", "cd /srv; ls file unless ran removed waited validated 2>/dev/null || :"); ran != "file\n" {
 		t.Errorf("after the destroy the host has %q", ran)
 	}

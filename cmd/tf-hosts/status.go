@@ -10,7 +10,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -31,7 +30,7 @@ STATE is ok, or
   failed           the last deploy failed, was rolled back or was interrupted
   restored         "tf-hosts rollback" has activated an earlier system
   tainted          the next apply deploys it again, for an unknown reason
-  on trial         the host has booted a system that is not confirmed yet
+  on_trial         the host has booted a system that is not confirmed yet
   off              the node is optional or local, and does not answer
   unreachable      tf-hosts could not log in
   unknown          tf-hosts does not know what the host should have
@@ -93,7 +92,7 @@ func runStatus(ctx context.Context, p *program, variables []string) error {
 	if err != nil {
 		return errors.Join(err, conns.close())
 	}
-	cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
+	cfg.Origin = p.origin(ctx, s)
 	out := p.stdout
 	if !p.verbose && !p.json {
 		out = p.brief()

@@ -85,7 +85,7 @@ func TestStatus(t *testing.T) {
 	// Before the first apply, tf-hosts does not know which system is wanted, so nothing has
 	// drifted.
 	seen := r.observed(0, "--on", "prod.good")["prod.good"]
-	if seen.Wanted != "" || seen.Pending != closures["prod.good"].Out && seen.Pending != closures["prod.good"].Drv || len(seen.Drift) > 0 {
+	if seen.Deployed != "" || seen.Pending != closures["prod.good"].Out && seen.Pending != closures["prod.good"].Drv || len(seen.Drift) > 0 {
 		t.Errorf("before the first apply: %+v", seen)
 	}
 	r.want(0, "apply")
@@ -123,7 +123,7 @@ func TestStatus(t *testing.T) {
 	out := closures["prod.good"].Out
 	want := tfhosts.NodeStatus{
 		Observed:  tfhosts.Observed{Node: "prod.good", Running: out, Profile: out, Default: all["prod.good"].Default, Booted: old.Booted, Generation: all["prod.good"].Generation, NeedsReboot: false},
-		Condition: tfhosts.ConditionOK, Wanted: out,
+		Condition: tfhosts.ConditionOK, Deployed: out,
 	}
 	if diff := cmp.Diff(want, all["prod.good"], cmpopts.IgnoreFields(tfhosts.Observed{}, "Since", "BootedAt", "Last")); diff != "" {
 		t.Errorf("prod.good (-want +got):\n%s", diff)
@@ -150,7 +150,7 @@ func TestStatus(t *testing.T) {
 
 	// Another system in the setup is pending and does not count as drift. Neither does a failed unit.
 	r.system("prod.good", fleettest.ClosureSpec{Version: "2"})
-	if o := r.observed(0, "--on", "prod.good")["prod.good"]; o.Pending == "" || o.Wanted != out {
+	if o := r.observed(0, "--on", "prod.good")["prod.good"]; o.Pending == "" || o.Deployed != out {
 		t.Errorf("a change of the setup: %+v", o)
 	}
 	if _, err := good.Shell(ctx, "systemd-run --quiet --unit=bad.service false; while ! systemctl is-failed --quiet bad.service; do sleep 0.1; done"); err != nil {
@@ -165,7 +165,7 @@ func TestStatus(t *testing.T) {
 
 	// A tainted node: the state does not say what its host should run.
 	r.want(0, "taint", "prod.good")
-	if o := r.observed(tfhosts.ExitChanges, "--on", "prod.good")["prod.good"]; !o.Tainted || o.Wanted != "" || o.Pending == "" {
+	if o := r.observed(tfhosts.ExitChanges, "--on", "prod.good")["prod.good"]; !o.Tainted || o.Deployed != "" || o.Pending == "" {
 		t.Errorf("a tainted node: %+v", o)
 	}
 

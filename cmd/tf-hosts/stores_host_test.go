@@ -18,7 +18,7 @@ func TestSlowGroupInABucket(t *testing.T) {
 	r.nodes["app1"]["group"] = "web"
 	r.want(tfhosts.ExitLostState, "all", "apply")
 	r.want(tfhosts.ExitLostState, "status")
-	r.want(0, "all", "apply", "--new-state")
+	r.want(0, "all", "apply", "--allow=new-state")
 	r.wantRuns(fleet.Hosts[0], system, "1")
 	runner := r.with("BOOTSTRAP_STATE_DIR=" + t.TempDir() + "/work")
 	runner.want(0, "status")

@@ -106,8 +106,8 @@ func TestSlowStoreWithoutAStateDeploysNothing(t *testing.T) {
 			}
 		}
 		p.more["state"] = server.Address
-		refused(p, tfhosts.ExitLostState, "--new-state", "apply", "plan", "status")
-		p.want(0, "apply", "--new-state")
+		refused(p, tfhosts.ExitLostState, "--allow new-state", "apply", "plan", "status")
+		p.want(0, "apply", "--allow=new-state")
 		p.want(0, "doctor")
 
 		mistyped, missing, password := server.Address+"?workspace=typo", server.Address+"typo", "PGPASSWORD"
@@ -126,7 +126,7 @@ func TestSlowStoreWithoutAStateDeploysNothing(t *testing.T) {
 		p.more["state"] = server.Address
 		p.sh(remove, server.Address)
 		refused(p.fresh(), tfhosts.ExitLostState, "state restore", "apply")
-		p.want(tfhosts.ExitLostState, "apply", "--new-state")
+		p.want(tfhosts.ExitLostState, "apply", "--allow=new-state")
 		p.want(0, "state", "restore")
 		p.fresh().want(0, "plan", "-detailed-exitcode")
 		p.wantCreated("prod")
@@ -199,7 +199,7 @@ func moveThroughEveryPlace(t *testing.T, files string) {
 	p.wantCreated("prod")
 
 	use(strings.Replace(bucket.Address, "fleet", "other", 1))
-	p.fresh().want(0, "apply", "--new-state")
+	p.fresh().want(0, "apply", "--allow=new-state")
 	p.want(tfhosts.ExitLostState, "state", "migrate", "--from", "local")
 	p.want(tfhosts.ExitLostState, "state", "migrate", "--from", database.Address+"?workspace=typo")
 }
@@ -232,9 +232,9 @@ func TestSlowStoreOnAnotherMachineNeedsVerifiedTLS(t *testing.T) {
 		refused(row.code, "state", "migrate", "--from", address)
 		if tfhosts.IsStore(address) { // TestPasswordIsReadOnTheNetwork has a state server in the setup file
 			p.more["state"] = address
-			refused(row.code, "apply", "--new-state")
+			refused(row.code, "apply", "--allow=new-state")
 			refused(tfhosts.ExitFailed, "doctor")
-			p.fresh(row.allow).want(0, "plan", "--new-state")
+			p.fresh(row.allow).want(0, "plan", "--allow=new-state")
 		}
 	}
 }
@@ -274,7 +274,7 @@ func TestSlowUserOfASharedDatabase(t *testing.T) {
 	address := strings.Replace(server.Address, "tester", "ann", 1)
 
 	p.more["state"] = address + "?schema=missing"
-	for _, args := range [][]string{{"apply", "--new-state"}, {"apply", "--new-state", "--verbose"}, {"doctor"}} {
+	for _, args := range [][]string{{"apply", "--allow=new-state"}, {"apply", "--allow=new-state", "--verbose"}, {"doctor"}} {
 		res := p.want(tfhosts.ExitFailed, args...)
 		if text := res.stdout + res.stderr; strings.Count(text, "CREATE TABLE") != 1 || strings.Contains(text, "PGPASSWORD") || strings.Contains(text, "-lock=false") {
 			t.Errorf("%s does not have the statement as its only advice:\n%s", args, text)
@@ -282,7 +282,7 @@ func TestSlowUserOfASharedDatabase(t *testing.T) {
 	}
 
 	p.more["state"] = address + "?schema=own"
-	p.fresh().want(0, "apply", "--new-state")
+	p.fresh().want(0, "apply", "--allow=new-state")
 	p.sh(`mkdir ../plain; cd ../plain; cp ../infra/main.tf .; echo 'output "by" { value = "tofu" }' >>main.tf
 		printf 'terraform {\n backend "pg" {}\n}\n' >backend.tf
 		export PG_CONN_STR="$1" PG_SCHEMA_NAME=own PG_SKIP_TABLE_CREATION=true

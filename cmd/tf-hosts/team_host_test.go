@@ -258,16 +258,17 @@ func TestSlowTeam(t *testing.T) {
 	bob.git("pull", "-q", "--rebase")
 	bob.says(0, "rollback web --to "+web2.Out)
 	db4 := ann.merge("db", "4", nil)
-	ann.says(0, "plan", "web   unchanged") // it asks only the hosts that may change
+	ann.says(0, "plan", "bob@")
 	if res := tm.runner().tfHosts("apply", "--redeploy", "drifted"); !strings.Contains(res.stderr, "bob@") {
 		t.Errorf("the job does not name the rollback:\n%s", res.stderr)
 	}
+	tm.runner().says(0, "apply --on !web")
 	tm.wantRuns(tm.web, web2, "2")
 	tm.wantRuns(tm.db, db4, "4")
 
-	t.Log("a new system ends the rollback; it fails, and another runner tries it again")
+	t.Log("somebody resumes with a new system; it fails, and another runner tries it again")
 	ann.merge("web", "6", map[string]string{"bad.service": fleettest.FailingUnit()})
-	tm.runner().says(tfhosts.ExitNodesFailed, "apply")
+	tm.runner().says(tfhosts.ExitNodesFailed, "apply --allow resume")
 	web7 := ann.merge("web", "7", nil)
 	tm.runner().says(0, "apply --on-failed")
 	tm.wantRuns(tm.web, web7, "7")

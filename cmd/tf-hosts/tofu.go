@@ -18,7 +18,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
-	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -116,7 +115,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		debug.SetGCPercent(400) // as for OpenTofu: see bootstrap/tofudir/environ.go
 	}
 	if verb.NeedsNodes || verb.Name == "reboot" {
-		cfg.Origin = history.Origin(ctx, s, p.dir, p.environ)
+		cfg.Origin = p.origin(ctx, s)
 	}
 	p.runID = sync.OnceValue(tfhosts.NewRun)
 	cfg.RunID = p.runID
@@ -193,8 +192,7 @@ func graphConfig(p *program, verb tfhosts.Verb, s *tfhosts.Setup) (cfg bootstrap
 	for variable, set := range map[string]*bool{
 		"BOOTSTRAP":                  &cfg.Bootstrap,
 		"BOOTSTRAP_ALLOW_LOST_STATE": &cfg.AllowLost, "TF_RECLAIM_OWN_LOCK": &cfg.ReclaimOwnLock,
-		"TF_HOSTS_NO_WAVES":  &cfg.NoWaves,
-		"TF_HOSTS_NEW_STATE": &cfg.NewState,
+		"TF_HOSTS_NO_WAVES": &cfg.NoWaves,
 	} {
 		if *set, err = isSet(p.env, variable); err != nil {
 			return cfg, err

@@ -95,7 +95,7 @@ func TestSlowRevokedStepWithoutAReceiptIsNoSuccess(t *testing.T) {
 	r.want(0, "apply")
 	r.on("web", "rm -r /var/lib/tf-hosts/receipts")
 	r.circuit("main.circuit.hcl", filesCircuit("1", "stays"))
-	r.want(tfhosts.ExitChanges, "apply")
+	r.want(tfhosts.ExitNodesFailed, "apply")
 }
 
 // The way out of a lockout is to remove its step. The rollback has removed the receipt together with the file.

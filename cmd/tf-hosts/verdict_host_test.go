@@ -79,7 +79,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 	first := r.degraded(t)
 	want := tfhosts.Verdict{
 		Node: "prod.app1", Status: tfhosts.Degraded, Code: 18, OldPath: one.Out, NewPath: two.Out, Generation: 3,
-		Sentence: "the new system runs, but these units failed: bad.service", FailedUnits: []string{"bad.service"},
+		Message: "the new system runs, but these units failed: bad.service", FailedUnits: []string{"bad.service"},
 		RestartedUnits: []string{"bad.service", fleettest.DemoUnit},
 		Health:         []tfhosts.HealthResult{{Name: "demo", When: "after", OK: true, Tries: 1, Message: fleettest.DemoUnit + " is active"}},
 	}
@@ -125,7 +125,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 
 	three := r.system("prod.app1", fleettest.ClosureSpec{Version: "3", Marker: "three", Files: newKernel})
 	boots := h.Boots()
-	res := r.want(0, "apply", "--verbose", "--reboot-if-needed", "--unguarded-reboot")
+	res := r.want(0, "apply", "--verbose", "--reboot-if-needed", "--allow=unguarded-reboot")
 	r.wantRuns(h, three, "three")
 	if h.Boots() != boots+1 || !strings.Contains(res.stderr, "kernel") {
 		t.Errorf("%d restarts, stderr:\n%s", h.Boots()-boots, res.stderr)

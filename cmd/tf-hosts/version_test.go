@@ -1,27 +1,23 @@
 package main
 
 import (
-	"os"
-	"os/exec"
 	"strings"
 	"testing"
+
+	"fediversity.eu/tf-hosts/internal/cli/terminal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-func TestSlowGoInstallReportsTheVersion(t *testing.T) {
-	if testing.Short() {
-		t.Skip("builds the program")
-	}
-	t.Parallel()
-	cmd := exec.Command("sh", "-ec", `
-		git init -q
-		git add -A
-		git -c user.name=test -c user.email=test@example.org commit -qm all
-		git tag v0.7.3
-		go install -trimpath -buildvcs=auto -ldflags=-s ./cmd/tf-hosts
-		"$GOBIN/tf-hosts" --version`)
-	cmd.Dir, cmd.Stderr = freshCheckout(t), t.Output()
-	cmd.Env = append(os.Environ(), "GOBIN="+t.TempDir(), "GIT_CONFIG_GLOBAL="+os.DevNull)
-	if out, err := cmd.Output(); err != nil || !strings.HasSuffix(string(out), " v0.7.3\n") {
-		t.Errorf("--version = %q, %v, want v0.7.3", out, err)
+func TestNewerVersionWarnsOnce(t *testing.T) {
+	for claimed, want := range map[string]int{"99.0.0-rc1": 1, programVersion(): 0, "0.0.9": 0, "": 0, "newest": 0} {
+		var stderr strings.Builder
+		p := &program{log: terminal.NewPrinter(&stderr)}
+		for _, host := range []string{"a", "b"} {
+			p.warnOfNewerVersion(host, []tfhosts.HistoryEntry{{Origin: tfhosts.Origin{Version: claimed}}, {}})
+		}
+		p.log.Close()
+		if got := strings.Count(stderr.String(), "warning"); got != want {
+			t.Errorf("%q: %d warnings, want %d", claimed, got, want)
+		}
 	}
 }

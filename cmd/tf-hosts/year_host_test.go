@@ -209,9 +209,8 @@ func (e *estate) goThrough(incident []string, who *rig) {
 	}
 
 	applyAfresh := func() result {
-		res := e.freshRunner().tfHosts("apply")
-		isOnlyHeld := res.code == 0 && len(names) == 1
-		if res.code != tfhosts.ExitNodesFailed && !isOnlyHeld {
+		res := e.freshRunner().tfHosts("apply", "--allow=resume") // without a fix
+		if res.code != tfhosts.ExitNodesFailed {
 			e.t.Fatalf("exit %d during an incident\n%s", res.code, res.stderr)
 		}
 		return res
@@ -231,7 +230,7 @@ func (e *estate) goThrough(incident []string, who *rig) {
 				}
 				return res
 			case "kill":
-				e.applyUntil(who, "apply.done", []string{"apply"})
+				e.applyUntil(who, "apply.done", []string{"apply", "--allow=resume"})
 				return who.want(0, "refresh", "--reclaim-own-lock")
 			}
 			return applyAfresh()

@@ -62,6 +62,11 @@ func Parse(output string) []tfhosts.HistoryEntry {
 			index[words[1]], all = len(all), append(all, e)
 		}
 	}
+	for i, e := range all { // the script on the host has one word for every successful activation
+		if e.Is(tfhosts.EntryRollback) && e.Verdict == tfhosts.Deployed {
+			all[i].Verdict = tfhosts.Restored
+		}
+	}
 	return all
 }
 
@@ -96,8 +101,8 @@ func clean(e tfhosts.HistoryEntry) tfhosts.HistoryEntry {
 	e.Also = oneLine(e.Also, 300)
 	e.Group = oneLine(e.Group, 300)
 	e.Tree = commitForm.FindString(e.Tree)
-	paths := strings.Split(e.Keys, "\n")
-	e.Keys = strings.Join(slices.DeleteFunc(paths, func(p string) bool { return !strings.HasPrefix(p, "/") || p != oneLine(p, 300) }), "\n")
+	e.Keys = slices.DeleteFunc(slices.Clone(e.Keys), func(p string) bool { return !strings.HasPrefix(p, "/") || p != oneLine(p, 300) })
+	e.Version = oneLine(e.Version, 40)
 	for _, path := range []*string{&e.System, &e.Before, &e.Identity} {
 		if !nix.IsStorePath(*path) {
 			*path = ""

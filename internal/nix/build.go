@@ -30,7 +30,7 @@ func (c *Client) Build(ctx context.Context, identities []string) (map[string]Bui
 	return c.build(ctx, identities, checkSystem)
 }
 
-// build is Build for any derivations. check gets each output.
+// build builds any derivations, with one call of Nix. check gets each output.
 func (c *Client) build(ctx context.Context, identities []string, check func(out string) error) (map[string]BuildResult, error) {
 	identities = slices.Compact(slices.Sorted(slices.Values(identities)))
 	results := make(map[string]BuildResult, len(identities))

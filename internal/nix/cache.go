@@ -35,7 +35,7 @@ import (
 type cached struct {
 	// Identity is empty if the system must be evaluated every time.
 	Identity string `json:"identity"`
-	// Description is the result of Describe, and Needs are the store paths that it names.
+	// Description has the evaluated settings of a node, and Needs are the store paths that it names.
 	Description json.RawMessage `json:"description,omitempty"`
 	Needs       []string        `json:"needs,omitempty"`
 	// Warnings are those of NixOS. They are shown again, as if the system had been evaluated.

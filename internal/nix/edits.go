@@ -156,7 +156,7 @@ var (
 	scriptOfUnit = regexp.MustCompile(`(-pre|-post)?-(start|stop|reload)$`)
 )
 
-// compare returns all changed lines between two results of byName.
+// compare returns all changed lines between the files of two systems, which are keyed by name.
 func compare(was, is map[string][]string) (edits []tfhosts.Edit) {
 	for _, name := range tfhosts.Sorted(append(tfhosts.SortedNames(was), tfhosts.SortedNames(is)...)) {
 		repeatsOthers := name == "/boot.json" || name == "/dry-activate" || name == "/nixos-version"

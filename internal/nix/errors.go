@@ -19,7 +19,7 @@ import (
 type commandError struct {
 	tool   string
 	stderr string
-	// text is the part of stderr for the user, and log is the result of writeLog.
+	// text is the part of stderr for the user, and log is the line that names the file with all of it.
 	text, log string
 	err       error
 }

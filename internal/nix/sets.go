@@ -298,7 +298,7 @@ map builtins.readFile [ file (dirOf file + "/options.nix") (dirOf file + "/modul
 	emptyHive = `{ meta.nixpkgs.lib.filterAttrs = _: _: { allowApplyAll = true; machinesFile = null; }; }`
 )
 
-// evaluator is the result of colmenaEvaluator.
+// evaluator has colmena's own Nix code, which evaluates a hive.
 type evaluator struct {
 	once sync.Once
 	expr string

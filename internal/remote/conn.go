@@ -37,7 +37,7 @@ type Conn struct {
 
 	sessions chan struct{} // one element for each open session
 	root     rootAccess
-	agent    sync.Once          // see forwardAgent
+	agent    sync.Once          // the agent is offered once for all sessions
 	shells   [2]persistentShell // of the user, and of root
 	wg       sync.WaitGroup
 	ended    chan struct{}

@@ -80,7 +80,7 @@ type HostKeyError struct {
 	Revoked bool
 	// Reason is why a host certificate is not valid.
 	Reason string
-	// Flag is Config.HostKeyFlag.
+	// Flag is the flag that pins a host key, or "" if a setting does.
 	Flag string
 }
 

@@ -29,8 +29,8 @@ type knownKeys struct {
 	node      string
 	address   string // "host:port" in known_hosts, or the alias
 	strict    bool
-	otherPort bool          // see Target.OtherPort
-	anyKey    bool          // see Target.NewMachine
+	otherPort bool          // another machine may listen there, so an unknown key is refused
+	anyKey    bool          // the machine is new, so known keys are about an earlier one
 	shown     ssh.PublicKey // by the host
 
 	revoked      *knownhosts.HostKeyDB // lines marked @revoked; nil if there are none

@@ -36,7 +36,7 @@ func (l *Logins) enter(ctx context.Context, weight int64) (leave func(), err err
 	return sync.OnceFunc(func() { l.places.Release(weight) }), nil
 }
 
-// enterAsProxy is enter for a ProxyCommand that is about to start. It leaves by itself after proxyPatience.
+// enterAsProxy waits for a free place among the logins, for a ProxyCommand that is about to start. It leaves by itself after proxyPatience.
 func (l *Logins) enterAsProxy(ctx context.Context) (leave func(), err error) {
 	release, err := l.enter(ctx, proxyWeight)
 	patience := time.AfterFunc(proxyPatience, release)

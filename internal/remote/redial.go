@@ -38,7 +38,7 @@ func Starting(err error) bool {
 	return Temporary(err) || Refused(err)
 }
 
-// MayBeNew is Starting for the first login to a new machine. Unless its host key is pinned, the machine has no key to change to.
+// MayBeNew reports whether the first login to a new machine may have failed only because it is still starting. Unless its host key is pinned, the machine has no key to change to.
 func (t Target) MayBeNew(err error) bool {
 	return Starting(err) && (t.HostKey != "" || !errors.As(err, new(*HostKeyError)))
 }

@@ -97,7 +97,7 @@ func (c *Conn) WaitForLogin(ctx context.Context, bootID string) (*Conn, error) {
 	return c.waitForBoot(ctx, c, c.target, bootID, startingScript)
 }
 
-// WaitForLoginAs is WaitForLogin for a host whose next system has another user or port.
+// WaitForLoginAs waits for a login after the reboot of a host whose next system has another user or port.
 func (c *Conn) WaitForLoginAs(ctx context.Context, target Target, bootID string) (*Conn, error) {
 	_ = c.Close() // it belongs to the old boot
 	return c.waitForBoot(ctx, nil, target, bootID, startingScript)

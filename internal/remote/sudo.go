@@ -206,7 +206,7 @@ func (c *Conn) rootShell(ctx context.Context, become bool) (*rootShell, error) {
 	return c.root.shell, c.root.refused
 }
 
-// learnRootShell stores the result of findRootShell in c.root. It fails if there is none, for example because the connection is lost.
+// learnRootShell stores in c.root how to become root, or why the host refuses. It fails if it cannot find out, for example because the connection is lost.
 func (c *Conn) learnRootShell(ctx context.Context) error {
 	shell, err := c.findRootShell(ctx)
 	if err != nil && !errors.Is(err, ErrBecome) {

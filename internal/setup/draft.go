@@ -201,7 +201,7 @@ type findings struct {
 	// systems has the nixos_conf of each system by its name, and sets the entries for nodes_from.
 	systems map[string]string
 	sets    []string
-	// omissions is Draft.Omissions.
+	// omissions name what the flake has, but tf-hosts does not deploy.
 	omissions []string
 }
 

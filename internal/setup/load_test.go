@@ -117,7 +117,7 @@ func TestLoadEverything(t *testing.T) {
 				Runner: tfhosts.NodeSettings{
 					Guard: &no, OnDegraded: "warn", BuildOn: "target", Become: []string{"doas"},
 					BecomePasswordFile: "/home/me/become", Substitute: &no, Goal: "boot",
-					OnInhibitor: "boot", RebootIfNeeded: &yes, UnguardedReboot: &yes,
+					OnInhibitor: "boot", RebootIfNeeded: &yes, Allow: []string{tfhosts.AllowUnguardedReboot},
 					Health: []tfhosts.HealthCheck{ // the fleet's "up" is replaced
 						{Name: "up", Unit: "app.service"},
 						{Name: "page", HTTP: &tfhosts.HTTPCheck{URL: "https://localhost/", Status: []int{200}, CAFile: filepath.Join(dir, "ca.pem")}},

@@ -54,6 +54,13 @@ func (e *ProblemsError) Error() string {
 	return b.String()
 }
 
+const unknownKey = "unknown key"
+
+// MayBeNewer reports whether the file has a key or a format that a newer version of tf-hosts may know.
+func (e *ProblemsError) MayBeNewer() bool {
+	return slices.ContainsFunc(e.Problems, func(p Problem) bool { return p.Text == unknownKey || p.Path == "$.version" })
+}
+
 // problems collects the problems of a setup.
 type problems struct {
 	list []Problem

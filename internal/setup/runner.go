@@ -128,6 +128,10 @@ func mergeSettings(fleet, node tfhosts.NodeSettings) tfhosts.NodeSettings {
 	if len(node.Become) > 0 {
 		become = node.Become
 	}
+	allow := fleet.Allow
+	if node.Allow != nil {
+		allow = node.Allow
+	}
 	return tfhosts.NodeSettings{
 		Guard:              cmp.Or(node.Guard, fleet.Guard),
 		OnDegraded:         cmp.Or(node.OnDegraded, fleet.OnDegraded),
@@ -138,8 +142,7 @@ func mergeSettings(fleet, node tfhosts.NodeSettings) tfhosts.NodeSettings {
 		Goal:               cmp.Or(node.Goal, fleet.Goal),
 		OnInhibitor:        cmp.Or(node.OnInhibitor, fleet.OnInhibitor),
 		RebootIfNeeded:     cmp.Or(node.RebootIfNeeded, fleet.RebootIfNeeded),
-		UnguardedReboot:    cmp.Or(node.UnguardedReboot, fleet.UnguardedReboot),
-		AllowRename:        cmp.Or(node.AllowRename, fleet.AllowRename),
+		Allow:              allow,
 		ReplaceUnknown:     cmp.Or(node.ReplaceUnknown, fleet.ReplaceUnknown),
 		Health:             mergeHealth(fleet.Health, node.Health),
 		Limits: tfhosts.Limits{

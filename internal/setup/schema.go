@@ -69,7 +69,7 @@ func (c *checker) report(e *jsonschema.ValidationError, root string, value any, 
 			if slices.Contains(known, "ssh_opts") { // it describes a login
 				hint = cmp.Or(tfhosts.NodeWay(name), hint)
 			}
-			found.add(member(path, name), "unknown key", hint)
+			found.add(member(path, name), unknownKey, hint)
 		}
 	case *kind.PropertyNames:
 		// The loader checks the names of nodes. The location of this error would be wrong,

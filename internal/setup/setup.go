@@ -56,7 +56,7 @@ type Options struct {
 	// only the nodes of the file.
 	Nix  func(options []string) *nix.Client
 	Need Need
-	// Here is the result of ThisMachine.
+	// Here describes this machine, so that a local node can be recognised.
 	Here string
 	// IsHere reports whether the pinned key or the address of a node belongs to this machine. If it is nil, none does.
 	IsHere func(context.Context, tfhosts.Node) bool
@@ -130,7 +130,7 @@ func read(ctx context.Context, o Options) (path string, data []byte, err error) 
 	return path, data, nil
 }
 
-// readOnce is ReadInput with Options.ReadOnce.
+// readOnce reads a file that may be a pipe, which can be read only once.
 func (o Options) readOnce(ctx context.Context, path string) ([]byte, error) {
 	if data, ok := o.ReadOnce[path]; ok {
 		return data, nil

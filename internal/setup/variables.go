@@ -58,7 +58,6 @@ func Variables() []Variable {
 		{Name: "BOOTSTRAP", Flag: "bootstrap", Bool: true, Doc: "bootstrap a fleet that serves its own state"},
 		{Name: "BOOTSTRAP_SELF_BACKEND", Bool: true, Doc: "a node of the setup runs the state server"},
 		{Name: "BOOTSTRAP_ALLOW_LOST_STATE", Flag: "allow-lost-state", Bool: true, Doc: "continue even if the state is lost; tf-hosts keeps a copy of the last one"},
-		{Name: "TF_HOSTS_NEW_STATE", Flag: "new-state", Bool: true, Doc: "start a new state if the bucket or the database has none"},
 		{Name: "TF_RECLAIM_OWN_LOCK", Flag: "reclaim-own-lock", Bool: true, Doc: "release your own lock if its run was killed on this machine"},
 		{Name: "BOOTSTRAP_STATE_DIR", Default: "$XDG_STATE_HOME/tf-hosts", Doc: "directory with the working directories"},
 		{Name: "TF_HOSTS_ON", Flag: "on", List: true, Doc: "select hosts: names, patterns or @tags, separated by commas; ! excludes"},
@@ -66,7 +65,6 @@ func Variables() []Variable {
 		{Name: "DEPLOYMENT", Doc: "JSON object, or the path of a file with it, that decides which nodes to keep; see published_names_expr"},
 		{Name: "TF_HOSTS_ALLOW", Flag: "allow", List: true, Value: "KIND[:HOST]", Doc: "allow changes that need consent, such as resume or rename:web1; separate several by commas"},
 		{Name: "TF_HOSTS_REBOOT_IF_NEEDED", Flag: "reboot-if-needed", Bool: true, Doc: "reboot hosts that have a new kernel or a staged system"},
-		{Name: "TF_HOSTS_UNGUARDED_REBOOT", Flag: "unguarded-reboot", Bool: true, Doc: "allow reboots of hosts that cannot boot a system on trial"},
 		{Name: "TF_HOSTS_INSTALL_BOOTLOADER", Flag: "install-bootloader", Bool: true, Doc: "install the boot loader again, also on nodes that have not changed"},
 		{Name: "NO_COLOR", Flag: "no-color", Bool: true, Doc: "do not use colours"},
 	}

@@ -121,7 +121,7 @@ func (f Events) Step(op, message string) {
 	f.Send(Event{Kind: EventStep, Op: op, Message: message})
 }
 
-// Report is Step for an operation that the operator must not miss, such as a repair. It stays on the screen and in logs.
+// Report announces an operation that the operator must not miss, such as a repair. It stays on the screen and in logs.
 func (f Events) Report(op, message string) {
 	f.Send(Event{Kind: EventNotice, Op: op, Message: message})
 }

@@ -16,8 +16,8 @@ const (
 	// problem. For init: a host key has changed.
 	ExitFailed = 1
 	// ExitChanges: with -detailed-exitcode, there are changes. For drift and status: a
-	// host has drifted, or a node is tainted. For status also: a unit has failed. For apply: an unchanged node runs another
-	// system, or a removed step may still be on its host. Also: BOOTSTRAP=1 with a command other than apply, or a command
+	// host has drifted, or a node is tainted. For status also: a unit has failed.
+	// Also: BOOTSTRAP=1 with a command other than apply, or a command
 	// other than the one in TF_VERB.
 	ExitChanges = 2
 	// ExitLostState: the backend has lost the state or has a different one, its address
@@ -28,8 +28,8 @@ const (
 	ExitLocked = 4
 	// ExitUnreachable: the backend cannot be reached, or answers with 429 or 5xx.
 	ExitUnreachable = 5
-	// ExitNodesFailed: some hosts failed, rolled back, could not be checked, or were skipped. The
-	// others are done, unless a wave or a batch has stopped the run.
+	// ExitNodesFailed: some hosts failed, rolled back, could not be checked, or were skipped. For apply also: an unchanged node runs
+	// another system, a removed step may still be on its host, or this machine needs its reboot.
 	ExitNodesFailed = 6
 	// ExitSalvage: the backend did not accept a state. It is saved in the working
 	// directory. Also: a saved state is damaged.

@@ -11,6 +11,8 @@ import (
 type Origin struct {
 	// Run is the ID of the run, for "tf-hosts rollback --before". It is the time at which the run got its lock, so a later run has a greater one.
 	Run string `json:"run,omitempty"`
+	// Version is the version of tf-hosts, such as 0.1.0.
+	Version string `json:"version,omitempty"`
 	// Also describes the keys, steps and resources that the run was to change besides systems, or is "". A rollback cannot undo those.
 	Also string `json:"also,omitempty"`
 	// Who is USER@HOST, or the user who started a CI job. Link is the address of that job.
@@ -64,8 +66,8 @@ type HistoryEntry struct {
 	System   string `json:"system,omitempty"`
 	Before   string `json:"before,omitempty"`
 	Identity string `json:"identity,omitempty"`
-	// Keys are the paths of the keys that the node had in this run, one on each line.
-	Keys string `json:"keys,omitempty"`
+	// Keys are the paths of the keys that the node had in this run.
+	Keys []string `json:"keys,omitempty"`
 	// Verdict is the result as far as the host knows it, or "incomplete" for steps whose apply failed. A later deploy changes "degraded" to
 	// "recovered" if it finds the units well.
 	// It is empty while the change is running, or if it was cut off.
@@ -120,9 +122,19 @@ type HostHistory struct {
 
 // LastEntry returns the newest entry of a history that matches, or nil.
 func LastEntry(history []HistoryEntry, matches func(HistoryEntry) bool) *HistoryEntry {
-	for _, e := range slices.Backward(history) {
+	for i, e := range slices.Backward(history) {
 		if matches(e) {
-			return &e
+			return &history[i]
+		}
+	}
+	return nil
+}
+
+// EntriesBefore returns the part of a history before one of its elements, or nil if e points elsewhere.
+func EntriesBefore(history []HistoryEntry, e *HistoryEntry) []HistoryEntry {
+	for i := range history {
+		if &history[i] == e {
+			return history[:i]
 		}
 	}
 	return nil

@@ -37,7 +37,7 @@ const noAddressSuffix = ".local.invalid"
 // NoAddress returns the Host of a local node that has no address. It is the same on every machine, as a trigger must be.
 func NoAddress(name string) string { return name + noAddressSuffix }
 
-// IsNoAddress reports whether a host is a result of NoAddress.
+// IsNoAddress reports whether a host is the placeholder of a local node without an address.
 func IsNoAddress(host string) bool { return strings.HasSuffix(host, noAddressSuffix) }
 
 // ErrElsewhere is the reason why another machine cannot reach such a node.

@@ -49,7 +49,7 @@ type Observed struct {
 	History []HistoryEntry `json:"-"`
 	// Status is the reason why the host could not be checked: unreachable, auth_failed,
 	// host_key_changed or timeout. It is empty if the check worked.
-	Status Status `json:"status,omitempty"`
+	Status Status `json:"error_kind,omitempty"`
 	// NoAnswer means that nothing answers at the address of the host, whether it is optional or not.
 	NoAnswer bool `json:"-"`
 	// IsSilent is set if the login has ended with a time-out, so that a second attempt would cost as much time.
@@ -59,7 +59,7 @@ type Observed struct {
 	Hint  Hint   `json:"hint,omitempty"`
 }
 
-// Condition describes a node in a word or two. The help of "tf-hosts status" explains each.
+// Condition describes a node in one word. The help of "tf-hosts status" explains each.
 type Condition string
 
 // The conditions.
@@ -72,7 +72,7 @@ const (
 	ConditionFailed        Condition = "failed"
 	ConditionRestored      Condition = "restored"
 	ConditionTainted       Condition = "tainted"
-	ConditionOnTrial       Condition = "on trial"
+	ConditionOnTrial       Condition = "on_trial"
 	ConditionOff           Condition = "off"
 	ConditionUnreachable   Condition = "unreachable"
 	ConditionUnknown       Condition = "unknown"
@@ -107,10 +107,10 @@ type NodeStatus struct {
 	Condition Condition `json:"condition"`
 	// Group is the group whose state has the node, if you deploy with "tf-hosts all".
 	Group string `json:"group,omitempty"`
-	// Wanted is the system that was deployed last, if the state contains it. Pending is the
+	// Deployed is the system that was deployed last, if the state contains it. Pending is the
 	// system in the setup, if it is a different one: a store path or a derivation.
-	Wanted  string `json:"wanted,omitempty"`
-	Pending string `json:"pending,omitempty"`
+	Deployed string `json:"deployed,omitempty"`
+	Pending  string `json:"pending,omitempty"`
 	// Tainted means that the next apply deploys the node again: the last deploy failed, or
 	// somebody tainted the node. New means that the node is not in the state.
 	Tainted bool `json:"tainted,omitempty"`
@@ -132,7 +132,7 @@ type NodeStatus struct {
 }
 
 // Unknown reports whether this machine does not know which system the last deploy left on the host.
-func (o NodeStatus) Unknown() bool { return o.Wanted == "" && !o.New && o.Reason == "" }
+func (o NodeStatus) Unknown() bool { return o.Deployed == "" && !o.New && o.Reason == "" }
 
 // ObservedStep describes how a host step differs from the last apply.
 type ObservedStep struct {
@@ -176,7 +176,7 @@ func (seen StatusResult) Code() int {
 	return WorstExit(codes...)
 }
 
-// DriftCode is Code for the verb drift, for which a failed unit counts only if a deploy has broken it.
+// DriftCode returns the exit code of the verb drift, for which a failed unit counts only if a deploy has broken it.
 func (seen StatusResult) DriftCode() int {
 	hasOnlyOldFailures := func(o NodeStatus) bool { return o.Condition == ConditionDegraded && len(o.BrokenUnits) == 0 }
 	seen.Nodes = slices.DeleteFunc(slices.Clone(seen.Nodes), hasOnlyOldFailures)

@@ -9,9 +9,10 @@ import (
 // Rollout describes how a change reaches its hosts. The names are Conn3x's. Empty fields are not set.
 type Rollout struct {
 	// Strategy is Lockstep or PerHost.
-	Strategy string
+	Strategy string `json:"strategy,omitempty"`
 	// BatchSize is how many hosts change at once. MaxFailures is how many may fail before the later batches are left out.
-	BatchSize, MaxFailures Amount
+	BatchSize   Amount `json:"batch_size,omitempty"`
+	MaxFailures Amount `json:"max_failures,omitempty"`
 }
 
 // The strategies of a circuit.

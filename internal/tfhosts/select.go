@@ -25,12 +25,12 @@ func NodeChoices(nodes map[string]SetupNode) Choices {
 	return all
 }
 
-// Select is Choices.Select for nodes.
+// Select returns the nodes that some selectors match. It fails if a selector matches none.
 func Select(nodes map[string]SetupNode, patterns []string) ([]string, error) {
 	return NodeChoices(nodes).Select("node", patterns)
 }
 
-// Matching is Choices.Matching for nodes.
+// Matching returns the nodes that some selectors match, which may be none.
 func Matching(nodes map[string]SetupNode, patterns []string) []string {
 	return NodeChoices(nodes).Matching(patterns)
 }
@@ -67,7 +67,7 @@ func Selectors(patterns []string) (words []string) {
 	return words
 }
 
-// Matching is Select without its errors. It ignores selectors that match no host.
+// Matching returns the hosts that some selectors match. It ignores selectors that match no host.
 func (c Choices) Matching(patterns []string) []string {
 	words := Selectors(patterns)
 	onlyExcludes := len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !strings.HasPrefix(word, "!") })

@@ -207,19 +207,14 @@ type NodeSettings struct {
 	RebootIfNeeded *bool `json:"reboot_if_needed,omitempty"`
 	// Reboot reboots the host even if nothing needs it. Only "apply --reboot" sets it.
 	Reboot bool `json:"-"`
-	// UnguardedReboot allows a reboot where the boot guard cannot try the system first, as in a container.
-	UnguardedReboot *bool `json:"unguarded_reboot,omitempty"`
 	// InstallBootloader installs the boot loader again, even if the system is unchanged. Only --install-bootloader sets it.
 	InstallBootloader bool `json:"-"`
-	// KeepUnreadKeys and AllowUnhealthy are "--allow unread-key" and "--allow unhealthy".
-	KeepUnreadKeys bool `json:"-"`
-	AllowUnhealthy bool `json:"-"`
 	// Local is set if the node has the setting "local", and its host is this machine.
 	Local bool `json:"-"`
 	// Install is the node's setting "install", or nil.
 	Install *Install `json:"-"`
-	// AllowRename allows a system with another host name than the host has.
-	AllowRename *bool `json:"allow_rename,omitempty"`
+	// Allow has the kinds of consent that the node has from its setup or from --allow.
+	Allow []string `json:"allow,omitempty"`
 	// ReplaceUnknown is false to refuse a host whose system tf-hosts did not deploy, unless it is in the local Nix store.
 	ReplaceUnknown *bool         `json:"replace_unknown,omitempty"`
 	Health         []HealthCheck `json:"health,omitempty"`
@@ -248,3 +243,22 @@ type Limits struct {
 
 // Substitutes reports whether a host downloads from its own binary caches, which is the default.
 func (s NodeSettings) Substitutes() bool { return s.Substitute == nil || *s.Substitute }
+
+// The kinds of consent that concern the deploy of one node. The setup file can give only the first two.
+const (
+	AllowRename          = "rename"
+	AllowUnguardedReboot = "unguarded-reboot"
+	AllowUnreadKey       = "unread-key"
+	AllowUnhealthy       = "unhealthy"
+)
+
+// Allows reports whether the node has a kind of consent.
+func (s NodeSettings) Allows(kind string) bool { return slices.Contains(s.Allow, kind) }
+
+// Allowing returns the settings with one more kind of consent.
+func (s NodeSettings) Allowing(kind string) NodeSettings {
+	if !s.Allows(kind) {
+		s.Allow = append(slices.Clip(s.Allow), kind)
+	}
+	return s
+}

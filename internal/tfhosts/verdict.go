@@ -8,12 +8,14 @@ import (
 // Status is the result of deploying a node.
 type Status string
 
-// The results of deploying a node. The first five are successes.
+// The results of deploying a node. The first six are successes.
 const (
 	// Unchanged: the host already runs the system, so nothing was done.
 	Unchanged Status = "unchanged"
 	// Deployed: the host runs the new system.
 	Deployed Status = "deployed"
+	// Restored: "tf-hosts rollback" has activated an earlier system.
+	Restored Status = "restored"
 	// Installed: tf-hosts has erased the disks and installed NixOS, and the host runs the new system.
 	Installed Status = "installed"
 	// RebootPending: the new system starts with the next boot.
@@ -82,7 +84,7 @@ func (c *StepCount) Add(isHandler, isDone bool) {
 
 // statusCodes has the exit codes of "tf-hosts run".
 var statusCodes = map[Status]int{
-	Unchanged: 0, Deployed: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
+	Unchanged: 0, Deployed: 0, Restored: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
 	Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
 	BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
 	Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,
@@ -91,7 +93,7 @@ var statusCodes = map[Status]int{
 // Statuses returns all results in the order of their exit codes.
 func Statuses() []Status {
 	return []Status{
-		Unchanged, Deployed, Installed, RebootPending, DryRun, Unreachable, AuthFailed, HostKeyChanged, Locked,
+		Unchanged, Deployed, Restored, Installed, RebootPending, DryRun, Unreachable, AuthFailed, HostKeyChanged, Locked,
 		BuildFailed, CopyFailed, CheckRefused, Timeout, Degraded, RolledBack, RollbackFailed, NotStarted, InstallFailed,
 	}
 }
@@ -113,9 +115,9 @@ type Verdict struct {
 	Status Status `json:"status"`
 	// Code is the exit code of "tf-hosts run".
 	Code int `json:"exit_code"`
-	// Sentence describes what happened, and Hint what to do.
-	Sentence string `json:"sentence,omitempty"`
-	Hint     Hint   `json:"hint,omitempty"`
+	// Message describes what happened, and Hint what to do.
+	Message string `json:"message,omitempty"`
+	Hint    Hint   `json:"hint,omitempty"`
 	// OldPath and NewPath are the systems that ran before and after the deploy. Generation is
 	// the number of the profile.
 	OldPath    string `json:"old_path,omitempty"`
@@ -139,6 +141,8 @@ type Verdict struct {
 	Tolerated bool `json:"tolerated,omitempty"`
 	// Steps is set only for a host of a circuit. It counts the planned steps and handlers, and how many are done.
 	Steps *StepCount `json:"steps,omitempty"`
+	// OfNode means that these steps are on a host that is also a node.
+	OfNode bool `json:"-"`
 	// Log has the last lines of the activation, or the complete output of a dry run.
 	Log []string `json:"log,omitempty"`
 	// Unit is the systemd unit that activated the system.
@@ -156,6 +160,9 @@ type Verdict struct {
 
 // Failed reports whether the node counts as failed.
 func (v Verdict) Failed() bool { return v.ExitCode() != 0 }
+
+// IsActivated reports whether a deploy or a rollback has succeeded with a change.
+func (v Verdict) IsActivated() bool { return v.Status == Deployed || v.Status == Restored }
 
 // FailedAfterChange reports whether the node has failed after its activation, reboot or installation began. Only such a failure is evidence against a
 // release; a host that is down, or a system that does not build, is not.
@@ -177,14 +184,10 @@ func (v Verdict) ExitCode() int {
 	return v.Status.ExitCode()
 }
 
-// Result returns the status for a person. A rollback that a user asked for is not a deploy, and its success must not
-// look like the failure RolledBack.
+// Result returns the status for a person.
 func (v Verdict) Result() string {
 	if v.Tolerated && v.Status == Unreachable {
 		return "skipped"
-	}
-	if v.Rollback && v.Status == Deployed {
-		return "restored"
 	}
 	if v.OnlyKeys && v.Status == Deployed {
 		return "keys deployed"
@@ -195,18 +198,26 @@ func (v Verdict) Result() string {
 	return string(v.Status)
 }
 
+// Title returns the name of the host for a person. For the steps on a node, "deployed" must not look like a new system.
+func (v Verdict) Title() string {
+	if v.OfNode {
+		return v.Node + " (steps)"
+	}
+	return v.Node
+}
+
 // String returns the verdict in one line.
 func (v Verdict) String() string {
-	if v.Sentence == "" {
-		return fmt.Sprintf("%s: %s", v.Node, v.Result())
+	if v.Message == "" {
+		return fmt.Sprintf("%s: %s", v.Title(), v.Result())
 	}
-	return fmt.Sprintf("%s: %s: %s", v.Node, v.Result(), v.Sentence)
+	return fmt.Sprintf("%s: %s: %s", v.Title(), v.Result(), v.Message)
 }
 
 // Untouched returns the verdict of a node on which nothing was done.
-func Untouched(node string, status Status, sentence string, hint Hint) Verdict {
+func Untouched(node string, status Status, message string, hint Hint) Verdict {
 	now := time.Now()
-	return Verdict{Node: node, Status: status, Code: status.ExitCode(), Sentence: sentence, Hint: hint, Started: now, Ended: now}
+	return Verdict{Node: node, Status: status, Code: status.ExitCode(), Message: message, Hint: hint, Started: now, Ended: now}
 }
 
 // Dropped is the verdict of a node whose deploy did not begin.

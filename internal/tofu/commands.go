@@ -77,7 +77,7 @@ func (r *Runner) Plan(ctx context.Context, c Call, o PlanOptions) (Summary, erro
 	return summary, err
 }
 
-// Apply applies a saved plan. jsonInto is as in PlanOptions.
+// Apply applies a saved plan. jsonInto is a file for the JSON events of OpenTofu.
 func (r *Runner) Apply(ctx context.Context, c Call, plan string, parallelism int, jsonInto io.Writer) error {
 	cmd, apply := command{name: "apply", operands: 1}, func(ctx context.Context) error {
 		return r.tf.Apply(ctx, tfexec.DirOrPlan(plan), c.lockTimeout(), tfexec.Parallelism(parallelism))

@@ -5,8 +5,8 @@
     nixpkgs.url = "github:NixOS/nixpkgs/nixos-unstable";
     disko.url = "github:nix-community/disko";
     disko.inputs.nixpkgs.follows = "nixpkgs";
-    # The repository of tf-hosts.
-    tf-hosts.url = "git+https://fediversity.eu/tf-hosts";
+    # Replace this with the path of your checkout of tf-hosts, or with the address that you have cloned.
+    tf-hosts.url = "git+file:///path/to/tf-hosts";
     tf-hosts.inputs.nixpkgs.follows = "nixpkgs";
   };
 

@@ -3,8 +3,8 @@
 
   inputs = {
     nixpkgs.url = "github:NixOS/nixpkgs/nixos-unstable";
-    # The repository of tf-hosts.
-    tf-hosts.url = "git+https://fediversity.eu/tf-hosts";
+    # Replace this with the path of your checkout of tf-hosts, or with the address that you have cloned.
+    tf-hosts.url = "git+file:///path/to/tf-hosts";
     tf-hosts.inputs.nixpkgs.follows = "nixpkgs";
   };
 

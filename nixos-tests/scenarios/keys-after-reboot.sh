@@ -4,7 +4,7 @@ echo one >identity
 withKeys "$APP1_SECRET_1"
 run 0 apply
 reads one
-run 0 apply --reboot --unguarded-reboot
+run 0 apply --reboot --allow unguarded-reboot
 says err 'rebooted'
 reads one
 # Somebody else reboots the host.

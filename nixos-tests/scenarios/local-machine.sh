@@ -103,8 +103,8 @@ end 0
 runs "$APP1_2" 2 || fail "the second system does not run"
 
 boot=$(cut -d ' ' -f 22 /proc/1/stat)
-begin apply --reboot --unguarded-reboot
-end 2
+begin apply --reboot --allow unguarded-reboot
+end 6
 [ "$(cut -d ' ' -f 22 /proc/1/stat)" = "$boot" ] || fail "the machine has rebooted"
 noSSH
 END

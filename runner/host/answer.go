@@ -43,7 +43,7 @@ func (h *Host) Ask(ctx context.Context, script string, stdin []byte, args ...str
 	return h.AskCommand(ctx, cmd)
 }
 
-// AskCommand is Ask for the result of Command.
+// AskCommand runs a prepared command on the host, and returns its answer.
 func (h *Host) AskCommand(ctx context.Context, cmd remote.Command) (answer Answer, err error) {
 	err = h.WithConn(ctx, func(conn *remote.Conn) (err error) {
 		cmd.Timeout = Remaining(ctx)

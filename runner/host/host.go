@@ -23,7 +23,7 @@ type Config struct {
 	Name     string
 	Node     tfhosts.Node
 	Settings tfhosts.NodeSettings
-	// PinFile is runner.Request.PinFile.
+	// PinFile is the file of the machines, if the host key comes from there. It is for hints.
 	PinFile string
 	// Keys are the keys of the node.
 	Keys []tfhosts.KeyFile
@@ -87,7 +87,7 @@ func (h *Host) Connect(ctx context.Context) error {
 	return h.ConnectTo(ctx, target)
 }
 
-// ConnectTo is Connect with another login than that of the node. It closes the current connection.
+// ConnectTo connects with another login than the node's. It closes the current connection.
 func (h *Host) ConnectTo(ctx context.Context, target remote.Target) error {
 	if err := h.logIn(ctx, target); err != nil {
 		return err

@@ -22,7 +22,7 @@ func (c *Config) SSH(command string) tfhosts.Command {
 	return tfhosts.Shell(shellescape.QuoteCommand(append(argv, c.Node.Destination(), command)))
 }
 
-// SSHRoot is SSH for a command that needs root.
+// SSHRoot returns a line that the operator can paste to run a command as root on the host.
 func (c *Config) SSHRoot(command string) tfhosts.Command {
 	become := "sudo"
 	if len(c.Settings.Become) > 0 {
@@ -34,7 +34,7 @@ func (c *Config) SSHRoot(command string) tfhosts.Command {
 	return c.SSH(command)
 }
 
-// Exec is SSHRoot for a command that changes the host. In a merged hint, it covers all hosts.
+// Exec returns the command with which the operator changes the host as root. In a merged hint, it covers all hosts.
 func (c *Config) Exec(argv ...string) tfhosts.Command {
 	if c.HintFlags.NoSetup {
 		return c.SSHRoot(shellescape.QuoteCommand(argv))

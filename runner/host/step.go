@@ -55,7 +55,7 @@ func (h *Host) Step(ctx context.Context, op string, limit time.Duration, do func
 	return h.step(ctx, op, limit, context.WithTimeoutCause, do)
 }
 
-// AttendedStep is Step for something that may wait for the user. That time does not count, unless it exceeds remote.ApprovalLimit.
+// AttendedStep runs a step with a time limit that may wait for the user. That time does not count, unless it exceeds remote.ApprovalLimit.
 func (h *Host) AttendedStep(ctx context.Context, op string, limit time.Duration, do func(context.Context) error) error {
 	return h.step(ctx, op, limit, func(ctx context.Context, limit time.Duration, cause error) (context.Context, context.CancelFunc) {
 		ctx, cancelOuter := context.WithTimeoutCause(ctx, limit+remote.ApprovalLimit, cause)

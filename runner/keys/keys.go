@@ -56,7 +56,7 @@ func Compare(ctx context.Context, h *host.Host) (changes []tfhosts.KeyChange, er
 			return err
 		}
 		for i, f := range h.Keys {
-			if f.Err != nil && h.Settings.KeepUnreadKeys && readings[i].Exists {
+			if f.Err != nil && h.Settings.Allows(tfhosts.AllowUnreadKey) && readings[i].Exists {
 				continue
 			}
 			c := tfhosts.KeyChange{Name: f.Name}

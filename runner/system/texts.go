@@ -20,7 +20,7 @@ find "$@" -type f -printf '%M %s %p\n' | while read -r mode size file; do
 done
 echo end yes`
 
-// Texts is nix.ReadTexts on a host.
+// Texts reads the files and links below some store paths on a host.
 func Texts(ctx context.Context, h *host.Host, roots []string) (nix.Texts, error) {
 	if len(roots) == 0 { // find would search the current directory
 		return nil, nil

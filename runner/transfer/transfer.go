@@ -63,7 +63,7 @@ func (c Copy) receiver() receiver {
 
 const tarBlock = 512
 
-// inBinaryCache is receiver.around for a tar archive of a binary cache.
+// inBinaryCache returns what surrounds the NAR of a path in a tar archive of a binary cache.
 func inBinaryCache(p nix.Info) (before, after []byte) {
 	hash, _, _ := strings.Cut(filepath.Base(p.Path.Path), "-")
 	info := fmt.Sprintf("StorePath: %s\nURL: %s.nar\nCompression: none\nNarHash: %s\nNarSize: %d\nReferences: %s\n",

@@ -96,7 +96,7 @@ func (t *text) addBelow(title string, lines text) {
 type plan struct {
 	changes map[string][]tofu.Change // by resource
 	drifted map[string]bool          // by address
-	// takenOver is that of tofu.Planned.
+	// takenOver has the targets of removed steps that another step manages from now on.
 	takenOver map[string]bool
 	everyHost bool
 }

@@ -151,7 +151,7 @@ func TestLinksOfTheRepository(t *testing.T) {
 	}
 	for _, name := range []string{
 		"README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md",
-		"contributing/spec.md", "contributing/security.md", "contributing/known-failures.md", "contributing/known-failures-steps.md",
+		"contributing/recipes.md", "contributing/spec.md", "contributing/security.md", "contributing/known-failures.md", "contributing/known-failures-steps.md",
 	} {
 		b, err := os.ReadFile(filepath.Join(docs, "..", name))
 		if err != nil {

@@ -236,7 +236,7 @@ func (c *Connections) machineAt(l login) string {
 	return ""
 }
 
-// MachineAddress returns the result of Address for the steps on a machine.
+// MachineAddress returns the address at which steps log in to a machine.
 func MachineAddress(m tfhosts.Machine) string { return address(m.Host, int64(m.Port)) }
 
 // mayBeSame reports whether a host that now has another port can be the same one. If one of the ports has no recorded

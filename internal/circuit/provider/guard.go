@@ -24,7 +24,7 @@ type NewStep struct {
 }
 
 // Confirm logs in again on each host that an apply has changed; see steps.Guard. isComplete reports whether all steps and
-// handlers have run on a result of Endpoint. It returns a verdict for each host that has rolled back or refuses the login.
+// handlers have run at an endpoint. It returns a verdict for each host that has rolled back or refuses the login.
 func (c *Connections) Confirm(ctx context.Context, isComplete func(machine string) bool) []tfhosts.Verdict {
 	c.mu.Lock()
 	guards, hosts := maps.Clone(c.guards), slices.Collect(maps.Values(c.hosts))

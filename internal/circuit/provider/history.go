@@ -2,6 +2,7 @@ package provider
 
 import (
 	"context"
+	"reflect"
 	"slices"
 	"time"
 
@@ -32,7 +33,10 @@ func merge(have, more []tfhosts.HistoryEntry) []tfhosts.HistoryEntry {
 	if len(have) == 0 {
 		return more
 	}
-	all := slices.Concat(have, slices.DeleteFunc(slices.Clone(more), func(e tfhosts.HistoryEntry) bool { return slices.Contains(have, e) }))
+	isKnown := func(e tfhosts.HistoryEntry) bool {
+		return slices.ContainsFunc(have, func(known tfhosts.HistoryEntry) bool { return reflect.DeepEqual(known, e) })
+	}
+	all := slices.Concat(have, slices.DeleteFunc(slices.Clone(more), isKnown))
 	if len(all) > len(have) {
 		slices.SortStableFunc(all, func(a, b tfhosts.HistoryEntry) int { return a.Time.Compare(b.Time) })
 	}

@@ -25,7 +25,7 @@ type protocol struct {
 	// loadLogins reads the logins that an earlier process has saved. It is nil if this process sees the whole
 	// configuration.
 	loadLogins func() error
-	// loaded is Server.Loaded.
+	// loaded signals that OpenTofu has read its configuration.
 	loaded func()
 }
 

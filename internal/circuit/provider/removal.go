@@ -24,7 +24,7 @@ type Removals struct {
 
 	found          sync.Map     // by stored login, in this walk: see newAddresses
 	same           sync.Map     // by stored and planned login, in this walk: see isSameMachine
-	left, unproven atomic.Int64 // see LeftOnHosts
+	left, unproven atomic.Int64 // removed steps whose targets stay, and those of them without a receipt
 
 	mu sync.Mutex
 	// checks are by login.machine. The map is nil unless EndPlan will be called.
@@ -54,7 +54,7 @@ func (r *Removals) isPlanning() bool {
 }
 
 // EndPlan returns an error for each host on which the apply could not remove its steps. It checks nothing if the plan
-// has failed. lostHosts is as in Stage.
+// has failed. lostHosts has the addresses whose machines the run destroys.
 func (r *Removals) EndPlan(ctx context.Context, failed error, lostHosts map[string]bool) error {
 	r.mu.Lock()
 	checks := r.checks

@@ -40,7 +40,7 @@ type RuntimeConfig struct {
 	Machines map[string]tfhosts.Machine
 	// ConfirmAfter is the default of confirm_after. If it is 0, remote.DefaultDeadline applies.
 	ConfirmAfter time.Duration
-	// RunID is steps.Config.Run. The default is random.
+	// RunID names the run in the locks and histories of hosts. The default is random.
 	RunID string
 	// Origin is for the histories of hosts. OriginRun returns its ID at the first change, and can be nil.
 	Origin    tfhosts.Origin

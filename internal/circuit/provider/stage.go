@@ -15,7 +15,7 @@ import (
 type Stage struct {
 	// ListsOnly is for a plan that only lists the steps: all hosts are left out.
 	ListsOnly bool
-	// LeftOut has the hosts that the plan does not cover, by results of Endpoint. Steps on other hosts can use their data sources,
+	// LeftOut has the hosts that the plan does not cover, by endpoint. Steps on other hosts can use their data sources,
 	// so these are still read, but only once in a run, and a failure does not stop the plan.
 	LeftOut map[string]bool
 	// SkipsUnreachable leaves out the steps of hosts that do not answer. Their data sources then keep their last values
@@ -36,7 +36,7 @@ type Stage struct {
 	TakenOver map[string]bool
 	// Created are the steps that the plan creates or replaces.
 	Created []NewStep
-	// LostHosts has the hosts whose machines the run destroys, by results of Address. A removal does not need a login there.
+	// LostHosts has the hosts whose machines the run destroys, by address. A removal does not need a login there.
 	LostHosts map[string]bool
 	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
 	GiveUp map[string]bool
@@ -57,7 +57,7 @@ type stage struct {
 	mu               sync.Mutex
 	current          Stage
 	postponed, later map[string]bool // by instance.condition
-	planned          map[string]bool // see machinesOf
+	planned          map[string]bool // the hosts of new steps; "" stands for an unknown login
 }
 
 // SetStage replaces the last Stage. Call it while no command of OpenTofu runs.

@@ -19,7 +19,7 @@ type Status struct {
 	configured *configured
 	stored     *stored
 	keys       *hmacKeys
-	checks     func(address, machine, node string) bool // see OnlyCheck
+	checks     func(address, machine, node string) bool // selects the steps to check
 }
 
 // FindDrift reads the steps of a state on their hosts, and compares each with what the last apply left there.
@@ -48,7 +48,7 @@ func (st *Status) FindDrift(ctx context.Context, state []byte) ([]tfhosts.Observ
 	return seen, context.Cause(ctx)
 }
 
-// OnlyCheck limits FindDrift to some steps. selected gets the address of a step, and the results of Endpoint and NodeOf for its host.
+// OnlyCheck limits FindDrift to some steps. selected gets the address of a step, and the endpoint and the node of its host.
 func (st *Status) OnlyCheck(selected func(address, machine, node string) bool) { st.checks = selected }
 
 func (st *Status) isChecked(address string, l login) bool {

@@ -105,7 +105,7 @@ func (r *resource) noteApplied(config, planned, prior, result object, p private)
 	}
 }
 
-// Checks describe what Verify does besides reading the changed hosts. The keys are results of Endpoint.
+// Checks describe what Verify does besides reading the changed hosts. The keys are endpoints.
 type Checks struct {
 	// Except are hosts that are not checked, because they are not complete.
 	Except map[string]bool
@@ -137,11 +137,11 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 		}
 		for _, at := range all {
 			if err := vf.conns.host(at.login).WaitFor(ctx, at.step); err != nil {
-				return tfhosts.Verdict{Sentence: "the health check failed: " + err.Error()}
+				return tfhosts.Verdict{Message: "the health check failed: " + err.Error()}
 			}
 		}
 		if err := vf.verify(ctx, others[machine], applied[machine]); err != nil {
-			v.Sentence = err.Error()
+			v.Message = err.Error()
 			v.Hint = tfhosts.Say("if a later step undoes an earlier one, let only one of them manage it, as a git step does without force; or change their order; then apply again")
 		}
 		return v
@@ -152,7 +152,7 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 	return failed
 }
 
-// addChecks writes the results of Verify to the hosts that the run has only checked. The keys are results of Endpoint.
+// addChecks writes the results of the health checks to the hosts that the run has only checked. The keys are endpoints.
 func (vf *Verifier) addChecks(ctx context.Context, checked map[string]login, failed map[string]tfhosts.Verdict) {
 	unchanged := maps.Clone(checked)
 	for _, one := range vf.conns.all() {
@@ -170,7 +170,7 @@ func (vf *Verifier) addChecks(ctx context.Context, checked map[string]login, fai
 func (vf *Verifier) CheckOnce(ctx context.Context, machines map[string]bool, args steps.Values) map[string]tfhosts.Verdict {
 	return eachMachine(vf.loginsOn(machines), func(_ string, l login) (v tfhosts.Verdict) {
 		if _, err := vf.conns.host(l).Verify(ctx, waitFor().New(args)); err != nil {
-			v.Sentence = err.Error()
+			v.Message = err.Error()
 		}
 		return v
 	})
@@ -212,7 +212,7 @@ func eachMachine(logins map[string]login, check func(machine string, l login) tf
 	tfhosts.Each(len(machines), len(machines), func(i int) { verdicts[i] = check(machines[i], logins[machines[i]]) })
 	failed := map[string]tfhosts.Verdict{}
 	for i, v := range verdicts {
-		if v.Node, v.Status = logins[machines[i]].address(), tfhosts.Degraded; v.Sentence != "" {
+		if v.Node, v.Status = logins[machines[i]].address(), tfhosts.Degraded; v.Message != "" {
 			failed[machines[i]] = v
 		}
 	}

@@ -197,11 +197,11 @@ const consoleHint = "log in at the host's console, and undo what a command, a pa
 // rolledBack returns the verdict for the report of a trial that has ended without a confirmation.
 func rolledBack(h *Host, r report, reason error) *LockoutError {
 	v := tfhosts.Verdict{
-		Node: h.cfg.Name, Status: tfhosts.RolledBack, Sentence: reasonOf(reason), Log: r["log"],
+		Node: h.cfg.Name, Status: tfhosts.RolledBack, Message: reasonOf(reason), Log: r["log"],
 		Hint: tfhosts.Say("fix the steps, then apply again; to change the port, user or key of the login, add the new one and switch to it before you remove the old one"),
 	}
 	if _, invalid := r["invalid"]; invalid {
-		v.Sentence = "sshd would not start at the next boot"
+		v.Message = "sshd would not start at the next boot"
 		v.Hint = tfhosts.Say("fix the steps, then apply again")
 	} else if reason == nil || errors.As(reason, new(*ScriptError)) {
 		v.Hint = tfhosts.Say("check the steps, then apply again")
@@ -217,7 +217,7 @@ func rolledBack(h *Host, r report, reason error) *LockoutError {
 		v.Status = tfhosts.RollbackFailed
 		v.Hint = tfhosts.Say("check the host before it restarts; the old files are in " + stateDir + "/guard/" + r.one("trial") + ".saved")
 	case "lost":
-		v.Status, v.Sentence = tfhosts.RollbackFailed, "the record of the trial is gone, so the host may or may not undo the changes"
+		v.Status, v.Message = tfhosts.RollbackFailed, "the record of the trial is gone, so the host may or may not undo the changes"
 		v.Hint = tfhosts.Say("if a step removes or mounts over " + stateDir + ", apply it on its own; wait for confirm_after, then apply again")
 	}
 	return &LockoutError{v}
@@ -226,7 +226,7 @@ func rolledBack(h *Host, r report, reason error) *LockoutError {
 // lockedOut returns the verdict for a failed login without a trial.
 func lockedOut(h *Host, err error) *LockoutError {
 	v := tfhosts.Verdict{
-		Node: h.cfg.Name, Status: tfhosts.Unreachable, Sentence: reasonOf(err) + "; the guard has saved nothing that it could undo",
+		Node: h.cfg.Name, Status: tfhosts.Unreachable, Message: reasonOf(err) + "; the guard has saved nothing that it could undo",
 		Hint: tfhosts.Say(consoleHint + "; if you meant to end this login, turn the guard off"),
 	}
 	if errors.As(err, new(*remote.HostKeyError)) {
@@ -241,12 +241,12 @@ func lockedOut(h *Host, err error) *LockoutError {
 // connection has seen it.
 func stillLockedOut(h *Host, seen *LockoutError, err error) *LockoutError {
 	e := lockedOut(h, err)
-	e.Sentence = "the host should have rolled back by now, but " + reasonOf(err)
+	e.Message = "the host should have rolled back by now, but " + reasonOf(err)
 	e.Hint = tfhosts.Say("check the network; if it works, " + consoleHint)
 	if seen != nil {
 		e.Status = tfhosts.RollbackFailed
 		e.Log = seen.Log
-		e.Sentence = "after the rollback, " + reasonOf(err)
+		e.Message = "after the rollback, " + reasonOf(err)
 		e.Hint = tfhosts.Say(consoleHint)
 	}
 	return e

@@ -24,7 +24,7 @@ import (
 type Guard struct {
 	// busy is held from saving to the end of a change, and during a confirmation, which must not cover half a change.
 	busy turn
-	// loginPause is remote.LoginPause, unless a test shortens it.
+	// loginPause is the longest pause between two logins. Tests shorten it.
 	loginPause time.Duration
 
 	mu sync.Mutex

@@ -58,8 +58,8 @@ type Host struct {
 	trips        atomic.Int64
 	entered      atomic.Bool                            // this run has an entry in the history
 	history      atomic.Pointer[[]tfhosts.HistoryEntry] // nil until it is read
-	machineID    atomic.Value                           // see MachineID
-	readReceipts sync.Map                               // see HasRead
+	machineID    atomic.Value                           // a hash of /etc/machine-id
+	readReceipts sync.Map                               // the names of the receipts that this run has read
 
 	mu       sync.Mutex
 	conn     *remote.Conn

@@ -96,7 +96,7 @@ func (h *Host) Record(ctx context.Context, s *Step) error {
 	return h.record(ctx, s, "")
 }
 
-// Adopt is Record for a step whose Scope is not in the receipt. Otherwise it does nothing.
+// Adopt writes the receipt of a configured step, unless the host has one that covers it.
 func (h *Host) Adopt(ctx context.Context, s *Step) error {
 	return h.record(ctx, s, `covered "$receipt" "${scopes%% *}" || `)
 }

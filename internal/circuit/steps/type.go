@@ -256,7 +256,7 @@ func (t *Type) Defaults(args Values) Values {
 
 // Predict returns the computed attributes as they will be after an apply, or Unknown if they are
 // not known before the apply. prior is the stored step, or nil for a new one. It reads nothing but
-// its arguments and the local file that source names. triggered is that of Step.
+// its arguments and the local file that source names. triggered is set if its triggers have changed.
 func (t *Type) Predict(args, prior Values, triggered bool) (Values, error) {
 	computed := Values{}
 	for _, a := range t.Attributes {

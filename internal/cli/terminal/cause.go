@@ -16,9 +16,9 @@ var bookkeeping = regexp.MustCompile(`^\S+: ((Start(ing|ed)|Stopp(ing|ed)|Failed
 
 // causeOfVerdict is equal for verdicts that need the same explanation. A unit that logs another error has another cause.
 func causeOfVerdict(v tfhosts.Verdict) string {
-	log := slices.DeleteFunc(slices.Clone(v.Log), func(line string) bool { return v.Status == tfhosts.Deployed || bookkeeping.MatchString(line) })
+	log := slices.DeleteFunc(slices.Clone(v.Log), func(line string) bool { return v.IsActivated() || bookkeeping.MatchString(line) })
 	lines := strings.Split(tfhosts.CauseOf(v.Node, strings.Join(log, "\n")), "\n")
-	return fmt.Sprint(v.Result(), tfhosts.CauseOf(v.Node, v.Sentence), v.FailedUnits, tfhosts.Sorted(lines))
+	return fmt.Sprint(v.Result(), tfhosts.CauseOf(v.Node, v.Message), v.FailedUnits, tfhosts.Sorted(lines))
 }
 
 // byCause groups hosts by the cause of each, unless the user wants to see everything.

@@ -24,11 +24,11 @@ func TestHundredHostsFitOnAScreen(t *testing.T) {
 		row := tfhosts.PlannedNode{Name: name, Diff: tfhosts.Diff{Old: system + "1", New: system + "2", SizeDelta: int64(i)}, Keys: []string{"key k differs"}}
 		v := tfhosts.Verdict{Node: name, Status: tfhosts.Deployed, NewPath: system + "2", Generation: i}
 		seen := tfhosts.NodeStatus{Observed: tfhosts.Observed{Node: name, Running: system + "2"}, Condition: tfhosts.ConditionOK}
-		seen.Wanted = seen.Running
+		seen.Deployed = seen.Running
 		if cause := map[int]string{3: "apples", 7: "pears"}[i%10]; cause != "" {
 			row.BuildErr = errors.New(system + "2.drv lacks " + cause)
 			v.Status = tfhosts.Degraded
-			v.Sentence = "web.service failed"
+			v.Message = "web.service failed"
 			v.Log = []string{fmt.Sprintf("10:00:%02d %s has no %s", i/2, name, cause)}
 			seen.Condition = tfhosts.ConditionDegraded
 			seen.FailedUnits = []string{cause}

@@ -68,7 +68,7 @@ func resultCell(e tfhosts.HistoryEntry) cell {
 	if e.IsUnknown() {
 		return cell{fmt.Sprintf("unknown (%s %s)", orDash(string(e.Kind)), orDash(string(e.Verdict))), yellow}
 	}
-	v := tfhosts.Verdict{Status: e.Verdict, Rollback: e.Is(tfhosts.EntryRollback), OnlyKeys: e.Is(tfhosts.EntryKeys), OnlyReboot: e.Is(tfhosts.EntryReboot)}
+	v := tfhosts.Verdict{Status: e.Verdict, OnlyKeys: e.Is(tfhosts.EntryKeys), OnlyReboot: e.Is(tfhosts.EntryReboot)}
 	result := cell{cmp.Or(v.Result(), "unfinished"), green}
 	if e.Verdict.ExitCode() != 0 {
 		result.colour = red

@@ -263,7 +263,7 @@ func (p *Printer) event(e tfhosts.Event) {
 	}
 }
 
-// printRepeats prints the result of repeats.take.
+// printRepeats prints the messages that several hosts have caused, each once.
 func (p *Printer) printRepeats(isEnd bool) {
 	if p.gathering != nil {
 		p.gathering.Stop()

@@ -68,7 +68,7 @@ func TestHostsCannotControlTheTerminal(t *testing.T) {
 	var b bytes.Buffer
 	p := NewPrinter(&b)
 	p.Event(tfhosts.Event{Kind: tfhosts.EventNotice, Node: "prod.app1", Op: "activate.wait", Message: said})
-	p.Event(tfhosts.Event{Kind: tfhosts.EventVerdict, Verdict: &tfhosts.Verdict{Node: "prod.app1", Status: tfhosts.RolledBack, Sentence: said}})
+	p.Event(tfhosts.Event{Kind: tfhosts.EventVerdict, Verdict: &tfhosts.Verdict{Node: "prod.app1", Status: tfhosts.RolledBack, Message: said}})
 	p.Error(tfhosts.WithExit(tfhosts.ExitFailed, said, errors.New(said)))
 	p.Close()
 	if n := bytes.Count(b.Bytes(), []byte("done")); n != 4 {

@@ -127,12 +127,12 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 		hint = hint.Say("failed units: " + strings.Join(o.FailedUnits, " "))
 	}
 	for _, c := range o.Keys {
-		if c.Change != tfhosts.KeyUnchecked && !o.New { // see ReportErrors
+		if c.Change != tfhosts.KeyUnchecked && !o.New { // its error is on stderr
 			hint = hint.Say(c.String())
 		}
 	}
 	switch {
-	case o.Status != "": // see ReportErrors
+	case o.Status != "": // its error is on stderr
 	case o.OnTrial:
 		hint = tfhosts.Say("it has booted this system on trial, and boots the old one again unless a run of tf-hosts confirms it")
 	case o.Paused:

@@ -18,11 +18,11 @@ func TestObservedTable(t *testing.T) {
 	seen := []tfhosts.NodeStatus{
 		{
 			Observed:  tfhosts.Observed{Node: "a", Running: one, Profile: one, Generation: 7, Default: one, Booted: two, NeedsReboot: true, RebootFor: []string{"kernel"}, Since: at},
-			Condition: tfhosts.ConditionRebootPending, Wanted: one,
+			Condition: tfhosts.ConditionRebootPending, Deployed: one,
 		},
 		{
 			Observed:  tfhosts.Observed{Node: "b", Running: two, Profile: one, Generation: 7, Booted: two, FailedUnits: []string{"x.service", "y\x1b.service"}},
-			Condition: tfhosts.ConditionDrifted, Wanted: one, Drift: []string{"running", "units"}, Pending: two,
+			Condition: tfhosts.ConditionDrifted, Deployed: one, Drift: []string{"running", "units"}, Pending: two,
 		},
 		{
 			Observed:  tfhosts.Observed{Node: "c", Status: tfhosts.AuthFailed, Error: "refused", Hint: tfhosts.Say("do this")},
@@ -38,7 +38,7 @@ func TestObservedTable(t *testing.T) {
 		},
 		{
 			Observed:  tfhosts.Observed{Node: "f", Running: one},
-			Condition: tfhosts.ConditionPending, Wanted: one, Pending: two,
+			Condition: tfhosts.ConditionPending, Deployed: one, Pending: two,
 		},
 		{
 			Observed:  tfhosts.Observed{Node: "g"},
@@ -76,7 +76,7 @@ d     tainted                         -              -   -        -             
 		{seen[5:6], tfhosts.ExitOK},
 		{[]tfhosts.NodeStatus{{
 			Observed:  tfhosts.Observed{Running: one, OnTrial: true},
-			Condition: tfhosts.ConditionOnTrial, Wanted: one,
+			Condition: tfhosts.ConditionOnTrial, Deployed: one,
 		}}, tfhosts.ExitChanges},
 		{nil, tfhosts.ExitOK},
 	} {
@@ -96,7 +96,7 @@ func TestNarrowStatusKeepsUnitsAndCommands(t *testing.T) {
 	err := Tables{Columns: func() int { return 40 }, HintFlags: tfhosts.HintFlags{Setup: "a.json"}}.Status(&b, tfhosts.StatusResult{Nodes: []tfhosts.NodeStatus{
 		{
 			Observed:  tfhosts.Observed{Node: "a", FailedUnits: units},
-			Condition: tfhosts.ConditionDrifted, Group: "web", Wanted: "/w", Drift: []string{"default", "profile", "running", "units"},
+			Condition: tfhosts.ConditionDrifted, Group: "web", Deployed: "/w", Drift: []string{"default", "profile", "running", "units"},
 		},
 	}})
 	if err != nil {

@@ -70,6 +70,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	for _, same := range t.byCause(names, cause) {
 		v := all[same[0]]
 		v.Node = t.list(same)
+		v.OfNode = false // the list has their titles
 		v.Hint = tfhosts.MergeHints(same, func(name string) tfhosts.Hint { return all[name].Hint })
 		notes = append(notes, t.explain(v)...)
 	}
@@ -91,13 +92,13 @@ func sumOf(names []string, all map[string]tfhosts.Verdict) (sum cost) {
 	return sum
 }
 
-func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != nil || v.Failed() && v.Sentence != "" }
+func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != nil || v.Failed() && v.Message != "" }
 
 // restarts names the units that the deploys have restarted. Nodes with the same units share a line.
 func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {
 	nodes := map[string][]string{}
 	for _, name := range tfhosts.SortedNames(all) {
-		if v := all[name]; v.Status == tfhosts.Deployed && len(v.RestartedUnits) > 0 {
+		if v := all[name]; v.IsActivated() && len(v.RestartedUnits) > 0 {
 			units := strings.Join(v.RestartedUnits[:min(len(v.RestartedUnits), diffShown)], ", ")
 			if more := len(v.RestartedUnits) - diffShown; more > 0 {
 				units += fmt.Sprintf(" and %d more", more)
@@ -136,11 +137,11 @@ func (t Tables) explain(v tfhosts.Verdict) []string {
 		return nil
 	}
 	lines := []string{tfhosts.Wrap(v.String(), t.Width())}
-	if units := strings.Join(v.FailedUnits, " "); !strings.Contains(v.Sentence, units) {
+	if units := strings.Join(v.FailedUnits, " "); !strings.Contains(v.Message, units) {
 		lines = append(lines, "  failed units: "+strings.Join(v.FailedUnits, ", "))
 	}
 	for _, l := range v.Log {
-		if v.Status != tfhosts.Deployed {
+		if !v.IsActivated() {
 			lines = append(lines, "  | "+l)
 		}
 	}

@@ -128,7 +128,7 @@ func (f hosts) activate(_ context.Context, req runner.Request, kind tfhosts.Entr
 	}
 	if len(req.Keys) > 0 {
 		next.Key = f.Keys[req.Name]
-		e.Keys = keyPath
+		e.Keys = []string{keyPath}
 	}
 	e.System = next.System
 	v.OldPath = h.System

@@ -1,0 +1,1 @@
+# The root module of the recorded setup.
