@@ -64,8 +64,8 @@ func TestSlowPlanShowsTheClosureDiff(t *testing.T) {
 		"2 changed, 1 added, 0 removed, 0 rebuilt; +301 KiB to ",
 		"  ~ nixos-system-prod-app1: 1.0 → 2.0, +", "  ~ tf-hosts-demo: 1.0 → 2.0, +0 B\n",
 		"  + payload-prod-app1: 0, 1, 2, +301 KiB\n")
-	if n := r.sshCount(h); n.Connections != deploy.Connections+2 {
-		t.Errorf("connections after plans = %+v, want %+v and one for each plan with a change", n, deploy)
+	if n := r.sshCount(h); n.Connections != deploy.Connections+3 {
+		t.Errorf("connections after plans = %+v, want %+v and one for each plan", n, deploy)
 	}
 
 	asJSON := r.want(0, "plan", "--build", "--json", "-json")

@@ -82,7 +82,7 @@ func (e HistoryEntry) Is(kinds ...EntryKind) bool { return slices.Contains(kinds
 // IsUnknown reports whether the entry has a kind or a verdict that this version does not write. Such an entry is never a failure, and is
 // never rolled back.
 func (e HistoryEntry) IsUnknown() bool {
-	_, hasCode := statusCodes[e.Verdict]
+	_, hasCode := statusCodes()[e.Verdict]
 	knowsVerdict := hasCode || e.Verdict == "" || e.Verdict == Incomplete
 	return !knowsVerdict || !e.Is(EntryDeploy, EntryRollback, EntryKeys, EntryReboot, EntryTest, EntrySteps)
 }

@@ -82,12 +82,14 @@ func (c *StepCount) Add(isHandler, isDone bool) {
 	}
 }
 
-// statusCodes has the exit codes of "tf-hosts run".
-var statusCodes = map[Status]int{
-	Unchanged: 0, Deployed: 0, Restored: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
-	Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
-	BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
-	Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,
+// statusCodes returns the exit codes of "tf-hosts run".
+func statusCodes() map[Status]int {
+	return map[Status]int{
+		Unchanged: 0, Deployed: 0, Restored: 0, Installed: 0, RebootPending: 0, DryRun: 0, Recovered: 0,
+		Unreachable: 10, AuthFailed: 11, HostKeyChanged: 12, Locked: 13,
+		BuildFailed: 14, CopyFailed: 15, CheckRefused: 16, Timeout: 17,
+		Degraded: 18, RolledBack: 19, RollbackFailed: 20, NotStarted: 21, InstallFailed: 22,
+	}
 }
 
 // Statuses returns all results in the order of their exit codes.
@@ -100,7 +102,7 @@ func Statuses() []Status {
 
 // ExitCode returns the exit code of "tf-hosts run": 0, or 10 to 22.
 func (s Status) ExitCode() int {
-	code, ok := statusCodes[s]
+	code, ok := statusCodes()[s]
 	if !ok {
 		return ExitFailed
 	}
