@@ -22,19 +22,16 @@ import (
 	"fediversity.eu/tf-hosts/backend/foreigntest"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/gather"
+	"fediversity.eu/tf-hosts/internal/testbed/statekey"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // encryption returns a TF_ENCRYPTION that refuses unencrypted states.
 func encryption(passphrase string) string {
 	return fmt.Sprintf(`TF_ENCRYPTION=
-key_provider "pbkdf2" "key" {
-  passphrase = %q
-  iterations = 200000
-  hash_function = "sha256"
-}
+%s
 method "aes_gcm" "aes" {
-  keys = key_provider.pbkdf2.key
+  keys = key_provider.external.key
 }
 state {
   method   = method.aes_gcm.aes
@@ -43,7 +40,7 @@ state {
 plan {
   method   = method.aes_gcm.aes
   enforced = true
-}`, passphrase)
+}`, statekey.Provider("key", passphrase))
 }
 
 const rightPassphrase = "correct-horse-battery-staple"

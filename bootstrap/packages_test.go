@@ -93,8 +93,8 @@ func TestPlanShowsWhatDoesNotBuild(t *testing.T) {
 	r.buildPlan = true
 	out := r.want(tfhosts.ExitFailed, "plan", "-detailed-exitcode")
 	wantDiffs(t, out, "unknown -> "+tfhosts.ShortPath(systemOf("1"))+": "+systems.FailsToBuild)
-	if out.err == nil || !strings.Contains(out.err.Error(), "prod.app0: the log of the build") {
-		t.Errorf("error = %v, want the build's", out.err)
+	if out.err == nil || strings.Count(out.stdout+out.err.Error(), "the log of the build") != 1 {
+		t.Errorf("want the log of the build once in %v and:\n%s", out.err, out.stdout)
 	}
 	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.Runner.BuildOn = "target" })
 	out = r.want(0, "plan")

@@ -84,7 +84,7 @@ func TestSlowKeysThatUnlockSecrets(t *testing.T) {
 			t.Errorf("neither a warning nor the verdict names the failed unit: %s", v)
 		}
 		b.shell("rm " + path)
-		b.want(onlyKeys(key(path, "one", "other.service")), tfhosts.Degraded, first)
+		b.want(onlyKeys(key(path, "one", "other.service")), tfhosts.Deployed, first) // it failed before the key came
 		b.shell("rm /run/systemd/system/other.service; systemctl daemon-reload; systemctl reset-failed")
 	})
 	b.row(t, "an obstacle in the place of a key holds back no system", func(t *testing.T) {

@@ -98,8 +98,9 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	if fmt.Sprint(v.FailedUnits) != "[broken.service]" || b.host.Boots() != boots || !strings.Contains(strings.Join(v.Log, "\n"), "fails on purpose") {
 		t.Errorf("the second verdict = %+v after %d restarts", v, b.host.Boots()-boots)
 	}
-	b.shell("systemctl reset-failed")
-	b.want(b.deploy(runner.Request{Built: failing.Out, Settings: boot}), tfhosts.Unchanged, failing.Out)
+	b.shell("systemctl reset-failed") // the unit is broken until it has succeeded
+	b.want(b.deploy(runner.Request{Built: failing.Out, Settings: boot}), tfhosts.Degraded, failing.Out)
+	b.shell("systemctl reset-failed; rm /nix/var/tf-hosts-broken")
 
 	// A unit that fails in our reboot counts even if the deployer does not see the end of the boot.
 	again := runner.Request{Built: failing.Out, Settings: boot}

@@ -186,7 +186,7 @@ func TestRestartedHostThatIsNotBack(t *testing.T) {
 		{fmt.Errorf("x: %w", &remote.HostKeyError{}), tfhosts.HostKeyChanged},
 	} {
 		err := notBack(&host.StepError{Op: "reboot.wait", Limit: time.Minute, Err: tt.err}, "old")
-		if got := failureOf(nil, err).status; got != tt.want {
+		if got := failureOf(&host.Host{}, err).status; got != tt.want {
 			t.Errorf("notBack(%v) = %s, want %s", tt.err, got, tt.want)
 		}
 	}

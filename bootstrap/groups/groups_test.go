@@ -18,6 +18,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap"
 	"fediversity.eu/tf-hosts/bootstrap/approval"
+	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/cli/terminal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -89,13 +90,18 @@ func TestArgumentsReachTheirGroup(t *testing.T) {
 	}
 }
 
-func TestNoGroupRebootsAfterAFailure(t *testing.T) {
-	r := newRig(t)
-	r.run = func(cfg bootstrap.Config) error {
-		return map[string]error{"b": tfhosts.Exit(tfhosts.ExitNodesFailed)}[cfg.Setup.Group]
-	}
-	if err := r.verb("reboot"); tfhosts.ExitCodeOf(err) != tfhosts.ExitNodesFailed || !slices.Equal(r.calls, []string{"a", "b"}) {
-		t.Errorf("the groups %q have run: %v", r.calls, err)
+// After failed nodes, the next group begins, and the count of failures that they share decides whether it reboots any.
+func TestGroupsRebootInTurn(t *testing.T) {
+	for code, want := range map[int][]string{tfhosts.ExitFailed: {"a", "b"}, tfhosts.ExitNodesFailed: {"a", "b", "c"}} {
+		r := newRig(t)
+		counts := map[*schedule.Failures]bool{}
+		r.run = func(cfg bootstrap.Config) error {
+			counts[cfg.Failures] = true
+			return map[string]error{"b": tfhosts.Exit(code)}[cfg.Setup.Group]
+		}
+		if err := r.verb("reboot"); tfhosts.ExitCodeOf(err) != code || !slices.Equal(r.calls, want) || len(counts) != 1 || counts[nil] {
+			t.Errorf("after exit code %d, the groups %q have run with the counts %v: %v", code, r.calls, counts, err)
+		}
 	}
 }
 

@@ -50,7 +50,7 @@ var workflowCommands = regexp.MustCompile(`run: (?:\|\n((?: {10}.*\n)+)|(.*))`)
 
 // otherTools lists the commands on the pages that do not belong to this project.
 var otherTools = []string{
-	"cat", "cd", "curl", "jq", "printenv", "install", "echo", "exit", "head", "base64", "ls", "sed", "sha256sum", "sort", "ssh-keygen", "umask", ".", "git", "tofu", "sudo", "mkdir",
+	"tar", "cat", "cd", "curl", "jq", "printenv", "install", "echo", "exit", "head", "base64", "ls", "sed", "sha256sum", "sort", "ssh-keygen", "umask", ".", "git", "tofu", "sudo", "mkdir",
 }
 
 // checkShell checks every command of a script, and counts those of tf-hosts.

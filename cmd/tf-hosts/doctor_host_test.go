@@ -114,7 +114,7 @@ func TestDoctorOnRealHosts(t *testing.T) {
 		"node prod.unknown become":   {level: doctor.OK},
 		"node prod.unknown pin":      {doctor.Warn, "", "tf-hosts init prod.unknown"},
 		"node prod.small store":      {doctor.Warn, "1.0 GiB", "nix-collect-garbage"},
-		"node prod.powerless become": {doctor.Fail, "", "/etc/sudoers.d/nobody-special"},
+		"node prod.powerless become": {doctor.Fail, "become_password_file", "sudo -n /bin/sh -c id"},
 		"node prod.powerless units":  {level: doctor.OK}, // these checks need no rights
 		"node prod.away ssh":         {doctor.Fail, "", "ssh -i"},
 		"node prod.changed ssh":      {doctor.Fail, "", fleet.Host("changed").HostKey()},

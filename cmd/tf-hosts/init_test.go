@@ -107,7 +107,7 @@ func TestInitAddsNewSystems(t *testing.T) {
 		}
 	}
 	run(false, start+end, "--host b=b --host c=c") // b and c have no address
-	run(false, start+end, "--host b=192.0.2.2 --host c=c", "--host", "b=192.0.2.2")
+	run(false, start+end, "add: --host c=c;", "--host", "b=192.0.2.2")
 	run(false, start+end, "already", "--host", "a=192.0.2.2")
 	added := start + `, "b": {"nixos_conf":".#nixosConfigurations.b","host":"127.0.0.1","ssh_opts":["Port=1"]}` + end
 	run(true, added, "b", "--host", "b=127.0.0.1:1", "--on", "!c")

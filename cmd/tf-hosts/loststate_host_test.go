@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/statekey"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -181,12 +182,8 @@ func TestSlowNoStateIsLost(t *testing.T) {
 
 	s.row(t, "encryption is turned on", func(t *testing.T, r *rig) {
 		wantDone(t, r.with(`TF_ENCRYPTION=
-key_provider "pbkdf2" "new" {
-  passphrase    = "correct-horse-battery-staple"
-  iterations    = 200000
-  hash_function = "sha256"
-}
-method "aes_gcm" "new" { keys = key_provider.pbkdf2.new }
+`+statekey.Provider("new", "correct-horse-battery-staple")+`
+method "aes_gcm" "new" { keys = key_provider.external.new }
 method "unencrypted" "old" {}
 state {
   method = method.aes_gcm.new

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/internal/testbed/statekey"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -17,15 +18,11 @@ resource "terraform_data" "once" {
 {"version": 1, "circuits": ["."]}
 `
 
-const encrypted = `-- encryption.tf --
+var encrypted = `-- encryption.tf --
 terraform {
   encryption {
-    key_provider "pbkdf2" "key" {
-      passphrase    = "correct-horse-battery-staple"
-      iterations    = 200000
-      hash_function = "sha256"
-    }
-    method "aes_gcm" "aes" { keys = key_provider.pbkdf2.key }
+    ` + statekey.Provider("key", "correct-horse-battery-staple") + `
+    method "aes_gcm" "aes" { keys = key_provider.external.key }
     state { method = method.aes_gcm.aes }
   }
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"fediversity.eu/tf-hosts/internal/testbed/statekey"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -200,12 +201,8 @@ func TestSlowForgetADeadHost(t *testing.T) {
 	r := newCircuitRig(t, "web1", "web2")
 	r.circuit("encryption.tf", `terraform {
   encryption {
-    key_provider "pbkdf2" "k" {
-      passphrase    = "a passphrase for this test"
-      iterations    = 200000
-      hash_function = "sha256"
-    }
-    method "aes_gcm" "m" { keys = key_provider.pbkdf2.k }
+    `+statekey.Provider("k", "a passphrase for this test")+`
+    method "aes_gcm" "m" { keys = key_provider.external.k }
     state { method = method.aes_gcm.m }
   }
 }`)

@@ -55,8 +55,8 @@ func appsTF(t *testing.T, _ stage) {
 	r.want(2, "all", "plan", "--", "-detailed-exitcode")
 	r.want(0, "all", "apply")
 	r.wantRuns(fleet.Hosts[2], closures["mail.app1"], "2")
-	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 4 {
-		t.Errorf("host of the unchanged group: %+v, want one connection for the first plan, two for the deploy, and one for the second apply", n)
+	if n := r.sshCount(fleet.Hosts[0]); n.Connections != 6 {
+		t.Errorf("host of the unchanged group: %+v, want one connection for each plan, two for the deploy, and one for the second apply", n)
 	}
 	// The address now belongs to "all", so a run without "all" is refused.
 	if res := r.want(tfhosts.ExitUsage, "apply"); !strings.Contains(res.stderr, "all") {

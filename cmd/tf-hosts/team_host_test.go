@@ -14,6 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/backend/server"
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/statekey"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
@@ -144,13 +145,9 @@ func (tm *team) on(h *fleettest.Host, script string) string {
 	return out
 }
 
-const teamEncryption = `
-key_provider "pbkdf2" "team" {
-  passphrase    = "correct-horse-battery-staple"
-  iterations    = 200000
-  hash_function = "sha256"
-}
-method "aes_gcm" "team" { keys = key_provider.pbkdf2.team }
+var teamEncryption = `
+` + statekey.Provider("team", "correct-horse-battery-staple") + `
+method "aes_gcm" "team" { keys = key_provider.external.team }
 state { method = method.aes_gcm.team }
 plan { method = method.aes_gcm.team }`
 

@@ -3,6 +3,8 @@ package main
 import (
 	"strings"
 	"testing"
+
+	"fediversity.eu/tf-hosts/internal/testbed/statekey"
 )
 
 // No command calls a step fine that cannot be read, also if only OpenTofu can read the state.
@@ -12,13 +14,9 @@ func TestSlowUnreadableStepInAnEncryptedState(t *testing.T) {
 	r.circuit("web.circuit.hcl", strings.Replace(webCircuit, "    web2 = \"{web2}\"\n", "", 1)+`
 terraform {
   encryption {
-    key_provider "pbkdf2" "k" {
-      passphrase    = "a passphrase for this test"
-      iterations    = 200000
-      hash_function = "sha256"
-    }
+    `+statekey.Provider("k", "a passphrase for this test")+`
     method "aes_gcm" "m" {
-      keys = key_provider.pbkdf2.k
+      keys = key_provider.external.k
     }
     state {
       method = method.aes_gcm.m

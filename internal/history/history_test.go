@@ -66,7 +66,7 @@ func TestHostileHistory(t *testing.T) {
 		`f ok 1 /etc --all {"who":"a\u001b[2J\nb` + strings.Repeat("x", 5000) + `","commit":"--output=/x","link":"javascript:x","identity":"-x","system":"/bin"}`,
 	}
 	got := Parse("history " + strings.Join(lines, "\nhistory "))
-	want := []tfhosts.HistoryEntry{{Origin: tfhosts.Origin{Who: "a\ufffd[2J b" + strings.Repeat("x", 73)}, Time: time.Unix(1, 0)}}
+	want := []tfhosts.HistoryEntry{{Origin: tfhosts.Origin{Who: "a\ufffd[2J b" + strings.Repeat("x", 73)}, Time: time.Unix(1, 0), Verdict: "ok"}}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -105,7 +105,7 @@ func TestOriginFromCI(t *testing.T) {
 		"BUILDKITE=true BUILDKITE_BUILD_CREATOR=ann BUILDKITE_BUILD_URL=https://ci.test/3 BUILDKITE_COMMIT=%s": "/3",
 	} {
 		got := Origin(t.Context(), &tfhosts.Setup{Dir: "/"}, "", strings.Fields(fmt.Sprintf(env, commit)))
-		if want := (tfhosts.Origin{Run: got.Run, Who: "ann", Link: "https://ci.test" + link, Commit: commit}); got != want || got.Run == "" {
+		if want := (tfhosts.Origin{Who: "ann", Link: "https://ci.test" + link, Commit: commit}); got != want {
 			t.Errorf("%s: %+v, want %+v", env, got, want)
 		}
 	}

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// Go sends no query for a name below .onion (RFC 7686). The stand-in has the output and the exit code of glibc's getent.
+// Go sends no query for a name with a "+". The stand-in has the output and the exit code of glibc's getent.
 func TestNameThatOnlyTheSystemKnows(t *testing.T) {
-	const getent = "#!/bin/sh\n[ \"$*\" = 'ahosts laptop.onion' ] || exit 2\necho '127.0.0.1       STREAM laptop.onion'\necho '127.0.0.1       DGRAM'\n"
+	const getent = "#!/bin/sh\n[ \"$*\" = 'ahosts lap+top' ] || exit 2\necho '127.0.0.1       STREAM lap+top'\necho '127.0.0.1       DGRAM'\n"
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
 	t.Setenv("GODEBUG", "netdns=go")
@@ -22,15 +22,15 @@ func TestNameThatOnlyTheSystemKnows(t *testing.T) {
 	_, port, _ := net.SplitHostPort(listener.Addr().String())
 
 	var d Dialer
-	conn, err := d.DialContext(t.Context(), "tcp", "laptop.onion:"+port)
+	conn, err := d.DialContext(t.Context(), "tcp", "lap+top:"+port)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if found, err := LookupHost(t.Context(), "laptop.onion"); len(found) != 1 || err != nil {
+	if found, err := LookupHost(t.Context(), "lap+top"); len(found) != 1 || err != nil {
 		t.Errorf("LookupHost = %q, %v", found, err)
 	}
-	if _, err := d.DialContext(t.Context(), "tcp", "other.onion:"+port); !errors.As(err, new(*net.DNSError)) {
+	if _, err := d.DialContext(t.Context(), "tcp", "an+other:"+port); !errors.As(err, new(*net.DNSError)) {
 		t.Errorf("an unknown name: %v", err)
 	}
 }
