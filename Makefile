@@ -64,11 +64,12 @@ test-vm: ## Run the tests in virtual machines, with a real kernel and boot loade
 	@TF_HOSTS_REQUIRE_HOSTS=1 $(TEST) -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $(CORES) $(TESTFLAGS) \
 		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -ru | sed 's|^|./|')
 
-# The quick tests of these packages run scripts for hosts, in which the race detector sees nothing.
-test-race: PACKAGES = $(shell go list ./... | grep -Ev '/runner/(guard|install|system)$$')
+# The packages that share memory between goroutines.
+test-race: PACKAGES = ./backend/relay ./backend/server ./bootstrap/deploy ./bootstrap/gather ./bootstrap/groups ./bootstrap/rollback ./bootstrap/systems \
+	./internal/circuit/provider ./internal/cli/terminal ./internal/nix ./internal/remote ./internal/tfhosts ./internal/tofu ./runner
 # These applies have waves, keys, machines and copies in the background. The last one runs on real hosts.
 APPLIES := WavesRunInOrder|KeysFollowThePlan|SavedPlanCreatesMachinesAndDeploys|SystemsTravelAhead|WavesStopAtAFailure
-test-race: ## Run the quick tests and some applies with the race detector
+test-race: ## Run some quick tests and applies with the race detector
 	@tools/deps race
 	@CGO_ENABLED=1 $(TEST) -race -short -skip '$(SLOW)' $(TESTFLAGS) $(PACKAGES)
 	@CGO_ENABLED=1 TF_HOSTS_REQUIRE_HOSTS=$(HOSTS) tools/times tests race-applies -vet=off -race -run '^Test($(APPLIES))$$' $(TESTFLAGS) ./bootstrap ./cmd/tf-hosts

@@ -104,12 +104,14 @@ func TestSlowOlderCheckoutIsStopped(t *testing.T) {
 	a.deploys(0, app0+" "+app1)
 	ann := tfhosts.HistoryEntry{Origin: tfhosts.Origin{Who: "ann", Commit: newer}, System: a.host(app1).Running, Verdict: tfhosts.Deployed}
 
-	// Neither a host that stays as it is, nor a deploy that was rolled back stops the run.
-	a.activate(app1, ann)
+	// Neither a host that already runs the wanted system, nor a deploy that was rolled back stops the run.
+	same := ann
+	same.Identity = a.host(app1).History[0].Identity
+	a.activate(app1, same)
 	ann.Verdict = tfhosts.RolledBack
 	a.activate(app0, ann)
 	a.change()
-	a.deploys(0, app0)
+	a.deploys(0, app0+" "+app1, "-replace="+tfhosts.NodeAddress(app1))
 
 	ann.Verdict = tfhosts.Deployed
 	a.activate(app0, ann)

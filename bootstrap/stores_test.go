@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/setup"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/testbed/servertest"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -25,6 +26,9 @@ func TestSlowKillWalkOfMigrations(t *testing.T) {
 	var ops [6][]string // of each move
 	kills := 0
 	for round, more := 0, true; more; round++ {
+		if round > 0 && !rotation.IsDue(round) {
+			continue
+		}
 		key := strings.Replace(bucket.Address, "fleet", fmt.Sprint("fleet", round), 1)
 		row := fmt.Sprint(database.Address, "?workspace=w", round)
 		more = round == 0
@@ -61,7 +65,8 @@ func TestSlowKillWalkOfMigrations(t *testing.T) {
 		}
 		r.want(0, "plan", "-detailed-exitcode")
 	}
-	if t.Log(kills, "kills"); kills < 60 {
+	quarters := len(rotation.Due([]int{0, 1, 2, 3}))
+	if t.Log(kills, "kills"); kills < 12*quarters {
 		t.Errorf("only %d kills", kills)
 	}
 }

@@ -4,11 +4,13 @@ package runner_test
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -87,10 +89,10 @@ func (m machine) wantBootsAgain(system string) {
 	}
 }
 
-// onEachLoader starts a machine for each loader at once. With t.Parallel, they would start after all other tests, and end alone.
+// onEachLoader starts a machine for each loader that is due, all at once. With t.Parallel, they would start after all other tests, and end alone.
 func onEachLoader(t *testing.T, run func(t *testing.T, m machine)) {
 	t.Parallel()
-	loaders := []fleettest.Loader{fleettest.SystemdBoot, fleettest.GRUB}
+	loaders := slices.Compact(rotation.Due([]fleettest.Loader{fleettest.SystemdBoot, fleettest.SystemdBoot, fleettest.GRUB, fleettest.GRUB}))
 	tfhosts.Each(len(loaders), len(loaders), func(i int) {
 		t.Run(string(loaders[i]), func(t *testing.T) { run(t, newMachine(t, loaders[i])) })
 	})

@@ -100,7 +100,9 @@ func TestSlowRebootThatGoesWrong(t *testing.T) {
 	}
 	b.shell("systemctl reset-failed") // the unit is broken until it has succeeded
 	b.want(b.deploy(runner.Request{Built: failing.Out, Settings: boot}), tfhosts.Degraded, failing.Out)
-	b.shell("systemctl reset-failed; rm /nix/var/tf-hosts-broken")
+	b.shell(`printf '[Service]\nExecStart=\nExecStart=true\nRemainAfterExit=yes\n' | install -Dm644 /dev/stdin /run/systemd/system/broken.service.d/until-the-boot.conf
+		systemctl daemon-reload; systemctl restart broken`)
+	b.want(b.deploy(runner.Request{Built: failing.Out, Settings: boot}), tfhosts.Unchanged, failing.Out)
 
 	// A unit that fails in our reboot counts even if the deployer does not see the end of the boot.
 	again := runner.Request{Built: failing.Out, Settings: boot}

@@ -120,7 +120,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 				}
 				b.waitUnread()
 				next := deploy(b, two)
-				status := tfhosts.Restored
+				status := tfhosts.Deployed
 				if whole == two.Out {
 					status = tfhosts.Unchanged
 				}

@@ -75,8 +75,12 @@ func TestSlowOneBadNode(t *testing.T) {
 			r.wantVerdicts(map[string]tfhosts.Status{"prod.good": tfhosts.Deployed, "prod.bad": row.status})
 			r.wantRuns(good, fine, version)
 			sentence := r.record().Nodes["prod.bad"].Message
-			if !strings.Contains(sentence, row.says) || !strings.Contains(res.stderr, sentence) {
-				t.Errorf("verdict %q, want it with %q, and on stderr", sentence, row.says)
+			isShown := strings.Contains(res.stderr, sentence)
+			if row.status == tfhosts.BuildFailed { // the table of the plan has its log
+				isShown = strings.Count(res.stdout+res.stderr, "the last lines of its log") == 1
+			}
+			if !strings.Contains(sentence, row.says) || !isShown {
+				t.Errorf("verdict %q, want it with %q, and in:\n%s%s", sentence, row.says, res.stdout, res.stderr)
 			}
 			if hint := r.record().Nodes["prod.bad"].Hint; hint == nil {
 				t.Error("the verdict has no hint")

@@ -15,6 +15,7 @@ import (
 	"github.com/tidwall/gjson"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -214,7 +215,7 @@ func (l lockout) arrange(t *testing.T) *guardRig {
 func TestSlowLockoutsRollBack(t *testing.T) {
 	t.Parallel()
 	rows := lockouts()
-	names := tfhosts.SortedNames(rows)
+	names := rotation.Due(tfhosts.SortedNames(rows))
 	tfhosts.Each(len(names), waitingRows, func(i int) {
 		t.Run(names[i], func(t *testing.T) {
 			l := rows[names[i]]
@@ -243,6 +244,7 @@ func TestSlowHostRollsBackWithoutTheDeployer(t *testing.T) {
 		{"own key removed", "guard.confirm", "", lockout{before: []string{motd, `key authorized_key user = "deploy"; key = "{own}"`}, steps: []string{motd}}},
 		{"login without root", "guard.confirm", "", lockout{login: "user = \"deploy\"\n", steps: []string{exclusiveKey}}},
 	}
+	rows = rotation.Due(rows)
 	tfhosts.Each(len(rows), waitingRows, func(i int) {
 		c := rows[i]
 		t.Run(c.name+" "+c.then, func(t *testing.T) {

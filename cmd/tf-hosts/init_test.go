@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"os/user"
@@ -136,5 +137,28 @@ func TestInitOnAFlakeWithMore(t *testing.T) {
 	}
 	if strings.Contains(shown, "ignoring untrusted") || !strings.Contains(readFile(t, filepath.Join(r.dir, "new.json")), `"redeploy_drifted": true`) {
 		t.Errorf("Nix has not read the answer, or the setup leaves drifted hosts alone:\n%s", shown)
+	}
+}
+
+func TestHintWithoutSystems(t *testing.T) {
+	t.Parallel()
+	for files, want := range map[string]string{
+		"flake.nix":                                 "nixosConfigurations",
+		"hive.nix":                                  "add your nodes",
+		"configuration.nix":                         "echo 'import <nixpkgs/nixos>",
+		"configuration.nix npins/default.nix":       "(import ./npins).nixpkgs",
+		"configuration.nix system.nix":              "return your systems",
+		"hosts/a/configuration.nix nix/sources.nix": `web1 = import "${(import ./nix/sources.nix)`,
+	} {
+		dir := t.TempDir()
+		for name := range strings.FieldsSeq(files) {
+			path := filepath.Join(dir, name)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := hintWithoutSystems(newProgram(), dir).String(); !strings.Contains(got, want) {
+			t.Errorf("%s: the hint %q lacks %q", files, got, want)
+		}
 	}
 }

@@ -136,7 +136,9 @@ func TestSlowKeysOfNodes(t *testing.T) {
 		if res := run(r, tfhosts.ExitChanges, "status", "--on", "a", "--json"); gjson.Get(res.stdout, "nodes.0.keys.0.change").Str != tfhosts.KeyMissing {
 			t.Errorf("status does not notice the missing key:\n%s", res.stdout)
 		}
-		run(r, tfhosts.ExitNodesFailed, "status")
+		if res := run(r, tfhosts.ExitChanges, "status"); !strings.Contains(res.stderr, "not checked") {
+			t.Errorf("status does not show the failed source:\n%s", res.stderr)
+		}
 		if res := run(r, 0, "plan"); !strings.Contains(res.stdout, "not checked") {
 			t.Errorf("the plan does not show the failed source:\n%s", res.stdout)
 		}

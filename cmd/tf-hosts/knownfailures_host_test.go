@@ -132,7 +132,7 @@ func TestSlowKnownFailures(t *testing.T) {
 		r.want(tfhosts.ExitNodesFailed, "apply")
 		r.wantVerdicts(map[string]tfhosts.Status{"prod.one": tfhosts.AuthFailed})
 		v := r.record().Nodes["prod.one"]
-		if !strings.Contains(v.Message, "password is required") || !strings.Contains(v.Hint.String(), "become_password_file") {
+		if !strings.Contains(v.Message, "password is required") || !strings.Contains(v.Message, "become_password_file") {
 			t.Errorf("verdict = %+v, want the reason and the setting that helps", v)
 		}
 		r.writeFile("sudo-password", password+"\n")

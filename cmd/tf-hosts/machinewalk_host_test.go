@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -191,7 +192,12 @@ func (w *machineWalk) finishMachine(name string, system *fleettest.Closure, args
 // TestSlowMachineWalk kills an apply that creates, meets and installs a machine, and runs it again until it succeeds.
 func TestSlowMachineWalk(t *testing.T) {
 	t.Parallel()
-	t.Run("new machines", func(t *testing.T) {
+	run := func(isDue bool, name string, walk func(*testing.T)) {
+		if isDue {
+			t.Run(name, walk)
+		}
+	}
+	run(rotation.IsDue(0) || rotation.IsDue(3), "new machines", func(t *testing.T) {
 		t.Parallel()
 		w := newCloudRig(t).walk()
 		// A run that continues may skip some points, so add machines until one is finished without a kill.
@@ -200,7 +206,7 @@ func TestSlowMachineWalk(t *testing.T) {
 			interrupted = w.finishMachine(name, w.add(name, cloudMachine{address: 11 + i, image: "debian"}), "apply")
 		}
 	})
-	t.Run("replacement", func(t *testing.T) {
+	run(rotation.IsDue(1), "replacement", func(t *testing.T) {
 		t.Parallel()
 		c := newCloudRig(t)
 		system := c.add("a", cloudMachine{address: 11, image: "debian"})
@@ -210,7 +216,7 @@ func TestSlowMachineWalk(t *testing.T) {
 		c.writeGraph()
 		c.walk().finishMachine("a", system, "apply", allowMachines)
 	})
-	t.Run("bootstrap", func(t *testing.T) {
+	run(rotation.IsDue(2), "bootstrap", func(t *testing.T) {
 		t.Parallel()
 		st := buildStage(t)
 		c := newCloudRig(t)

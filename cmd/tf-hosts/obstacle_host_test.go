@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // obstacleFunctions are for a script that runs once before sshd starts. It ends only after a client has met its obstacle.
@@ -107,15 +109,18 @@ var waiters = map[string]func(r obstacleRig) []string{
 
 func TestSlowEveryoneWaitsOutEachObstacle(t *testing.T) {
 	t.Parallel()
-	for obstacle, script := range obstacles {
+	for i, obstacle := range tfhosts.SortedNames(obstacles) {
 		t.Run(obstacle, func(t *testing.T) {
 			t.Parallel()
 			var cells sync.WaitGroup // they mostly wait, so they share one of the tests that run at once
-			for waiter, prepare := range waiters {
+			for j, waiter := range tfhosts.SortedNames(waiters) {
+				if !rotation.IsDue(i + j) {
+					continue
+				}
 				cells.Go(func() {
 					t.Run(waiter, func(t *testing.T) {
-						r := newObstacleRig(t, script)
-						r.want(0, prepare(r)...)
+						r := newObstacleRig(t, obstacles[obstacle])
+						r.want(0, waiters[waiter](r)...)
 						r.on("h", "test -e /run/obstacle.met")
 					})
 				})

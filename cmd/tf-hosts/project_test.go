@@ -20,6 +20,7 @@ import (
 	"github.com/rogpeppe/go-internal/txtar"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
@@ -120,7 +121,7 @@ func TestSlowProjectMeansTheSameAsUnderTofu(t *testing.T) {
 		t.Fatalf("only %d projects", len(files))
 	}
 	tofurc := newMirror(t)
-	for _, file := range files {
+	for _, file := range rotation.Due(files) {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txtar"), func(t *testing.T) {
 			t.Parallel()
 			text := readFile(t, file)

@@ -17,6 +17,7 @@ import (
 	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -412,10 +413,10 @@ func TestSlowLeavingHostIsNotChecked(t *testing.T) {
 // A rollout is killed at each of its operations. The next apply continues it, and each handler has run once.
 func TestSlowRolloutIsKilled(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2", "web3")
-	for i, at := range []struct {
+	for i, at := range rotation.Due([]struct {
 		op    string
 		count int32
-	}{{"wave.begin", 2}, {"apply", 1}, {"apply.done", 1}, {"hosts.continue", 1}, {"hosts.health", 1}, {"receipt.write", 1}} {
+	}{{"wave.begin", 2}, {"apply", 1}, {"apply.done", 1}, {"hosts.continue", 1}, {"hosts.health", 1}, {"receipt.write", 1}}) {
 		version := fmt.Sprint(i + 1)
 		r.app(version, perHost+"batch_size = 2\nmax_failures = 1\n"+strings.Replace(appReady("1m"), "port", "triggers = { v = "+version+" }\nport", 1))
 		r.on("web1", "touch /srv/broken")

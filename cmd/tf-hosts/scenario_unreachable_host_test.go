@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -99,7 +100,7 @@ func TestSlowUnreachableBackendStartsNoSecondState(t *testing.T) {
 		}
 	}
 	front := newFront(t, direct)
-	for _, row := range []struct {
+	for _, row := range rotation.Due([]struct {
 		name  string
 		code  int
 		spoil func() (address string)
@@ -143,7 +144,7 @@ func TestSlowUnreachableBackendStartsNoSecondState(t *testing.T) {
 		{"refused", tfhosts.ExitUnreachable, func() string {
 			return "http://" + net.JoinHostPort("127.0.0.1", fmt.Sprint(fleettest.FreePort(t))) + statePath
 		}},
-	} {
+	}) {
 		t.Run(row.name, func(t *testing.T) {
 			plain := *s.rig
 			known := &selfRig{rig: &plain}

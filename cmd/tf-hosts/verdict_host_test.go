@@ -39,7 +39,7 @@ func verdictEvent(t *testing.T, stderr string) (tfhosts.Verdict, string) {
 
 // verdictKeys returns all members that a verdict can have in JSON, except for "tolerated".
 func verdictKeys() []string {
-	return strings.Fields("bytes_arrived bytes_copied ended exit_code failed_units generation health hint log new_path node old_path seconds sentence started status unit")
+	return strings.Fields("bytes_arrived bytes_copied ended exit_code failed_units generation health hint log new_path node old_path seconds message started status unit")
 }
 
 // The event and verdict.json have every field of a verdict. The same system stays degraded until its
@@ -88,7 +88,7 @@ func TestSlowVerdictOfADegradedNode(t *testing.T) {
 		t.Errorf("verdict (-want +got):\n%s", diff)
 	}
 	for i := range reflect.TypeFor[tfhosts.Verdict]().NumField() {
-		if f := reflect.TypeFor[tfhosts.Verdict]().Field(i); reflect.ValueOf(first).Field(i).IsZero() && !slices.Contains([]string{"Tolerated", "Rollback", "OnlyKeys", "OnlyReboot", "Specialisation", "Steps"}, f.Name) {
+		if f := reflect.TypeFor[tfhosts.Verdict]().Field(i); reflect.ValueOf(first).Field(i).IsZero() && !slices.Contains([]string{"Tolerated", "Rollback", "OnlyKeys", "OnlyReboot", "Specialisation", "Steps", "OfNode"}, f.Name) {
 			t.Errorf("%s is empty in %+v", f.Name, first)
 		}
 	}

@@ -638,3 +638,25 @@ func TestProxyCommandAndItsEnd(t *testing.T) {
 		t.Error("the ProxyCommand runs after its connection was closed")
 	}
 }
+
+// If systemd stops the service that carries a connection, the program ends first, and the connection a moment later.
+func TestKilledProgramMayBeALostConnection(t *testing.T) {
+	t.Parallel()
+	h := startSSHD(t)
+	c := dial(t, newTestPool(t, testConfig(t)), h.target())
+	for _, endsToo := range []bool{false, true} {
+		stream, err := c.Stream(t.Context(), Command{Script: "kill -TERM $$"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.ReadAll(stream); err != nil {
+			t.Fatal(err)
+		}
+		if endsToo {
+			time.AfterFunc(lossFollowsWithin/20, func() { _ = c.client.Close() }) // Wait reports the result
+		}
+		if _, err := stream.Wait(); errors.Is(err, ErrLost) != endsToo {
+			t.Errorf("the connection ends too: %t; Wait = %v", endsToo, err)
+		}
+	}
+}

@@ -26,7 +26,7 @@ func TestReadsFirstRelease(t *testing.T) {
 		args := map[string]any{}
 		for _, a := range kind.Attributes {
 			switch value := resource.Get("instances.0.attributes." + a.Name); {
-			case value.Type == gjson.Null:
+			case value.Type == gjson.Null, a.Name == "triggers": // only the provider sees triggers
 			case a.Type == Int:
 				args[a.Name] = value.Int()
 			case a.Type == IntList:

@@ -11,3 +11,13 @@ func IsDue(index int) bool {
 	quarter, err := strconv.Atoi(os.Getenv("TF_HOSTS_TEST_QUARTER"))
 	return err != nil || index%4 == quarter%4
 }
+
+// Due returns those of some cells that run. There must be at least four, so that each run has one.
+func Due[T any](cells []T) (due []T) {
+	for i, cell := range cells {
+		if IsDue(i) {
+			due = append(due, cell)
+		}
+	}
+	return due
+}
