@@ -139,7 +139,7 @@ func finishRollback(ctx context.Context, cfg Config, report *schedule.Report, fa
 		if v.Status == tfhosts.NotStarted && failure == nil {
 			failure = tfhosts.Interrupted(ctx, "during the rollback")
 		}
-		if slices.Contains([]tfhosts.Status{tfhosts.Deployed, tfhosts.RebootPending, tfhosts.Degraded}, v.Status) {
+		if slices.Contains([]tfhosts.Status{tfhosts.Restored, tfhosts.RebootPending, tfhosts.Degraded}, v.Status) {
 			isPaused = true
 		}
 	}

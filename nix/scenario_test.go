@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tofu/tofutest"
 )
 
@@ -23,7 +24,8 @@ func TestSlowNixOSScenario(t *testing.T) {
 	}
 	fleettest.Require(t)
 	systems := buildSystems(t, s)
-	hosts, first := stage(t, scenarios(scripts))
+	scripts = rotation.Due(scenarios(scripts))
+	hosts, first := stage(t, scripts)
 	fleet := fleettest.New(t, fleettest.Config{Hosts: hosts})
 	link := filepath.Join(t.TempDir(), "result")
 	must(t, s.clone, "nix", "build", "--impure", "--out-link", link, "--expr", fmt.Sprintf(

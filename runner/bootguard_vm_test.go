@@ -4,7 +4,6 @@ package runner_test
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -92,7 +91,7 @@ func (m machine) wantBootsAgain(system string) {
 // onEachLoader starts a machine for each loader that is due, all at once. With t.Parallel, they would start after all other tests, and end alone.
 func onEachLoader(t *testing.T, run func(t *testing.T, m machine)) {
 	t.Parallel()
-	loaders := slices.Compact(rotation.Due([]fleettest.Loader{fleettest.SystemdBoot, fleettest.SystemdBoot, fleettest.GRUB, fleettest.GRUB}))
+	loaders := rotation.Due([]fleettest.Loader{fleettest.SystemdBoot, fleettest.GRUB})
 	tfhosts.Each(len(loaders), len(loaders), func(i int) {
 		t.Run(string(loaders[i]), func(t *testing.T) { run(t, newMachine(t, loaders[i])) })
 	})

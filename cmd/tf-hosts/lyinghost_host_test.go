@@ -23,6 +23,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -35,13 +36,13 @@ func TestSlowLyingHostInEveryVerb(t *testing.T) {
 	r := newLiarRig(t)
 	// Each recording begins with what the one before has left on the host.
 	for _, v := range []*recording{r.recordInstall(), r.recordApply(), r.recordStatus(), r.recordRollback(), r.recordPlan(), r.recordReboot()} {
-		r.walk(t, v, slices.Concat(
+		r.walk(t, v, rotation.Due(slices.Concat(
 			v.replacing(r.option), v.replacing(r.storePath), v.replacing(r.flake),
 			v.replacing(lie{name: "huge", text: strings.Repeat("9", 100_000), keepsPaths: true}),
 			v.replacing(lie{name: "number", text: "999999999999999", keepsPaths: true}),
 			v.replacing(lie{name: "broken", text: "-1 \x1b]0;title\a\x1b[2J\xff'\"$(", keepsPaths: true, cutsOff: true}),
 			v.renaming(r.storePath), v.renaming(r.flake),
-		))
+		)))
 	}
 }
 

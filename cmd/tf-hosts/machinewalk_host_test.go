@@ -192,12 +192,13 @@ func (w *machineWalk) finishMachine(name string, system *fleettest.Closure, args
 // TestSlowMachineWalk kills an apply that creates, meets and installs a machine, and runs it again until it succeeds.
 func TestSlowMachineWalk(t *testing.T) {
 	t.Parallel()
-	run := func(isDue bool, name string, walk func(*testing.T)) {
-		if isDue {
+	due := rotation.Due([]string{"new machines", "replacement", "bootstrap"})
+	run := func(name string, walk func(*testing.T)) {
+		if slices.Contains(due, name) {
 			t.Run(name, walk)
 		}
 	}
-	run(rotation.IsDue(0) || rotation.IsDue(3), "new machines", func(t *testing.T) {
+	run("new machines", func(t *testing.T) {
 		t.Parallel()
 		w := newCloudRig(t).walk()
 		// A run that continues may skip some points, so add machines until one is finished without a kill.
@@ -206,7 +207,7 @@ func TestSlowMachineWalk(t *testing.T) {
 			interrupted = w.finishMachine(name, w.add(name, cloudMachine{address: 11 + i, image: "debian"}), "apply")
 		}
 	})
-	run(rotation.IsDue(1), "replacement", func(t *testing.T) {
+	run("replacement", func(t *testing.T) {
 		t.Parallel()
 		c := newCloudRig(t)
 		system := c.add("a", cloudMachine{address: 11, image: "debian"})
@@ -216,7 +217,7 @@ func TestSlowMachineWalk(t *testing.T) {
 		c.writeGraph()
 		c.walk().finishMachine("a", system, "apply", allowMachines)
 	})
-	run(rotation.IsDue(2), "bootstrap", func(t *testing.T) {
+	run("bootstrap", func(t *testing.T) {
 		t.Parallel()
 		st := buildStage(t)
 		c := newCloudRig(t)

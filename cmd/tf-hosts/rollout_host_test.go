@@ -354,7 +354,7 @@ import {
 	r.wantStarts("1 2", "1 2")
 
 	r.circuit("app.circuit.hcl", appCircuit(hostList(r.names...), "2", strings.Replace(peer, "peer", "other", 1))+"moved {\nfrom = conn3x_command.app__peer\nto = conn3x_command.app__other\n}\n")
-	if res := r.want(tfhosts.ExitFailed, "apply", "--on", "web1"); !strings.Contains(res.stderr, "apply -refresh-only") {
+	if res := r.want(tfhosts.ExitFailed, "apply", "--on", "web1"); !strings.Contains(res.stderr, "with: -refresh-only") {
 		t.Errorf("there is no way out:\n%s", res.stderr)
 	}
 	r.want(0, "apply", "-refresh-only")

@@ -234,7 +234,7 @@ func TestSlowTeam(t *testing.T) {
 	ann.git("revert", "--no-edit", "HEAD")
 	ann.git("push", "-q")
 	if res := tm.runner().tfHosts("apply"); res.code != 0 { // OpenTofu may have stored that the node was being replaced
-		if res.code != tfhosts.ExitChanges || !strings.Contains(res.stderr, "--redeploy") {
+		if res.code != tfhosts.ExitNodesFailed || !strings.Contains(res.stderr, "--redeploy") {
 			t.Fatalf("apply after the revert: exit %d\n%s", res.code, res.stderr)
 		}
 		tm.runner().says(0, "apply --redeploy drifted")

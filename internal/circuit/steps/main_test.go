@@ -12,6 +12,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 )
 
 // shared has the hosts for all tests of the package. Each test uses its own paths, users and units.
@@ -109,7 +110,7 @@ func startShared(cfg fleettest.HostConfig) (s sharedHost, err error) {
 // onEachHost runs a test on a host of each release of Debian, and on one with the shell and tools of BusyBox. If the
 // name of the test ends with OnEachHost, "make test" uses only the first host, and "make test-slow" the others.
 func onEachHost(t *testing.T, test func(t *testing.T, b *bed)) {
-	for _, name := range []string{"h1", "bookworm", "busybox"} {
+	for _, name := range append([]string{"h1"}, rotation.Due([]string{"bookworm", "busybox"})...) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := realHost(t, name)
