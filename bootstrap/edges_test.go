@@ -77,8 +77,8 @@ func TestSlowStaleSavedPlanDoesOnlyWhatWasReviewed(t *testing.T) {
 		r.want(0, "plan", "-out=reviewed")
 		r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "/nix/store/new-app.drv" })
 		var exit *tfhosts.ExitError
-		if out := r.want(tfhosts.ExitFailed, "apply", "reviewed"); len(out.deployed) != 0 || !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "-out=reviewed") {
-			t.Errorf("deployed %q, %v; want a hint with the next command", out.deployed, out.err)
+		if out := r.want(tfhosts.ExitFailed, "apply", "reviewed"); len(out.deployed) != 0 || !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "a new plan") {
+			t.Errorf("deployed %q, %v; want a hint with the way on", out.deployed, out.err)
 		}
 	})
 	t.Run("a value that was not known yet", func(t *testing.T) {

@@ -98,7 +98,7 @@ func TestSlowHistoryOfANode(t *testing.T) {
 		"bob first 1 unchanged keys=false rollback=false",
 		"cat second  deployed keys=true rollback=false",
 		"ann second 2 degraded keys=false rollback=false",
-		"bob second  deployed keys=false rollback=true",
+		"bob second  restored keys=false rollback=true",
 		"eve second 3 rolled_back keys=false rollback=false",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
