@@ -20,7 +20,7 @@ func TestWhichHostsAreAsked(t *testing.T) {
 			switch db1 other; add web1 v2; apply no-refresh wave=db1 => 6`,
 		"and those that change": `
 			add web1 v2; apply; undo; add web1 v3; apply no-refresh => 1`,
-		"--on-failed is no way past a pause": `
+		"--on-failed does not pass a pause": `
 			down db1; add db* v2; apply => 6 db2
 			up db1; undo => 0 db2; apply on-failed => 1`,
 		"lost keys return without a canary": `

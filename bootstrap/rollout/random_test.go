@@ -88,7 +88,7 @@ func (in *incident) begin() {
 		in.apply("")
 	}
 	for range in.IntN(4) {
-		in.do(in.oneOf("down", "ill", "refuse"), in.oneOf(in.names...))
+		in.do(in.oneOf("down", "unhealthy", "refuse"), in.oneOf(in.names...))
 	}
 }
 

@@ -23,8 +23,8 @@ func TestRule1WhatHasFailed(t *testing.T) {
 		"a host that the release has killed": `
 			add * v2-fatal; apply => 6 db1; apply => 6; apply skip-unreachable => 6
 			revert * v2-fatal; add * v3; apply => 6 db2 | web1 web2 web3`,
-		"an old failure is none": `
-			ill *; add * v2; apply => 0 db1 | db2 web1 web2 web3`,
+		"an old failure does not count": `
+			unhealthy *; add * v2; apply => 0 db1 | db2 web1 web2 web3`,
 		"a host that is down stops no other": `
 			down db1; add * v2; apply => 6 db2 | web1 web2 web3
 			up db1; apply => 0 db1`,
@@ -34,7 +34,7 @@ func TestRule1WhatHasFailed(t *testing.T) {
 		"an untaint hides no failure": `
 			add * v2-lockout; apply => 6 db1
 			untaint db1; apply => 6 db1`,
-		"an unknown verdict is no failure": `
+		"an unknown verdict does not count": `
 			verdict web3 soft_rebooted; add * v2; apply => 0 db1 | db2 web1 web2 web3`,
 	})
 }
@@ -59,7 +59,7 @@ func TestRule2Order(t *testing.T) {
 			refuse db1; add web* nginx; add db* pg; apply => 6 web1 | db2 web2 web3`,
 		"hosts on a slow link": `
 			late *; add * v2-bad; apply => 6 db1`,
-		"the state server is no canary": `
+		"the state server is never a canary": `
 			add * v2; apply server=db1 => 0 db2 | db1 web1 web2 web3`,
 		"this machine comes last": `
 			add * v2; apply local=db1 => 0 db2 | web1 web2 web3 | db1`,
@@ -129,7 +129,7 @@ func TestRule4RollbackPauses(t *testing.T) {
 			undo => 0 db1 web1; apply allow=resume => 6 db1`,
 		"a new key waits": `
 			add web1 v2; apply; undo; key db1 k; apply => 1`,
-		"--redeploy is no consent": `
+		"--redeploy does not resume": `
 			add web1 v2; apply; undo; apply redeploy=web1 => 1`,
 		"a host that answers only its deploy": `
 			add web1 v2; apply; undo; late web1; add web1 v3; apply => 6`,

@@ -22,7 +22,7 @@ func TestSelection(t *testing.T) {
 		"--redeploy drifted stays within --on": `
 			switch db1,web1 other; apply redeploy=drifted on=web* => 0 web1`,
 		"a failed unit is not drift": `
-			ill db1; refuse db1; apply redeploy=drifted => 0`,
+			unhealthy db1; refuse db1; apply redeploy=drifted => 0`,
 		"--install-bootloader deploys an unchanged node": `
 			switch db1 other; bootloader db1; apply => 0 db1`,
 		"--skip-unreachable leaves the node pending": `

@@ -152,7 +152,7 @@ func TestSlowDoctorFindsTheGraphsOwnBackend(t *testing.T) {
 
 	// If no server runs, each address has its reason, and there is a hint.
 	res := s.want(tfhosts.ExitFailed, "doctor", "--verbose")
-	for _, text := range []string{"fail  state server ", "fail  state server on prod.state ", "through node prod.state: ", "BOOTSTRAP=1 tf-hosts apply"} {
+	for _, text := range []string{"fail  state server ", "fail  state server on prod.state ", "through node prod.state: ", "apply with: BOOTSTRAP=1"} {
 		if !strings.Contains(res.stdout, text) {
 			t.Errorf("stdout does not say %q:\n%s", text, res.stdout)
 		}

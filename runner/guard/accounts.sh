@@ -95,7 +95,8 @@ unseal_accounts() {
 	local name path
 	unsealed=
 	for name in group passwd shadow; do
-		[ ! -w "$ETC/$name" ] && path=$(readlink -e "$ETC/$name") || continue
+		[ ! -w "$ETC/$name" ] || continue
+		path=$(readlink -e "$ETC/$name") || continue
 		[ "$(findmnt -nfro MAJ:MIN -d backward -T "$path")" = "$(findmnt -nfro MAJ:MIN -d backward -T "${path%/*}")" ] || continue
 		while [ ! -w "$path" ] && umount -l "$path" 2>/dev/null; do among "$path" "$unsealed" || unsealed="$unsealed $path"; done
 	done

@@ -59,7 +59,7 @@ find_broken() {
 	[ -n "$broken_list" ] || return 0
 	set -- "$failed $(cleared "$broken_list")"
 	for unit in $(without "$broken_list" "$broken"); do
-		among "$unit" "$1 $jobs" && ! has_finished "$unit" || continue
+		if ! among "$unit" "$1 $jobs" || has_finished "$unit"; then continue; fi
 		! among "$unit" "$1" || broken="$broken${broken:+ }$unit"
 		! among "$unit" "$jobs" || unfinished="$unfinished${unfinished:+ }$unit"
 	done

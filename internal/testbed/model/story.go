@@ -97,16 +97,16 @@ func (f *Fleet) Do(event string) {
 				f.Keys[name] = word
 			},
 			// On the host.
-			"down":    func() { h.IsDown = true },
-			"up":      func() { h.IsDown = false },
-			"late":    func() { h.IsLate = true },
-			"refuse":  func() { h.Refuses = true },
-			"ill":     func() { h.HasOldFailure = true },
-			"switch":  func() { h.System = word },
-			"kernel":  func() { h.Kernel = word },
-			"losekey": func() { h.Key = "" },
-			"verdict": func() { h.History[len(h.History)-1].Verdict = tfhosts.Status(word) },
-			"kind":    func() { h.History[len(h.History)-1].Kind = tfhosts.EntryKind(word) },
+			"down":      func() { h.IsDown = true },
+			"up":        func() { h.IsDown = false },
+			"late":      func() { h.IsLate = true },
+			"refuse":    func() { h.Refuses = true },
+			"unhealthy": func() { h.HasOldFailure = true },
+			"switch":    func() { h.System = word },
+			"kernel":    func() { h.Kernel = word },
+			"losekey":   func() { h.Key = "" },
+			"verdict":   func() { h.History[len(h.History)-1].Verdict = tfhosts.Status(word) },
+			"kind":      func() { h.History[len(h.History)-1].Kind = tfhosts.EntryKind(word) },
 		}[words[0]]()
 		f.Setup.Nodes[name] = node
 	}

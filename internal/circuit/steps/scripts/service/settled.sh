@@ -9,7 +9,8 @@ listens() (
 	pids=$(find "$1" -name cgroup.procs -exec cat {} + | head -n 8) # a server starts its workers after it has its sockets
 	for pid in $pids; do
 		inodes=$(stat -c %N "$PROC/$pid/fd/"* | sed -n 's/.*socket:\[\([0-9]*\)\].*/\1/p' | paste -sd'|')
-		[ -n "$inodes" ] && cd "$PROC/$pid/net" || continue
+		[ -n "$inodes" ] || continue
+		cd "$PROC/$pid/net" || continue
 		! grep -Eqs -e "(:0000 0A|:[0-7]... 0+:0000 07)( +[^ ]+){5} +($inodes) " -e " 00010000 .... .. +($inodes) " tcp tcp6 udp udp6 unix || return 0
 	done
 	return 1
