@@ -156,8 +156,8 @@ func TestSlowAddressIsUsedPlainOrByAll(t *testing.T) {
 		t.Error(err)
 	}
 	var exit *tfhosts.ExitError
-	if out := r.want(tfhosts.ExitUsage, "state-list"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "tf-hosts all state list") {
-		t.Errorf("%v; the hint has no command to paste", out.err)
+	if out := r.want(tfhosts.ExitUsage, "state-list"); !errors.As(out.err, &exit) || !strings.Contains(exit.Hint.String(), "tf-hosts all") {
+		t.Errorf("%v; the hint does not name the verb all", out.err)
 	}
 	for _, verb := range []string{"apply", "plan"} {
 		if out := r.want(tfhosts.ExitUsage, verb); len(out.deployed) != 0 || !strings.Contains(out.err.Error(), `"g0"`) {

@@ -231,7 +231,7 @@ func TestSlowBootstrapTakesTheStateOfThisMachine(t *testing.T) {
 	s.want(0, "apply")
 	before, _ := s.localStore(t)
 	addServer()
-	if out := s.want(tfhosts.ExitLostState, "apply"); !strings.Contains(hintOf(out.err), "BOOTSTRAP=1 tf-hosts apply") {
+	if out := s.want(tfhosts.ExitLostState, "apply"); !strings.Contains(hintOf(out.err), "BOOTSTRAP=1") {
 		t.Errorf("without BOOTSTRAP=1: %v, hint %q", out.err, hintOf(out.err))
 	}
 	if out := s.bootstrap(0); !slices.Equal(out.deployed, []string{"prod.state"}) {

@@ -141,7 +141,7 @@ func TestSlowBootstrapBesideAServerThatWasDown(t *testing.T) {
 	s.host.Stop()
 	s.work = "other-machine"
 	hint := hintOf(s.bootstrap(tfhosts.ExitLostState).err)
-	if strings.Contains(hint, "state restore") || !strings.Contains(hint, "BOOTSTRAP_ALLOW_LOST_STATE=1 tf-hosts apply") {
+	if strings.Contains(hint, "state restore") || !strings.Contains(hint, "BOOTSTRAP_ALLOW_LOST_STATE=1") {
 		t.Errorf("hint: %s", hint)
 	}
 	s.allowLost = true

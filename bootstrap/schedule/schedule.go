@@ -173,8 +173,12 @@ func inTwoCycles(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 
 // EmptyWave returns the error for an entry of runner.waves whose selection has failed, as it does after the removal of the last canary.
 func EmptyWave(index int, err error) error {
-	return tfhosts.WithExit(tfhosts.ExitUsage, "if you have removed or renamed a node, correct or remove that entry of runner.waves in the setup file",
-		fmt.Errorf("runner.waves[%d]: %s", index, err.Error())) // the hints of err are for a selector on the command line
+	hint := tfhosts.Say("correct or remove that entry of runner.waves in the setup file")
+	if suggestion, ok := errors.AsType[*tfhosts.ExitError](err); ok {
+		hint = append(hint, suggestion.Hint...)
+	}
+	// err is not wrapped, because a NoMatchError gets the advice to add the node again.
+	return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("runner.waves[%d]: %s", index, err.Error()))
 }
 
 // check refuses a policy that would have no effect on a proposal.
