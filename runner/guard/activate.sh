@@ -672,6 +672,7 @@ observe() {
 	! changes_loader "$new" || note install 1
 	find_broken
 	[ -z "$broken_list" ] || [ -n "$broken$unfinished" ] || note_recovery
+	[ -z "$broken" ] || note_late_failure
 	[ ! -e "$BROKEN" ] || save_broken "$broken $unfinished"
 	failed=$(old_failures) judged_before=$judged
 	[ -z "$old" ] || ln -sfn "$old" "$ROOTS/old" || return # until the activation ends
@@ -797,6 +798,8 @@ on_watch() {
 # activated checks the host after a switch with the exit code 0 or 4. It fails if the host rolled back, because the new
 # system does not run or because its units failed.
 activated() { # $1 = exit code
+	local spared
+	if [ -n "$judged_before" ] && spared=$(excused); then note failed_before "$spared"; fi
 	if [ "$(cur)" != "$runs" ]; then
 		back "[hollow] the switch exited with code $1, but did not activate the system"
 	elif ! uneventful && ! watch_units; then

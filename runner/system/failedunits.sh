@@ -8,6 +8,7 @@
 # The IDs of messages in the journal, from sd-messages.h.
 UNIT_FAILED=d9b373ed55a64feb8242e02dbe79a49c UNIT_SUCCEEDED=7ad2d189f7e94e70a38c781354912448
 UNIT_RESTARTS=5eb03494b6584870a536b337290809b3 UNIT_STARTED=39f53479d3a045ac8e11786248231fbf
+UNIT_RELOADED=7b05ebc668384222baa8881179cfda54
 
 SNIPPET_FAILED="Activation script snippet '.*' failed" # as the activation script of NixOS prints it
 
@@ -30,20 +31,29 @@ blamed() (
 )
 
 # cleared prints those of the units $1 that are inactive, but have not ended with a success. Each switch resets the failed units, and
-# starts only some of them again. A unit that nothing wants any more counts as removed.
+# starts only some of them again. A unit that nothing wants any more, or that a condition has skipped, counts as removed.
 # shellcheck disable=SC2086 # one argument for each unit
 cleared() {
 	[ -n "$1" ] && [ -z "${lacks_journal-}" ] || return 0
 	timeout 10 journalctl --sync >/dev/null 2>&1 </dev/null
 	systemctl list-units --state=inactive --plain --no-legend --no-pager --full -- $1 </dev/null | while read -r unit load _; do
-		shown=$(systemctl show --property=Type,WantedBy,RequiredBy,BoundBy,TriggeredBy -- "$unit" </dev/null)
+		shown=$(systemctl show --property=Type,WantedBy,RequiredBy,BoundBy,TriggeredBy,ConditionResult,ConditionTimestampMonotonic -- "$unit" </dev/null)
 		case "$load $shown" in loaded*By=[![:space:]]*) ;; *) continue ;; esac
 		case "$shown $(endings "$unit")" in
-		*Type=oneshot*S) ;;
+		*Type=oneshot*S | *ConditionResult=no*Monotonic=[1-9]*) ;;
 		*FRS | *[!S]) printf '%s ' "$unit" ;; # the first was stopped in a crash loop
 		esac
 	done
 }
+
+# unreloaded follows cleared, and prints those of the units $1 that still run after a failed reload. Each switch resets that result too.
+unreloaded() (
+	for unit in $1; do
+		journalctl --boot --quiet --no-pager --lines=1 --output=cat _PID=1 "UNIT=$unit" "MESSAGE_ID=$UNIT_RELOADED" \
+			"MESSAGE_ID=$UNIT_STARTED" 2>/dev/null | grep -q '^Reload failed' || continue
+		! systemctl --quiet is-active -- "$unit" || printf '%s ' "$unit"
+	done
+) </dev/null
 
 # has_finished reports whether the job $1 has succeeded since a deploy has listed it as broken. A later failure has another cause.
 has_finished() {
@@ -57,7 +67,7 @@ find_broken() {
 	broken='' unfinished=''
 	[ -z "$unchecked_boot" ] || broken=$(blamed "$failed" "$failed_before_boot")
 	[ -n "$broken_list" ] || return 0
-	set -- "$failed $(cleared "$broken_list")"
+	set -- "$failed $(cleared "$broken_list") $(unreloaded "$broken_list")"
 	for unit in $(without "$broken_list" "$broken"); do
 		if ! among "$unit" "$1 $jobs" || has_finished "$unit"; then continue; fi
 		! among "$unit" "$1" || broken="$broken${broken:+ }$unit"
@@ -121,7 +131,8 @@ endings() {
 }
 
 # judge_unit prints NAME HEALTH SINCE for a unit that has failed or may still fail. HEALTH is "failed" or "well". SINCE is the
-# uptime at which it began to run, "job:ID" for a job, "soon" if it may be about to start, or "never" if waiting changes nothing.
+# uptime at which it began to run, "job:ID" for a job, "soon" if it may be about to start, "never" if waiting changes nothing,
+# or "reload" if only its reload has failed.
 judge_unit() {
 	case "$transient $state $trigger $description" in
 	# A transient service with a timer is a probe, and may fail at any time. Podman leaves one behind if it stops a container.
@@ -131,8 +142,11 @@ judge_unit() {
 		return
 		;;
 	esac
-	if [ "$state" = failed ] || [ "$reload" != success ]; then
+	if [ "$state" = failed ]; then
 		printf '%s failed never\n' "$id"
+		return
+	elif [ "$reload" != success ]; then
+		printf '%s failed reload\n' "$id"
 		return
 	fi
 	case "${job:+job} $restarts $state" in

@@ -13,7 +13,7 @@ properties=$1 messages=$2 changes_at=$3 later=SubState=failed
 uptime=100 steady=15 units=30 began=100 settles=true settled_at=9999 BROKEN=/dev/null
 clock() { now=$uptime; }
 sleep() { uptime=$((uptime + $1)); }
-timeout() { :; }
+timeout() { shift; [ "$1" = journalctl ] || "$@"; }
 read_broken() { :; }
 has_settled() { [ "$uptime" -ge "$settled_at" ]; }
 journalctl() {
@@ -27,6 +27,8 @@ systemctl() {
 	case $* in
 	*=inactive*) case $properties in *SubState=dead*) echo web.service loaded ;; esac ;;
 	*' start '*) properties='SubState=start Job=8 InactiveEnterTimestampMonotonic=1' ;;
+	reload*) properties="$properties $later" ;;
+	*InactiveExit*) echo "${started_at}000000" ;;
 	*TriggeredBy' --value'*) echo "${its_timer:+web.timer}" ;;
 	*SubState*web.timer) echo "${its_timer% *}" ;;
 	*web.timer) echo "${its_timer#* }000000" ;;
@@ -46,6 +48,8 @@ const (
 	jobAgain    = job + " InactiveEnterTimestampMonotonic=1"
 	reset       = "Type=oneshot SubState=dead WantedBy=nginx.service"
 	never       = "9999"
+
+	reloadHasFailed = "started='Reload failed for web.' "
 )
 
 // onFakeSystemd runs a script with the arguments of fakeSystemd, and returns the last line of its output.
@@ -140,6 +144,8 @@ func TestWhatTheWatchWaitsFor(t *testing.T) {
 		{"a broken job succeeds", isBroken + succeeds, reset, "1.0" + failure, "103", "103"},
 		{"a broken job has not succeeded yet", isBroken, reset, "1.0" + failure, never, "130 failed unfinished"},
 		{"the switch has run it already", isBroken, reset, "1.0" + failure + "2.0" + success, "103", "100"},
+		{"a broken reload fails again", isBroken + reloadHasFailed + "later=ReloadResult=exit-code", "SubState=running", "", never, "100 failed"},
+		{"a broken reload succeeds", isBroken + reloadHasFailed + "later=", "SubState=running", "", never, "100"},
 		{"nothing wants it any more", isBroken, "SubState=dead WantedBy= RequiredBy=", "1.0" + failure, "103", "100"},
 	} {
 		script := row.variables + "\nwatch_units && echo $uptime ${failed:+failed} ${unfinished:+unfinished}"
@@ -157,11 +163,13 @@ func TestWhoseFailureItIs(t *testing.T) {
 		{"its timer tries again", "", jobAgain, failed, "old"},
 		{"that try is this status", "own_invocation=a1", jobAgain + " InvocationID=a1", failed, ""},
 		{"it has recovered", "", reset, failed + "2.0" + success, ""},
+		{"a condition has skipped it since", "", reset + " ConditionResult=no ConditionTimestampMonotonic=5", failed, ""},
 		{"a rollback had removed it", "", job, failed, ""},
 
 		{"a deploy has broken it", listed, "SubState=failed", failed, "broken"},
 		{"broken, and reset", listed, reset, failed, "broken"},
-		{"broken, and not run since the boot", listed, reset, "", "broken"},
+		{"a broken reload, and reset", listed + reloadHasFailed, "SubState=running", "", "broken"},
+		{"broken, and not run since the boot", listed, reset + " ConditionResult=no ConditionTimestampMonotonic=0", "", "broken"},
 		{"broken, and stopped between two crashes", listed, "SubState=dead WantedBy=a.target", failed + "2.0" + restart + "3.0" + success, "broken"},
 		{"broken, and running", listed, jobAgain, failed, "broken unfinished"},
 		{"broken, and then successful", listed, reset, failed + "2.0" + success, ""},
@@ -173,6 +181,23 @@ func TestWhoseFailureItIs(t *testing.T) {
 	} {
 		script := row.variables + "\nscan_units web.service; find_broken; old=$(old_failures); echo ${old:+old} ${broken:+broken} ${unfinished:+unfinished}"
 		if got := onFakeSystemd(t, script, row.properties, row.messages, never); got != row.want {
+			t.Errorf("%s: %q, want %q", row.name, got, row.want)
+		}
+	}
+}
+
+func TestWhatASwitchIsExcusedFor(t *testing.T) {
+	const untouched, restarted, old = "started_at=5 ", "started_at=100 ", "failed_before=web.service"
+	for _, row := range []struct{ name, before, variables, want string }{
+		{"a backup that was running", "well job:7", untouched, "web.service"},
+		{"the switch has restarted it", "well job:7", restarted, ""},
+		{"the job of the last deploy", "well job:7", untouched + "broken_list=web.service", ""},
+		{"an old failure", "failed never", restarted + old, "web.service"},
+		{"an old failure of a reload", "failed reload", untouched + old, "web.service"},
+		{"a new start after that", "failed reload", restarted + old, ""},
+	} {
+		script := row.variables + "\njudged_before='web.service " + row.before + "'; excused"
+		if got := onFakeSystemd(t, script, "", "", never); got != row.want {
 			t.Errorf("%s: %q, want %q", row.name, got, row.want)
 		}
 	}

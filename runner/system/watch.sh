@@ -14,16 +14,41 @@
 # shellcheck disable=SC2317 # in activate.sh
 on_watch() { :; }
 
-# retry_broken starts the broken units that the switch or the boot has only reset.
+# retry_broken starts or reloads the broken units that the switch or the boot has only reset.
+# shellcheck disable=SC2046 # one argument for each unit
 retry_broken() {
 	read_broken
 	[ -n "$broken_list" ] || return 0
-	# shellcheck disable=SC2046 # one argument for each unit
 	set -- $(cleared "$broken_list")
-	[ $# != 0 ] || return 0
-	echo "starting the following units: $*"
-	systemctl --no-block start -- "$@" </dev/null
+	if [ $# != 0 ]; then
+		echo "starting the following units: $*"
+		systemctl --no-block start -- "$@" </dev/null
+	fi
+	set -- $(unreloaded "$broken_list")
+	if [ $# != 0 ]; then
+		echo "reloading the following units: $*"
+		timeout "$units" systemctl reload -- "$@" </dev/null || : # the watch finds the failure
+	fi
 }
+
+# was_started reports whether the unit $1 has started since the switch began.
+was_started() { [ $(($(systemctl show --property=InactiveExitTimestampMonotonic --value -- "$1" </dev/null) / 1000000)) -ge "$began" ]; }
+
+# excused prints the units that may fail after a switch without its fault: the old failures, and the jobs that were already running. An
+# old failure of a reload does not excuse a new start.
+excused() (
+	# shellcheck disable=SC2086 # three words for each unit
+	set -- $judged_before
+	running='' restarted=''
+	while [ $# != 0 ]; do
+		case $3 in
+		job:*) among "$1" "$broken_list" || was_started "$1" || running="$running $1" ;;
+		reload) ! was_started "$1" || restarted="$restarted $1" ;;
+		esac
+		shift 3
+	done
+	without "$failed_before $running" "$restarted"
+)
 
 # is_our_job reports whether this deploy has started the job $2 of the unit $1. A timer is "running" only if it has started its unit.
 is_our_job() (
@@ -39,7 +64,7 @@ plan_watch() {
 	next=0
 	[ -n "$(blamed "$1" "$failed_before")" ] || return 0
 	case $3 in
-	never) [ "$policy" != rollback ] || decided=yes ;;
+	never | reload) [ "$policy" != rollback ] || decided=yes ;;
 	soon) next=$end pause=1 ;;
 	job:*)
 		if [ "$2" = failed ] || is_our_job "$1" "$3"; then next=$end pause=1; fi
