@@ -167,7 +167,7 @@ func TestDeployIsCheapForTheHost(t *testing.T) {
 		what      string
 		got, most int
 	}{
-		{"processes and threads", number("echo $$") - first, 190},
+		{"processes and threads", number("echo $$") - first, 200}, // about 190, with the search for old failures in the journal
 		{"calls of systemctl", number("wc -l </root/systemctl"), 7},
 		{"calls of sync", number("wc -l </root/sync"), 7}, // the store, the unit for the passwords, and the record
 	} {

@@ -799,7 +799,7 @@ on_watch() {
 # system does not run or because its units failed.
 activated() { # $1 = exit code
 	local spared
-	if [ -n "$judged_before" ] && spared=$(excused); then note failed_before "$spared"; fi
+	case $judged_before in *' job:'* | *' reload'*) ! spared=$(excused) || note failed_before "$spared" ;; esac
 	if [ "$(cur)" != "$runs" ]; then
 		back "[hollow] the switch exited with code $1, but did not activate the system"
 	elif ! uneventful && ! watch_units; then
