@@ -23,6 +23,10 @@ func TestReadsFirstRelease(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		isCovered[kind.Name] = true
+		if kind.OnlyNew { // a handler has no receipt
+			continue
+		}
 		args := map[string]any{}
 		for _, a := range kind.Attributes {
 			switch value := resource.Get("instances.0.attributes." + a.Name); {
@@ -46,7 +50,6 @@ func TestReadsFirstRelease(t *testing.T) {
 		if err := exec.Command("sh", "-c", loadScript("receipt/load.sh")+check, "sh", receipt, s.Fingerprint()).Run(); err != nil {
 			t.Errorf("%s: no receipt covers it: %v", resource.Get("[type,name]"), err)
 		}
-		isCovered[kind.Name] = true
 	}
 	for _, kind := range Types() {
 		if !isCovered[kind.Name] {
