@@ -513,7 +513,7 @@ func hintFor(h *host.Host, s tfhosts.Status, err error) tfhosts.Hint {
 	switch s {
 	case tfhosts.Unreachable:
 		if remote.IsOff(err) {
-			return tfhosts.Advise(`an apply of all hosts skips those that are "optional"; to check whether this one can be reached`, h.SSH("true"))
+			return tfhosts.Advise("to check whether the host can be reached", h.SSH("true")).Say(`if it is often off, set "optional": true`)
 		}
 		if host.ExitCode(err) == 0 {
 			return tfhosts.Advise("to check whether the host can be reached", h.SSH("true"))

@@ -106,6 +106,7 @@
 #   locked, waited, entered       this process has the lock, the seconds until it got it, and the history has its entry
 #   unsynced                      patterns of further files that the next put writes to the disk
 #   default, invoked, judged_before   before the switch: the boot default, the last starts of the units, and their health
+#   scripted                      see watch.sh
 #   placed, key_error, retried, returned   see keys.sh
 #   reason                        why commit has failed, or why the activation is settled
 #
@@ -673,6 +674,7 @@ observe() {
 	find_broken
 	[ -z "$broken_list" ] || [ -n "$broken$unfinished" ] || note_recovery
 	[ -z "$broken" ] || note_late_failure
+	[ -z "$broken" ] || [ "$rollback" = true ] || scripted=$(find_scripted "$broken")
 	[ ! -e "$BROKEN" ] || save_broken "$broken $unfinished"
 	failed=$(old_failures) judged_before=$judged
 	[ -z "$old" ] || ln -sfn "$old" "$ROOTS/old" || return # until the activation ends

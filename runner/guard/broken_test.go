@@ -76,6 +76,8 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 		"and a refused retry":     {history: bad + "c check_refused 3 RAN RAN {}\n", want: "default"},
 		"and a good key":          {history: bad + `c deployed 3 RAN RAN {"kind":"keys"}`, want: "default"},
 		"and a good retry":        {history: bad + good, want: "ran"},
+		"a rollback has named it": {history: bad + `c deployed 3 OLD RAN {"kind":"rollback"}`, want: "ran"},
+		"and has failed, too":     {history: bad + `c degraded 3 OLD RAN {"kind":"rollback"}`, want: "default"},
 		"its unit has recovered":  {history: bad, broken: "app", want: "ran"},
 		"its failure was allowed": {history: bad + `b degraded 2 OLD RAN {"tolerated":true}`, want: "ran"},
 		"after a bad key":         {history: good + `c degraded 3 RAN RAN {"kind":"keys"}`, want: "ran"},

@@ -1,13 +1,17 @@
 # These functions are the part of activate.sh that keeps the last working system from the garbage collector, for "tf-hosts rollback".
 
 # degraded_entry prints the ID of the last deploy or reboot of the system $1, if that has left the host degraded. A rollback skips
-# such a system, so this must agree with IsBadSystem in package decide.
+# such a system until one that names it has succeeded. This must agree with IsBadSystem in package decide.
 degraded_entry() {
 	awk -v wanted="$1" '
-		NF > 5 && $5 == wanted && /"kind":"(deploy|reboot)"/ { ids[++n] = $1 }
+		NF > 5 && $5 == wanted && /"kind":"(deploy|reboot|rollback)"/ { ids[++n] = $1; is_rollback[$1] = /"kind":"rollback"/ }
 		NF > 1 { verdict[$1] = /"tolerated":true/ ? "deployed" : $2 }
+		function proves_nothing(id) {
+			if (is_rollback[id]) return verdict[id] !~ /^(deployed|reboot_pending)$/
+			return verdict[id] ~ /^(rolled_back|check_refused|locked|not_started)$/
+		}
 		END {
-			while (n && verdict[ids[n]] ~ /^(rolled_back|check_refused|locked|not_started)$/) n--
+			while (n && proves_nothing(ids[n])) n--
 			if (n && verdict[ids[n]] == "degraded") print ids[n]
 		}
 	' "$HISTORY" 2>/dev/null

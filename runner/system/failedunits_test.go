@@ -121,6 +121,7 @@ func TestRestartsWithoutTheJournal(t *testing.T) {
 }
 
 func TestWhatTheWatchWaitsFor(t *testing.T) {
+	const isScripted = "scripted=web.service "
 	const succeeds, isBroken = "later='SubState=dead Job=' ", "broken_list=web.service "
 	for _, row := range []struct{ name, variables, properties, messages, changesAt, want string }{
 		{"a service settles", "settled_at=102", justStarted, "", never, "102"},
@@ -146,12 +147,23 @@ func TestWhatTheWatchWaitsFor(t *testing.T) {
 		{"the switch has run it already", isBroken, reset, "1.0" + failure + "2.0" + success, "103", "100"},
 		{"a broken reload fails again", isBroken + reloadHasFailed + "later=ReloadResult=exit-code", "SubState=running", "", never, "100 failed"},
 		{"a broken reload succeeds", isBroken + reloadHasFailed + "later=", "SubState=running", "", never, "100"},
+		{"a script had started it", isBroken + isScripted, "LoadState=loaded ActiveState=inactive", "1.0" + failure, "103", "103 failed"},
+		{"its file is gone", isBroken + isScripted, "LoadState=not-found ActiveState=inactive", "1.0" + failure, "103", "100"},
+		{"the script has run it again", isBroken + isScripted, "LoadState=loaded ActiveState=inactive", "1.0" + failure + "2.0" + success, "103", "100"},
 		{"nothing wants it any more", isBroken, "SubState=dead WantedBy= RequiredBy=", "1.0" + failure, "103", "100"},
 	} {
 		script := row.variables + "\nwatch_units && echo $uptime ${failed:+failed} ${unfinished:+unfinished}"
 		if got := onFakeSystemd(t, script, row.properties, row.messages, row.changesAt); got != row.want {
 			t.Errorf("%s: the watch has ended with %q, want %q", row.name, got, row.want)
 		}
+	}
+}
+
+func TestWhichUnitsAScriptHasStarted(t *testing.T) {
+	const script = `systemctl() { case $4 in wanted) echo WantedBy=a.target ;; *) echo WantedBy= ;; esac; echo BoundBy=; }
+find_scripted 'wanted migrate notify@web'`
+	if got := onFakeSystemd(t, script, "", "", never); got != "migrate" {
+		t.Errorf("got %q, want migrate", got)
 	}
 }
 

@@ -4,6 +4,7 @@
 #
 #   began           the uptime at which the switch began, or 0 after a boot
 #   judged_before   what scan_units found before the switch, or nothing after a boot
+#   scripted        what find_scripted found before the switch, or nothing
 #   failed_before   the old failures, for which it does not wait
 #   units steady    the seconds that units have to start, and that a service then has to stay up
 #   settles         true if a service that has settled needs no further watch
@@ -14,12 +15,28 @@
 # shellcheck disable=SC2317 # in activate.sh
 on_watch() { :; }
 
+# find_scripted prints those of the broken units $1 that no other unit starts, so a script has. Such a unit is removed only with its
+# file. The instances of templates are left out, because most are made for a single event.
+find_scripted() (
+	for unit in $1; do
+		case $unit$(systemctl show --property=WantedBy,RequiredBy,BoundBy,TriggeredBy,OnFailureOf -- "$unit") in
+		*@* | *=[![:space:]]*) ;;
+		*) printf '%s ' "$unit" ;;
+		esac
+	done
+) </dev/null
+
 # retry_broken starts or reloads the broken units that the switch or the boot has only reset.
 # shellcheck disable=SC2046 # one argument for each unit
 retry_broken() {
 	read_broken
 	[ -n "$broken_list" ] || return 0
 	set -- $(cleared "$broken_list")
+	for unit in ${scripted-}; do
+		case "$(systemctl show --property=LoadState,ActiveState -- "$unit" </dev/null) $(endings "$unit")" in
+		*=loaded*=inactive*F) set -- "$@" "$unit" ;;
+		esac
+	done
 	if [ $# != 0 ]; then
 		echo "starting the following units: $*"
 		systemctl --no-block start -- "$@" </dev/null
