@@ -93,7 +93,8 @@ func SystemBefore(seen tfhosts.Observed) string {
 func IsBadSystem(history []tfhosts.HistoryEntry, system string) bool {
 	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
 		wasChosen := e.Is(tfhosts.EntryRollback) && !hasFailed(e)
-		return e.System == system && (wasChosen || e.Is(tfhosts.EntryDeploy, tfhosts.EntryReboot) && !e.Undone())
+		wasTried := e.Is(tfhosts.EntryDeploy, tfhosts.EntryReboot) && !e.Undone()
+		return e.System == system && (wasChosen || wasTried)
 	})
 	return e != nil && e.Verdict == tfhosts.Degraded && !e.Tolerated
 }

@@ -60,18 +60,22 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 		d.Pending = cmp.Or(wanted.System, wanted.Identity)
 	}
 	d.Condition = conditionOf(d.NodeStatus)
-	isIll := isBroken(facts) || isLeftDegraded(facts.Observed) && wanted.Settings.OnDegraded != "warn"
+	isDegraded := isBroken(facts) || isLeftDegraded(facts.Observed) && wanted.Settings.OnDegraded != "warn"
 	isLost := failedAndVanished(wanted, stored, facts)
-	d.HadError = stored.Tainted || isIll || lastChangeFailed(facts.History)
-	d.HasFailed = !request.NewMachine && (isIll || isLost || lastReleaseFailed(facts.History))
+	d.HadError = stored.Tainted || isDegraded || lastChangeFailed(facts.History)
+	if !request.NewMachine {
+		d.HasFailed = isDegraded || isLost || lastReleaseFailed(facts.History)
+	}
 	hasLeft := !facts.OnTrial && runsOther(facts, stored.Identity, d.Deployed)
-	needsRetry := isIll || d.HasFailed && hasLeft
+	needsRetry := isDegraded || d.HasFailed && hasLeft
 
 	// What happens to it.
 	repairsDrift := request.RedeployDrifted && hasDrifted
 	d.RetriesKeys = len(wanted.Keys) > 0 && keysFailed(facts.History)
 	d.LacksKeys = slices.ContainsFunc(facts.Keys, isLostKey(facts, wanted.Keys))
-	d.IsDue = stored.Exists && !stored.Tainted && (d.Rollback != nil || needsRetry && !d.RetriesKeys)
+	looksDeployed := stored.Exists && !stored.Tainted
+	retriesSystem := needsRetry && !d.RetriesKeys
+	d.IsDue = looksDeployed && (d.Rollback != nil || retriesSystem)
 	switch {
 	case d.Off, request.SkipUnreachable && isUnreachable(facts) && !request.NewMachine:
 		d.Action = Skip
@@ -92,8 +96,10 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 	}
 
 	// What that means for the others. A node that the run changes gets a new verdict, which then decides.
-	isRetried := d.Action == Deploy || d.Action == DeployKeys && !d.RunsOther || d.Reboot != ""
-	d.BlocksAll = !isRetried && (needsRetry || isLost || didNotBoot(facts.History))
+	activatesItsSystem := d.Action == Deploy || d.Action == DeployKeys && !d.RunsOther
+	getsVerdict := activatesItsSystem || d.Reboot != ""
+	isUnrecovered := needsRetry || isLost || didNotBoot(facts.History)
+	d.BlocksAll = isUnrecovered && !getsVerdict
 	switch {
 	case d.BlocksAll && isBroken(facts):
 		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits)

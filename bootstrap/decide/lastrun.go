@@ -94,7 +94,9 @@ func UndoRun(seen tfhosts.Observed, run string) (u Undoing) {
 		isOnItsWay := e.Verdict == "" && i == len(later)-1
 		hasIt := seen.Running == e.System || seen.Profile == e.System || isOnItsWay
 		keepsEarlierFailure := e.Undone() && seen.Running == e.Before && e.Before != u.To
-		u.IsDue = u.IsDue || hasIt && e.System != u.To || keepsEarlierFailure
+		if keepsRelease := hasIt && e.System != u.To; keepsRelease || keepsEarlierFailure {
+			u.IsDue = true
+		}
 	}
 	switch {
 	case !u.IsDue:

@@ -11,7 +11,8 @@ import (
 func OtherState(history []tfhosts.HistoryEntry, address string) *tfhosts.HistoryEntry {
 	// If a state was moved to somebody's machine, or given up, later entries have no address.
 	e := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool {
-		return !e.Is(tfhosts.EntryRollback) && !e.Stateless && (e.State != "" || address == "")
+		usedState := !e.Is(tfhosts.EntryRollback) && !e.Stateless
+		return usedState && (e.State != "" || address == "")
 	})
 	if e == nil || e.State == address {
 		return nil

@@ -116,7 +116,8 @@ func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open
 	}
 	changed = slices.DeleteFunc(changed, func(h decide.History) bool { // such a deploy only updates the state
 		d := p.Decisions[h.Host]
-		return h.IsNode && !d.IsRelease && len(d.Keys) == 0 && d.Running == d.Profile
+		hasEverything := !d.IsRelease && len(d.Keys) == 0 && d.Running == d.Profile
+		return h.IsNode && hasEverything
 	})
 	p.Needs = append(p.Needs, g.Histories.Needs(ctx, changed...)...)
 	return nil
