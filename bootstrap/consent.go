@@ -21,7 +21,7 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 	if earlier != nil {
 		d := earlier.proposal.Check(p, earlier.due)
 		if earlier.due.IsStale && len(d.All()) > 0 {
-			return errOutOfDate(r.args, d.All())
+			return errOutOfDate(d.All())
 		}
 		if err := r.approver.AcceptDifferences(ctx, "the rest", d); err != nil {
 			return err

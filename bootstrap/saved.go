@@ -141,12 +141,12 @@ func (r *run) checkSavedNodes(ctx context.Context, p *proposal.Proposal) error {
 		}
 	}
 	if len(changed) > 0 {
-		return errOtherCheckout(r.args, proposal.List(changed))
+		return errOtherCheckout(proposal.List(changed))
 	}
 	return nil
 }
 
-func errOtherCheckout(args *arguments, what string) error {
+func errOtherCheckout(what string) error {
 	return tfhosts.WithExit(tfhosts.ExitFailed,
 		tfhosts.Say("check out the commit of the plan, or make and review a new plan"),
 		fmt.Errorf("the saved plan was made from another configuration: this checkout differs in %s", what))
@@ -171,16 +171,16 @@ func checkSavedNote(r *run, p *proposal.Proposal) error {
 			fmt.Errorf("the saved plan does not show the reboot of %s", strings.Join(hosts, ", ")))
 	}
 	if len(differing) > 0 {
-		return errOutOfDate(r.args, []string{r.loaded.Setup.MachinesFile})
+		return errOutOfDate([]string{r.loaded.Setup.MachinesFile})
 	}
 	if len(p.Machines) > 0 && r.args.note.Sources != p.Sources.Digest() { // systems are evaluated again when the machines exist
-		return errOtherCheckout(r.args, "its files")
+		return errOtherCheckout("its files")
 	}
 	return nil
 }
 
 // errOutOfDate returns the error for a saved plan in which some resources are no longer right.
-func errOutOfDate(args *arguments, addresses []string) error {
+func errOutOfDate(addresses []string) error {
 	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Say("make and review a new one, with the same flags as before"),
 		fmt.Errorf("the saved plan is out of date, and a new one differs in %s", proposal.List(addresses)))
 }

@@ -85,7 +85,19 @@ func (r Rollback) Before(run string, answers map[string]tfhosts.Observed) (targe
 	if len(done) > 0 {
 		r.Events.Notice("nothing is left to undo on " + tfhosts.ListHosts(done))
 	}
+	r.warnOfEarlierFailures(answers, inRun)
 	return targets, nil
+}
+
+// warnOfEarlierFailures names the nodes that stay failed, because their release is older than the runs that are undone.
+func (r Rollback) warnOfEarlierFailures(answers map[string]tfhosts.Observed, inRun []string) {
+	failed := slices.DeleteFunc(tfhosts.SortedNames(answers), func(name string) bool {
+		return slices.Contains(inRun, name) || !decide.KeepsFailure(answers[name])
+	})
+	if len(failed) > 0 {
+		r.Events.WarnAbout("", "this does not undo an earlier apply, which has failed on "+tfhosts.ListHosts(failed),
+			tfhosts.Advise("to undo that too", tfhosts.Cmd("rollback", "--on", strings.Join(failed, ","))))
+	}
 }
 
 // describe returns the run of an entry. Its time comes from its ID, and not from the clock of a host.

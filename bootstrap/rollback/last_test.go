@@ -3,6 +3,7 @@ package rollback
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
@@ -68,5 +69,20 @@ func TestLastBesideOtherRuns(t *testing.T) {
 	seen["b"] = seen["a"]
 	if r.CheckEnded(t.Context(), run, answers) == nil {
 		t.Error("the apply has reached another host, but the undo succeeds")
+	}
+}
+
+func TestUndoNamesANodeThatStaysFailed(t *testing.T) {
+	t.Parallel()
+	failed := deployedIn("1", "v1")
+	failed.History[0].Identity = "v1.drv"
+	failed.History[0].Verdict = tfhosts.Degraded
+	r, answers := ask(t, map[string]tfhosts.Observed{"a": failed, "b": deployedIn("2", "v1")})
+	for run, want := range map[string]bool{"1": false, "2": true} {
+		isNamed := false
+		r.Events = func(e tfhosts.Event) { isNamed = isNamed || strings.HasSuffix(e.Hint.String(), "rollback --on a") }
+		if _, err := r.Before(run, answers); err != nil || isNamed != want {
+			t.Errorf("before run %s: named = %t, %v", run, isNamed, err)
+		}
 	}
 }

@@ -78,7 +78,7 @@ func (policy Policy) Blocked(p *proposal.Proposal, stages []Stage) (why string, 
 
 // WayPast returns the narrowest way on after some nodes have stopped a rollout.
 func (policy Policy) WayPast(nodes []string) tfhosts.Hint {
-	return tfhosts.LeaveOut("to go on without "+tfhosts.ListHosts(nodes), nodes, policy.On, policy.IsSavedPlan)
+	return tfhosts.LeaveOut("to give the same release to all nodes except "+tfhosts.ListHosts(nodes), nodes, policy.On, policy.IsSavedPlan)
 }
 
 // ErrBlocked returns why some stages do not begin, as an error with the exit code 6.

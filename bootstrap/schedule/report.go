@@ -204,7 +204,8 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 			failure = tfhosts.WithExit(tfhosts.ExitNodesFailed, "", end)
 		}
 	}
-	text := fmt.Sprintf("%d of %s failed", failed, english.Plural(len(tried), "node", ""))
+	all := tfhosts.Sorted(append(tfhosts.SortedNames(tried), r.NotBegun...))
+	text := fmt.Sprintf("%d of %s failed", failed, english.Plural(len(all), "node", ""))
 	if failed == 0 {
 		text = "a node of another group has failed"
 	}
@@ -213,13 +214,14 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 	}
 	hint := tfhosts.Say("fix the errors above, then run the same command again")
 	keepsBadKey := slices.ContainsFunc(broken, func(v tfhosts.Verdict) bool { return v.OnlyKeys && v.Status != tfhosts.RolledBack })
+	if othersAreDone := failed < len(tried) && len(r.NotBegun) == 0; othersAreDone && len(broken) == 0 {
+		hint = hint.Say("the other nodes are done")
+	}
 	switch {
-	case len(broken) > 0 && slices.ContainsFunc(slices.Collect(maps.Values(tried)), keepsNewSystem):
+	case slices.ContainsFunc(slices.Collect(maps.Values(tried)), keepsNewSystem):
 		hint = hint.Advise("to undo this apply", tfhosts.Cmd("rollback", "--before", r.Run))
 	case keepsBadKey: // a rollback restores no key
 		hint = hint.Say("to undo this apply, restore the source of the key, and apply")
-	case failed < len(tried) && len(r.NotBegun) == 0:
-		hint = hint.Say("the other nodes are done")
 	}
 	hint = append(hint, r.WayPast...)
 	if tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted { // it has its own hint, and there may be nothing to fix

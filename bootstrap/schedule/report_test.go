@@ -3,6 +3,7 @@ package schedule
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -43,6 +44,17 @@ func TestInterruptedApplyAsksForNoFix(t *testing.T) {
 	for _, part := range tfhosts.Joined(new(Report).deployError(interrupted, unreachable(2), false)) {
 		if exit, ok := errors.AsType[*tfhosts.ExitError](part); ok && exit.Code != tfhosts.ExitInterrupted && len(exit.Hint) > 0 {
 			t.Errorf("a second hint: %v", exit.Hint)
+		}
+	}
+}
+
+func TestFailedApplyNamesItsRunIfARollbackCanUndoIt(t *testing.T) {
+	for other, want := range map[tfhosts.Status]bool{tfhosts.Deployed: true, tfhosts.Degraded: true, tfhosts.RolledBack: false, tfhosts.Unchanged: false} {
+		tried := unreachable(1)
+		tried["other"] = tfhosts.Verdict{Status: other}
+		exit, _ := errors.AsType[*tfhosts.ExitError]((&Report{Run: "myef3k9z"}).deployError(nil, tried, false))
+		if got := strings.Contains(exit.Hint.String(), "--before myef3k9z"); got != want {
+			t.Errorf("one node is down, and another is %s: %s", other, exit.Hint)
 		}
 	}
 }

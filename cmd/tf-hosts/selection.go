@@ -109,7 +109,7 @@ func addCompletions(p *program, root *cobra.Command) {
 			goals = runGoals[:]
 		}
 		for flag, complete := range map[string]cobra.CompletionFunc{
-			"format": oneOf("text", "json"), "on": p.completeHosts, "redeploy": p.completeNodes, "install": p.completeNodes,
+			"on": p.completeHosts, "redeploy": p.completeNodes, "install": p.completeNodes,
 			"goal": oneOf(goals...), "strategy": oneOf(tfhosts.PerHost, tfhosts.Lockstep), "allow": oneOf(consent.Kinds()...),
 		} {
 			_ = c.RegisterFlagCompletionFunc(flag, complete) // it fails if the command lacks the flag, or shares it with an earlier one

@@ -136,7 +136,7 @@ func LeaveOut(purpose string, hosts, on []string, isSavedPlan bool) Hint {
 		how = ", make a new plan with"
 	}
 	if len(hosts) > SmallFleet {
-		return Say(purpose + how + " --on and their names")
+		return Say(purpose + how + " --on with the names of the other nodes")
 	}
 	return Advise(purpose+how, Flag("--on", joinNonEmpty(",", strings.Join(on, ","), "!"+strings.Join(hosts, ",!"))))
 }

@@ -123,8 +123,11 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	if slices.Contains(o.Drift, "activation") {
 		hint = hint.Say("its activation script has failed")
 	}
-	if len(o.FailedUnits) > 0 {
-		hint = hint.Say("failed units: " + strings.Join(o.FailedUnits, " "))
+	if len(o.BrokenUnits) > 0 {
+		hint = hint.Say("units that a deploy has broken: " + strings.Join(o.BrokenUnits, " "))
+	}
+	if old := slices.DeleteFunc(slices.Clone(o.FailedUnits), func(unit string) bool { return slices.Contains(o.BrokenUnits, unit) }); len(old) > 0 {
+		hint = hint.Say("failed units, which stop no rollout: " + strings.Join(old, " "))
 	}
 	for _, c := range o.Keys {
 		if c.Change != tfhosts.KeyUnchecked && !o.New { // its error is on stderr
@@ -138,9 +141,9 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	case o.Paused:
 		hint = hint.Advise("deploys are paused until you revert the release; if you have fixed it, apply with", tfhosts.Flag("--allow", "resume"))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
-		hint = hint.Say("it runs the system of your setup, which the next apply deploys again")
+		hint = hint.Say("it runs the system of your setup, and needs another deploy")
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:
-		hint = hint.Say("the next apply deploys the system of your setup")
+		hint = hint.Say("it still needs the system of your setup")
 	case o.Unknown():
 		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", on, "--redeploy", on))
 	case slices.Equal(o.Drift, []string{"keys"}):
