@@ -128,7 +128,7 @@ func TestRebootStopsAtTheFirstFailure(t *testing.T) {
 
 	b.ends, b.during = map[string]tfhosts.Status{app2: tfhosts.RolledBack}, func() {}
 	r.fault = func(op string) error {
-		return map[string]error{"reboot.taint": errors.New("the test fails this operation")}[op]
+		return map[string]error{"job.taint": errors.New("the test fails this operation")}[op]
 	}
 	if o := r.runBy(VerbReboot(), nil, Run); o.code == 0 || !strings.Contains(o.err.Error(), "the test fails") {
 		t.Errorf("without the taint: code %d, %v", o.code, o.err)

@@ -27,9 +27,16 @@ func Pause(decisions ...Decision) (needs []consent.Need) {
 
 // describeUndone returns the release that a rollback has taken from a node.
 func describeUndone(d Decision) string {
-	deploy := tfhosts.LastEntry(d.History, func(e tfhosts.HistoryEntry) bool { return e.Is(tfhosts.EntryDeploy) && e.System == d.Rollback.Before })
-	if deploy != nil && deploy.Commit != "" && d.Rollback.Before != d.Rollback.System {
-		return fmt.Sprintf("commit %.8s", deploy.Commit)
+	undone := d.Rollback.Before
+	wasStaged := undone == d.Rollback.System
+	deploy := tfhosts.LastEntry(tfhosts.EntriesBefore(d.History, d.Rollback), func(e tfhosts.HistoryEntry) bool {
+		return e.Is(tfhosts.EntryDeploy) && (e.System == undone || wasStaged)
+	})
+	switch {
+	case deploy == nil:
+		return tfhosts.ShortPath(undone)
+	case deploy.Commit == "":
+		return tfhosts.ShortPath(deploy.System)
 	}
-	return tfhosts.ShortPath(d.Rollback.Before)
+	return fmt.Sprintf("commit %.8s", deploy.Commit)
 }

@@ -154,16 +154,22 @@ func (g Gatherer) ProposeReboots(ctx context.Context, scope fleet.Scope) (*propo
 	}
 	p := g.Session.ProposalOf(scope, &tofu.Planned{Covers: covered})
 	p.Decisions = map[string]decide.Decision{}
+	var all []decide.Decision
 	for _, name := range covered {
 		wanted := decide.Wanted{Name: name, Settings: g.Nodes[name].Settings}
 		inState := decide.Stored{Unknown: true, HasFailed: stored[name].HasFailed}
 		d := decide.Host(wanted, inState, g.Survey.Facts(name), decide.Request{MayBeOff: g.Setup.MayBeOff(name, g.Request.On)})
 		p.Decisions[name] = d
+		all = append(all, d)
 		if d.Off {
 			g.SkipOff(name, d.Error)
 			g.Report.Skipped = append(g.Report.Skipped, name)
 		}
 		g.addReboot(p, name)
+	}
+	// Restored nodes may need a reboot to finish their rollback. Any other node could boot into the release.
+	if slices.ContainsFunc(all, func(d decide.Decision) bool { return d.Answered && d.Reboot != "" && !d.Paused }) {
+		p.Needs = append(p.Needs, decide.Pause(all...)...)
 	}
 	return p, nil
 }

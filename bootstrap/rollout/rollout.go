@@ -458,7 +458,9 @@ func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error)
 	hasBegun := errors.As(failure, new(*tofu.ExitError)) && o.cfg.State.StoredCount() > 0
 	if failure == nil || hasBegun || ctx.Err() != nil {
 		o.cfg.Report.Begin(keys)
-		o.cfg.Deployer.Keys(ctx, proposal.HostsOf(keys))
+		if err := o.deployKeys(ctx, proposal.HostsOf(keys)); err != nil {
+			return errors.Join(failure, err)
+		}
 	}
 	verdicts := o.cfg.Report.Nodes()
 	reboots = slices.DeleteFunc(reboots, func(c proposal.Change) bool { v, hasVerdict := verdicts[c.Host]; return hasVerdict && v.Failed() })

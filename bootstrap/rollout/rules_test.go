@@ -88,7 +88,13 @@ func TestRule2Order(t *testing.T) {
 func TestRule3NoNodeBeginsAfterAFailure(t *testing.T) {
 	model.Stories(t, fleet, map[string]string{
 		"max-failures accepts failures, and keeps the canary": `
-			add db1 own-bad; add * v2; apply max-failures=1 => 6 db1 | db2 web1 web2 web3`,
+			add db1 own-bad; add * v2; apply max-failures=1 => 6 db1 | db2 | web1 web2 web3`,
+		"the next failure stops the rollout": `
+			add * v2-bad; apply max-failures=1 => 6 db1 | db2`,
+		"unless all are accepted": `
+			add * v2-bad; apply max-failures=100% => 6 db1 | db2 web1 web2 web3`,
+		"a key that cuts its host off": `
+			key * k-fatal; apply => 6 db1; apply => 6`,
 		"it counts in all batches": `
 			add * v2-bad; apply batch-size=1 max-failures=2 => 6 db1 | db2 | web1`,
 		"a percentage is rounded down": `
@@ -127,6 +133,9 @@ func TestRule4RollbackPauses(t *testing.T) {
 		"a resume without a fix begins with the failed node": `
 			add web* nginx; add db* pg-bad; apply => 6 web1 | db1
 			undo => 0 db1 web1; apply allow=resume => 6 db1`,
+		"other nodes do not boot into the release": `
+			add web1 v2; apply; undo; kernel web1 k; reboot => 0 web1
+			kernel db1 k; reboot => 1; reboot allow=resume => 0 db1`,
 		"a new key waits": `
 			add web1 v2; apply; undo; key db1 k; apply => 1`,
 		"--redeploy does not resume": `

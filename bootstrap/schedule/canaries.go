@@ -178,11 +178,16 @@ func (policy Policy) changesByNode(p *proposal.Proposal) map[string][]string {
 }
 
 // ReplaceCanaries returns the stages after the one at an index has ended. If one of its canaries was not activated, other nodes take its place.
+// They also do after an accepted failure, or "--max-failures 1" would give a bad release to ten more nodes at once.
 // isDown reports whether a node that did not answer in time is still silent.
 func (policy Policy) ReplaceCanaries(p *proposal.Proposal, stages []Stage, ended int, verdicts map[string]tfhosts.Verdict, isDown func(node string) bool) []Stage {
+	canStop := policy.Tolerated(p) < len(p.Decisions)
 	provesNothing := func(name string) bool {
 		v := verdicts[name]
-		return v.Status == tfhosts.Unchanged || v.Failed() && !v.FailedAfterChange()
+		if v.FailedAfterChange() {
+			return canStop
+		}
+		return v.Status == tfhosts.Unchanged || v.Failed()
 	}
 	if !stages[ended].IsCanary || !slices.ContainsFunc(stages[ended].Hosts, provesNothing) {
 		return stages
