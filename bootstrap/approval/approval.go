@@ -132,7 +132,7 @@ func reasonsOf(needs []consent.Need) (reasons []string) {
 func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 	advice := map[consent.Kind]string{
 		consent.DestroyMachine: "if a colleague has changed the machines, update your checkout and " + cmp.Or(a.cfg.MachinesFile, "your setup file"),
-		consent.StaleCheckout:  "unless that commit was rewritten in another clone, or you want to undo it, pull or merge first",
+		consent.StaleCheckout:  "unless that commit was rewritten, or you want to undo it, pull or merge first",
 		consent.ReplaceUnknown: "find out who deployed that system",
 		consent.Rename:         "check whether the node has the address or the system of another host",
 	}

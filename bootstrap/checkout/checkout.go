@@ -111,7 +111,7 @@ func (c *Checkout) repeats(ctx context.Context, deploy *tfhosts.HistoryEntry) bo
 var changeID = regexp.MustCompile(`\nchange-id \w+\n`)
 
 // hasReplacedOwn reports whether the user has deployed a commit, and has since rewritten it in a way that no reflog names, as "git reset --soft"
-// and jujutsu do. Then the checkout has its change ID, or is newer while no branch has the commit any more.
+// and jujutsu do. Then the checkout has its change ID, or has a newer change of its files while no branch has the commit any more.
 func (c *Checkout) hasReplacedOwn(ctx context.Context, deploy *tfhosts.HistoryEntry) bool {
 	if deploy.Who != c.who || deploy.Link != "" {
 		return false
@@ -121,11 +121,23 @@ func (c *Checkout) hasReplacedOwn(ctx context.Context, deploy *tfhosts.HistoryEn
 		return false
 	}
 	committedAt, _, _ := strings.Cut(header, " ")
-	since, _ := c.git(ctx, "rev-list", "--header", "--max-age="+committedAt, c.head, "--not", deploy.Commit, "--")
+	newer := []string{"--max-age=" + committedAt, c.head, "--not", deploy.Commit, "--"}
+	since, _ := c.git(ctx, append([]string{"rev-list", "--header"}, newer...)...)
 	if id := changeID.FindString(header); id != "" && strings.Contains(since, id) {
 		return true
 	}
-	return since != "" && !c.reaches(ctx, deploy.Commit, "--branches", "--remotes")
+	if since == "" || c.reaches(ctx, deploy.Commit, "--branches", "--remotes") {
+		return false
+	}
+	deployed := c.filesOf(ctx, "--max-count=1", deploy.Commit, "--")
+	changed := c.filesOf(ctx, newer...)
+	return len(deployed) == 0 || slices.ContainsFunc(deployed, func(file string) bool { return slices.Contains(changed, file) })
+}
+
+// filesOf returns the files that some commits have changed.
+func (c *Checkout) filesOf(ctx context.Context, revisions ...string) []string {
+	names, _ := c.git(ctx, append([]string{"log", "--no-show-signature", "--no-renames", "--format=", "--name-only"}, revisions...)...)
+	return strings.FieldsFunc(names, func(r rune) bool { return r == '\n' })
 }
 
 // rewritten returns the head, and the commits that were amended or rebased in this clone to make it. Other entries of the reflogs

@@ -69,6 +69,7 @@ func TestOwnRewrittenCommit(t *testing.T) {
 		{"me", "git update-ref refs/remotes/origin/main HEAD; " + squash + withID, true},
 		{"me", "git update-ref refs/jj/keep/1 HEAD; " + squash, true},
 		{"me", "git reset -q --hard HEAD~", false},
+		{"me", "git reset -q --hard HEAD~; c unrelated", false},
 		{"me", "export GIT_COMMITTER_DATE=2020-01-01T00:00; " + squash, false},
 	} {
 		dir := t.TempDir()
