@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -27,6 +28,9 @@ func (p Path) Package() (name, version string) {
 	if strings.HasPrefix(name, "unit-") || strings.HasPrefix(name, "etc-") { // NixOS makes these, as in "etc-sysctl.d-60-nixos.conf"
 		return name, ""
 	}
+	if textFile.MatchString(name) {
+		return name, ""
+	}
 	for i := range len(name) - 1 {
 		if name[i] != '-' || isLetter(name[i+1]) {
 			continue
@@ -39,6 +43,9 @@ func (p Path) Package() (name, version string) {
 	}
 	return name, ""
 }
+
+// textFile matches the name of a configuration file or a script, in which a number is not a version, as in "wg-0.conf".
+var textFile = regexp.MustCompile(`\.(conf|cfg|cnf|ini|json|toml|ya?ml|xml|env|rules|zone|sh|py|sql|txt)$`)
 
 func isLetter(c byte) bool { return 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' }
 

@@ -27,6 +27,7 @@ func TestPackage(t *testing.T) {
 		"nixos-system-app-26.05.1":    {"nixos-system-app", "26.05.1"},
 		"etc-hostname":                {"etc-hostname", ""},
 		"unit-sshd.service":           {"unit-sshd.service", ""},
+		"wg-0.conf":                   {"wg-0.conf", ""},
 		"system-path":                 {"system-path", ""},
 		"source":                      {"source", ""},
 		"python3.12-requests-2.31.0":  {"python3.12-requests", "2.31.0"},
