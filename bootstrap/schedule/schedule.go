@@ -212,7 +212,7 @@ func checkRunOnce(p *proposal.Proposal, stages []Stage) error {
 	for _, st := range stages {
 		for _, c := range st.Changes {
 			if first := begun[c.Component]; first != "" && c.Role.RunsOnce {
-				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put that host into the first wave, or first apply with", tfhosts.Flag("--on", c.Host)),
+				return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("put that host into the first wave, or first select only that host, with", tfhosts.Flag("--on", c.Host)),
 					fmt.Errorf("circuit %s has a step with run_once on %s, but %s would come first", p.Circuits[c.Component].Name, c.Host, first))
 			}
 		}

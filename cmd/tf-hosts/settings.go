@@ -58,14 +58,14 @@ func (p *program) onOrAll() []string { return []string{cmp.Or(p.env.Value("TF_HO
 // stateDirOf returns BOOTSTRAP_STATE_DIR, absolute.
 func stateDirOf(env setup.Environment) (string, error) {
 	dir, err := directory(env, "BOOTSTRAP_STATE_DIR", "XDG_STATE_HOME", ".local/state")
-	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir), trust.CheckOwn(dir))
+	return dir, cmp.Or(err, trust.CheckOwn(dir), checkWriters("BOOTSTRAP_STATE_DIR", dir))
 }
 
 // workDirOf returns the working directory of a setup.
 func workDirOf(env setup.Environment, s *tfhosts.Setup) (string, error) {
 	stateDir, err := stateDirOf(env)
 	dir := workdir.Path(stateDir, s.Backend.Address)
-	return dir, cmp.Or(err, checkWriters("BOOTSTRAP_STATE_DIR", dir), trust.CheckOwn(dir))
+	return dir, cmp.Or(err, trust.CheckOwn(dir), checkWriters("BOOTSTRAP_STATE_DIR", dir))
 }
 
 // cacheDirOf returns TF_HOSTS_CACHE, absolute.

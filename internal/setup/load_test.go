@@ -297,6 +297,14 @@ func TestLoadFlagWinsOverEnvironment(t *testing.T) {
 	load(t, o)
 }
 
+func TestAllowAddsToItsVariable(t *testing.T) {
+	env := write(t, minimal, "TF_HOSTS_ALLOW=resume").Env
+	env.Flag = func(name string) (string, bool) { return "unhealthy:a", name == "allow" }
+	if got := env.Value("TF_HOSTS_ALLOW"); got != "resume,unhealthy:a" {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestLoadWithoutSecretsReadsNone(t *testing.T) {
 	o := write(t, `{"version": 1, "nodes": {"a": {"nixos_conf": "c", "host": "h"}}, "http_backend": {"username": "u", "password_file": "missing"}}`)
 	if p := problemsOf(t, o); p[0].Path != "$.http_backend.password_file" {

@@ -95,6 +95,9 @@ func (e Environment) Lookup(name string) (value, origin string) {
 			if v.Bool && value == "0" { // --bootstrap=false overrides BOOTSTRAP=1
 				value = ""
 			}
+			if given := e.getenv(name); name == "TF_HOSTS_ALLOW" && given != "" { // the flag from a hint must not take back a consent
+				value = given + "," + value
+			}
 			return value, FromFlag
 		}
 	}
