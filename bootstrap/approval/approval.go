@@ -159,7 +159,7 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 	if len(paused) >= a.cfg.Selected {
 		return hint
 	}
-	return append(hint, tfhosts.LeaveOut("to deploy only other nodes", paused, a.cfg.On, a.cfg.IsSavedPlan)...)
+	return append(hint, tfhosts.LeaveOut("if the release is good for the other nodes, and you want to give it to them", paused, a.cfg.On, a.cfg.IsSavedPlan)...)
 }
 
 // AcceptDifferences asks whether to apply changes that the approved proposal did not show. It refuses them if there is nobody to ask.

@@ -336,7 +336,7 @@ func completeAddresses(ctx context.Context, p *program, draft *setup.Draft, user
 		for _, name := range missing {
 			flags = append(flags, "--host", name+"="+addressOfName(name))
 		}
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("if their names are their addresses, add", tfhosts.Flag(flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("give each address as NAME=ADDRESS; if ssh finds the hosts by their names, add", tfhosts.Flag(flags...)).Say("to leave a system out: --on '!"+missing[0]+"'"),
 			fmt.Errorf("no address is known for %s", strings.Join(missing, ", ")))
 	}
 	p.log.Notice("enter the address of each host as [USER@]HOST[:PORT], nothing to use its name, or - to leave it out; the default user is " + cmp.Or(strings.Trim(username, tfhosts.OwnLogin), "the one that ssh chooses"))

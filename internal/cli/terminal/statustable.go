@@ -141,7 +141,7 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	case o.Paused:
 		hint = hint.Advise("deploys are paused until you revert the release; if you have fixed it, apply with", tfhosts.Flag("--allow", "resume"))
 	case o.Tainted && o.Running != "" && o.Running == o.Pending:
-		hint = hint.Say("it runs the system of your setup, and needs another deploy")
+		hint = hint.Say("it runs the system of your setup; fix the cause, and apply again")
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:
 		hint = hint.Say("it still needs the system of your setup")
 	case o.Unknown():
