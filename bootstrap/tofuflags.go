@@ -218,11 +218,11 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		case flag.value && !arg.hasValue:
 			errs = append(errs, fmt.Errorf("-%s needs a value", arg.Flag))
 		case arg.Flag == "destroy" && verb.Name == "apply" && arg.IsOn():
-			return a, tfhosts.WithExit(tfhosts.ExitUsage, "use the command destroy instead, with your other flags", errors.New("-destroy is not supported"))
+			errs = append(errs, errors.New("-destroy is not supported: use the command destroy instead"))
 		case arg.Flag == "v", arg.Flag == "version": // OpenTofu would print its version instead of running the verb
 			errs = append(errs, fmt.Errorf("-%s is not supported: to see everything, use --verbose; to see the version, use --version without a command", arg.Flag))
 		case arg.Flag == "dry-run" && verb.Selects:
-			return a, tfhosts.WithExit(tfhosts.ExitUsage, "use the command plan instead, with your other flags", errors.New("-dry-run is not supported"))
+			errs = append(errs, errors.New("-dry-run is not supported: use the command plan instead"))
 		case arg.Flag == "lock" && arg.IsOn():
 			a.lock = true
 		case arg.Flag == "lock" && verb.Writes:
