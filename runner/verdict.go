@@ -193,12 +193,12 @@ func explainDefault(h *host.Host, s system.State, f *failure) {
 	switch {
 	case s.EarlierLoader != "":
 		source += ", because the firmware still starts " + s.EarlierLoader
-		f.hint = tfhosts.Say("put the new boot loader first in the firmware's boot order, for example with efibootmgr; or set boot.loader.efi.canTouchEfiVariables, and apply with --install-bootloader")
+		f.hint = tfhosts.Advise("put the new boot loader first in the firmware's boot order, for example with efibootmgr; or set boot.loader.efi.canTouchEfiVariables, and apply with", installLoader(h))
 	case s.LoaderVariable != "":
 		source = "the EFI variable LoaderEntry" + s.LoaderVariable
 		f.hint = tfhosts.Advise("remove the variable, then apply again", h.Exec("bootctl", "set-"+strings.ToLower(s.LoaderVariable), ""))
 	default:
-		f.hint = tfhosts.Say("check whether the boot partition is mounted, and whether the system selects another entry, as GRUB does with default = \"saved\"; to install the boot loader again, apply with --install-bootloader")
+		f.hint = tfhosts.Advise("check whether the boot partition is mounted, and whether the system selects another entry, as GRUB does with default = \"saved\"; to install the boot loader again, apply with", installLoader(h))
 	}
 	f.err = fmt.Errorf("%w; the default is from %s", f.err, source)
 }
@@ -269,6 +269,11 @@ func succeed(h *host.Host, want system.Wanted, s system.State, reason string, v 
 		v.Message += "; the boot loader was installed"
 	}
 	mentionRestart(h, want, s, v)
+}
+
+// installLoader returns the flags that install the boot loader of only this host. Without --on, every node would be deployed again.
+func installLoader(h *host.Host) tfhosts.Command {
+	return tfhosts.Flag("--on", h.Name, "--install-bootloader")
 }
 
 // rebootCommand returns the command that reboots the host, on trial unless it is this machine.
@@ -429,7 +434,7 @@ func explainRollback(h *host.Host, o guard.Outcome, f *failure) {
 	case o.Kind == guard.Restarted:
 		f.hint = tfhosts.Advise("apply again; if it was not a power cut or somebody's reboot, see the end of the last boot", h.SSHRoot("journalctl --boot=-1 --lines=50"))
 	case loaderFailed(o) && !h.Settings.InstallBootloader:
-		f.hint = tfhosts.Say("fix the error of the boot loader above; if the loader is missing or damaged, apply with --install-bootloader")
+		f.hint = tfhosts.Advise("fix the error of the boot loader above; if the loader is missing or damaged, apply with", installLoader(h))
 	case isUnhealthy: // a check by hand would ask the old system
 		f.hint = tfhosts.Advise("see what the new system logged before the rollback", h.SSHRoot("journalctl --boot --lines=200"))
 		if len(f.units) == 0 {
