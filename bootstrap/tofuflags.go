@@ -205,6 +205,7 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		scope:           fleet.Scope{Destroy: verb.Name == "destroy", RefreshOnly: verb.Name == "drift"},
 	}
 	var errs []error
+	hint := "remove these flags"
 	for _, arg := range SplitArguments(words) {
 		flag := tofuFlags[arg.Flag]
 		if flag.file && arg.hasValue {
@@ -218,11 +219,13 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 		case flag.value && !arg.hasValue:
 			errs = append(errs, fmt.Errorf("-%s needs a value", arg.Flag))
 		case arg.Flag == "destroy" && verb.Name == "apply" && arg.IsOn():
-			errs = append(errs, errors.New("-destroy is not supported: use the command destroy instead"))
+			errs = append(errs, errors.New("-destroy is not supported"))
+			hint = "use the command destroy instead, with your other flags"
 		case arg.Flag == "v", arg.Flag == "version": // OpenTofu would print its version instead of running the verb
 			errs = append(errs, fmt.Errorf("-%s is not supported: to see everything, use --verbose; to see the version, use --version without a command", arg.Flag))
 		case arg.Flag == "dry-run" && verb.Selects:
-			errs = append(errs, errors.New("-dry-run is not supported: use the command plan instead"))
+			errs = append(errs, errors.New("-dry-run is not supported"))
+			hint = "use the command plan instead, with your other flags"
 		case arg.Flag == "lock" && arg.IsOn():
 			a.lock = true
 		case arg.Flag == "lock" && verb.Writes:
@@ -266,7 +269,7 @@ func parseArguments(verb tfhosts.Verb, words []string, callerDir string, paralle
 	if verb.Name == "apply" && len(a.operands) > 0 {
 		a.savedPlan = absolute(callerDir, a.operands[0])
 	}
-	return a, tfhosts.WithExit(tfhosts.ExitUsage, "remove these flags", errors.Join(errs...))
+	return a, tfhosts.WithExit(tfhosts.ExitUsage, hint, errors.Join(errs...))
 }
 
 // addToScope adds a flag that decides what a plan contains.
