@@ -161,6 +161,17 @@ func TestActivationThatFailed(t *testing.T) {
 	}
 }
 
+func TestHintOfAFailedBootLoader(t *testing.T) {
+	h := host.New(host.Config{Name: "app1"})
+	outcome := guard.Outcome{Result: "rolled_back", Log: []string{"Failed to install bootloader"}}
+	for isRollback, want := range map[bool]string{false: "--on app1 --install-bootloader", true: "NIXOS_INSTALL_BOOTLOADER=1"} {
+		f := failureOf(h, notActivated(h, guard.Activation{}, outcome, &tfhosts.Verdict{Rollback: isRollback}))
+		if !strings.Contains(f.hint.String(), want) {
+			t.Errorf("rollback %t: hint = %q, want %q in it", isRollback, f.hint, want)
+		}
+	}
+}
+
 func TestHintOfAFailedLogin(t *testing.T) {
 	h := host.New(host.Config{Node: tfhosts.Node{Host: "app1.test", KeyFile: "/key"}})
 	for _, tt := range []struct {

@@ -276,6 +276,11 @@ func installLoader(h *host.Host) tfhosts.Command {
 	return tfhosts.Flag("--on", h.Name, "--install-bootloader")
 }
 
+// repairLoader returns the command that installs the boot loader of the host's profile, and deploys nothing.
+func repairLoader(h *host.Host) tfhosts.Command {
+	return h.Exec("env", "NIXOS_INSTALL_BOOTLOADER=1", "/nix/var/nix/profiles/system/bin/switch-to-configuration", "boot")
+}
+
 // rebootCommand returns the command that reboots the host, on trial unless it is this machine.
 func rebootCommand(h *host.Host) tfhosts.Hint {
 	if h.Settings.Local {
@@ -345,6 +350,8 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		explainRollback(h, o, f)
 		if a.OnlyKeys || o.Kind == guard.KeyFailed {
 			f.hint = tfhosts.Advise("correct the key and apply again; to see what the host has logged", h.SSHRoot("journalctl --boot --lines=200"))
+		} else if v.Rollback && loaderFailed(o) { // an apply would deploy the system that the user wants to leave
+			f.hint = tfhosts.Advise("fix the error of the boot loader above, and roll back again; if the loader is missing or damaged, first install it", repairLoader(h))
 		} else if v.Rollback && len(o.Cause) > 0 && o.Kind == guard.ScriptFailed {
 			f.hint = tfhosts.Say("fix the error above; if the host has lost a key, bring it back with an apply first, because a rollback sends none")
 		} else if late := lateKeys(a.Keys); len(late) > 0 && o.Kind == guard.TimedOut {
@@ -359,7 +366,7 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 			f.hint = tfhosts.Say("if the activation fails with the old keys too, they are not its cause; another apply then keeps the new keys")
 		}
 		if loaderFailed(o) {
-			f.hint = tfhosts.Advise("do not reboot before the boot loader is complete; fix the error above, then install it", h.Exec("env", "NIXOS_INSTALL_BOOTLOADER=1", "/nix/var/nix/profiles/system/bin/switch-to-configuration", "boot"))
+			f.hint = tfhosts.Advise("do not reboot before the boot loader is complete; fix the error above, then install it", repairLoader(h))
 		}
 	case "init_changed":
 		f.err = errors.New("the new system needs a reboot: its init interface changed (exit 100); nothing was activated")

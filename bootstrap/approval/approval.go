@@ -202,9 +202,13 @@ func Agree(ask func(string) (bool, error), question string) error {
 	return nil
 }
 
-// ErrForeign returns the error for a plan that would change hosts outside of its selection.
+// ErrForeign returns the error for a plan that would change hosts outside of its selection. The addresses are sorted.
 func ErrForeign(addresses []string) error {
-	target, _, _ := strings.Cut(addresses[0], `["`)
-	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("apply that first, on all hosts, with", tfhosts.Flag("-target="+target)),
+	var targets []string
+	for _, address := range addresses {
+		resource, _, _ := strings.Cut(address, `["`)
+		targets = append(targets, "-target="+resource)
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("apply that first, without selecting hosts, and with", tfhosts.Flag(slices.Compact(targets)...)),
 		fmt.Errorf("OpenTofu cannot plan these hosts without changing others: %s", proposal.List(addresses)))
 }

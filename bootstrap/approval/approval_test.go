@@ -3,10 +3,12 @@ package approval
 import (
 	"errors"
 	"io"
+	"strings"
 	"testing"
 
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 func answer(yes bool, err error) Config {
@@ -83,5 +85,13 @@ func TestDifferencesNeedAnAnswer(t *testing.T) {
 		if err := New(row.cfg).AcceptDifferences(t.Context(), "wave 2", row.d); (err == nil) != row.want {
 			t.Errorf("%s: %v", name, err)
 		}
+	}
+}
+
+func TestHintCoversAllForeignChanges(t *testing.T) {
+	err := ErrForeign([]string{`conn3x_file.a["web1"]`, `conn3x_file.a["web2"]`, `conn3x_file.b["web2"]`})
+	exit, _ := errors.AsType[*tfhosts.ExitError](err)
+	if hint := exit.Hint.String(); !strings.HasSuffix(hint, ": -target=conn3x_file.a -target=conn3x_file.b") {
+		t.Errorf("hint = %q, want each resource once", hint)
 	}
 }

@@ -76,7 +76,7 @@ func (e *stoppedError) Unwrap() error { return e.err }
 
 // StartHint returns how to start the state server on a node.
 func StartHint(node string) tfhosts.Hint {
-	return tfhosts.Advise("start it", tfhosts.Cmd("ssh", node, "--", "systemctl", "start", tfhosts.StateServerUnit))
+	return tfhosts.Advise("start it", tfhosts.Cmd("exec", "--on", node, "--sudo", "--", "systemctl", "start", tfhosts.StateServerUnit))
 }
 
 // unreachableError explains that no backend answers (exit code 5). known is set if this machine
