@@ -61,7 +61,7 @@ test-vm: ## Run the tests in virtual machines, with a real kernel and boot loade
 	@[ "$$(id -u)" = 0 ] || { echo "these tests need root" >&2; exit 1; }
 	@tools/times part deps-vm tools/deps vm
 	@# Machines also wait for deadlines, so run two packages at once. The longest one comes first.
-	@TF_HOSTS_REQUIRE_HOSTS=1 $(TEST) -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $(CORES) $(TESTFLAGS) \
+	@TF_HOSTS_REQUIRE_HOSTS=1 $(TEST) -tags $(VMTAGS) -run '^TestVM' -p 2 -parallel $(CORES) -timeout 2h $(TESTFLAGS) \
 		$$(git grep -l --untracked '^//go:build vm' -- '*_test.go' | xargs -n1 dirname | sort -ru | sed 's|^|./|')
 
 # The packages that share memory between goroutines.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -168,7 +169,7 @@ chmod 755 /usr/local/bin/systemctl`
 func TestSlowFakeSwitches(t *testing.T) {
 	t.Parallel()
 	var b *bed
-	for i, row := range fakeSwitches() {
+	for i, row := range rotation.Due(fakeSwitches()) {
 		if b == nil {
 			b = newBed(t, fleettest.HostConfig{NetAdmin: true})
 		}

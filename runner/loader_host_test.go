@@ -59,22 +59,12 @@ func (b *bed) wantLoader(req runner.Request, status tfhosts.Status, system, load
 	return v
 }
 
-func TestSlowChangeOfTheBootLoader(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	grub, systemdBoot := b.withLoader("a", "grub"), b.withLoader("b", "systemd-boot")
-	b.wantLoader(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
-	b.wantLoader(runner.Request{Built: b.withLoader("half", "systemd-boot", "fails")}, tfhosts.RolledBack, grub, "grub")
-	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Deployed, systemdBoot, "systemd-boot")
-	b.shell("rm /boot/sd.efi; echo other >/boot/firmware")
-	b.wantLoader(runner.Request{Built: systemdBoot, Settings: tfhosts.NodeSettings{InstallBootloader: true}}, tfhosts.Deployed, systemdBoot, "systemd-boot")
-}
-
 func TestSlowBootLoaderIsInstalledAgain(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
 	grub, systemdBoot, limine := b.withLoader("a", "grub"), b.withLoader("b", "systemd-boot"), b.withLoader("c", "limine")
 	b.wantLoader(runner.Request{Built: grub}, tfhosts.Deployed, grub, "grub")
+	b.wantLoader(runner.Request{Built: b.withLoader("half", "systemd-boot", "fails")}, tfhosts.RolledBack, grub, "grub")
 	b.wantLoader(runner.Request{Built: systemdBoot}, tfhosts.Deployed, systemdBoot, "systemd-boot")
 
 	b.shell("rm /boot/sd.efi; echo other >/boot/firmware")

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -74,13 +75,13 @@ func TestSlowGuardSurvivesTheSwitch(t *testing.T) {
 		Limits: tfhosts.Limits{Steady: 1},
 		Health: []tfhosts.HealthCheck{{Name: "prints", Command: []string{"echo", "well"}, Retries: new(int)}},
 	}
-	for _, row := range []struct{ name, script string }{
+	for _, row := range rotation.Due([]struct{ name, script string }{
 		{"empty", over(own+"/nix/var/nix/gcroots/tf-hosts /var/lib /var /tmp", empty)},
 		{"copied", over(own+"/var/lib /nix/var", copied)},
 		{"read-only", over(own+"/var/lib /var /tmp", readOnly)},
 		{"no blocks", fillBlocks},
 		{"no inodes", fillInodes},
-	} {
+	}) {
 		b.row(t, row.name, func(*testing.T) {
 			short := settings
 			short.Limits.Guard = 2

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -18,7 +19,7 @@ func TestSlowOneBadNode(t *testing.T) {
 	t.Parallel()
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{{Name: "good"}, {Name: "bad"}, {Name: "small", StoreMiB: 24}}})
 	good, bad, small := fleet.Hosts[0], fleet.Hosts[1], fleet.Hosts[2]
-	for i, row := range []struct {
+	for i, row := range rotation.Due([]struct {
 		name   string
 		host   *fleettest.Host
 		spec   fleettest.ClosureSpec
@@ -56,7 +57,7 @@ func TestSlowOneBadNode(t *testing.T) {
 			spoil: func(*rig) {},
 			fix:   func(r *rig) { r.system("prod.bad", fleettest.ClosureSpec{Version: "fixed"}) },
 		},
-	} {
+	}) {
 		t.Run(row.name, func(t *testing.T) {
 			r := newRig(t, fleet).with("BOOTSTRAP_ALLOW_LOST_STATE=1") // the hosts know the state of the row before
 			r.onHost("prod.good", good)

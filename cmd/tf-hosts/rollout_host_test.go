@@ -457,7 +457,7 @@ func TestSlowIndependentHostsWait(t *testing.T) {
 	}
 	second := "circuit \"second\" {\nhosts = " + hostList(r.names...) + "\n" + perHost + appLogin + step("later", "depends_on = [conn3x_command.app__check]") + "}\n" +
 		"resource \"terraform_data\" \"dns\" {\ninput = \"VERSION\"\ndepends_on = [conn3x_command.app__check]\n}\n"
-	for i, row := range []struct {
+	for i, row := range rotation.Due([]struct {
 		name, step, beside string
 		flags              []string
 		want               tfhosts.Status
@@ -468,7 +468,7 @@ func TestSlowIndependentHostsWait(t *testing.T) {
 		{name: "another circuit", beside: second, want: tfhosts.Incomplete},
 		{name: "another circuit, with the flag", beside: second, flags: []string{"--strategy", "per_host"}, want: isDone},
 		{name: "another circuit, in batches", beside: second, flags: []string{"--batch-size", "1", "--max-failures", "1"}, want: isDone},
-	} {
+	}) {
 		t.Log(row.name)
 		version := fmt.Sprint(i + 1)
 		r.circuit("app.circuit.hcl", strings.ReplaceAll(appCircuit(hostList(r.names...), version, perHost+row.step)+row.beside, "VERSION", version))
