@@ -46,7 +46,7 @@ func (m machine) losesPassword() {
 		Boot:  &fleettest.BootSpec{Loader: m.loader, Params: []string{"immutable=1"}},
 		Files: map[string]string{"activation/users": "usermod -p ! ops"},
 	})
-	req := runner.Request{Built: bad.Out, Node: m.node(""), Settings: rebooting(120)}
+	req := runner.Request{Built: bad.Out, Node: m.node(""), Settings: rebooting(m.deadlineAfterLogin())}
 	req.Node.Username = "ops"
 	req.Settings.BecomePasswordFile = m.passwordFile("secret")
 	v := m.deploy(req)

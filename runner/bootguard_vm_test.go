@@ -167,13 +167,18 @@ func (m machine) survivesTwoBadSystems() {
 	m.wantBootsAgain(booted)
 }
 
-func (m machine) keepsGoodKernel() {
-	// The test waits until the deadline has passed, so it follows the last boot. On an idle machine, that takes 12 seconds.
+// deadlineAfterLogin returns a deadline in seconds that leaves time to log in. Tests wait until it has passed, so it follows the
+// duration of the last boot. On an idle machine, that takes 12 seconds.
+func (m machine) deadlineAfterLogin() int {
 	microseconds, err := strconv.Atoi(m.shell("systemctl is-system-running --wait >/dev/null || :; systemctl show --property=FinishTimestampMonotonic --value"))
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	deadline := max(60, 3*microseconds/1e6)
+	return max(60, 3*microseconds/1e6)
+}
+
+func (m machine) keepsGoodKernel() {
+	deadline := m.deadlineAfterLogin()
 	m.shell(`echo secret >/root/secret
 		mkdir -p /run/further/extra && cd /run/further && echo further >extra/further
 		find extra | busybox cpio -o -H newc >/boot/further.cpio`)
