@@ -101,13 +101,22 @@ func onEachLoader(t *testing.T, run func(t *testing.T, m machine)) {
 // TestVMOtherCasesOfTheBootGuard runs them with the other one.
 func TestVMBootGuard(t *testing.T) {
 	onEachLoader(t, func(t *testing.T, m machine) {
-		if m.loader == fleettest.GRUB {
-			m.row(t, "panic", func(*testing.T) { m.rollsBack(fleettest.Panics, 0, "Kernel panic") })
-			m.row(t, "initrd without a disk", func(*testing.T) { m.findsNoDisk() })
-			m.row(t, "failed health check", func(*testing.T) { m.failsHealthCheck() })
-		} else {
-			m.row(t, "dead network", func(*testing.T) { m.hasNoNetwork() })
-			m.row(t, "two systems that panic", func(*testing.T) { m.survivesTwoBadSystems() })
+		for _, row := range rotation.Due([]struct { // the loaders take turns in the same order as in onEachLoader
+			loader fleettest.Loader
+			name   string
+			run    func()
+		}{
+			{fleettest.SystemdBoot, "dead network", m.hasNoNetwork},
+			{fleettest.GRUB, "panic of the kernel and of the initrd", func() {
+				m.rollsBack(fleettest.Panics, 0, "Kernel panic")
+				m.findsNoDisk()
+			}},
+			{fleettest.SystemdBoot, "two systems that panic", m.survivesTwoBadSystems},
+			{fleettest.GRUB, "failed health check", m.failsHealthCheck},
+		}) {
+			if row.loader == m.loader {
+				m.row(t, row.name, func(*testing.T) { row.run() })
+			}
 		}
 		m.row(t, "good kernel", func(*testing.T) { m.keepsGoodKernel() })
 	})

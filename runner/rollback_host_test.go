@@ -11,6 +11,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
+	"fediversity.eu/tf-hosts/internal/testbed/rotation"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -29,8 +30,8 @@ var errKilled = errors.New("the deployer was killed")
 // the rollback. The next deploy must report what it finds.
 func TestSlowRollbackKilled(t *testing.T) {
 	t.Parallel()
-	const hosts = 4
-	beds := newBeds(t, fleettest.Hosts(hosts)...)
+	quarters := rotation.Due([]int{0, 1, 2, 3}) // of the steps, each on its own host
+	beds := newBeds(t, fleettest.Hosts(len(quarters))...)
 	settings := tfhosts.NodeSettings{Limits: tfhosts.Limits{Connect: 4, Command: 12, Copy: 15, Activate: 20, Guard: 5}}
 	settings.Health = []tfhosts.HealthCheck{{Name: "true", Command: []string{"true"}, When: tfhosts.HealthBoth}}
 	one := beds[0].closure(fleettest.ClosureSpec{Name: "one", Bare: true})
@@ -96,7 +97,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 
 	for i, b := range beds {
 		wg.Go(func() {
-			for n := i; n < len(ops); n += hosts {
+			for n := quarters[i]; n < len(ops); n += 4 {
 				op := ops[n]
 				began := slices.Index(ops, "activate.start")
 				v, _ := rollback(b, op)

@@ -1,12 +1,22 @@
 # Runs once, inside the base image: makes Debian look like a NixOS host.
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
 # What a boot of two seconds needs nothing of, or would differ from NixOS by.
-for unit in console-getty.service getty.target apt-daily.timer apt-daily-upgrade.timer \
-	dpkg-db-backup.timer ldconfig.service systemd-journal-catalog-update.service \
-	systemd-update-done.service fstrim.timer e2scrub_all.timer \
-	systemd-sysusers.service systemd-remount-fs.service dev-hugepages.mount dev-mqueue.mount run-lock.mount; do
+for unit in console-getty.service getty.target systemd-sysusers.service systemd-remount-fs.service run-lock.mount \
+	initrd-switch-root.target modprobe@.service rescue.service rescue.target; do
 	ln -sfn /dev/null "/etc/systemd/system/$unit"
 done
+# Each loaded unit costs time in every switch and in every search for failed units, even if it is masked or never starts.
+for link in /usr/lib/systemd/system/sysinit.target.wants/* /usr/lib/systemd/system/sockets.target.wants/*; do
+	case ${link##*/} in
+	dbus.socket | systemd-journald* | systemd-journal-flush.service | systemd-sysctl.service | systemd-tmpfiles-setup.service) ;;
+	*) rm "$link" ;;
+	esac
+done
+rm -f /etc/systemd/system/*.wants/sshd-keygen.service /etc/systemd/system/*.wants/systemd-pstore.service \
+	/etc/systemd/system/*.wants/*.timer /etc/systemd/system/*.wants/remote-fs.target \
+	/usr/lib/systemd/system/*.wants/*.timer /usr/lib/systemd/system/*.wants/*.path
+ln -sfn /usr/lib/systemd/system/multi-user.target /etc/systemd/system/default.target
+sed -i /pam_motd/d /etc/pam.d/sshd # it starts several programs at each login
 # systemd runs every generator at each boot and at each daemon-reload, so at each switch. They find nothing here.
 mkdir -p /etc/systemd/system-generators
 for generator in debug fstab getty gpt-auto hibernate-resume rc-local run ssh system-update tpm2; do
