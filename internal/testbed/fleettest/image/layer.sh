@@ -2,7 +2,7 @@
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
 # What a boot of two seconds needs nothing of, or would differ from NixOS by.
 for unit in console-getty.service getty.target systemd-sysusers.service systemd-remount-fs.service run-lock.mount \
-	initrd-switch-root.target modprobe@.service rescue.service rescue.target; do
+	e2scrub_all.timer initrd-switch-root.target modprobe@.service rescue.service rescue.target; do
 	ln -sfn /dev/null "/etc/systemd/system/$unit"
 done
 # Each loaded unit costs time in every switch and in every search for failed units, even if it is masked or never starts.
