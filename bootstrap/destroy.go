@@ -78,9 +78,10 @@ func (r *run) destroyWithBackend(ctx context.Context, scope fleet.Scope, nodeSta
 	if self := r.loaded.Setup.Self; self != nil && before[self.Node].ID != r.loaded.Setup.Machines[self.Node].ID {
 		nodeStays = false
 	}
-	if errors.Is(err, approval.ErrDeclined) && detaches {
-		err = errors.Join(err, r.state.Reattach())
-		nodeStays = false
+	if detaches {
+		if isAttached, failure := r.state.Reattach(ctx); isAttached || failure != nil {
+			return errors.Join(err, failure, unlock())
+		}
 	}
 	if uerr := unlock(); uerr != nil {
 		r.env.Events.Notice(fmt.Sprintf("could not release the lock on the backend, which is normal if the backend no longer runs: %v", uerr))

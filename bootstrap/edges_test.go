@@ -14,12 +14,9 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"github.com/tidwall/gjson"
-	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/state"
-	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -180,30 +177,6 @@ func TestSlowALostDetachedStateCanBeGivenUp(t *testing.T) {
 	s.allowLost = true
 	if out := s.bootstrap(0); len(out.deployed) != 2 {
 		t.Errorf("deployed %q, want all", out.deployed)
-	}
-}
-
-func TestSavedStateNeverReplacesAnotherRunWithTheSameSerial(t *testing.T) {
-	r := newRig(t, 2)
-	r.want(0, "apply")
-	work := r.workDir()
-	last := []byte(r.want(0, "state-pull").stdout)
-	ours, err := sjson.SetBytes(last, "serial", gjson.GetBytes(last, "serial").Int()+1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := workdir.MakePrivate(filepath.Join(work, "runs", "dead")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(work, "runs", "dead", workdir.ErroredState), ours, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	r.work = "other-machine"
-	r.want(0, "state-rm", "prod.app1")
-	r.work = ""
-	r.want(tfhosts.ExitSalvage, "taint", "prod.app0")
-	if got := r.want(0, "state-list").stdout; strings.Contains(got, "app1") {
-		t.Errorf("what the other run stored is gone: %s", got)
 	}
 }
 

@@ -135,6 +135,20 @@ func TestSlowFaultEncryptedState(t *testing.T) {
 					}
 					wantBytes(t, "what was salvaged", r.last(t), errored)
 				}},
+				{"conflict", true, func(t *testing.T) {
+					r.change()
+					r.host.Fault(foreigntest.Post, foreigntest.Times(4, foreigntest.Fault{Status: http.StatusRequestEntityTooLarge})...)
+					r.wantCode(t, tfhosts.ExitSalvage, "apply")
+					r.host.Calm()
+					r.onMachine("colleague").wantCode(t, 0, "taint", "prod.state")
+					if code, err := r.restore(false); code != 0 {
+						t.Fatal(err)
+					}
+					wantEncrypted(t, "the merged state", r.last(t))
+					if out := r.wantCode(t, 0, "apply"); len(out.deployed) != 1 || out.deployed[0] != "prod.state" {
+						t.Errorf("the next apply deployed %q, want only the node that the colleague has tainted", out.deployed)
+					}
+				}},
 				{"journal", false, func(t *testing.T) {
 					r.change()
 					r.killApply(t, "relay.post")

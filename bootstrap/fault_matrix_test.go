@@ -93,7 +93,7 @@ func faultRows() []faultRow {
 			{name: "GET cut off once", run: during(foreigntest.Get, codes{}, foreigntest.Fault{Truncate: true})},
 			{name: "GET old serial", run: refused(3, "went back", changed(map[string]any{"serial": -1}), 1)},
 			{name: "GET other lineage", run: refused(3, "lineage", changed(map[string]any{"lineage": "another"}), 1)},
-			{name: "GET 0 resources", run: refused(3, "resources", changed(map[string]any{"resources": []any{}}), 1)},
+			{name: "GET 0 resources", run: refused(3, "prod.app0", changed(map[string]any{"resources": []any{}}), 1)},
 			{name: "GET 404 after the first look", run: lostBehindTheLook(status(404))},
 			{name: "GET other lineage after it", run: lostBehindTheLook(changed(map[string]any{"lineage": "another"}))},
 			{name: "wrong password", not: map[string]string{ours: "401, above", gitlab: "401, above"}, run: wrongPassword},

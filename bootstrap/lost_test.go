@@ -103,19 +103,16 @@ func TestSlowAStateThatTheServerKnowsToBeLost(t *testing.T) {
 	}
 }
 
-// If the backend has another state, state-restore does not help. The command in the hint must.
+// This machine has never seen the older state, so the command in the hint merges the two. OpenTofu must accept the result.
 func TestSlowHintOfAStateThatWentBack(t *testing.T) {
 	t.Parallel()
 	r := newRigThatWentBack(t)
 	hint := hintOf(r.want(tfhosts.ExitLostState, "apply").err)
-	_, push, ok := strings.Cut(hint, "tf-hosts state push ")
-	if !ok || strings.Contains(hint, "state restore") {
-		t.Fatalf("hint: %s", hint)
+	if code, err := r.restore(false); code != 0 || !strings.Contains(hint, "tf-hosts state restore") {
+		t.Fatalf("%v, after the hint: %s", err, hint)
 	}
-	last, _, _ := strings.Cut(push, ";")
-	r.want(0, "state-push", last)
 	if out := r.want(0, "apply"); len(out.deployed) > 0 {
-		t.Errorf("after the push: deployed %q", out.deployed)
+		t.Errorf("after the merge: deployed %q", out.deployed)
 	}
 }
 

@@ -226,7 +226,7 @@ func (r *run) stateConfig() state.Config {
 		Setup: r.loaded.Setup, Nodes: r.req.graphNodes(r.loaded.Setup).KnownEntries(), Verb: r.req.Verb, StateDir: r.env.StateDir,
 		Force: r.req.Verb.Name == "state-push" && IsFlagOn(r.args.flags, "force", false), ExitCodeMatters: r.args.detailedExitcode,
 		Bootstrap: r.req.Bootstrap, AllowLost: r.req.AllowLost, ReclaimOwnLock: r.req.ReclaimOwnLock, SelfServed: r.servesItself(),
-		Engine: r.tofu.Engine(), Wait: r.env.Wait, Forward: r.loaded.forward, Readable: r.tofu.Readable,
+		Engine: r.tofu.Engine(), Wait: r.env.Wait, Forward: r.loaded.forward, Readable: r.tofu.Readable, Encrypt: r.tofu.Encrypt,
 		Events: r.env.Events, Fault: r.env.Fault, LastResort: r.env.Stderr,
 	}
 }

@@ -119,6 +119,11 @@ func (r *run) runCommand(ctx context.Context, scope fleet.Scope) (err error) {
 	if len(operands) > 0 && (isPush || r.req.Verb.Name == "show") {
 		operands[0] = absolute(r.env.CallerDir, operands[0])
 	}
+	if isPush {
+		if err := r.state.CheckPush(ctx, operands[0]); err != nil {
+			return err
+		}
+	}
 	if err := r.env.Fault.At("verb." + r.req.Verb.Name); err != nil {
 		return err
 	}
@@ -139,7 +144,7 @@ func (r *run) runCommand(ctx context.Context, scope fleet.Scope) (err error) {
 	case err != nil:
 		return r.state.PushError(err)
 	}
-	return r.state.GiveUpWaiting()
+	return r.state.AfterPush()
 }
 
 // UpgradeProviders pins the newest versions of the providers that the configuration allows, like "tofu init

@@ -190,10 +190,15 @@ func (c *Config) warnIfLocked(ctx context.Context, backend any) {
 }
 
 // Readable returns a state without its encryption, outside of a run. Args can have variables for the encryption.
-func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error) {
+func (c *Config) Readable(ctx context.Context, body []byte) ([]byte, error) {
 	if !tofudir.NeedsTofu(c.Setup, c.Environ, body) {
 		return body, nil
 	}
+	return c.withTofu(ctx, func(w *tofudir.Dir) ([]byte, error) { return w.Readable(ctx, body) })
+}
+
+// withTofu converts a state with an OpenTofu that has the user's configuration.
+func (c *Config) withTofu(ctx context.Context, convert func(*tofudir.Dir) ([]byte, error)) (_ []byte, err error) {
 	// Neither the executable nor the steps are used, but the configuration names them.
 	own := Config{
 		Loaded: Loaded{Setup: c.Setup, Steps: provider.NewRuntime(provider.RuntimeConfig{})},
@@ -210,7 +215,7 @@ func (c *Config) Readable(ctx context.Context, body []byte) (_ []byte, err error
 	if err != nil {
 		return nil, err
 	}
-	body, err = r.tofu.Readable(ctx, body)
+	body, err := convert(r.tofu)
 	return body, errors.Join(err, r.close())
 }
 

@@ -246,7 +246,7 @@ func scenarios() []scenario {
 				state := []byte(w.onBackend().Raw)
 				serial := gjson.GetBytes(state, "serial").Int()
 				state = bytes.Replace(state, fmt.Appendf(nil, `"serial":%d`, serial), fmt.Appendf(nil, `"serial":%d`, serial+1), 1)
-				dir := filepath.Join(w.workDir(), "runs", "20260101T000000.000Z-dead")
+				dir := filepath.Join(w.workDir(), "runs", w.ledger(t).Run.RunID)
 				if err := os.MkdirAll(dir, 0o700); err != nil {
 					t.Fatal(err)
 				}

@@ -5,6 +5,8 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"strings"
+	"time"
 
 	"github.com/tidwall/gjson"
 )
@@ -66,4 +68,19 @@ func (l *length) UnmarshalJSON(raw []byte) error {
 		array.ForEach(func(_, _ gjson.Result) bool { *l++; return true })
 	}
 	return nil
+}
+
+// Version is a state that the state server of tf-hosts has stored, and still keeps.
+type Version struct {
+	Serial uint64 `json:"serial"`
+	// Digest has the first 16 digits of Meta.SHA256.
+	Digest string `json:"digest"`
+	// Size is in bytes.
+	Size    int64     `json:"size"`
+	Written time.Time `json:"written"`
+}
+
+// Is reports whether a version is this state.
+func (m Meta) Is(v Version) bool {
+	return m.Serial == v.Serial && strings.HasPrefix(m.SHA256, v.Digest)
 }

@@ -18,6 +18,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -222,6 +223,20 @@ func (c *Client) Holder(ctx context.Context) (*api.LockInfo, error) {
 		return &holder, nil
 	}
 	return nil, c.fail("reading the lock at", err)
+}
+
+// Versions returns the versions of the state that the server keeps, newest first. Only the server of tf-hosts lists them; for other
+// servers, there are none. The error is for a request that got no answer.
+func (c *Client) Versions(ctx context.Context) ([]api.Version, error) {
+	a, err := c.do(ctx, http.MethodGet, c.state.JoinPath("versions"), nil)
+	if err != nil {
+		return nil, c.fail("listing the versions at", err)
+	}
+	var versions []api.Version
+	if a.status != http.StatusOK || json.Unmarshal(a.body, &versions) != nil {
+		return nil, nil
+	}
+	return slices.DeleteFunc(versions, func(v api.Version) bool { return v.Digest == "" }), nil
 }
 
 // ServerTime returns the time on the server, with a precision of a second. It is zero if the server does

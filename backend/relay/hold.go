@@ -50,6 +50,7 @@ func (r *Relay) CheckLock(ctx context.Context) error {
 	err := r.cfg.Upstream.Lock(r.base, probe)
 	if locked, isLocked := errors.AsType[*api.LockedError](err); isLocked {
 		if id := locked.Holder.ID; id != "" && id != held.ID && id != probe.ID { // some servers only repeat the request
+			r.lockWasLost = true
 			return locked
 		}
 	}

@@ -35,7 +35,6 @@ type Journal struct {
 	run   string
 	fault durable.Fault
 	mu    sync.Mutex
-	last  time.Time
 }
 
 // Entry is a state in the journal.
@@ -129,19 +128,13 @@ func (j *Journal) Link(serial uint64, target string) error {
 // next returns the path for a new entry.
 func (j *Journal) next(serial uint64) (string, error) {
 	now := time.Now().UTC()
-	if j.last.IsZero() {
-		entries, err := ReadJournal(j.dir)
-		if err != nil {
-			return "", err
-		}
-		if len(entries) > 0 {
-			j.last = entries[len(entries)-1].Time
-		}
+	entries, err := ReadJournal(j.dir)
+	if err != nil {
+		return "", err
 	}
-	if !now.After(j.last) { // after a clock change, the new entry must still be the newest one
-		now = j.last.Add(1)
+	if n := len(entries); n > 0 && !now.After(entries[n-1].Time) { // after a clock change, the new entry must still be the newest one
+		now = entries[n-1].Time.Add(1)
 	}
-	j.last = now
 	return filepath.Join(j.dir, fmt.Sprintf("%s_%s_%010d.tfstate", now.Format(journalTime), j.run, serial)), nil
 }
 

@@ -59,6 +59,9 @@ type Config struct {
 	// InUse is called with the ID of the lock of Hold when a command of OpenTofu begins to use it, and when that has ended. Its error
 	// refuses the command. It may be nil.
 	InUse func(id string, inUse bool) error
+	// OnRead is called with each state before OpenTofu gets it, and its error refuses the request. OnStored is called with each state
+	// that the upstream has confirmed, and its error is a warning. Both may be nil.
+	OnRead, OnStored func(body []byte) error
 	// Events gets waits, recoveries and refusals. It must not block.
 	Events tfhosts.Events
 	// Fault is for tests. It is called before each try with the name of the operation:

@@ -31,7 +31,7 @@ func (r *Relay) get(w http.ResponseWriter, req *http.Request) {
 }
 
 // fetch reads the state from the upstream. If the state has disappeared since this run saw it, or
-// is now an older one, the error is api.ErrGone.
+// is now an older or another one, the error is api.ErrGone.
 func (r *Relay) fetch(ctx context.Context) ([]byte, error) {
 	body, err := r.read(ctx)
 	last, seen := r.lastSeen()
@@ -56,6 +56,15 @@ func (r *Relay) fetch(ctx context.Context) ([]byte, error) {
 			return nil, fmt.Errorf("%w: the lineage on the backend changed from %q to %q during this run", api.ErrGone, last.Lineage, meta.Lineage)
 		case api.Older:
 			return nil, fmt.Errorf("%w: the serial on the backend went back from %d to %d during this run", api.ErrGone, last.Serial, meta.Serial)
+		case api.Conflicting:
+			if earlier, _ := r.LastState(); !SameState(body, earlier) {
+				return nil, fmt.Errorf("%w: the content of serial %d on the backend changed during this run", api.ErrGone, meta.Serial)
+			}
+		}
+	}
+	if r.cfg.OnRead != nil {
+		if err := r.cfg.OnRead(body); err != nil {
+			return nil, err
 		}
 	}
 	r.saw(body, meta)
@@ -125,6 +134,9 @@ func (r *Relay) post(w http.ResponseWriter, req *http.Request, body []byte) {
 		r.refuse(w, req, err)
 		return
 	}
+	if err := r.confirm(body); err != nil {
+		r.event(tfhosts.EventWarning, opPost, "%v", err)
+	}
 	r.saw(body, meta)
 	r.mu.Lock()
 	r.refused = nil
@@ -159,11 +171,20 @@ func (r *Relay) save(serial uint64, body []byte) {
 	}
 	if _, err := r.journal.Write("journal", serial, body); err != nil {
 		r.event(tfhosts.EventWarning, opPost, "no local copy of this state was saved: %v; sending it to the backend anyway", err)
-		return
 	}
-	if err := r.journal.Prune(); err != nil {
-		r.event(tfhosts.EventWarning, opPost, "%v", err)
+}
+
+// confirm records that the upstream has a state. Only then are older entries of the journal no longer needed as its base.
+func (r *Relay) confirm(body []byte) error {
+	if r.cfg.OnStored != nil {
+		if err := r.cfg.OnStored(body); err != nil {
+			return err
+		}
 	}
+	if r.journal == nil {
+		return nil
+	}
+	return r.journal.Prune()
 }
 
 // send sends a state until the upstream has it, or refuses it for good.

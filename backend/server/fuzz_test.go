@@ -34,7 +34,7 @@ func (n *names) Update(_ context.Context, name string, _ func(store.Tx) error) e
 	return nil
 }
 
-func (n *names) Versions(_ context.Context, name string) ([]store.Version, error) {
+func (n *names) Versions(_ context.Context, name string) ([]api.Version, error) {
 	n.asked = append(n.asked, name)
 	return nil, nil
 }

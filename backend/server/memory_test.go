@@ -18,8 +18,8 @@ type large struct {
 	end     chan struct{}
 }
 
-func (l *large) Versions(context.Context, string) ([]store.Version, error) {
-	return []store.Version{{Size: 64 << 20}}, nil
+func (l *large) Versions(context.Context, string) ([]api.Version, error) {
+	return []api.Version{{Size: 64 << 20}}, nil
 }
 
 func (l *large) Get(context.Context, string) (store.State, error) {

@@ -94,7 +94,7 @@ func (s *Server) versions(c *call) {
 		return
 	}
 	if list == nil {
-		list = []store.Version{}
+		list = []api.Version{}
 	}
 	c.json(http.StatusOK, list)
 }

@@ -31,7 +31,7 @@ type Store interface {
 	// before may stay.
 	Update(ctx context.Context, name string, fn func(Tx) error) error
 	// Versions lists the kept versions, newest first.
-	Versions(ctx context.Context, name string) ([]Version, error)
+	Versions(ctx context.Context, name string) ([]api.Version, error)
 	// Version reads the newest version with this serial, or returns api.ErrNotFound.
 	Version(ctx context.Context, name string, serial uint64) ([]byte, error)
 	// Ready returns an error if states cannot be written at the moment.
@@ -71,13 +71,6 @@ type Lock struct {
 
 // OwnedBy reports whether the lock belongs to this user, or to nobody in particular.
 func (l Lock) OwnedBy(user string) bool { return l.User == "" || l.User == user }
-
-// Version is one version of a state.
-type Version struct {
-	Serial  uint64    `json:"serial"`
-	Size    int64     `json:"size"`
-	Written time.Time `json:"written"`
-}
 
 // namePattern allows no leading dot, so a name cannot leave the directory of the store or
 // point to one of the store's own files. It is compiled at its first use, because few commands need it.

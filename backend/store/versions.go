@@ -17,7 +17,7 @@ import (
 )
 
 type versionEntry struct {
-	Version
+	api.Version
 	file string
 }
 
@@ -39,7 +39,8 @@ func (s *Files) versions(name string) ([]versionEntry, error) {
 	}
 	var list []versionEntry
 	for _, e := range entries {
-		serial, _, ok := strings.Cut(strings.TrimSuffix(e.Name(), ".tfstate"), "-")
+		serial, rest, ok := strings.Cut(strings.TrimSuffix(e.Name(), ".tfstate"), "-")
+		digest, _, _ := strings.Cut(rest, "-")
 		n, err := strconv.ParseUint(serial, 10, 64)
 		if !ok || err != nil || !strings.HasSuffix(e.Name(), ".tfstate") {
 			continue // a temporary file of an interrupted write
@@ -48,7 +49,7 @@ func (s *Files) versions(name string) ([]versionEntry, error) {
 		if err != nil {
 			return nil, fmt.Errorf("listing versions of %q: %w", name, err)
 		}
-		list = append(list, versionEntry{Version{Serial: n, Size: fi.Size(), Written: fi.ModTime().UTC()}, e.Name()})
+		list = append(list, versionEntry{api.Version{Serial: n, Digest: digest, Size: fi.Size(), Written: fi.ModTime().UTC()}, e.Name()})
 	}
 	slices.SortStableFunc(list, func(a, b versionEntry) int {
 		return cmp.Or(b.Written.Compare(a.Written), strings.Compare(b.file, a.file))
@@ -57,7 +58,7 @@ func (s *Files) versions(name string) ([]versionEntry, error) {
 }
 
 // Versions implements Store.
-func (s *Files) Versions(_ context.Context, name string) ([]Version, error) {
+func (s *Files) Versions(_ context.Context, name string) ([]api.Version, error) {
 	leave, err := s.enter(name, syscall.LOCK_SH)
 	if err != nil {
 		return nil, err
@@ -67,7 +68,7 @@ func (s *Files) Versions(_ context.Context, name string) ([]Version, error) {
 	if err != nil {
 		return nil, err
 	}
-	list := make([]Version, len(entries))
+	list := make([]api.Version, len(entries))
 	for i, e := range entries {
 		list[i] = e.Version
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ const adoptPoll = 200 * time.Millisecond
 
 // adopt serves the tofu of an earlier run whose tf-hosts was killed, on the same port and with the
 // same credentials, until it ends. Its deploys ended with that run.
-func (s *State) adopt(ctx context.Context) (adopted bool, err error) {
+func (s *State) adopt(ctx context.Context) (bool, error) {
 	run := s.records.Run
 	if !s.Verb.Writes || run == nil || run.Port == 0 || run.BootID != s.dir.Run.BootID {
 		return false, nil
@@ -39,14 +40,40 @@ func (s *State) adopt(ctx context.Context) (adopted bool, err error) {
 		fmt.Errorf("OpenTofu from an earlier run (pid %d) is still running and needs the backend: %w", pid, api.ErrUnreachable))
 }
 
+// checkedWrites is the upstream of an adopted OpenTofu. Nobody has watched its lock, so others may have written the state.
+type checkedWrites struct {
+	relay.Upstream
+	records *records
+}
+
+func (c checkedWrites) Post(ctx context.Context, lockID string, body []byte) error {
+	stored, err := c.Get(ctx)
+	if err != nil && !errors.Is(err, api.ErrNotFound) {
+		return err
+	}
+	d, err := c.records.draftOf(entry{body: body})
+	if err != nil {
+		return err
+	}
+	if may, err := d.mayReplace(stored); err != nil || !may {
+		return cmp.Or(err, fmt.Errorf("%w: another run has written the state", api.ErrStale))
+	}
+	return c.Upstream.Post(ctx, lockID, body)
+}
+
 func (s *State) serveUntilEnd(ctx context.Context, upstream relay.Upstream, run *RunRef, pid int) error {
 	s.Events.Report("adopt", fmt.Sprintf("OpenTofu from an earlier run (pid %d) is still running; waiting until it has stored its state", pid))
 	held, err := s.locks.ofRun(ctx, upstream, run.RunID)
 	if err != nil {
 		return err
 	}
+	known, err := s.records.draftOf(entry{})
+	if err != nil {
+		return err
+	}
 	r, err := relay.New(relay.Config{
-		Upstream: upstream, JournalDir: s.records.journal.dir, RunID: run.RunID, LockInfo: run.Encode(),
+		Seen: known.base, OnRead: s.records.rememberRead, OnStored: s.records.remember,
+		Upstream: checkedWrites{upstream, s.records}, JournalDir: s.records.journal.dir, RunID: run.RunID, LockInfo: run.Encode(),
 		Events: s.Events, Fault: s.Fault, Port: run.Port, Username: run.Username, Password: run.Password, Held: held,
 	})
 	if err != nil {

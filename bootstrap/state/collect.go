@@ -41,7 +41,7 @@ func (r *records) collect() error {
 }
 
 // unstored lists the files outside of the journal with states that were not stored. After collect,
-// these are damaged.
+// these are damaged, or not from the last run.
 func unstored(workDir string) ([]string, error) {
 	paths, err := filepath.Glob(filepath.Join(workDir, "runs", "*", workdir.ErroredState))
 	if err != nil {
@@ -50,7 +50,7 @@ func unstored(workDir string) ([]string, error) {
 	return paths, nil
 }
 
-// collectErrored moves the state of a run that has ended into the journal. A full disk or a crash
+// collectErrored moves the state of the last run, which has ended, into the journal. A full disk or a crash
 // can leave a damaged file. If the journal has an earlier state of that run, the damaged file is
 // renamed; otherwise it stays where it is.
 func (r *records) collectErrored(path, run string) error {
@@ -66,12 +66,12 @@ func (r *records) collectErrored(path, run string) error {
 			return err
 		}
 		r.events.Notice(fmt.Sprintf("%s is damaged; using the last complete state that OpenTofu sent, from the journal", path))
-		return errors.Join(setAside(path), r.await(run))
+		return setAside(path)
+	}
+	if run != r.lastRun() { // in the journal, it would count as a successor of later states
+		return nil
 	}
 	if _, err := r.journal.addOnce("collect", run, body); err != nil {
-		return err
-	}
-	if err := r.await(run); err != nil {
 		return err
 	}
 	if err := r.fault.At("collect.remove"); err != nil {
@@ -127,6 +127,27 @@ func setAside(path string) error {
 	return nil
 }
 
+// setAsideUnstored gives up the states of unstored.
+func (r *records) setAsideUnstored() error {
+	paths, err := unstored(r.dir)
+	for _, path := range paths {
+		err = errors.Join(err, setAside(path))
+	}
+	return err
+}
+
+// checkUndamaged returns the error of damagedState for the states of unstored.
+func (r *records) checkUndamaged() error {
+	paths, err := unstored(r.dir)
+	for _, path := range paths {
+		body, _ := os.ReadFile(path) // collect has reported the error
+		if _, invalid := api.ParseMeta(body); invalid != nil {
+			err = errors.Join(err, damagedState(path))
+		}
+	}
+	return err
+}
+
 // damagedState returns an error with the exit code 7 if path is a damaged state. It returns nil if
 // the file does not exist.
 func damagedState(path string) error {
@@ -176,7 +197,7 @@ func (r *records) saveElsewhere(run string, body []byte, why error, lastResort i
 
 // notStored explains that a state waits in the journal (exit code 7).
 func notStored(path string, why error) error {
-	hint := tfhosts.Advise("fix this error, then run the same command again; or store the state yourself", tfhosts.Cmd("state push", path))
+	hint := tfhosts.Say("fix this error, then run the same command again on this machine; it stores that state first")
 	var e *tfhosts.ExitError
 	if errors.As(why, &e) && e.Code == tfhosts.ExitLocked {
 		hint = e.Hint

@@ -40,7 +40,9 @@ type Config struct {
 	Forward func(ctx context.Context, name string) (Forward, error)
 	// Readable returns a state without its encryption. If it is nil, the content of an encrypted state is not checked.
 	Readable func(ctx context.Context, state []byte) ([]byte, error)
-	Events   tfhosts.Events
+	// Encrypt undoes Readable for a state that is going to replace stored. It may raise the serial. If it is nil, states stay plain.
+	Encrypt func(ctx context.Context, state, stored []byte) ([]byte, error)
+	Events  tfhosts.Events
 	// Fault is for tests: its error fails the named operation.
 	Fault durable.Fault
 	// LastResort is where a state is printed that cannot be saved anywhere.
@@ -61,6 +63,7 @@ const (
 	forceUnlock = "force-unlock"
 	migrate     = "state-migrate"
 	push        = "state-push"
+	restore     = "state-restore"
 )
 
 // atAddress describes an address in a sentence. A state on this machine has the path of its setup file.

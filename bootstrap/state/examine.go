@@ -112,9 +112,9 @@ func ExamineWorkDir(path, address string) (r Report, err error) {
 	if r.Waiting, err = unstored(path); err != nil {
 		return r, err
 	}
-	waiting, err := known.waiting()
-	for _, e := range waiting {
-		r.Waiting = append(r.Waiting, e.path)
+	sent, err := known.unconfirmed()
+	if sent != nil {
+		r.Waiting = append(r.Waiting, sent.path)
 	}
 	return r, err
 }

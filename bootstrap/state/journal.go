@@ -7,13 +7,15 @@ import (
 	"os"
 	"slices"
 
+	"github.com/tidwall/gjson"
+
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/durable"
 )
 
 // journal is the directory with the states that this machine sent to the backend or saw there. The
-// relay writes what OpenTofu sends; see relay.Journal.
+// relay writes what OpenTofu sends; see relay.Journal. Its newest entry is Ledger.State, unless it waits to be stored.
 type journal struct {
 	dir   string
 	fault durable.Fault
@@ -25,6 +27,7 @@ const seenRun = "seen"
 // entry is a state in the journal.
 type entry struct {
 	path string
+	run  string
 	body []byte
 	meta api.Meta
 }
@@ -44,7 +47,7 @@ func (j journal) last(matches func(relay.Entry) bool, meta *api.Meta) (*entry, e
 			return nil, err
 		}
 		if got, err := api.ParseMeta(body); err == nil && (meta == nil || got == *meta) {
-			return &entry{path: e.Path, body: body, meta: got}, nil
+			return &entry{path: e.Path, run: e.RunID, body: body, meta: got}, nil
 		}
 	}
 	return nil, nil
@@ -60,22 +63,48 @@ func (j journal) lastOf(run string) (*entry, error) {
 	return j.last(func(e relay.Entry) bool { return e.RunID == run }, nil)
 }
 
-// sent reports whether a run of this working directory sent this state.
-func (j journal) sent(state []byte) (bool, error) {
+// where returns the entries that match, oldest first.
+func (j journal) where(matches func(relay.Entry) bool) ([]relay.Entry, error) {
 	entries, err := relay.ReadJournal(j.dir)
-	if err != nil {
-		return false, err
-	}
+	return slices.DeleteFunc(entries, func(e relay.Entry) bool { return !matches(e) }), err
+}
+
+func anyEntry(relay.Entry) bool { return true }
+
+// contains reports whether one of the entries has this state.
+func contains(entries []relay.Entry, state []byte) (bool, error) {
+	serial := gjson.GetBytes(state, "serial").Uint()
 	for _, e := range entries {
-		body, err := e.Read()
-		if err != nil {
-			return false, err
+		if e.Serial != serial {
+			continue
 		}
-		if e.RunID != seenRun && sameState(body, state) {
-			return true, nil
+		if body, err := e.Read(); err != nil || sameState(body, state) {
+			return err == nil, err
 		}
 	}
 	return false, nil
+}
+
+// lastShared returns the newest state that another journal has too, or nil.
+func (j journal) lastShared(other journal) ([]byte, error) {
+	ours, err := j.where(anyEntry)
+	if err != nil {
+		return nil, err
+	}
+	theirs, err := other.where(anyEntry)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range slices.Backward(ours) {
+		body, err := e.Read()
+		if err != nil {
+			return nil, err
+		}
+		if isShared, err := contains(theirs, body); err != nil || isShared {
+			return body, err
+		}
+	}
+	return nil, nil
 }
 
 // open returns the journal of a run, and the serial of the state to write there.

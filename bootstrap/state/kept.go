@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/tidwall/gjson"
+
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -59,6 +61,73 @@ func (c Config) kept(sit situation) (*Ledger, error) {
 		return nil, err
 	}
 	return found, nil
+}
+
+// sharedBase returns the base of a state that comes here from another working directory: the last state that both have had, or nil.
+func (l *location) sharedBase(from *records) ([]byte, error) {
+	stored := l.backend.state()
+	earlier, err := from.journal.where(anyEntry)
+	if err != nil {
+		return nil, err
+	}
+	isAncestor, err := contains(earlier, stored)
+	isOldCopy := movedTo(stored) != "" || l.records.MovedTo != "" // nobody has used it since the state left
+	if isAncestor || isOldCopy && gjson.GetBytes(stored, "lineage").Str == from.State.Lineage {
+		return stored, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return from.journal.lastShared(l.records.journal)
+}
+
+// includes reports whether the state on the backend has everything of a kept state.
+func (l *location) includes(ctx context.Context, kept *Ledger) (bool, error) {
+	from, err := openRecords(workdir.Path(l.StateDir, kept.Address), kept.Address, l.Events, l.Fault)
+	if err != nil {
+		return false, err
+	}
+	d, err := from.lastKnown()
+	if err != nil {
+		return false, err
+	}
+	if d.base, err = l.sharedBase(from); err != nil {
+		return false, err
+	}
+	c, err := l.compare(ctx, d, l.backend.body)
+	return c.standing == included, err
+}
+
+// inherit looks for a state that waits at an earlier address, when this machine first uses the new one. A colleague may have moved the
+// state in the meantime. If there is one, it becomes the local state here.
+func (s *State) inherit(ctx context.Context, sit situation) (situation, error) {
+	isFirstUse := !s.records.known() && sit.local == nil && sit.backend != nil
+	if !isFirstUse || !s.isRecorded() || s.Verb.Name == push {
+		return sit, nil
+	}
+	other, _, err := s.stateElsewhere(situation{ledger: &Ledger{}}, func(dir string, l *Ledger) ([]string, error) {
+		if holder, err := workdir.Holder(dir); err != nil || holder != "" || l.State.Lineage != sit.backend.Lineage {
+			return nil, err
+		}
+		return []string{l.Address}, nil
+	})
+	if err != nil || other == nil {
+		return sit, err
+	}
+	from, err := openRecords(workdir.Path(s.StateDir, other.Address), other.Address, s.Events, s.Fault)
+	if err != nil {
+		return sit, err
+	}
+	waiting, err := from.waiting()
+	if err != nil || len(waiting) == 0 {
+		return sit, err
+	}
+	s.Events.Notice("continuing with a state that could not be stored " + atAddress(other.Address))
+	last := waiting[len(waiting)-1]
+	if err := s.records.putInFile("takeover", ModeBootstrapping, last.body, waiting[0].base); err != nil {
+		return sit, err
+	}
+	return s.reassess(ctx, sit)
 }
 
 // giveUp records that a kept state is no longer used, because the setup now uses another one.

@@ -31,8 +31,10 @@ type Ledger struct {
 	// Address is the configured address.
 	Address string `json:"address"`
 	// Served is where the backend answered. Later runs use no other address.
-	Served  *Served  `json:"served,omitempty"`
-	Mode    Mode     `json:"mode,omitempty"`
+	Served *Served `json:"served,omitempty"`
+	Mode   Mode    `json:"mode,omitempty"`
+	// State is the last state that was read or confirmed. It is recorded before OpenTofu gets it, so it is the base of a state
+	// that waits to be stored, also if the run was killed.
 	State   api.Meta `json:"state,omitzero"`
 	Project Project  `json:"project,omitzero"`
 	// FirstApply is set from the moment when an apply without a state may change hosts, until there is a state. If that apply is killed,
@@ -48,8 +50,6 @@ type Ledger struct {
 	MovingFrom string `json:"moving_from,omitempty"`
 	// Run is the run that writes, or wrote last.
 	Run *RunRef `json:"run,omitempty"`
-	// Waiting are earlier runs whose last state in the journal may not be stored yet.
-	Waiting []string `json:"waiting,omitempty"`
 	// Locks are the locks that may still be held on the backend, oldest first.
 	Locks []LockRef `json:"locks,omitempty"`
 }
@@ -229,6 +229,15 @@ func (l *ledger) markLock(id string, inUse bool) error {
 	if ref := l.lock(id); ref != nil {
 		ref.Idle = !inUse
 	}
+	l.mu.Unlock()
+	return l.save()
+}
+
+// setState records the last state that was read or confirmed.
+func (l *ledger) setState(meta api.Meta) error {
+	l.mu.Lock()
+	l.State = meta
+	l.FirstApply = false
 	l.mu.Unlock()
 	return l.save()
 }

@@ -31,7 +31,7 @@ const (
 // situation has the facts that decide where a verb works, and whether it is refused: what this
 // machine knows, and what the backend returned.
 type situation struct {
-	bootstrap bool // BOOTSTRAP=1, or state-migrate
+	bootstrap bool // BOOTSTRAP=1, state-migrate or state-restore
 	ledger    *Ledger
 	// local is the state in terraform.tfstate.
 	local *api.Meta
@@ -40,6 +40,12 @@ type situation struct {
 	// reachable is set if a state server answered, and backend is its state, if it has one.
 	reachable bool
 	backend   *api.Meta
+	// ofLocal is how the local state relates to the one on the backend.
+	ofLocal standing
+	// wentBack is set if the state on the backend does not follow the one that this machine last saw there.
+	wentBack bool
+	// conflict refuses the verb, if the state of this machine and the one on the backend have diverged or are unrelated.
+	conflict decision
 	// gone is set if the server reports that it lost the state (410).
 	gone bool
 	// movedTo is where the state on the backend was moved to, if it is an old copy.
@@ -128,11 +134,8 @@ func (sit situation) isInFile() bool {
 		return true
 	case sit.marker:
 		return false
-	case sit.backend == nil:
-		return true
 	}
-	order := sit.backend.Compare(*sit.local)
-	return order == api.Older || order == api.Unrelated
+	return sit.ofLocal != included
 }
 
 // decision is where a verb works, or why it is refused.
@@ -253,16 +256,16 @@ func decideLocal(s situation) decision {
 	case s.backend == nil:
 		return decision{hint: migrateHint(), lost: fmt.Sprintf("the backend has no state, and this machine has a local one with serial %d that was never moved there", s.local.Serial)}
 	}
-	switch s.backend.Compare(*s.local) {
-	case api.Unrelated:
-		return decision{lost: fmt.Sprintf("the state on the backend has the lineage %s, but the local one has %s", s.backend.Lineage, s.local.Lineage)}
-	case api.Older:
+	switch s.ofLocal {
+	case included:
+		return decision{place: alreadyMoved, notice: "the local state was already moved to the backend"}
+	case ahead:
 		if s.bootstrap {
 			return decision{place: Unmoved}
 		}
 		return decision{hint: migrateHint(), lost: fmt.Sprintf("the state on the backend has serial %d, but the local one, which was never moved there, has %d", s.backend.Serial, s.local.Serial)}
 	}
-	return decision{place: alreadyMoved, notice: "the local state was already moved to the backend"}
+	return s.conflict
 }
 
 func migrateHint() tfhosts.Hint {
@@ -287,28 +290,39 @@ func decideBackend(s situation) decision {
 	case !known || last.Lineage == "":
 		return decision{}
 	}
-	emptied := s.backend.Resources == 0 && !s.backend.Encrypted && last.Resources > 0
-	switch s.backend.Compare(last) {
-	case api.Unrelated:
+	switch {
+	case s.backend.Lineage != last.Lineage:
 		return decision{lost: fmt.Sprintf("the state on the backend has the lineage %s, but this machine last saw %s there", s.backend.Lineage, last.Lineage)}
-	case api.Older:
-		return decision{lost: fmt.Sprintf("the state on the backend went back to serial %d, but this machine last saw %d there", s.backend.Serial, last.Serial)}
-	case api.Conflicting:
-		if emptied {
-			return decision{lost: fmt.Sprintf("the state on the backend has no resources, but it had %d when this machine last saw it, and its serial is still %d", last.Resources, last.Serial)}
-		}
-	case api.Newer:
-		if emptied {
-			return decision{notice: "the state on the backend has no resources any more: somebody destroyed them"}
-		}
+	case s.wentBack:
+		return s.conflict
+	case s.backend.Resources == 0 && !s.backend.Encrypted && last.Resources > 0:
+		return decision{notice: "the state on the backend has no resources any more: somebody destroyed them"}
 	}
 	return decision{}
+}
+
+// decideWentBack refuses a backend whose state does not follow the last known one, for example after a backup was restored. differences
+// has the lines of comparison.differences.
+func decideWentBack(stored, last api.Meta, differences string) decision {
+	why := fmt.Sprintf("the state on the backend has serial %d, but was not made from the one with serial %d that this machine last saw there", stored.Serial, last.Serial)
+	if stored.Serial < last.Serial {
+		why = fmt.Sprintf("the state on the backend went back to serial %d, but this machine last saw %d there", stored.Serial, last.Serial)
+	}
+	return decision{
+		lost: why + differences,
+		hint: tfhosts.Advise("to add what the backend has lost", tfhosts.Cmd("state restore")).
+			Advise("to continue without it, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE")),
+	}
 }
 
 // decideDetached decides about a state that was moved off the backend, which may still have an old
 // copy.
 func decideDetached(s situation) decision {
 	switch {
+	case s.ofLocal == diverged, s.ofLocal == unrelated:
+		return s.conflict
+	case s.ofLocal == included: // a destroy was killed before it did anything
+		return decision{place: alreadyMoved, notice: "the backend has everything that was moved to this machine; using the backend again"}
 	case !s.bootstrap:
 		return decision{place: InFile}
 	case s.local == nil:
@@ -318,15 +332,7 @@ func decideDetached(s situation) decision {
 	case s.gone, s.backend == nil:
 		return decision{place: Unmoved}
 	}
-	switch s.backend.Compare(*s.local) {
-	case api.Same: // a destroy was killed before it did anything
-		return decision{place: alreadyMoved, notice: "the backend still has the state that was moved to this machine; using the backend again"}
-	case api.Older:
-		return decision{place: Unmoved, notice: "replacing the old copy of the state on the backend"}
-	case api.Unrelated:
-		return decision{lost: fmt.Sprintf("the state on the backend has the lineage %s, but the one that was moved to this machine has %s", s.backend.Lineage, s.local.Lineage)}
-	}
-	return decision{lost: fmt.Sprintf("the state that was moved to this machine has serial %d, but the one on the backend has serial %d", s.local.Serial, s.backend.Serial)}
+	return decision{place: Unmoved, notice: "replacing the old copy of the state on the backend"}
 }
 
 // runsOnLostState reports whether the verb may run although the state is lost. Verbs that only read
@@ -350,8 +356,7 @@ func (c Config) runsOnLostState(sit situation, d decision) bool {
 	return !c.Verb.Writes || !c.AllowLost && sit.reachable && !sit.gone && sit.backend == nil
 }
 
-// lostHint returns what to do about a lost state, if the backend has the state stored. It suggests
-// state-restore only if the backend is empty, since state-restore does not replace another state.
+// lostHint returns what to do about a lost state, if the backend has the state stored.
 func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
 	if d.hint != nil {
 		return d.hint
@@ -368,8 +373,5 @@ func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
 		path = last.path
 	}
 	hint := tfhosts.Advise("compare "+shellescape.Quote(path)+" with the output of", tfhosts.Cmd("state pull"))
-	if have, err := api.ParseMeta(stored); err == nil && have.Compare(r.State) == api.Older {
-		hint = hint.Advise("to restore the newer one", tfhosts.Cmd("state push", path))
-	}
 	return hint.Advise("to continue with the one on the backend, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 }

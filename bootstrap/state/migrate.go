@@ -109,13 +109,13 @@ func (s *State) moveFrom(ctx context.Context, from *tfhosts.Setup) (err error) {
 	defer func() { err = errors.Join(err, old.Close()) }()
 	sit, err := old.reachForMove(ctx)
 	if err != nil {
-		return err
+		return atOldAddress(err)
 	}
 	if sit.backend == nil {
 		return tfhosts.WithExit(tfhosts.ExitLostState, "check the old address", fmt.Errorf("there is no state %s, so there is nothing to move", atAddress(from.Backend.Address)))
 	}
 	if d := decide(sit); d.lost != "" && sit.movedTo == "" {
-		return old.refuse(d)
+		return atOldAddress(old.refuse(d))
 	}
 	if _, err := s.reachForMove(ctx); err != nil {
 		return err
@@ -136,11 +136,9 @@ func (s *State) moveFrom(ctx context.Context, from *tfhosts.Setup) (err error) {
 	if err := dir.CopyHostData(s.dir.Path, s.Fault); err != nil {
 		return err
 	}
-	s.records.Mode = ModeRemote
-	s.records.Served = &s.backend.served
 	s.records.MovedTo = ""
 	s.records.Project = old.records.Project
-	if err := s.records.remember(s.backend.body); err != nil {
+	if err := s.useBackend(); err != nil {
 		return err
 	}
 	if err := old.markMoved(ctx, id, s.Setup); err != nil {
@@ -152,57 +150,72 @@ func (s *State) moveFrom(ctx context.Context, from *tfhosts.Setup) (err error) {
 	return nil
 }
 
+// atOldAddress corrects the hint of a lost or conflicting state, whose commands would work on the new address.
+func atOldAddress(err error) error {
+	exit, ok := errors.AsType[*tfhosts.ExitError](err)
+	if !ok || exit.Code != tfhosts.ExitLostState && exit.Code != tfhosts.ExitSalvage {
+		return err
+	}
+	return tfhosts.WithExit(exit.Code, append(tfhosts.Say("first repair the state, with its old address in the setup file"), exit.Hint...), exit.Err)
+}
+
 // reachForMove finds the backend, and stores what earlier runs could not store there.
 func (s *State) reachForMove(ctx context.Context) (situation, error) {
-	sit, err := s.look(ctx, s.finder.find)
+	sit, err := s.findAndRepair(ctx)
 	switch {
 	case err != nil:
-		return sit, err
+		return sit, s.explain(err)
 	case !sit.reachable:
 		return sit, s.unreachableError(sit.backendErr, s.records.known())
+	case sit.ofLocal == diverged, sit.wentBack:
+		return sit, s.refuse(sit.conflict)
 	case sit.isInFile():
 		return sit, tfhosts.WithExit(tfhosts.ExitLostState, "finish the bootstrap or the migration that has left it there, or move the file away",
 			fmt.Errorf("the state %s is in %s", atAddress(s.Setup.Backend.Address), s.records.localPath()))
 	}
-	sit, err = s.repair(ctx, sit)
-	return sit, s.explain(err)
+	return sit, nil
 }
 
-// copyFrom stores the state of old, unless an earlier run has done so. It replaces only older versions of that state.
-func (s *State) copyFrom(ctx context.Context, old *State) error {
-	body := old.backend.body
-	to := s.backend.client
-	isOldCopy := s.backend.movedTo() != ""
-	meta, err := api.ParseMeta(body)
-	if err != nil {
+// copyFrom stores the state of old, unless an earlier run has done so.
+func (s *State) copyFrom(ctx context.Context, old *State) (err error) {
+	d := draft{entry: entry{body: old.backend.body}}
+	if d.meta, err = api.ParseMeta(d.body); err != nil {
 		return err
 	}
-	have, _ := api.ParseMeta(s.backend.body) // zero if there is none
-	switch order, moved := have.Compare(meta), old.backend.movedTo(); {
-	case moved != "" && (isOldCopy || have.Lineage != meta.Lineage):
-		return s.refuse(decideMoved(moved))
-	case moved != "":
-		return nil
-	case s.backend.body == nil, order == api.Older:
-	case isOldCopy && order != api.Unrelated && meta.Encrypted: // its serial cannot be raised
-		to = s.backend.once(true)
-	case isOldCopy && order != api.Unrelated: // the mark has used up a serial
-		if body, err = sjson.SetBytes(body, "serial", have.Serial+1); err != nil {
-			return fmt.Errorf("raising the serial: %w", err)
+	stored := s.backend.body
+	have, _ := api.ParseMeta(stored) // zero if there is none
+	isOldCopy := s.backend.movedTo() != ""
+	if to := old.backend.movedTo(); to != "" {
+		if isOldCopy || have.Lineage != d.meta.Lineage {
+			return s.refuse(decideMoved(to))
 		}
-	case order == api.Newer, sameState(s.backend.body, body):
 		return nil
-	default:
+	}
+	if err := old.records.remember(d.body); err != nil { // so that a later run recognizes the copy
+		return err
+	}
+	if d.base, err = s.sharedBase(old.records); err != nil {
+		return err
+	}
+	c, err := s.compare(ctx, d, stored)
+	switch {
+	case err != nil, c.standing == included:
+		return err
+	case c.standing == unrelated:
 		return s.refuse(decision{
 			lost: fmt.Sprintf("there is already another state %s, with serial %d of lineage %s", atAddress(s.Setup.Backend.Address), have.Serial, have.Lineage),
 			hint: tfhosts.Say("choose another address"),
 		})
+	case c.standing == diverged: // people have used both addresses
+		conflict := c.conflict(s.records.localPath())
+		conflict.hint = conflict.hint.Say("then run this migration again")
+		return cmp.Or(s.records.putInFile("takeover", ModeBootstrapping, d.body, d.base), s.refuse(conflict))
+	case isOldCopy && have.Encrypted: // the mark has used up a serial, and OpenTofu cannot read such a copy to raise ours
+		s.backend.body = d.body
+		return s.locks.put(ctx, s.locks.record(s.backend.once(true)), "migrate", d.body, stored)
 	}
-	if err := s.locks.put(ctx, s.locks.record(to), "migrate", body, s.backend.body); err != nil {
-		return err
-	}
-	s.backend.body = body
-	return nil
+	s.backend.body, err = s.replace(ctx, s.locks.record(s.backend.client), "migrate", d.entry, stored)
+	return err
 }
 
 // markMoved adds movedKey to the state. The caller holds the lock with this ID.

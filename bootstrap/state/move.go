@@ -55,45 +55,44 @@ func (s *State) AwaitBackend(ctx context.Context) error {
 // replace the state of somebody else. The caller checks the copy and calls FinishMove.
 func (s *State) SendToBackend(ctx context.Context) error {
 	s.Events.Phase("migrate", "moving the state to "+s.Address())
-	body, err := os.ReadFile(s.records.localPath())
-	if err != nil {
-		return fmt.Errorf("reading the local state: %w", err)
-	}
-	meta, err := api.ParseMeta(body)
+	d, err := s.records.localDraft()
 	if err != nil {
 		return err
 	}
-	base := s.backend.body
-	if base != nil && !sameState(base, body) {
-		have, err := api.ParseMeta(base)
-		if err != nil {
-			return err
-		}
-		switch have.Compare(meta) {
-		case api.Unrelated:
-			return s.refuse(decision{lost: fmt.Sprintf("the state on the backend has the lineage %s, but the local one has %s", have.Lineage, meta.Lineage)})
-		case api.Newer, api.Conflicting: // moved by an earlier run
-			s.Place = OnBackend
-			s.moving = true
-			return nil
-		}
+	c, err := s.compare(ctx, d, s.backend.body)
+	switch {
+	case err != nil:
+	case c.standing == included: // moved by an earlier run
+	case c.standing == ahead:
+		err = s.send(ctx, d)
+	default:
+		err = s.refuse(c.conflict(d.path))
 	}
+	if err != nil {
+		return err
+	}
+	s.Place = OnBackend
+	s.moving = true
+	return nil
+}
+
+// send replaces the state on the backend with the local one.
+func (s *State) send(ctx context.Context, d draft) error {
 	if err := s.Fault.At("migrate.sent"); err != nil {
 		return err
 	}
-	s.records.Sent = &meta
+	s.records.Sent = &d.meta
 	s.records.Served = &s.backend.served
 	if err := s.records.save(); err != nil {
 		return err
 	}
-	if err := s.locks.put(ctx, s.locks.record(s.backend.client), "migrate", body, base); err != nil {
-		return tfhosts.WithExit(tfhosts.ExitCodeOf(s.explain(err)), "run the same command again; the state is safe in "+s.records.localPath(),
+	sent, err := s.replace(ctx, s.locks.record(s.backend.client), "migrate", d.entry, s.backend.body)
+	if err != nil {
+		return tfhosts.WithExit(tfhosts.ExitCodeOf(s.explain(err)), "run the same command again; the state is safe in "+d.path,
 			fmt.Errorf("moving the state to the backend: %w", err))
 	}
-	s.backend.body = body
-	s.Place = OnBackend
-	s.moving = true
-	return nil
+	s.backend.body = sent
+	return s.records.setBase(d.body) // colleagues may continue from it, even if this run does not finish the move
 }
 
 // Address returns the address at which the backend answered, for messages.
@@ -109,6 +108,12 @@ func (s *State) FinishMove() error {
 	if err := s.Fault.At("migrate.rename"); err != nil {
 		return err
 	}
+	if s.records.Mode == ModeDetached { // which needs the file
+		s.records.Mode = ModeBootstrapping
+	}
+	if err := s.records.remember(s.backend.body); err != nil {
+		return err
+	}
 	if err := os.Rename(s.records.localPath(), s.records.markerPath()); err != nil {
 		return fmt.Errorf("marking the local state as moved: %w", err)
 	}
@@ -119,6 +124,17 @@ func (s *State) FinishMove() error {
 		return err
 	}
 	s.moving = false
+	s.records.Mode = ModeRemote
+	s.records.Sent = nil
+	s.records.Served = &s.backend.served
+	return errors.Join(s.records.save(), os.RemoveAll(s.records.basePath()))
+}
+
+// useBackend records that the state on the backend is the valid one, whatever this machine had before.
+func (s *State) useBackend() error {
+	if _, err := os.Stat(s.records.localPath()); err == nil {
+		return s.FinishMove()
+	}
 	s.records.Mode = ModeRemote
 	s.records.Sent = nil
 	s.records.Served = &s.backend.served
@@ -150,44 +166,51 @@ func (s *State) detach(ctx context.Context) error {
 	if err := s.Fault.At("detach.get"); err != nil {
 		return err
 	}
-	body, err := s.backend.client.Get(context.WithoutCancel(ctx))
+	ctx = context.WithoutCancel(ctx)
+	body, err := notMoved{s.backend.client}.Get(ctx)
 	if err != nil {
 		return err
 	}
-	meta, err := api.ParseMeta(body)
-	if err != nil {
+	if err := s.checkFollows(ctx, body, s.backend.body); err != nil {
 		return err
-	}
-	if s.records.known() && meta.Lineage != s.records.State.Lineage {
-		return s.refuse(decision{lost: fmt.Sprintf("the state on the backend has the lineage %s, but this machine last saw %s there", meta.Lineage, s.records.State.Lineage)})
 	}
 	s.backend.body = body
-	return s.records.putInFile("detach", ModeDetached, body)
-}
-
-// Reattach undoes Detach if nothing was changed since. The backend, whose lock is still held, has
-// the same state.
-func (s *State) Reattach() error {
-	if s.StoredCount() > 0 {
-		return nil
-	}
-	s.records.Mode = ModeRemote
-	if err := s.records.save(); err != nil {
+	if err := s.records.remember(body); err != nil {
 		return err
 	}
-	return s.FinishMove()
+	return s.records.putInFile("detach", ModeDetached, body, body)
 }
 
-// CheckSuperseded warns if a backend still answers after its destroy, with an old copy of the
-// state. An interrupted destroy may have left a lock there.
+// Reattach undoes Detach if the destroy has stored nothing, and the backend still has the same state. Otherwise, colleagues would
+// continue with a state that this machine no longer reads. It reports whether the state is on the backend again.
+func (s *State) Reattach(ctx context.Context) (bool, error) {
+	local, err := readState(s.records.localPath())
+	if err != nil || !sameState(local, s.backend.body) {
+		return false, err
+	}
+	if waiting, err := s.records.waiting(); err != nil || len(waiting) > 0 {
+		return false, err
+	}
+	stored, _ := s.backend.client.Get(context.WithoutCancel(ctx)) // an OpenTofu that was killed may have removed the backend
+	if !sameState(stored, local) {
+		return false, nil
+	}
+	return true, s.FinishMove()
+}
+
+// CheckSuperseded warns if a backend still answers after its destroy, with an old copy of the state. If somebody has changed that
+// copy during the destroy, it returns an error with the exit code 3.
 func (s *State) CheckSuperseded(ctx context.Context) error {
-	b, err := s.finder.find(ctx, s.records.Served)
-	if err != nil { // as expected
+	if s.records.Mode != ModeDetached { // the state has never been on a backend
 		return nil
 	}
-	if s.ReclaimOwnLock && !b.gone {
-		err = s.locks.reclaim(ctx, b.client)
+	sit, err := s.look(ctx, s.finder.find)
+	if err != nil || !sit.reachable { // as expected
+		return err
 	}
-	s.Events.Warn("detach", fmt.Sprintf("the backend at %s still answers; it has a superseded copy of the state", b.served.Address))
-	return errors.Join(err, b.Close())
+	if sit.ofLocal == diverged {
+		return s.refuse(sit.conflict)
+	}
+	s.Events.Warn("detach", fmt.Sprintf("the backend at %s still answers; it has a superseded copy of the state", s.backend.served.Address))
+	return nil
 }

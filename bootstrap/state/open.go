@@ -43,28 +43,37 @@ func OpenLocal(dir *workdir.Dir, cfg Config) (*State, error) {
 	return s, nil
 }
 
-// prepare finds the state, repairs it, and decides where the verb works.
-func (s *State) prepare(ctx context.Context) error {
+// findAndRepair finds the state, and finishes what earlier runs have left.
+func (s *State) findAndRepair(ctx context.Context) (situation, error) {
 	sit, err := s.look(ctx, s.finder.find)
 	if err == nil && s.records.Sent != nil && !sit.reachable && s.records.Mode != ModeDetached {
 		s.Events.Notice("the state is on the backend, which does not answer; waiting for it")
 		sit, err = s.look(ctx, s.finder.wait)
 	}
 	if err != nil {
-		return err
+		return sit, err
 	}
 	adopted, err := s.adopt(ctx)
 	if err == nil && adopted { // that tofu changed the state
 		sit, err = s.look(ctx, s.finder.find)
 	}
 	if err != nil {
-		return err
+		return sit, err
 	}
 	if sit, err = s.repair(ctx, sit); err != nil {
+		return sit, err
+	}
+	return s.inherit(ctx, sit)
+}
+
+// prepare finds the state, repairs it, and decides where the verb works.
+func (s *State) prepare(ctx context.Context) error {
+	sit, err := s.findAndRepair(ctx)
+	if err != nil {
 		return err
 	}
 	// A state that is refused anyway needs no key, and neither does an old copy.
-	if sit.backend != nil && s.Readable != nil && s.Verb.Name != forceUnlock && !sit.isInFile() && decide(sit).lost == "" {
+	if sit.backend != nil && s.Readable != nil && s.Verb.Name != forceUnlock && s.Verb.Name != migrate && !sit.isInFile() && decide(sit).lost == "" {
 		body, err := s.Readable(ctx, s.backend.body)
 		if err != nil {
 			return err
@@ -95,18 +104,22 @@ func (l *location) look(ctx context.Context, find func(context.Context, *Served)
 	if err := last.Close(); err != nil {
 		return sit, err
 	}
-	sit = situation{bootstrap: l.Bootstrap || l.Verb.Name == migrate, ledger: &l.records.Ledger}
+	sit = situation{bootstrap: l.Bootstrap || l.Verb.Name == migrate || l.Verb.Name == restore, ledger: &l.records.Ledger}
 	if sit.local, sit.marker, err = l.records.localState(); err != nil {
 		return sit, err
 	}
-	if l.records.Mode == ModeDetached && !sit.bootstrap && sit.local != nil {
-		return sit, nil // the old copy on the backend does not matter
+	// The backend of a detached state is usually gone. If it is not, a colleague may have added resources that a destroy would miss.
+	isDetached := l.records.Mode == ModeDetached && !sit.bootstrap && sit.local != nil
+	if isDetached && l.Verb.Name != "destroy" && l.Verb.Name != forceUnlock {
+		return sit, nil
 	}
 	b, err := find(ctx, l.records.Served)
 	switch {
 	case err == nil:
 		l.backend = b
-		return sit.withBackend(b, l.Setup.Nodes), nil
+		return l.reassess(ctx, sit)
+	case isDetached:
+		return sit, nil
 	case !errors.Is(err, api.ErrUnreachable), errors.Is(err, api.ErrUnauthorized):
 		return sit, l.explain(err)
 	}
@@ -118,6 +131,50 @@ func (l *location) look(ctx context.Context, find func(context.Context, *Served)
 		}
 	}
 	return sit, nil
+}
+
+// reassess compares the files of this machine with what the backend has answered.
+func (l *location) reassess(ctx context.Context, sit situation) (_ situation, err error) {
+	if sit.local, sit.marker, err = l.records.localState(); err != nil || l.backend == nil {
+		return sit, err
+	}
+	sit = sit.withBackend(l.backend, l.Setup.Nodes)
+	switch {
+	case sit.backend == nil || sit.movedTo != "":
+		return sit, nil
+	case sit.local != nil && (!sit.marker || l.records.Mode == ModeDetached):
+		d, err := l.records.localDraft()
+		if err != nil {
+			return sit, err
+		}
+		c, err := l.compare(ctx, d, l.backend.body)
+		sit.ofLocal = c.standing
+		sit.conflict = c.conflict(d.path)
+		return sit, err
+	case sit.backend.Lineage != l.records.State.Lineage:
+		return sit, nil
+	}
+	var differences string
+	sit.wentBack, differences, err = l.wentBack(ctx, l.backend.body)
+	sit.conflict = decideWentBack(*sit.backend, l.records.State, differences)
+	return sit, err
+}
+
+// wentBack reports whether a state of the backend does not follow the last known one, and lists how they differ then.
+func (l *location) wentBack(ctx context.Context, stored []byte) (wentBack bool, differences string, err error) {
+	meta, err := api.ParseMeta(stored)
+	if err != nil || meta == l.records.State {
+		return false, "", err
+	}
+	last, err := l.records.journal.find(l.records.State)
+	if err != nil || last == nil { // somebody removed the journal
+		return meta.Compare(l.records.State) != api.Newer, "", err
+	}
+	if follows, err := l.follows(ctx, stored, last.body); err != nil || follows {
+		return false, "", err
+	}
+	c, err := l.compare(ctx, draft{entry: *last}, stored)
+	return true, c.differences(), err
 }
 
 // decidePlace decides where the verb works. Before that, it looks for a state that this machine keeps for the
@@ -137,8 +194,14 @@ func (l *location) decidePlace(ctx context.Context, sit situation) (situation, d
 	// Does the backend have the kept state, or another one?
 	hasIt := kept.State.Lineage != "" && sit.backend != nil && sit.backend.Lineage == kept.State.Lineage
 	hasOther := sit.backend != nil && !hasIt
+	isIncluded := false
+	if hasIt {
+		if isIncluded, err = l.includes(ctx, kept); err != nil {
+			return sit, decision{}, err
+		}
+	}
 	switch {
-	case l.AllowLost, hasIt && sit.backend.Compare(kept.State) != api.Older:
+	case l.AllowLost, isIncluded:
 		if l.Verb.Writes {
 			err = l.giveUp(ctx, kept)
 		}
@@ -215,16 +278,21 @@ func (l *location) takeOver(ctx context.Context, kept *Ledger, sit situation) (_
 		l.records.MovingFrom = kept.Address
 		l.records.Project = from.records.Project
 		l.records.Project.Setup = l.Setup.LocalAddress
-		if err := l.records.putInFile("takeover", ModeBootstrapping, body); err != nil {
+		base, err := l.sharedBase(from.records)
+		if err == nil {
+			err = l.records.putInFile("takeover", ModeBootstrapping, body, base)
+		}
+		if err != nil {
 			return sit, err
 		}
-		sit.local = &meta
-		sit.marker = false
 	}
 	if err := from.records.moveTo(l.Setup.Backend.Address); err != nil {
 		return sit, err
 	}
 	l.records.MovingFrom = ""
 	l.records.MovedTo = ""
-	return sit, l.records.save()
+	if err := l.records.save(); err != nil {
+		return sit, err
+	}
+	return l.reassess(ctx, sit)
 }

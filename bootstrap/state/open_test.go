@@ -83,7 +83,7 @@ func TestNextRunStoresWhatWaits(t *testing.T) {
 		"nothing has changed":              {},
 		"the state had arrived":            {meanwhile: func(_ *rig, _, waits []byte) []byte { return waits }},
 		"a newer state replaces it":        {meanwhile: func(r *rig, _, waits []byte) []byte { return with(r.T, waits, "serial", 9) }},
-		"another run used the same serial": {meanwhile: func(r *rig, _, waits []byte) []byte { return with(r.T, waits, "resources.0.name", "theirs") }, code: tfhosts.ExitSalvage},
+		"another run used the same serial": {meanwhile: func(r *rig, _, waits []byte) []byte { return with(r.T, waits, "resources.1.name", "theirs") }, code: tfhosts.ExitSalvage},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -1,8 +1,10 @@
 package state
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"os"
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -27,19 +29,45 @@ func (s *State) PushError(err error) error {
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("the state was not pushed, and nothing was changed: %w", err))
 }
 
-// GiveUpWaiting forgets the states that wait, after the user pushed the right one.
-func (s *State) GiveUpWaiting() error {
-	s.records.Waiting = nil
-	s.records.MovedTo = ""
-	s.records.Project = Project{Setup: s.Setup.LocalAddress} // the new state may have other resources
-	paths, err := unstored(s.dir.Path)
+// CheckPush refuses a file that is this machine's side of a conflict, unless the push is forced. OpenTofu compares only the serials.
+func (s *State) CheckPush(ctx context.Context, file string) error {
+	if info, err := os.Stat(file); s.Force || err != nil || !info.Mode().IsRegular() { // OpenTofu reports the error
+		return nil
+	}
+	body, err := readState(file)
 	if err != nil {
 		return err
 	}
-	for _, path := range paths {
-		if err := setAside(path); err != nil {
+	d, unknown := s.records.lastKnown()
+	if unknown != nil || !sameState(d.body, body) {
+		return nil
+	}
+	c, err := s.compare(ctx, d, s.backend.state())
+	if err != nil || c.standing != diverged {
+		return err
+	}
+	return notReplaced(c.conflict(d.path))
+}
+
+// AfterPush records the state that the user has pushed, and gives up the states that only this machine has.
+func (s *State) AfterPush() error {
+	waiting, err := s.records.waiting()
+	if err != nil {
+		return err
+	}
+	for _, d := range waiting {
+		if err := s.abandon(d); err != nil {
 			return err
 		}
 	}
-	return nil
+	if err := s.records.setAsideUnstored(); err != nil {
+		return err
+	}
+	s.records.MovedTo = ""
+	s.records.Project = Project{Setup: s.Setup.LocalAddress} // the new state may have other resources
+	if s.Place == OnBackend {
+		s.backend.body = s.Served()
+		return s.useBackend()
+	}
+	return s.records.remember(s.Served())
 }

@@ -1,17 +1,16 @@
 package state
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"al.essio.dev/pkg/shellescape"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/backend/store"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/durable"
@@ -41,6 +40,9 @@ func localPath(workDir string) string { return filepath.Join(workDir, "terraform
 
 func (r *records) localPath() string  { return localPath(r.dir) }
 func (r *records) markerPath() string { return r.localPath() + ".migrated" }
+
+// basePath returns the file with the base of terraform.tfstate. It is empty or missing if there is none.
+func (r *records) basePath() string { return r.localPath() + ".base" }
 
 // readState returns the state in a file; nil if there is none.
 func readState(path string) ([]byte, error) {
@@ -78,28 +80,34 @@ func (r *records) localState() (local *api.Meta, marker bool, err error) {
 	return local, moved != nil, err
 }
 
-// remember makes a state the last known one. Its bytes go to the journal.
+// remember makes a state the last known one, and the newest in the journal. No earlier entry waits to be stored after that.
 func (r *records) remember(body []byte) error {
 	meta, err := api.ParseMeta(body)
 	if err != nil {
 		return fmt.Errorf("recording the state: %w", err)
 	}
-	known, err := r.journal.find(meta)
-	if err == nil && known == nil {
+	newest, err := r.journal.last(anyEntry, nil)
+	if err == nil && (newest == nil || newest.meta != meta) {
 		_, err = r.journal.add("remember", seenRun, body)
 	}
 	if err != nil {
 		return err
 	}
-	r.State = meta
-	r.FirstApply = false
-	return r.save()
+	return r.setState(meta)
 }
 
-// putInFile makes a state the local one, in one of the two modes for that. The ops are those of durable
-// with the prefix op, op.ledger and op.marker.
-func (r *records) putInFile(op string, mode Mode, body []byte) error {
-	if err := r.remember(body); err != nil {
+// rememberRead remembers a state that was only read, unless another one waits to be stored, and so needs its base.
+func (r *records) rememberRead(body []byte) error {
+	if waits, err := r.unconfirmed(); err != nil || waits != nil {
+		return err
+	}
+	return r.remember(body)
+}
+
+// putInFile makes a state the local one, in one of the two modes for that. base may be nil. The ops are those of durable
+// with the prefixes base and op, op.ledger and op.marker.
+func (r *records) putInFile(op string, mode Mode, body, base []byte) error {
+	if err := r.setBase(base); err != nil {
 		return err
 	}
 	// The file is written before the ledger, so that the ledger never names a file that does not exist.
@@ -126,14 +134,34 @@ func (r *records) putInFile(op string, mode Mode, body []byte) error {
 	return durable.SyncDir(r.dir)
 }
 
+func (r *records) setBase(base []byte) error {
+	return durable.Replace(r.basePath(), base, 0o600, "base", r.fault)
+}
+
+// keep copies a state to salvage/ before it is given up, and returns the path of the copy. The journal keeps states only for some time.
+func (r *records) keep(body []byte) (string, error) {
+	meta, err := api.ParseMeta(body)
+	if err != nil {
+		return "", err
+	}
+	path := filepath.Join(r.dir, "salvage", fmt.Sprintf("serial-%d-%.8s.tfstate", meta.Serial, meta.SHA256))
+	if err := workdir.MakePrivate(filepath.Dir(path)); err != nil {
+		return "", err
+	}
+	return path, durable.Replace(path, body, 0o600, "keep", r.fault)
+}
+
 // archive moves everything that this machine knows about a lost state to salvage/.
 func (r *records) archive(run string) error {
 	dir := filepath.Join(r.dir, "salvage", "lost-"+run)
 	if err := workdir.MakePrivate(dir); err != nil {
 		return err
 	}
+	if err := r.setAsideUnstored(); err != nil {
+		return err
+	}
 	// The states in the journal that wait to be stored belong to the lost state, too.
-	for _, path := range []string{r.journal.dir, r.localPath(), r.markerPath(), r.path} {
+	for _, path := range []string{r.journal.dir, r.localPath(), r.basePath(), r.markerPath(), r.path} {
 		if err := r.fault.At("lost.archive"); err != nil {
 			return err
 		}
@@ -147,71 +175,100 @@ func (r *records) archive(run string) error {
 	return errors.Join(durable.SyncDir(dir), durable.SyncDir(r.dir))
 }
 
-// waiting returns the last state in the journal of each run that may have failed to store it, lowest serial
-// first.
-func (r *records) waiting() ([]*entry, error) {
-	runs := slices.Clone(r.Waiting)
-	if run := r.Run; run != nil && run.Verb != push { // the user has the file, and can push it again
-		runs = append(runs, run.RunID)
+// unconfirmed returns the newest state in the journal if the last run has sent it, and got no confirmation; otherwise nil.
+func (r *records) unconfirmed() (*entry, error) {
+	newest, err := r.journal.last(anyEntry, nil)
+	if err != nil || newest == nil || r.Run == nil {
+		return nil, err
 	}
-	var all []*entry
-	for _, run := range runs {
-		last, err := r.journal.lastOf(run)
+	isSent := newest.run == r.Run.RunID || r.Run.Verb == push && newest.run != seenRun // a push does not store what waits
+	if !isSent || newest.meta == r.State {
+		return nil, nil
+	}
+	return newest, nil
+}
+
+// draftOf returns a state that was made from the last known one.
+func (r *records) draftOf(e entry) (draft, error) {
+	d := draft{entry: e}
+	base, err := r.journal.find(r.State)
+	if err != nil {
+		return d, err
+	}
+	if base != nil {
+		d.base = base.body
+	}
+	d.ancestors, err = r.journal.where(anyEntry)
+	return d, err
+}
+
+// waiting returns the states that earlier runs could not store.
+func (r *records) waiting() ([]draft, error) {
+	var all []draft
+	sent, err := r.unconfirmed()
+	if err != nil {
+		return nil, err
+	}
+	if sent != nil {
+		d, err := r.draftOf(*sent)
 		if err != nil {
 			return nil, err
 		}
-		if last != nil && last.meta != r.State { // that one was stored
-			all = append(all, last)
+		all = append(all, d)
+	}
+	// The base of these is not known: their OpenTofu has written them after another run had begun.
+	paths, err := unstored(r.dir)
+	for _, path := range paths {
+		body, _ := os.ReadFile(path) // see checkUndamaged
+		if meta, err := api.ParseMeta(body); err == nil {
+			all = append(all, draft{entry: entry{path: path, body: body, meta: meta}})
 		}
 	}
-	slices.SortStableFunc(all, func(a, b *entry) int { return cmp.Compare(a.meta.Serial, b.meta.Serial) })
-	return all, nil
+	return all, err
 }
 
-// begin records the run that writes from now on.
-func (r *records) begin(run *RunRef) error {
-	if run.Verb != push { // all other verbs have stored what waited
-		r.Waiting = nil
-	} else if last := r.Run; last != nil && last.Verb != push {
-		r.Waiting = append(r.Waiting, last.RunID)
+// settle records that a state no longer waits, because stored has its changes.
+func (r *records) settle(d draft, stored []byte) error {
+	if err := r.remember(stored); err != nil || filepath.Base(d.path) != workdir.ErroredState {
+		return err
 	}
-	r.Run = run
-	return r.save()
+	return removeCollected(d.path)
 }
 
-// await records that the last state of a run waits to be stored. The last run needs no record: its state is
-// always checked.
-func (r *records) await(run string) error {
-	if r.lastRun() == run || slices.Contains(r.Waiting, run) {
-		return nil
+// localDraft returns the state in terraform.tfstate, which must exist.
+func (r *records) localDraft() (d draft, err error) {
+	d.path = r.localPath()
+	if d.body, err = readState(d.path); err != nil {
+		return d, err
 	}
-	r.Waiting = append(r.Waiting, run)
-	return r.save()
+	if d.meta, err = api.ParseMeta(d.body); err != nil {
+		return d, err
+	}
+	if d.base, err = readState(r.basePath()); err != nil {
+		return d, err
+	}
+	base, _ := api.ParseMeta(d.base) // zero if there is none
+	d.ancestors, err = r.journal.where(func(e relay.Entry) bool { return e.Serial < base.Serial })
+	return d, err
 }
 
-// lastKnown returns the last known state: the one in the ledger, or a newer one that waits to be stored.
-func (r *records) lastKnown() (*entry, error) {
-	best, err := r.journal.find(r.State)
+// lastKnown returns the last known state: one that waits to be stored, or the one in the ledger.
+func (r *records) lastKnown() (draft, error) {
+	best, err := r.unconfirmed()
+	if err == nil && best == nil {
+		best, err = r.journal.find(r.State)
+	}
 	if err != nil {
-		return nil, err
-	}
-	waiting, err := r.waiting()
-	if err != nil {
-		return nil, err
-	}
-	for _, e := range waiting {
-		if best == nil || e.meta.Compare(best.meta) == api.Newer {
-			best = e
-		}
+		return draft{}, err
 	}
 	if best == nil && tfhosts.IsStore(r.Address) {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("run this command on the machine that deployed last, or store a backup", tfhosts.Cmd("state push", "FILE")),
+		return draft{}, tfhosts.WithExit(tfhosts.ExitFailed, tfhosts.Advise("run this command on the machine that deployed last, or store a backup", tfhosts.Cmd("state push", "FILE")),
 			fmt.Errorf("this machine has no state for %s", r.Address))
 	}
 	if best == nil {
-		return nil, tfhosts.WithExit(tfhosts.ExitFailed,
+		return draft{}, tfhosts.WithExit(tfhosts.ExitFailed,
 			tfhosts.Advise("if the server is tf-hosts backend serve, it keeps old versions", tfhosts.Shell("curl --user USER "+shellescape.Quote(r.Address+"/versions"))).Advise("to store one", tfhosts.Cmd("state push", "FILE")),
 			fmt.Errorf("this machine has no state for %s", r.Address))
 	}
-	return best, nil
+	return r.draftOf(*best)
 }

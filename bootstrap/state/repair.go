@@ -6,16 +6,13 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/tidwall/sjson"
-
-	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // A state that could not be stored is always in the journal. If a save fails, OpenTofu writes
-// errored.tfstate, which is copied there first. The ledger names the runs whose last state may not
-// be stored yet, and the next run stores it.
+// errored.tfstate, which is copied there first. The next run stores it, if compare allows that.
 
 // repair cleans up after earlier runs: it releases their locks and stores their states, before anything is
 // planned. A plan based on an older state would deploy everything again.
@@ -26,7 +23,7 @@ func (s *State) repair(ctx context.Context, sit situation) (situation, error) {
 			if err := s.locks.reclaim(ctx, s.backend.client); err != nil {
 				s.Events.Warn("reclaim", err.Error())
 			}
-			return sit, s.warnAboutWaiting(sit.backend)
+			return sit, s.warnAboutWaiting()
 		}
 		return sit, nil
 	}
@@ -50,111 +47,94 @@ func (s *State) repair(ctx context.Context, sit situation) (situation, error) {
 		return sit, nil
 	}
 	if sit.isInFile() {
-		base, err := readState(s.records.localPath())
+		stored, err := readState(s.records.localPath())
 		if err == nil {
-			_, err = s.records.storeWaiting(ctx, s.locks, file, base)
+			_, err = s.storeWaiting(ctx, file, stored)
 		}
-		if err == nil {
-			sit.local, sit.marker, err = s.records.localState()
+		if err != nil {
+			return sit, err
 		}
-		return sit, err
+		return s.reassess(ctx, sit)
 	}
 	// A lost state must not be replaced by an old one.
 	if !sit.reachable || sit.gone || decide(sit).lost != "" {
 		return sit, nil
 	}
-	s.backend.body, err = s.records.storeWaiting(ctx, s.locks, s.locks.record(s.backend.client), s.backend.body)
-	if err != nil {
+	before := s.backend.body
+	s.backend.body, err = s.storeWaiting(ctx, s.locks.record(s.backend.client), before)
+	if err != nil || sameState(before, s.backend.body) {
 		return sit, err
 	}
-	return sit.withBackend(s.backend, s.Setup.Nodes), nil
+	return s.reassess(ctx, sit)
 }
 
 // warnAboutWaiting warns a verb that only reads, if the backend does not have the state of an earlier run yet.
-func (s *State) warnAboutWaiting(stored *api.Meta) error {
+func (s *State) warnAboutWaiting() error {
 	holder, err := workdir.Holder(s.dir.Path)
 	if err != nil || holder != "" { // the newest state of a running verb is in the journal
 		return err
 	}
 	waiting, err := s.records.waiting()
-	if err == nil && slices.ContainsFunc(waiting, func(e *entry) bool { return stored != nil && e.meta.Compare(*stored) == api.Newer }) {
-		s.Events.Warn("journal", "the state of an earlier run is not stored yet, so the result is out of date; the next apply stores it first")
+	if slices.ContainsFunc(waiting, func(d draft) bool { return !sameState(d.body, s.backend.body) }) {
+		s.Events.Warn("journal", "the state of an earlier run is not stored yet, so the result may be out of date",
+			tfhosts.Advise("to store it", tfhosts.Cmd("state restore"))...)
 	}
 	return err
 }
 
-// storeWaiting stores the states that earlier runs could not store. base is what upstream has; the
+// storeWaiting stores the states that earlier runs could not store. stored is what upstream has; the
 // new state is returned.
-func (r *records) storeWaiting(ctx context.Context, l *locks, upstream relay.Upstream, base []byte) ([]byte, error) {
-	damaged, err := unstored(r.dir)
+func (s *State) storeWaiting(ctx context.Context, upstream relay.Upstream, stored []byte) ([]byte, error) {
+	if err := s.records.checkUndamaged(); err != nil {
+		return nil, err
+	}
+	waiting, err := s.records.waiting()
 	if err != nil {
 		return nil, err
 	}
-	for _, path := range damaged {
-		if err := damagedState(path); err != nil {
+	for _, d := range waiting {
+		if stored, err = s.salvage(ctx, upstream, d, stored); err != nil {
+			return nil, err
+		}
+		if err := s.records.settle(d, stored); err != nil {
 			return nil, err
 		}
 	}
-	waiting, err := r.waiting()
-	if err != nil {
-		return nil, err
-	}
-	for _, e := range waiting {
-		if base, err = r.storeAgain(ctx, l, upstream, e, base); err != nil {
-			return nil, notStored(e.path, err)
-		}
-	}
-	return base, nil
+	return stored, nil
 }
 
-// storeAgain stores a state that waits, unless upstream has it or a newer one.
-func (r *records) storeAgain(ctx context.Context, l *locks, upstream relay.Upstream, e *entry, base []byte) ([]byte, error) {
-	body := e.body
+// salvage stores one state that waits, and returns what upstream has afterwards.
+func (s *State) salvage(ctx context.Context, upstream relay.Upstream, d draft, stored []byte) ([]byte, error) {
+	c, err := s.compare(ctx, d, stored)
 	switch {
-	case base != nil:
-		stored, err := api.ParseMeta(base)
-		if err != nil {
-			return nil, err
+	case err != nil:
+		return nil, notStored(d.path, err)
+	case c.standing == included:
+		return stored, nil
+	case c.standing == ahead:
+		s.Events.Report("salvage", fmt.Sprintf("storing the state with serial %d that an earlier run could not store", d.meta.Serial))
+		if stored, err = s.replace(ctx, upstream, "salvage", d.entry, stored); err != nil {
+			return nil, notStored(d.path, err)
 		}
-		switch e.meta.Compare(stored) {
-		case api.Same:
-			return base, nil
-		case api.Unrelated:
-			return nil, fmt.Errorf("its lineage is %s, but the lineage on the backend is %s", e.meta.Lineage, stored.Lineage)
-		case api.Older:
-			r.events.Notice(fmt.Sprintf("the state in %s (serial %d) was replaced by serial %d on the backend", e.path, e.meta.Serial, stored.Serial))
-			return base, nil
-		case api.Conflicting:
-			if sameState(base, e.body) {
-				return base, nil
-			}
-			ours, err := r.journal.sent(base)
-			if err != nil {
-				return nil, err
-			}
-			if !ours {
-				return nil, fmt.Errorf("another run has stored a state with the same serial, %d; compare both", stored.Serial)
-			}
-			if e.meta.Encrypted {
-				return nil, fmt.Errorf("the state on the backend has the same serial, %d, and the serial of an encrypted state cannot be raised", stored.Serial)
-			}
-			if body, err = sjson.SetBytes(e.body, "serial", stored.Serial+1); err != nil {
-				return nil, fmt.Errorf("raising its serial: %w", err)
-			}
-		}
-	case r.known() && r.State.Lineage != e.meta.Lineage:
-		// While the backend is empty, OpenTofu invents a new lineage for each attempt.
-		if e.meta.Encrypted {
-			return nil, fmt.Errorf("its lineage is %s, but this machine last saw %s", e.meta.Lineage, r.State.Lineage)
-		}
-		var err error
-		if body, err = sjson.SetBytes(e.body, "lineage", r.State.Lineage); err != nil {
-			return nil, fmt.Errorf("setting its lineage: %w", err)
-		}
+		return stored, nil
+	case s.Verb.Name == restore:
+		return s.mergeInto(ctx, upstream, d, c, stored)
+	case s.AllowLost:
+		return stored, s.abandon(d)
 	}
-	r.events.Report("salvage", fmt.Sprintf("storing the state with serial %d that an earlier run could not store", e.meta.Serial))
-	if err := l.put(ctx, upstream, "salvage", body, base); err != nil {
-		return nil, err
+	return nil, notReplaced(c.conflict(d.path))
+}
+
+// abandon keeps a copy of a state that the user has decided against.
+func (s *State) abandon(d draft) error {
+	path, err := s.records.keep(d.body)
+	if err == nil {
+		s.Events.Notice("continuing without a state that was never stored; it is kept in " + path)
 	}
-	return body, r.remember(body)
+	return err
+}
+
+// notReplaced returns the error of a state that waits, and conflicts with the stored one (exit code 7).
+func notReplaced(conflict decision) error {
+	return tfhosts.WithExit(tfhosts.ExitSalvage, conflict.hint, errors.New("another run has written the state: "+conflict.lost))
 }

@@ -4,41 +4,42 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"al.essio.dev/pkg/shellescape"
+	"strings"
 
 	"fediversity.eu/tf-hosts/backend/api"
+	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Restore stores the last known state on an empty backend. With local it makes it the local state
-// instead, if the machine of the backend is gone: BOOTSTRAP=1 then deploys the backend again. It
-// never replaces another state.
+// Restore gives the backend what only this machine has: the last known state, or one that was never stored. If the backend has
+// changes of its own, Restore merges the two states. With local, the last known state becomes the local one instead, if the machine of
+// the backend is gone: BOOTSTRAP=1 then deploys the backend again.
 func Restore(ctx context.Context, dir *workdir.Dir, cfg Config, local bool) (err error) {
 	s, err := newState(dir, cfg)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	if err := s.records.collect(); err != nil {
+	if !local {
+		return s.restoreBackend(ctx)
+	}
+	if s.Setup.IsLocal() {
+		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("restore it", tfhosts.Cmd("state restore")),
+			errors.New("--local is for the state of a state server, and this setup has none"))
+	}
+	if err := errors.Join(dir.Salvage(), s.records.collect()); err != nil {
 		return err
 	}
 	last, err := s.records.lastKnown()
-	switch {
-	case local && s.Setup.IsLocal():
-		return tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("restore it", tfhosts.Cmd("state restore")),
-			errors.New("--local is for the state of a state server, and this setup has none"))
-	case err != nil:
+	if err != nil {
 		return err
-	case local:
-		return s.records.restore(last)
 	}
-	return s.restoreBackend(ctx, last)
+	return s.records.restore(last)
 }
 
 // restore makes the last known state the local one.
-func (r *records) restore(last *entry) error {
+func (r *records) restore(last draft) error {
 	have, err := readState(r.localPath())
 	if err != nil {
 		return err
@@ -48,46 +49,105 @@ func (r *records) restore(last *entry) error {
 			fmt.Errorf("there already is a local state, with serial %d", old.Serial))
 	}
 	r.events.Report("restore", fmt.Sprintf("restoring the state with serial %d as the local one", last.meta.Serial))
-	if err := r.putInFile("restore", ModeBootstrapping, last.body); err != nil {
+	if r.Mode != ModeRemote { // the backend has not seen the states since the file was made
+		if last.base, err = readState(r.basePath()); err != nil {
+			return err
+		}
+	}
+	if err := r.putInFile("restore", ModeBootstrapping, last.body, last.base); err != nil {
+		return err
+	}
+	if err := r.remember(last.body); err != nil {
 		return err
 	}
 	r.events.Send(tfhosts.Event{Kind: tfhosts.EventNotice, Hint: tfhosts.Advise("now deploy the backend again", tfhosts.Cmd("apply").With("BOOTSTRAP", "1"))})
 	return nil
 }
 
-// restoreBackend stores the last known state on the backend.
-func (s *State) restoreBackend(ctx context.Context, last *entry) (err error) {
-	if s.backend, err = s.finder.find(ctx, s.records.Served); err != nil {
-		var exit *tfhosts.ExitError
-		if errors.As(err, &exit) {
-			return err
-		}
-		return tfhosts.WithExit(api.ExitCode(err), s.hint(err).Advise("if its machine is gone", tfhosts.Cmd("state restore", "--local")), err)
-	}
-	if err := s.locks.reclaim(ctx, s.backend.client); err != nil {
+// restoreBackend is Restore for a backend that answers.
+func (s *State) restoreBackend(ctx context.Context) error {
+	sit, err := s.findAndRepair(ctx)
+	if err != nil {
 		return err
 	}
-	switch base := s.backend.body; {
-	case sameState(base, last.body):
-		s.Events.Notice("the backend already has this state")
-	case base != nil:
-		have, err := api.ParseMeta(base)
-		if err != nil {
+	if d := decide(sit); d.elsewhere {
+		return s.refuse(d)
+	}
+	last, err := s.records.lastKnown()
+	if sit.local != nil && sit.isInFile() {
+		last, err = s.records.localDraft()
+	}
+	if err != nil {
+		return err
+	}
+	if !sit.reachable {
+		return tfhosts.WithExit(tfhosts.ExitUnreachable, s.hint(sit.backendErr).Advise("if its machine is gone", tfhosts.Cmd("state restore", "--local")), sit.backendErr)
+	}
+	if sit.gone { // repair has done that for other backends
+		if err := s.locks.reclaim(ctx, s.backend.client); err != nil {
 			return err
 		}
-		return tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("compare "+shellescape.Quote(last.path)+" with the output of", tfhosts.Cmd("state pull")),
-			fmt.Errorf("the backend is not empty: it has serial %d of lineage %s; the last known state has serial %d of lineage %s", have.Serial, have.Lineage, last.meta.Serial, last.meta.Lineage))
-	default:
-		s.Events.Report("restore", fmt.Sprintf("storing the state with serial %d on the backend", last.meta.Serial))
-		if err := s.locks.put(ctx, s.locks.record(s.backend.client), "restore", last.body, nil); errors.Is(err, api.ErrStale) {
-			return tfhosts.WithExit(api.ExitCode(err), tfhosts.Advise("on the machine that applied last, run", tfhosts.Cmd("state restore")).
-				Advise("if no newer copy exists, an admin can store this one", tfhosts.Cmd("state push", "-force", last.path)),
-				fmt.Errorf("the backend has had a newer or another state than this machine's copy, which has serial %d: %w", last.meta.Serial, err))
-		} else if err != nil {
-			return s.explain(err)
-		}
 	}
-	s.records.Mode = ModeRemote
-	s.records.Served = &s.backend.served
-	return s.records.remember(last.body)
+	if s.backend.body, err = s.restoreDraft(ctx, last); err != nil {
+		return err
+	}
+	return s.useBackend()
+}
+
+// restoreDraft gives the backend the changes of a state, and returns what the backend has afterwards.
+func (s *State) restoreDraft(ctx context.Context, d draft) ([]byte, error) {
+	upstream, stored := s.locks.record(s.backend.client), s.backend.body
+	c, err := s.compare(ctx, d, stored)
+	switch {
+	case err != nil:
+		return nil, err
+	case c.standing == included && len(c.merged.onlyOurs) > 0:
+		return nil, tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("to undo everything that has happened since", tfhosts.Cmd("state push", "-force", d.path)),
+			errors.New("nothing was restored, because the state on the backend is newer; a later run has removed these resources"+c.differences()))
+	case c.standing == included:
+		s.Events.Notice("the backend has everything that this machine knows")
+		return stored, nil
+	case c.standing != ahead:
+		return s.mergeInto(ctx, upstream, d, c, stored)
+	}
+	s.Events.Report("restore", fmt.Sprintf("storing the state with serial %d on the backend", d.meta.Serial))
+	restored, err := s.replace(ctx, upstream, "restore", d.entry, stored)
+	if errors.Is(err, api.ErrStale) && stored == nil {
+		return nil, tfhosts.WithExit(api.ExitCode(err), tfhosts.Advise("on the machine that applied last, run", tfhosts.Cmd("state restore")).
+			Advise("if no newer copy exists, an admin can store this one", tfhosts.Cmd("state push", "-force", d.path)),
+			fmt.Errorf("the backend has had a newer or another state than this machine's copy, which has serial %d: %w", d.meta.Serial, err))
+	}
+	return restored, s.explain(err)
+}
+
+// mergeInto stores the merge of two states that have diverged, and returns it. It keeps both in salvage/.
+func (s *State) mergeInto(ctx context.Context, upstream relay.Upstream, d draft, c comparison, stored []byte) ([]byte, error) {
+	if c.standing == unrelated {
+		return nil, s.refuse(c.conflict(d.path))
+	}
+	if c.unreadable != nil {
+		return nil, fmt.Errorf("merging the states: %w", c.unreadable)
+	}
+	ours, err := s.records.keep(d.body)
+	if err != nil {
+		return nil, err
+	}
+	theirs, err := s.records.keep(stored)
+	if err != nil {
+		return nil, err
+	}
+	if stored, err = s.replace(ctx, upstream, "restore", entry{body: c.merged.body}, stored); err != nil {
+		return nil, s.explain(err)
+	}
+	s.Events.Send(tfhosts.Event{
+		Kind: tfhosts.EventNotice, Message: "merged the states; this machine's is kept in " + ours + ", and the backend's in " + theirs,
+		Hint: tfhosts.Advise("get the files of your colleagues, then check the result", tfhosts.Cmd("plan")),
+	})
+	if len(c.merged.contested) > 0 {
+		s.Events.Warn("restore", "the merged state has only one of the two entries of "+tfhosts.Printable(strings.Join(c.merged.contested, ", ")),
+			tfhosts.Say("if both runs have created such a resource, it exists twice; delete the one that the state does not have")...)
+	}
+	// A migration that has ended in this conflict finds its state in the journal.
+	_, err = s.records.journal.add("remember", seenRun, d.body)
+	return stored, err
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -38,6 +39,8 @@ type rig struct {
 	fault func(op string) error
 	// created is how many resources the applies have created. None may be missing in the state.
 	created int
+	// isLenient makes the server act like most others: it accepts any serial and lineage, and lists no versions.
+	isLenient bool
 
 	mu     sync.Mutex
 	events []tfhosts.Event // of the last run
@@ -52,7 +55,16 @@ func newRig(t *testing.T) *rig {
 			return nil, nil, err
 		}
 		h, err := stateserver.New(stateserver.Config{Store: files, Insecure: true})
-		return h, files.Close, err
+		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
+			if r.isLenient && strings.HasSuffix(q.URL.Path, "/versions") {
+				http.NotFound(w, q)
+				return
+			}
+			if r.isLenient {
+				q.Header.Set(api.ForceHeader, "1")
+			}
+			h.ServeHTTP(w, q)
+		}), files.Close, err
 	})
 	r.setup = &tfhosts.Setup{
 		Backend: tfhosts.HTTPBackend{Address: r.host.URL() + statePath, RetryMax: 1, RetryWaitMin: time.Millisecond, RetryWaitMax: 5 * time.Millisecond},
@@ -206,7 +218,7 @@ func (r *rig) apply(s *State) error {
 			body, err = sjson.SetBytes(body, "serial", gjson.GetBytes(body, "serial").Int()+1)
 		}
 		if err == nil {
-			body, err = sjson.SetBytes(body, "resources.-1", map[string]string{"mode": "managed", "type": "x", "name": fmt.Sprint("x", r.created)})
+			body, err = sjson.SetBytes(body, "resources.-1", map[string]any{"mode": "managed", "type": "x", "name": fmt.Sprint("x", r.created), "instances": []struct{}{{}}})
 		}
 		if err != nil {
 			return err

@@ -31,6 +31,9 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 	}
 	if s.Verb.Name == push { // the user has the file
 		cfg.JournalDir = ""
+	} else if s.isRecorded() {
+		cfg.OnRead = s.records.rememberRead
+		cfg.OnStored = s.records.remember
 	}
 	kind := upstreamFile
 	if s.Place == OnBackend {
@@ -38,7 +41,7 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 		cfg.Upstream = s.upstream()
 		cfg.Seen = s.backend.body
 		cfg.Contacted = true
-		if s.isRecorded() && !s.moving { // if an earlier run sent the state to the backend, it has arrived
+		if s.isRecorded() && !s.moving && s.Verb.Name != push { // if an earlier run sent the state to the backend, it has arrived
 			s.records.Mode = ModeRemote
 			s.records.Sent = nil
 		}
@@ -64,9 +67,10 @@ func (s *State) Serve(ctx context.Context) (relay.Endpoint, error) {
 		return endpoint, nil
 	}
 	s.records.Project.Setup = cmp.Or(s.records.Project.Setup, s.Setup.LocalAddress)
-	return endpoint, s.records.begin(&RunRef{
+	s.records.Run = &RunRef{
 		Run: s.dir.Run, Verb: s.Verb.Name, Engine: s.Engine, Port: endpoint.Port, Username: endpoint.Username, Password: endpoint.Password, Upstream: kind,
-	})
+	}
+	return endpoint, s.records.save()
 }
 
 // upstream returns the backend as the relay uses it.
@@ -120,10 +124,13 @@ func (s *State) endServing(r *relay.Relay, record bool) error {
 			err = r.Release(ctx)
 		}
 	}
-	if body, ok := r.LastState(); ok && record {
-		err = errors.Join(err, s.records.remember(body))
+	if !record {
+		return err
 	}
-	return err
+	if body, ok := r.LastState(); ok && s.Verb.Name != push { // see AfterPush
+		err = errors.Join(err, s.records.rememberRead(body))
+	}
+	return errors.Join(err, s.records.save())
 }
 
 func closeRelay(r *relay.Relay) error {
@@ -204,22 +211,17 @@ func (s *State) CheckStored(ctx context.Context) error {
 	if err != nil {
 		return s.explain(fmt.Errorf("reading the stored state back: %w", err))
 	}
-	sent := s.Served()
-	want, err := api.ParseMeta(sent)
-	if err != nil {
+	return s.checkFollows(context.WithoutCancel(ctx), have, s.Served())
+}
+
+// checkFollows returns an error with the exit code 3 if the state of the backend does not follow one that it had earlier in this run.
+func (s *State) checkFollows(ctx context.Context, stored, earlier []byte) error {
+	if follows, err := s.follows(ctx, stored, earlier); err != nil || follows {
 		return err
 	}
-	got, err := api.ParseMeta(have)
-	if err != nil {
-		return fmt.Errorf("reading the stored state back: %w", err)
-	}
-	if order := got.Compare(want); order == api.Unrelated || order == api.Older {
-		if err := s.records.remember(sent); err != nil { // to restore it
-			return err
-		}
-		return s.refuse(decision{lost: fmt.Sprintf("the backend confirmed serial %d, but has serial %d of lineage %s", want.Serial, got.Serial, got.Lineage)})
-	}
-	return nil
+	now, noState := api.ParseMeta(stored)
+	before, noEarlier := api.ParseMeta(earlier)
+	return cmp.Or(errors.Join(noState, noEarlier), s.refuse(decideWentBack(now, before, "")))
 }
 
 // SaveRejected saves the state of the last OpenTofu command in the journal if the backend rejected
@@ -244,7 +246,7 @@ func (s *State) SaveRejected() error {
 		path, err = s.records.saveElsewhere(run, body, err, s.LastResort)
 	}
 	if err == nil {
-		err = errors.Join(s.records.await(run), removeCollected(errored))
+		err = removeCollected(errored)
 	}
 	if err != nil {
 		return tfhosts.WithExit(tfhosts.ExitSalvage, "", err)
@@ -253,7 +255,28 @@ func (s *State) SaveRejected() error {
 	if s.relay != nil && s.relay.LastError() != nil {
 		why = fmt.Errorf("%w: %w", why, s.relay.LastError())
 	}
+	if errors.Is(why, api.ErrStale) || errors.Is(why, api.ErrLocked) || errors.Is(why, api.ErrNotLocked) {
+		if conflict := s.findConflict(); conflict != nil {
+			return conflict
+		}
+	}
 	return notStored(path, why)
+}
+
+// findConflict returns the error that the next run would get for the state that waits, if another run has written the state. If it
+// cannot find that out, it returns nil, and the next run checks again.
+func (s *State) findConflict() error {
+	ctx, cancel := context.WithTimeout(context.Background(), cleanupTime)
+	defer cancel()
+	stored, unread := s.Read(ctx)
+	d, unknown := s.records.lastKnown()
+	if unread != nil || unknown != nil {
+		return nil
+	}
+	if c, err := s.compare(ctx, d, stored); err == nil && c.standing == diverged {
+		return notReplaced(c.conflict(d.path))
+	}
+	return nil
 }
 
 func erroredPath(dir *workdir.Dir) string { return filepath.Join(dir.RunPath, workdir.ErroredState) }

@@ -5,7 +5,8 @@
 //
 // Three types do the work of State and do not depend on it: finder searches for the backend, records
 // stores what this machine has seen of the state, and locks takes and releases locks. The rules for lost
-// states are in loststate.go. Every state that this machine has seen is in the journal of the working
+// states are in loststate.go, and the rule for replacing a state is in descent.go.
+// Every state that this machine has seen is in the journal of the working
 // directory, and repairs use nothing else.
 package state
 

@@ -152,7 +152,8 @@ func (r *rig) detach() error {
 			return err
 		}
 		defer func() { err = errors.Join(err, unlock()) }()
-		return s.Reattach()
+		_, err = s.Reattach(context.Background())
+		return err
 	}, nil)
 }
 

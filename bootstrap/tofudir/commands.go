@@ -228,7 +228,9 @@ func (w *Dir) Taint(ctx context.Context, address string) error {
 
 // Push replaces the state with a readable one, whatever the verb of the run is. OpenTofu gets it through a named pipe, because the content of an
 // encrypted state must not reach the disk.
-func (w *Dir) Push(ctx context.Context, state []byte) error {
+func (w *Dir) Push(ctx context.Context, state []byte) error { return w.push(ctx, tofu.Call{}, state) }
+
+func (w *Dir) push(ctx context.Context, c tofu.Call, state []byte) error {
 	pipe := filepath.Join(w.File(workdir.Spool), rand.Text())
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		return fmt.Errorf("creating a pipe for the state: %w", err)
@@ -238,7 +240,7 @@ func (w *Dir) Push(ctx context.Context, state []byte) error {
 	defer writer.Wait()
 	defer stop()
 	writer.Go(func() { feed(feeding, pipe, state) })
-	return w.runQuietly(ctx, "state push", tofu.Call{}, func(c tofu.Call) error { return w.runner.StatePush(ctx, c, pipe) })
+	return w.runQuietly(ctx, "state push", c, func(c tofu.Call) error { return w.runner.StatePush(ctx, c, pipe) })
 }
 
 // feed writes to a named pipe when it has a reader. It polls, because nothing could interrupt an open that blocks.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -48,11 +49,11 @@ func isEncrypted(state []byte) bool { return gjson.GetBytes(state, "encrypted_da
 // It works before and after Connect. It runs OpenTofu unless the last call had the same state, so no other command may be
 // running then.
 func (w *Dir) Readable(ctx context.Context, state []byte) ([]byte, error) {
-	if state == nil || w.runner == nil || !isEncrypted(state) && !w.MayEncrypt() {
+	if state == nil || !isEncrypted(state) && !w.MayEncrypt() {
 		return state, nil
 	}
 	if !bytes.Equal(state, w.pulledFrom) {
-		pulled, err := w.pull(ctx, state)
+		pulled, err := w.onCopy(ctx, state, func(c tofu.Call, _ *relay.Relay) ([]byte, error) { return w.pull(ctx, c, state) })
 		if err != nil {
 			return nil, cmp.Or(tfhosts.Interrupted(ctx, "while reading the state"), err)
 		}
@@ -62,9 +63,23 @@ func (w *Dir) Readable(ctx context.Context, state []byte) ([]byte, error) {
 	return w.pulled, nil
 }
 
-// pull runs "tofu state pull" on a copy of a state, so that it records nothing and needs no backend.
-func (w *Dir) pull(ctx context.Context, state []byte) (_ []byte, err error) {
-	r, err := relay.New(relay.Config{Upstream: stateCopy{state: state}, ReadOnly: true})
+// Encrypt undoes Readable for a state that is going to replace stored. OpenTofu raises its serial.
+func (w *Dir) Encrypt(ctx context.Context, state, stored []byte) ([]byte, error) {
+	if !isEncrypted(stored) && !w.MayEncrypt() {
+		return state, nil
+	}
+	return w.onCopy(ctx, stored, func(c tofu.Call, copied *relay.Relay) ([]byte, error) {
+		if err := w.push(ctx, c, state); err != nil {
+			return nil, fmt.Errorf("encrypting the state: %w", err)
+		}
+		encrypted, _ := copied.LastState()
+		return encrypted, nil
+	})
+}
+
+// onCopy runs a command of OpenTofu on a copy of a state, so that it records nothing and needs no backend.
+func (w *Dir) onCopy(ctx context.Context, state []byte, command func(tofu.Call, *relay.Relay) ([]byte, error)) (_ []byte, err error) {
+	r, err := relay.New(relay.Config{Upstream: stateCopy(state)})
 	if err != nil {
 		return nil, err
 	}
@@ -79,8 +94,13 @@ func (w *Dir) pull(ctx context.Context, state []byte) (_ []byte, err error) {
 			return nil, err
 		}
 	}
+	return command(tofu.Call{Env: endpoint.Env()}, r)
+}
+
+// pull runs "tofu state pull". state is what the backend of the call has.
+func (w *Dir) pull(ctx context.Context, c tofu.Call, state []byte) ([]byte, error) {
 	var stdout, stderr bytes.Buffer
-	err = w.run(ctx, "state pull", tofu.Call{Env: endpoint.Env(), Stdout: &stdout, Stderr: &stderr}, func(c tofu.Call) error { return w.runner.StatePull(ctx, c) })
+	err := w.run(ctx, "state pull", tofu.Call{Env: c.Env, Stdout: &stdout, Stderr: &stderr}, func(c tofu.Call) error { return w.runner.StatePull(ctx, c) })
 	pulled := stdout.Bytes()
 	pulled = pulled[bytes.LastIndex(pulled, []byte("\n{"))+1:] // warnings come first
 	if err == nil && gjson.ValidBytes(pulled) {
@@ -95,10 +115,10 @@ func (w *Dir) pull(ctx context.Context, state []byte) (_ []byte, err error) {
 	return nil, tfhosts.WithExit(tfhosts.ExitFailed, hint, fmt.Errorf("OpenTofu cannot %s:\n%s", what, cmp.Or(string(bytes.TrimSpace(stderr.Bytes())), fmt.Sprint(err))))
 }
 
-// stateCopy is an upstream for a command that neither writes nor locks.
-type stateCopy struct {
-	relay.Upstream
-	state []byte
-}
+// stateCopy is an upstream that has one state, and accepts every request without storing anything.
+type stateCopy []byte
 
-func (c stateCopy) Get(context.Context) ([]byte, error) { return c.state, nil }
+func (c stateCopy) Get(context.Context) ([]byte, error)      { return c, nil }
+func (stateCopy) Post(context.Context, string, []byte) error { return nil }
+func (stateCopy) Lock(context.Context, api.LockInfo) error   { return nil }
+func (stateCopy) Unlock(context.Context, api.LockInfo) error { return nil }

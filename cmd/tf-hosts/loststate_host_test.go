@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -47,16 +48,13 @@ func TestSlowNoStateIsLost(t *testing.T) {
 		}
 	}
 
-	// wantKept requires exit 7, and a hint that names the file with the state of the apply.
+	// wantKept requires exit 7, and an error that names the file with the state of the apply.
 	wantKept := func(t *testing.T, res result) {
 		t.Helper()
 		if res.code != tfhosts.ExitSalvage {
 			t.Errorf("the apply: exit %d, want 7", res.code)
 		}
-		const store = "tf-hosts state push "
-		wantHint(t, res.stderr, store)
-		_, file, _ := strings.Cut(res.stderr, store)
-		file, _, _ = strings.Cut(file, "\n")
+		file := regexp.MustCompile(`/\S+/journal/\S+\.tfstate`).FindString(res.stderr)
 		if state, err := os.ReadFile(file); err != nil || !strings.Contains(string(state), system.Drv) {
 			t.Errorf("%q does not hold the state of the apply: %v", file, err)
 		}

@@ -14,7 +14,10 @@ func newStateRestoreCommand(p *program, each func(flow) flow) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore",
 		Short: "restore the last known state",
-		Args:  noArguments,
+		Long: `Gives the backend what only this machine has: the last known state, or one that
+could not be stored. If the backend has changes of its own, it merges the two
+states, and keeps a copy of each.`,
+		Args: noArguments,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return runGraph(c.Context(), p, bootstrap.VerbRestore(), setup.Need{On: []string{"*"}}, nil, each(func(ctx context.Context, cfg bootstrap.Config) error {
 				return bootstrap.Restore(ctx, cfg, local)
