@@ -51,7 +51,7 @@ func (s *Systems) BeginEarlyBuilds(ctx context.Context, builder Nix) (add func(i
 // work builds until nothing is waiting.
 func (b *earlyBuilds) work(ctx context.Context, builder Nix, identities []string) {
 	for identities != nil {
-		built, _ := builder.Build(ctx, identities) // Systems.Build tries again, and reports the error
+		built, _ := buildPresent(ctx, builder, identities) // Systems.Build tries again, and reports the error
 		b.mu.Lock()
 		maps.Copy(b.built, built)
 		for id, result := range b.built {
@@ -70,6 +70,17 @@ func (b *earlyBuilds) work(ctx context.Context, builder Nix, identities []string
 		identities = b.running
 		b.mu.Unlock()
 	}
+}
+
+// buildPresent builds systems, except those whose derivations are not in the store yet. Determinate Nix writes derivations in the
+// background, so they can be missing until its evaluation ends.
+func buildPresent(ctx context.Context, builder Nix, identities []string) (map[string]nix.BuildResult, error) {
+	outputs, err := builder.Outputs(ctx, identities)
+	if err != nil {
+		return nil, err
+	}
+	isLate := func(id string) bool { return nix.IsDerivation(id) && outputs[id] == "" }
+	return builder.Build(ctx, slices.DeleteFunc(slices.Clone(identities), isLate))
 }
 
 // finish starts no more builds, and returns the results for the wanted systems. It waits for the running build if that has

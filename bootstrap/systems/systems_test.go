@@ -21,6 +21,8 @@ type store struct {
 	has     []string
 	roots   map[string]time.Time
 	failure error
+	// late is a derivation that is not written yet.
+	late string
 }
 
 func path(name string) string { return "/nix/store/" + strings.Repeat("0", 32) + "-system-" + name }
@@ -34,7 +36,7 @@ func (s *store) Build(ctx context.Context, identities []string) (map[string]nix.
 		case path("endless"):
 			<-ctx.Done()
 			return nil, context.Cause(ctx)
-		case path("broken"):
+		case path("broken"), strings.TrimSuffix(s.late, ".drv"):
 			built[id] = nix.BuildResult{Err: errors.New("builder failed")}
 		default:
 			built[id] = nix.BuildResult{Out: out}
@@ -49,6 +51,7 @@ func (s *store) Outputs(_ context.Context, identities []string) (map[string]stri
 	for _, id := range identities {
 		outputs[id] = strings.TrimSuffix(id, ".drv")
 	}
+	delete(outputs, s.late)
 	return outputs, nil
 }
 
@@ -90,6 +93,28 @@ func TestBuildHasATimeLimit(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLateDerivationIsNotBuiltEarly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		late := node("late")
+		local := &store{late: late.ConfigIdentity}
+		s := New(local, nil)
+		defer s.StopEarlyBuilds()
+		add := s.BeginEarlyBuilds(t.Context(), local)
+		add(late.ConfigIdentity, nil)
+		add(node("1").ConfigIdentity, nil)
+		add(path("2"), nil)
+		synctest.Wait()
+		if want := []string{path("1"), path("2")}; !slices.Equal(local.has, want) {
+			t.Errorf("built early: %q, want %q", local.has, want)
+		}
+		local.late = ""
+		err := s.Build(t.Context(), nodes.Set{"a": late}, 0)
+		if got := s.Built(late.ConfigIdentity); err != nil || got.Out != path("late") {
+			t.Errorf("after the evaluation: %+v, %v", got, err)
+		}
+	})
 }
 
 func TestDiffs(t *testing.T) {
