@@ -186,6 +186,37 @@ func TestLibrary(t *testing.T) {
 	}
 }
 
+// Like a lazy tree of Determinate Nix, the source of this test has a path that does not follow from its content.
+func TestLibraryCopiesLazySources(t *testing.T) {
+	t.Parallel()
+	requireNix(t)
+	lazy := strings.TrimSpace(must(t, ".", "nix-build", "--no-out-link", "-E", `derivation { name = "source"; system = builtins.currentSystem;
+		builder = "/bin/sh"; args = [ "-c" "/bin/cp -r ${./testdata/callers} $out" ]; }`))
+	var files []string
+	text := evaluate(t, `let
+		lazy = builtins.storePath "`+lazy+`";
+		run = tfRun { inherit pkgs; caller = lazy + "/fleet.nix"; settings.bash = "`+lazy+`/bash"; };
+	in [
+		(writeConfig { root = lazy; caller = "fleet.nix"; node = "a"; args.other = callers; })
+		(publishedNames { root = callers; caller = "fleet.nix"; args.input = lazy; })
+		run.setup.nodes."prod.app1".nixos_conf
+		run.setupFile.drvPath
+	]`)
+	if err := json.Unmarshal([]byte(text), &files); err != nil {
+		t.Fatal(err)
+	}
+	for i, file := range files {
+		references := must(t, ".", "nix-store", "--query", "--references", file)
+		content := must(t, ".", "cat", file)
+		if strings.Contains(content+references, lazy) || !strings.Contains(references, "-source\n") {
+			t.Errorf("%s does not use a copy of %s:\n%s\n%s", file, lazy, content, references)
+		}
+		if hasOtherPath := i < 2; hasOtherPath && !strings.Contains(references, "-callers\n") {
+			t.Errorf("%s has lost a reference:\n%s", file, references)
+		}
+	}
+}
+
 // TestEnvironmentAtEvaluation: the library reads environment variables if there is no argument.
 func TestEnvironmentAtEvaluation(t *testing.T) {
 	t.Parallel()

@@ -37,7 +37,7 @@ buildGoModule {
       else
         builtins.match ".*[.](go|mod|sum|sh|json|tmpl)" name != null
         || folder == "closure" # internal/testbed/fleettest embeds it
-        || builtins.elem name [ "sets.nix" "install.nix" "traits.nix" "planned.nix" ]; # internal/nix and runner/install embed them
+        || builtins.elem name [ "sets.nix" "sources.nix" "install.nix" "traits.nix" "planned.nix" ]; # internal/nix and runner/install embed them
   };
 
   # `make update` writes it.

@@ -25,7 +25,8 @@ import (
 // result depends on:
 //
 //   - the version of Nix and its settings,
-//   - for a flake, what "nix flake metadata" prints about its source and its inputs, the attribute, and the code that reads it,
+//   - for a flake, what "nix flake metadata" prints about its source and its inputs, the files of its work tree (see
+//     worktree.go), the attribute, and the code that reads it,
 //   - for a file in the store, its path and Config.Values.
 //
 // Other files are always evaluated, because they can read anything. So is everything that turns out to be
@@ -40,6 +41,8 @@ type cached struct {
 	Needs       []string        `json:"needs,omitempty"`
 	// Warnings are those of NixOS. They are shown again, as if the system had been evaluated.
 	Warnings []string `json:"warnings,omitempty"`
+	// WorkTree is a result of hashWorkTree. Such an entry has no other field.
+	WorkTree string `json:"work_tree,omitempty"`
 }
 
 // mostCached is how many results the cache keeps. Each takes a block on the disk.
@@ -67,7 +70,7 @@ func (r *identification) findKeys(ctx context.Context) {
 		}
 	}
 	asking.Wait()
-	code := map[bool]string{false: keyOf(setsExpr), true: keyOf(setsExpr, evaluator)}
+	code := map[bool]string{false: keyOf(setsExpr, sourcesExpr), true: keyOf(setsExpr, sourcesExpr, evaluator)}
 	for _, e := range r.all {
 		switch {
 		case settings == "":

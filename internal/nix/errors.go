@@ -188,19 +188,14 @@ func errorText(stderr string, whole bool) string {
 // JoinFailures returns the errors of the evaluations of nodes. Nodes that share modules often fail for the same reason,
 // which is then reported once. describe names a node that fails alone.
 func JoinFailures(failures map[string]error, describe func(node string) string) error {
-	same := map[string][]string{}
-	for _, name := range tfhosts.SortedNames(failures) {
-		reason := failures[name].Error()
-		same[reason] = append(same[reason], name)
-	}
+	reason := func(name string) string { return withoutSourceHashes(failures[name].Error()) }
 	var errs []error
-	for _, name := range tfhosts.SortedNames(failures) {
-		switch all := same[failures[name].Error()]; {
-		case all[0] != name: // already reported with the first of these nodes
-		case len(all) == 1:
-			errs = append(errs, fmt.Errorf("evaluating %s: %w", describe(name), failures[name]))
-		default:
-			errs = append(errs, fmt.Errorf("evaluating %q and %s: %w", name, english.Plural(len(all)-1, "other node", ""), failures[name]))
+	for _, names := range tfhosts.GroupBy(tfhosts.SortedNames(failures), reason) {
+		first := names[0]
+		if len(names) == 1 {
+			errs = append(errs, fmt.Errorf("evaluating %s: %w", describe(first), failures[first]))
+		} else {
+			errs = append(errs, fmt.Errorf("evaluating %q and %s: %w", first, english.Plural(len(names)-1, "other node", ""), failures[first]))
 		}
 	}
 	return errors.Join(errs...)
@@ -231,7 +226,7 @@ var notFetched = regexp.MustCompile(`unable to download|Could not read from remo
 // HintOfMachine returns what to do about a failure of Nix that this machine or its network has caused, and nil for other failures.
 func HintOfMachine(err error) tfhosts.Hint {
 	switch text := err.Error(); {
-	case strings.Contains(text, "cannot connect to socket at"):
+	case strings.Contains(text, "cannot connect to socket at"), strings.Contains(text, "could not connect to any lix socket"):
 		return tfhosts.Advise("the Nix daemon does not answer on this machine", tfhosts.Shell("systemctl start nix-daemon.socket"))
 	case strings.Contains(text, "No space left on device"), strings.Contains(text, "database or disk is full"):
 		return tfhosts.Advise("a disk is full; to free space in the Nix store of this machine", tfhosts.Shell("nix-collect-garbage"))

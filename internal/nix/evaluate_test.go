@@ -91,6 +91,13 @@ func TestWarningsOfNixOS(t *testing.T) {
 			"trace: evaluation warning: The option x is deprecated.\nUse y:\n\n  y = 1;\ntrace: warning: second\nwarning: you did not specify '--add-root'\n",
 			[]string{"The option x is deprecated. Use y: y = 1;", "second"},
 		},
+		"Lix": {
+			"warning: x is deprecated.\n         Use y.\nwarning: old syntax\n         at /a.nix:1:2:\n            1| password = 1;\n",
+			[]string{"x is deprecated. Use y.", "old syntax at /a.nix:1:2:"},
+		},
+		"the machine and the network": {
+			"warning: error: unable to download 'x'; retrying in 1 ms\nwarning: unknown setting 'x'\nwarning: ignoring untrusted substituter 'x'\n", nil,
+		},
 		"none": {"warning: Git tree '/a' is dirty\ntrace: x\n", nil},
 	} {
 		if diff := cmp.Diff(c.want, nixosWarnings(c.stderr)); diff != "" {

@@ -32,16 +32,19 @@ func attrPath(text string) []string {
 
 // identitiesExpr evaluates several members of a set, one after the other; see setArgv. It prints the identity or the
 // settings of each as a trace, so that nothing is lost if a later one fails. Before the first one, it prints whether the
-// evaluation is pure.
+// evaluation is pure. It copies each source that the settings name to the store, once for all members.
 const identitiesExpr = `let
   pure = if builtins ? currentSystem || builtins.getEnv "PATH" != "" then "impure" else "pure";
   identity = name: set.identity (builtins.foldl' (all: name: all.${name} or (throw "there is no '%s${name}'")) set.nodes name);
   describe = name: builtins.toJSON (
     if name == [ ] then set.whole else if set.nodes ? ${builtins.head name} then set.describe set.nodes.${builtins.head name} else null
   );
+  print = earlier: result:
+    let copies = sources.copiesFor result // earlier;
+    in builtins.trace "tf-hosts: ${sources.withCopies copies result}" copies;
 in
 builtins.trace "tf-hosts: ${pure}" (
-  builtins.foldl' (n: result: builtins.trace "tf-hosts: ${result}" (n + 1)) 0 [ %s ]
+  builtins.foldl' print { } [ %s ]
 )`
 
 // traced finds what identitiesExpr prints.
@@ -144,7 +147,7 @@ func (r *identification) evaluateOnce(ctx context.Context, systems []*evaluation
 		failAll(systems, err)
 		return len(systems), 0, nil
 	}
-	res, err := r.runIn(ctx, r.dir, argv, func(line string) {
+	res, err := r.forSystems().runIn(ctx, r.dir, argv, func(line string) {
 		m := traced.FindStringSubmatch(line)
 		switch {
 		case m == nil || settled == len(systems):

@@ -69,7 +69,7 @@ func (c *Client) Identities(ctx context.Context, dir string, systems []System) (
 		}
 	}
 	r.findKeys(ctx)
-	r.warnOfUnseenFiles(ctx, r.all) // a change that Nix cannot see always has a cached result
+	r.warnOfUnseenFiles(ctx, r.all) // also for cached results
 	missing := r.recall(ctx)
 	for i, s := range systems {
 		if e := evaluations[i]; e != nil && !slices.Contains(missing, e) {

@@ -53,7 +53,7 @@ var installationFunction string
 
 // Installation evaluates the Installation of a nixos_conf. A store path, a derivation and a node of deploy-rs have an empty one.
 func (c *Client) Installation(ctx context.Context, dir, conf string, opts InstallOptions) (in Installation, err error) {
-	installationExpr := fmt.Sprintf("(%s) %t", installationFunction, opts.NoDeps)
+	installationExpr := fmt.Sprintf("(node: (%s).storedValue ((%s) %t node))", sourcesExpr, installationFunction, opts.NoDeps)
 	_, e, err := System{Conf: conf}.known(dir)
 	if e == nil {
 		return in, err

@@ -66,6 +66,8 @@ type Client struct {
 	cfg Config
 	// secret is set by withoutOutput.
 	secret bool
+	// leavesWarnings is set by forSystems.
+	leavesWarnings bool
 	*shared
 }
 
@@ -133,6 +135,13 @@ func (c *Client) withoutOutput() *Client {
 	return &other
 }
 
+// forSystems returns the same client for a caller that reports the nixosWarnings of a successful evaluation itself, with their nodes.
+func (c *Client) forSystems() *Client {
+	other := *c
+	other.leavesWarnings = true
+	return &other
+}
+
 // ErrNotInstalled means that the Nix tools were not found.
 var ErrNotInstalled = errors.New("nix is not installed")
 
@@ -152,17 +161,23 @@ type result struct {
 // and traces of evaluations, and fails if one has used an input that is not locked.
 func (c *Client) runIn(ctx context.Context, dir string, argv []string, onLine func(string)) (result, error) {
 	res, err := c.runFiltered(ctx, dir, argv, func(line string) string {
+		if contention.MatchString(line) {
+			return ""
+		}
 		if onLine != nil {
 			onLine(line)
 		}
 		return line + "\n"
 	})
 	if slices.Contains(argv, "--show-trace") { // see argv
-		c.reportMessages(res.stderr)
+		c.reportMessages(res.stderr, c.leavesWarnings && err == nil)
 		err = cmp.Or(unlockedInputs(dir, argv, res.stderr), err)
 	}
 	return res, err
 }
+
+// contention matches what Nix prints because several of our processes run at once. Errors and warnings leave it out.
+var contention = regexp.MustCompile(`^waiting for another Nix process|^(?:warning|error \(ignored\)): .*SQLite database .* is busy`)
 
 // colours matches the control sequences in the output of Nix and of builders.
 var colours = regexp.MustCompile(`\x1b\[[0-9;?]*[a-zA-Z]`)

@@ -103,9 +103,8 @@ func TestIdentityKinds(t *testing.T) {
 		t.Errorf("Identity(hive) = %q, %v, want a derivation", got, err)
 	}
 
-	// The hint of package bootstrap recognizes a missing daemon by this text.
 	away := New(Config{Env: []string{"NIX_REMOTE=daemon", "NIX_DAEMON_SOCKET_PATH=" + filepath.Join(dir, "absent")}})
-	if _, err := away.Identity(ctx, dir, "value.nix", ""); err == nil || !strings.Contains(err.Error(), "cannot connect to socket at") {
+	if _, err := away.Identity(ctx, dir, "value.nix", ""); err == nil || HintOfMachine(err) == nil {
 		t.Errorf("Identity without a daemon: %v", err)
 	}
 

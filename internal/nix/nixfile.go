@@ -70,7 +70,7 @@ func (r *identification) instantiate(ctx context.Context, e *evaluation, options
 	if err != nil {
 		return err
 	}
-	res, err := r.Client.evaluate(ctx, r.dir, r.instantiateArgv(e.file, root, options))
+	res, err := r.forSystems().evaluate(ctx, r.dir, r.instantiateArgv(e.file, root, options))
 	if err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func (r *identification) instantiate(ctx context.Context, e *evaluation, options
 
 // instantiateOnly evaluates a file and does not protect the derivation.
 func (r *identification) instantiateOnly(ctx context.Context, e *evaluation, options []string) error {
-	res, err := r.Client.evaluate(ctx, r.dir, r.instantiateArgv(e.file, "", options))
+	res, err := r.forSystems().evaluate(ctx, r.dir, r.instantiateArgv(e.file, "", options))
 	if err != nil {
 		return err
 	}

@@ -2,7 +2,7 @@ package nix
 
 import (
 	"context"
-	_ "embed" // for setsExpr
+	_ "embed" // for setsExpr and sourcesExpr
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,6 +21,9 @@ import (
 
 //go:embed sets.nix
 var setsExpr string
+
+//go:embed sources.nix
+var sourcesExpr string
 
 // setKind is a way to define several systems.
 type setKind struct {
@@ -112,7 +115,8 @@ func IsNodeSet(set string) bool {
 	return err == nil && attr.reader != "nixos" && len(attr.name) == 1 && !strings.HasPrefix(set, "-")
 }
 
-// setArgv returns the command that evaluates body, in which "set" is the result of the reader in sets.nix.
+// setArgv returns the command that evaluates body, in which "set" is the result of the reader in sets.nix, and "sources"
+// is sources.nix.
 func (c *Client) setArgv(ctx context.Context, dir string, a flakeAttr, format, body string) ([]string, error) {
 	source, value := []string{c.installable(ctx, a.flake+"#"+a.output)}, "output"
 	if a.file != "" {
@@ -135,7 +139,8 @@ func (c *Client) setArgv(ctx context.Context, dir string, a flakeAttr, format, b
 		}
 		value = fmt.Sprintf("(%s { rawHive = output; hermetic = %t; })", evaluator, a.file == "")
 	}
-	function := fmt.Sprintf("output: if %s then throw %q else let set = (%s).%s %s; in %s", isPackage, hiddenByPackage, setsExpr, a.reader, value, body)
+	function := fmt.Sprintf("output: if %s then throw %q else let sources = (%s); set = (%s).%s %s; in %s",
+		isPackage, hiddenByPackage, sourcesExpr, setsExpr, a.reader, value, body)
 	return c.argv("nix", slices.Concat([]string{"eval", format}, source, []string{"--apply", function})...), nil
 }
 
@@ -146,7 +151,7 @@ const (
 
 // installable returns the argument of Nix for the output of a flake. Nix prefers a package with the same name:
 // legacyPackages has "colmena", and a script is often called "deploy". Only Nix 2.19 and newer can ask for the output
-// itself; Lix counts from 2.90.
+// itself. So can Lix, whose versions begin at 2.90.
 func (c *Client) installable(ctx context.Context, output string) string {
 	flake, name, _ := strings.Cut(output, "#")
 	if name != "colmena" && name != "deploy" {
@@ -154,7 +159,7 @@ func (c *Client) installable(ctx context.Context, output string) string {
 	}
 	var major, minor int
 	version, _ := c.Version(ctx) // the evaluation reports a missing Nix
-	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && (major > 2 || minor >= 19 && minor < 90) {
+	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && (major > 2 || minor >= 19) {
 		return flake + "#." + name
 	}
 	return output
@@ -275,7 +280,7 @@ func (c *Client) KeyText(ctx context.Context, dir, conf, key string) ([]byte, er
 		return nil, err
 	}
 	path := nixList(slices.Concat(attr.name, []string{"config", "deployment", "keys", key, "text"}))
-	argv, err := c.setArgv(ctx, dir, attr, "--raw", "builtins.foldl' (set: name: set.${name}) set.nodes "+path)
+	argv, err := c.setArgv(ctx, dir, attr, "--raw", "sources.stored (builtins.foldl' (set: name: set.${name}) set.nodes "+path+")")
 	if err != nil {
 		return nil, err
 	}

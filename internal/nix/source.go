@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"al.essio.dev/pkg/shellescape"
 
@@ -61,12 +62,18 @@ func (c *Client) useFlake(dir, ref string) *flakeSource {
 // loadFlake returns a flake with its metadata. It runs Nix once for each flake.
 func (c *Client) loadFlake(ctx context.Context, dir, ref string) *flakeSource {
 	f := c.useFlake(dir, ref)
-	f.once.Do(func() { f.metadata, f.err = c.readSource(ctx, dir, ref) })
+	f.once.Do(func() {
+		f.metadata, f.err = c.readSource(ctx, dir, ref)
+		if f.err == nil && f.directory() == "" { // a remote flake that Nix has not copied; see sources.nix
+			f.Path, f.err = c.fetchSource(ctx, dir, ref)
+			c.cfg.Events.WarnOf("nix", f.err)
+		}
+	})
 	return f
 }
 
-// source returns a hash that changes with the files of a flake and of its inputs, or "" if Nix does not
-// know enough about them. After it, errors name the user's files instead of their copies in the store.
+// source returns a hash that changes with the files of a flake and of its inputs, or "" if its results
+// cannot be cached. After it, errors name the user's files instead of their copies in the store.
 func (c *Client) source(ctx context.Context, dir, flake string) string {
 	return c.loadFlake(ctx, dir, flake).key
 }
@@ -89,14 +96,45 @@ func (c *Client) readSource(ctx context.Context, dir, flake string) (m metadata,
 	if copied, local := storeRoot.FindString(m.Path), m.Resolved.local(); copied != "" && local != "" {
 		c.originals.Store(copied, local)
 	}
-	sure := m.identifiesSource() && c.submodulesAreCommitted(ctx, m.Locked, m.Resolved.local())
-	for _, input := range m.Locks.Nodes {
-		sure = sure && (!c.options.given["--override-input"] || c.submodulesAreCommitted(ctx, input.Locked, input.Locked.local()))
+	if c.cfg.CacheDir == "" || c.settings(ctx) == "" || !m.identifiesSource() {
+		return m, nil
 	}
-	if sure {
-		m.key = keyOf(res.stdout)
+	parts := []string{res.stdout}
+	for _, tree := range c.workTrees(m) {
+		hash, err := hashWorkTree(ctx, c.cfg.CacheDir, tree.local(), time.Now())
+		if err != nil {
+			c.cfg.Events.WarnOf("nix", fmt.Errorf("not using the evaluation cache: %w", err))
+			return m, err
+		}
+		parts = append(parts, hash)
 	}
+	m.key = keyOf(parts...)
 	return m, nil
+}
+
+// workTrees returns the Git repositories on this machine whose work trees Nix may read for a flake. Inputs that flake.lock
+// pins come from their commits.
+func (c *Client) workTrees(m metadata) []locked {
+	self := m.Resolved
+	self.Rev = m.Locked.Rev
+	self.Submodules = m.Locked.Submodules
+	sources := []locked{self}
+	if c.options.given["--override-input"] {
+		for _, name := range tfhosts.SortedNames(m.Locks.Nodes) {
+			sources = append(sources, m.Locks.Nodes[name].Locked)
+		}
+	}
+	return slices.DeleteFunc(sources, func(l locked) bool { return l.Type != "git" || isMissing(l.local()) })
+}
+
+// fetchSource copies a flake to the store, and returns its path there. "nix flake prefetch" would also download the registry.
+func (c *Client) fetchSource(ctx context.Context, dir, flake string) (string, error) {
+	expr := fmt.Sprintf("(%s).stored (builtins.getFlake (builtins.head %s)).sourceInfo.outPath", sourcesExpr, nixList([]string{flake}))
+	res, err := c.runIn(ctx, dir, c.argv("nix", "eval", "--raw", "--impure", "--expr", expr), nil)
+	if err != nil {
+		return "", fmt.Errorf("fetching the flake to read its nixConfig: %w", err)
+	}
+	return res.stdout, nil
 }
 
 // storeRoot matches the copy of a source in the store.
@@ -112,7 +150,13 @@ func (c *Client) withOriginals(text string) string {
 	})
 }
 
-// identifiesSource reports whether the metadata changes if a file of the flake or of its inputs changes.
+// withoutSourceHashes returns a form of a message in which it can be compared with those of other processes. With lazy trees, each
+// process has another random path for the same source.
+func withoutSourceHashes(text string) string {
+	return storeRoot.ReplaceAllLiteralString(text, "source")
+}
+
+// identifiesSource reports whether the metadata has a commit or a hash for the flake and for each of its inputs.
 func (m metadata) identifiesSource() bool {
 	for name, input := range m.Locks.Nodes {
 		l := input.Locked
@@ -122,24 +166,6 @@ func (m metadata) identifiesSource() bool {
 		}
 	}
 	return m.Path+m.Fingerprint+m.Locked.Rev+m.Locked.NarHash != ""
-}
-
-// changedSubmodule matches the line of "git status" for a submodule with another commit or with changed files.
-var changedSubmodule = regexp.MustCompile(`(?m)^1 .. S(?:C.|.M). (?:\S+ ){5}(.*)$`)
-
-// submodulesAreCommitted reports whether the submodules of a source in dir are those that its repository records. If not,
-// Nix can report the metadata of the last commit, and evaluate either that or the work tree.
-func (c *Client) submodulesAreCommitted(ctx context.Context, l locked, dir string) bool {
-	if !l.Submodules || dir == "" {
-		return true
-	}
-	res, err := c.runIn(ctx, dir, []string{"git", "--no-optional-locks", "status", "--porcelain=v2", "--untracked-files=no", "--ignore-submodules=none"}, nil)
-	changed := changedSubmodule.FindStringSubmatch(res.stdout)
-	if changed != nil && l.Rev != "" {
-		c.warnOnce(fmt.Sprintf("the submodule %s differs from the last commit, and some versions of Nix ignore that", changed[1]),
-			tfhosts.Advise("to fix this", tfhosts.Shell("git -C "+shellescape.Quote(dir)+" add "+shellescape.Quote(changed[1])))...)
-	}
-	return err == nil && changed == nil
 }
 
 // ErrUnlocked means that flake.lock does not have the inputs of flake.nix. Each run could then deploy another version.

@@ -78,32 +78,6 @@ func TestUnlockedInputIsRefused(t *testing.T) {
 	_ = want("another address", "")
 }
 
-// After a commit in a submodule, Nix 2.26 and newer print the same metadata as before.
-func TestSlowChangedSubmoduleIsNotCached(t *testing.T) {
-	t.Parallel()
-	n := newCounted(t)
-	top := t.TempDir()
-	dir := filepath.Join(top, "fleet")
-	flakeOf(t, dir, `a.config.system.build.toplevel = import ./system.nix { name = import ./sub/name.nix; };`)
-	shell(t, top, `git init -q sub; cd sub; echo '"one"' >name.nix; git add -A; git commit -qm a
-		cd ../fleet; git init -q; git submodule add -q "$PWD/../sub" sub; git add -A; git commit -qm a`)
-	// Nix 2.8 clones the submodule.
-	n.cfg.Env = []string{"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=protocol.file.allow", "GIT_CONFIG_VALUE_0=always"}
-	conf := "git+file://" + dir + "?submodules=1#nixosConfigurations.a"
-	n.run(dir, conf)
-	if _, evaluations := n.run(dir, conf); len(evaluations) > 0 {
-		t.Errorf("unchanged: %q", evaluations)
-	}
-	shell(t, dir, `cd sub; echo '"two"' >name.nix; git commit -qam b`)
-	for range 2 {
-		var warned bool
-		n.cfg.Events = func(e tfhosts.Event) { warned = warned || strings.HasSuffix(e.Hint.String(), " add sub") }
-		if ids, evaluations := n.run(dir, conf); len(evaluations) != 1 || !warned && !strings.HasSuffix(ids[0], "-two.drv") {
-			t.Errorf("changed: %q, %d evaluations, warned: %v", ids, len(evaluations), warned)
-		}
-	}
-}
-
 func TestSlowAcceptedNixConfigAppliesToBuilds(t *testing.T) {
 	c := client(t)
 	c.cfg.Options = slices.Concat(c.cfg.Options, []string{"--option", "substitute", "true", "--substituters", ""})

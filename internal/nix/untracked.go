@@ -19,8 +19,10 @@ import (
 
 // Nix copies only the files of a flake that Git tracks.
 
-// untracked finds the file that is missing in Nix's copy of a flake. Nix 2.28 and newer mention Git.
-var untracked = regexp.MustCompile(`'/nix/store/[0-9a-z]{32}-source/([^']+)'|Path '([^']+)' in the repository .* is not tracked by Git`)
+// untracked finds the file that is missing in Nix's copy of a flake. Nix 2.28 and newer mention Git, and Lix has its own
+// message for flake.nix.
+var untracked = regexp.MustCompile(`'/nix/store/[0-9a-z]{32}-source/([^']+)'|Path '([^']+)' in the repository .* is not tracked by Git|` +
+	`does not contain a '/?([^']*flake\.nix)' file`)
 
 // explainUntracked adds the reason and the way out to an error about a file that exists, but is not in Nix's copy of the flake.
 func (c *Client) explainUntracked(ctx context.Context, dir, flake string, err error) error {
@@ -37,7 +39,7 @@ func (c *Client) explainUntracked(ctx context.Context, dir, flake string, err er
 	if !filepath.IsAbs(flake) {
 		flake = filepath.Join(dir, flake)
 	}
-	top, file := repositoryOf(flake), missing[1]+missing[2]
+	top, file := repositoryOf(flake), strings.Join(missing[1:], "")
 	if top == "" || isMissing(filepath.Join(top, file)) {
 		return err
 	}
@@ -74,7 +76,7 @@ func (c *Client) whyLeftOut(ctx context.Context, top, file string) (reason strin
 	own, _ := filepath.Rel(inner, filepath.Join(top, file))
 	isTracked := ask(inner, "ls-files", "--", own) != ""
 	switch {
-	case inner != top && !strings.HasPrefix(ask(top, "ls-files", "--stage", "--", nested), "160000 "):
+	case inner != top && !strings.HasPrefix(ask(top, "ls-files", "--stage", "--", nested), submoduleMode):
 		return fmt.Sprintf("%s is in %s, which is another Git repository", file, nested),
 			tfhosts.Say("make it an input of the flake, or remove its .git and add its files to this repository")
 	case inner != top && isTracked:
@@ -94,19 +96,51 @@ func (c *Client) whyLeftOut(ctx context.Context, top, file string) (reason strin
 	return "", nil
 }
 
-// warnOfUnseenFiles calls warnUntracked for the flakes of some evaluations.
+// warnOfUnseenFiles warns about files that Nix may see differently than the user, once for each flake of some evaluations.
 func (r *identification) warnOfUnseenFiles(ctx context.Context, evaluations []*evaluation) {
 	for _, e := range evaluations {
-		if e.attr.flake != "" {
-			r.warnUntracked(ctx, e.attr.flake)
+		flake := e.attr.flake
+		if _, done := r.warned.LoadOrStore("unseen files of "+flake, true); done || flake == "" {
+			continue
+		}
+		r.warnUntracked(ctx, flake)
+		for _, tree := range r.workTrees(r.loadFlake(ctx, r.dir, flake).metadata) {
+			if tree.Submodules && tree.Rev != "" { // Nix takes the tree for clean
+				r.warnOfSubmodules(ctx, tree.local())
+			}
 		}
 	}
 }
 
-// warnUntracked warns once about files that Nix sees differently than the user, although the evaluation may succeed. Without Git or
+// changedSubmodule matches a submodule in "git status --porcelain=v2". The first group is "M" if its files have uncommitted changes.
+var changedSubmodule = regexp.MustCompile(`^1 .. S.(.). (?:\S+ ){5}(.*)$`)
+
+// warnOfSubmodules warns about each submodule that differs from the last commit of the repository at top. Staging it is not
+// enough: with inputs.self.submodules, Determinate Nix still uses the old commit.
+func (c *Client) warnOfSubmodules(ctx context.Context, top string) {
+	res, err := c.runIn(ctx, top, []string{"git", "--no-optional-locks", "status", "-z", "--porcelain=v2", "--untracked-files=no", "--ignore-submodules=untracked"}, nil)
+	if err != nil { // a bare repository has no changes
+		return
+	}
+	for entry := range strings.SplitSeq(res.stdout, "\x00") {
+		m := changedSubmodule.FindStringSubmatch(entry)
+		if m == nil {
+			continue
+		}
+		name := m[2]
+		var hint tfhosts.Hint
+		if m[1] == "M" {
+			hint = tfhosts.Advise("commit its files", git(filepath.Join(top, name), "commit", "-am", "Update"))
+		}
+		hint = hint.Advise("commit the submodule", git(top, "commit", "-m", "Update "+name, "--", name))
+		c.warnOnce(fmt.Sprintf("the submodule %s differs from the last commit, and some versions of Nix ignore that", name), hint...)
+	}
+}
+
+// warnUntracked warns about files that Git does not track, overlooks or filters, although the evaluation may succeed. Without Git or
 // a repository, there is nothing to warn about.
 func (r *identification) warnUntracked(ctx context.Context, flake string) {
-	if _, done := r.warned.LoadOrStore("untracked files of "+flake, true); done || strings.Contains(flake, ":") {
+	if strings.Contains(flake, ":") {
 		return
 	}
 	dir, _, _ := strings.Cut(flake, "?")
@@ -133,7 +167,7 @@ func (r *identification) warnUntracked(ctx context.Context, flake string) {
 	}
 	source := r.loadFlake(ctx, r.dir, flake)
 	for _, file := range source.differing(dir, hidden) {
-		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix does not see your changes of %s, because git was told to overlook them", file),
+		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix may not see your changes of %s, because git was told to overlook them", file),
 			tfhosts.Advise("to fix this", git(dir, "update-index", "--no-assume-unchanged", file)).Advise("and", git(dir, "update-index", "--no-skip-worktree", file))...)
 	}
 	res, err = r.runIn(ctx, dir, []string{"git", "ls-files", "-z", "--", ".", ":(exclude,attr:!filter)", ":(exclude,attr:-filter)"}, nil)
@@ -141,12 +175,13 @@ func (r *identification) warnUntracked(ctx context.Context, flake string) {
 		return
 	}
 	if files := source.differing(dir, strings.Split(res.stdout, "\x00")); len(files) > 0 {
-		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix sees %s as committed, without the Git filter such as LFS or git-crypt", tfhosts.SomeOf(files)),
+		r.cfg.Events.Warn("identify", fmt.Sprintf("Nix may see %s as committed, without the Git filter such as LFS or git-crypt", tfhosts.SomeOf(files)),
 			tfhosts.Say(`to use the files of the work tree, write "path:.#" in place of ".#" in the setup file, which copies all files to the Nix store`)...)
 	}
 }
 
-// differing returns those of some files in the directory of a flake that have another content in Nix's copy.
+// differing returns those of some files in the directory of a flake that have another content in Nix's copy. Nix 2.34 can read
+// the work tree in spite of that copy. Versions that make no copy read the work tree.
 func (f *flakeSource) differing(dir string, files []string) []string {
 	copied := storeRoot.FindString(f.Path)
 	return slices.DeleteFunc(files, func(file string) bool {

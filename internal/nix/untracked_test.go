@@ -118,10 +118,14 @@ func TestCacheHidesNoWarning(t *testing.T) {
 	// As "git-crypt unlock" does, this changes the work tree, and Git still finds it clean.
 	shell(t, dir, `git config filter.crypt.smudge 'tr A-Z a-z'; git config filter.crypt.clean 'tr a-z A-Z'
 		rm secrets/token; git checkout -q secrets; touch -t 200001010000 secrets/token; git status -s; echo '{ }' >new.nix`)
+	if said := identify(); !strings.Contains(said, "EVALUATED") {
+		t.Errorf("the cache hides the unlocked file:\n%s", said)
+	}
 	said := identify()
-	for word, want := range map[string]bool{"EVALUATED": false, "does not track": true, "secrets/token": true, "cores": true} {
+	isCopied := !isMissing(c.loadFlake(t.Context(), dir, ".").Path) // otherwise Nix reads the work tree
+	for word, want := range map[string]bool{"EVALUATED": false, "does not track": true, "secrets/token": isCopied, "cores": true} {
 		if strings.Contains(said, word) != want {
-			t.Errorf("%q in the second run: want %t:\n%s", word, want, said)
+			t.Errorf("%q in the cached run: want %t:\n%s", word, want, said)
 		}
 	}
 }

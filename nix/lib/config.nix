@@ -1,4 +1,4 @@
-{ util }:
+{ util, sources }:
 let
   # Whether a string contains a path that must be built first.
   needsBuild =
@@ -13,23 +13,16 @@ let
     if root != null then
       "${root}/${caller}"
     else
-      # In a flake, the file is already in the store.
+      # In a flake, the file is part of a source.
       toString caller;
 
   # Returns the beginning of a Nix file that calls the caller again. The result is in the variable `plan`.
   again =
     what:
-    {
-      root,
-      caller,
-      args,
-      effect,
-      machines ? false,
-    }:
+    { place, json, effect, ... }:
+    { machines }:
     let
-      json = builtins.toJSON args;
       more = if machines then " // builtins.intersectAttrs (builtins.functionArgs caller) { inherit machines; }" else "";
-      place = placeOf root caller;
     in
     if needsBuild json then
       throw "tf-hosts.lib: ${what}: args must not contain anything that has to be built; use paths of sources, such as nixpkgs.outPath"
@@ -88,17 +81,15 @@ rec {
       multiNode ? true,
       machines ? false,
     }:
+    nodeFile (callOf { inherit root caller args effect; }) { inherit node multiNode machines; };
+
+  # writeConfig for a result of callOf.
+  nodeFile =
+    call:
+    { node, multiNode, machines }:
     builtins.toFile (fileName node + ".nix") ''
       # The system of the node ${node}. Written by writeConfig of tf-hosts.
-      ${again "writeConfig" {
-        inherit
-          machines
-          root
-          caller
-          args
-          effect
-          ;
-      }}
+      ${again "writeConfig" call { inherit machines; }}
       plan${if multiNode then ".nodes.${util.literal node}" else ""}.system
     '';
 
@@ -122,16 +113,14 @@ rec {
       args ? { },
       effect ? "tf-hosts",
     }:
+    namesFile (callOf { inherit root caller args effect; });
+
+  # publishedNames for a result of callOf.
+  namesFile =
+    call:
     builtins.toFile "published-names.nix" ''
       # The nodes that a submission keeps. Written by publishedNames of tf-hosts.
-      ${again "publishedNames" {
-        inherit
-          root
-          caller
-          args
-          effect
-          ;
-      }}
+      ${again "publishedNames" call { machines = false; }}
       submission:
       if plan ? publishedNames then
         plan.publishedNames submission
@@ -141,19 +130,28 @@ rec {
         builtins.filter (name: !builtins.elem name (submission.disabled or [ ])) (builtins.attrNames plan.nodes)
     '';
 
-  # Evaluates the fleet now.
-  planOf =
+  # Returns how to call the caller, with its sources in the store. All nodes share the result, because a copy can read
+  # all of nixpkgs.
+  callOf =
     {
       root,
       caller,
       args,
       effect,
     }:
+    {
+      inherit effect;
+      file = if root != null then root + "/${caller}" else caller;
+      place = sources.storedForFile (placeOf root caller);
+      json = sources.storedForFile (builtins.toJSON args);
+    };
+
+  # Evaluates the fleet now.
+  planOf =
+    call:
     let
-      # Convert the arguments to JSON and back, as in the files, to find problems now.
-      answer = import (if root != null then root + "/${caller}" else caller) (
-        builtins.fromJSON (builtins.unsafeDiscardStringContext (builtins.toJSON args))
-      );
+      # Read the arguments from JSON, as the files do, to find problems now.
+      answer = import call.file (builtins.fromJSON (builtins.unsafeDiscardStringContext call.json));
     in
-    answer.${effect} or answer;
+    answer.${call.effect} or answer;
 }

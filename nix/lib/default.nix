@@ -30,9 +30,10 @@ let
   */
   verbs = builtins.fromJSON (builtins.readFile ./verbs.json);
   util = import ./util.nix;
+  sources = import ../../internal/nix/sources.nix;
   env = import ./env.nix;
   backend = import ./backend.nix { inherit util; };
-  config = import ./config.nix { inherit util; };
+  config = import ./config.nix { inherit util sources; };
   setup = import ./setup.nix {
     inherit
       util
@@ -41,7 +42,7 @@ let
       config
       ;
   };
-  programs = import ./programs.nix { inherit packageFor verbs setup; };
+  programs = import ./programs.nix { inherit packageFor verbs setup sources; };
 in
 {
   inherit verbs;

@@ -2,6 +2,7 @@
   packageFor,
   verbs,
   setup,
+  sources,
 }:
 let
   systemOf = pkgs: pkgs.stdenv.hostPlatform.system;
@@ -124,7 +125,7 @@ rec {
         bash = "${pkgs.bash}/bin/bash";
       }
       // given;
-      setupFile = pkgs.writeText "tf-hosts.json" (builtins.toJSON complete);
+      setupFile = pkgs.writeText "tf-hosts.json" (sources.stored (builtins.toJSON complete));
     in
     program {
       inherit

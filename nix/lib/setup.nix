@@ -97,7 +97,7 @@ in
       getEnv ? builtins.getEnv,
     }:
     let
-      place = {
+      call = config.callOf {
         inherit
           caller
           root
@@ -105,7 +105,7 @@ in
           effect
           ;
       };
-      plan = config.planOf place;
+      plan = config.planOf call;
       entries = if multiNode then plan.nodes else { ${plan.name or "host"} = removeAttrs plan (ours ++ keys ++ [ "name" ]); };
       own = checkKeys "the fleet" (ours ++ keys ++ (if multiNode then [ ] else nodeKeys ++ [ "name" ])) plan;
       top = util.merge (builtins.intersectAttrs (builtins.listToAttrs (
@@ -134,7 +134,7 @@ in
               # Keep the derivation from the garbage collector without building the system.
               builtins.unsafeDiscardOutputDependency checked.system.config.system.build.toplevel.drvPath
             else if checked ? system then
-              config.writeConfig (place // { inherit multiNode; node = name; machines = top ? machines; })
+              config.nodeFile call { inherit multiNode; node = name; machines = top ? machines; }
             else
               throw "tf-hosts.lib: nodes.${name} has neither system nor nixos_conf";
         }
@@ -150,7 +150,7 @@ in
     else
       {
         bootstrap = !(top ? state);
-        published_names_expr = config.publishedNames place;
+        published_names_expr = config.namesFile call;
       }
       // top
       // {
