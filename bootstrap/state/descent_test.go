@@ -12,7 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// brief returns the state for a text such as "3 a b=2": its serial and its resources. "" is no state.
+// brief returns the state for a text such as "3 a b=2": its serial and its resources. For "", it returns nil.
 func brief(text string) []byte {
 	words := strings.Fields(text)
 	if len(words) == 0 {
