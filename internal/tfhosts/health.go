@@ -1,6 +1,11 @@
 package tfhosts
 
-import "slices"
+import (
+	"cmp"
+	"net/url"
+	"slices"
+	"strings"
+)
 
 // When a health check runs.
 const (
@@ -43,8 +48,8 @@ type HealthCheck struct {
 // HTTPCheck is a GET request that does not follow redirects.
 type HTTPCheck struct {
 	URL string `json:"url"`
-	// OrURL is tried if nothing answers at URL. It cannot be set in the setup file.
-	OrURL string `json:"-"`
+	// StateServer is set only in the built-in check of the state server.
+	StateServer *StateServerCheck `json:"-"`
 	// Status lists the accepted status codes. The default is 200 to 399.
 	Status []int `json:"status,omitempty"`
 	// Contains must appear in the first MiB of the body.
@@ -52,6 +57,17 @@ type HTTPCheck struct {
 	// Insecure accepts any certificate. CAFile names a PEM file with more authorities.
 	Insecure bool   `json:"insecure,omitempty"`
 	CAFile   string `json:"ca_file,omitempty"`
+}
+
+// StateServerCheck lets an HTTPCheck reach any state server, also behind a proxy. The check sends no password, and servers differ in
+// their answer to that: terraform-backend returns 403, and a proxy may redirect to a login page. So every status below 500 passes.
+type StateServerCheck struct {
+	// OrURL is tried if nothing answers at the check's URL.
+	OrURL string
+	// Host is the HOST[:PORT] by which a proxy chooses the site and its certificate.
+	Host string
+	// CertPEM and KeyPEM are the client certificate and its key, or empty.
+	CertPEM, KeyPEM string
 }
 
 // HealthResult is the result of a health check.
@@ -71,7 +87,7 @@ type HealthResult struct {
 const stateServerCheckName = "state server"
 
 // StateServerUnit is the systemd unit of the NixOS module for the state server. Other state servers have
-// other units.
+// other units, so a message names it only after the host has reported that it has failed.
 const StateServerUnit = "tf-hosts-backend.service"
 
 // DeploySettings returns the settings for deploying a node. For the node with the state
@@ -87,8 +103,7 @@ func (s *Setup) DeploySettings(name string) NodeSettings {
 }
 
 // stateServerCheck returns a check that connects to the state server on the node's loopback, or on
-// the node's address if nothing listens there. It sends no credentials, so it accepts 401, and also
-// 404 and 204, which servers return if there is no state.
+// the node's address if nothing listens there.
 func (s *Setup) stateServerCheck() HealthCheck {
 	// Some servers migrate their data when they start, so give them nearly all the time
 	// until the host rolls back.
@@ -97,7 +112,18 @@ func (s *Setup) stateServerCheck() HealthCheck {
 	if limits.Guard > 0 {
 		total = max(1, limits.Guard-10, limits.Guard/2)
 	}
-	return HealthCheck{Name: stateServerCheckName, When: HealthAfter, ServedBy: StateServerUnit, Retries: &total, Interval: 1, Total: total, HTTP: &HTTPCheck{
-		URL: s.Self.Address("127.0.0.1"), OrURL: s.Self.Address(s.Nodes[s.Self.Node].Host), Status: []int{200, 204, 401, 404}, Insecure: true,
-	}}
+	self := *s.Self
+	self.Path, _, _ = strings.Cut(self.Path, "?") // the query may have a token
+	server := &StateServerCheck{OrURL: self.Address(s.Nodes[self.Node].Host), CertPEM: s.Backend.CertPEM, KeyPEM: s.Backend.KeyPEM}
+	address := server.OrURL
+	if s.Backend.Pinned {
+		address = s.Backend.Address
+	}
+	if u, err := url.Parse(address); err == nil { // a run refuses an invalid address
+		server.Host = cmp.Or(s.Backend.HostHeader(), u.Host)
+	}
+	return HealthCheck{
+		Name: stateServerCheckName, When: HealthAfter, ServedBy: StateServerUnit, Retries: &total, Interval: 1, Total: total,
+		HTTP: &HTTPCheck{URL: self.Address("127.0.0.1"), Insecure: true, StateServer: server},
+	}
 }

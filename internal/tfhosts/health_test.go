@@ -17,8 +17,8 @@ func TestDeploySettingsAskTheStateServer(t *testing.T) {
 	}
 	total := 80
 	asks := HealthCheck{Name: "state server", When: "after", ServedBy: StateServerUnit, Retries: &total, Interval: 1, Total: total, HTTP: &HTTPCheck{
-		URL: "https://127.0.0.1:8443/state/a%20b?x=1", OrURL: "https://[fd00::7]:8443/state/a%20b?x=1",
-		Status: []int{200, 204, 401, 404}, Insecure: true,
+		URL: "https://127.0.0.1:8443/state/a%20b", Insecure: true,
+		StateServer: &StateServerCheck{OrURL: "https://[fd00::7]:8443/state/a%20b", Host: "[fd00::7]:8443"},
 	}}
 	if diff := cmp.Diff(NodeSettings{Goal: "switch", Health: []HealthCheck{own, asks}}, s.DeploySettings("prod.state")); diff != "" {
 		t.Errorf("the backend's node (-want +got):\n%s", diff)

@@ -161,6 +161,16 @@ type HTTPBackend struct {
 	KeyPEM  string `json:"-"`
 }
 
+// HostHeader returns the value of "Host" in Headers, or "". net/http ignores that name among the other headers.
+func (b HTTPBackend) HostHeader() string {
+	for name, value := range b.Headers {
+		if strings.EqualFold(name, "Host") {
+			return value
+		}
+	}
+	return ""
+}
+
 // SelfBackend is the node that runs the state server, and where the server listens on it.
 type SelfBackend struct {
 	Node   string

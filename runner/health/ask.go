@@ -2,6 +2,7 @@ package health
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -11,6 +12,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -112,7 +114,8 @@ func askTCP(from, addr string) question {
 }
 
 func askHTTP(from string, check tfhosts.HTTPCheck) (question, error) {
-	roots, err := authorities(check.CAFile)
+	server := cmp.Or(check.StateServer, &tfhosts.StateServerCheck{})
+	tlsConfig, err := tlsConfigOf(check)
 	if err != nil {
 		return nil, &finalError{err}
 	}
@@ -121,7 +124,7 @@ func askHTTP(from string, check tfhosts.HTTPCheck) (question, error) {
 			DialContext:            dialer(from, conn),
 			DisableKeepAlives:      true,
 			MaxResponseHeaderBytes: maxHeader,
-			TLSClientConfig:        &tls.Config{RootCAs: roots, InsecureSkipVerify: check.Insecure},
+			TLSClientConfig:        tlsConfig,
 		}
 		if from == "deployer" {
 			transport.Proxy = http.ProxyFromEnvironment
@@ -131,10 +134,10 @@ func askHTTP(from string, check tfhosts.HTTPCheck) (question, error) {
 			Transport:     transport,
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		}
-		resp, err := get(ctx, client, check.URL)
-		if err != nil && check.OrURL != "" && ctx.Err() == nil {
+		resp, err := get(ctx, client, check.URL, server.Host)
+		if err != nil && server.OrURL != "" && ctx.Err() == nil {
 			var otherErr error
-			if resp, otherErr = get(ctx, client, check.OrURL); otherErr == nil {
+			if resp, otherErr = get(ctx, client, server.OrURL, server.Host); otherErr == nil {
 				err = nil
 			} else {
 				err = fmt.Errorf("%w; %w", err, otherErr)
@@ -152,11 +155,33 @@ func askHTTP(from string, check tfhosts.HTTPCheck) (question, error) {
 	}, nil
 }
 
-func get(ctx context.Context, client *http.Client, address string) (*http.Response, error) {
+func tlsConfigOf(check tfhosts.HTTPCheck) (*tls.Config, error) {
+	roots, err := authorities(check.CAFile)
+	if err != nil {
+		return nil, err
+	}
+	config := &tls.Config{RootCAs: roots, InsecureSkipVerify: check.Insecure}
+	server := check.StateServer
+	if server == nil {
+		return config, nil
+	}
+	config.ServerName = (&url.URL{Host: server.Host}).Hostname()
+	if server.CertPEM != "" {
+		cert, err := tls.X509KeyPair([]byte(server.CertPEM), []byte(server.KeyPEM))
+		if err != nil {
+			return nil, fmt.Errorf("reading the client certificate of the state backend: %w", err)
+		}
+		config.Certificates = []tls.Certificate{cert}
+	}
+	return config, nil
+}
+
+func get(ctx context.Context, client *http.Client, address, hostHeader string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return nil, &finalError{err}
 	}
+	req.Host = hostHeader // if empty, the host of the address
 	return client.Do(req)
 }
 
@@ -169,7 +194,11 @@ const maxBody = 1 << 20
 func judge(resp *http.Response, check tfhosts.HTTPCheck) error {
 	good := slices.Contains(check.Status, resp.StatusCode)
 	want := strings.Trim(fmt.Sprint(check.Status), "[]")
-	if len(check.Status) == 0 {
+	switch {
+	case check.StateServer != nil:
+		good = resp.StatusCode < 500
+		want = "below 500"
+	case len(check.Status) == 0:
 		good = resp.StatusCode >= 200 && resp.StatusCode < 400
 		want = "200 to 399"
 	}

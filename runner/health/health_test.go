@@ -1,8 +1,11 @@
 package health
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -85,6 +88,38 @@ func TestHealthHTTP(t *testing.T) {
 				t.Errorf("error = %v, want the check's name and its message", err)
 			}
 		})
+	}
+}
+
+// The proxy requires a client certificate, and serves the state only under its name.
+func TestStateServerBehindAProxy(t *testing.T) {
+	for status, passes := range map[int]bool{200: true, 302: true, 400: true, 401: true, 403: true, 404: true, 500: false, 502: false} {
+		proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Host != "state.test" || r.TLS.ServerName != "state.test" {
+				panic(http.ErrAbortHandler)
+			}
+			w.Header().Set("Location", "/login")
+			w.WriteHeader(status)
+		}))
+		proxy.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
+		proxy.StartTLS()
+		t.Cleanup(proxy.Close)
+		key, err := x509.MarshalPKCS8PrivateKey(proxy.TLS.Certificates[0].PrivateKey)
+		if err != nil {
+			t.Fatal(err)
+		}
+		setup := tfhosts.Setup{
+			Self: &tfhosts.SelfBackend{Node: "a", Scheme: "https", Port: proxy.Listener.Addr().(*net.TCPAddr).Port},
+			Backend: tfhosts.HTTPBackend{
+				Address: "https://state.test/", Pinned: true,
+				CertPEM: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: proxy.Certificate().Raw})),
+				KeyPEM:  string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})),
+			},
+		}
+		check := tfhosts.HealthCheck{HTTP: setup.DeploySettings("a").Health[0].HTTP, Retries: new(int)}
+		if _, err := checkHere(t, tfhosts.HealthAfter, check); (err == nil) != passes {
+			t.Errorf("status %d: %v, want a check that passes: %v", status, err, passes)
+		}
 	}
 }
 
