@@ -55,7 +55,7 @@ commands. So only use it for a flake that you trust. It never replaces a key: if
 one has changed, it prints the new one and exits with 1. If the setup file is
 read-only, it prints all keys as JSON, in the form of SSH_NODES.
 
-If your root module has a backend "s3" or "pg" block, init offers to replace it
+If your root module has a backend "http", "s3" or "pg" block, init offers to replace it
 with "state" in tf-hosts.json. The state itself stays where it is.
 
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
@@ -104,7 +104,7 @@ func runInit(ctx context.Context, p *program, opts *initOptions) error {
 	return nil
 }
 
-// offerTakeover replaces the backend block of the root module with the setting "state", if the user agrees.
+// offerTakeover replaces the backend block of the root module with a setting, if the user agrees.
 func offerTakeover(ctx context.Context, p *program, path string, agreed bool) error {
 	file, err := setup.ReadFile(path)
 	if err != nil {
@@ -120,7 +120,7 @@ func offerTakeover(ctx context.Context, p *program, path string, agreed bool) er
 	if len(t.Unused) > 0 {
 		p.log.Event(tfhosts.Event{Kind: tfhosts.EventWarning, Message: "tf-hosts does not use these settings of the backend block: " + strings.Join(t.Unused, ", ")})
 	}
-	change := fmt.Sprintf(`the backend block in %s with "state": %q`, t.File, t.Address)
+	change := fmt.Sprintf("the backend block in %s with %s", t.File, t.Setting())
 	if !agreed && p.hasTerminal() {
 		if agreed, err = p.ask(ctx)("Replace " + change + "?"); err != nil {
 			return err

@@ -38,6 +38,20 @@ type backendEntry struct {
 
 const atBackend = "$.http_backend"
 
+// shortestRetryWait replaces a wait of 0 seconds, which clients would take for "use the default".
+const shortestRetryWait = 100 * time.Millisecond
+
+// backendArgumentWay returns what replaces an argument of OpenTofu's http backend that http_backend does not have, or "".
+func backendArgumentWay(name string) string {
+	return map[string]string{
+		"password":                  "use password_file or TF_HTTP_PASSWORD",
+		"client_ca_certificate_pem": "use ca_file or TF_HTTP_CLIENT_CA_CERTIFICATE_PEM",
+		"client_certificate_pem":    "use cert_file or TF_HTTP_CLIENT_CERTIFICATE_PEM",
+		"client_private_key_pem":    "use key_file or TF_HTTP_CLIENT_PRIVATE_KEY_PEM",
+		"skip_cert_verification":    "tf-hosts always verifies certificates; set ca_file to the server's certificate or its CA",
+	}[name]
+}
+
 // backend reads the settings of the backend: first TF_HTTP_*, then the file, then the defaults
 // of OpenTofu's http backend.
 func (l *loader) backend(ctx context.Context, e backendEntry) {
@@ -63,8 +77,8 @@ func (l *loader) backend(ctx context.Context, e backendEntry) {
 	b.RetryMax = l.number("TF_HTTP_RETRY_MAX", e.RetryMax, 2)
 	shortest := l.number("TF_HTTP_RETRY_WAIT_MIN", e.RetryWaitMin, 1)
 	longest := l.number("TF_HTTP_RETRY_WAIT_MAX", e.RetryWaitMax, 30)
-	b.RetryWaitMin = time.Duration(shortest) * time.Second
-	b.RetryWaitMax = time.Duration(longest) * time.Second
+	b.RetryWaitMin = max(time.Duration(shortest)*time.Second, shortestRetryWait)
+	b.RetryWaitMax = max(time.Duration(longest)*time.Second, shortestRetryWait)
 	if shortest > longest {
 		l.found.addf(atBackend+".retry_wait_min", "%d s is longer than retry_wait_max, %d s", shortest, longest)
 	}

@@ -69,6 +69,9 @@ func (c *checker) report(e *jsonschema.ValidationError, root string, value any, 
 			if slices.Contains(known, "ssh_opts") { // it describes a login
 				hint = cmp.Or(tfhosts.NodeWay(name), hint)
 			}
+			if path == atBackend {
+				hint = cmp.Or(backendArgumentWay(name), hint)
+			}
 			found.add(member(path, name), unknownKey, hint)
 		}
 	case *kind.PropertyNames:

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/tidwall/gjson"
+
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -84,6 +86,74 @@ func TestTakeoverTranslatesTheBackendBlock(t *testing.T) {
 		case c.address == "" && tfhosts.ExitCodeOf(err) == tfhosts.ExitUsage:
 		case err != nil, got.Address != c.address, !slices.Equal(got.Unused, c.unused), string(got.Without) != "terraform {\n}\n":
 			t.Errorf("%s: %+v, %v", c.body, got, err)
+		}
+	}
+}
+
+func TestArgumentsOfTheHTTPBackendNameTheirReplacement(t *testing.T) {
+	for name, way := range map[string]string{
+		"password": "TF_HTTP_PASSWORD", "skip_cert_verification": "ca_file",
+		"client_ca_certificate_pem": "ca_file", "client_certificate_pem": "cert_file", "client_private_key_pem": "key_file",
+	} {
+		if _, err := loadWithState(t, `"http_backend": {"`+name+`": "x"}`, nil); err == nil || !strings.Contains(err.Error(), way) {
+			t.Errorf("%s: %v, want %s", name, err, way)
+		}
+	}
+	s, err := loadWithState(t, `"http_backend": {"retry_wait_min": 0, "retry_wait_max": 0}`, nil)
+	if err != nil || s.Backend.RetryWaitMin != shortestRetryWait || s.Backend.RetryWaitMax != shortestRetryWait {
+		t.Errorf("waits of 0 seconds: %+v, %v", s, err)
+	}
+}
+
+func TestTakeoverOfAnHTTPBackend(t *testing.T) {
+	const address = `address = "https://s/a";`
+	for _, c := range []struct{ body, members, variable, want, refusal string }{
+		{
+			body: address + `headers = { X-T = "v" }; retry_max = 0; skip_cert_verification = false; update_method = "PUT"; username = "u"`,
+			want: `{"address":"https://s/a","headers":{"X-T":"v"},"retry_max":0,"update_method":"PUT","username":"u"}`,
+		},
+		{variable: "https://s/a", want: `{}`},
+		{body: address, members: `, "http_backend": {"address": "https://s/a"}`, want: `{"address":"https://s/a"}`},
+		{body: address, members: `, "http_backend": {"address": "https://s/b"}`, refusal: "http_backend"},
+		{body: address, members: `, "state": "s3://b/k"`, refusal: `"state"`},
+		{body: address, variable: "https://s/b", refusal: "TF_HTTP_ADDRESS"},
+		{refusal: "-backend-config"},
+		{body: `address = "https://u:hunter2@s/a"`, refusal: "password_file"},
+		{body: address + `password = "hunter2"`, refusal: "password_file"},
+		{body: address + `client_ca_certificate_pem = file("ca")`, refusal: "ca_file"},
+		{body: address + `skip_cert_verification = true`, refusal: "ca_file"},
+		{body: address + `headers = { X-T = var.token }`, refusal: "X-T"},
+	} {
+		dir := t.TempDir()
+		path := filepath.Join(dir, "tf-hosts.json")
+		for name, text := range map[string]string{
+			path:                          `{"version": 1, "root_module": "."` + c.members + `}`,
+			filepath.Join(dir, "main.tf"): strings.ReplaceAll(`terraform {; backend "http" {;`+c.body+`;};};`, ";", "\n"),
+		} {
+			if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		f, err := ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		takeover, err := f.FindTakeover(Environment{Getenv: func(name string) string { return map[string]string{"TF_HTTP_ADDRESS": c.variable}[name] }})
+		if c.refusal != "" {
+			if err == nil || !strings.Contains(err.Error(), c.refusal) || strings.Contains(err.Error(), "hunter2") {
+				t.Errorf("%s: %v, want %s and no password", c.body, err, c.refusal)
+			}
+			continue
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := f.TakeOver(takeover); err != nil {
+			t.Fatal(err)
+		}
+		text, err := os.ReadFile(path)
+		if err != nil || gjson.GetBytes(text, "http_backend|@ugly").Raw != c.want {
+			t.Errorf("%s: %s, %v, want %s", c.body, text, err, c.want)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 
 	"github.com/hashicorp/hcl/v2"
 	"github.com/hashicorp/hcl/v2/hclsyntax"
@@ -14,7 +15,7 @@ import (
 // Backend is the backend block of a root module.
 type Backend struct {
 	File, Type string
-	// Values has the arguments that are constant strings, with names such as "endpoints.s3". Others are the names of the
+	// Values has the arguments that are constants, as text, with names such as "endpoints.s3". Others are the names of the
 	// remaining arguments and blocks.
 	Values map[string]string
 	Others []string
@@ -67,6 +68,10 @@ func backendOf(path string, text []byte, block *hclsyntax.Block) Backend {
 		case v.IsNull():
 		case v.IsKnown() && v.Type() == cty.String:
 			b.Values[name] = v.AsString()
+		case v.IsKnown() && v.Type() == cty.Number:
+			b.Values[name] = v.AsBigFloat().Text('f', -1)
+		case v.IsKnown() && v.Type() == cty.Bool:
+			b.Values[name] = strconv.FormatBool(v.True())
 		case v.IsKnown() && v.Type().IsObjectType():
 			for key, inner := range v.AsValueMap() {
 				add(name+"."+key, inner)
