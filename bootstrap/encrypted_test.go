@@ -412,7 +412,7 @@ func TestSlowStateThatOpenTofuRefuses(t *testing.T) {
 	refuses("no key")
 	refuses("a wrong key", encryptedWith("correct-but-not-the-same"))
 
-	c, err := client.New(client.Config{Address: r.setup.Backend.Address})
+	c, err := client.New(client.FromBackend(r.setup.Backend))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -494,9 +494,9 @@ func lostBehindTheLook(answer func([]byte) foreigntest.Fault) func(*testing.T, *
 func wrongPassword(t *testing.T, r *rig) string {
 	r.change()
 	stored := len(r.host.Stored())
-	r.setup.Backend.Username, r.setup.Backend.Password = "ops", "wrong"
+	r.setup.Backend.Password = "wrong"
 	out := r.run("apply")
-	r.setup.Backend.Username, r.setup.Backend.Password = "", ""
+	r.setup.Backend.Password = foreigntest.NimbolusPassword
 	if out.code != tfhosts.ExitLostState || len(out.deployed) != 0 || len(r.host.Stored()) != stored {
 		t.Fatalf("apply: code %d (%v), deployed %q; want 3 and none", out.code, out.err, out.deployed)
 	}

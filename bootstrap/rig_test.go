@@ -154,6 +154,9 @@ func newFaultRig(tb testing.TB, kind string, nodes int, self bool) *rig {
 	b := tfhosts.HTTPBackend{
 		Address: r.host.URL() + statePath, Pinned: true, RetryMax: 2, RetryWaitMin: 20 * time.Millisecond, RetryWaitMax: 200 * time.Millisecond,
 	}
+	if kind == nimbolus {
+		b.Username, b.Password = foreigntest.NimbolusUser, foreigntest.NimbolusPassword
+	}
 	if kind == gitlab {
 		b.LockAddress, b.LockMethod = b.Address+"/lock", http.MethodPost
 		b.UnlockAddress, b.UnlockMethod = b.Address+"/lock", http.MethodDelete
@@ -760,6 +763,7 @@ func (r *rig) hasPrinted(text string) bool {
 
 // order describes a run in a separate process.
 type order struct {
+	Password           string // of the backend; the JSON of Setup leaves it out
 	Setup              *tfhosts.Setup
 	Tofu               string
 	StateDir, Dir      string
@@ -799,7 +803,7 @@ func (r *rig) process(t testing.TB, op string, change func(*order)) (int, string
 	})
 	control := httptest.NewServer(mux)
 	defer control.Close()
-	o := order{Setup: r.setup, Tofu: r.find.Explicit, StateDir: r.stateDir(), Dir: r.dir, Control: control.URL, Op: op}
+	o := order{Setup: r.setup, Password: r.setup.Backend.Password, Tofu: r.find.Explicit, StateDir: r.stateDir(), Dir: r.dir, Control: control.URL, Op: op}
 	change(&o)
 	b, err := json.Marshal(o)
 	if err != nil {
@@ -844,6 +848,7 @@ func processMain() int {
 		fmt.Fprintln(os.Stderr, err)
 		return 99
 	}
+	o.Setup.Backend.Password = o.Password
 	post := func(path string, v, answer any) {
 		b, err := json.Marshal(v)
 		if err != nil {

@@ -240,7 +240,7 @@ func TestSlowABrokenVerdictFileDoesNotStopAnApply(t *testing.T) {
 // The error names the node whose state server has stopped, and the hint has the command that starts it.
 func TestStoppedStateServer(t *testing.T) {
 	r := newSelfRig(t, 1)
-	for _, step := range []struct{ verb, hint string }{{"apply", "BOOTSTRAP=1"}, {"plan", "--sudo -- systemctl start " + tfhosts.StateServerUnit}} {
+	for _, step := range []struct{ verb, hint string }{{"apply", "BOOTSTRAP=1"}, {"plan", "--sudo -- systemctl start UNIT"}} {
 		out := r.run(step.verb)
 		if out.code != tfhosts.ExitUnreachable || !strings.Contains(out.err.Error(), "prod.state") || !strings.Contains(hintOf(out.err), step.hint) {
 			t.Errorf("%s: code %d, %v, hint %q, want the command with %q", step.verb, out.code, out.err, hintOf(out.err), step.hint)

@@ -68,7 +68,7 @@ var (
 	ErrRedirect = errors.New("state server redirects")
 	// ErrNoState: the response is not a state but, for example, an HTML page.
 	ErrNoState = errors.New("response is not from a state server")
-	// ErrNoLocks: the server does not know the method or the address of a lock request. It comes with another error.
+	// ErrNoLocks: the server does not know the method or the address of a lock request.
 	ErrNoLocks = errors.New("the server does not support this lock request")
 	// ErrTLS: the certificate of the server is not trusted or does not match.
 	ErrTLS = errors.New("TLS error")
@@ -109,7 +109,7 @@ func Status(err error) int {
 }
 
 // FromStatus returns the error for an HTTP status, or nil for 200, 201 and 204. It returns
-// ErrUnavailable if a retry may help: for 429 and 5xx, except for 501 and 507. For a status
+// ErrUnavailable if a retry may help: for 408, 429 and 5xx, except for 501 and 507. For a status
 // that is not in the table, it returns ErrBadRequest.
 func FromStatus(status int) error {
 	switch {
@@ -117,7 +117,7 @@ func FromStatus(status int) error {
 		return nil
 	case status >= 300 && status < 400:
 		return ErrRedirect
-	case status == http.StatusTooManyRequests ||
+	case status == http.StatusRequestTimeout || status == http.StatusTooManyRequests ||
 		status >= 500 && status != http.StatusNotImplemented && status != http.StatusInsufficientStorage:
 		return ErrUnavailable
 	}

@@ -13,6 +13,17 @@ import (
 	"fediversity.eu/tf-hosts/backend/api"
 )
 
+// ErrProxy means that the proxy in HTTPS_PROXY or HTTP_PROXY has refused a request, which has not reached the server.
+var ErrProxy = errors.New("the proxy refuses the connection")
+
+// checkTunnel returns ErrProxy if a proxy refuses a CONNECT request for good.
+func checkTunnel(_ context.Context, _ *url.URL, _ *http.Request, resp *http.Response) error {
+	if resp.StatusCode == http.StatusOK || errors.Is(api.FromStatus(resp.StatusCode), api.ErrUnavailable) {
+		return nil
+	}
+	return fmt.Errorf("%w (status %d)", ErrProxy, resp.StatusCode)
+}
+
 // dialError means that there was no connection, for example because the name was not found or the
 // connection was refused.
 type dialError struct{ err error }
@@ -35,6 +46,8 @@ func Classify(ctx context.Context, err error) error {
 	switch {
 	case errors.As(err, &dial):
 		return fmt.Errorf("%w: %w", api.ErrUnreachable, dial.err)
+	case errors.Is(err, ErrProxy):
+		return err
 	case isTLS(err):
 		return fmt.Errorf("%w: %w", api.ErrTLS, err)
 	}
@@ -64,7 +77,8 @@ func retry(ctx context.Context, resp *http.Response, err error) (bool, error) {
 	var again, doubt bool
 	if err != nil {
 		err = Classify(ctx, err)
-		again, doubt = !errors.Is(err, api.ErrTLS), errors.Is(err, api.ErrUnavailable)
+		doubt = errors.Is(err, api.ErrUnavailable)
+		again = doubt || errors.Is(err, api.ErrUnreachable)
 	} else {
 		again = errors.Is(api.FromStatus(resp.StatusCode), api.ErrUnavailable)
 		doubt = again

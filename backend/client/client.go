@@ -146,6 +146,9 @@ func (c *Client) Get(ctx context.Context) ([]byte, error) {
 	return a.body, nil
 }
 
+// ErrNoWrites means that the server does not know the method or the address of a request that stores a state.
+var ErrNoWrites = errors.New("the server does not support this write request")
+
 // Post writes the state under the lock lockID, or without a lock if it is empty. After
 // api.ErrUnavailable, the state may have been stored.
 func (c *Client) Post(ctx context.Context, lockID string, body []byte) error {
@@ -156,7 +159,11 @@ func (c *Client) Post(ctx context.Context, lockID string, body []byte) error {
 		u.RawQuery = q.Encode()
 	}
 	a, err := c.do(ctx, c.cfg.UpdateMethod, &u, body)
-	if err == nil {
+	switch {
+	case err != nil:
+	case a.isUnsupported():
+		err = a.unsupported(ErrNoWrites)
+	default:
 		err = a.sentinel()
 	}
 	return c.fail("writing state to", err)
@@ -171,6 +178,8 @@ func (c *Client) Lock(ctx context.Context, info api.LockInfo) error {
 	a, err := c.do(ctx, c.cfg.LockMethod, c.lock, body)
 	switch {
 	case err != nil:
+	case a.status == http.StatusOK && strings.HasPrefix(http.DetectContentType(a.body), "text/html"):
+		err = fmt.Errorf("%w: the answer to a lock request is a web page", api.ErrNoState)
 	case a.status == http.StatusOK:
 		return nil
 	case a.status == http.StatusLocked, a.status == http.StatusConflict: // 409: GitLab, Gitea, terraform-backend-git
@@ -180,8 +189,8 @@ func (c *Client) Lock(ctx context.Context, info api.LockInfo) error {
 		}
 	case a.status == http.StatusCreated || a.status == http.StatusNoContent:
 		err = fmt.Errorf("%w: unexpected status %d for a lock request", api.ErrNoState, a.status)
-	case a.status == http.StatusMethodNotAllowed, a.status == http.StatusNotImplemented:
-		err = fmt.Errorf("%w (%s): %w", api.ErrNoLocks, c.cfg.LockMethod, a.sentinel())
+	case a.isUnsupported():
+		err = a.unsupported(api.ErrNoLocks)
 	default:
 		err = a.sentinel()
 	}
@@ -209,6 +218,8 @@ func (c *Client) Unlock(ctx context.Context, info api.LockInfo) error {
 		}
 	case a.again && a.status == http.StatusBadRequest: // nimbolus returns this status if the lock has already been released
 		return nil
+	case a.isUnsupported():
+		err = a.unsupported(api.ErrNoLocks)
 	default:
 		err = a.sentinel()
 	}
@@ -256,6 +267,7 @@ var errCutOff = errors.New("the response is incomplete")
 
 // response is the response of a server.
 type response struct {
+	method   string // of the request
 	status   int
 	header   http.Header
 	body     []byte
@@ -271,6 +283,16 @@ func (a response) ours(id string) bool {
 	return a.again && ok && holder.ID == id
 }
 
+// isUnsupported reports whether the server, or a proxy, does not know the method or the address of a request other than GET.
+func (a response) isUnsupported() bool {
+	return a.status == http.StatusNotFound || a.status == http.StatusMethodNotAllowed || a.status == http.StatusNotImplemented
+}
+
+// unsupported returns the error for such a response. It is never api.ErrNotFound, because the state may exist.
+func (a response) unsupported(kind error) error {
+	return &StatusError{Method: a.method, Status: a.status, err: fmt.Errorf("%w: %s", kind, a.method)}
+}
+
 // sentinel returns the error of package api for a response, or nil.
 func (a response) sentinel() error {
 	switch err := api.FromStatus(a.status); {
@@ -278,8 +300,10 @@ func (a response) sentinel() error {
 		return nil
 	case errors.Is(err, api.ErrLocked):
 		return a.locked()
+	case a.status == http.StatusProxyAuthRequired:
+		return &StatusError{Method: a.method, Status: a.status, err: ErrProxy}
 	default:
-		return &StatusError{Status: a.status, RetryAfter: retryAfter(a.header), Location: a.location, err: err}
+		return &StatusError{Method: a.method, Status: a.status, RetryAfter: retryAfter(a.header), Location: a.location, err: err}
 	}
 }
 
@@ -293,8 +317,10 @@ func retryAfter(h http.Header) time.Duration {
 	return max(d, 0)
 }
 
-// StatusError is a response with an error status. It wraps an error of package api.
+// StatusError is a response with an error status. It wraps ErrNoWrites, ErrProxy or an error of package api.
 type StatusError struct {
+	// Method is the HTTP method of the request.
+	Method string
 	Status int
 	// RetryAfter is the pause that the server asked for, or 0.
 	RetryAfter time.Duration
@@ -358,14 +384,14 @@ func (c *Client) do(ctx context.Context, method string, u *url.URL, body []byte)
 			return response{}, ctx.Err()
 		}
 		if resp.StatusCode != http.StatusOK {
-			return response{status: resp.StatusCode, header: resp.Header, location: redirectTo(u, resp)}, nil
+			return response{method: method, status: resp.StatusCode, header: resp.Header, location: redirectTo(u, resp)}, nil
 		}
 		return response{}, fmt.Errorf("%w: %w after %d bytes", api.ErrUnavailable, errCutOff, len(b))
 	}
 	if len(b) > maxBody {
 		return response{}, fmt.Errorf("%w: the limit is %d bytes", api.ErrTooLarge, maxBody)
 	}
-	return response{status: resp.StatusCode, header: resp.Header, body: b, location: redirectTo(u, resp), again: doubtful}, nil
+	return response{method: method, status: resp.StatusCode, header: resp.Header, body: b, location: redirectTo(u, resp), again: doubtful}, nil
 }
 
 func redirectTo(asked *url.URL, resp *http.Response) string {

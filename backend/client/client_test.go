@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"cmp"
 	"context"
 	"crypto/md5"
 	"encoding/base64"
@@ -13,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -29,7 +31,7 @@ const (
 
 func newClient(t *testing.T, cfg client.Config) *client.Client {
 	t.Helper()
-	cfg.Username, cfg.Password = "ops", secret
+	cfg.Username, cfg.Password = cmp.Or(cfg.Username, "ops"), secret
 	cfg.RetryWaitMin, cfg.RetryWaitMax = time.Millisecond, 5*time.Millisecond
 	c, err := client.New(cfg)
 	if err != nil {
@@ -88,6 +90,8 @@ func TestErrorClasses(t *testing.T) {
 		{name: "301", handler: say(301, ""), want: api.ErrRedirect, exit: 1},
 		{name: "302", handler: say(302, ""), want: api.ErrRedirect, exit: 1},
 		{name: "307", handler: say(307, ""), want: api.ErrRedirect, exit: 1},
+		{name: "407", handler: say(407, ""), want: client.ErrProxy, exit: 1},
+		{name: "408", handler: say(408, ""), want: api.ErrUnavailable, exit: 5},
 		{name: "429", handler: say(429, ""), want: api.ErrUnavailable, exit: 5},
 		{name: "500", handler: say(500, ""), want: api.ErrUnavailable, exit: 5},
 		{name: "502", handler: say(502, "<html>"), want: api.ErrUnavailable, exit: 5},
@@ -402,6 +406,38 @@ func TestOwnCAAndLoopbackWithoutProxy(t *testing.T) {
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: srv.Certificate().Raw})
 	if _, err := newClient(t, client.Config{Address: srv.URL + "/state", CAPEM: string(ca)}).Get(t.Context()); err != nil {
 		t.Errorf("Get() with the server's CA = %v", err)
+	}
+}
+
+func TestProxyRefusesTheTunnel(t *testing.T) {
+	for status, want := range map[int]error{403: client.ErrProxy, 407: client.ErrProxy, 502: api.ErrUnavailable} {
+		proxy := serve(t, say(status, ""))
+		transport, err := client.NewTransport(client.Config{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		// net/http reads HTTPS_PROXY only once in a process.
+		transport.(*http.Transport).Proxy = func(*http.Request) (*url.URL, error) { return url.Parse(proxy) }
+		if _, err := newClient(t, client.Config{Address: "https://state.test/s", Transport: transport}).Get(t.Context()); !errors.Is(err, want) {
+			t.Errorf("status %d: Get() = %v, want %v", status, err, want)
+		}
+	}
+}
+
+func TestLockAddressesMoveWithTheState(t *testing.T) {
+	for lock, want := range map[string]string{
+		"":                       "",
+		"http://old/s/a?t=1":     "https://new:8/b?t=2",
+		"http://old/s/a/lock?l":  "https://new:8/b/lock?l",
+		"http://old/s/a?lock":    "https://new:8/b?lock",
+		"http://old/s/ab":        "https://new:8/s/ab",
+		"http://old/locks/a%2Fb": "https://new:8/locks/a%2Fb",
+		"http://old.test/s/a":    "http://old.test/s/a",
+	} {
+		got := client.Config{Address: "http://old/s/a?t=1", LockAddress: lock, UnlockAddress: lock}.At("https://new:8/b?t=2")
+		if got.LockAddress != want || got.UnlockAddress != want {
+			t.Errorf("%q became %q and %q, want %q", lock, got.LockAddress, got.UnlockAddress, want)
+		}
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/resolve"
@@ -35,7 +36,7 @@ type Config struct {
 	CAPEM string
 	// CertPEM and KeyPEM are the client certificate and its key.
 	CertPEM, KeyPEM string
-	// RetryMax is the number of retries after 429, 5xx and connection errors. The pauses between them
+	// RetryMax is the number of retries after 408, 429, 5xx and connection errors. The pauses between them
 	// grow from RetryWaitMin to RetryWaitMax (default 1 s and 30 s).
 	RetryMax     int
 	RetryWaitMin time.Duration
@@ -62,10 +63,44 @@ func FromBackend(b tfhosts.HTTPBackend) Config {
 		UnlockAddress: b.UnlockAddress, UnlockMethod: b.UnlockMethod,
 		UpdateMethod: b.UpdateMethod,
 		Username:     b.Username, Password: b.Password,
-		Headers: b.Headers, AllowPlainHTTP: b.AllowPlainHTTP,
+		Headers: b.Headers, Host: b.HostHeader(), AllowPlainHTTP: b.AllowPlainHTTP,
 		CAPEM: b.CAPEM, CertPEM: b.CertPEM, KeyPEM: b.KeyPEM,
 		RetryMax: b.RetryMax, RetryWaitMin: b.RetryWaitMin, RetryWaitMax: b.RetryWaitMax,
 	}
+}
+
+// At returns the Config for another address of the same server. Lock addresses on that server move along: ADDRESS/lock stays
+// below the state, and any other keeps its path.
+func (c Config) At(address string) Config {
+	c.LockAddress = moved(c.LockAddress, c.Address, address)
+	c.UnlockAddress = moved(c.UnlockAddress, c.Address, address)
+	c.Address = address
+	return c
+}
+
+// moved returns the lock address for a state whose address changes.
+func moved(lock, from, to string) string {
+	if lock == from {
+		return to
+	}
+	for _, prefixOf := range []func(string) string{upToPath, upToHost} {
+		rest, ok := strings.CutPrefix(lock, prefixOf(from))
+		if ok && (rest == "" || rest[0] == '/' || rest[0] == '?') {
+			return prefixOf(to) + rest
+		}
+	}
+	return lock
+}
+
+func upToPath(address string) string {
+	address, _, _ = strings.Cut(address, "?")
+	return strings.TrimRight(address, "/")
+}
+
+func upToHost(address string) string {
+	scheme, rest, _ := strings.Cut(upToPath(address), "://")
+	host, _, _ := strings.Cut(rest, "/")
+	return scheme + "://" + host
 }
 
 // HasCredentials reports whether requests carry a password, or headers that may
@@ -126,7 +161,8 @@ func NewTransport(cfg Config) (http.RoundTripper, error) {
 		dial, proxy = resolve.Dialer{}.DialContext, proxyUnlessLoopback
 	}
 	return &http.Transport{
-		Proxy: proxy,
+		Proxy:                  proxy,
+		OnProxyConnectResponse: checkTunnel,
 		DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, cfg.DialTimeout)
 			defer cancel()

@@ -17,7 +17,7 @@ func TestOwnLockAfterALostAnswer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			host := foreigntest.NewHost(t, foreigntest.Keep(h))
 			host.Start()
-			cfg := client.Config{Address: host.URL() + "/state", RetryMax: 2}
+			cfg := client.Config{Address: host.URL() + "/state/p/n", Username: foreigntest.NimbolusUser, RetryMax: 2}
 			if name == "gitlab" {
 				cfg.LockAddress, cfg.LockMethod = cfg.Address+"/lock", http.MethodPost
 				cfg.UnlockAddress, cfg.UnlockMethod = cfg.Address+"/lock", http.MethodDelete

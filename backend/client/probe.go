@@ -32,11 +32,8 @@ func (c *Client) Probe(ctx context.Context) ([]byte, error) {
 		return nil, err
 	case errors.As(err, &locked) && locked.Holder.ID != "":
 		return nil, nil
-	case errors.Is(err, api.ErrNoLocks):
+	case errors.Is(err, api.ErrNoLocks), errors.Is(err, api.ErrBadRequest):
 		return nil, fmt.Errorf("%w; or the %w", err, api.ErrNoState)
-	case errors.Is(err, api.ErrBadRequest), errors.Is(err, api.ErrNotFound), errors.Is(err, api.ErrNoState):
-		// The error must not be api.ErrNotFound, because this is not a state server.
-		return nil, c.fail("probing", fmt.Errorf("%w: there is no state, and it cannot be locked: %s", api.ErrNoState, err.Error()))
 	default:
 		return nil, err
 	}

@@ -234,7 +234,11 @@ func (h *Host) Direct(method, path, body string) (int, []byte) {
 	handler := h.current
 	h.run.Unlock()
 	rec := httptest.NewRecorder()
-	handler.ServeHTTP(rec, httptest.NewRequest(method, "http://127.0.0.1"+path, strings.NewReader(body)))
+	req := httptest.NewRequest(method, "http://127.0.0.1"+path, strings.NewReader(body))
+	if _, needsLogin := handler.(*Nimbolus); needsLogin {
+		req.SetBasicAuth(NimbolusUser, NimbolusPassword)
+	}
+	handler.ServeHTTP(rec, req)
 	return rec.Code, rec.Body.Bytes()
 }
 

@@ -14,6 +14,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -132,8 +133,10 @@ func (g *GitLab) post(w http.ResponseWriter, id string, body []byte) {
 	}
 }
 
-// Nimbolus has a state for each pair of user and password. A wrong password leads to another, empty
+// Nimbolus has a state for each pair of path and password. A wrong password leads to another, empty
 // state.
+//   - A path other than /state/PROJECT/NAME gets 404, with any method.
+//   - A request without a login, or of another user than NimbolusUser, gets 403.
 //   - The same lock information can lock again. Any other gets 423 with the holder.
 //   - An unlock must have all fields of the lock, and not only its ID. Otherwise the answer is 400,
 //     also if the state is not locked.
@@ -145,6 +148,12 @@ type Nimbolus struct {
 	states map[string][]byte
 	locks  map[string]api.LockInfo
 }
+
+// NimbolusUser is the user name that selects a login by password. NimbolusPassword is the password that Host.Direct sends.
+const (
+	NimbolusUser     = "basic"
+	NimbolusPassword = "password-of-the-stand-in"
+)
 
 // NewNimbolus returns a Nimbolus.
 func NewNimbolus() *Nimbolus {
@@ -164,8 +173,16 @@ func (n *Nimbolus) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 		return
 	}
+	if isState, _ := path.Match("/state/?*/?*", r.URL.Path); !isState { // the pattern is valid
+		http.NotFound(w, r)
+		return
+	}
 	user, password, _ := r.BasicAuth()
-	key := r.URL.Path + "\x00" + user + "\x00" + password
+	if user != NimbolusUser {
+		w.WriteHeader(http.StatusForbidden)
+		return
+	}
+	key := r.URL.Path + "\x00" + password
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	holder, held := n.locks[key]

@@ -39,7 +39,7 @@ func (c StateCheck) Lost(ctx context.Context, others []decide.History) error {
 	if body, err := c.State.Read(ctx); err != nil || body != nil { // somebody else's first apply may have stored it by now
 		return err
 	}
-	return c.refuse(describeLoss(uses[0]), lostStateHint())
+	return c.refuse(describeLoss(uses[0]), slices.Concat(state.PasswordHint(c.Address), lostStateHint()))
 }
 
 // historiesOfAllNodes also asks the nodes that the run leaves out: a new state with only a part of the fleet would hide the loss from all

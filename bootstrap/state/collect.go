@@ -197,7 +197,7 @@ func (r *records) saveElsewhere(run string, body []byte, why error, lastResort i
 
 // notStored explains that a state waits in the journal (exit code 7).
 func notStored(path string, why error) error {
-	hint := tfhosts.Say("fix this error, then run the same command again on this machine; it stores that state first")
+	hint := answerHint(why).Say("fix this error, then run the same command again on this machine; it stores that state first")
 	var e *tfhosts.ExitError
 	if errors.As(why, &e) && e.Code == tfhosts.ExitLocked {
 		hint = e.Hint

@@ -129,25 +129,75 @@ func (f *finder) find(ctx context.Context, before *Served) (*server, error) {
 	return nil, cmp.Or(errors.Join(unreachable...), api.ErrUnreachable)
 }
 
-// wait looks for the backend until it answers.
+// isDown reports whether an error means that the state server does not run, or not yet. A proxy answers 502 or 503 for it then.
+func isDown(err error) bool {
+	return errors.Is(err, api.ErrUnreachable) || errors.Is(err, api.ErrUnavailable)
+}
+
+// isNotServing reports whether an error of find is about the server, so that a deploy of its node may fix it. Errors of the setup and
+// interrupts are not: they have an exit code already.
+func isNotServing(err error) bool {
+	if errors.As(err, new(*tfhosts.ExitError)) {
+		return false
+	}
+	return isDown(err) || errors.Is(err, api.ErrTLS) || errors.Is(err, api.ErrNoState) || errors.As(err, new(*client.StatusError))
+}
+
+// patience returns how long to wait for a server after an error of find. A proxy that is starting may show a default page or a
+// provisional certificate. A wrong setting looks the same, so such answers get only a tenth of the limit. A refused login is not
+// repeated, because that can block the account.
+func patience(err error, limit time.Duration) time.Duration {
+	switch {
+	case !isNotServing(err):
+		return 0
+	case isDown(err):
+		return limit
+	case errors.Is(err, api.ErrUnauthorized), errors.Is(err, api.ErrForbidden):
+		return 0
+	}
+	return limit / 10
+}
+
+// continuesWithout reports whether an error of find counts as "no server answers", instead of ending the run. Any answer may come from a
+// server that has a state, so a new bootstrap must not start. But one that has the state must be able to repair the server's node.
+func (l *location) continuesWithout(err error, sit situation) bool {
+	hasState := l.Bootstrap && sit.local != nil
+	switch {
+	case hasState && l.records.Mode == ModeBootstrapping && l.records.Sent == nil && isNotServing(err):
+		return true
+	case hasState && isDown(err):
+		return true
+	}
+	return errors.Is(err, api.ErrUnreachable) && !errors.Is(err, api.ErrUnauthorized)
+}
+
+// wait looks for the backend until it answers, or the patience for its error is over.
 func (f *finder) wait(ctx context.Context, before *Served) (*server, error) {
 	start := time.Now()
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	reported := -time.Minute
+	var downFor time.Duration // a slow start does not use up the patience for the answers after it
 	for {
 		b, err := f.find(ctx, before)
-		var exit *tfhosts.ExitError
-		if err == nil || !errors.Is(err, api.ErrUnreachable) && !errors.Is(err, api.ErrUnavailable) || errors.As(err, &exit) {
-			return b, err
+		if err == nil {
+			return b, nil
 		}
-		waited := time.Since(start).Round(time.Second)
-		if waited >= f.limit {
+		waited := time.Since(start)
+		limit := min(f.limit, downFor+patience(err, f.limit))
+		if waited >= limit {
 			return nil, err
+		}
+		if isDown(err) {
+			downFor = waited
 		}
 		if waited-reported >= 5*time.Second {
 			reported = waited
-			f.events.Phase("wait", fmt.Sprintf("for the backend to answer (%s of %s)", waited, f.limit))
+			text := fmt.Sprintf("for the backend to answer (%s of %s)", waited.Round(time.Second), limit.Round(time.Second))
+			if !errors.Is(err, api.ErrUnreachable) {
+				text += ": " + err.Error()
+			}
+			f.events.Phase("wait", text)
 		}
 		select {
 		case <-tick.C:
@@ -283,12 +333,7 @@ func (f *finder) connect(ctx context.Context, p place) (cfg client.Config, disco
 	if f.setup.IsLocal() {
 		return openLocalStore(f.localStore, f.events, f.fault)
 	}
-	cfg = client.FromBackend(f.setup.Backend)
-	if p.Address != cfg.Address {
-		cfg.Address = p.Address
-		cfg.LockAddress = ""
-		cfg.UnlockAddress = ""
-	}
+	cfg = client.FromBackend(f.setup.Backend).At(p.Address)
 	if p.guess {
 		cfg.Username = ""
 		cfg.Password = ""

@@ -362,7 +362,7 @@ func (r *records) lostHint(d decision, stored []byte) tfhosts.Hint {
 		return d.hint
 	}
 	if stored == nil {
-		return tfhosts.Advise("restore the last known state", tfhosts.Cmd("state restore")).
+		return PasswordHint(r.Address).Advise("restore the last known state", tfhosts.Cmd("state restore")).
 			Advise("or, to start with a new state, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	}
 	if !r.known() {

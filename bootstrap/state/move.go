@@ -26,7 +26,7 @@ func (s *State) BeginFirstCycle() (resumed bool, err error) {
 func (s *State) BackendAnswers(ctx context.Context) (bool, error) {
 	b, err := s.finder.find(ctx, s.records.Served)
 	switch {
-	case errors.Is(err, api.ErrUnreachable):
+	case errors.Is(err, api.ErrUnreachable), isNotServing(err):
 		return false, nil
 	case err != nil:
 		return false, err
@@ -41,7 +41,7 @@ func (s *State) AwaitBackend(ctx context.Context) error {
 		return err
 	}
 	b, err := s.finder.wait(ctx, s.records.Served)
-	if errors.Is(err, api.ErrUnreachable) || errors.Is(err, api.ErrUnavailable) {
+	if isDown(err) {
 		return tfhosts.WithExit(tfhosts.ExitUnreachable,
 			"check why the state server does not answer, then run the same command again; the state is safe in "+s.records.localPath(),
 			fmt.Errorf("waiting for the backend: %w", err))
@@ -88,7 +88,7 @@ func (s *State) send(ctx context.Context, d draft) error {
 	}
 	sent, err := s.replace(ctx, s.locks.record(s.backend.client), "migrate", d.entry, s.backend.body)
 	if err != nil {
-		return tfhosts.WithExit(tfhosts.ExitCodeOf(s.explain(err)), "run the same command again; the state is safe in "+d.path,
+		return tfhosts.WithExit(tfhosts.ExitCodeOf(s.explain(err)), s.hint(err).Say("run the same command again; the state is safe in "+d.path),
 			fmt.Errorf("moving the state to the backend: %w", err))
 	}
 	s.backend.body = sent

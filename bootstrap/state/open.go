@@ -61,7 +61,7 @@ func (s *State) findAndRepair(ctx context.Context) (situation, error) {
 		return sit, err
 	}
 	if sit, err = s.repair(ctx, sit); err != nil {
-		return sit, err
+		return sit, s.explain(err)
 	}
 	return s.inherit(ctx, sit)
 }
@@ -120,7 +120,7 @@ func (l *location) look(ctx context.Context, find func(context.Context, *Served)
 		return l.reassess(ctx, sit)
 	case isDetached:
 		return sit, nil
-	case !errors.Is(err, api.ErrUnreachable), errors.Is(err, api.ErrUnauthorized):
+	case !l.continuesWithout(err, sit):
 		return sit, l.explain(err)
 	}
 	sit.backendErr = err

@@ -22,7 +22,7 @@ func (s *State) PushError(err error) error {
 	case errors.Is(err, api.ErrStale):
 		hint = tfhosts.Advise("to replace a newer or unrelated state", tfhosts.Cmd("state push", "-force", "FILE"))
 	case errors.Is(err, api.ErrTooLarge):
-		hint = tfhosts.Say("raise the limit of the state server, or of a proxy in front of it")
+		hint = answerHint(err)
 	default:
 		return err
 	}
