@@ -55,8 +55,8 @@ commands. So only use it for a flake that you trust. It never replaces a key: if
 one has changed, it prints the new one and exits with 1. If the setup file is
 read-only, it prints all keys as JSON, in the form of SSH_NODES.
 
-If your root module has a backend "http", "s3" or "pg" block, init offers to replace it
-with "state" in tf-hosts.json. The state itself stays where it is.
+If your root module has a backend "http", "s3" or "pg" block, init offers to
+replace it with a setting in tf-hosts.json. The state stays where it is.
 
 With --upgrade, or -upgrade as in OpenTofu, init only updates the versions of
 providers in .terraform.lock.hcl, and downloads all modules again.`,
@@ -113,7 +113,7 @@ func offerTakeover(ctx context.Context, p *program, path string, agreed bool) er
 	t, err := file.FindTakeover(p.env)
 	if err != nil || t == nil {
 		if err == nil && agreed {
-			p.log.Notice(`nothing to take over: the *.tf files of the root module do not have exactly one backend "s3" or "pg" block`)
+			p.log.Notice(`nothing to take over: the *.tf files of the root module do not have exactly one backend "http", "s3" or "pg" block`)
 		}
 		return err
 	}
