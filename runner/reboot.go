@@ -284,7 +284,7 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 	if o.TrialBoot == "" && h.Seconds["reboot"] < h.Limits.BootGuard.Seconds() {
 		f.hint = tfhosts.Say("the boot failed before its deadline, and left no journal: check the kernel, the initrd and their parameters, or watch the host's console during the next try")
 	} else if o.TrialBoot != "" {
-		f.hint = tfhosts.Advise("fix the system and apply again; to see the journal of the failed boot", h.SSHRoot("journalctl --boot="+o.TrialBoot))
+		f.hint = tfhosts.Advise("fix the system and apply again; to see the journal of the failed boot", h.SSHRoot("journalctl --boot="+tfhosts.PlainOr(o.TrialBoot, "-1")))
 	}
 	if o.Rejected != nil && o.Kind != guard.Rejected {
 		f.err = fmt.Errorf("%w: %w", f.err, o.Rejected)

@@ -253,11 +253,11 @@ func TestWaitForATurnIsLimited(t *testing.T) {
 	})
 }
 
-// The host's shell must get each unit as one word, unchanged.
+// The host's shell must get each unit as one word, which journalctl matches with its name.
 func TestHintForFailedUnits(t *testing.T) {
 	hint := degraded(host.New(host.Config{Node: tfhosts.Node{Host: "h"}}), []string{`a\x2db.service`, "c.service"}, "it runs").hint
 	far := `ssh() { for last; do :; done; journalctl() { printf '<%s>' "$@"; }; eval "$last"; }; `
-	if out, err := exec.Command("sh", "-c", far+hint.String()).CombinedOutput(); err != nil || string(out) != `<-u><a\x2db.service><-u><c.service><-n><100>` {
+	if out, err := exec.Command("sh", "-c", far+hint.String()).CombinedOutput(); err != nil || string(out) != `<-u><a?x2db.service><-u><c.service><-n><100>` {
 		t.Errorf("%s\nasks %q, %v", hint, out, err)
 	}
 }

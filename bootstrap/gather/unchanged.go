@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
@@ -100,8 +98,12 @@ func (g Gatherer) WarnOfLeftKeys(ctx context.Context, hasSucceeded bool) {
 		if len(left) == 0 {
 			continue
 		}
+		command := "rm -f"
+		for _, path := range left {
+			command += " " + tfhosts.PlainOr(path, "PATH")
+		}
 		g.Events.WarnAbout(name, "no longer in the setup, but still on the host: "+strings.Join(left, ", "),
-			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell("rm -f "+shellescape.QuoteCommand(left))))
+			tfhosts.Advise("to remove it, run this as root there", tfhosts.Shell(command)))
 		if !hasEntry && facts.Runs(node.ConfigIdentity) && ctx.Err() == nil {
 			unchanged = append(unchanged, name)
 		}

@@ -70,7 +70,7 @@ func (r Rollback) Before(run string, answers map[string]tfhosts.Observed) (targe
 	}
 	if unseen := tfhosts.SortedNames(r.Report.Nodes()); len(unseen) > 0 {
 		r.Events.WarnAbout("", "these nodes are off or do not answer, so their deploys are neither known nor undone: "+tfhosts.ListHosts(unseen),
-			tfhosts.Advise("when they answer, repeat the rollback without --last, and with", tfhosts.Flag("--before", run)))
+			tfhosts.Advise("when they answer, repeat the rollback without --last, and with", tfhosts.Flag("--before", tfhosts.PlainOr(run, "RUN"))))
 	}
 	for _, name := range inRun {
 		switch undoing := decide.UndoRun(answers[name], run); {

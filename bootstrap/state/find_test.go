@@ -84,15 +84,15 @@ func TestHintOfAnAddressWithoutAName(t *testing.T) {
 }
 
 // Hints are pasted into a shell, and whoever may lock on the server chooses the ID of the lock.
-func TestLockIDIsQuotedInHints(t *testing.T) {
+func TestOnlyAPlainLockIDIsInHints(t *testing.T) {
 	holder := api.LockInfo{ID: "x; rm -rf ~"}
 	var exit *tfhosts.ExitError
 	if !errors.As(lockedError(&api.LockedError{Holder: holder}), &exit) {
 		t.Fatal("no exit code")
 	}
 	for _, hint := range []string{exit.Hint.String(), LockHint(holder).String()} {
-		if !strings.HasSuffix(hint, "tf-hosts force-unlock 'x; rm -rf ~'") {
-			t.Errorf("hint %q, want the ID quoted", hint)
+		if !strings.HasSuffix(hint, "tf-hosts force-unlock LOCK-ID") {
+			t.Errorf("hint %q, want a placeholder", hint)
 		}
 	}
 }

@@ -116,7 +116,7 @@ func LockHint(holder api.LockInfo) tfhosts.Hint {
 	if holder.ID == "" {
 		return wait.Say("or release the lock on the server")
 	}
-	return wait.Advise("if it died, release its lock", tfhosts.Cmd("force-unlock", holder.ID)) // whoever may lock chooses the ID
+	return wait.Advise("if it died, release its lock", tfhosts.Cmd("force-unlock", tfhosts.PlainOr(holder.ID, "LOCK-ID"))) // whoever may lock chooses the ID
 }
 
 // recorder records the locks of a backend in the ledger.

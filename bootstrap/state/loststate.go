@@ -231,7 +231,7 @@ func (s *State) refuse(d decision) error {
 
 // decideMoved refuses to use the old copy of a state that was moved away.
 func decideMoved(to string) decision {
-	hint := tfhosts.Say(SetupAdvice(to)).Advise("or move the state back", tfhosts.Cmd("state migrate", "--from", to)).
+	hint := tfhosts.Say(SetupAdvice(to)).Advise("or move the state back", tfhosts.Cmd("state migrate", "--from", tfhosts.PlainAddress(to))).
 		Advise("or, to use the old copy, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
 	if to == tfhosts.LocalState {
 		to = "the machine of the person who moved it"

@@ -171,7 +171,11 @@ func (w *Dir) checkProviders(state []byte) error {
 	}
 	slices.Sort(unnamed)
 	unnamed = slices.Compact(unnamed)
-	hint := tfhosts.Advise("if you removed these data sources, forget them", tfhosts.Cmd("state rm", resources...))
+	plain := make([]string, len(resources))
+	for i, address := range resources {
+		plain[i] = tfhosts.PlainAddress(address)
+	}
+	hint := tfhosts.Advise("if you removed these data sources, forget them", tfhosts.Cmd("state rm", plain...))
 	if destroys {
 		var entries []string
 		for _, needed := range unnamed {

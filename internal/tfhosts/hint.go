@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"al.essio.dev/pkg/shellescape"
 )
@@ -139,6 +140,50 @@ func LeaveOut(purpose string, hosts, on []string, isSavedPlan bool) Hint {
 		return Say(purpose + how + " --on with the names of the other nodes")
 	}
 	return Advise(purpose+how, Flag("--on", joinNonEmpty(",", strings.Join(on, ","), "!"+strings.Join(hosts, ",!"))))
+}
+
+// IsPlain reports whether a value from a host, a server or a state may be a word of a hint: it has only ASCII letters, digits and "_@+=:,./-",
+// and does not look like a flag. Quoting is not enough, because shells disagree about it: in fish, a backslash escapes a single quote.
+func IsPlain(value string) bool {
+	return value != "" && value[0] != '-' && !strings.ContainsFunc(value, isSpecial)
+}
+
+func isSpecial(r rune) bool {
+	isAlphanumeric := r <= unicode.MaxASCII && (unicode.IsLetter(r) || unicode.IsDigit(r))
+	return !isAlphanumeric && !strings.ContainsRune("_@+=:,./-", r)
+}
+
+// PlainOr returns value if it IsPlain, and otherwise a placeholder such as "LOCK-ID", which the user has to replace.
+func PlainOr(value, placeholder string) string {
+	if IsPlain(value) {
+		return value
+	}
+	return placeholder
+}
+
+// PlainAddress is PlainOr for the address of a resource, a host or a server. It also accepts characters such as those of a["b"] and [::1]:22,
+// which mean nothing in single quotes. The caller must quote the result, as Cmd does.
+func PlainAddress(address string) string {
+	if IsPlain(strings.NewReplacer("[", "", "]", "", `"`, "", " ", "", "?", "", "&", "", "%", "", "~", "").Replace(address)) {
+		return address
+	}
+	return "ADDRESS"
+}
+
+// UnitPatterns returns the names of a host's units for a hint, with the wildcard "?" for each character that is not plain. Ordinary units have
+// backslashes, and systemctl and journalctl accept patterns. The caller must quote them.
+func UnitPatterns(units []string) []string {
+	patterns := make([]string, len(units))
+	for i, unit := range units {
+		runes := []rune(unit)
+		for at, r := range runes {
+			if isSpecial(r) || at == 0 && r == '-' {
+				runes[at] = '?'
+			}
+		}
+		patterns[i] = string(runes)
+	}
+	return patterns
 }
 
 // Shell returns the command line of another program, which must be quoted already.

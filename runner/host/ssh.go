@@ -45,7 +45,7 @@ func (c *Config) Exec(argv ...string) tfhosts.Command {
 // Journal returns the command that shows why some units have failed. "systemctl status" would have only the ten lines that we show too.
 func (h *Host) Journal(units ...string) tfhosts.Command {
 	words := []string{"journalctl"}
-	for _, unit := range units {
+	for _, unit := range tfhosts.UnitPatterns(units) {
 		words = append(words, "-u", unit)
 	}
 	return h.SSHRoot(shellescape.QuoteCommand(words) + " -n 100")

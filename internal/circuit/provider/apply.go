@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // create applies a new step. A step that fails is not stored: OpenTofu would mark it as tainted, and its
@@ -184,7 +185,7 @@ func (r *resource) delete(ctx context.Context, state object, p private) (left ob
 	case errors.Is(err, steps.ErrLockedOut):
 		diags.fail(title, err.Error())
 	case isUnreachable(err):
-		diags.fail(title, err.Error()+"\n\nIf the host is gone for good, run: tf-hosts forget "+at.login.address())
+		diags.fail(title, err.Error()+"\n\nIf the host is gone for good, run: "+tfhosts.Cmd("forget", tfhosts.PlainAddress(at.login.address())).String())
 	default:
 		diags.fail(title, err.Error()+"\n\nFix the problem on the host, then apply again. To leave the host as it is instead, remove the step from the state with state rm.")
 	}

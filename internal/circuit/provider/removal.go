@@ -160,7 +160,7 @@ func waysOut(stored login, err error) tfhosts.Hint {
 	if !errors.Is(err, remote.ErrBecome) && slices.ContainsFunc([]string{"jump_hosts", "proxy_command", "ssh_config_file"}, stored.values.Has) {
 		hint = hint.Say("if no circuit has its jump host or proxy any more, add that to ~/.ssh/config")
 	}
-	return hint.Advise("if the host is gone for good, or should stay as it is", tfhosts.Cmd("forget", stored.address()))
+	return hint.Advise("if the host is gone for good, or should stay as it is", tfhosts.Cmd("forget", tfhosts.PlainAddress(stored.address())))
 }
 
 // forRemoval calls do with the logins that can reach the host of a stored step, until one works. do must not read or
