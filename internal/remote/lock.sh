@@ -13,6 +13,7 @@ process() {
 	pid=${facts%% *}
 	# shellcheck disable=SC2086 # one argument for each field
 	set -- ${facts##*) }
+	[ $# -ge 20 ] || return # its name has a line break, so it is not one of our shells
 	parent=$2 started=${20}
 	[ "$1" != Z ]
 }

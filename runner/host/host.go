@@ -257,7 +257,7 @@ export PATH
 
 // Command returns a command that runs a script as root, with the tools of NixOS on its PATH.
 func Command(script string, args ...string) remote.Command {
-	return remote.Command{Script: findTools + WithoutComments(script), IsCode: true, Args: args, Become: true}
+	return remote.Command{Script: findTools + WithoutComments(remote.LineFunctions+"\n"+script), IsCode: true, Args: args, Become: true}
 }
 
 // WithoutComments returns a script without the comments that begin in the first column. They are a third of what a deploy would send.

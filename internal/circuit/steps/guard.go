@@ -194,6 +194,9 @@ func (g *Guard) begin(ctx context.Context, h *Host) (loginFacts, error) {
 	if err != nil {
 		return nil, err
 	}
+	if _, closed := r["closed"]; closed {
+		h.warn("an earlier run has left changes on trial, and the host has missed their deadline; closed that trial without undoing anything")
+	}
 	g.update(func() { g.facts = withEntry(g.facts, h, loginFacts(r)) })
 	g.renew(ctx, h, 0)
 	return loginFacts(r), g.failure(nil)

@@ -325,3 +325,50 @@ func TestUnitForABootLeavesAWatchedTrialAlone(t *testing.T) {
 		t.Errorf("the deadline has moved from %q to %q", deadline, got)
 	}
 }
+
+// abandon leaves the trial without a watcher and a run, and moves its beginning into the past.
+func (s *guardStand) abandon() {
+	s.newRun()
+	s.killWatcher()
+	s.shell("touch -t 202001010000 config " + standGuard + "*.armed")
+}
+
+func TestOverdueTrialKeepsLaterFiles(t *testing.T) {
+	for later, want := range map[string]string{"true": "old", "echo repaired >config": "repaired"} {
+		t.Run(want, func(t *testing.T) {
+			s := newGuardStand(t, time.Hour)
+			s.abandon()
+			s.shell(later)
+			s.setClock(5)
+			unit := s.bootUnit()
+			if err := unit.Start(); err != nil {
+				t.Fatal(err)
+			}
+			s.until("the new deadline", func() bool { return strings.HasPrefix(s.read(standGuard+"*.armed"), "3605 ") })
+			s.setClock(3606)
+			if err := unit.Wait(); err != nil || s.read("config") != want {
+				t.Errorf("after the rollback, the file is %q, want %q: %v", s.read("config"), want, err)
+			}
+		})
+	}
+}
+
+func TestNextRunClosesAnOverdueTrial(t *testing.T) {
+	s := newGuardStand(t, time.Hour)
+	s.abandon()
+	if _, err := s.guard.begin(t.Context(), s.host); err != nil {
+		t.Fatal(err)
+	}
+	left := s.read(standGuard+"*.armed") + s.read(standGuard+"saved/*/items") + s.read(standBootUnit)
+	if left != "" || s.read("config") != "new" || s.warnings.Load() != 1 {
+		t.Errorf("the file is %q after %d warnings, and the host still has %q", s.read("config"), s.warnings.Load(), left)
+	}
+}
+
+func TestLinkOfAUserAddsNoLineToTheReport(t *testing.T) {
+	s := newIdleStand(t, time.Hour)
+	s.shell("ln -sf 'x\nstate rolled_back' home/keys")
+	if facts, err := s.guard.begin(t.Context(), s.host); err != nil || facts["state"] != nil {
+		t.Errorf("begin() = %q, %v", facts, err)
+	}
+}

@@ -227,7 +227,7 @@ type section struct {
 	raw    bool // its output is never split, so checkSize does not apply
 }
 
-var preamble = "state_dir=" + stateDir + "\n" + environmentFunction + loadScript("preamble.sh") + pathScript + loadScript("receipt/load.sh")
+var preamble = "state_dir=" + stateDir + "\n" + withoutComments(remote.LineFunctions) + environmentFunction + loadScript("preamble.sh") + pathScript + loadScript("receipt/load.sh")
 
 func newBatch() *batch {
 	b := &batch{mark: rand.Text()}

@@ -309,7 +309,7 @@ open_old() {
 	old=/proc/self/fd/8
 }
 # unreadable prints the reason $1 why a step cannot be read. All other output for that step is then ignored.
-unreadable() { printf 'r %s\n' "$(printf %s "$1" | tr '\n' '?')"; }
+unreadable() { echo "r $1"; }
 # refused is unreadable for a path that one of these functions has refused.
 refused() { unreadable "$why"; }
 # open_new makes the empty file $new beside ./$base, open for writing as descriptor 9, which only

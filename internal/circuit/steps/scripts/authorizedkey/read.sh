@@ -23,7 +23,7 @@ look() {
 		! is_alias "$file" "$@" || continue
 		! locate "$file" f || file=$at/$base
 		if [ -n "$exclusive" ] && is_replaceable "$file"; then echo x; else content "$file" f 1048576; fi
-		printf '%s\n' "$file"
+		echo "$file"
 	done
 }
 # is_alias reports whether $1 is a link to one of the other arguments.

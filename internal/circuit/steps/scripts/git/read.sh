@@ -12,6 +12,6 @@ look() (
 	elif [ -z "$public" ] && [ "$(id -u)" = 0 ]; then user=$other
 	fi
 	if run 120 "$verb" "$@"; then printf '=%s\n' "$(printf '%s\n' "$said" | tail -n 1)"
-	else unreadable "$(printf %s "$why" | tr '\n' ' ')"
+	else unreadable "$why"
 	fi
 )

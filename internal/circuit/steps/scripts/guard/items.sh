@@ -4,6 +4,7 @@
 #
 #   save      before the change
 #   check     before the confirmation; if it fails, the host rolls back
+#   forget    if the trial has had no watcher: removes the copy of a thing that was changed after the time $due
 #   restore   in a rollback, for the newest entry first
 #   stop      after that, once for each thing, with the oldest entry that has it
 #   start     likewise
@@ -81,6 +82,12 @@ restore_file() {
 		# A full disk has no room for a copy, and a bind mount cannot be replaced.
 		ln -f "$slot" "./$base" 2>/dev/null && relabel "$slot" "$at/$base" || { [ -n "$old" ] && cp -p "$slot" "$old"; }
 	fi
+}
+forget_file() {
+	locate "$1" "$2" && exists "./$base" && [ ! -d "./$base" ] && [ "$(stat -c %Y "./$base")" -gt "$due" ] || return 0
+	[ -e "$slot" ] || [ -e "$slot.none" ] || [ -e "$slot.link" ] || return 0
+	rm -f "$slot" "$slot.none" "$slot.link"
+	echo "keeping $1, which was changed after the deadline" >>"$guard/$trial.log"
 }
 identify() { stat -L -c '%u %g %a' "$1" && sha256sum <"$1"; }
 sum_file() { if [ -f "$1" ]; then identify "$1"; else echo none; fi; }

@@ -11,7 +11,7 @@ E
 	! key_files "$1" || printf '%s\n' "$files" | while read -r name; do with_target keys "$name"; done
 	for top in $2; do
 		for name in "$top" "$top"/* "$top"/*/*; do
-			[ ! -L "$name" ] || printf 'link %s\t%s\n' "$(readlink -f "$name")" "$name"
+			[ ! -L "$name" ] || echo "link $(readlink -f "$name")	$name"
 		done
 	done
 	cat /etc/group /etc/ssh/sshd_config /etc/ssh/sshd_config.d/* /etc/sudoers 2>/dev/null | user=$1 uid=$uid home=$home awk '
@@ -31,8 +31,8 @@ E
 }
 # with_target prints the word $1 with the path $2, and again with the path that a link in it leads to.
 with_target() {
-	printf '%s\n' "$1 $2"
+	echo "$1 $2"
 	up=$2
 	while [ "$up" != "${up%/*}" ] && [ ! -L "$up" ]; do up=${up%/*}; done
-	[ ! -L "$up" ] || printf '%s\n' "$1 $(readlink -f "$up")${2#"$up"}"
+	[ ! -L "$up" ] || echo "$1 $(readlink -f "$up")${2#"$up"}"
 }

@@ -35,6 +35,17 @@ find_trial() {
 }
 
 is_watched() { read -r pid <"$guard/$trial.pid" && [ "/proc/$pid/fd/7" -ef "$guard" ]; } 2>/dev/null
+# is_overdue reports whether the trial has outlived its deadline without a watcher, for example because the host was off. It sets $due to
+# that deadline, in seconds since 1970.
+is_overdue() {
+	set -- "$guard/$trial.armed"
+	is armed || set -- "$guard/$trial.undoing"
+	[ -e "$1" ] && ! is_watched && read -r _ limit <"$1" && due=$(stat -c %Y "$1") || return
+	due=$((due + limit))
+	[ "$(date +%s)" -gt "$due" ]
+}
+# keep_later_files takes the files out of an overdue trial that somebody has changed since, for example from a rescue system.
+keep_later_files() { ! is_overdue || run_phase forget "$guard"/saved/*; }
 is_root() { [ "$(id -u)" = 0 ]; }
 # launch starts the watcher, unless it runs, and waits until it does.
 launch() {
@@ -166,6 +177,7 @@ do_boot() {
 	find_trial
 	[ -n "$trial" ] || { disarm; return; }
 	! is_watched || return 0
+	keep_later_files
 	if is armed; then
 		read -r _ limit <"$guard/$trial.armed"
 		extend "${limit:-90}"
@@ -173,9 +185,16 @@ do_boot() {
 	do_watch
 }
 
-# do_begin finds the trial of another run, and the entries that were kept.
+# do_begin finds the trial of another run, and the entries that were kept. It closes an overdue trial: the login works, and a rollback
+# of this run must not undo what people have done since.
 do_begin() {
 	[ -n "$trial" ] || find_trial
+	if is_overdue; then
+		rm -rf "$guard/saved" "$guard/$trial".* || fail "the trial of an earlier run could not be removed from $guard"
+		disarm
+		trial=
+		echo closed
+	fi
 	[ -n "$trial" ] || drop_outdated
 }
 # do_save starts a trial with the ID $1, unless there is one. $2 is the time limit. If there are items in $3, it saves them
@@ -240,6 +259,7 @@ watch | boot) "do_$verb" ;;
 	[ "$verb" != save ] || mkdir -p "$guard" || fail "$guard could not be created"
 	if [ -w "$guard" ]; then
 		lock
+		keep_later_files
 		"do_$verb" "$@"
 		unlock
 	fi

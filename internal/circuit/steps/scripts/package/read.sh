@@ -60,7 +60,7 @@ newest() {
 # infile prints the version of the package $1 in the file $2, or "?" if the file is from a stranger, and does not have
 # the SHA-256 $3. If the file cannot be read, it prints why.
 infile() (
-	locate "$2" f && [ -f "./$base" ] && open_file || { [ $? = 1 ] || printf 'u\t%s\t%s\n' "$1" "$why"; return 0; }
+	locate "$2" f && [ -f "./$base" ] && open_file || { [ $? = 1 ] || echo "u	$1	$why"; return 0; }
 	if stranger; then
 		is=$(sha256sum </proc/self/fd/8)
 		[ "${is%% *}" = "$3" ] || { printf 'f\t%s\t?\n' "$1"; return 0; }
@@ -69,5 +69,5 @@ infile() (
 	apt) version=$(debfield /proc/self/fd/8 Version 2>/dev/null) ;;
 	*) version=$(rpm -qp --qf '%|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}' /proc/self/fd/8 2>/dev/null) ;;
 	esac
-	printf 'f\t%s\t%s\n' "$1" "${version:-unknown}"
+	echo "f	$1	${version:-unknown}"
 )

@@ -3,7 +3,7 @@
 
 look() {
 	entry_or_report passwd "$1" || return
-	printf '%s\n' "$line" # not echo, because the user can change a part of the line
+	printf '%s\n' "$line"
 	gid=$(id -g "$1") || unreadable "id failed for $1"
 	names= # id -Gn separates them with spaces, which a name can contain
 	ids=$(id -G "$1")

@@ -16,7 +16,7 @@ gone() { if missing "$1"; then echo 1; elif exists "$1"; then echo 0; else prese
 holds() {
 	if locate "$1" f && [ -f "./$base" ] && open_file && why="reading $1 failed" && grep -qF -e "$2" <&8; then echo 1
 	elif [ $? = 1 ]; then echo 0
-	else printf '0 %s\n' "$why" # the file may become readable while the step waits
+	else echo "0 $why" # the file may become readable while the step waits
 	fi
 }
 check() { if (login_environment && exec timeout 60 /bin/sh -c "$1") >/dev/null 2>&1 </dev/null; then echo 1; else echo 0; fi; }
