@@ -231,7 +231,7 @@ func goalOf(s tfhosts.NodeSettings) string {
 	return system.Switch
 }
 
-// observe connects to the host and returns what it runs, after earlier activations have ended.
+// observe connects to the host and returns what it runs, after earlier activations have ended. A dry run leaves them as they are.
 func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.Verdict) (system.State, error) {
 	if h.Conn() == nil {
 		if err := h.Connect(ctx); err != nil {
@@ -242,7 +242,7 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 	if err == nil && (h.Expected == "" || s.Running != h.Expected) {
 		err = checkHistory(ctx, h)
 	}
-	if err == nil {
+	if err == nil && want.Goal != system.DryActivate {
 		var changed bool
 		if changed, err = guard.FinishEarlier(ctx, h, want, s.Activations); err == nil && changed {
 			was := s

@@ -15,6 +15,9 @@ import (
 // dryActivate copies the system to the host, and has it print what an activation would do.
 func (r *Runner) dryActivate(ctx context.Context, h *host.Host, want system.Wanted, before system.State, ahead Copied, v *tfhosts.Verdict) error {
 	h.Settings = h.Settings.Allowing(tfhosts.AllowRename) // nothing changes, so a warning is enough
+	if before.OpenRecord {
+		h.Warn("observe", tfhosts.OpenRecordWarning)
+	}
 	if err := r.copySystem(ctx, h, want, before, ahead, v); err != nil {
 		return err
 	}

@@ -187,8 +187,19 @@ func TestSlowKeysOfAnInterruptedDeploy(t *testing.T) {
 			}
 			b.wantKeys(old)
 			b.shell("! ls -R /etc/systemd/system.control | grep tf-hosts")
+			b.failAt()
+			if v := b.deploy(runner.Request{Built: system, Settings: tfhosts.NodeSettings{Goal: "dry-activate"}}); v.Status != tfhosts.DryRun {
+				t.Errorf("dry run = %s", v)
+			}
+			b.shell("grep -L ^verdict /nix/var/tf-hosts-run.* | grep .") // a dry run settles nothing
 			b.want(deploy(0, "", old), tfhosts.Unchanged, system)
 		}
+	})
+	b.row(t, "a key that was written after the trial stays", func(*testing.T) {
+		deploy(600, "", next, "activate.wait")
+		b.shell(onTrial + `; printf repaired >/var/lib/keys/vpn; touch -d tomorrow /var/lib/keys/vpn
+			systemctl stop 'tf-hosts-*.service'; grep -x repaired /var/lib/keys/vpn`)
+		b.want(deploy(0, "", old), tfhosts.Deployed, system)
 	})
 	b.row(t, "the next deploy does not trust a key that is on trial", func(*testing.T) {
 		deploy(10, "", next, "activate.wait")

@@ -62,6 +62,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.History = s.History
 	seen.RebootFor = s.RebootFor()
 	seen.OnTrial = s.OnTrial
+	seen.OpenRecord = s.OpenRecord
 	seen.HostNames = s.HostNames
 	seen.NeedsReboot = len(seen.RebootFor) > 0
 	if last := tfhosts.LastChange(s.History); last.Explains(s.Running, s.Profile) {

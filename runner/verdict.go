@@ -368,6 +368,10 @@ func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.
 		if loaderFailed(o) {
 			f.hint = tfhosts.Advise("do not reboot before the boot loader is complete; fix the error above, then install it", repairLoader(h))
 		}
+	case "superseded":
+		f.status = tfhosts.Degraded
+		f.err = fmt.Errorf("the activation was not completed: %s", o.Reason)
+		f.hint = tfhosts.Advise("see what the host runs", h.SSH(printSystems))
 	case "init_changed":
 		f.err = errors.New("the new system needs a reboot: its init interface changed (exit 100); nothing was activated")
 		f.hint = tfhosts.Say(AllowReboot(h.Settings))
@@ -427,7 +431,7 @@ func explainStoppedDeployer(o guard.Outcome, f *failure) {
 	f.err = fmt.Errorf("the switch would stop or restart %s, which runs tf-hosts; nothing was changed", what)
 	f.hint = tfhosts.Say("run tf-hosts from a login session or on another machine")
 	if name, ok := strings.CutSuffix(stopped, ".service"); ok {
-		f.hint = f.hint.Say(fmt.Sprintf("or keep the service in the system, set systemd.services.%q.restartIfChanged = false, and restart it after the deploy", name))
+		f.hint = f.hint.Say(fmt.Sprintf("or keep the service in the system, set systemd.services.%q.restartIfChanged = false, and restart it after the deploy", tfhosts.PlainOr(name, "NAME")))
 	}
 }
 

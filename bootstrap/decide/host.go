@@ -373,6 +373,9 @@ func warningOf(d Decision, isSameSystem bool) string {
 		return fmt.Sprintf("%s%s: %s", unchecked, d.Status, d.Error)
 	case !d.Answered:
 		return ""
+	case d.OpenRecord:
+		d.OpenRecord = false
+		return strings.TrimPrefix(warningOf(d, isSameSystem)+"; "+tfhosts.OpenRecordWarning, "; ")
 	case d.Action == Deploy && isSameSystem && didNotBoot(d.History):
 		return "the last reboot into this system was rolled back; without a reboot, a deploy makes it the boot default again"
 	case d.Action == Deploy:

@@ -28,6 +28,7 @@ func after(events string) Facts {
 		"profile":   func() { f.Profile = "0" },
 		"tolerated": func() { f.History[len(f.History)-1].Tolerated = true },
 		"trial":     func() { f.OnTrial = true },
+		"record":    func() { f.OpenRecord = true },
 		"booted":    func() { f.BootedAt = time.Unix(1, 0) },
 		"kernel": func() {
 			f.NeedsReboot = true
@@ -109,6 +110,7 @@ func TestHost(t *testing.T) {
 		{"waits for its boot", "2", "2", "1 2:reboot_pending", "drifted", "reboot_pending"},
 		{"has booted the old system", "2", "2", "1 2:reboot_pending booted", "", "drifted blocks other warns"},
 		{"in a trial boot", "1", "1", "1 =2 trial", "", "on_trial warns"},
+		{"with an open record", "1", "1", "1 record", "", "ok warns"},
 
 		{"failed in the copy", "2", "2!", "1", "", "failed deploy again:failed release"},
 		{"rolled back by its guard", "2", "2!", "1 2:rolled_back", "", "failed deploy again:failed first release"},

@@ -131,6 +131,8 @@ func (g Gatherer) reportDecisions(p *proposal.Proposal, names []string) {
 		var hint tfhosts.Hint
 		if d.RunsOther && g.Request.Verb == "plan" { // an apply ends with this hint
 			hint = schedule.RedeployHint(name)
+		} else if d.OpenRecord && d.Action == decide.Nothing {
+			hint = tfhosts.OpenRecordHint(name)
 		}
 		if d.Warning != "" {
 			g.Events.WarnAbout(name, d.Warning, hint)

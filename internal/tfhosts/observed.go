@@ -31,6 +31,8 @@ type Observed struct {
 	// boot, and the parts of the profile that differ from the booted system, such as kernel, initrd or kernel-params.
 	NeedsReboot bool     `json:"needs_reboot,omitempty"`
 	RebootFor   []string `json:"reboot_for,omitempty"`
+	// OpenRecord means that an activation was interrupted. The next deploy completes it or rolls it back, unless somebody has switched the host since.
+	OpenRecord bool `json:"open_record,omitempty"`
 	// OnTrial means that the host has booted a system on trial, and returns to the old one unless tf-hosts confirms it.
 	OnTrial     bool     `json:"on_trial,omitempty"`
 	FailedUnits []string `json:"failed_units,omitempty"`
@@ -218,4 +220,13 @@ func (seen StatusResult) ReportErrors(events func(Event)) {
 			events(Event{Kind: EventError, Message: Printable(fmt.Sprintf("steps on %s: %s: %s", o.Host, o.Address, o.Error))})
 		}
 	}
+}
+
+// OpenRecordWarning is how the commands that change nothing report Observed.OpenRecord.
+const OpenRecordWarning = "an interrupted activation has left its record on the host; the next deploy completes it or rolls it back, " +
+	"unless somebody has switched the host since"
+
+// OpenRecordHint returns how to close the open records of the nodes that on selects.
+func OpenRecordHint(on string) Hint {
+	return Advise("to close the record", Cmd("apply", "--on", on, "--redeploy", on))
 }

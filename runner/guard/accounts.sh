@@ -150,7 +150,7 @@ forget_accounts() {
 	done
 }
 
-# rescue_accounts takes the place of forget_accounts after a failed rollback, and sets rescued to a directory with the copies. No later
+# rescue_accounts takes the place of forget_accounts after a rollback that has failed or was left out, and sets rescued to a directory with the copies. No later
 # activation removes it. It fails if the host has its passwords.
 rescue_accounts() {
 	rescued=$ACCOUNTS$record/before
@@ -164,9 +164,9 @@ rescue_accounts() {
 accounts_at_boot() {
 	if in_trial "$record"; then
 		[ -e "$ACCOUNTS$record/tried/boot" ] || note_tried_accounts
-	elif [ -z "$phase" ] || deployed_by_reboot || restore_accounts; then
+	elif [ -z "$phase" ] || deployed_by_reboot; then
 		forget_accounts
-	else
-		return 1
+	elif ! has_other_profile; then # otherwise the accounts are those of a later system
+		restore_accounts && forget_accounts
 	fi
 }

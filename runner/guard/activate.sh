@@ -46,13 +46,14 @@
 #   back       back-boot  the host has left a trial boot; see below
 #   back-boot  end        the boot default is restored too, or cannot be
 #
-# Three rules apply to every phase:
+# Four rules apply to every phase:
 #
+#   - If somebody else has switched the host, the activation ends as superseded instead of rolling back.
 #   - If the host has restarted into the new system, and that is its profile, the activation ends as deployed.
 #   - With keys, each success passes through committed, from which on the new keys stay.
 #   - After a failed trial boot, back-boot replaces back if the system that the host returns to is not its profile and boot default.
 #
-# systems.sh, bootdefault.sh, failedunits.sh, records.sh, watch.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
+# lines.sh, systems.sh, bootdefault.sh, failedunits.sh, records.sh, watch.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
 # boot.sh, bootunit.sh, accounts.sh and previous.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD | accounts RECORD
@@ -152,10 +153,11 @@ uncover() {
 
 # note sets a variable and adds it to the record. The next put saves it on disk.
 note() { # $1 = key, $2 = value
-	eval "$1=\$2"
+	one_line "$2"
+	eval "$1=\$one_line"
 	unsaved="${unsaved-}
-$1 $2"
-	printf '%s %s\n' "$1" "$2" >>"$D/record"
+$1 $one_line"
+	echo "$1 $2" >>"$D/record"
 }
 
 # put is like note, but first saves the record on disk, and fails if it cannot.
@@ -168,7 +170,7 @@ put() {
 }
 
 # shellcheck disable=SC2086 # patterns
-save() { printf '%s\n%s %s\n' "${unsaved-}" "$1" "$2" >>"$COPY" && keep "$COPY" "${COPY%/*}" ${entered:+"$HISTORY"} $unsynced; }
+save() { one_line "$2" && printf '%s\n' "${unsaved-}" "$1 $one_line" >>"$COPY" && keep "$COPY" "${COPY%/*}" ${entered:+"$HISTORY"} $unsynced; }
 
 # Older versions of sync take no files.
 keep() { sync "$@" 2>/dev/null || sync; }
@@ -179,6 +181,7 @@ end_entry() { # $1 = the first word of the result
 	case $1 in
 	deployed) [ "$action" != boot ] || [ "$oldbase" = "$new" ] || set -- reboot_pending ;;
 	degraded | reboot_pending | rolled_back | rollback_failed | locked) ;;
+	superseded) return 0 ;; # the entry stays one that was cut off
 	*) set -- check_refused ;;
 	esac
 	add_history "$HISTORY" "$record" "$1" && entered=yes
@@ -195,7 +198,7 @@ finish() { # $1 = WORD REASON
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BROKEN.new" ${root:+"$root"}
 	uncover
 	end_keys "$1"
-	if [ "$word" = rollback_failed ] && rescue_accounts; then set -- "$1; the earlier passwords are in $rescued"; else forget_accounts; fi
+	if among "$word" 'rollback_failed superseded' && rescue_accounts; then set -- "$1; the earlier passwords are in $rescued"; else forget_accounts; fi
 	[ -z "$fallback" ] || end_trial "$word"
 	[ -z "$oldboot" ] || end_entry "$word"
 	put verdict "$1"
@@ -466,10 +469,40 @@ save_unrecovered() {
 	save_broken "$(without "$broken $failed_new" "$recovered") $unfinished"
 }
 
+# runs_other reports whether the host runs a system that neither this activation nor a reboot by itself has started.
+runs_other() {
+	local running booted
+	[ -n "$oldboot" ] && running=$(cur) || return
+	if same_boot; then
+		! among "$running" "$old $runs"
+	elif among "$phase" 'back back-boot' || ! booted=$(readlink -e /run/booted-system) || [ "$running" = "$booted" ]; then
+		! among "$running" "$old $runs $boots $olddefault $fallback $home"
+	fi
+}
+
+# is_superseded reports whether somebody else has switched the host since the activation began. A profile for the next boot does not count
+# while the system on trial still runs, because that system may have locked everybody out.
+is_superseded() {
+	runs_other && return
+	has_other_profile || return
+	[ "$(cur)" != "$runs" ] || [ "$(profile)" = "$new" ] || { ! same_boot && ! in_trial "$record"; }
+}
+
+# give_way ends the activation, and leaves the systems, keys and passwords of the host as they are.
+give_way() {
+	ln -s expired "$D/decision" 2>/dev/null
+	! in_trial "$record" || stop_timer
+	finish "superseded somebody else has switched the host since it began, so nothing was undone"
+}
+
 # back restores the running system, the profile and the boot default, each as it was recorded. It skips the pre-switch
 # checks of the old system: a check that needs the network would fail exactly when the new system has cut the network.
 back() { # $1 = reason
 	local last ok shadow=''
+	if is_superseded; then
+		give_way
+		return
+	fi
 	unchecked=1 patience=$limit
 	ln -s expired "$D/decision" 2>/dev/null
 	spare
@@ -495,6 +528,7 @@ back() { # $1 = reason
 		return_home || ok=
 		set -- "$why"
 	fi
+	if has_other_profile; then note oldgen "$(readlink "$P")" && note olddefault "$(profile)"; fi
 	case $phase in
 	boot | switch | back-boot) put phase back-boot ;;
 	*) put phase back ;;
@@ -587,7 +621,10 @@ settle() { # $1 = reason
 		;;
 	set | boot)
 		# The deployer confirmed it, or only a boot can start it.
-		if { [ "$(cur)" = "$runs" ] || waits_for_boot; } && commit; then
+		if runs_other || has_other_profile; then
+			give_way
+			return
+		elif { [ "$(cur)" = "$runs" ] || waits_for_boot; } && commit; then
 			succeed
 			return
 		fi
@@ -687,10 +724,10 @@ observe() {
 
 switch_failed() { # $1 = exit code
 	if [ -z "$key_error" ] && [ "$(cur)" = "$old" ]; then # nothing may have been activated
-		if [ -n "$busy" ] && restore_profile; then
+		if [ -n "$busy" ] && { has_other_profile || restore_profile; }; then
 			finish "locked $busy"
 			return
-		elif printed 'Pre-switch checks failed' && restore_profile; then
+		elif printed 'Pre-switch checks failed' && { has_other_profile || restore_profile; }; then
 			finish check_refused
 			return
 		fi

@@ -115,10 +115,13 @@ await_boot() {
 	among "$state" 'running degraded'
 }
 
+stop_timer() { mkdir -p "${BOOTED%/*}" && true >"$BOOTED"; }
+
 # resume continues in the trial, after the deployer has logged in. If this unit is killed, settle leaves the trial.
 resume() {
 	[ "$phase" = trial ] && in_trial "$record" || return 0
-	mkdir -p "${BOOTED%/*}" && true >"$BOOTED" && note trialboot "$boot" || return
+	! is_superseded || { give_way; return; }
+	stop_timer && note trialboot "$boot" || return
 	[ ! -d "$D/keys" ] || note keys true
 	put phase booted || { back "[unwritable] the record could not be written"; return; }
 	invoked='' unchecked=1
@@ -224,6 +227,7 @@ trial_journal() {
 
 # end_trial removes the entries. After a failed rollback, the fallback stays the default until NixOS has installed another.
 end_trial() { # $1 = the first word of the result
+	[ "$1" != superseded ] || has_other_profile || set -- rollback_failed # the installed default may be the system that did not boot
 	if [ "$1" = rollback_failed ] || { [ "$1 $olddefault" = "not_started $fallback" ] && find_entries && [ "$(installed_default)" != "$fallback" ]; }; then
 		find_entries && cancel_trial
 	elif find_entries && remove_entries; then

@@ -70,6 +70,7 @@ type Outcome struct {
 	//	locked, not_started, init_changed,
 	//	stops_deployer,
 	//	check_refused, check_failed, check_timeout   nothing was changed
+	//	superseded                                   somebody else has switched the host, so nothing was undone
 	//	no_result                                    the activation ended without a result
 	//	unread                                       somebody else has removed the result
 	Result string
@@ -226,8 +227,8 @@ const shebang = "#!/bin/sh\n# shellcheck disable=SC3043\n"
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte(shebang + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.WatchFunctions + history.Functions +
-		remote.LockFunctions + remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions +
+	return []byte(shebang + remote.LineFunctions + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.WatchFunctions +
+		history.Functions + remote.LockFunctions + remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions +
 		steps.BootUnitFunctions + accountFunctions + rootFunctions + activateBody)
 }
 

@@ -111,10 +111,11 @@ keys_after_switch() {
 	run_keys restart $retried || { key_error=$(ended "the restart of the units of the keys" "$?"); return 1; }
 }
 
-# end_keys keeps the new keys if the new system stays, and otherwise restores the old ones.
+# end_keys keeps the new keys if the new system or a later one stays, and otherwise restores the old ones.
 end_keys() { # $1 = the result
 	case $keys:${1%% *} in
 	true:deployed | true:degraded | true:reboot_pending) put phase committed ;;
+	true:superseded) ;;
 	true:*) run_keys back ;;
 	*) return 0 ;;
 	esac

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
@@ -19,14 +20,16 @@ type record struct {
 	system string
 }
 
-// RecordFile returns the path of a record on the disk of its host.
-func RecordFile(name string) string { return "/nix/var/tf-hosts-run." + name }
+// RecordFile returns the path of a record on the disk of its host, for a hint.
+func RecordFile(name string) string { return "/nix/var/tf-hosts-run." + tfhosts.PlainOr(name, "NAME") }
 
 // SavedLog is the log of the last activation that has ended; see release.sh.
 const SavedLog = "/var/log/tf-hosts/activation.log"
 
-// LogFile returns the path of the log that belongs to a record.
-func LogFile(name string) string { return "/run/tf-hosts-run." + name + "/log" }
+// LogFile returns the path of the log that belongs to a record, for a hint.
+func LogFile(name string) string {
+	return "/run/tf-hosts-run." + tfhosts.PlainOr(name, "NAME") + "/log"
+}
 
 func parseRecords(lines []string) []record {
 	var all []record
@@ -128,6 +131,8 @@ func release(ctx context.Context, h *host.Host, record string, s Settled) error 
 		switch fact.Key {
 		case "unsaved":
 			h.Warn("root.release", "the log of the activation could not be saved in "+fact.Value)
+		case "superseded":
+			h.Warn("record.read", "closed the record of the interrupted activation "+fact.Value)
 		case "left":
 			h.Notice("record.read", "the result of an earlier activation, which no run has read yet: "+fact.Value)
 		}

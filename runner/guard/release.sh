@@ -32,7 +32,10 @@ if [ -n "$1" ] && load_record "$1"; then
 fi
 for other in "$COPIES"*; do
 	[ "$other" != "$COPIES$1" ] && load_record "${other#"$COPIES"}" && [ -n "$verdict" ] && ! has_reader "$2" || continue
-	[ -e "$D/read" ] || printf 'left %s: %s\n' "$who" "$verdict"
+	[ -e "$D/read" ] || case $verdict in
+	superseded*) echo "superseded $who: ${verdict#* }" ;;
+	*) echo "left $who: $verdict" ;;
+	esac
 	remove
 done
 [ "$3" != yes ] || rm -f /nix/var/nix/gcroots/tf-hosts/new

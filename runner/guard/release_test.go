@@ -21,6 +21,8 @@ func TestReadsFirstRelease(t *testing.T) {
 	s.write("nix/var/tf-hosts-run.r", record)
 	s.must(os.Remove(s.root + "/run/current-system"))
 	s.must(os.Symlink(s.store("new"), s.root+"/run/current-system"))
+	s.link("nix/var/nix/profiles/system-2-link", s.store("ran"))
+	s.link("nix/var/nix/profiles/system", "system-2-link")
 	s.must(s.command("settle").Run())
 	if result := s.outcome().Result; result != "rolled_back" || !strings.HasPrefix(s.has(), "ran ") {
 		t.Errorf("%s, and the host has %s:\n%s", result, s.has(), s.read("log"))

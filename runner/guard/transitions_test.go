@@ -53,6 +53,7 @@ func (s *stand) canBoot() {
 // inFallback makes the stand a host that has restarted into the system that ran. Its record has reached these phases.
 func (s *stand) inFallback(oldDefault string, phases ...string) {
 	s.must(os.Symlink(s.store("ran"), s.root+"/nix/var/nix/profiles/system-4-link"))
+	s.link("nix/var/nix/profiles/system", "system-4-link")
 	for _, key := range []string{"old", "fallback", "home"} {
 		s.record(key, s.store("ran"))
 	}

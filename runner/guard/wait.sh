@@ -8,8 +8,6 @@
 # $5 = the name of the deploy that waits
 # $6 = what it knows about the watch of services: nothing, "w" for its beginning, or "wc" for that and a crash
 
-say() { printf '%s %s\n' "$1" "$2"; }
-
 load_record "$1" && { [ -d "$D" ] || mkdir -m 700 "$D"; } # a reboot removes the directory
 listen "$5"
 read -r now _ </proc/uptime
@@ -35,22 +33,22 @@ while :; do
 	[ "${watching:+w}${crashing:+c}" = "${6-}" ] || break
 	await 3
 done
-say state "$state"
-[ -z "$phase" ] || say phase "$phase"
-[ -z "$watching" ] || say watching "$watching"
-[ -z "$crashing" ] || say crashing "$crashing"
+echo state "$state"
+[ -z "$phase" ] || echo phase "$phase"
+[ -z "$watching" ] || echo watching "$watching"
+[ -z "$crashing" ] || echo crashing "$crashing"
 if [ -n "$fallback" ]; then
-	say fallback "$fallback"
-	say boot "$(boot_id)"
-	say trialboot "$trialboot"
-	[ "$boot" = "$oldboot" ] || say rebooted yes
+	echo fallback "$fallback"
+	echo boot "$(boot_id)"
+	echo trialboot "$trialboot"
+	[ "$boot" = "$oldboot" ] || echo rebooted yes
 fi
-[ -z "$old" ] || say old "$oldbase"
+[ -z "$old" ] || echo old "$oldbase"
 if [ "$state" = ended ]; then
-	say verdict "$verdict"
-	say kind "$kind"
-	for unit in $failed_new; do say new "$unit"; done
-	for unit in $failed_before; do say before "$unit"; done
+	echo verdict "$verdict"
+	echo kind "$kind"
+	for unit in $failed_new; do echo new "$unit"; done
+	for unit in $failed_before; do echo before "$unit"; done
 	[ ! -e "$D/cause" ] || sed 's/^/cause /' "$D/cause"
 	[ ! -e "$D/journal" ] || sed 's/^/journal /' "$D/journal"
 fi
@@ -61,10 +59,10 @@ if [ -s "$D/log" ]; then
 	n=${n:-0} from=$(($3 + 1))
 	[ "$n" -ge "$3" ] || from=1 # after a reboot, the log begins again
 	if [ "$n" -ge $((from + 500)) ]; then
-		say log "… $((n - from - 499)) more lines are in the log on the host"
+		echo log "… $((n - from - 499)) more lines are in the log on the host"
 		from=$((n - 499))
 	fi
 	[ "$n" -lt "$from" ] || sed -n "${from},${n}p" "$D/log" | cut -b 1-4000 | sed 's/^/log /'
-	say logged "$n"
+	echo logged "$n"
 fi
-say end yes
+echo end yes

@@ -2,7 +2,6 @@
 #
 # $1 = the file with the progress of an installation
 
-say() { printf '%s %s\n' "$1" "$2"; }
 exists() { for path; do [ -e "$path" ] || [ -L "$path" ] && return; done; }
 release() { cat /etc/os-release /usr/lib/os-release 2>/dev/null | tr -d "\"'" | grep -Eqx "$1"; }
 # mounted prints the types of the file systems at a directory.
@@ -15,13 +14,13 @@ case $store in overlay | squashfs | tmpfs | ramfs | rootfs) in_memory=yes ;; *) 
 if exists /etc/initrd-release; then
 	: # an initrd can have any system below it
 elif [ -n "$in_memory" ] && release VARIANT_ID=installer && ! grep -qs /nix/store/ /nix/var/tf-hosts-history; then
-	say kind installer
+	echo kind installer
 elif release 'ID(_LIKE)?=nixos' || exists /etc/NIXOS /run/current-system /run/booted-system /nix/var/nix/profiles/system; then
-	say kind nixos
+	echo kind nixos
 elif release 'ID=.+' && [ -n "$store" ]; then
-	say kind other
+	echo kind other
 fi
-[ -z "$(mounted /mnt)" ] || say mounted yes
-! exists /mnt/etc/NIXOS /mnt/nix/var/nix/profiles/system || say below yes
+[ -z "$(mounted /mnt)" ] || echo mounted yes
+! exists /mnt/etc/NIXOS /mnt/nix/var/nix/profiles/system || echo below yes
 [ ! -e "$1" ] || sed '/^erasing /d' "$1" || exit
-say end yes
+echo end yes

@@ -142,23 +142,35 @@ place() {
 	done <"$D/keys/list"
 }
 
+# is_later reports whether the key of $entry was written after its trial: since a reboot has ended that, or after all its time limits. An
+# earlier change may be that of the system on trial. $1 is the time of the file in seconds.
+is_later() {
+	! in_trial "$name" && saved_at=$(stat -c %Y "$T/$entry") || return
+	ended_at=$((saved_at + 5 * limit + trial + guard + checks + steady + 2 * wait))
+	booted_at=$(stat -c %Y /run/booted-system 2>/dev/null) || booted_at=0
+	if [ "$booted_at" -gt "$saved_at" ] && [ "$booted_at" -lt "$ended_at" ]; then ended_at=$booted_at; fi
+	[ "$1" -gt "$ended_at" ] && echo "$path stays, because somebody has written it since the activation" >&2
+}
+
 # undo restores what $entry has recorded, unless the file is like that already. It ends the shell if it fails.
 undo() {
 	IFS='|' read -r was mode owner group path <"$T/$entry"
 	look "$path"
 	current=$is current_has=$has
+	written_at=0
+	[ -z "$old" ] || written_at=$(stat -L -c %Y "$old")
 	case $was in
 	none)
-		[ -n "$old" ] || return 0
+		[ -n "$old" ] && ! is_later "$written_at" || return 0
 		drop "$path"
 		flush .
 		;;
 	link)
-		[ -n "$old" ] || return 0
+		[ -n "$old" ] && ! is_later "$written_at" || return 0
 		relink "$(cat "$T/link.$entry")"
 		;;
 	attributes)
-		[ -n "$old" ] && [ "$has" != "$mode|$owner|$group" ] || return 0
+		[ -n "$old" ] && [ "$has" != "$mode|$owner|$group" ] && ! is_later "$written_at" || return 0
 		sum=
 		write_file
 		;;
@@ -166,6 +178,7 @@ undo() {
 		look "$(copy_of)"
 		# There is no copy if the key was not replaced yet, or if it was in memory and the host has rebooted.
 		[ -n "$old" ] && [ "$current|$current_has" != "$is|$mode|$owner|$group" ] || return 0
+		! is_later "$written_at" || return 0
 		(copy "$path" "$mode" "$owner" "$group")
 		;;
 	esac
@@ -245,7 +258,7 @@ boot)
 	! in_trial "$name" || exit 0 # the old keys are needed until the system is confirmed
 	failed=0
 	# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
-	if [ "$oldbase" = "$new" ] || [ ! "$boots" -ef /run/current-system ]; then
+	if ! has_other_profile && { [ "$oldbase" = "$new" ] || [ ! "$boots" -ef /run/current-system ]; }; then
 		back
 		# The boot has decrypted the secrets with the new keys, or has failed to.
 		if /run/current-system/activate </dev/null; then result=ok; else result=$(readlink -f /run/current-system); fi

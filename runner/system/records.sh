@@ -30,6 +30,34 @@ load_record() {
 	runs=${runs:-$new} boots=${boots:-$new} oldbase=${oldbase:-$old}
 }
 
+# has_other_profile reports whether somebody else has set the profile since the activation of the loaded record began.
+# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
+has_other_profile() {
+	set -- /nix/var/nix/profiles/system
+	[ -n "$oldboot" ] && [ -e "$1" ] && [ "$(readlink "$1")" != "$oldgen" ] || return
+	case $phase in profile | switch | set | boot | committed | back | back-boot) [ ! "$1" -ef "$new" ] || return ;; esac
+	for candidate in "$1" "$1"/specialisation/*; do [ ! "$candidate" -ef "$home" ] || return; done # see return_home
+}
+
+# is_undecided reports whether the activation $1 has no result yet. Without root, only the history shows that.
+is_undecided() {
+	if [ -e "$COPIES$1" ] && [ ! -r "$COPIES$1" ]; then
+		! grep -aqs "^$1 [a-z]" "$HISTORY"
+	else
+		load_record "$1" && [ -z "$verdict" ]
+	fi
+}
+
+# has_open_record reports whether an activation has begun to change the host, and has ended without a result. It changes nothing.
+has_open_record() {
+	for candidate in "$COPIES"*; do
+		set -- "${candidate#"$COPIES"}"
+		[ -e "$candidate" ] && ! in_trial "$1" && ! alive "$1" && is_undecided "$1" || continue
+		if [ -r "$candidate" ]; then [ -n "$phase" ]; else grep -aqs "^$1 " "$HISTORY"; fi && return
+	done
+	return 1
+}
+
 # read_broken sets broken_list, unchecked_boot and failed_before_boot from the file BROKEN, which has up to two lines:
 #
 #   units UNIT...    Deploys have broken these units, or have left them running as jobs. A deploy removes those that have recovered.

@@ -92,6 +92,8 @@ type State struct {
 	LacksSystemd bool
 	// Activations are the records of earlier activations, for package guard.
 	Activations []string
+	// OpenRecord is set if one of them has ended without a result. Unlike Activations, it is also known without root.
+	OpenRecord bool
 
 	// For "tf-hosts status" only: when the host switched to the system, when it booted, and when it got a profile that it does
 	// not run. Unbooted is like Pending, for the profile. OnTrial is set during a trial boot that has no verdict yet.
@@ -236,6 +238,8 @@ func parseState(answer host.Answer) (State, error) {
 			s.Unpackers = append(s.Unpackers, value)
 		case "activation":
 			s.Activations = append(s.Activations, value)
+		case "open_record":
+			s.OpenRecord = true
 		case "since":
 			s.Since = timeOf(number)
 		case "booted_at":

@@ -32,6 +32,7 @@ type facts struct {
 	daemon       string
 	init, system string
 	failed       []string
+	openRecord   bool
 	// Free space in bytes; -1 if the directory does not exist.
 	store, boot int64
 }
@@ -53,6 +54,8 @@ func parseFacts(text string) (facts, error) {
 			f.now = time.Unix(number, 0)
 		case "nixos":
 			f.nixos = true
+		case "open_record":
+			f.openRecord = true
 		case "os":
 			f.os = value
 		case "daemon":
@@ -90,7 +93,7 @@ func (n node) checkHost(ctx context.Context, conn *remote.Conn, user string) {
 	cancel()
 	asking, cancel := n.limited(ctx)
 	defer cancel()
-	cmd := host.Command(system.FailedUnits + factsScript)
+	cmd := host.Command(system.FailedUnits + system.RecordFunctions + factsScript)
 	cmd.Become, cmd.Timeout = root, n.Limit
 	start := time.Now()
 	answer, err := host.AnswerOf(conn.Run(asking, cmd))
@@ -151,6 +154,9 @@ func (n node) judge(f facts) {
 	if f.boot >= 0 {
 		n.addFree("boot", f.boot, bootWarn, "keep fewer generations (boot.loader.*.configurationLimit), and see what fills /boot: "+n.sshRoot("du -sh /boot"))
 	}
+	if f.openRecord {
+		n.add("activation", Warn, tfhosts.OpenRecordWarning, n.text(tfhosts.OpenRecordHint(n.name)))
+	}
 	if f.init != "systemd" {
 		n.add("units", Fail, fmt.Sprintf("PID 1 is %q, not systemd", f.init), "boot the host with systemd, which a deploy needs")
 		return
@@ -161,7 +167,7 @@ func (n node) judge(f facts) {
 			n.add("units", OK, "running", "")
 			return
 		}
-		n.add("units", Warn, "degraded; failed units: "+strings.Join(f.failed, ", "), "see why: "+n.sshRoot("systemctl status "+shellescape.QuoteCommand(f.failed)))
+		n.add("units", Warn, "degraded; failed units: "+strings.Join(f.failed, ", "), "see why: "+n.sshRoot("systemctl status "+shellescape.QuoteCommand(tfhosts.UnitPatterns(f.failed))))
 	case "initializing", "starting":
 		n.add("units", Warn, "the host is still "+f.system, "see what it is waiting for: "+n.ssh("systemctl list-jobs"))
 	default:

@@ -271,7 +271,7 @@ func TestJudge(t *testing.T) {
 // The facts of this machine can be parsed.
 func TestFactsScript(t *testing.T) {
 	cmd := exec.Command("/bin/sh")
-	cmd.Stdin = strings.NewReader(system.FailedUnits + factsScript)
+	cmd.Stdin = strings.NewReader(system.FailedUnits + system.RecordFunctions + factsScript)
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)

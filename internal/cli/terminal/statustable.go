@@ -78,7 +78,7 @@ func (t Tables) writeNodes(w io.Writer, nodes []tfhosts.NodeStatus) error {
 // colourOf returns how urgent the condition of a node is.
 func colourOf(o tfhosts.NodeStatus) string {
 	switch {
-	case stateWord(o) == "ok":
+	case stateWord(o) == "ok" && !o.OpenRecord:
 		return green
 	case o.Status != "" && !o.Off, len(o.Drift)+len(o.FailedUnits) > 0, o.Tainted && o.Reason != tfhosts.ReasonRestored:
 		return red
@@ -123,6 +123,9 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	if slices.Contains(o.Drift, "activation") {
 		hint = hint.Say("its activation script has failed")
 	}
+	if o.OpenRecord {
+		hint = hint.Say(tfhosts.OpenRecordWarning)
+	}
 	if len(o.BrokenUnits) > 0 {
 		hint = hint.Say("units that a deploy has broken: " + strings.Join(o.BrokenUnits, " "))
 	}
@@ -150,6 +153,8 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 		hint = hint.Advise("to deploy the keys", tfhosts.Cmd("apply", "--on", on))
 	case len(o.Drift) > 0:
 		hint = hint.Advise("to deploy the system of your setup", tfhosts.Cmd("apply", "--on", on, "--redeploy", on))
+	case o.OpenRecord:
+		hint = slices.Concat(hint, tfhosts.OpenRecordHint(on))
 	case o.RebootPending:
 		hint = hint.Advise("the next boot starts the new system; to boot it now", tfhosts.Cmd("reboot", "--on", on)).
 			Advise("to switch to it without a reboot", tfhosts.Cmd("apply", "--goal", "switch", "--on", on, "--redeploy", on))
