@@ -15,14 +15,17 @@ import (
 )
 
 // apply is the verbs apply, destroy and reboot. The verb plan is its first half.
-//
-// Most runs go through the outer loop once. It repeats if another run has changed the state before this one got the lock, and after a
-// stage that has changed the machines or moved the state.
 func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 	scope, err := r.beginApply(ctx, scope) // --on, --skip-unreachable, --redeploy, or the scope of a saved plan
 	if err != nil {
 		return err
 	}
+	return r.proposeAndApply(ctx, scope)
+}
+
+// proposeAndApply applies a scope. Most runs go through its loop once. It repeats if another run has changed the state before this one got
+// the lock, after the stage of machines and other resources, and after the state has moved.
+func (r *run) proposeAndApply(ctx context.Context, scope fleet.Scope) error {
 	var earlier *approved
 	for !r.isOver(scope) {
 		p, err := r.propose(ctx, scope, earlier) // plan, and ask the hosts
@@ -33,7 +36,7 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 		if err != nil {
 			return err
 		}
-		if stages, err = r.buildAndShow(ctx, p, stages); err != nil { // the built systems decide which nodes are the canaries
+		if stages, err = r.buildAndShow(ctx, p, stages, earlier); err != nil { // the built systems decide which nodes are the canaries
 			return err
 		}
 		if r.req.Verb.Name == "plan" {
@@ -63,7 +66,7 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 		out := r.newRollout(p, stages)
 		isRenewed, err := out.Apply(ctx, func(stage schedule.Stage) error { // each stage of hosts, until one fails
 			if stage.Kind == schedule.Machines {
-				return r.changeMachines(ctx, out, p, stage) // write the file, pin the host keys, evaluate again
+				return r.changeMachines(ctx, out, p, stage) // resources that need no host; pin the host keys, evaluate again
 			}
 			return r.endFirstCycle(ctx, out, p) // [wait], [migrate], [cycle 2/2]
 		})
@@ -81,6 +84,23 @@ func (r *run) apply(ctx context.Context, scope fleet.Scope) error {
 type approved struct {
 	proposal *proposal.Proposal
 	due      proposal.Due
+}
+
+// hasShown reports whether p is only what is left of an approved proposal after its first stage. a may be nil.
+func (a *approved) hasShown(p *proposal.Proposal) bool {
+	return a.hasShownGraph(p) && len(a.proposal.Note().Check(p)) == 0
+}
+
+// hasShownGraph is hasShown for a proposal that has no keys and reboots yet.
+func (a *approved) hasShownGraph(p *proposal.Proposal) bool {
+	isSimpleRest := a != nil && a.due.AfterMachines && len(a.proposal.Machines) == 0
+	return isSimpleRest && len(a.proposal.Check(p, proposal.Due{Changes: a.due.Changes}).All()) == 0
+}
+
+// needsNoteCheck reports whether the next proposal must have the keys and reboots of a saved plan. It need not after new machines, or after
+// some hosts were changed. a is nil before the first proposal.
+func (a *approved) needsNoteCheck() bool {
+	return a == nil || a.due.IsStale || a.due.AfterMachines && len(a.proposal.Machines) == 0
 }
 
 // beginApply connects OpenTofu, and returns the whole scope of the run.
@@ -103,6 +123,9 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 			return scope, err
 		}
 	}
+	if scope.Only != nil && scope.Updates() && r.tofu.MayWriteFiles() {
+		r.env.Events.Notice("a selection of hosts leaves out your own resources, so the files that they write stay as they are")
+	}
 	if scope, err = r.selector().WithRedeploys(ctx, scope); err != nil {
 		return scope, err
 	}
@@ -119,6 +142,9 @@ func (r *run) isOver(scope fleet.Scope) bool {
 
 // policy returns how the stages of a proposal are ordered.
 func (r *run) policy(p *proposal.Proposal) schedule.Policy {
+	if r.session.LacksHosts() {
+		return schedule.Policy{}
+	}
 	policy := schedule.Policy{
 		Waves: r.args.waves, Rollout: r.req.Rollout, HasHealthCheck: r.req.HealthCheck != "", HasMachines: r.loaded.Setup.MachinesFile != "",
 		// A selection has checked the waves against all hosts. The tags of nodes that were not read are unknown.
@@ -223,7 +249,9 @@ func (r *run) rest(ctx context.Context, out *rollout.Rollout, p *proposal.Propos
 		return scope, &approved{proposal: p, due: proposal.Due{Changes: due}}, nil
 	}
 	scope, due, err := r.withoutMissing(ctx, out, p, scope, due)
-	return scope, &approved{proposal: p, due: proposal.Due{Changes: due, AfterMachines: true, Applied: out.Progress.Applied}}, err
+	// Nobody has reviewed what would follow a saved plan. After a failure, a file may be incomplete.
+	followsFiles := p.WritesFirst() && r.args.savedPlan == "" && r.machines.Failure == nil
+	return scope, &approved{proposal: p, due: proposal.Due{Changes: due, AfterMachines: true, FollowsFiles: followsFiles, Applied: out.Progress.Applied}}, err
 }
 
 // copyAhead begins to copy the systems of some nodes of a proposal, and ends all other copies.

@@ -109,7 +109,7 @@ type Environment struct {
 	Wait time.Duration
 	// LockCheck is how often a run checks that it still has its lock; zero is 10 seconds.
 	LockCheck time.Duration
-	// Reload reads the setup again, after the run has changed the file of the machines. With allNodes, it also reads the settings of the
+	// Reload reads the setup again, after the run may have changed files. With allNodes, it also reads the settings of the
 	// nodes that On does not select, from then on. It must not read a pipe again, and must keep the earlier connections open.
 	Reload func(ctx context.Context, allNodes bool) (Loaded, error)
 	// Verdicts receives the verdicts of the nodes; nil prints them as a table.
@@ -131,6 +131,8 @@ type Environment struct {
 // Loaded is a setup with its connections.
 type Loaded struct {
 	Setup *tfhosts.Setup
+	// Broken is the error of nodes_from, if Setup has only the last good settings. The run then fails if it could deploy a node.
+	Broken error
 	// Driver does the work on the nodes.
 	Driver Driver
 	// Steps has the connections of the host steps. If it is nil, the provider of the steps is not served.

@@ -37,7 +37,7 @@ func (req *Request) buildsSystems() bool {
 
 // buildAndShow builds the systems of a proposal, and prints its table and the order of its stages. The verb plan builds only if it is
 // asked to. It returns the final stages.
-func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage) ([]schedule.Stage, error) {
+func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []schedule.Stage, earlier *approved) ([]schedule.Stage, error) {
 	if r.req.buildsSystems() {
 		if err := r.systems.Build(ctx, r.nodes.Only(firstSystems(p, stages)), r.loaded.Setup.Runner.Limits.Build); err != nil {
 			return nil, err
@@ -50,8 +50,8 @@ func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []s
 		table.Edits = r.systems.Edits(ctx, r.nodes, table.Nodes, r.loaded.Driver)
 	}
 	stages, err := schedule.Of(p, r.policy(p))
-	if err != nil {
-		return nil, err
+	if err != nil || earlier.hasShown(p) {
+		return stages, err
 	}
 	if err := r.env.Display.Plan(r.planOutput(), table); err != nil {
 		return nil, err

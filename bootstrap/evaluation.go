@@ -1,6 +1,7 @@
 package bootstrap
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -9,21 +10,73 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/selection"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // evaluateFirst evaluates the systems for the first plan of a run. A saved plan has them: see checkSavedNodes and leaveSavedPlan.
 func (r *run) evaluateFirst(ctx context.Context, scope fleet.Scope) error {
-	if r.machines.IsUpdated(scope) { // before the evaluation, so that an edit during it counts
-		r.sources = r.checkout.Sources(ctx, r.loaded.Setup.MachinesFile)
+	if r.machines.IsUpdated(scope) || r.req.deploys(scope) && r.tofu.MayHaveResources() { // before the evaluation, so that an edit during it counts
+		r.readSources(ctx)
 	}
 	if r.session.UsesSavedPlan() {
 		return nil
 	}
-	if err := r.evaluate(ctx, scope, true); err != nil || r.machines.MayChange(scope) { // the plan shows whether a machine is going to help
+	if err := r.evaluate(ctx, scope, true); err != nil || !r.req.deploys(scope) {
 		return err
 	}
-	return r.systems.EvaluationFailure(r.nodes, r.machines.Awaiting())
+	if r.machines.MayChange(scope) { // the plan shows whether a machine is going to help
+		return nil
+	}
+	return r.evaluationFailure(r.machines.Awaiting())
+}
+
+// evaluationFailure is Systems.EvaluationFailure, with a hint that is still true after the first stage.
+func (r *run) evaluationFailure(missing []string) error {
+	err := r.systems.EvaluationFailure(r.nodes, missing)
+	if err == nil || len(r.report.Begun) == 0 {
+		return err
+	}
+	return tfhosts.WithExit(tfhosts.ExitFailed, "your machines or resources have changed, but no node was deployed; fix the configuration, then apply again",
+		systems.JoinFailures(r.nodes, r.systems.Unevaluated()))
+}
+
+// deploys reports whether the verb deploys, or plans to deploy, the nodes of a scope.
+func (req *Request) deploys(scope fleet.Scope) bool {
+	return (req.Verb.Name == "apply" || req.Verb.Name == "plan") && scope.Updates()
+}
+
+// deployable returns the nodes that a scope can deploy. Only a plan knows which of them a target depends on, or an exclusion leaves.
+func (r *run) deployable(ctx context.Context, scope fleet.Scope) ([]string, error) {
+	covered, isExact := scope.Nodes(tfhosts.SortedNames(r.nodes))
+	if isExact || len(r.nodes) == 0 {
+		return covered, nil
+	}
+	if err := r.session.Connect(ctx); err != nil {
+		return nil, err
+	}
+	listed, err := r.session.List(ctx, scope)
+	if err != nil {
+		return nil, err
+	}
+	r.resetNodes() // the next plan gets their identities
+	return listed.Plan.Covers, nil
+}
+
+// useStoredSystems gives the nodes that are not evaluated the config identities that the state has. So you can destroy, import, refresh and
+// target your own resources while the flake is broken.
+func (r *run) useStoredSystems(ctx context.Context, evaluated []string) error {
+	if r.loaded.Broken != nil {
+		r.env.Events.Warn("nodes", "using the last good addresses, if this machine has any: "+r.loaded.Broken.Error())
+	}
+	stored, err := r.session.StoredNodes(ctx)
+	for name, n := range r.nodes {
+		if !slices.Contains(evaluated, name) {
+			n.ConfigIdentity = cmp.Or(n.ConfigIdentity, stored[name].Triggers.ConfigIdentity)
+			r.nodes[name] = n
+		}
+	}
+	return err
 }
 
 // evaluate finds the config identities that the plans of a scope need. The other nodes keep an empty identity in the variable "nodes".
@@ -32,16 +85,37 @@ func (r *run) evaluate(ctx context.Context, scope fleet.Scope, buildsEarly bool)
 	// A step that depends on the nodes goes with any of them, and needs the login of its own.
 	removesSteps := len(r.loaded.Setup.Circuits) > 0 && scope.Destroy
 	mayStore := r.tofu.MayStoreNodes()
-	lacksNodes := r.loaded.Setup.HasUnread() && !r.hasAllNodes
+	lacksNodes := r.loaded.Setup.HasUnread() && !r.hasAllNodes && r.loaded.Broken == nil
 	if lacksNodes && (mayStore || removesSteps) {
 		if err := r.readAllNodes(ctx, scope); err != nil {
 			return err
 		}
 	}
-	names := tfhosts.SortedNames(r.nodes)
-	covered, _ := scope.Nodes(names)
-	if scope.Only != nil && !mayStore {
-		names = covered
+	if r.req.Verb.Name == "drift" && r.loaded.Broken == nil { // like status, it shows which deploys are pending
+		err := r.identify(ctx, tfhosts.SortedNames(r.nodes), nil)
+		if failures := r.evaluationFailure(r.machines.Awaiting()); failures != nil {
+			r.env.Events.Warn("identify", "cannot check whether a deploy is pending: "+failures.Error())
+		}
+		return errors.Join(err, r.useStoredSystems(ctx, nil))
+	}
+	if !r.req.deploys(scope) {
+		return r.useStoredSystems(ctx, nil)
+	}
+	covered, err := r.deployable(ctx, scope)
+	if err != nil {
+		return err
+	}
+	names := covered
+	if len(covered) > 0 && mayStore || scope.Only == nil && r.tofu.MayReadSystems() {
+		names = tfhosts.SortedNames(r.nodes)
+	}
+	if r.loaded.Broken != nil && (len(names) > 0 || !scope.HasUserLimits()) {
+		return r.loaded.Broken
+	}
+	if scope.HasUserLimits() {
+		if err := r.useStoredSystems(ctx, names); err != nil {
+			return err
+		}
 	}
 	for _, name := range names {
 		if err := r.nodes[name].Unread(); err != nil {

@@ -85,7 +85,7 @@ func TestSlowOnlySelectedNodesAreEvaluated(t *testing.T) {
 	e.selected, e.versions["prod.app2"] = []string{"prod.app0,prod.app1"}, ""
 	e.expect("prod.app0 prod.app1", "apply")
 	e.selected = []string{"prod.app1"}
-	e.expect("prod.app1", "destroy")
+	e.expect("", "destroy")
 
 	plan := filepath.Join(e.dir, "plan")
 	e.expect("prod.app1", "plan", "-out="+plan)

@@ -14,7 +14,6 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/rollout"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
-	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
@@ -66,6 +65,9 @@ func (r *run) changeMachines(ctx context.Context, out *rollout.Rollout, p *propo
 		if hosts, err = r.applyMachines(ctx, out, p, st); err != nil {
 			return errors.Join(m.Failure, err)
 		}
+		hasChanged = r.mayHaveNewFiles(ctx, p)
+	}
+	if hasChanged {
 		if err := r.reloadSetup(ctx, false); err != nil {
 			return errors.Join(m.Failure, err)
 		}
@@ -82,14 +84,7 @@ func (r *run) changeMachines(ctx context.Context, out *rollout.Rollout, p *propo
 	if err != nil || !hasChanged && !hasPinned {
 		return err
 	}
-	if err := r.gatherer().BeginSurvey(ctx, p.Scope); err != nil {
-		return err
-	}
-	if err := r.evaluate(ctx, p.Scope, true); err != nil {
-		return err
-	}
-	r.sources = r.checkout.Sources(ctx, r.loaded.Setup.MachinesFile) // only now, so that it has an edit during the evaluation
-	return r.session.Connect(ctx)
+	return r.evaluateAgain(ctx, p.Scope, p.Written(r.checkout.Untracked(ctx)))
 }
 
 // applyMachines applies the user's resources that need no host, and writes the file. It returns the hosts with their new addresses.
@@ -98,7 +93,7 @@ func (r *run) applyMachines(ctx context.Context, out *rollout.Rollout, p *propos
 	if err := out.PreparePlans(ctx, 0); err != nil {
 		return nil, err
 	}
-	now, err := out.PlanStage(ctx, "the plan of the machines", p.ScopeOfMachines(m.Awaiting()), st.Changes, provider.Stage{})
+	now, err := out.PlanStage(ctx, "the plan of your resources", p.ScopeOfMachines(m.Awaiting()), st.Changes, provider.Stage{})
 	if err != nil {
 		return nil, err
 	}
@@ -108,15 +103,17 @@ func (r *run) applyMachines(ctx context.Context, out *rollout.Rollout, p *propos
 		}
 	}
 	names := slices.Concat(tfhosts.SortedNames(p.Machines), tfhosts.SortedNames(machines.Updated(r.loaded.Setup, now.Plan)))
-	r.env.Events.Phase("machines", tfhosts.ListHosts(tfhosts.Sorted(names)))
+	if len(names) > 0 {
+		r.env.Events.Phase("machines", tfhosts.ListHosts(tfhosts.Sorted(names)))
+	}
 	r.report.Begin(p.Of(proposal.Machine))
 	err = out.ApplyChanges(ctx, now, nil, provider.Stage{})
 	if err != nil && (!session.IsOnlyTofu(err) || tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed) {
 		return nil, err
 	}
 	m.Failure = errors.Join(err, out.TakeFailure())
-	if len(p.Machines) == 0 { // updates in place, which leave the file as it is
-		return p.Hosts, nil
+	if len(p.Machines) == 0 { // the file stays as it is
+		return p.Hosts, r.session.RecordPlan(now.Plan, m.Failure == nil)
 	}
 	if m.Failure == nil {
 		m.Known().Succeed(now.Plan)
@@ -147,11 +144,7 @@ func (r *run) applyMachines(ctx context.Context, out *rollout.Rollout, p *propos
 // them.
 func (r *run) withoutDeferred(scope fleet.Scope) (fleet.Scope, error) {
 	m := r.machines
-	if err := r.systems.EvaluationFailure(r.nodes, slices.Concat(m.Awaiting(), tfhosts.SortedNames(m.Deferred))); err != nil {
-		if len(r.report.Begun) > 0 {
-			err = tfhosts.WithExit(tfhosts.ExitFailed, "the machines have changed, but no node was deployed; fix the configuration, then apply again",
-				systems.JoinFailures(r.nodes, r.systems.Unevaluated()))
-		}
+	if err := r.evaluationFailure(slices.Concat(m.Awaiting(), tfhosts.SortedNames(m.Deferred))); err != nil {
 		return scope, err
 	}
 	covered, _ := scope.Nodes(tfhosts.SortedNames(r.nodes))

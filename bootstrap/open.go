@@ -75,6 +75,9 @@ func open(ctx context.Context, cfg Config) (*run, error) {
 	if err := followSavedPlan(&cfg, args); err != nil {
 		return nil, err
 	}
+	if cfg.Broken != nil && cfg.deploys(args.scope) && len(cfg.Setup.Circuits) == 0 { // there are only nodes
+		return nil, cfg.Broken
+	}
 	r := newRun(cfg, args)
 	r.dir, err = workdir.Open(ctx, workdir.Path(cfg.StateDir, cfg.Setup.Backend.Address), workdir.Options{
 		Verb: cfg.Verb.Name, Writes: cfg.Verb.Writes, Wait: args.wait, Notice: cfg.Events.Notice,

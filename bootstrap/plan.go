@@ -16,11 +16,14 @@ import (
 )
 
 // planAndCheck is the verb plan.
-func (r *run) planAndCheck(ctx context.Context, scope fleet.Scope) error {
-	err := r.apply(ctx, scope)
+func (r *run) planAndCheck(ctx context.Context, scope fleet.Scope, unevaluated error) error {
+	err := r.applyWithFiles(ctx, scope, unevaluated)
 	isPlanned := err == nil || tfhosts.ExitCodeOf(err) == tfhosts.ExitChanges
 	if !isPlanned || !r.req.buildsSystems() || !scope.Updates() {
 		return err
+	}
+	if unevaluated != nil { // --build promises that the systems build
+		return unevaluated
 	}
 	return cmp.Or(r.checkSystems(ctx, scope), err)
 }

@@ -1,7 +1,9 @@
 package bootstrap
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -10,6 +12,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/approval"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/session"
@@ -39,7 +42,7 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	if err := checkGraph(r, p, r.machines.Awaiting()); err != nil {
 		return nil, err
 	}
-	if p.Plan.IsComplete {
+	if p.Plan.IsComplete && !earlier.hasShownGraph(p) {
 		show := func(planned *tofu.Planned) error { return r.tofu.ShowCircuits(r.planOutput(), planned) }
 		if err := r.view().ShowCircuits(ctx, p, show); err != nil {
 			return nil, err
@@ -62,7 +65,10 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 			return p.Decisions[name].Status != "" || silent[provider.MachineAddress(r.loaded.Setup.Machines[name])]
 		})
 	}
-	if r.args.savedPlan != "" && (earlier == nil || earlier.due.IsStale) {
+	if err := r.putResourcesFirst(ctx, p); err != nil {
+		return nil, err
+	}
+	if r.args.savedPlan != "" && earlier.needsNoteCheck() {
 		return p, checkSavedNote(r, p)
 	}
 	return p, nil
@@ -98,11 +104,45 @@ func (r *run) proposeGraph(ctx context.Context, scope fleet.Scope, earlier *appr
 		how.Text = r.env.Stdout
 		how.Unsaved = !hasFiles && !lacksNodes
 	}
+	if len(r.report.Begun) > 0 {
+		return r.planRest(ctx, how, earlier)
+	}
+	return r.plan(ctx, how)
+}
+
+// planRest makes a plan after the run has changed something. Under OpenTofu, each resource changes once in an apply, so the plan leaves out
+// those that would change again.
+func (r *run) planRest(ctx context.Context, how session.Planning, earlier *approved) (p *proposal.Proposal, err error) {
+	var text bytes.Buffer
+	how.Text = &text
+	defer func() {
+		if err != nil || !earlier.hasShownGraph(p) {
+			_, unprinted := text.WriteTo(r.env.Stderr)
+			err = errors.Join(err, unprinted)
+		}
+	}()
+	if p, err = r.plan(ctx, how); err != nil {
+		return nil, err
+	}
+	repeated := p.Repeats(r.report.Begun)
+	if len(repeated) == 0 || len(machines.Lost(r.loaded.Setup, p.Plan)) > 0 { // proposeMachines refuses that
+		return p, nil
+	}
+	graph, err := r.session.Graph(ctx)
+	if err != nil {
+		return nil, err
+	}
+	text.Reset()
+	how.Scope = p.ScopeWithout(repeated, graph)
+	return r.plan(ctx, how)
+}
+
+func (r *run) plan(ctx context.Context, how session.Planning) (*proposal.Proposal, error) {
 	planned, err := r.session.Plan(ctx, how)
 	if err != nil {
 		return nil, err
 	}
-	p := r.session.ProposalOf(scope, planned)
+	p := r.session.ProposalOf(how.Scope, planned)
 	p.State = r.session.Version()
 	return p, nil
 }
@@ -116,6 +156,9 @@ func checkGraph(r *run, p *proposal.Proposal, awaiting []string) error {
 		if err := r.state.CheckPlan(p.Plan); err != nil {
 			return err
 		}
+	}
+	if r.loaded.Broken != nil && p.Scope.Updates() && len(p.Of(proposal.System)) > 0 { // a node that is not known would leave the state
+		return r.loaded.Broken
 	}
 	if r.req.Verb.Name == "plan" {
 		return nil

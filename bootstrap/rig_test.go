@@ -509,7 +509,8 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 	if err != nil {
 		r.tb.Fatal(err)
 	}
-	cfg := Config{
+	var cfg Config
+	cfg = Config{
 		Loaded: Loaded{
 			Setup: r.setup,
 			Driver: &modelHosts{
@@ -538,6 +539,7 @@ func (r *rig) config(v tfhosts.Verb, stdout, stderr io.Writer, args []string) Co
 			StateDir:   r.stateDir(),
 			RunID:      func() string { return "myef3k9z" },
 			CallerDir:  r.dir,
+			Reload:     func(context.Context, bool) (Loaded, error) { return cfg.Loaded, nil },
 			Fault:      r.fault,
 			Wait:       20 * time.Second,
 			Executable: []string{self},

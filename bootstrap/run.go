@@ -50,19 +50,20 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	if err := r.machines.Open(ctx); err != nil {
 		return err
 	}
+	var unevaluated error
 	if r.req.Verb.NeedsNodes {
 		if err := r.gatherer().BeginSurvey(ctx, scope); err != nil {
 			return err
 		}
-		if err := r.evaluateFirst(ctx, scope); err != nil {
-			return err
+		if unevaluated = r.evaluateFirst(ctx, scope); unevaluated != nil && !r.mayAwaitFile(scope, unevaluated) {
+			return unevaluated
 		}
 	}
 	switch r.req.Verb.Name {
 	case "plan":
-		return r.planAndCheck(ctx, scope)
+		return r.planAndCheck(ctx, scope, unevaluated)
 	case "apply", "reboot":
-		return r.finish(ctx, r.apply(ctx, scope))
+		return r.finish(ctx, r.applyWithFiles(ctx, scope, unevaluated))
 	case "destroy":
 		return r.destroy(ctx, scope)
 	}

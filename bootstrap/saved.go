@@ -38,6 +38,7 @@ func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 		note := p.Note()
 		note.Version = r.req.Origin.Version
 		note.Skipped = r.report.Skipped
+		note.LacksHosts = r.session.LacksHosts()
 		note.Off = r.report.Off
 		note.Goal = r.req.Goal
 		note.Rollout = r.req.Rollout

@@ -28,6 +28,8 @@ type CircuitOptions struct {
 	Up string
 	// Root replaces path.root. The default is the directory of the file.
 	Root string
+	// MayLackFiles is for plans that leave out all steps. OpenTofu still checks their arguments, and would fail for a missing file.
+	MayLackFiles bool
 	// Called means that this is not the root module, so it cannot configure the provider.
 	Called bool
 	// Late means that the configuration of the provider cannot have the logins of this module.
@@ -178,9 +180,20 @@ func (c *compiler) attribute(w *writer, name string, nameRange language.Range, e
 	from := w.from
 	w.from = nameRange
 	w.gen("  " + name + " = ")
-	w.splice(e, c.edits(e, m))
+	c.orUnknown(w, strings.Contains(e.Src, "file"), func() { w.splice(e, c.edits(e, m)) })
 	w.gen("\n")
 	w.from = from
+}
+
+// orUnknown writes an expression. With MayLackFiles, one that may read a file is unknown if it fails.
+func (c *compiler) orUnknown(w *writer, mayRead bool, write func()) {
+	if !c.options.MayLackFiles || !mayRead {
+		write()
+		return
+	}
+	w.gen("try(")
+	write()
+	w.gen("\n, jsondecode(timestamp()))")
 }
 
 // operand writes an expression with parentheses if an operator can follow.
@@ -470,16 +483,20 @@ func (c *compiler) template(w *writer, s *language.Step, m *meaning) {
 			}
 			from := w.from
 			w.from = a.Range
-			w.gen("  " + content + " = templatefile(")
-			c.operand(w, located(s, a), m)
-			w.gen(",\n    ") // OpenTofu reports only the line of an error
-			if vars := s.Arg("vars"); vars != nil {
-				w.from = vars.Range
-				c.operand(w, *vars, m)
-			} else {
-				w.gen("{}")
-			}
-			w.gen(")\n")
+			w.gen("  " + content + " = ")
+			c.orUnknown(w, true, func() {
+				w.gen("templatefile(")
+				c.operand(w, located(s, a), m)
+				w.gen(",\n    ") // OpenTofu reports only the line of an error
+				if vars := s.Arg("vars"); vars != nil {
+					w.from = vars.Range
+					c.operand(w, *vars, m)
+				} else {
+					w.gen("{}")
+				}
+				w.gen(")")
+			})
+			w.gen("\n")
 			w.from = from
 		case "vars", "write_only":
 		default:

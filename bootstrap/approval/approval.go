@@ -181,11 +181,11 @@ func (a *Approver) AcceptDifferences(ctx context.Context, title string, d propos
 		}
 	}
 	if a.cfg.IsSavedPlan {
-		return tfhosts.WithExit(tfhosts.ExitFailed, "check out the commit of the plan, or make and review a new plan", errors.New(difference))
+		return tfhosts.WithExit(tfhosts.ExitFailed, "make and review a new plan, unless this is not the commit of the plan", errors.New(difference))
 	}
 	hint := "the earlier stages are done; to plan the rest, run the same command again, without -replace"
 	if len(d.Edited) == 0 {
-		hint += "; if a value differs in every plan, as plantimestamp() does, use ignore_changes, or no waves and batches"
+		hint += "; if a value differs in every plan, use ignore_changes, or apply that resource first, with -target"
 	}
 	return tfhosts.WithExit(tfhosts.ExitFailed, hint, errors.New(difference))
 }

@@ -35,6 +35,15 @@ func (c *Checkout) Sources(ctx context.Context, machinesFile string) map[string]
 	return sources
 }
 
+// Untracked returns the absolute paths of the files that Git neither tracks nor ignores. Outside of Git, there are none.
+func (c *Checkout) Untracked(ctx context.Context) (paths []string) {
+	names, _ := c.git(ctx, "ls-files", "-z", "--others", "--exclude-standard", ":/")
+	for name := range strings.FieldsFuncSeq(names, func(r rune) bool { return r == 0 }) {
+		paths = append(paths, filepath.Join(c.dir, name))
+	}
+	return paths
+}
+
 // sourceFiles returns the sorted files that systems may be built from: those that Git tracks, and all files of Nix. The names start in top.
 func sourceFiles(ctx context.Context, dir string) (top string, names []string) {
 	if top, ok := New(dir, tfhosts.Origin{}).git(ctx, "rev-parse", "--show-toplevel"); ok {

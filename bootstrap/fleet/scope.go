@@ -118,3 +118,7 @@ func (s Scope) Without(addresses []string) Scope {
 	s.Except = addresses
 	return s
 }
+
+// NoInstance returns a target that keeps a resource as it is. OpenTofu adds all instances of a resource that a target depends on, unless that
+// resource is a target itself. So it gets a key that no instance can have.
+func NoInstance(resource string) string { return resource + `[""]` }

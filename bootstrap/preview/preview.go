@@ -224,6 +224,9 @@ func (v View) ShowOrder(p *proposal.Proposal, stages []schedule.Stage) {
 	if again := p.RepeatedSteps(v.Setup); len(again) > 0 {
 		v.Events.Notice("all steps run again on the new machine of " + proposal.List(proposal.HostsOf(again)))
 	}
+	if p.WritesFirst() {
+		v.Events.Notice("your resources go first; if they change a file that a system, a key or a step reads, more changes may follow")
+	}
 	var titles []string
 	for _, st := range stages {
 		if st.Title != "" {

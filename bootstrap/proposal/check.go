@@ -1,9 +1,12 @@
 package proposal
 
 import (
+	"fmt"
 	"maps"
 	"reflect"
+	"regexp"
 	"slices"
+	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/machines"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -30,9 +33,11 @@ type Due struct {
 	// Changes are the approved changes that it must have. It may also have approved resources of the user, because OpenTofu adds
 	// those that a target depends on.
 	Changes []Change
-	// AfterMachines is set if the machines have changed since the approval. Applied has the addresses that changed with them.
+	// AfterMachines is set if the stage of machines has run since the approval. Applied has the addresses that it has changed.
 	AfterMachines bool
 	Applied       map[string]bool
+	// FollowsFiles is set if the approval covers what follows from the files that this stage has written.
+	FollowsFiles bool
 	// IsStale is set if nothing was applied yet, but another run has changed the state.
 	IsStale bool
 }
@@ -56,7 +61,8 @@ func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
 			hasOnlyNewMachine := slices.Contains(shown.Awaits, shown.Host) && p.hasSameSystem(now, shown.Host)
 			isUnedited = len(editedSources) == 0 || hasOnlyNewMachine
 		}
-		return due.AfterMachines && len(shown.Awaits) > 0 && !due.Applied[shown.Address] && isUnedited
+		hasNewInputs := due.AfterMachines && (len(shown.Awaits) > 0 || due.FollowsFiles)
+		return hasNewInputs && !due.Applied[shown.Address] && isUnedited
 	}
 	for _, c := range now.Changes {
 		if !c.InGraph() || !c.IsPending() && c.Was == "" {
@@ -68,6 +74,7 @@ func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
 		case c.Action != "" && !isInScope(c), c.Action != "" && c.changesHost() && shown.IsPending() && !ofThisStage:
 			d.Foreign = append(d.Foreign, c.Address)
 		case wasShown && c.isWithin(shown, revisions, p.Scope.Destroy):
+		case wasShown && c.Action == shown.Action && p.readsClock(c):
 		case wasShown && mayFollowMachine(shown) && !c.losesMoreThan(shown):
 		default:
 			d.Changed = append(d.Changed, c.Address)
@@ -91,6 +98,20 @@ func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
 	d.Changed = append(d.Changed, p.changedInputs(now)...)
 	return d
 }
+
+// readsClock reports whether a change of a resource may only differ from the shown one because the configuration uses the time of the plan.
+func (p *Proposal) readsClock(c Change) bool {
+	usesTime := slices.ContainsFunc(p.Plan.Texts, func(text string) bool { return strings.Contains(text, "plantimestamp(") })
+	if c.Kind != Resource || !usesTime {
+		return false
+	}
+	shown := byKey(p.Changes)[c.key()]
+	withoutTimes := func(values map[string]any) string { return dateAndTime.ReplaceAllString(fmt.Sprint(values), "") }
+	return reflect.DeepEqual(c.Before, shown.Before) && withoutTimes(c.After) == withoutTimes(shown.After)
+}
+
+// dateAndTime matches a time such as 2026-12-31T15:04:05Z or 20261231150405.
+var dateAndTime = regexp.MustCompile(`20\d\d-?\d\d-?\d\d[T _-]?[\d:-]{4,8}`)
 
 func (c Change) key() string { return c.Address + " " + c.Deposed }
 

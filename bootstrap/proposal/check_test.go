@@ -114,6 +114,7 @@ func TestOnlyWhatAwaitsAMachineMayDiffer(t *testing.T) {
 		"a step with another file":   {Step, updated, func(_, now *Proposal, _ *Due) { edit(now) }, true},
 		"the file of the machines":   {Step, updated, func(p, now *Proposal, _ *Due) { p.machinesFile = "motd"; edit(now) }, false},
 		"a step that awaits none":    {Step, updated, func(p, _ *Proposal, _ *Due) { p.Changes[0].Awaits = nil }, true},
+		"a step with a written file": {Step, updated, func(p, _ *Proposal, due *Due) { p.Changes[0].Awaits = nil; due.FollowsFiles = true }, false},
 		"before the machines":        {Step, updated, func(_, _ *Proposal, due *Due) { due.AfterMachines = false }, true},
 		"a record":                   {Resource, updated, func(_, _ *Proposal, _ *Due) {}, false},
 		"a record that is destroyed": {Resource, replaced, func(_, _ *Proposal, _ *Due) {}, true},

@@ -32,7 +32,7 @@ func (p *Proposal) AddMachines(s *tfhosts.Setup, changes machines.Changes, unmet
 			if isOn && changes[name].Action == machines.Replaced && c.Action == "" && c.After != nil {
 				c.Action = "replace" // the new machine has nothing, although it may have the same address
 			}
-			c.IsMachine = c.IsMachine || slices.Contains(changes[name].Loses, c.Address)
+			c.GoesFirst = c.GoesFirst || slices.Contains(changes[name].Loses, c.Address)
 		}
 	}
 	for _, name := range tfhosts.SortedNames(changes) {
@@ -57,7 +57,7 @@ func (p *Proposal) AddUpdates(s *tfhosts.Setup, isSilent func(machine string) bo
 		}
 		for i, c := range p.Changes {
 			if slices.Contains(addresses, c.Address) {
-				p.Changes[i].IsMachine = true
+				p.Changes[i].GoesFirst = true
 			}
 		}
 		isOnIt := func(c Change) bool { return c.Host == name || c.IsOn(s, name) }
@@ -105,14 +105,10 @@ func (c Change) Placeholder(awaiting []string) string {
 }
 
 // ScopeOfMachines returns the scope of the stage of machines. It has no node, no step, and nothing with the placeholder of a node that
-// awaits its machine. Targeting the machines instead would miss their routes and firewalls, unless they are only updated in place.
+// awaits its machine. Targeting new machines instead would miss their routes and firewalls.
 func (p *Proposal) ScopeOfMachines(awaiting []string) fleet.Scope {
 	if len(p.Machines) == 0 {
-		var only fleet.Selection
-		for _, c := range Where(p.Changes, func(c Change) bool { return c.IsMachine }) {
-			only.Instances = append(only.Instances, c.Address)
-		}
-		return p.Scope.With(only)
+		return p.ScopeOf(Where(p.Changes, func(c Change) bool { return c.GoesFirst }))
 	}
 	except := map[string]bool{NodesComponent: true}
 	for _, c := range p.Changes {

@@ -18,6 +18,8 @@ type Note struct {
 	State   string  `json:"state"`
 	Sources string  `json:"sources,omitempty"`
 	Changes []Noted `json:"changes,omitempty"`
+	// LacksHosts is set if the plan only writes the files without which the hosts cannot be planned.
+	LacksHosts bool `json:"lacks_hosts,omitempty"`
 	// Skipped are the hosts that are not in the scope because they did not answer, and Off the optional nodes among them.
 	Skipped []string `json:"skipped,omitempty"`
 	Off     []string `json:"off,omitempty"`

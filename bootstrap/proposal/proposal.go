@@ -50,8 +50,8 @@ type Change struct {
 	Role  Role
 	// Awaits are the machines whose new values may still alter it.
 	Awaits []string
-	// IsMachine is set for a resource that is a machine, and is destroyed or updated in place.
-	IsMachine bool
+	// GoesFirst is set for a resource of the stage of machines: a machine, or another resource that needs no host.
+	GoesFirst bool
 	// WithSystem is set for a key or a reboot that is a part of the deploy of its node.
 	WithSystem bool
 }
@@ -122,7 +122,7 @@ type Proposal struct {
 	Needs []consent.Need
 	// State is the lineage and serial of the state of the plan.
 	State string
-	// Sources is set if the run can change machines.
+	// Sources is set if the run can change resources of the user.
 	Sources Sources
 	// Dependencies has the components that each component depends on. It is nil until UseGraph.
 	Dependencies map[string]map[string]bool

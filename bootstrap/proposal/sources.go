@@ -53,17 +53,32 @@ func (p *Proposal) writes(file string) bool {
 		return true
 	}
 	for _, c := range p.Of(Resource) {
-		names := pathWord.FindAllString(interpolation.ReplaceAllString(p.Plan.Commands[c.Resource], "*"), -1)
-		for _, value := range []any{c.Before["filename"], c.After["filename"], c.After["output_path"]} {
-			if name, ok := value.(string); ok {
-				names = append(names, name)
-			}
-		}
-		if slices.ContainsFunc(names, func(name string) bool { return mayName(name, file) }) {
+		if slices.ContainsFunc(p.filesOf(c), func(name string) bool { return mayName(name, file) }) {
 			return true
 		}
 	}
 	return false
+}
+
+// Written returns those of some files that applying the proposal may write.
+func (p *Proposal) Written(files []string) []string {
+	return slices.DeleteFunc(files, func(file string) bool { return !p.writes(file) })
+}
+
+// MayWrite reports whether a resource may write a file when it changes.
+func (p *Proposal) MayWrite(c Change) bool {
+	return len(p.filesOf(c)) > 0 || c.Unknown["filename"] == true
+}
+
+// filesOf returns the words of a resource that may name a file, as patterns for mayName.
+func (p *Proposal) filesOf(c Change) []string {
+	names := pathWord.FindAllString(interpolation.ReplaceAllString(p.Plan.Commands[c.Resource], "*"), -1)
+	for _, value := range []any{c.Before["filename"], c.After["filename"], c.After["output_path"]} {
+		if name, ok := value.(string); ok {
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // mayName reports whether a pattern of path.Match can name a file. Either may start in any directory, so only their ends are compared.

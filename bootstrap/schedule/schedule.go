@@ -20,7 +20,7 @@ type Kind int
 const (
 	// Hosts applies resources, systems and steps, checks their hosts, and then deploys keys and reboots.
 	Hosts Kind = iota
-	// Machines applies the user's resources that need no host, writes the file of the machines, and waits for the new ones.
+	// Machines applies the user's resources that need no host, also in a setup without machines. It writes the file of the machines, and waits for the new ones.
 	Machines
 	// Move moves the state to the backend that the earlier stages have deployed.
 	Move
@@ -128,7 +128,7 @@ func Of(p *proposal.Proposal, policy Policy) (stages []Stage, err error) {
 }
 
 func isOfMachines(c proposal.Change) bool {
-	return c.Kind == proposal.Machine || c.Kind == proposal.Contact || c.IsMachine
+	return c.Kind == proposal.Machine || c.Kind == proposal.Contact || c.GoesFirst
 }
 
 // split returns the changes for which is returns true, and the others.

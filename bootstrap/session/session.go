@@ -53,6 +53,7 @@ type Session struct {
 	endpoint relay.Endpoint
 	// isConnected is set while OpenTofu has the current nodes and state. With nodesInPlan, it takes the nodes from a saved plan.
 	isConnected, nodesInPlan bool
+	lacksHosts               bool
 }
 
 // New returns a session. Call Use, then Connect.
@@ -67,6 +68,15 @@ func (s *Session) Use(setup *tfhosts.Setup, steps *provider.Runtime, set nodes.S
 	s.nodes = set
 	s.isConnected = false
 }
+
+// LeaveOutHosts sets whether the plans after the next Connect leave out all nodes and steps, whose files may then be missing.
+func (s *Session) LeaveOutHosts(leavesOut bool) {
+	s.lacksHosts = leavesOut
+	s.isConnected = false
+}
+
+// LacksHosts returns what LeaveOutHosts has set.
+func (s *Session) LacksHosts() bool { return s.lacksHosts }
 
 // IsConnected reports whether OpenTofu has the current nodes and state.
 func (s *Session) IsConnected() bool { return s.isConnected }
@@ -134,7 +144,7 @@ func (s *Session) Connect(ctx context.Context) (err error) {
 		return nil
 	}
 	s.tofu.Disconnect()
-	w := tofudir.Graph{Upgrade: s.cfg.Upgrade, RefreshesAll: s.cfg.RefreshesAll, NodesInPlan: s.nodesInPlan}
+	w := tofudir.Graph{Upgrade: s.cfg.Upgrade, RefreshesAll: s.cfg.RefreshesAll, NodesInPlan: s.nodesInPlan, MayLackFiles: s.lacksHosts}
 	if w.Nodes, err = s.nodes.Entries(); err != nil {
 		return err
 	}

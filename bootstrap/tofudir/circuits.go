@@ -73,16 +73,29 @@ func (w *Dir) readCircuits() (*language.Program, error) {
 
 var (
 	nodesVariable = regexp.MustCompile(`\bvar\s*\.\s*nodes\b`)
+	identityField = regexp.MustCompile(`\bconfig_identity\b`)
+	resourceBlock = regexp.MustCompile(`(?m)^\s*(resource|module)\b|"(resource|module)"`)
+	fileWriter    = regexp.MustCompile(`"local(-exec|_file|_sensitive_file)"`)
 	nodesResource = regexp.MustCompile(`\bterraform_data\W+nixos\b`)
 )
 
 // MayStoreNodes reports whether a plan for some nodes may store values of the others. OpenTofu updates an output if it
 // depends on a target, so that needs both the variable and the resource of the nodes in the user's files.
 func (w *Dir) MayStoreNodes() bool {
-	mentions := func(name *regexp.Regexp) bool {
-		return slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return name.Match(f.Text) })
-	}
-	return w.circuits != nil && mentions(nodesVariable) && mentions(nodesResource)
+	return w.mentions(nodesVariable) && w.mentions(nodesResource)
+}
+
+// MayReadSystems reports whether the user's files may read the config identities of nodes from their variable.
+func (w *Dir) MayReadSystems() bool { return w.mentions(nodesVariable) && w.mentions(identityField) }
+
+// MayHaveResources reports whether the user's files may have resources of their own.
+func (w *Dir) MayHaveResources() bool { return w.mentions(resourceBlock) }
+
+// MayWriteFiles reports whether resources of the root module may write files.
+func (w *Dir) MayWriteFiles() bool { return w.mentions(fileWriter) }
+
+func (w *Dir) mentions(pattern *regexp.Regexp) bool {
+	return w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return pattern.Match(f.Text) })
 }
 
 // CircuitDir returns the directory of the setup's circuits, where relative paths in their ssh blocks start.
@@ -98,7 +111,7 @@ func CircuitDir(s *tfhosts.Setup) string {
 }
 
 // writeCircuits compiles the circuits. upgrade downloads all modules again.
-func (w *Dir) writeCircuits(ctx context.Context, state []byte, upgrade bool) (err error) {
+func (w *Dir) writeCircuits(ctx context.Context, g Graph, upgrade bool) (err error) {
 	if w.circuits == nil {
 		return nil
 	}
@@ -120,7 +133,8 @@ func (w *Dir) writeCircuits(ctx context.Context, state []byte, upgrade bool) (er
 	if w.cfg.Steps != nil {
 		t.Options.Source = provider.Source
 	}
-	t.Instances = instancesIn(state)
+	t.Options.MayLackFiles = g.MayLackFiles
+	t.Instances = instancesIn(g.State)
 	if err := t.Write(w.circuits); err != nil {
 		return err
 	}

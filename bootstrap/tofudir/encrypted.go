@@ -27,8 +27,7 @@ var (
 
 // MayEncrypt reports whether the user's files or TF_ENCRYPTION may configure encryption.
 func (w *Dir) MayEncrypt() bool {
-	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" ||
-		w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return encryptionBlock.Match(f.Text) })
+	return getenv(w.cfg.Environ, "TF_ENCRYPTION") != "" || w.mentions(encryptionBlock)
 }
 
 // NeedsTofu reports whether Readable would run OpenTofu for a state. It is cheaper than Open.

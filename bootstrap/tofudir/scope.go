@@ -49,9 +49,6 @@ func (w *Dir) flagsOf(s fleet.Scope) (flags []string, err error) {
 }
 
 // targetsOf returns the targets of a selection.
-//
-// OpenTofu adds all instances of a resource that a target depends on, unless that resource is a target itself. So each resource that
-// has to stay as it is gets a target with a key that no instance can have.
 func targetsOf(s *fleet.Selection) []string {
 	targets := []string{tfhosts.NodeAddress("")}
 	for _, name := range s.Nodes {
@@ -59,7 +56,7 @@ func targetsOf(s *fleet.Selection) []string {
 	}
 	targets = append(targets, s.Instances...)
 	for _, resource := range slices.Concat(s.Machines, s.Frozen) {
-		targets = append(targets, resource+`[""]`)
+		targets = append(targets, fleet.NoInstance(resource))
 	}
 	return targets
 }

@@ -133,6 +133,8 @@ type Graph struct {
 	Nodes    map[string]tfhosts.Node
 	// NodesInPlan leaves Nodes out, because OpenTofu refuses a saved plan that has another value.
 	NodesInPlan bool
+	// MayLackFiles is tfgen.CircuitOptions.MayLackFiles.
+	MayLackFiles bool
 	// RefreshesAll is set if OpenTofu is going to read every resource of the state.
 	RefreshesAll bool
 	// Upgrade installs and pins the newest providers and modules, like "tofu init -upgrade".
@@ -169,7 +171,7 @@ func (w *Dir) configure(ctx context.Context, g Graph) error {
 		return err
 	}
 	upgrade := g.Upgrade || slices.Contains(flags, "-upgrade") || slices.Contains(flags, "-upgrade=true")
-	if err := w.writeCircuits(ctx, g.State, upgrade && !w.initialized); err != nil {
+	if err := w.writeCircuits(ctx, g, upgrade && !w.initialized); err != nil {
 		return err
 	}
 	if err := w.serveSteps(ctx, g); err != nil {

@@ -71,7 +71,7 @@ func (p *program) needOf(verb tfhosts.Verb, args []string) setup.Need {
 	case !verb.Selects:
 		return setup.Need{On: []string{"*"}, IfBroken: setup.Fail}
 	}
-	return setup.Need{On: p.onOrAll(), IfBroken: setup.Fail, Systems: true}
+	return setup.Need{On: p.onOrAll(), IfBroken: setup.Fail, Systems: verb.Name == "apply" || verb.Name == "plan"}
 }
 
 // runGraph runs a flow with the settings for a verb that works on the graph. args are for OpenTofu.
@@ -81,7 +81,7 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	}
 	o := p.setupOptions(need)
 	o.TrackMachines, o.MayBeEmpty, o.ReadOnce = verb.NeedsNodes, true, map[string][]byte{}
-	s, err := setup.Load(ctx, o)
+	s, broken, err := loadDespiteFlake(ctx, o)
 	created := false
 	if errors.Is(err, fs.ErrNotExist) && (verb.Name == "plan" || verb.Name == "apply") {
 		if created, err = offerInit(ctx, p, err); created {
@@ -120,24 +120,24 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 	p.runID = sync.OnceValue(tfhosts.NewRun)
 	cfg.RunID = p.runID
 	var all []*connections // the tunnel to the state server may use the first ones until the end
-	connect := func(s *tfhosts.Setup) bootstrap.Loaded {
+	connect := func(s *tfhosts.Setup, broken error) bootstrap.Loaded {
 		conns := p.newConnections(s, workdir.Path(cfg.StateDir, s.Backend.Address), cfg.Origin)
 		all = append(all, conns)
-		return bootstrap.Loaded{Setup: s, Driver: conns.driver, Steps: conns.steps}
+		return bootstrap.Loaded{Setup: s, Broken: broken, Driver: conns.driver, Steps: conns.steps}
 	}
-	cfg.Loaded = connect(s)
+	cfg.Loaded = connect(s, broken)
 	cfg.Reload = func(ctx context.Context, allNodes bool) (bootstrap.Loaded, error) {
 		if p.nix = nil; allNodes { // the client remembers the sources of flakes
 			o.Need = setup.Need{On: []string{"*"}, IfBroken: setup.Fail}
 		}
-		s, err := setup.Load(ctx, o)
+		s, broken, err := loadDespiteFlake(ctx, o)
 		if err == nil {
 			err = setDeployFlags(p.env, s)
 		}
 		if err != nil {
 			return bootstrap.Loaded{}, err
 		}
-		return connect(s), nil
+		return connect(s, broken), nil
 	}
 	err = run(ctx, cfg)
 	if verb.Name == "apply" && len(s.Nodes) > 0 && !cfg.Bootstrap {
@@ -147,6 +147,21 @@ func runGraph(ctx context.Context, p *program, verb tfhosts.Verb, need setup.Nee
 		err = errors.Join(err, conns.close())
 	}
 	return err
+}
+
+// loadDespiteFlake reads a setup. If nodes_from does not evaluate, it returns that error as broken, and the last good settings: only the run
+// knows whether it deploys a node.
+func loadDespiteFlake(ctx context.Context, o setup.Options) (s *tfhosts.Setup, broken, err error) {
+	s, err = setup.Load(ctx, o)
+	if tfhosts.ExitCodeOf(err) != tfhosts.ExitFailed || o.Need.IfBroken == setup.UseLastGood {
+		return s, nil, err
+	}
+	o.Need.IfBroken = setup.UseLastGood
+	o.Events = nil
+	if s, again := setup.Load(ctx, o); again == nil {
+		return s, err, nil
+	}
+	return nil, nil, err
 }
 
 // withWayPastTheState adds a last hint to the error of an apply whose state is locked or does not answer.

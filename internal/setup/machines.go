@@ -86,16 +86,21 @@ func (l *loader) track(ctx context.Context, path string) error {
 			return err
 		}
 	}
+	Track(ctx, path, l.options.Events)
+	return nil
+}
+
+// Track lets Git track a file, unless it ignores that file. It stages no content, and only warns if it fails.
+func Track(ctx context.Context, path string, events tfhosts.Events) {
 	git := func(args ...string) *exec.Cmd {
 		return exec.CommandContext(ctx, "git", slices.Concat([]string{"-C", filepath.Dir(path), "--literal-pathspecs"}, args, []string{"--", filepath.Base(path)})...)
 	}
 	if untracked, _ := git("ls-files", "--others", "--exclude-standard").Output(); len(untracked) == 0 { // also without Git or a repository
-		return nil
+		return
 	}
 	if out, err := git("add", "--intent-to-add").CombinedOutput(); err != nil {
-		l.options.Events.Warn("nodes", fmt.Sprintf("cannot add %s to Git, so a flake does not contain it: %s", path, bytes.TrimSpace(out)))
+		events.Warn("nodes", fmt.Sprintf("cannot add %s to Git, so a flake does not contain it: %s", path, bytes.TrimSpace(out)))
 	}
-	return nil
 }
 
 // ParseMachine checks an entry of the output "machines" like one of the file, so that Load accepts it later.

@@ -70,7 +70,7 @@ func (r *Runner) Plan(ctx context.Context, c Call, o PlanOptions) (Summary, erro
 		return err
 	})
 	if err != nil {
-		return Summary{}, err
+		return Summary{}, withCause(err, stream)
 	}
 	summary, err := summarize(stream, o.RefreshOnly)
 	summary.Changes = summary.Changes || changes
@@ -161,7 +161,7 @@ func (r *Runner) Validate(ctx context.Context, c Call) ([]Diagnostic, error) {
 		return nil, err
 	}
 	if !result.Valid {
-		err = &ExitError{"validate", 1}
+		err = &ExitError{Command: "validate", Code: 1}
 	}
 	return result.Diagnostics, err
 }

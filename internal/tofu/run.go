@@ -81,6 +81,8 @@ type ExitError struct {
 	Command string
 	// Code is the exit code, or 128 + n if signal n ended the command.
 	Code int
+	// lacksFile is set if a plan has failed for a missing file.
+	lacksFile bool
 }
 
 func (e *ExitError) Error() string {
@@ -94,14 +96,14 @@ func exitError(command string, err error) error {
 	case err == nil:
 		return nil
 	case !ok && errors.Is(err, context.Canceled):
-		return &ExitError{command, 128 + int(syscall.SIGINT)}
+		return &ExitError{Command: command, Code: 128 + int(syscall.SIGINT)}
 	case !ok:
 		return fmt.Errorf("running tofu %s: %w", command, err)
 	}
 	if status, ok := exit.Sys().(syscall.WaitStatus); ok && status.Signaled() {
-		return &ExitError{command, 128 + int(status.Signal())}
+		return &ExitError{Command: command, Code: 128 + int(status.Signal())}
 	}
-	return &ExitError{command, exit.ExitCode()}
+	return &ExitError{Command: command, Code: exit.ExitCode()}
 }
 
 // command describes a method of terraform-exec.

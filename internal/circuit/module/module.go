@@ -255,8 +255,8 @@ func (t *Tree) missingTemplates(m *called) (problems language.Diagnostics) {
 				}
 				name, file = filepath.Join(filepath.Dir(at.File), source), filepath.Join(dir, source)
 			}
-			if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-				problems = append(problems, t.files.Diagnose(at, "", "there is no template %q", name))
+			if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) && !t.Options.MayLackFiles {
+				problems = append(problems, t.files.Diagnose(at, "", "reading the template %q: %v", name, errors.Unwrap(err)))
 			}
 		}
 	}

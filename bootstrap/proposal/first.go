@@ -1,0 +1,111 @@
+package proposal
+
+import (
+	"regexp"
+	"slices"
+
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/machines"
+	"fediversity.eu/tf-hosts/internal/circuit/steps"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/tofu"
+)
+
+// The user's resources that need no host go first, in the stage of machines. They may open a firewall for the deploy, or write a
+// file that a system, a key or a step reads. OpenTofu knows none of these dependencies.
+
+// onHost matches the addresses in a tofu.Graph that need a host: the nodes, steps, handlers, and data sources that read from hosts.
+var onHost = regexp.MustCompile(`^(` + regexp.QuoteMeta(NodesComponent) + `|(module\.[^.]+\.)*(data\.)?` + steps.ResourcePrefix + `\w+\.[^. ]+)$`)
+
+// WithoutHosts returns a scope without everything in a graph that needs a host.
+func WithoutHosts(scope fleet.Scope, graph tofu.Graph) fleet.Scope {
+	return scope.Without(slices.DeleteFunc(tfhosts.SortedNames(graph), func(address string) bool { return !onHost.MatchString(address) }))
+}
+
+// MixesResourcesAndHosts reports whether a proposal changes resources of the user, and also covers hosts. Those count even if they have no
+// changes yet.
+func (p *Proposal) MixesResourcesAndHosts() bool {
+	return len(p.Of(Resource)) > 0 && slices.ContainsFunc(p.Changes, func(c Change) bool { return c.Kind != Resource })
+}
+
+// PutResourcesFirst sets GoesFirst for the changed resources that need no host.
+//
+// A resource that is destroyed keeps its place if a later change may still need it, as the removal of a step needs its machine. So does
+// what depends on it, unless it writes a file.
+func (p *Proposal) PutResourcesFirst(graph tofu.Graph) {
+	needs := func(c Change, is func(address string) bool) bool {
+		return is(c.Component) || slices.ContainsFunc(tfhosts.SortedNames(graph.Needs(c.Component)), is)
+	}
+	isLater := func(c Change) bool { return c.Kind == Step || c.Kind == Resource && needs(c, onHost.MatchString) }
+	later := Where(p.Pending(), isLater)
+	removesLater := slices.ContainsFunc(later, Change.removesSomething)
+	isStillNeeded := map[string]bool{}
+	for _, c := range p.Of(Resource) {
+		outlivesItsUsers := c.CreatesFirst && len(later) > 0 // create_before_destroy
+		if machines.Destroys(c.Change) && (removesLater || outlivesItsUsers) {
+			isStillNeeded[c.Component] = true
+		}
+	}
+	for i, c := range p.Changes {
+		if c.Kind != Resource || !c.IsPending() || isLater(c) {
+			continue
+		}
+		if p.MayWrite(c) || !needs(c, func(address string) bool { return isStillNeeded[address] }) {
+			p.Changes[i].GoesFirst = true
+		}
+	}
+}
+
+// removesSomething reports whether a change destroys a resource of the user, or removes what a step has put on its host.
+func (c Change) removesSomething() bool {
+	if c.Kind != Step {
+		return machines.Destroys(c.Change)
+	}
+	c.After = nil
+	return (c.Action == "delete" || c.Action == "replace") && c.changesHost()
+}
+
+// WritesFirst reports whether the stage of machines may write files, so that the hosts may get more than the proposal shows.
+func (p *Proposal) WritesFirst() bool {
+	return slices.ContainsFunc(p.Of(Resource), func(c Change) bool { return (c.GoesFirst || len(p.Machines) > 0) && p.MayWrite(c) })
+}
+
+// Repeats returns the resources of the user that the proposal would change again, although a run has begun them. A trigger such as
+// timestamp() does that.
+func (p *Proposal) Repeats(begun []Change) []Change {
+	isBegun := byKey(begun)
+	return Where(p.Of(Resource), func(c Change) bool { return isBegun[c.key()].IsPending() })
+}
+
+// ScopeWithout returns the scope of the proposal without some resources of the user. What depends on them stays in it.
+func (p *Proposal) ScopeWithout(resources []Change, graph tofu.Graph) fleet.Scope {
+	s := Selecting{Changes: Where(p.Changes, Change.InGraph), Applied: map[string]bool{}, Graph: graph}
+	for _, c := range resources {
+		s.Applied[c.Address] = true
+	}
+	only := p.Select(s)
+	only.HasResources = p.Scope.HasResources()
+	for _, c := range resources { // OpenTofu updates only outputs whose resources are targets
+		only.Frozen = append(only.Frozen, c.Component)
+	}
+	return p.Scope.With(only)
+}
+
+// ScopeOf returns the scope with only some resources of the user, and what they depend on.
+func (p *Proposal) ScopeOf(resources []Change) fleet.Scope {
+	scope := fleet.Scope{SkipRefresh: p.Scope.SkipRefresh}
+	for _, c := range resources {
+		scope.Targets = append(scope.Targets, c.Address)
+		if c.Reason == "requested" {
+			scope = scope.Replacing(c.Address)
+		}
+	}
+	if p.Scope.Only != nil {
+		for _, resource := range slices.Concat(p.Scope.Only.Machines, p.Scope.Only.Frozen) {
+			if !onHost.MatchString(resource) {
+				scope.Targets = append(scope.Targets, fleet.NoInstance(resource))
+			}
+		}
+	}
+	return scope
+}
