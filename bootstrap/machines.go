@@ -93,7 +93,13 @@ func (r *run) applyMachines(ctx context.Context, out *rollout.Rollout, p *propos
 	if err := out.PreparePlans(ctx, 0); err != nil {
 		return nil, err
 	}
-	now, err := out.PlanStage(ctx, "the plan of your resources", p.ScopeOfMachines(m.Awaiting()), st.Changes, provider.Stage{})
+	graph, err := r.session.Graph(ctx)
+	if err != nil {
+		return nil, err
+	}
+	scope := p.ScopeOfMachines(m.Awaiting())
+	scope.HeldOutputs = p.LaterOutputs(graph)
+	now, err := out.PlanStage(ctx, "the plan of your resources", scope, st.Changes, provider.Stage{})
 	if err != nil {
 		return nil, err
 	}

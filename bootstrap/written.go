@@ -91,13 +91,21 @@ func (r *run) applyWithFiles(ctx context.Context, scope fleet.Scope, unevaluated
 	if !r.mayAwaitFile(scope, lack) {
 		return lack
 	}
-	var writers *proposal.Proposal
-	err := r.withoutHosts(ctx, func() (err error) {
-		if writers, err = r.findWriters(ctx, scope); err != nil || len(writers.Changes) == 0 {
-			return lack // it comes first, and the plan without hosts may have failed for the same reason
+	var resources *proposal.Proposal
+	err := r.withoutHosts(ctx, func() error {
+		graph, err := r.session.Graph(ctx)
+		if err == nil {
+			resources, err = r.plan(ctx, session.Planning{Scope: proposal.WithoutHosts(scope, graph)})
 		}
-		r.env.Events.WarnAbout("", "the hosts can only be planned after your resources have written their files, so more will follow: "+lack.Error(), nil)
-		return r.proposeAndApply(ctx, writers.ScopeOf(writers.Changes))
+		if err != nil {
+			return errors.Join(lack, err)
+		}
+		writers, ok := resources.ScopeOfWriters(graph, r.machines.Awaiting())
+		if !ok {
+			return lack
+		}
+		r.env.Events.WarnAbout("", "a file is missing, so the resources that write files go first, and the plan of the hosts follows: "+lack.Error(), nil)
+		return r.proposeAndApply(ctx, writers)
 	})
 	if err != nil || r.req.Verb.Name == "plan" {
 		return err
@@ -105,7 +113,7 @@ func (r *run) applyWithFiles(ctx context.Context, scope fleet.Scope, unevaluated
 	if err := r.reloadSetup(ctx, false); err != nil {
 		return err
 	}
-	if err := r.evaluateAgain(ctx, scope, writers.Written(r.checkout.Untracked(ctx))); err != nil {
+	if err := r.evaluateAgain(ctx, scope, resources.Written(r.checkout.Untracked(ctx))); err != nil {
 		return err
 	}
 	if err := r.evaluationFailure(r.machines.Awaiting()); err != nil {
@@ -134,19 +142,4 @@ func (r *run) withoutHosts(ctx context.Context, do func() error) error {
 		return err
 	}
 	return do()
-}
-
-// findWriters returns a proposal with only the changed resources that need no host, and that may write files.
-func (r *run) findWriters(ctx context.Context, scope fleet.Scope) (*proposal.Proposal, error) {
-	graph, err := r.session.Graph(ctx)
-	if err != nil {
-		return nil, err
-	}
-	planned, err := r.session.Plan(ctx, session.Planning{Scope: proposal.WithoutHosts(scope, graph)})
-	if err != nil {
-		return nil, err
-	}
-	p := r.session.ProposalOf(scope, planned)
-	p.Changes = proposal.Where(p.Of(proposal.Resource), func(c proposal.Change) bool { return p.MayWrite(c) && c.Placeholder(r.machines.Awaiting()) == "" })
-	return p, nil
 }

@@ -25,6 +25,8 @@ type Scope struct {
 	// Only limits the plan to some hosts. Except leaves out some addresses, and what depends on them. Each replaces the limits above it.
 	Except []string   `json:"except,omitempty"`
 	Only   *Selection `json:"only,omitempty"`
+	// HeldOutputs is Selection.HeldOutputs for the other limits.
+	HeldOutputs []string `json:"held_outputs,omitempty"`
 }
 
 // Selection is the part of the graph that belongs to some hosts.

@@ -3,6 +3,7 @@ package proposal
 import (
 	"regexp"
 	"slices"
+	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/machines"
@@ -17,9 +18,11 @@ import (
 // onHost matches the addresses in a tofu.Graph that need a host: the nodes, steps, handlers, and data sources that read from hosts.
 var onHost = regexp.MustCompile(`^(` + regexp.QuoteMeta(NodesComponent) + `|(module\.[^.]+\.)*(data\.)?` + steps.ResourcePrefix + `\w+\.[^. ]+)$`)
 
-// WithoutHosts returns a scope without everything in a graph that needs a host.
+// WithoutHosts returns an unlimited scope without everything in a graph that needs a host, as if the user had excluded that.
 func WithoutHosts(scope fleet.Scope, graph tofu.Graph) fleet.Scope {
-	return scope.Without(slices.DeleteFunc(tfhosts.SortedNames(graph), func(address string) bool { return !onHost.MatchString(address) }))
+	scope = scope.Without(nil)
+	scope.Excludes = slices.DeleteFunc(tfhosts.SortedNames(graph), func(address string) bool { return !onHost.MatchString(address) })
+	return scope
 }
 
 // MixesResourcesAndHosts reports whether a proposal changes resources of the user, and also covers hosts. Those count even if they have no
@@ -46,14 +49,59 @@ func (p *Proposal) PutResourcesFirst(graph tofu.Graph) {
 			isStillNeeded[c.Component] = true
 		}
 	}
+	p.putFirst(graph, func(c Change) bool {
+		mustWait := needs(c, func(address string) bool { return isStillNeeded[address] })
+		return !isLater(c) && (p.MayWrite(c) || !mustWait)
+	})
+}
+
+// putFirst sets GoesFirst for some of the changed resources, and for those that they depend on.
+func (p *Proposal) putFirst(graph tofu.Graph, is func(Change) bool) {
+	var chosen []string
+	for _, c := range Where(p.Of(Resource), is) {
+		chosen = append(chosen, c.Component)
+	}
+	needed := graph.Needs(slices.Clone(chosen)...)
 	for i, c := range p.Changes {
-		if c.Kind != Resource || !c.IsPending() || isLater(c) {
-			continue
-		}
-		if p.MayWrite(c) || !needs(c, func(address string) bool { return isStillNeeded[address] }) {
+		isChosen := needed[c.Component] || slices.Contains(chosen, c.Component)
+		if isChosen && c.Kind == Resource && c.IsPending() {
 			p.Changes[i].GoesFirst = true
 		}
 	}
+}
+
+// comesLater reports whether a change is of a resource, and is not in the stage of machines.
+func (c Change) comesLater() bool { return c.Kind == Resource && c.IsPending() && !c.GoesFirst }
+
+// ScopeOfWriters narrows a proposal of WithoutHosts to the resources that may write files, and what they depend on. awaiting are the nodes
+// without an address. ok is false if there are no such resources.
+func (p *Proposal) ScopeOfWriters(graph tofu.Graph, awaiting []string) (scope fleet.Scope, ok bool) {
+	p.putFirst(graph, func(c Change) bool { return p.MayWrite(c) && c.Placeholder(awaiting) == "" })
+	scope = p.Scope
+	for _, c := range Where(p.Changes, Change.comesLater) {
+		scope.Excludes = append(slices.Clip(scope.Excludes), c.Address)
+	}
+	scope.HeldOutputs = p.LaterOutputs(graph)
+	return scope, p.WritesFirst()
+}
+
+// LaterOutputs returns the outputs that read something that comes after the stage of machines. The apply of that stage would evaluate them if
+// they also read one of its resources, and fail for an instance that does not exist yet.
+func (p *Proposal) LaterOutputs(graph tofu.Graph) (outputs []string) {
+	isLater := map[string]bool{}
+	for _, c := range Where(p.Changes, Change.comesLater) {
+		isLater[c.Component] = len(p.Machines) == 0
+	}
+	for _, object := range tfhosts.SortedNames(graph) {
+		output, isOutput := strings.CutPrefix(object, "output.")
+		if !isOutput || output == "nodes" || output == "machines" {
+			continue
+		}
+		if slices.ContainsFunc(tfhosts.SortedNames(graph.Needs(object)), func(read string) bool { return isLater[read] || onHost.MatchString(read) }) {
+			outputs = append(outputs, output)
+		}
+	}
+	return outputs
 }
 
 // removesSomething reports whether a change destroys a resource of the user, or removes what a step has put on its host.
@@ -91,8 +139,8 @@ func (p *Proposal) ScopeWithout(resources []Change, graph tofu.Graph) fleet.Scop
 	return p.Scope.With(only)
 }
 
-// ScopeOf returns the scope with only some resources of the user, and what they depend on.
-func (p *Proposal) ScopeOf(resources []Change) fleet.Scope {
+// scopeOf returns the scope with only some resources of the user, and what they depend on.
+func (p *Proposal) scopeOf(resources []Change) fleet.Scope {
 	scope := fleet.Scope{SkipRefresh: p.Scope.SkipRefresh}
 	for _, c := range resources {
 		scope.Targets = append(scope.Targets, c.Address)

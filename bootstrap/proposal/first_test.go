@@ -18,7 +18,7 @@ func TestWhichResourcesGoFirst(t *testing.T) {
 		"a machine whose steps stay":       {"x.vm:replace conn3x_file.s:update", "x.vm"},
 		"a removed step needs its machine": {"x.vm:replace x.dns:update x.new:create conn3x_file.s:delete", "x.new"},
 		"a later destroy keeps its order":  {"x.old:delete x.after:replace", ""},
-		"a file goes first in any case":    {"x.vm:replace local_file.f:replace conn3x_file.s:delete", "local_file.f"},
+		"a file goes first in any case":    {"x.vm:replace local_file.f:replace conn3x_file.s:delete", "x.vm local_file.f"},
 		"create_before_destroy":            {"x.vm:replace+ conn3x_file.s:update", ""},
 	} {
 		p := &Proposal{Plan: &tofu.Planned{}}

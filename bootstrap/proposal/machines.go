@@ -105,16 +105,16 @@ func (c Change) Placeholder(awaiting []string) string {
 }
 
 // ScopeOfMachines returns the scope of the stage of machines. It has no node, no step, and nothing with the placeholder of a node that
-// awaits its machine. Targeting new machines instead would miss their routes and firewalls.
+// awaits its machine. Targeting the machines instead would miss their routes and firewalls.
 func (p *Proposal) ScopeOfMachines(awaiting []string) fleet.Scope {
-	if len(p.Machines) == 0 {
-		return p.ScopeOf(Where(p.Changes, func(c Change) bool { return c.GoesFirst }))
+	if !p.Scope.HasResources() {
+		return p.scopeOf(Where(p.Changes, func(c Change) bool { return c.GoesFirst }))
 	}
 	except := map[string]bool{NodesComponent: true}
 	for _, c := range p.Changes {
 		if c.Kind == Step {
 			except[c.ResourceAddress()] = true
-		} else if c.Placeholder(awaiting) != "" {
+		} else if c.Placeholder(awaiting) != "" || len(p.Machines) == 0 && c.comesLater() {
 			except[c.Address] = true
 		}
 	}

@@ -212,7 +212,9 @@ func (w *Dir) Circuit(module, name string) *language.Circuit {
 	return nil
 }
 
-// holdOutputs makes the next plans with -target leave these outputs as they are in the state. OpenTofu evaluates an output only if
+const neverPlanned = "terraform_data.tf_hosts__held"
+
+// holdOutputs makes the next limited plans leave these outputs as they are in the state. OpenTofu evaluates an output only if
 // all resources that it reads are targets, so they now read one that never is.
 func (w *Dir) holdOutputs(names []string) error {
 	const source, override = "tf-hosts.held.tf", "tf-hosts.held_override.tf"
@@ -221,7 +223,7 @@ func (w *Dir) holdOutputs(names []string) error {
 	}
 	var text []byte
 	for _, name := range names {
-		text = fmt.Appendf(text, "output %q {\n  value = data.conn3x_logins.tf_hosts__held\n}\n", name)
+		text = fmt.Appendf(text, "output %q {\n  value = %s\n}\n", name, neverPlanned)
 	}
-	return errors.Join(w.generate(source, []byte("data \"conn3x_logins\" \"tf_hosts__held\" {\n  count = 0\n}\n")), w.generate(override, text))
+	return errors.Join(w.generate(source, []byte("resource \"terraform_data\" \"tf_hosts__held\" {\n  count = 0\n}\n")), w.generate(override, text))
 }

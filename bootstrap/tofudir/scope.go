@@ -29,7 +29,7 @@ func (w *Dir) flagsOf(s fleet.Scope) (flags []string, err error) {
 	if s.SkipRefresh {
 		add("refresh", "false")
 	}
-	var held []string
+	held := s.HeldOutputs
 	switch {
 	case s.Only != nil:
 		held = s.Only.HeldOutputs
@@ -44,6 +44,9 @@ func (w *Dir) flagsOf(s fleet.Scope) (flags []string, err error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if excludes := s.Only == nil && len(s.Targets) == 0; excludes && len(held) > 0 {
+		add("exclude", neverPlanned)
 	}
 	return flags, w.holdOutputs(held)
 }
