@@ -15,6 +15,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/nodes"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
+	"fediversity.eu/tf-hosts/bootstrap/session"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -44,6 +45,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 	case !r.machines.IsDone: // its failure has ended the run
 	case tfhosts.ExitCodeOf(failure) == tfhosts.ExitNodesFailed && len(r.machines.Deferred) > 0:
 		failure = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", r.machines.Failure))
+	case session.IsOnlyTofu(failure) && len(r.machines.Deferred) == 0: // the same error, from both stages
 	default:
 		failure = errors.Join(r.machines.Failure, failure)
 	}
