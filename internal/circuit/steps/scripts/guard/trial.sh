@@ -190,6 +190,7 @@ do_boot() {
 do_begin() {
 	[ -n "$trial" ] || find_trial
 	if is_overdue; then
+		! is undoing || mv "$guard/saved" "$guard/unfinished-$trial.saved" # as after a failed rollback
 		rm -rf "$guard/saved" "$guard/$trial".* || fail "the trial of an earlier run could not be removed from $guard"
 		disarm
 		trial=
