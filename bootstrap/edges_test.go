@@ -128,10 +128,10 @@ func TestOnlyDestroyRemovesTheBackendNode(t *testing.T) {
 }
 
 // The state must not leave the server for a destroy that cannot begin.
-func TestDestroyOfNodesThatDoNotEvaluate(t *testing.T) {
+func TestDestroyWhosePlanFails(t *testing.T) {
 	r := newSelfRig(t, 1)
 	r.bootstrap(0)
-	r.changeNode("prod.app0", func(n *tfhosts.SetupNode) { n.ConfigIdentity = "" })
+	r.inProject("main.tf", `output "broken" { value = local.missing }`)
 	r.want(tfhosts.ExitFailed, "destroy")
 	if mode := r.ledger(t).Mode; mode != state.ModeRemote {
 		t.Errorf("the state is %s", mode)

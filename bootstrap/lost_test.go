@@ -111,7 +111,7 @@ func TestSlowHintOfAStateThatWentBack(t *testing.T) {
 	if code, err := r.restore(false); code != 0 || !strings.Contains(hint, "tf-hosts state restore") {
 		t.Fatalf("%v, after the hint: %s", err, hint)
 	}
-	if out := r.want(0, "apply"); len(out.deployed) > 0 {
+	if out := r.want(0, "apply"); len(out.deployed) != 1 { // the merge keeps the backend's entry
 		t.Errorf("after the merge: deployed %q", out.deployed)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/tidwall/gjson"
 	"github.com/tidwall/sjson"
 
 	"fediversity.eu/tf-hosts/backend/api"
@@ -72,11 +73,9 @@ func (l *location) compare(ctx context.Context, d draft, stored []byte) (compari
 	}
 
 	// Somebody else has written the state. They may have continued from the draft, if only the answer to its write was lost.
-	base := d.base
-	if follows, err := l.follows(ctx, stored, base); err != nil {
+	base, err := l.commonBase(ctx, d, stored)
+	if err != nil {
 		return comparison{}, err
-	} else if !follows {
-		base = nil
 	}
 	c := comparison{standing: diverged}
 	c.merged, c.unreadable = l.mergeReadable(ctx, base, d.body, stored)
@@ -85,6 +84,40 @@ func (l *location) compare(ctx context.Context, d draft, stored []byte) (compari
 		c.standing = included
 	}
 	return c, nil
+}
+
+// commonBase returns the newest state that both a draft and a stored state were made from, or nil if that is not known.
+func (l *location) commonBase(ctx context.Context, d draft, stored []byte) ([]byte, error) {
+	if follows, err := l.follows(ctx, stored, d.base); err != nil || follows {
+		return d.base, err
+	}
+	versions, err := l.versions(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, e := range slices.Backward(d.ancestors) {
+		body, err := e.Read()
+		meta, _ := api.ParseMeta(body) // a damaged entry is not among the versions
+		if isShared := meta.Serial < serialOf(stored) && slices.ContainsFunc(versions, meta.Is); err != nil || isShared {
+			return body, err
+		}
+	}
+	return nil, nil
+}
+
+func serialOf(state []byte) uint64 { return gjson.GetBytes(state, "serial").Uint() }
+
+// versions returns the old versions of the state, if the backend is the state server of tf-hosts.
+func (l *location) versions(ctx context.Context) ([]api.Version, error) {
+	if l.backend == nil {
+		return nil, nil
+	}
+	server, isServer := l.backend.client.(*client.Client)
+	if !isServer {
+		return nil, nil
+	}
+	versions, err := server.Versions(ctx)
+	return versions, l.explain(err)
 }
 
 func (l *location) mergeReadable(ctx context.Context, base, ours, theirs []byte) (_ merged, err error) {
@@ -119,16 +152,9 @@ func (l *location) follows(ctx context.Context, stored, earlier []byte) (bool, e
 	if now.Compare(before) != api.Newer {
 		return false, nil
 	}
-	if l.backend == nil {
-		return true, nil
-	}
-	server, isServer := l.backend.client.(*client.Client)
-	if !isServer {
-		return true, nil
-	}
-	versions, err := server.Versions(ctx)
+	versions, err := l.versions(ctx)
 	reachesBack := slices.ContainsFunc(versions, func(v api.Version) bool { return v.Serial <= before.Serial })
-	return !reachesBack || slices.ContainsFunc(versions, before.Is), l.explain(err)
+	return !reachesBack || slices.ContainsFunc(versions, before.Is), err
 }
 
 // successor returns a state in a form that a backend accepts after stored: with the same lineage and a higher serial. Most states have
@@ -147,8 +173,13 @@ func (c Config) successor(ctx context.Context, body, stored []byte) ([]byte, err
 			return nil, err
 		}
 	}
-	body, noLineage := sjson.SetBytes(body, "lineage", last.Lineage)
-	body, noSerial := sjson.SetBytes(body, "serial", last.Serial+1)
+	return c.renumber(ctx, body, stored, last.Serial+1)
+}
+
+// renumber gives a readable state a serial, and the lineage and the encryption of stored.
+func (c Config) renumber(ctx context.Context, body, stored []byte, serial uint64) ([]byte, error) {
+	body, noLineage := sjson.SetBytes(body, "lineage", gjson.GetBytes(stored, "lineage").Str)
+	body, noSerial := sjson.SetBytes(body, "serial", serial)
 	if err := errors.Join(noLineage, noSerial); err != nil {
 		return nil, fmt.Errorf("raising the serial: %w", err)
 	}

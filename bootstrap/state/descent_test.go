@@ -39,7 +39,7 @@ func TestAStateReplacesOnlyItsBase(t *testing.T) {
 		"removed here, and changed there": {base: "1 a b", ours: "2 b=2", stored: "2 a=3", want: diverged, merged: "2 a=3 b=2"},
 		"both created it":                 {base: "1", ours: "4 a=2", stored: "2 a=3", want: diverged, merged: "2 a=3", contested: "x.a"},
 		"a backup removes nothing":        {base: "2 a b", ours: "3 a b", stored: "2 a c", want: diverged, merged: "2 a b c"},
-		"a backup has the older entry":    {base: "3 a=2", ours: "3 a=2", stored: "1 a", want: diverged, merged: "1 a=2", contested: "x.a"},
+		"a lower serial is no reason":     {base: "3 a=2", ours: "3 a=2", stored: "1 a", want: diverged, merged: "1 a", contested: "x.a"},
 		"a removal without a base":        {ours: "3 a", stored: "2 a b", want: diverged, merged: "2 a b"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -53,6 +53,29 @@ func TestAStateReplacesOnlyItsBase(t *testing.T) {
 				t.Errorf("merged into %s, with %q contested", c.merged.body, c.merged.contested)
 			}
 		})
+	}
+}
+
+func TestMergeReportsARename(t *testing.T) {
+	if m, err := merge(nil, brief("2 old=1 a=2"), brief("2 new=1 b=3")); err != nil || len(m.twins) != 1 {
+		t.Errorf("twins %q, %v", m.twins, err)
+	}
+}
+
+// The server returns from a backup, and a colleague removes a resource. Its versions show which state both have had.
+func TestMergeAfterABackup(t *testing.T) {
+	r := newDeployedRig(t)
+	backup := r.onServer()
+	for range 3 {
+		r.want(tfhosts.ExitOK, r.run("apply", r.apply, nil))
+	}
+	r.replace(backup)
+	r.want(tfhosts.ExitOK, r.run(push, func(s *State) error {
+		return s.locks.put(t.Context(), s.backend.client, "test", with(t, with(t, backup, "serial", 2), "resources", []any{}), backup)
+	}, nil))
+	r.want(tfhosts.ExitOK, r.restore(false))
+	if have := resourcesIn(r.onServer()); have["x0"] || len(have) != 3 || serialOf(r.onServer()) != 5 {
+		t.Errorf("merged into %s", r.onServer())
 	}
 }
 

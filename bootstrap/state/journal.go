@@ -7,8 +7,6 @@ import (
 	"os"
 	"slices"
 
-	"github.com/tidwall/gjson"
-
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/backend/relay"
 	"fediversity.eu/tf-hosts/internal/durable"
@@ -73,7 +71,7 @@ func anyEntry(relay.Entry) bool { return true }
 
 // contains reports whether one of the entries has this state.
 func contains(entries []relay.Entry, state []byte) (bool, error) {
-	serial := gjson.GetBytes(state, "serial").Uint()
+	serial := serialOf(state)
 	for _, e := range entries {
 		if e.Serial != serial {
 			continue

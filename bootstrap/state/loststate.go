@@ -304,14 +304,14 @@ func decideBackend(s situation) decision {
 // decideWentBack refuses a backend whose state does not follow the last known one, for example after a backup was restored. differences
 // has the lines of comparison.differences.
 func decideWentBack(stored, last api.Meta, differences string) decision {
-	why := fmt.Sprintf("the state on the backend has serial %d, but was not made from the one with serial %d that this machine last saw there", stored.Serial, last.Serial)
+	why := fmt.Sprintf("the backend has lost the state with serial %d that this machine last saw there, and now has another one with serial %d", last.Serial, stored.Serial)
 	if stored.Serial < last.Serial {
 		why = fmt.Sprintf("the state on the backend went back to serial %d, but this machine last saw %d there", stored.Serial, last.Serial)
 	}
 	return decision{
 		lost: why + differences,
 		hint: tfhosts.Advise("to add what the backend has lost", tfhosts.Cmd("state restore")).
-			Advise("to continue without it, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE")),
+			Advise("if nothing that you need is missing, apply once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE")),
 	}
 }
 

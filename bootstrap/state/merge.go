@@ -19,16 +19,16 @@ type merged struct {
 	isTheirs bool
 
 	onlyOurs, onlyTheirs, different []string
-	// contested are the different instances that both sides may have changed. body has only one of the two entries.
+	// contested are the different instances that both sides may have changed. body has their entries.
 	contested []string
+	// twins are instances in body of which each side has one, with the same type and ID. One side has probably renamed it.
+	twins []string
 }
 
 // merge combines two readable states that were made from base, instance by instance, as Git merges lines. base is nil if it is not
 // known; then no instance is removed. Outputs and data sources stay as in theirs, because the next apply computes them again.
 func merge(base, ours, theirs []byte) (merged, error) {
 	inBase, inOurs, inTheirs := instancesOf(base), instancesOf(ours), instancesOf(theirs)
-	// Theirs is the later state, unless the backend has returned from a backup.
-	prefersOurs := base == nil && gjson.GetBytes(ours, "serial").Uint() > gjson.GetBytes(theirs, "serial").Uint()
 	all := maps.Clone(inOurs)
 	maps.Copy(all, inTheirs)
 
@@ -54,8 +54,12 @@ func merge(base, ours, theirs []byte) (merged, error) {
 		default:
 			m.contested = append(m.contested, address)
 			m.isTheirs = false
-			if prefersOurs {
-				all[address] = our
+		}
+	}
+	for _, our := range m.onlyOurs {
+		for _, their := range m.onlyTheirs {
+			if id := all[our].id(); id != "" && id == all[their].id() {
+				m.twins = append(m.twins, our+" and "+their)
 			}
 		}
 	}
@@ -82,6 +86,14 @@ func (m merged) describe() string {
 type instance struct{ resource, object gjson.Result }
 
 func (i instance) isAbsent() bool { return !i.object.Exists() }
+
+// id returns the type and the ID of the object, or "" if it has none.
+func (i instance) id() string {
+	if id := i.object.Get("attributes.id").Str; id != "" {
+		return i.resource.Get("type").Str + " " + id
+	}
+	return ""
+}
 
 func (i instance) equals(other instance) bool {
 	return sameState([]byte(i.object.Raw), []byte(other.object.Raw))

@@ -138,16 +138,41 @@ func (s *State) moveFrom(ctx context.Context, from *tfhosts.Setup) (err error) {
 	}
 	s.records.MovedTo = ""
 	s.records.Project = old.records.Project
-	if err := s.useBackend(); err != nil {
+	isCarried, err := s.carryWaiting(old)
+	if err != nil {
 		return err
 	}
 	if err := old.markMoved(ctx, id, s.Setup); err != nil {
 		return tfhosts.WithExit(tfhosts.ExitFailed, "run the same command again", fmt.Errorf("the state was copied, but the old copy is not marked as moved: %w", err))
 	}
 	if from.IsLocal() {
-		return old.records.moveTo(s.Setup.Backend.Address)
+		err = old.records.moveTo(s.Setup.Backend.Address)
 	}
-	return nil
+	if err != nil || !isCarried {
+		return err
+	}
+	if err := s.SendToBackend(ctx); err != nil {
+		return err
+	}
+	return s.FinishMove()
+}
+
+// carryWaiting records the copied state as the valid one. But a state may still wait at either address, because a colleague had marked that
+// copy as moved. Then it becomes the local state here, and carryWaiting returns true.
+func (s *State) carryWaiting(old *State) (bool, error) {
+	for _, from := range []*records{old.records, s.records} {
+		waiting, err := from.waiting()
+		if err != nil {
+			return false, err
+		}
+		if len(waiting) > 0 {
+			if err := s.records.putInFile("takeover", ModeBootstrapping, waiting[0].body, waiting[0].base); err != nil {
+				return false, err
+			}
+			return true, from.settle(waiting[0], waiting[0].body)
+		}
+	}
+	return false, s.useBackend()
 }
 
 // atOldAddress corrects the hint of a lost or conflicting state, whose commands would work on the new address.

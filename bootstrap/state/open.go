@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"fediversity.eu/tf-hosts/backend/api"
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -174,7 +175,14 @@ func (l *location) wentBack(ctx context.Context, stored []byte) (wentBack bool, 
 		return false, "", err
 	}
 	c, err := l.compare(ctx, draft{entry: *last}, stored)
-	return true, c.differences(), err
+	if err != nil {
+		return false, "", err
+	}
+	// If a colleague has restored a later state, the versions have a gap. That matters only if a resource is missing.
+	versions, err := l.versions(ctx)
+	isGap := meta.Serial > last.meta.Serial && !slices.ContainsFunc(versions, func(v api.Version) bool { return v.Serial == last.meta.Serial })
+	lacksNothing := c.unreadable == nil && len(c.merged.onlyOurs) == 0
+	return !isGap || !lacksNothing, c.differences(), err
 }
 
 // decidePlace decides where the verb works. Before that, it looks for a state that this machine keeps for the

@@ -101,9 +101,9 @@ func (s *State) restoreDraft(ctx context.Context, d draft) ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case c.standing == included && len(c.merged.onlyOurs) > 0:
-		return nil, tfhosts.WithExit(tfhosts.ExitLostState, tfhosts.Advise("to undo everything that has happened since", tfhosts.Cmd("state push", "-force", d.path)),
-			errors.New("nothing was restored, because the state on the backend is newer; a later run has removed these resources"+c.differences()))
+	case c.standing == included && len(c.merged.onlyOurs) > 0 && d.path != s.records.localPath():
+		// That looks like a removal, but a backup that colleagues have continued from looks the same, and the user has asked for them.
+		return s.restoreDraft(ctx, draft{entry: d.entry})
 	case c.standing == included:
 		s.Events.Notice("the backend has everything that this machine knows")
 		return stored, nil
@@ -136,18 +136,26 @@ func (s *State) mergeInto(ctx context.Context, upstream relay.Upstream, d draft,
 	if err != nil {
 		return nil, err
 	}
-	if stored, err = s.replace(ctx, upstream, "restore", entry{body: c.merged.body}, stored); err != nil {
+	body, err := s.renumber(ctx, c.merged.body, stored, max(d.meta.Serial, serialOf(stored))+1) // colleagues may know either
+	if err != nil {
+		return nil, err
+	}
+	if err := s.locks.put(ctx, upstream, "restore", body, stored); err != nil {
 		return nil, s.explain(err)
 	}
 	s.Events.Send(tfhosts.Event{
-		Kind: tfhosts.EventNotice, Message: "merged the states; this machine's is kept in " + ours + ", and the backend's in " + theirs,
+		Kind: tfhosts.EventNotice, Message: "merged the states; this machine's is kept in " + ours + ", and the backend's in " + theirs + c.differences(),
 		Hint: tfhosts.Advise("get the files of your colleagues, then check the result", tfhosts.Cmd("plan")),
 	})
 	if len(c.merged.contested) > 0 {
-		s.Events.Warn("restore", "the merged state has only one of the two entries of "+tfhosts.Printable(strings.Join(c.merged.contested, ", ")),
-			tfhosts.Say("if both runs have created such a resource, it exists twice; delete the one that the state does not have")...)
+		s.Events.Warn("restore", "both sides may have changed these resources, and the backend's entries were kept: "+tfhosts.Printable(strings.Join(c.merged.contested, ", ")),
+			tfhosts.Say("compare their IDs in the two files; if this machine's entry is another object that still exists, import or delete that object")...)
+	}
+	if len(c.merged.twins) > 0 {
+		s.Events.Warn("restore", "these resources have the same ID, so destroying one may destroy the other: "+tfhosts.Printable(strings.Join(c.merged.twins, "; ")),
+			tfhosts.Advise("if it was renamed, forget the old name before you apply", tfhosts.Cmd("state rm", "ADDRESS"))...)
 	}
 	// A migration that has ended in this conflict finds its state in the journal.
 	_, err = s.records.journal.add("remember", seenRun, d.body)
-	return stored, err
+	return body, err
 }

@@ -310,15 +310,13 @@ func (d *deployer) destroys(a accident) error {
 	})
 }
 
-// migrates moves the state to newPath. Until that has succeeded, colleagues use the old address.
+// migrates moves the state to newPath, even if a colleague has done that. Until that has succeeded, colleagues use the old address.
 func (d *deployer) migrates(a accident) error {
 	tm := d.team
-	if tm.path == newPath {
-		return nil
-	}
 	tm.hasBackup = false
 	return d.command("migrate", a, func() error {
 		from := *d.setup
+		from.Backend.Address = tm.host.URL() + statePath
 		d.setup.Backend.Address = tm.host.URL() + newPath
 		dir, cfg := d.open(migrate, d.configure)
 		err := errors.Join(Migrate(d.Context(), dir, cfg, &from), dir.Close())
