@@ -74,6 +74,9 @@ func (r *run) destroyWithBackend(ctx context.Context, scope fleet.Scope, nodeSta
 	}
 	before := r.loaded.Setup.Machines
 	err = r.applyDestroy(ctx, scope)
+	if _, isUnfinished := errors.AsType[*tofu.ExitError](err); isUnfinished && detaches { // the fleet still exists, so colleagues go on
+		nodeStays = true
+	}
 	// A cloud may take some time to stop a machine that it has deleted.
 	if self := r.loaded.Setup.Self; self != nil && before[self.Node].ID != r.loaded.Setup.Machines[self.Node].ID {
 		nodeStays = false

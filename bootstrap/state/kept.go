@@ -102,7 +102,7 @@ func (l *location) includes(ctx context.Context, kept *Ledger) (bool, error) {
 // state in the meantime. If there is one, it becomes the local state here.
 func (s *State) inherit(ctx context.Context, sit situation) (situation, error) {
 	isFirstUse := !s.records.known() && sit.local == nil && sit.backend != nil
-	if !isFirstUse || !s.isRecorded() || s.Verb.Name == push {
+	if !isFirstUse || s.Verb.Name == push {
 		return sit, nil
 	}
 	other, _, err := s.stateElsewhere(situation{ledger: &Ledger{}}, func(dir string, l *Ledger) ([]string, error) {
@@ -121,6 +121,11 @@ func (s *State) inherit(ctx context.Context, sit situation) (situation, error) {
 	waiting, err := from.waiting()
 	if err != nil || len(waiting) == 0 {
 		return sit, err
+	}
+	if !s.isRecorded() {
+		s.Events.Warn("journal", "a state could not be stored "+atAddress(other.Address)+", so the result may be out of date",
+			tfhosts.Advise("to store it here", tfhosts.Cmd("state restore"))...)
+		return sit, nil
 	}
 	s.Events.Notice("continuing with a state that could not be stored " + atAddress(other.Address))
 	last := waiting[len(waiting)-1]

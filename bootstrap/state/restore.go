@@ -126,7 +126,7 @@ func (s *State) mergeInto(ctx context.Context, upstream relay.Upstream, d draft,
 		return nil, s.refuse(c.conflict(d.path))
 	}
 	if c.unreadable != nil {
-		return nil, fmt.Errorf("merging the states: %w", c.unreadable)
+		return nil, tfhosts.WithExit(tfhosts.ExitFailed, "this command takes variables from TF_VAR_NAME", fmt.Errorf("merging the states: %w", c.unreadable))
 	}
 	ours, err := s.records.keep(d.body)
 	if err != nil {
