@@ -229,7 +229,7 @@ func (r *run) checkLedger(workDir string) {
 	case w.Holder != "": // the newest state of a running verb is in the journal
 	case len(w.Waiting) > 0:
 		r.add("unsaved states", Warn, fmt.Sprintf("%s not stored on the backend: %s", english.Plural(len(w.Waiting), "state", ""), strings.Join(w.Waiting, ", ")),
-			r.text(tfhosts.Advise("the next apply stores it first", tfhosts.Cmd("apply"))))
+			r.text(tfhosts.Advise("the next apply stores it first, or explains a conflict", tfhosts.Cmd("apply"))))
 	default:
 		r.add("unsaved states", OK, "every state is stored", "")
 	}
