@@ -225,7 +225,7 @@ func (r *run) stateConfig() state.Config {
 		ask = nil
 	}
 	return state.Config{
-		NewState: r.req.Allow.Has(consent.NewState, ""), Ask: ask,
+		NewState: r.req.Allow.Has(consent.NewState, ""), Ask: ask, RunID: r.env.RunID,
 		Setup: r.loaded.Setup, Nodes: r.req.graphNodes(r.loaded.Setup).KnownEntries(), Verb: r.req.Verb, StateDir: r.env.StateDir,
 		Force: r.req.Verb.Name == "state-push" && IsFlagOn(r.args.flags, "force", false), ExitCodeMatters: r.args.detailedExitcode,
 		Bootstrap: r.req.Bootstrap, AllowLost: r.req.AllowLost, ReclaimOwnLock: r.req.ReclaimOwnLock, SelfServed: r.servesItself(),

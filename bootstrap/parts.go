@@ -45,6 +45,8 @@ func (r *run) stateCheck() gather.StateCheck {
 		Nodes:     r.nodes,
 		Survey:    r.survey,
 		Events:    r.env.Events,
+
+		MoreThanNodes: r.tofu.HasMoreThanNodes(),
 	}
 }
 

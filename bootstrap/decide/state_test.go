@@ -45,3 +45,38 @@ func TestRunHidesNoSharedState(t *testing.T) {
 		t.Error("a machine without the address of the state may start a second one")
 	}
 }
+
+func TestUsedLocalState(t *testing.T) {
+	type entries = []tfhosts.HistoryEntry
+	done := func(o tfhosts.Origin) tfhosts.HistoryEntry {
+		return tfhosts.HistoryEntry{Origin: o, Verdict: tfhosts.Deployed}
+	}
+	ann := done(tfhosts.Origin{Run: "ann"})
+	here := done(tfhosts.Origin{Run: "here"})
+	shared := done(tfhosts.Origin{Run: "ci", State: "s3://bucket/fleet"})
+	run := done(tfhosts.Origin{Run: "run", Stateless: true})
+	rollback := tfhosts.HistoryEntry{Origin: ann.Origin, Kind: tfhosts.EntryRollback, Verdict: tfhosts.Deployed}
+	for _, row := range []struct {
+		name            string
+		history         entries
+		onNode, onSteps bool
+	}{
+		{"a new host", nil, false, false},
+		{"another computer", entries{ann}, true, true},
+		{"only runs without a state", entries{run, rollback}, false, false},
+		{"such runs came later", entries{ann, run, rollback}, true, true},
+		{"the first apply was killed", entries{{Origin: ann.Origin}}, false, false},
+		{"another project on this computer", entries{here}, true, false},
+		{"such a project came later", entries{ann, here}, true, true},
+		{"a destroyed project on this computer", entries{done(tfhosts.Origin{Run: "destroyed"})}, false, false},
+		{"a shared state", entries{shared}, false, false},
+		{"a shared state came later", entries{ann, shared}, false, true},
+	} {
+		for isNode, want := range map[bool]bool{true: row.onNode, false: row.onSteps} {
+			histories := []History{{Host: "new"}, {Host: "a", Entries: row.history, IsNode: isNode}}
+			if use := UsedLocalState(histories, map[string]bool{"here": true, "destroyed": false}); (use != nil) != want {
+				t.Errorf("%s, on a node: %t: %v, want a use: %t", row.name, isNode, use, want)
+			}
+		}
+	}
+}

@@ -50,11 +50,13 @@ type State interface {
 	Known() ([]byte, error)
 	Read(context.Context) ([]byte, error)
 	IsUnused() bool
+	LocalRuns() (map[string]bool, error)
 }
 
 // Session reads that state with OpenTofu. *session.Session is the real one.
 type Session interface {
 	ReadableState(context.Context) ([]byte, error)
+	List(context.Context, fleet.Scope) (*proposal.Proposal, error)
 	ProposalOf(fleet.Scope, *tofu.Planned) *proposal.Proposal
 }
 

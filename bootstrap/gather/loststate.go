@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -15,12 +17,13 @@ import (
 // To a new working directory, a lost state and a stopped state server look like a new project. Only the histories of the hosts show the
 // difference (spec 004, SC-004). This file collects them for decide.UsedState. A run that has a state asks nothing here.
 
-// MayBeLost reports whether the run has no shared state, and only the hosts know whether there was one.
+// MayBeLost reports whether the run has no state, and only the hosts know whether there was one. Nodes alone may have a second local state.
 func (c StateCheck) MayBeLost() bool {
-	return c.StartsSharedState() && c.State.IsUnused()
+	matters := c.StartsSharedState() || c.MoreThanNodes && c.MayBeElsewhere()
+	return matters && c.State.IsUnused()
 }
 
-// Lost refuses a run without a state if a host was changed with that state. It asks the nodes itself; others are more histories.
+// Lost refuses a run without a state if a host was changed with that state, or with a local one. It asks the nodes itself; others are more histories.
 func (c StateCheck) Lost(ctx context.Context, others []decide.History) error {
 	if !c.MayBeLost() {
 		return nil
@@ -29,9 +32,10 @@ func (c StateCheck) Lost(ctx context.Context, others []decide.History) error {
 	if err != nil {
 		return err
 	}
-	uses := decide.UsedState(slices.Concat(ofNodes, others), c.Address, c.Group)
+	all := slices.Concat(ofNodes, others)
+	uses := decide.UsedState(all, c.Address, c.Group)
 	if len(uses) == 0 {
-		return nil
+		return c.otherLocalState(all)
 	}
 	if c.Place == state.NoBackend {
 		return secondBootstrapError(uses, c.Self)
@@ -40,6 +44,46 @@ func (c StateCheck) Lost(ctx context.Context, others []decide.History) error {
 		return err
 	}
 	return c.refuse(describeLoss(uses[0]), slices.Concat(state.PasswordHint(c.Address), lostStateHint()))
+}
+
+// otherLocalState refuses a new state if the steps and resources of the setup may be in a local one, usually on another computer.
+func (c StateCheck) otherLocalState(histories []decide.History) error {
+	if !c.MoreThanNodes {
+		return nil
+	}
+	runsHere, err := c.State.LocalRuns()
+	if err != nil {
+		return err
+	}
+	use := decide.UsedLocalState(histories, runsHere)
+	if use == nil {
+		return nil
+	}
+	hint := tfhosts.Advise(`to share that state, name a remote one in the setup file ("state" or http_backend); then, on the computer that has it`, tfhosts.Cmd("state migrate")).
+		Advise("or, to work only here from now on, save it there with", tfhosts.Cmd("state pull")).
+		Advise("and load that file, or a backup, here", tfhosts.Cmd("state push", "FILE"))
+	if runsHere[use.Entry.Run] {
+		hint = tfhosts.Advise("that state belongs to another setup file on this machine; if you moved the project, a plan finds its state", tfhosts.Cmd("plan"))
+	}
+	hint = hint.Advise("if that state is gone or belongs to another project, run this command once with", tfhosts.Variable("BOOTSTRAP_ALLOW_LOST_STATE"))
+	return c.refuse(fmt.Sprintf("this setup has no state yet, but %s; a second state would create your resources and run your steps again", use), hint)
+}
+
+// checkLost is Lost for a proposal, whose hosts have the histories changed. A local state that began with only a part of the setup would
+// hide the other state from all later runs, so the hosts of the steps that the proposal leaves out count too.
+func (g Gatherer) checkLost(ctx context.Context, p *proposal.Proposal, changed []decide.History) error {
+	c := g.StateCheck
+	leavesOutSteps := g.Steps != nil && p.Scope.IsLimited()
+	isOffline := g.Request.Verb == "plan" && p.Scope.SkipRefresh
+	if !leavesOutSteps || isOffline || c.Address != "" || !c.MayBeLost() {
+		return c.Lost(ctx, changed)
+	}
+	if len(p.Of(proposal.Step)) == 0 && !g.Request.FromSavedPlan {
+		if _, err := g.Session.List(ctx, fleet.Scope{}); err != nil {
+			g.Events.Warn("steps", "cannot find the logins of the circuits: "+err.Error())
+		}
+	}
+	return c.Lost(ctx, slices.Concat(changed, HistoriesOfAllSteps(ctx, g.Steps, g.Events)))
 }
 
 // historiesOfAllNodes also asks the nodes that the run leaves out: a new state with only a part of the fleet would hide the loss from all

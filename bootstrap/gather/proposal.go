@@ -96,7 +96,7 @@ func (g Gatherer) requestIn(p *proposal.Proposal, name string) decide.Request {
 func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open []string) error {
 	var changed []decide.History
 	if g.Steps != nil {
-		mayRefuse := g.Histories.ChecksCommits() || g.StateCheck.StartsSharedState()
+		mayRefuse := g.Histories.ChecksCommits() || g.StateCheck.StartsSharedState() || g.StateCheck.MayBeLost()
 		connects := g.Request.Verb != "plan" || g.StateCheck.MayBeLost() && !p.Scope.SkipRefresh
 		changed = g.Histories.OfSteps(ctx, g.Steps, p, g.Setup, mayRefuse && connects)
 		if g.Request.AsksAll && !p.Scope.IsLimited() && !g.Request.FromSavedPlan {
@@ -111,7 +111,7 @@ func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open
 	if err := g.StateCheck.OtherAddress(changed); err != nil {
 		return err
 	}
-	if err := g.StateCheck.Lost(ctx, changed); err != nil {
+	if err := g.checkLost(ctx, p, changed); err != nil {
 		return err
 	}
 	changed = slices.DeleteFunc(changed, func(h decide.History) bool { // such a deploy only updates the state

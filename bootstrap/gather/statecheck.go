@@ -25,6 +25,8 @@ type StateCheck struct {
 	Self *tfhosts.SelfBackend
 	// AllowLost is BOOTSTRAP_ALLOW_LOST_STATE=1. OnlyWarns is set for a plan whose exit code no script reads.
 	AllowLost, OnlyWarns bool
+	// MoreThanNodes is set if the setup has circuits or resources, also outside of the scope of the run. A second state would create them again.
+	MoreThanNodes bool
 
 	Nodes  nodes.Set
 	Survey *survey.Survey

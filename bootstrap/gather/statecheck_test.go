@@ -38,6 +38,7 @@ type unusedState struct {
 	later []byte
 }
 
+func (unusedState) LocalRuns() (map[string]bool, error)    { return map[string]bool{}, nil }
 func (unusedState) IsUnused() bool                         { return true }
 func (s unusedState) Read(context.Context) ([]byte, error) { return s.later, nil }
 
@@ -49,12 +50,21 @@ func TestStateCheck(t *testing.T) {
 			c.Self = &tfhosts.SelfBackend{Node: server}
 		}
 	}
+	secondComputer := func(c *StateCheck) {
+		c.Address = ""
+		c.MoreThanNodes = true
+	}
 	for _, row := range []struct {
 		name, deployedWith string
 		change             func(*StateCheck)
 		want               int
 	}{
 		{"a new project", "", nil, 0},
+		{"a second computer", "", secondComputer, lost},
+		{"a second computer with only nodes", "", func(c *StateCheck) { c.Address = "" }, 0},
+		{"a second state that is allowed", "", func(c *StateCheck) { secondComputer(c); c.AllowLost = true }, 0},
+		{"a local state that was pushed in", "", func(c *StateCheck) { secondComputer(c); c.Coverage = state.HasHosts }, 0},
+		{"a local state that was not moved to the backend yet", "", func(c *StateCheck) { c.MoreThanNodes = true }, lost},
 		{"a lost state", here, nil, lost},
 		{"a mistyped address", other, nil, lost},
 		{"a forgotten address", other, func(c *StateCheck) { c.Address = "" }, lost},
@@ -68,7 +78,7 @@ func TestStateCheck(t *testing.T) {
 		{"a bootstrap beside a stopped server", here, bootstrapOf("web"), tfhosts.ExitUnreachable},
 		{"a bootstrap of a reinstalled server", here, bootstrapOf("state"), lost},
 	} {
-		host := deployedFrom{origin: tfhosts.Origin{State: row.deployedWith}}
+		host := deployedFrom{origin: tfhosts.Origin{Run: "1", State: row.deployedWith}}
 		set := nodes.Of(&tfhosts.Setup{Nodes: map[string]tfhosts.SetupNode{"web": {Node: tfhosts.Node{Host: "web.test"}}}})
 		c := StateCheck{State: unusedState{}, Place: state.OnBackend, Coverage: state.IsNew, Address: here, Nodes: set, Survey: survey.New(host, nil)}
 		if row.change != nil {

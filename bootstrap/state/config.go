@@ -31,6 +31,8 @@ type Config struct {
 	SelfServed bool
 	// StateDir is the parent of all working directories.
 	StateDir string
+	// RunID returns the ID of the run in the histories of hosts. It is called once the run has the lock, and may be nil.
+	RunID func() string
 	// Engine is the executable of OpenTofu, without symbolic links.
 	Engine string
 	// Wait is how long to wait for a backend; zero is 10 minutes.

@@ -55,6 +55,9 @@ func (s *State) Hold(ctx context.Context, h Hold) error {
 	if s.Verb.Name == "apply" && s.Served() == nil {
 		s.records.beginFirstApply()
 	}
+	if s.RunID != nil && s.Setup.IsLocal() {
+		s.records.addRun(s.RunID())
+	}
 	return s.records.markLock(info.ID, false)
 }
 

@@ -40,6 +40,9 @@ type Ledger struct {
 	// FirstApply is set from the moment when an apply without a state may change hosts, until there is a state. If that apply is killed,
 	// the histories of the hosts name a state that was never stored.
 	FirstApply bool `json:"first_apply,omitempty"`
+	// Runs are the IDs of the last runs with a local state, as the histories of hosts have them, oldest first. Such a state has no address
+	// that a host could name.
+	Runs []string `json:"runs,omitempty"`
 	// Sent is the local state that was sent to the backend. From then on the backend may have it,
 	// so cycle 1 never starts again.
 	Sent *api.Meta `json:"sent,omitempty"`
@@ -247,6 +250,17 @@ func (l *ledger) beginFirstApply() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.FirstApply = true
+}
+
+// runsKept limits Ledger.Runs.
+const runsKept = 1000
+
+// addRun adds an ID to Runs. The ledger is saved with the next change.
+func (l *ledger) addRun(id string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.Runs = append(l.Runs, id)
+	l.Runs = l.Runs[max(0, len(l.Runs)-runsKept):]
 }
 
 // leaveLock records that the run could not release a lock.

@@ -310,6 +310,29 @@ func (c Config) stateElsewhere(sit situation, match matcher) (found *Ledger, nam
 	return found, names, nil
 }
 
+// LocalRuns returns the IDs of the runs that have used a local state on this machine, and whether that state may still have resources.
+func (c Config) LocalRuns() (map[string]bool, error) {
+	entries, err := os.ReadDir(c.StateDir)
+	if err != nil {
+		return nil, fmt.Errorf("looking for other local states: %w", err)
+	}
+	runs := map[string]bool{}
+	for _, e := range entries {
+		if !e.IsDir() {
+			continue
+		}
+		l, err := ReadLedger(filepath.Join(c.StateDir, e.Name()))
+		c.Events.WarnOf("state", err) // of another fleet: no reason to stop this one
+		if l == nil {
+			continue
+		}
+		for _, id := range l.Runs {
+			runs[id] = runs[id] || l.State.Resources > 0 || l.State.Encrypted // groups share their runs
+		}
+	}
+	return runs, nil
+}
+
 // holds describes another state. It names the first resources and counts the others.
 func holds(other *Ledger, names []string) string {
 	const shown = 3

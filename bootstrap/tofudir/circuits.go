@@ -33,6 +33,14 @@ func needsConfiguration(verb tfhosts.Verb) bool {
 	return verb.NeedsNodes || slices.Contains([]string{"validate", "graph", "show", "state-show"}, verb.Name)
 }
 
+// storedBlock matches the start of a block that can add resources to the state, in HCL or JSON.
+var storedBlock = regexp.MustCompile(`(?m)^\s*(circuit|module|resource)(\s*"|\s+\w)|"(circuit|module|resource)"\s*:`)
+
+// HasMoreThanNodes reports whether the user's files have circuits, modules or resources. They may have only outputs, or the encryption.
+func (w *Dir) HasMoreThanNodes() bool {
+	return w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return storedBlock.Match(f.Text) })
+}
+
 // CircuitSources reads the circuits of a setup. Files below the caller's directory have a relative name.
 func CircuitSources(s *tfhosts.Setup, callerDir string) ([]language.Source, error) {
 	sources, err := language.ReadAny(s.Circuits...)

@@ -111,7 +111,7 @@ func TestSlowCircuitPages(t *testing.T) {
 	}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{
 		host("web1", fleettest.Nginx), host("web2", fleettest.Nginx), host("base", fleettest.UFW),
-		host("kernel", fleettest.Plain), host("app", fleettest.Plain), host("ns1", fleettest.Plain),
+		host("kernel", fleettest.Plain), host("app", fleettest.Plain), host("ns1", fleettest.Plain), host("motd", fleettest.Plain),
 	}})
 	shell := func(t *testing.T, name, script string, args ...string) string {
 		t.Helper()
@@ -233,8 +233,8 @@ chmod 755 /usr/sbin/update-grub`)
 
 	t.Run("own-module", func(t *testing.T) {
 		t.Parallel()
-		newRig(t, fleet).follow(t, "modules.md#Write a module", fleet.Host("ns1"))
-		if got := shell(t, "ns1", "test -e /etc/motd || echo gone"); got != "gone" {
+		newRig(t, fleet).follow(t, "modules.md#Write a module", fleet.Host("motd"))
+		if got := shell(t, "motd", "test -e /etc/motd || echo gone"); got != "gone" {
 			t.Error("/etc/motd was not removed")
 		}
 	})

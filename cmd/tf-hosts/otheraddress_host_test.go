@@ -77,6 +77,12 @@ circuit "main" {
 	r.want(tfhosts.ExitLostState, "apply", "--setup", "second.json")
 	write("web1", "second")
 	r.want(0, "apply", "--setup", "second.json")
+
+	// Only the host shows that local state to another computer. On this one, it does not stop another project.
+	r.elsewhere("colleague").want(tfhosts.ExitLostState, "apply", "--setup", "second.json", "-target=terraform_data.own")
+	r.writeFile("third.json", `{"version": 1, "circuits": ["circuits"]}`)
+	write("web1", "third")
+	r.want(tfhosts.ExitChanges, "plan", "--setup", "third.json", "-detailed-exitcode")
 	if got := strings.Join(strings.Fields(r.on("web1", "cat /srv/ran")), " "); got != "first second" {
 		t.Errorf("web1 ran %q", got)
 	}

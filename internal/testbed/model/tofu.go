@@ -92,6 +92,7 @@ func (e *engine) ReadableState(context.Context) ([]byte, error) {
 func (*engine) CheckLock(context.Context) error                 { return nil }
 func (*engine) Graph(context.Context) (g tofu.Graph, _ error)   { return g, nil }
 func (*engine) IsServed() bool                                  { return true }
+func (*engine) LocalRuns() (map[string]bool, error)             { return map[string]bool{}, nil }
 func (*engine) IsUnused() bool                                  { return false }
 func (*engine) Known() ([]byte, error)                          { return nil, nil }
 func (*engine) Read(context.Context) ([]byte, error)            { return nil, nil }
