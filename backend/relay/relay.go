@@ -29,7 +29,9 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/url"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -112,23 +114,21 @@ type Endpoint struct {
 	Certificate        string // the only one to trust, in PEM
 }
 
-// Env returns the environment in which OpenTofu uses the relay. OpenTofu repeats its requests
-// for about 10 minutes, so that a relay can be started again.
+// Env returns the environment in which OpenTofu uses the relay. The login is a part of the addresses, because OpenTofu would send
+// TF_HTTP_PASSWORD to the server of a terraform_remote_state too. It hides the password of an address in its errors and logs.
 func (e Endpoint) Env() []string {
+	address := e.WithLogin(e.Address)
 	return []string{
-		"TF_HTTP_ADDRESS=" + e.Address,
-		"TF_HTTP_UPDATE_METHOD=POST",
-		"TF_HTTP_LOCK_ADDRESS=" + e.Address,
-		"TF_HTTP_LOCK_METHOD=LOCK",
-		"TF_HTTP_UNLOCK_ADDRESS=" + e.Address,
-		"TF_HTTP_UNLOCK_METHOD=UNLOCK",
-		"TF_HTTP_USERNAME=" + e.Username,
-		"TF_HTTP_PASSWORD=" + e.Password,
+		"TF_HTTP_ADDRESS=" + address,
+		"TF_HTTP_LOCK_ADDRESS=" + address,
+		"TF_HTTP_UNLOCK_ADDRESS=" + address,
 		"TF_HTTP_CLIENT_CA_CERTIFICATE_PEM=" + e.Certificate,
-		"TF_HTTP_RETRY_MAX=25",
-		"TF_HTTP_RETRY_WAIT_MIN=1",
-		"TF_HTTP_RETRY_WAIT_MAX=30",
 	}
+}
+
+// WithLogin returns Address or Stateless in the form https://USER:PASSWORD@127.0.0.1:PORT/PATH.
+func (e Endpoint) WithLogin(address string) string {
+	return strings.Replace(address, "://", "://"+url.UserPassword(e.Username, e.Password).String()+"@", 1)
 }
 
 // Relay is a server on loopback. It is safe for concurrent use.

@@ -13,6 +13,7 @@ import (
 	"github.com/mattn/go-shellwords"
 	"github.com/tidwall/gjson"
 
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -110,7 +111,7 @@ func initFlags(environ []string) ([]string, error) {
 	for _, flag := range flags {
 		switch name, _, _ := strings.Cut(strings.TrimLeft(flag, "-"), "="); name {
 		case "backend", "backend-config", "cloud", "migrate-state", "force-copy", "from-module", "get":
-			return nil, tfhosts.WithExit(tfhosts.ExitUsage, "remove this flag",
+			return nil, tfhosts.WithExit(tfhosts.ExitUsage, `remove this flag; "state" or "http_backend" in the setup file, or TF_HTTP_*, name the place of the state`,
 				fmt.Errorf("TF_CLI_ARGS_init: -%s is not supported: tf-hosts sets up the backend and the modules", name))
 		}
 	}
@@ -120,15 +121,12 @@ func initFlags(environ []string) ([]string, error) {
 // minPersist is the lowest TF_STATE_PERSIST_INTERVAL; OpenTofu panics below it.
 const minPersist = 20
 
-// oneWorkspace is the way out for users of OpenTofu's workspaces.
-const oneWorkspace = "use a setup file with its own state for each workspace"
-
 // CheckEnviron refuses the variables of OpenTofu that cannot work. The error names all of them.
 func CheckEnviron(environ []string) error {
 	_, err := initFlags(environ)
 	if name := getenv(environ, "TF_WORKSPACE"); name != "" && name != "default" {
-		err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitUsage, "unset it, and "+oneWorkspace,
-			errors.New("TF_WORKSPACE is not supported: OpenTofu's http backend has no workspaces")))
+		err = errors.Join(err, tfhosts.WithExit(tfhosts.ExitUsage, "unset it, and "+language.SetupPerEnvironment,
+			fmt.Errorf("TF_WORKSPACE selects the workspace %q, but tf-hosts has no workspaces", name)))
 	}
 	interval := getenv(environ, "TF_STATE_PERSIST_INTERVAL")
 	if n, _ := strconv.Atoi(interval); interval != "" && n < minPersist {

@@ -44,7 +44,7 @@ func (w *Dir) initialize(ctx context.Context, stateless string, flags []string, 
 // OpenTofu would try to move a terraform.tfstate of earlier days to the backend.
 func (w *Dir) initBackend(ctx context.Context, env []string) error {
 	dir := w.tree.DataDir()
-	cached := w.cached("backend", w.engine.Fingerprint)
+	cached := w.cached("backend", append(backendFlags(), w.engine.Fingerprint)...)
 	record := filepath.Join(dir, stateFile)
 	empty := filepath.Join(dir, "backend")
 	if text, err := os.ReadFile(cached); err == nil && json.Valid(text) {
@@ -59,7 +59,8 @@ func (w *Dir) initBackend(ctx context.Context, env []string) error {
 		return err
 	}
 	w.cfg.Events.Step("init", "initializing OpenTofu")
-	if err := runner.InitBackend(ctx, tofu.Call{Env: slices.Concat(w.env, env, []string{"TF_ENCRYPTION=", "TF_DATA_DIR=" + dir}), Stderr: w.cfg.Stderr}); err != nil {
+	env = slices.Concat(w.env, env, []string{"TF_ENCRYPTION=", "TF_DATA_DIR=" + dir})
+	if err := runner.InitBackend(ctx, tofu.Call{Flags: backendFlags(), Env: env, Stderr: w.cfg.Stderr}); err != nil {
 		return err
 	}
 	text, err := os.ReadFile(record)
@@ -98,9 +99,10 @@ func (w *Dir) initProviders(ctx context.Context, call tofu.Call, upgrade bool) e
 	}
 	call.Env = append(call.Env, sources...)
 	w.cfg.Events.Step("init", "installing providers")
-	err = w.runQuietly(ctx, "init", call, func(c tofu.Call) error { return w.runner.InitProviders(ctx, c, upgrade) })
+	// The errors are on stderr. The rest is left out, because it has warnings about keepFile, which the user cannot act on.
+	err = w.run(ctx, "init", call, func(c tofu.Call) error { return w.runner.InitProviders(ctx, c, upgrade) })
 	if err != nil && len(pinned) > 0 {
-		err = tfhosts.WithExit(tfhosts.ExitCodeOf(err), w.pinnedHint(), err)
+		err = tfhosts.WithExit(tfhosts.ExitCodeOf(err), w.pinnedHint(upgrade), err)
 	} else if ctx.Err() == nil {
 		const hint = "if a provider could not be installed, check its entry in required_providers, and that this machine reaches its registry or your mirror"
 		err = tfhosts.WithExit(tfhosts.ExitCodeOf(err), hint, err)

@@ -78,8 +78,11 @@ func (w *Dir) checkInputs() error {
 		file := filepath.Join(absolute(w.tree.Root, w.downloads()), "environment")
 		selected, _ := os.ReadFile(file) // most projects have none
 		if name := cmp.Or(getenv(w.cfg.Environ, "TF_WORKSPACE"), strings.TrimSpace(string(selected)), "default"); name != "default" {
-			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, "remove that file, and "+oneWorkspace,
-				fmt.Errorf("%s selects the workspace %q, but OpenTofu's http backend has no workspaces", file, name)))
+			hint := tfhosts.Say(language.SetupPerEnvironment).
+				Advise(`unless this setup has the state of that workspace, save it with "tofu state pull >FILE", and move it in`, tfhosts.Cmd("state push", "FILE")).
+				Say("only then remove " + file)
+			errs = append(errs, tfhosts.WithExit(tfhosts.ExitUsage, hint,
+				fmt.Errorf("%s selects the workspace %q, but tf-hosts has no workspaces", file, name)))
 		}
 	}
 	return errors.Join(errs...)
@@ -154,6 +157,9 @@ func (w *Dir) checkOwnState(current []byte) error {
 		return tfhosts.WithExit(tfhosts.ExitSalvage, tfhosts.Advise("if it belongs to this setup, store it, then remove the file", tfhosts.Cmd("state push", file)),
 			fmt.Errorf("%s has a state that OpenTofu could not store", file))
 	}
+	if err := checkWorkspaceStates(w.tree.Root); err != nil {
+		return err
+	}
 	file := filepath.Join(w.tree.Root, stateFile)
 	left, _ := os.ReadFile(file) // most projects have none
 	// "state push" does not keep the lineage, so only the resources show that a state comes from that file.
@@ -175,6 +181,28 @@ func (w *Dir) checkOwnState(current []byte) error {
 			fmt.Errorf("tf-hosts has no state yet, but %s shows that this project has one on a %q backend", record, backend))
 	}
 	return nil
+}
+
+// checkWorkspaceStates refuses the local states of workspaces in a root module, even if the setup has a state. All workspaces have the
+// same resources, so nothing shows which of them was moved in.
+func checkWorkspaceStates(root string) error {
+	dir := filepath.Join(root, "terraform.tfstate.d")
+	entries, _ := os.ReadDir(dir) // most projects have none
+	var names []string
+	for _, e := range entries {
+		state, err := os.ReadFile(filepath.Join(dir, e.Name(), stateFile)) // a new workspace has none
+		if len(resourcesOf(state)) > 0 || isEncrypted(state) || errors.Is(err, os.ErrPermission) {
+			names = append(names, e.Name())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	hint := tfhosts.Say(language.SetupPerEnvironment).
+		Advise("move each state into its own setup", tfhosts.Cmd("state push", filepath.Join(dir, "WORKSPACE", stateFile))).
+		Say("then move that directory out of the root module")
+	return tfhosts.WithExit(tfhosts.ExitLostState, hint,
+		fmt.Errorf("%s has states of workspaces (%s), which tf-hosts does not read, so their resources could be created again", dir, strings.Join(names, ", ")))
 }
 
 // resourcesOf returns a name for each resource of a state.

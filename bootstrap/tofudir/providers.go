@@ -131,8 +131,14 @@ func mergePinned(pinned, chosen []byte) []byte {
 	return merged
 }
 
-func (w *Dir) pinnedHint() tfhosts.Hint {
-	return tfhosts.Advise("if a pinned provider is the reason, remove its block from "+w.pinnedPath()+" and run the same command again, or run", tfhosts.Cmd("init", "-upgrade"))
+// pinnedHint returns the ways out of a failed init. An upgrade keeps the checksums of a version, so it does not accept a new build.
+func (w *Dir) pinnedHint(upgrade bool) tfhosts.Hint {
+	hint := tfhosts.Say("if a provider from Nix has another checksum after an update of nixpkgs, remove its block from " + w.pinnedPath() +
+		" or delete that file, and run the same command again")
+	if upgrade {
+		return hint
+	}
+	return hint.Advise("if a pinned version is not available or no longer allowed", tfhosts.Cmd("init", "-upgrade"))
 }
 
 // checkProviders refuses a state that needs a provider which the configuration does not

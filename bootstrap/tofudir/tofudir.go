@@ -174,11 +174,16 @@ func (w *Dir) configure(ctx context.Context, g Graph) error {
 	if err := w.writeCircuits(ctx, g, upgrade && !w.initialized); err != nil {
 		return err
 	}
+	others, err := w.otherStatesEnv(g.Endpoint) // only now are the modules known
+	if err != nil {
+		return err
+	}
+	w.env = append(w.env, others...)
 	if err := w.serveSteps(ctx, g); err != nil {
 		return err
 	}
 	if !w.initialized {
-		if err := w.initialize(ctx, g.Endpoint.Stateless, flags, upgrade); err != nil {
+		if err := w.initialize(ctx, g.Endpoint.WithLogin(g.Endpoint.Stateless), flags, upgrade); err != nil {
 			return err
 		}
 		w.initialized = true

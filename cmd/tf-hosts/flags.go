@@ -135,7 +135,14 @@ func flagError(c *cobra.Command, err error) error {
 	if !errors.As(err, &unknown) {
 		return tfhosts.WithExit(tfhosts.ExitUsage, c.CommandPath()+" --help", err)
 	}
+	if verb := c.Flags().Arg(0); !c.HasParent() && otherToolsVerb(verb) != nil { // such as "console -var-file=prod.tfvars"
+		return noVerbError(c, verb)
+	}
 	name := unknown.GetSpecifiedName()
+	word, _, _ := strings.Cut(cmp.Or(unknown.GetSpecifiedShortnames(), name), "=") // the value may be a password
+	if hint := tofuInitFlag(word); hint != nil && c.Name() == "init" {
+		return tfhosts.WithExit(tfhosts.ExitUsage, hint, fmt.Errorf("%s has no flag -%s", c.CommandPath(), word))
+	}
 	if unknown.GetSpecifiedShortnames() == "" {
 		name = "--" + name
 	} else {

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap"
+	"fediversity.eu/tf-hosts/internal/circuit/language"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -21,6 +22,11 @@ func otherToolsVerb(verb string) tfhosts.Hint {
 		return tfhosts.Advise("did you mean", tfhosts.Cmd("--version"))
 	case "fmt":
 		return tfhosts.Advise("did you mean", tfhosts.Cmd("circuit fmt"))
+	case "workspace":
+		return tfhosts.Say("tf-hosts has no workspaces; " + language.SetupPerEnvironment)
+	case "console":
+		return tfhosts.Advise("to see the values of a resource", tfhosts.Cmd("state show", "ADDRESS")).
+			Advise("to try an expression without the state, run this in the root module", tfhosts.Shell("tofu console"))
 	case "os":
 		return tfhosts.Advise(`in place of "nh os switch"`, tfhosts.Cmd("apply"))
 	case "apply-local":
@@ -78,6 +84,18 @@ func otherToolsFlag(c *cobra.Command, flag string) error {
 		if slices.Contains(strings.Fields(flags), flag) {
 			return tfhosts.WithExit(tfhosts.ExitUsage, hint, err)
 		}
+	}
+	return nil
+}
+
+// tofuInitFlag returns what replaces a flag with which scripts call "tofu init", or nil. The name has no dashes.
+func tofuInitFlag(name string) tfhosts.Hint {
+	switch name {
+	case "backend-config", "backend", "reconfigure", "input", "no-color", "lock", "lock-timeout":
+		return tfhosts.Say(`the backend needs no init: set "state" or "http_backend" in the setup file, or variables such as TF_HTTP_ADDRESS and TF_HTTP_PASSWORD`).
+			Say("if you have several states, " + language.SetupPerEnvironment)
+	case "migrate-state", "force-copy":
+		return tfhosts.Advise("name the new place in the setup file, then run", tfhosts.Cmd("state migrate"))
 	}
 	return nil
 }

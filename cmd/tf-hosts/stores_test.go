@@ -1,6 +1,12 @@
 package main
 
 import (
+	"archive/zip"
+	"encoding/pem"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -239,26 +245,46 @@ func TestSlowStoreOnAnotherMachineNeedsVerifiedTLS(t *testing.T) {
 	}
 }
 
-// Providers such as aws and postgresql read the same variables as the stores, so OpenTofu gets them. It has no use for
-// the password of a state server.
+// Providers such as aws and postgresql read the same variables as the stores, and terraform_remote_state those of a state server. So
+// OpenTofu gets them, but they are not in a saved plan, and have no effect on the relay.
 func TestSlowCredentialsThatOpenTofuGets(t *testing.T) {
 	t.Parallel()
-	p := newProject(t, createdOnce+`-- env.tf --
+	other := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if user, password, _ := r.BasicAuth(); user != testUser || password != testPassword {
+			t.Errorf("the other server gets the login of %q", user)
+		}
+		fmt.Fprint(w, `{"version": 4, "serial": 1, "lineage": "n", "outputs": {"o": {"type": "string", "value": "ten"}}}`)
+	}))
+	defer other.Close()
+	p := newProject(t, `-- main.tf --
+data "terraform_remote_state" "net" {
+  backend = "http"
+  config  = { address = "`+other.URL+`" }
+}
 resource "terraform_data" "env" {
-  provisioner "local-exec" { command = "env >$HOME/env" }
+  provisioner "local-exec" { command = "NET=${data.terraform_remote_state.net.outputs.o} env >$HOME/env" }
 }
 `)
-	p.more["http_backend"] = map[string]any{"address": p.address, "username": testUser}
-	passed := []string{"PGPASSWORD=of-postgres", "AWS_SECRET_ACCESS_KEY=of-aws"}
-	p.with(append(passed, "TF_HTTP_PASSWORD="+testPassword)...).want(0, "apply")
+	p.writeFile("ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: other.Certificate().Raw})))
+	p.more["http_backend"] = map[string]any{"address": p.address}
+	passed := []string{"PGPASSWORD=of-postgres", "AWS_SECRET_ACCESS_KEY=of-aws", "TF_HTTP_USERNAME=" + testUser, "TF_HTTP_PASSWORD=" + testPassword}
+	p.environ = append(p.environ, "SSL_CERT_FILE="+filepath.Join(p.dir, "ca.pem"))
+	saved := filepath.Join(p.dir, "saved")
+	p.with(passed...).want(0, "plan", "-out="+saved)
+	p.with(passed...).want(0, "apply", saved)
 	env := readFile(t, filepath.Join(p.dir, "env"))
-	for _, variable := range passed {
+	for _, variable := range append(passed, "NET=ten") {
 		if !strings.Contains(env, variable) {
 			t.Errorf("a provisioner does not get %s", variable)
 		}
 	}
-	if strings.Contains(env, testPassword) {
-		t.Error("a provisioner gets the password of the state server")
+	archive, err := zip.OpenReader(saved)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer archive.Close()
+	if plan, err := fs.ReadFile(archive, "tfplan"); err != nil || strings.Contains(string(plan), testPassword) || strings.Contains(string(plan), "@127.0.0.1") {
+		t.Errorf("the plan has a login: %q, %v", plan, err)
 	}
 }
 

@@ -63,7 +63,8 @@ func TestTakeoverTranslatesTheBackendBlock(t *testing.T) {
 		unused                         []string
 	}{
 		{kind: "s3", body: "bucket = \"b\"\nkey = \"a/k\"\nregion = \"r\"\nuse_lockfile = true\ndynamodb_table = \"t\"", address: "s3://b/a/k?region=r", unused: []string{"dynamodb_table"}},
-		{kind: "s3", body: "bucket = \"b\"\nkey = \"k\"\nendpoints = { s3 = \"https://s:9\" }", workspace: "w", address: "s3://b/env:/w/k?endpoint=https://s:9"},
+		{kind: "s3", body: "bucket = \"b\"\nkey = \"k\"\nendpoints = { s3 = \"https://s:9\" }", address: "s3://b/k?endpoint=https://s:9"},
+		{kind: "pg", body: `conn_str = "postgres://db/d"`, workspace: "w"},
 		{kind: "pg", body: "conn_str = \"postgres://ann:hunter2@db/d\"\nschema_name = \"s\"", address: "postgres://ann@db/d?schema=s", unused: []string{"the password (set PGPASSWORD)"}},
 		{kind: "s3", body: "bucket = \"b\"\nkey = var.key"},
 		{kind: "s3", body: "bucket = \"b\"\nkey = \"k\"\nendpoints = { s3 = var.s3 }"},

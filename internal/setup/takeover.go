@@ -48,8 +48,14 @@ func (f *File) FindTakeover(env Environment) (*Takeover, error) {
 	if t.Type == "http" {
 		return t, t.setHTTP(env, gjson.ParseBytes(f.text))
 	}
-	selected, _ := os.ReadFile(filepath.Join(dir, ".terraform", "environment")) // missing for the default workspace
-	err = t.setAddress(env, cmp.Or(env.getenv("TF_WORKSPACE"), strings.TrimSpace(string(selected)), "default"))
+	workspace := selectedWorkspace(env, dir)
+	err = t.setAddress(env, workspace)
+	if err == nil && workspace != "default" { // the block also leads to the states of the other workspaces
+		hint := tfhosts.Say(language.SetupPerEnvironment).Say("for this workspace, set " + t.Setting()).
+			Say(`when each workspace has its setup, select the workspace "default", and remove the block`)
+		return nil, tfhosts.WithExit(tfhosts.ExitUsage, hint,
+			fmt.Errorf("taking over the backend block in %s: the workspace %q is selected, but tf-hosts has no workspaces", t.File, workspace))
+	}
 	if has := gjson.ParseBytes(f.text); err == nil && (namesServer(has.Value()) || cmp.Or(f.doc.State, t.Address) != t.Address) {
 		err = errors.New("the setup file names another place for the state")
 	}
@@ -57,6 +63,16 @@ func (f *File) FindTakeover(env Environment) (*Takeover, error) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, `set "state" in the setup file yourself, and remove the block`, fmt.Errorf("taking over the backend block in %s: %w", t.File, err))
 	}
 	return t, nil
+}
+
+// selectedWorkspace returns the workspace that plain tofu would use in a root module.
+func selectedWorkspace(env Environment, root string) string {
+	data := cmp.Or(env.getenv("TF_DATA_DIR"), ".terraform")
+	if !filepath.IsAbs(data) {
+		data = filepath.Join(root, data)
+	}
+	selected, _ := os.ReadFile(filepath.Join(data, "environment")) // missing for the default workspace
+	return cmp.Or(env.getenv("TF_WORKSPACE"), strings.TrimSpace(string(selected)), "default")
 }
 
 // setAddress translates the block. As in OpenTofu, variables complete it.

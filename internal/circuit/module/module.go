@@ -95,6 +95,8 @@ type called struct {
 	name, dir string
 	// above are the directories of the modules that lead to it.
 	above []string
+	// foreign means that it is a part of a download, which the user cannot edit.
+	foreign bool
 
 	// block is the module block that calls it, and calls are the modules that it calls itself.
 	block   language.Item
@@ -141,6 +143,9 @@ func (t *Tree) Write(root *language.Program) error {
 func (t *Tree) prepare(m *called) (needs []string, err error) {
 	isRoot := m.key == ""
 	t.files.Files = append(t.files.Files, m.program.Files...)
+	if uses := m.program.WorkspaceUses(); len(uses) > 0 && !m.foreign {
+		return nil, uses
+	}
 	if isRoot || hasCircuits(m.program) {
 		t.Modules = append(t.Modules, tfgen.Module{Address: address(m.key), Program: m.program})
 	}
@@ -335,6 +340,7 @@ func (t *Tree) call(m *called, f *language.File, item language.Item) (err error)
 	if slices.Contains(inner.above, inner.dir) {
 		return problem("module %q calls itself", item.Labels[0])
 	}
+	inner.foreign = m.foreign || !isLocal(r.Source) && !strings.HasPrefix(r.Source, "file://") // OpenTofu's form of an absolute path
 	t.folders[inner.name] = r.Dir
 	if inner.program, err = t.read(inner); err != nil {
 		return err

@@ -18,6 +18,9 @@ func (t *Tree) Warn(ctx context.Context, events tfhosts.Events) {
 	for _, m := range t.Modules[1:] {
 		m.Program.Warn(events)
 	}
+	for _, use := range t.files.WorkspaceUses() { // Write has refused those in the user's own modules
+		events.Warn("module", use.Range.String()+": "+use.Summary+"; if your state comes from another workspace, check the plan")
+	}
 	for _, key := range tfhosts.SortedNames(t.records) {
 		r := t.records[key]
 		if strings.HasPrefix(r.Source, "git::") {
