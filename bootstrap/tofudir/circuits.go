@@ -37,9 +37,7 @@ func needsConfiguration(verb tfhosts.Verb) bool {
 var storedBlock = regexp.MustCompile(`(?m)^\s*(circuit|module|resource)(\s*"|\s+\w)|"(circuit|module|resource)"\s*:`)
 
 // HasMoreThanNodes reports whether the user's files have circuits, modules or resources. They may have only outputs, or the encryption.
-func (w *Dir) HasMoreThanNodes() bool {
-	return w.circuits != nil && slices.ContainsFunc(w.circuits.Files, func(f *language.File) bool { return storedBlock.Match(f.Text) })
-}
+func (w *Dir) HasMoreThanNodes() bool { return w.mentions(storedBlock) }
 
 // CircuitSources reads the circuits of a setup. Files below the caller's directory have a relative name.
 func CircuitSources(s *tfhosts.Setup, callerDir string) ([]language.Source, error) {
