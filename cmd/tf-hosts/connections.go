@@ -37,7 +37,7 @@ func (c *connections) close() error {
 // newConnections is for a verb that changes hosts.
 func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhosts.Origin) *connections {
 	known := workdir.KnownHosts(workDir)
-	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins})
+	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: p.log.Event, Person: p.person, Logins: p.logins, Nodes: p.jumpHosts(s)})
 	run := runner.NewRunID() // with the same one, its steps and its deploys do not wait for each other
 	flags := p.hintFlags()
 	flags.NoSetup = s.Path == ""
@@ -52,7 +52,7 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend, OnHistory: p.warnOfNewerVersion,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, WorkDir: workDir, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, OriginRun: p.runID, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
+			KnownHosts: known, WorkDir: workDir, Events: p.log.Event, Person: p.person, Logins: p.logins, Fault: p.fault, Origin: origin, OriginRun: p.runID, Node: nodes.Of(s).ForSteps(pool), NodePool: pool, Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 			Nodes: all, RunID: run, ConfirmAfter: time.Duration(s.Runner.Limits.Guard) * time.Second,
 		}),
 	}
@@ -71,7 +71,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 			p.log.Event(e)
 		}
 	}
-	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins})
+	pool := remote.NewPool(remote.Config{KnownHosts: known, Events: warnings, Person: p.person, Logins: p.logins, Nodes: p.jumpHosts(s)})
 	return &connections{
 		pool: pool, onHistory: p.warnOfNewerVersion,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
@@ -79,7 +79,7 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend, OnHistory: p.warnOfNewerVersion,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
-			KnownHosts: known, WorkDir: workDir, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), Machines: s.Machines, Dir: tofudir.CircuitDir(s),
+			KnownHosts: known, WorkDir: workDir, Events: warnings, Person: p.person, Logins: p.logins, Node: nodes.Of(s).ForSteps(pool), NodePool: pool, Machines: s.Machines, Dir: tofudir.CircuitDir(s),
 		}),
 	}, nil
 }

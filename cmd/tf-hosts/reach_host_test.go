@@ -99,6 +99,16 @@ func TestSlowSSHAndExecReachHostsOfCircuits(t *testing.T) {
 	r.with("TF_HOSTS_TOFU=/absent").want(0, "ssh", "app", "true")
 	r.with("TF_HOSTS_TOFU=/absent").want(0, "exec", "--on", "app", "true")
 	r.want(tfhosts.ExitUsage, "exec", "--on", "*", "true")
+
+	// A jump host that is a node needs no known_hosts, and must have the pinned key.
+	r.onHost("gate", r.hosts["web1"])
+	r.nodes["gate"]["nixos_conf"] = r.nodes["app"]["nixos_conf"]
+	r.nodes["app"]["ssh_opts"] = []string{"ProxyJump=gate"}
+	r.wantLines(r.hosts["web1"].Addr()+"\n", "ssh", "app", "echo ${SSH_CONNECTION%% *}")
+	r.want(0, "exec", "--on", "app", "true")
+	r.nodes["gate"]["host_key"] = r.hosts["db1"].HostKey()
+	r.want(255, "ssh", "app", "true")
+	r.want(tfhosts.ExitNodesFailed, "exec", "--on", "app", "true")
 }
 
 // The address of a host can come from a resource. status and history select hosts of circuits, also on a fresh machine.

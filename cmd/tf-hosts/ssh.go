@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/url"
 	"os"
 	"os/exec"
@@ -14,6 +15,7 @@ import (
 	"strings"
 	"syscall"
 
+	"al.essio.dev/pkg/shellescape"
 	"github.com/spf13/cobra"
 
 	"fediversity.eu/tf-hosts/bootstrap/workdir"
@@ -39,9 +41,7 @@ if ssh_config_file names it.
 As always with ssh, the login shell of the host parses COMMAND, so you may need
 extra quotes. "tf-hosts exec" does not use a shell.
 
-ssh does not use the key_file of a node for jump hosts. Set their keys in your
-OpenSSH configuration. (A deploy also tries key_file if that configuration has
-no key.)
+Jump hosts get the same logins and host keys as in an apply.
 
 The exit code is that of ssh.`,
 		Example: "  tf-hosts ssh prod.app1\n  tf-hosts ssh prod.app1 -- 'journalctl --follow --unit nginx | grep error'",
@@ -104,11 +104,33 @@ func shellArgv(shell string, command []string) []string {
 // prepareSSH returns the command line of ssh for a login, and writes the files that it names. They stay, because ssh replaces
 // this process.
 func prepareSSH(ctx context.Context, l login, workDir string, command []string) ([]string, error) {
-	target, cfg := l.target, l.pool.Config()
-	settings, err := l.pool.Resolve(ctx, target)
-	if err != nil {
+	legs, err := l.pool.Legs(ctx, l.target)
+	if errors.As(err, new(*remote.OptionError)) {
 		return nil, tfhosts.WithExit(tfhosts.ExitUsage, "correct the SSH settings of the host, or the OpenSSH configuration", err)
 	}
+	if err != nil {
+		return nil, err
+	}
+	// ssh does not pass its options on to the hosts of ProxyJump, so each jump host is the ProxyCommand of the next host.
+	var argv []string
+	for _, leg := range legs {
+		if len(leg.Settings.Jumps) > 0 {
+			address := net.JoinHostPort(leg.Settings.HostName, strconv.Itoa(leg.Settings.Port))
+			proxy := shellescape.QuoteCommand(slices.Insert(argv, 1, "-W", address))
+			leg.Target.Options = append([]string{"ProxyCommand=" + strings.ReplaceAll(proxy, "%", "%%")}, leg.Target.Options...)
+		} else if leg.Settings.ProxyCommand == "" { // its ProxyJump may begin with the node itself
+			leg.Target.Options = append([]string{"ProxyCommand=none"}, leg.Target.Options...)
+		}
+		if argv, err = prepareLeg(leg, l.pool.Config(), workDir); err != nil {
+			return nil, err
+		}
+	}
+	return append(argv, command...), nil
+}
+
+// prepareLeg returns the command line of ssh for one host, and writes its pinned key to a file.
+func prepareLeg(leg remote.Leg, cfg remote.Config, workDir string) ([]string, error) {
+	target, settings := leg.Target, leg.Settings
 	target.Name = url.QueryEscape(target.Name) // the key of a host in a circuit can be any text
 	pin := filepath.Join(workDir, "pins", target.Name)
 	if err := workdir.MakePrivate(filepath.Dir(pin)); err != nil {
@@ -125,45 +147,18 @@ func prepareSSH(ctx context.Context, l login, workDir string, command []string) 
 			return nil, err
 		}
 	}
-	argv := sshArgv(target, settings.StrictHostKeyChecking || cfg.OnlyKnownHosts, trusted, command)
-	if cfg.ConfigFile == "" { // a node
-		return argv, nil
-	}
-	config := cfg.ConfigFile
-	if len(settings.Jumps) > 0 {
-		text, err := jumpConfig(ctx, l, settings.Jumps)
-		if err != nil {
-			return nil, err
-		}
-		config = pin + ",config"
-		if err := durable.Replace(config, []byte(text), 0o600, "pins", nil); err != nil {
-			return nil, err
-		}
-	}
-	return slices.Insert(argv, 1, "-F", config), nil
-}
-
-// jumpConfig returns an OpenSSH configuration with the keys and host keys that an apply uses for the jump hosts of a host of
-// a circuit. ssh passes its configuration file on to jump hosts, but not its options.
-func jumpConfig(ctx context.Context, l login, hops []remote.Hop) (string, error) {
-	cfg := l.pool.Config()
-	text := "StrictHostKeyChecking yes\n"
-	for _, hop := range hops {
-		settings, err := l.pool.Resolve(ctx, remote.Target{Host: hop.Host, User: hop.User})
-		if err != nil {
-			return "", err
-		}
-		text += "Host " + hop.Host + "\nUserKnownHostsFile " + quotePaths(append([]string{cfg.KnownHosts}, settings.UserKnownHostsFiles...)) + "\n"
-		for _, key := range append(settings.IdentityFiles, l.target.KeyFile) {
+	if len(leg.SpareKeys) > 0 {
+		for _, key := range slices.Concat(leg.SpareKeys, settings.IdentityFiles) {
 			if _, err := os.Stat(key); err == nil { // most of the default keys do not exist
-				text += "IdentityFile " + remote.QuotePath(key) + "\n"
+				target.Options = append(slices.Clip(target.Options), "IdentityFile="+remote.QuotePath(key))
 			}
 		}
 	}
-	if cfg.ConfigFile != "none" {
-		text += "Host *\nInclude " + strconv.Quote(cfg.ConfigFile) + "\n"
+	argv := sshArgv(target, settings.StrictHostKeyChecking || cfg.OnlyKnownHosts, trusted)
+	if leg.ConfigFile == "" { // a node
+		return argv, nil
 	}
-	return text, nil
+	return slices.Insert(argv, 1, "-F", leg.ConfigFile), nil
 }
 
 func quotePaths(files []string) string {
@@ -176,7 +171,7 @@ func quotePaths(files []string) string {
 
 // sshArgv returns the command line of ssh, which trusts the host keys in the files of trusted.
 // For ssh, the first value of an option wins, also over ssh_opts and the configuration.
-func sshArgv(t remote.Target, strict bool, trusted, command []string) []string {
+func sshArgv(t remote.Target, strict bool, trusted []string) []string {
 	argv := []string{"ssh"}
 	option := func(name, value string) { argv = append(argv, "-o", name+"="+value) }
 	option("UserKnownHostsFile", quotePaths(trusted))
@@ -203,5 +198,5 @@ func sshArgv(t remote.Target, strict bool, trusted, command []string) []string {
 		argv = append(argv, "-l", t.User)
 	}
 	host := strings.TrimSuffix(strings.TrimPrefix(t.Host, "["), "]")
-	return append(append(argv, "--", host), command...)
+	return append(argv, "--", host)
 }

@@ -16,7 +16,6 @@ func TestSSHArgv(t *testing.T) {
 		target  remote.Target
 		strict  bool
 		trusted []string
-		command []string
 		options string // the values of -o, in order
 		rest    []string
 	}{
@@ -45,13 +44,13 @@ func TestSSHArgv(t *testing.T) {
 			rest:    []string{"--", "h"},
 		},
 		{
-			name:   "an address in brackets, a command, and awkward paths",
-			target: remote.Target{Name: "prod.app1", Host: "[fe80::1%eth0]", KeyFile: `/a b/%h"k`}, trusted: []string{"/w"}, command: []string{"ls", "-l"},
+			name:   "an address in brackets, and awkward paths",
+			target: remote.Target{Name: "prod.app1", Host: "[fe80::1%eth0]", KeyFile: `/a b/%h"k`}, trusted: []string{"/w"},
 			options: `UserKnownHostsFile="/w" StrictHostKeyChecking=accept-new IdentityFile="/a b/%%h\"k" IdentitiesOnly=yes`,
-			rest:    []string{"--", "fe80::1%eth0", "ls", "-l"},
+			rest:    []string{"--", "fe80::1%eth0"},
 		},
 	} {
-		argv := sshArgv(row.target, row.strict, row.trusted, row.command)
+		argv := sshArgv(row.target, row.strict, row.trusted)
 		var options []string
 		rest := argv[1:]
 		for len(rest) > 1 && rest[0] == "-o" {

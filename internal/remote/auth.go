@@ -185,9 +185,7 @@ func (p *Pool) loadKeys(ctx context.Context, r route) (*keys, error) {
 	if s.configuredKeys {
 		addFiles(s.IdentityFiles, false)
 	}
-	if r.spareKey != "" {
-		addFiles([]string{r.spareKey}, false)
-	}
+	addFiles(r.spareKeys, false)
 	if !s.IdentitiesOnly {
 		for _, key := range agentKeys {
 			k.addWithCertificates(key, "agent", s.CertificateFiles)

@@ -23,6 +23,8 @@ import (
 type Target struct {
 	// Name is the name of the node in errors and events.
 	Name string
+	// Node is the name by which ProxyJump can refer to the host, or "" if it is not a node.
+	Node string
 	// Host is an address, a host name, or an alias of the OpenSSH configuration.
 	Host string
 	// User is the login. If it is empty, the OpenSSH configuration decides.
@@ -61,7 +63,7 @@ func TargetOf(name string, n tfhosts.Node, settings tfhosts.NodeSettings) (Targe
 		return Target{}, err
 	}
 	return Target{
-		Name: name, Host: n.Host, User: n.Login(), KeyFile: n.KeyFile, HostKey: n.HostKey, Options: options,
+		Name: name, Node: name, Host: n.Host, User: n.Login(), KeyFile: n.KeyFile, HostKey: n.HostKey, Options: options,
 		Local: settings.Local, Become: Become{Argv: settings.Become, PasswordFile: settings.BecomePasswordFile},
 	}, nil
 }
@@ -153,6 +155,9 @@ func (p *Pool) resolve(ctx context.Context, t Target) (Settings, error) {
 		return Settings{}, &OptionError{Name: "user", Where: whereTarget, Reason: fmt.Sprintf("invalid user %q: a shell would split or expand it", t.User)}
 	}
 	options, err := parseOptions(t.Options)
+	if err == nil && p.cfg.Nodes != nil && t.Node != "" {
+		options, err = withoutOwnHop(t, options)
+	}
 	if err != nil {
 		return Settings{}, err
 	}

@@ -389,7 +389,7 @@ func TestTargetOf(t *testing.T) {
 	n := tfhosts.Node{Host: "h", Username: "deploy", KeyFile: "/k", HostKey: "ssh-ed25519 AAAA", SSHOpts: `["Port=2222"]`}
 	got, err := TargetOf("prod.app1", n, tfhosts.NodeSettings{Become: []string{"doas"}, BecomePasswordFile: "/p"})
 	want := Target{
-		Name: "prod.app1", Host: "h", User: "deploy", KeyFile: "/k", HostKey: "ssh-ed25519 AAAA", Options: []string{"Port=2222"},
+		Name: "prod.app1", Node: "prod.app1", Host: "h", User: "deploy", KeyFile: "/k", HostKey: "ssh-ed25519 AAAA", Options: []string{"Port=2222"},
 		Become: Become{Argv: []string{"doas"}, PasswordFile: "/p"},
 	}
 	if err != nil || cmp.Diff(want, got) != "" {

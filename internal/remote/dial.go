@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -45,11 +44,13 @@ func (p *Pool) Dial(ctx context.Context, t Target) (*Conn, error) {
 
 // route is a connection to make: to a target, or to a jump host on the way.
 type route struct {
-	target   Target
-	settings Settings
-	jump     bool
-	spareKey string   // of a jump host: the key file of the host behind it
-	behind   []string // of a jump host: the logins that need it
+	target    Target
+	settings  Settings
+	jump      bool
+	spareKeys []string // of a jump host: the key files of its node and of the hosts behind it
+	behind    []string // of a jump host: the logins that need it
+	// These pools have the OpenSSH configurations of a jump host, and of the jump hosts before it.
+	resolvedBy, hopsResolvedBy *Pool
 }
 
 func (s Settings) address() string { return net.JoinHostPort(s.HostName, strconv.Itoa(s.Port)) }
@@ -64,7 +65,7 @@ func (s Settings) login() string {
 // key is the same for two routes that lead to the same login by the same keys and hops.
 func (r route) key() string {
 	s := r.settings
-	return fmt.Sprintf("%q %q %q %v %q %q %q", s.login(), s.HostKeyAlias, s.ProxyCommand, s.Jumps, s.IdentityFiles, r.spareKey, r.target.HostKey)
+	return fmt.Sprintf("%q %q %q %v %q %q %q %t", s.login(), s.HostKeyAlias, s.ProxyCommand, s.Jumps, s.IdentityFiles, r.spareKeys, r.target.HostKey, r.jump && r.target.NewMachine)
 }
 
 func (p *Pool) connect(ctx context.Context, r route) (*Conn, error) {
@@ -160,44 +161,28 @@ func acceptedNoKey(err error) bool {
 
 // jumpHost returns the connection to the jump host of r, or nil if r has none.
 func (p *Pool) jumpHost(ctx context.Context, r route) (*Conn, error) {
-	hops := r.settings.Jumps
-	if len(hops) == 0 {
-		return nil, nil
+	next, err := p.jumpRoute(ctx, r)
+	if err != nil || next == nil {
+		return nil, err
 	}
-	last := hops[len(hops)-1]
-	t := Target{Name: r.target.label() + " via " + last.Host, Host: last.Host, User: last.User, RetryRefused: r.target.NewMachine} // it may be new, too
-	t.Tentative = r.target.Tentative
-	if last.Port != 0 {
-		t.Options = append(t.Options, "Port="+strconv.Itoa(last.Port))
+	// In a cycle, two shared logins could wait for each other.
+	for before := next; before != nil; {
+		if before, err = p.jumpRoute(ctx, *before); err != nil {
+			return nil, err
+		}
 	}
-	if len(hops) > 1 {
-		t.Options = append(t.Options, "ProxyJump="+joinHops(hops[:len(hops)-1]))
-	}
-	s, err := p.resolve(ctx, t)
-	if err != nil {
-		return nil, fmt.Errorf("through the jump host %q: %w", last.Host, err)
-	}
-	behind := append(slices.Clone(r.behind), r.settings.login())
-	if slices.Contains(behind, s.login()) {
-		reason := fmt.Sprintf("%q is a jump host for itself; exclude it from its own Host block", last.Host)
-		return nil, &OptionError{Name: "ProxyJump", Where: whereConfig, Reason: reason}
-	}
-	next := route{target: t, settings: s, jump: true, behind: behind}
-	if !s.configuredKeys {
-		next.spareKey = cmp.Or(r.target.KeyFile, r.spareKey)
-	}
-
+	last := r.settings.Jumps[len(r.settings.Jumps)-1]
 	key := next.key()
 	p.mu.Lock()
 	conn := p.jumpHosts[key]
 	if conn == nil || hasEnded(conn) {
-		conn = startShared(p, func(ctx context.Context) (*Conn, error) { return p.connect(ctx, next) })
+		conn = startShared(p, func(ctx context.Context) (*Conn, error) { return p.connect(ctx, *next) })
 		p.jumpHosts[key] = conn
 	}
 	p.mu.Unlock()
 	c, err := conn.wait(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("through the jump host %q (%s): %w", last.Host, s.login(), ofJumpHost(err))
+		return nil, fmt.Errorf("through the jump host %q (%s): %w", last.Host, next.settings.login(), ofJumpHost(err))
 	}
 	return c, nil
 }

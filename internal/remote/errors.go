@@ -82,6 +82,8 @@ type HostKeyError struct {
 	Reason string
 	// Flag is the flag that pins a host key, or "" if a setting does.
 	Flag string
+
+	isPinned bool
 }
 
 func (e *HostKeyError) Error() string {

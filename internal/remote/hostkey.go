@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -17,7 +18,6 @@ import (
 	"github.com/gofrs/flock"
 	"github.com/skeema/knownhosts"
 	"golang.org/x/crypto/ssh"
-	xknownhosts "golang.org/x/crypto/ssh/knownhosts"
 
 	"fediversity.eu/tf-hosts/internal/durable"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -33,14 +33,15 @@ type knownKeys struct {
 	anyKey    bool          // the machine is new, so known keys are about an earlier one
 	shown     ssh.PublicKey // by the host
 
-	revoked      *knownhosts.HostKeyDB // lines marked @revoked; nil if there are none
-	revokedFiles []string              // of RevokedHostKeys
+	revoked      []ssh.PublicKey // lines marked @revoked
+	revokedFiles []string        // of RevokedHostKeys
 	pins         []ssh.PublicKey
-	db           *knownhosts.HostKeyDB // has the host; nil if it is unknown
-	all          []*knownhosts.HostKeyDB
-	want         []string // fingerprints of the pinned or known keys
-	algorithms   []string // to ask the host for
-	err          error    // why the key was refused
+	entries      hostEntries // of the user, or otherwise the remembered ones
+	isUsers      bool        // the entries are from the files of the user
+	anyPort      hostEntries // lines without a port, which can accept a key but never refuse one
+	want         []string    // fingerprints of the pinned or known keys
+	algorithms   []string    // to ask the host for
+	err          error       // why the key was refused
 }
 
 // knownKeys returns the known and pinned keys for r. The host is asked only for keys of
@@ -49,7 +50,7 @@ type knownKeys struct {
 func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 	s := r.settings
 	k := &knownKeys{
-		pool: p, node: r.target.Name, strict: s.StrictHostKeyChecking || p.cfg.OnlyKnownHosts, address: s.address(), algorithms: s.HostKeyAlgorithms,
+		pool: p, node: r.target.Name, strict: s.StrictHostKeyChecking || p.cfg.OnlyKnownHosts, address: s.address(),
 		revokedFiles: s.RevokedHostKeys,
 	}
 	if k.otherPort = s.usualAddress != ""; k.otherPort {
@@ -66,14 +67,13 @@ func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 	if err != nil {
 		return nil, err
 	}
-	if k.revoked, err = parseKnownHosts(slices.Concat(configured, remembered), "revoked"); err != nil {
-		return nil, err
-	}
+	all := slices.Concat(configured, remembered)
+	withoutPort := entriesFor(all, net.JoinHostPort(k.host(), "22"))
+	k.revoked = slices.Concat(entriesFor(all, k.address).revoked, withoutPort.revoked)
 	if r.target.HostKey != "" {
 		if k.pins, err = parsePins(r.target.HostKey); err != nil {
 			return nil, err
 		}
-		k.algorithms = nil
 		for _, pin := range k.pins {
 			k.want = append(k.want, fingerprint(pin)+" (pinned)")
 			for _, a := range algorithmsOf(pin.Type()) {
@@ -84,46 +84,72 @@ func (p *Pool) knownKeys(r route) (*knownKeys, error) {
 		}
 		return k, nil
 	}
-	if k.anyKey = r.target.NewMachine && !s.StrictHostKeyChecking; k.anyKey {
-		configured, remembered = nil, nil
+	if k.anyKey = r.target.NewMachine && !s.StrictHostKeyChecking; !k.anyKey {
+		k.lookUp(configured, remembered)
 	}
-	for _, text := range [][]byte{configured, remembered} {
-		db, err := parseKnownHosts(text, "")
-		if err != nil {
-			return nil, err
-		}
-		if k.all = append(k.all, db); k.db == nil {
-			k.use(db)
-		}
-	}
-	if len(k.algorithms) == 0 {
-		k.algorithms = preferredAlgorithms()
-	}
+	k.algorithms = k.algorithmsToAsk(s.HostKeyAlgorithms)
 	return k, nil
 }
 
-// use checks the key against db if db has the host.
-func (k *knownKeys) use(db *knownhosts.HostKeyDB) {
-	if !hasHost(db, k.address) {
-		return
-	}
-	k.db, k.want = db, nil
-	for _, key := range db.HostKeys(k.address) {
-		origin := "known_hosts"
-		if key.Cert {
-			origin = "known_hosts, authority"
-		}
-		k.want = append(k.want, fingerprint(key)+" ("+origin+")")
-	}
-	known := slices.DeleteFunc(db.HostKeyAlgorithms(k.address), func(a string) bool { return a == ssh.KeyAlgoRSA || a == ssh.CertAlgoRSAv01 })
-	if len(k.algorithms) > 0 {
-		known = slices.DeleteFunc(known, func(a string) bool { return !slices.Contains(k.algorithms, a) })
-	}
-	k.algorithms = known
+// host returns the name that a certificate must have.
+func (k *knownKeys) host() string {
+	host, _, _ := net.SplitHostPort(k.address)
+	return strings.ToLower(host)
 }
 
-func hasHost(db *knownhosts.HostKeyDB, address string) bool {
-	return db != nil && len(db.HostKeys(address)) > 0
+var wildcardLine = regexp.MustCompile(`(?m)^[ \t]*(@cert-authority[ \t]+)?\S*\*.*\n`)
+
+// lookUp finds the host in the known_hosts of the user, or otherwise among the remembered keys.
+func (k *knownKeys) lookUp(configured, remembered []byte) {
+	users := entriesFor(configured, k.address)
+	hasKeyForPort := len(users.keys) > 0
+	if !users.hasHost() { // a pattern such as *.example.org protects all ports from an unknown key
+		users = entriesFor(bytes.Join(wildcardLine.FindAll(configured, -1), nil), net.JoinHostPort(k.host(), "22"))
+	}
+	if k.isUsers = users.hasHost(); k.isUsers {
+		k.use(users)
+	} else {
+		k.use(entriesFor(remembered, k.address))
+	}
+	if k.otherPort {
+		return
+	}
+	text := configured
+	if !k.entries.hasHost() {
+		text = slices.Concat(configured, remembered)
+	}
+	k.anyPort = entriesFor(text, net.JoinHostPort(k.host(), "22"))
+	if hasKeyForPort { // as with ssh, a key for the port comes first
+		k.anyPort.keys = nil
+	}
+}
+
+// use sets the entries that the key is checked against.
+func (k *knownKeys) use(e hostEntries) {
+	k.entries = e
+	for _, key := range e.keys {
+		k.want = append(k.want, fingerprint(key)+" (known_hosts)")
+	}
+	for _, key := range e.authorities {
+		k.want = append(k.want, fingerprint(key)+" (known_hosts, authority)")
+	}
+}
+
+// algorithmsToAsk returns the host key algorithms in the order of ssh, so that the host shows the same key to both.
+// configured is the value of HostKeyAlgorithms, or empty.
+func (k *knownKeys) algorithmsToAsk(configured []string) []string {
+	e := hostEntries{keys: k.entries.keys, authorities: slices.Concat(k.entries.authorities, k.anyPort.authorities)}
+	if len(e.keys) == 0 || k.isUsers {
+		e.keys = slices.Concat(e.keys, k.anyPort.keys)
+	}
+	all := configured
+	if len(all) == 0 {
+		all = slices.Concat(e.usable(certAlgorithms()), preferredAlgorithms())
+	}
+	if usable := e.usable(all); len(usable) > 0 && len(k.entries.keys) > 0 {
+		return usable
+	}
+	return all
 }
 
 // preferredAlgorithms returns the order in which an unknown host is asked for its keys. Like
@@ -203,31 +229,23 @@ func (k *knownKeys) verify(key ssh.PublicKey) error {
 		return nil
 	case len(k.pins) > 0:
 		return k.changed(key)
-	case k.db != nil:
+	case k.entries.hasHost():
 		return k.checkKnown(key)
-	case k.strict && !k.otherPort && k.isKnownWithoutPort(key):
+	case k.strict && k.anyPort.accepts(k.host(), key):
 		return nil
 	case k.strict:
-		return &HostKeyError{Host: k.address, Got: fingerprint(key), GotKey: pinText(key), Flag: k.pool.cfg.HostKeyFlag}
+		return &HostKeyError{Host: k.address, Got: fingerprint(plainKey(key)), GotKey: pinText(plainKey(key)), Flag: k.pool.cfg.HostKeyFlag}
 	}
 	return k.remember(key)
 }
 
-// isKnownWithoutPort reports whether a line without a port has the key. ssh then accepts it, and adds no line for the port.
-func (k *knownKeys) isKnownWithoutPort(key ssh.PublicKey) bool {
-	host, _, _ := net.SplitHostPort(k.address)
-	return slices.ContainsFunc(k.all, func(db *knownhosts.HostKeyDB) bool {
-		return db != nil && db.HostKeyCallback()(net.JoinHostPort(host, "22"), &net.TCPAddr{IP: net.IPv4zero}, key) == nil
-	})
-}
-
 // isVerified reports whether the user has supplied the key of the host. One that was accepted at the first connection may be an impostor's.
 func (k *knownKeys) isVerified() bool {
-	return len(k.pins) > 0 || k.db != nil && k.db == k.all[0]
+	return len(k.pins) > 0 || k.isUsers
 }
 
 func (k *knownKeys) isPinned(key ssh.PublicKey) bool {
-	return slices.ContainsFunc(k.pins, func(pin ssh.PublicKey) bool { return bytes.Equal(pin.Marshal(), key.Marshal()) })
+	return hasKey(k.pins, key)
 }
 
 // checkRevoked refuses a revoked key, and a certificate whose authority is revoked. It comes
@@ -239,12 +257,9 @@ func (k *knownKeys) checkRevoked(key ssh.PublicKey) error {
 	}
 	e := k.changed(key)
 	e.Revoked = true
-	host, _, _ := net.SplitHostPort(k.address)
 	for _, key := range keys {
-		for _, address := range []string{k.address, net.JoinHostPort(host, "22")} { // a line without a port is for all ports
-			if k.revoked != nil && k.revoked.HostKeyCallback()(address, &net.TCPAddr{IP: net.IPv4zero}, key) == nil {
-				return e
-			}
+		if hasKey(k.revoked, key) {
+			return e
 		}
 		for _, file := range k.revokedFiles {
 			revoked, err := inRevocationList(file, key)
@@ -288,24 +303,19 @@ func inRevocationList(file string, key ssh.PublicKey) (bool, error) {
 // checkKnown checks the key against the known_hosts files. They are asked for the name of the
 // host and not for its IP address, which is not known through a jump host.
 func (k *knownKeys) checkKnown(key ssh.PublicKey) error {
-	err := k.db.HostKeyCallback()(k.address, &net.TCPAddr{IP: net.IPv4zero}, key)
-	switch {
-	case err == nil:
+	if k.entries.accepts(k.host(), key) || k.anyPort.accepts(k.host(), key) {
 		return nil
-	case errors.As(err, new(*xknownhosts.KeyError)):
-		return k.changed(key)
 	}
-	if _, ok := key.(*ssh.Certificate); ok { // it has expired, or is for another host
-		e := k.changed(key)
-		e.Reason = err.Error()
-		return e
+	e := k.changed(plainKey(key))
+	if cert, ok := key.(*ssh.Certificate); ok && len(k.entries.authorities) > 0 {
+		e.Reason = fmt.Sprint(k.entries.checkCertificate(k.host(), cert))
 	}
-	return fmt.Errorf("checking the host key of %s: %w", k.address, err)
+	return e
 }
 
 // changed returns the error for a host that has another key than expected, or none.
 func (k *knownKeys) changed(key ssh.PublicKey) *HostKeyError {
-	e := &HostKeyError{Host: k.address, Want: k.want}
+	e := &HostKeyError{Host: k.address, Want: k.want, isPinned: len(k.pins) > 0}
 	if key != nil {
 		e.Got, e.GotKey = fingerprint(key), pinText(key)
 	}
@@ -320,7 +330,7 @@ func (k *knownKeys) remember(key ssh.PublicKey) error {
 	if err != nil {
 		return err
 	}
-	if known != nil {
+	if known.hasHost() {
 		k.use(known)
 		return k.checkKnown(key)
 	}
@@ -360,15 +370,8 @@ func (p *Pool) RecordedKeys(ctx context.Context, t Target) ([]string, error) {
 		return nil, err
 	}
 	var all []string
-	for _, key := range known.pins {
+	for _, key := range slices.Concat(known.pins, known.entries.keys) { // an authority signs the keys of many hosts
 		all = append(all, fingerprint(key))
-	}
-	if known.db != nil {
-		for _, key := range known.db.HostKeys(known.address) {
-			if !key.Cert { // an authority signs the keys of many hosts
-				all = append(all, fingerprint(key))
-			}
-		}
 	}
 	return all, nil
 }
@@ -407,13 +410,10 @@ func (p *Pool) askForKey(ctx context.Context, r route) (HostKey, error) {
 		return HostKey{}, err
 	}
 	algorithms := preferredAlgorithms()
-	if len(known.want) > 0 {
-		algorithms = slices.DeleteFunc(algorithms, func(a string) bool { return !slices.Contains(known.algorithms, a) })
-		for _, a := range known.algorithms { // for certificates
-			if !slices.Contains(algorithms, a) {
-				algorithms = append(algorithms, a)
-			}
-		}
+	if len(known.pins) > 0 {
+		algorithms = hostEntries{keys: known.pins}.usable(slices.Concat(algorithms, known.algorithms))
+	} else if known.entries.hasHost() {
+		algorithms = known.algorithms
 	}
 	key, err := p.readHostKey(ctx, r.settings, through, algorithms)
 	status := KeyNew
@@ -428,7 +428,7 @@ func (p *Pool) askForKey(ctx context.Context, r route) (HostKey, error) {
 		status = KeyPinned
 	case len(known.pins) > 0:
 		status = KeyChanged
-	case known.db != nil:
+	case known.entries.hasHost():
 		status = KeyKnown
 		if err = known.checkKnown(key); errors.As(err, new(*HostKeyError)) {
 			status, err = KeyChanged, nil
@@ -486,35 +486,35 @@ func (r *rememberedKeys) read() ([]byte, error) {
 
 // add remembers the key of a host. If there is already a key for the host, it returns the
 // known keys instead. After an error, the file may end with half a line, which is ignored.
-func (r *rememberedKeys) add(address string, key ssh.PublicKey) (known *knownhosts.HostKeyDB, err error) {
+func (r *rememberedKeys) add(address string, key ssh.PublicKey) (known hostEntries, err error) {
 	line := []byte(knownhosts.Line([]string{address}, key) + "\n")
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	text := r.text
 	if r.path != "" {
 		if err := os.MkdirAll(filepath.Dir(r.path), 0o700); err != nil {
-			return nil, fmt.Errorf("remembering the host key of %s: %w", address, err)
+			return known, fmt.Errorf("remembering the host key of %s: %w", address, err)
 		}
 		lock := flock.New(r.path + ".lock")
 		if err := lock.Lock(); err != nil {
-			return nil, fmt.Errorf("locking %s: %w", r.path, err)
+			return known, fmt.Errorf("locking %s: %w", r.path, err)
 		}
 		defer func() { err = errors.Join(err, lock.Close()) }()
 		if text, err = readKnownHosts([]string{r.path}); err != nil {
-			return nil, err
+			return known, err
 		}
 	}
-	if known, err = parseKnownHosts(text, ""); err != nil || hasHost(known, address) {
-		return known, err
+	if known = entriesFor(text, address); known.hasHost() {
+		return known, nil
 	}
 	if r.path == "" {
 		r.text = append(r.text, line...)
-		return nil, nil
+		return known, nil
 	}
 	if err := appendSynced(r.path, line); err != nil {
-		return nil, fmt.Errorf("remembering the host key of %s: %w", address, err)
+		return known, fmt.Errorf("remembering the host key of %s: %w", address, err)
 	}
-	return nil, nil
+	return known, nil
 }
 
 // appendSynced appends a line to a file, after half a line if the file ends with one.
@@ -554,38 +554,4 @@ func readKnownHosts(files []string) ([]byte, error) {
 		text.WriteByte('\n')
 	}
 	return text.Bytes(), nil
-}
-
-// parseKnownHosts returns the keys in the text, or nil if there are none. With the marker
-// "revoked" it returns only the revoked keys, and otherwise all others. Like ssh, it skips
-// lines that it cannot read, such as an unknown key type. x/crypto would refuse the file.
-func parseKnownHosts(text []byte, marker string) (*knownhosts.HostKeyDB, error) {
-	var good bytes.Buffer
-	for line := range bytes.Lines(text) {
-		line = bytes.TrimSpace(line)
-		found, _, _, _, _, err := ssh.ParseKnownHosts(line)
-		if err != nil || (found == "revoked") != (marker == "revoked") {
-			continue
-		}
-		line = bytes.TrimPrefix(line, []byte("@revoked"))
-		good.Write(line)
-		good.WriteByte('\n')
-	}
-	if good.Len() == 0 {
-		return nil, nil
-	}
-	f, err := os.CreateTemp("", "known_hosts") // NewDB reads only files
-	if err != nil {
-		return nil, fmt.Errorf("reading known hosts: %w", err)
-	}
-	defer os.Remove(f.Name())
-	_, err = f.Write(good.Bytes())
-	if err := errors.Join(err, f.Close()); err != nil {
-		return nil, fmt.Errorf("reading known hosts: %w", err)
-	}
-	db, err := knownhosts.NewDB(f.Name())
-	if err != nil {
-		return nil, fmt.Errorf("reading known hosts: %w", err)
-	}
-	return db, nil
 }

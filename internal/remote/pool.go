@@ -34,6 +34,10 @@ type Config struct {
 	Person *Person
 	// Logins limits the simultaneous logins. By default, the pool has a limit of its own.
 	Logins *Logins
+	// Nodes gives a jump host that is a node the address, login and pinned key of that node. It may be nil.
+	Nodes Nodes
+	// NodePool is the pool that has Nodes and their OpenSSH configuration, if that is not this pool.
+	NodePool *Pool
 
 	// DialTimeout limits the TCP connection (default 15 s), unless ConnectTimeout is
 	// configured. HandshakeTimeout limits the key exchange and the login (default 30 s), and
@@ -86,6 +90,7 @@ type Pool struct {
 	closed    bool
 	nextDial  map[string]time.Time
 	jumpHosts map[string]*shared[*Conn]
+	nodes     map[string]*shared[map[string]Node] // by need
 	refused   map[string]error
 	conns     map[*Conn]struct{}
 	answers   map[string]*shared[map[string][]string] // of "ssh -G", by arguments
@@ -100,6 +105,7 @@ func NewPool(cfg Config) *Pool {
 		keys:      &rememberedKeys{path: cfg.KnownHosts},
 		nextDial:  make(map[string]time.Time),
 		jumpHosts: make(map[string]*shared[*Conn]),
+		nodes:     make(map[string]*shared[map[string]Node]),
 		refused:   make(map[string]error),
 		conns:     make(map[*Conn]struct{}),
 		answers:   make(map[string]*shared[map[string][]string]),

@@ -40,7 +40,8 @@ func Starting(err error) bool {
 
 // MayBeNew reports whether the first login to a new machine may have failed only because it is still starting. Unless its host key is pinned, the machine has no key to change to.
 func (t Target) MayBeNew(err error) bool {
-	return Starting(err) && (t.HostKey != "" || !errors.As(err, new(*HostKeyError)))
+	key, isAboutKey := errors.AsType[*HostKeyError](err) // it may be the key of a jump host
+	return Starting(err) && (t.HostKey != "" || !isAboutKey || key.isPinned)
 }
 
 // LoginPause keeps attempts below the six connections in 30 seconds at which "ufw limit" blocks a client. It counts a blocked one twice.

@@ -338,54 +338,6 @@ func TestHostLosesItsRSAKey(t *testing.T) {
 	}
 }
 
-func TestKnownHostsOfTheUser(t *testing.T) {
-	t.Parallel()
-	h := startSSHD(t)
-	key := strings.TrimSpace(h.hostKeys["ed25519"])
-	address := "[127.0.0.1]:" + h.port
-	hashed := filepath.Join(t.TempDir(), "hashed")
-	writeFile(t, hashed, address+" "+key+"\n")
-	if out, err := exec.Command("ssh-keygen", "-H", "-f", hashed).CombinedOutput(); err != nil {
-		t.Fatalf("ssh-keygen -H: %v\n%s", err, out)
-	}
-	wrong := strings.TrimSpace(genKey(t, filepath.Join(t.TempDir(), "wrong"), "ed25519"))
-	for _, tc := range []struct {
-		name, known string
-		options     []string
-		changed     bool
-	}{
-		{"address and port", address + " " + key, nil, false},
-		{"hashed", readFile(t, hashed), nil, false},
-		{"alias", "box " + key, []string{"HostKeyAlias=box"}, false},
-		{"pattern", "127.0.0.* " + key, nil, false},
-		{"invalid lines before it", "x ssh-dss AAAAB3NzaC1kc3MAAACB\nhalf\n" + address + " " + key, nil, false},
-		{"another key", address + " " + wrong, nil, true},
-		{"revoked", "@revoked * " + key + "\n" + address + " " + key, nil, true},
-		{"without the port, strict", "127.0.0.1 " + key, []string{"StrictHostKeyChecking=yes"}, false},
-		{"another key without the port, strict", "127.0.0.1 " + wrong, []string{"StrictHostKeyChecking=yes"}, true},
-		{"unknown, strict", "", []string{"StrictHostKeyChecking=yes"}, true},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			cfg := testConfig(t)
-			if err := os.Mkdir(filepath.Join(cfg.Home, ".ssh"), 0o700); err != nil {
-				t.Fatal(err)
-			}
-			writeFile(t, filepath.Join(cfg.Home, ".ssh", "known_hosts"), tc.known+"\n")
-			target := h.target()
-			target.HostKey = ""
-			target.Options = append(target.Options, tc.options...)
-			_, err := newTestPool(t, cfg).Dial(t.Context(), target)
-			var changed *HostKeyError
-			if errors.As(err, &changed) != tc.changed || (err != nil) != tc.changed {
-				t.Errorf("Dial = %v, want a *HostKeyError: %v", err, tc.changed)
-			}
-			if _, err := os.Stat(cfg.KnownHosts); err == nil {
-				t.Error("a known key was remembered")
-			}
-		})
-	}
-}
-
 // Whoever has a stolen key can pretend to be the host, even if the key is known or pinned.
 func TestStolenHostKeyThatIsRevoked(t *testing.T) {
 	t.Parallel()

@@ -120,7 +120,7 @@ func NewDraft(ctx context.Context, o Options, file *File) (*Draft, error) {
 			}
 		case from.notNixOS, file.deploys(from.conf), file.deploys(nix.NodeConf(systemsOutput, name)): // or under another name
 			d.disabled = append(d.disabled, name)
-		case from.unread != nil && !errors.Is(from.unread, errNotSelected):
+		case from.unread != nil && !errors.Is(from.unread, ErrNotSelected):
 			broken[name] = from.unread
 		case from.unread == nil && !slices.Contains(systems, name) && client.IsOtherProfile(ctx, l.setup.Dir, from.conf):
 			o.Events.Warn("init", name+": left out, because it has no NixOS system")

@@ -45,7 +45,8 @@ const (
 	lastGoodOrFail
 )
 
-var errNotSelected = errors.New("its settings were not read, because it is not selected")
+// ErrNotSelected is the SetupNode.Unread of a node that Need does not select.
+var ErrNotSelected = errors.New("its settings were not read, because it is not selected")
 
 // stringList is a list of strings, or a single string.
 type stringList []string
@@ -225,7 +226,7 @@ func (r *flakeReader) nodes(doc document, policies map[string]Broken) (map[strin
 			if doc.Nodes[name].disabled() || !nameForm.MatchString(name) {
 				continue
 			}
-			n := &flakeNode{conf: nix.NodeConf(set.ref, name), unread: errNotSelected}
+			n := &flakeNode{conf: nix.NodeConf(set.ref, name), unread: ErrNotSelected}
 			if policy, needed := policies[name]; needed {
 				if n = r.node(set, name, policy); n.unread != nil && (policy == Fail || policy == lastGoodOrFail) {
 					failures[name] = n.unread
@@ -253,7 +254,7 @@ func (r *flakeReader) deferFailures(doc document, nodes map[string]*flakeNode, f
 	awaits := func(name string) bool {
 		n := cmp.Or(nodes[name], &flakeNode{})
 		return r.machines[name].Host+doc.Nodes[name].Host == "" && (n.ssh.Host == "" || n.ssh.Host == name) &&
-			!doc.Nodes[name].disabled() && !n.notNixOS && !errors.Is(n.unread, errNotSelected) &&
+			!doc.Nodes[name].disabled() && !n.notNixOS && !errors.Is(n.unread, ErrNotSelected) &&
 			(n.ssh.Host != "" || !isLocal(doc.Nodes[name], n))
 	}
 	if doc.Machines == "" || !slices.ContainsFunc(slices.Concat(tfhosts.SortedNames(nodes), tfhosts.SortedNames(doc.Nodes)), awaits) {

@@ -153,7 +153,7 @@ func (c *Connections) pool(file string) *remote.Pool {
 			config = localPath(file, c.cfg.Home, c.cfg.Dir)
 		}
 		p = remote.NewPool(remote.Config{
-			KnownHosts: c.cfg.KnownHosts, OnlyKnownHosts: true, ConfigFile: config, Home: c.cfg.Home,
+			KnownHosts: c.cfg.KnownHosts, OnlyKnownHosts: true, ConfigFile: config, Home: c.cfg.Home, NodePool: c.cfg.NodePool,
 			Events: c.cfg.Events, Person: c.cfg.Person, Logins: c.cfg.Logins, DialTimeout: dialTimeout,
 		})
 		c.pools[file] = p
@@ -216,6 +216,7 @@ func (c *Connections) reachLocked(l login) (*remote.Pool, remote.Target) {
 		target.User = node.Target.User
 	}
 	target.Absent = node.Target.Absent
+	target.Node = node.Target.Node
 	target.KeyFile = cmp.Or(target.KeyFile, node.Target.KeyFile)
 	target.HostKey = cmp.Or(target.HostKey, node.Target.HostKey)
 	if len(target.Become.Argv) == 0 {

@@ -34,6 +34,8 @@ type RuntimeConfig struct {
 	// Node returns the node of the setup with this address, if there is one. What the ssh block of a step does not set
 	// is taken from that node. Nil means that there are no nodes.
 	Node func(host string, port int64, jumps []string) (Node, bool)
+	// NodePool finds the jump hosts that are nodes. It can be nil.
+	NodePool *remote.Pool
 	// Nodes are those of the setup. A removal can try their users and keys on a host that has left the configuration.
 	Nodes []tfhosts.Node
 	// Machines are those of the setup. A step without a host_key uses the one of the machine at its address.

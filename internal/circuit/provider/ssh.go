@@ -28,7 +28,7 @@ func sshBlock() *steps.Type {
 		{Name: "user", Type: steps.String, Doc: "User to log in as. Required, unless ssh_config_file sets it."},
 		{Name: "private_key_file", Type: steps.String, Doc: "Private key to log in with. By default, the keys of the agent and the default key files are used. Only the path is stored, never the key."},
 		{Name: "host_key", Type: steps.String, Doc: `Public key that the host must have: "ssh-ed25519 AAAA…". By default, the key must be in known_hosts, and unknown hosts are refused.`},
-		{Name: "jump_hosts", Type: steps.StringList, Doc: "Hosts to connect through, in this order: \"[USER@]ADDRESS[:PORT]\". The key of each is checked."},
+		{Name: "jump_hosts", Type: steps.StringList, Doc: "Hosts to connect through, in this order: \"[USER@]ADDRESS[:PORT]\". The key of each is checked. The name or address of a node stands for that node, with its login and host key."},
 		{Name: "ssh_config_file", Type: steps.String, Doc: "OpenSSH configuration file, which is read for each connection. Settings in this block take precedence. Other users must not be able to write the file. By default, no file is read."},
 		{Name: "become", Type: steps.Bool, Doc: "Run everything as root."},
 		{Name: "become_method", Type: steps.String, Doc: `Program to become root with: "sudo" (the default) or "doas".`},
