@@ -11,7 +11,7 @@
 //	LOCK, UNLOCK   /state/PROJECT/NAME                or POST, DELETE …/lock
 //	DELETE         /state/PROJECT/NAME?ID=LOCK        marks the state as deleted
 //	GET            /state/PROJECT/NAME/lock           the holder, or 204
-//	GET            /state/PROJECT/NAME/versions       a list, newest first
+//	GET            /state/PROJECT/NAME/versions       serial, digest, size and time of each, newest first
 //	GET            /state/PROJECT/NAME/versions/SERIAL
 //	GET            /healthz                           200 if the server runs; no login
 //	GET            /readyz                            200 if states can be stored; no login

@@ -39,7 +39,7 @@ func TestAStateReplacesOnlyItsBase(t *testing.T) {
 		"removed here, and changed there": {base: "1 a b", ours: "2 b=2", stored: "2 a=3", want: diverged, merged: "2 a=3 b=2"},
 		"both created it":                 {base: "1", ours: "4 a=2", stored: "2 a=3", want: diverged, merged: "2 a=3", contested: "x.a"},
 		"a backup removes nothing":        {base: "2 a b", ours: "3 a b", stored: "2 a c", want: diverged, merged: "2 a b c"},
-		"a lower serial is no reason":     {base: "3 a=2", ours: "3 a=2", stored: "1 a", want: diverged, merged: "1 a", contested: "x.a"},
+		"the serial decides no entry":     {base: "3 a=2", ours: "3 a=2", stored: "1 a", want: diverged, merged: "1 a", contested: "x.a"},
 		"a removal without a base":        {ours: "3 a", stored: "2 a b", want: diverged, merged: "2 a b"},
 	} {
 		t.Run(name, func(t *testing.T) {
