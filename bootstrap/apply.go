@@ -71,6 +71,7 @@ func (r *run) proposeAndApply(ctx context.Context, scope fleet.Scope) error {
 			return r.endFirstCycle(ctx, out, p) // [wait], [migrate], [cycle 2/2]
 		})
 		if !isRenewed {
+			r.warnOfLateFiles(ctx, p)
 			return err
 		}
 		if scope, earlier, err = r.rest(ctx, out, p, stages[0].Kind == schedule.Machines); err != nil {
@@ -86,6 +87,11 @@ type approved struct {
 	due      proposal.Due
 }
 
+// followsResources reports whether the run has just applied its first stage, which has changed no machine. a may be nil.
+func (a *approved) followsResources() bool {
+	return a != nil && a.due.AfterMachines && len(a.proposal.Machines) == 0
+}
+
 // hasShown reports whether p is only what is left of an approved proposal after its first stage. a may be nil.
 func (a *approved) hasShown(p *proposal.Proposal) bool {
 	return a.hasShownGraph(p) && len(a.proposal.Note().Check(p)) == 0
@@ -93,14 +99,13 @@ func (a *approved) hasShown(p *proposal.Proposal) bool {
 
 // hasShownGraph is hasShown for a proposal that has no keys and reboots yet.
 func (a *approved) hasShownGraph(p *proposal.Proposal) bool {
-	isSimpleRest := a != nil && a.due.AfterMachines && len(a.proposal.Machines) == 0
-	return isSimpleRest && len(a.proposal.Check(p, proposal.Due{Changes: a.due.Changes}).All()) == 0
+	return a.followsResources() && len(a.proposal.Check(p, proposal.Due{Changes: a.due.Changes}).All()) == 0
 }
 
 // needsNoteCheck reports whether the next proposal must have the keys and reboots of a saved plan. It need not after new machines, or after
 // some hosts were changed. a is nil before the first proposal.
 func (a *approved) needsNoteCheck() bool {
-	return a == nil || a.due.IsStale || a.due.AfterMachines && len(a.proposal.Machines) == 0
+	return a == nil || a.due.IsStale || a.followsResources()
 }
 
 // beginApply connects OpenTofu, and returns the whole scope of the run.
@@ -123,8 +128,8 @@ func (r *run) beginApply(ctx context.Context, scope fleet.Scope) (_ fleet.Scope,
 			return scope, err
 		}
 	}
-	if scope.Only != nil && scope.Updates() && r.tofu.MayWriteFiles() {
-		r.env.Events.Notice("a selection of hosts leaves out your own resources, so the files that they write stay as they are")
+	if err := r.checkSelectedFiles(ctx, scope); err != nil {
+		return scope, err
 	}
 	if scope, err = r.selector().WithRedeploys(ctx, scope); err != nil {
 		return scope, err

@@ -53,6 +53,9 @@ func (r *run) buildAndShow(ctx context.Context, p *proposal.Proposal, stages []s
 	if err != nil || earlier.hasShown(p) {
 		return stages, err
 	}
+	if earlier.followsResources() {
+		r.env.Events.Notice("your resources have changed; this is the new plan for the hosts")
+	}
 	if err := r.env.Display.Plan(r.planOutput(), table); err != nil {
 		return nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/selection"
 	"fediversity.eu/tf-hosts/bootstrap/state"
 	"fediversity.eu/tf-hosts/bootstrap/systems"
@@ -44,6 +45,25 @@ func (r *run) evaluationFailure(missing []string) error {
 // deploys reports whether the verb deploys, or plans to deploy, the nodes of a scope.
 func (req *Request) deploys(scope fleet.Scope) bool {
 	return (req.Verb.Name == "apply" || req.Verb.Name == "plan") && scope.Updates()
+}
+
+// checkDespiteFlake returns the error of a broken nodes_from if a proposal needs a node after all. Nodes without last good settings are missing
+// in the variable "nodes", or have a placeholder, which must not reach a firewall or a DNS record.
+func (r *run) checkDespiteFlake(ctx context.Context, p *proposal.Proposal) error {
+	if r.loaded.Broken == nil || !p.Scope.Updates() {
+		return nil
+	}
+	stored, err := r.session.StoredNodes(ctx)
+	if err != nil {
+		return err
+	}
+	names := tfhosts.SortedNames(r.nodes)
+	lacksNodes := len(r.nodes.Only(tfhosts.SortedNames(stored))) < len(stored)
+	needsNode := func(c proposal.Change) bool { return c.Kind == proposal.System || c.Placeholder(names) != "" }
+	if slices.ContainsFunc(p.Pending(), needsNode) || lacksNodes && r.tofu.MayReadNodes() {
+		return r.loaded.Broken
+	}
+	return nil
 }
 
 // deployable returns the nodes that a scope can deploy. Only a plan knows which of them a target depends on, or an exclusion leaves.

@@ -192,14 +192,20 @@ func (r *run) withoutMissing(ctx context.Context, out *rollout.Rollout, p *propo
 			}
 		}
 	}
-	// After a failure, a plan of steps or resources would try the failed resources again.
+	graph, err := r.session.Graph(ctx)
+	if err != nil {
+		return scope, nil, err
+	}
+	waits := p.AfterFailedResources(out.Progress.Applied, graph)
+	mayLackMachine := m.Failure != nil && len(p.Machines)+len(p.Updates) > 0
 	isReady := func(c proposal.Change) bool {
 		if c.Component == proposal.NodesComponent {
 			_, isDeferred := m.Deferred[c.Host]
 			return !isDeferred && (m.Failure == nil || slices.Contains(ready.Only.Nodes, c.Host))
 		}
 		_, isMissing := missing[c.Host]
-		return !isMissing && m.Failure == nil && c.Placeholder(m.Awaiting()) == ""
+		hasResources := !mayLackMachine && !waits[c.Component]
+		return !isMissing && hasResources && c.Placeholder(m.Awaiting()) == ""
 	}
 	for _, host := range proposal.HostsOf(proposal.Where(due, func(c proposal.Change) bool { return c.Part().HasSteps() && !isReady(c) })) {
 		v, isMissing := missing[host]
@@ -208,12 +214,7 @@ func (r *run) withoutMissing(ctx context.Context, out *rollout.Rollout, p *propo
 		}
 		r.addHostVerdict(host, v)
 	}
-	s := proposal.Selecting{Changes: proposal.Where(p.Changes, func(c proposal.Change) bool { return c.InGraph() && isReady(c) }), Applied: out.Progress.Applied, KeepsMachines: true}
-	if proposal.NeedsGraph(s.Changes) {
-		if s.Graph, err = r.session.Graph(ctx); err != nil {
-			return scope, nil, err
-		}
-	}
+	s := proposal.Selecting{Changes: proposal.Where(p.Changes, func(c proposal.Change) bool { return c.InGraph() && isReady(c) }), Applied: out.Progress.Applied, KeepsMachines: true, Graph: graph}
 	isMachine := p.MachineResources(s.Graph)
 	s.Changes = proposal.Where(s.Changes, func(c proposal.Change) bool { return !slices.Contains(isMachine, c.Component) })
 	return scope.With(p.Select(s)), proposal.Where(due, isReady), nil

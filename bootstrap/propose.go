@@ -39,6 +39,9 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	if err := r.proposeMachines(ctx, p); err != nil {
 		return nil, err
 	}
+	if err := r.checkDespiteFlake(ctx, p); err != nil {
+		return nil, err
+	}
 	if err := checkGraph(r, p, r.machines.Awaiting()); err != nil {
 		return nil, err
 	}
@@ -67,6 +70,9 @@ func (r *run) propose(ctx context.Context, scope fleet.Scope, earlier *approved)
 	}
 	if err := r.putResourcesFirst(ctx, p); err != nil {
 		return nil, err
+	}
+	if r.machines.Failure != nil && earlier.followsResources() && len(earlier.proposal.Note().Check(p)) > 0 {
+		return nil, errors.New("no host was changed, because a resource has failed, and a key now differs from the plan")
 	}
 	if r.args.savedPlan != "" && earlier.needsNoteCheck() {
 		return p, checkSavedNote(r, p)
@@ -156,9 +162,6 @@ func checkGraph(r *run, p *proposal.Proposal, awaiting []string) error {
 		if err := r.state.CheckPlan(p.Plan); err != nil {
 			return err
 		}
-	}
-	if r.loaded.Broken != nil && p.Scope.Updates() && len(p.Of(proposal.System)) > 0 { // a node that is not known would leave the state
-		return r.loaded.Broken
 	}
 	if r.req.Verb.Name == "plan" {
 		return nil

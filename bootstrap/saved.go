@@ -35,6 +35,9 @@ func (r *run) endPlan(p *proposal.Proposal, stages []schedule.Stage) error {
 		r.env.Events.WarnAbout("", "an apply would stop: "+why, hint)
 	}
 	if r.args.out != "" && tofudir.IsFile(r.args.out) {
+		if p.WritesFirst() && len(p.Machines) == 0 {
+			r.env.Events.Notice("if more changes follow, the apply of this saved plan stops after your resources, and asks for a new plan")
+		}
 		note := p.Note()
 		note.Version = r.req.Origin.Version
 		note.Skipped = r.report.Skipped

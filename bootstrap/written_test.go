@@ -1,6 +1,9 @@
 package bootstrap
 
 import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -67,4 +70,30 @@ func TestSlowVerbsEvaluateOnlyWhatTheyCanDeploy(t *testing.T) {
 	e.expect("prod.app0", "apply", "-exclude=prod.app1")
 	e.expect("", "refresh")
 	e.expect("", "destroy", "-auto-approve")
+}
+
+func TestMissingPaths(t *testing.T) {
+	for _, message := range []string{
+		"getting status of '/nix/store/0-source/keys/deploy.pub': No such file or directory",
+		"path '/nix/store/0-source/keys/deploy.pub' does not exist",
+		`Path 'keys/deploy.pub' in the repository "/p" is not tracked by Git`,
+	} {
+		if got := missingPaths(errors.New("while evaluating 'deploy'\nerror: " + message)); len(got) != 1 || got[0] != "keys/deploy.pub" {
+			t.Errorf("%s: %q", message, got)
+		}
+	}
+}
+
+func TestOutdatedWriter(t *testing.T) {
+	dir := t.TempDir()
+	state := fmt.Appendf(nil, `{"resources":[{"mode":"managed","type":"local_file","name":"k","instances":[{"attributes":{"filename":"../token","content_sha256":"%x"}}]}]}`,
+		sha256.Sum256([]byte("new")))
+	for content, want := range map[string]string{"new": "", "old": "local_file.k"} {
+		if err := os.WriteFile(dir+"/token", []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got := outdatedWriter(state, dir+"/infra", dir+"/token"); got != want {
+			t.Errorf("the %s content: %q, want %q", content, got, want)
+		}
+	}
 }

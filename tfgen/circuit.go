@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,7 +29,7 @@ type CircuitOptions struct {
 	Up string
 	// Root replaces path.root. The default is the directory of the file.
 	Root string
-	// MayLackFiles is for plans that leave out all steps. OpenTofu still checks their arguments, and would fail for a missing file.
+	// MayLackFiles is for plans that leave out or destroy all steps. OpenTofu still checks their arguments, and would fail for a missing file.
 	MayLackFiles bool
 	// Called means that this is not the root module, so it cannot configure the provider.
 	Called bool
@@ -180,10 +181,12 @@ func (c *compiler) attribute(w *writer, name string, nameRange language.Range, e
 	from := w.from
 	w.from = nameRange
 	w.gen("  " + name + " = ")
-	c.orUnknown(w, strings.Contains(e.Src, "file"), func() { w.splice(e, c.edits(e, m)) })
+	c.orUnknown(w, readsFile.MatchString(e.Src), func() { w.splice(e, c.edits(e, m)) })
 	w.gen("\n")
 	w.from = from
 }
+
+var readsFile = regexp.MustCompile(`file\w*\s*\(`)
 
 // orUnknown writes an expression. With MayLackFiles, one that may read a file is unknown if it fails.
 func (c *compiler) orUnknown(w *writer, mayRead bool, write func()) {

@@ -75,6 +75,7 @@ func (p *Proposal) Check(now *Proposal, due Due) (d Differences) {
 			d.Foreign = append(d.Foreign, c.Address)
 		case wasShown && c.isWithin(shown, revisions, p.Scope.Destroy):
 		case wasShown && c.Action == shown.Action && p.readsClock(c):
+		case !wasShown && c.Kind == Step && due.FollowsFiles && len(d.Edited) == 0: // as with for_each over files
 		case wasShown && mayFollowMachine(shown) && !c.losesMoreThan(shown):
 		default:
 			d.Changed = append(d.Changed, c.Address)
@@ -110,8 +111,8 @@ func (p *Proposal) readsClock(c Change) bool {
 	return reflect.DeepEqual(c.Before, shown.Before) && withoutTimes(c.After) == withoutTimes(shown.After)
 }
 
-// dateAndTime matches a time such as 2026-12-31T15:04:05Z or 20261231150405.
-var dateAndTime = regexp.MustCompile(`20\d\d-?\d\d-?\d\d[T _-]?[\d:-]{4,8}`)
+// dateAndTime matches a time such as 2026-12-31T15:04:05Z, 20261231150405 or 15:04.
+var dateAndTime = regexp.MustCompile(`20\d\d-?\d\d-?\d\d[T _-]?[\d:-]{4,8}|\b\d\d:\d\d(:\d\d)?\b`)
 
 func (c Change) key() string { return c.Address + " " + c.Deposed }
 

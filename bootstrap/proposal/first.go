@@ -76,7 +76,7 @@ func (c Change) comesLater() bool { return c.Kind == Resource && c.IsPending() &
 // ScopeOfWriters narrows a proposal of WithoutHosts to the resources that may write files, and what they depend on. awaiting are the nodes
 // without an address. ok is false if there are no such resources.
 func (p *Proposal) ScopeOfWriters(graph tofu.Graph, awaiting []string) (scope fleet.Scope, ok bool) {
-	p.putFirst(graph, func(c Change) bool { return p.MayWrite(c) && c.Placeholder(awaiting) == "" })
+	p.putFirst(graph, func(c Change) bool { return (p.MayWrite(c) || c.Triggered) && c.Placeholder(awaiting) == "" }) // a later plan has no trigger
 	scope = p.Scope
 	for _, c := range Where(p.Changes, Change.comesLater) {
 		scope.Excludes = append(slices.Clip(scope.Excludes), c.Address)
@@ -116,6 +116,23 @@ func (c Change) removesSomething() bool {
 // WritesFirst reports whether the stage of machines may write files, so that the hosts may get more than the proposal shows.
 func (p *Proposal) WritesFirst() bool {
 	return slices.ContainsFunc(p.Of(Resource), func(c Change) bool { return (c.GoesFirst || len(p.Machines) > 0) && p.MayWrite(c) })
+}
+
+// AfterFailedResources returns the components that cannot be planned without trying a resource of the first stage again. applied has the
+// addresses that have succeeded.
+func (p *Proposal) AfterFailedResources(applied map[string]bool, graph tofu.Graph) map[string]bool {
+	var failed []string
+	for _, c := range Where(p.Changes, func(c Change) bool { return c.GoesFirst && !applied[c.Address] }) {
+		failed = append(failed, c.Component)
+	}
+	waits := map[string]bool{}
+	for _, c := range p.Changes {
+		needed := graph.Needs(tofu.WithoutKeys(c.ResourceAddress()))
+		if slices.ContainsFunc(failed, func(resource string) bool { return needed[resource] || resource == c.Component }) {
+			waits[c.Component] = true
+		}
+	}
+	return waits
 }
 
 // Repeats returns the resources of the user that the proposal would change again, although a run has begun them. A trigger such as

@@ -46,6 +46,17 @@ func TestWhichResourcesGoFirst(t *testing.T) {
 	}
 }
 
+func TestOnlyDependentsWaitForAFailedResource(t *testing.T) {
+	change := func(component, resource string) Change {
+		return Change{Component: component, GoesFirst: component == resource, Change: tofu.Change{Address: resource, Resource: resource}}
+	}
+	p := &Proposal{Changes: []Change{change("x.bad", "x.bad"), change("x.good", "x.good"), change("circuit.a", "s.a"), change("circuit.b", "s.b")}}
+	waits := p.AfterFailedResources(map[string]bool{"x.good": true}, tofu.Graph{"s.a": {"x.bad"}, "s.b": {"x.good"}})
+	if len(waits) != 2 || !waits["x.bad"] || !waits["circuit.a"] {
+		t.Errorf("these wait: %v", waits)
+	}
+}
+
 func TestTheTimeOfAPlanIsNoDifference(t *testing.T) {
 	approved := planOf(t, Resource, `update {} {"at":"2026-01-01T10:00:00Z","size":1}`)
 	approved.Plan.Texts = []string{"at = plantimestamp()"}

@@ -107,7 +107,7 @@ func (c Change) Placeholder(awaiting []string) string {
 // ScopeOfMachines returns the scope of the stage of machines. It has no node, no step, and nothing with the placeholder of a node that
 // awaits its machine. Targeting the machines instead would miss their routes and firewalls.
 func (p *Proposal) ScopeOfMachines(awaiting []string) fleet.Scope {
-	if !p.Scope.HasResources() {
+	if len(p.Machines) == 0 && p.Scope.IsLimited() {
 		return p.scopeOf(Where(p.Changes, func(c Change) bool { return c.GoesFirst }))
 	}
 	except := map[string]bool{NodesComponent: true}

@@ -144,7 +144,7 @@ func (s *Session) Connect(ctx context.Context) (err error) {
 		return nil
 	}
 	s.tofu.Disconnect()
-	w := tofudir.Graph{Upgrade: s.cfg.Upgrade, RefreshesAll: s.cfg.RefreshesAll, NodesInPlan: s.nodesInPlan, MayLackFiles: s.lacksHosts}
+	w := tofudir.Graph{Upgrade: s.cfg.Upgrade, RefreshesAll: s.cfg.RefreshesAll, NodesInPlan: s.nodesInPlan, MayLackFiles: s.lacksHosts || s.cfg.Verb.Name == "destroy"}
 	if w.Nodes, err = s.nodes.Entries(); err != nil {
 		return err
 	}

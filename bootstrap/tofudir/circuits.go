@@ -91,6 +91,9 @@ func (w *Dir) MayStoreNodes() bool {
 	return w.mentions(nodesVariable) && w.mentions(nodesResource)
 }
 
+// MayReadNodes reports whether the user's files may read the variable of the nodes.
+func (w *Dir) MayReadNodes() bool { return w.mentions(nodesVariable) }
+
 // MayReadSystems reports whether the user's files may read the config identities of nodes from their variable.
 func (w *Dir) MayReadSystems() bool { return w.mentions(nodesVariable) && w.mentions(identityField) }
 

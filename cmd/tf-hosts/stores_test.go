@@ -253,7 +253,7 @@ func TestSlowCredentialsThatOpenTofuGets(t *testing.T) {
 		if user, password, _ := r.BasicAuth(); user != testUser || password != testPassword {
 			t.Errorf("the other server gets the login of %q", user)
 		}
-		fmt.Fprint(w, `{"version": 4, "serial": 1, "lineage": "n", "outputs": {"o": {"type": "string", "value": "ten"}}}`)
+		_, _ = fmt.Fprint(w, `{"version": 4, "serial": 1, "lineage": "n", "outputs": {"o": {"type": "string", "value": "ten"}}}`)
 	}))
 	defer other.Close()
 	p := newProject(t, `-- main.tf --
