@@ -125,7 +125,11 @@ func (h *Host) Cut(ctx context.Context) error {
 
 // Restore ends a Cut.
 func (h *Host) Restore(ctx context.Context) error {
-	_, err := command(ctx, "ip", "link", "set", h.net.Link, "up")
+	if _, err := command(ctx, "ip", "link", "set", h.net.Link, "up"); err != nil {
+		return err
+	}
+	// If the last ARP request was sent during the cut, the next connection would fail with it.
+	_, err := command(ctx, "ip", "neighbour", "flush", "to", h.Addr(), "nud", "incomplete")
 	return err
 }
 
