@@ -232,7 +232,7 @@ func (t *Tree) backends(m *called) (problems language.Diagnostics) {
 	for _, f := range m.program.Files {
 		for _, item := range f.Items {
 			for _, at := range item.Backends {
-				problems = append(problems, m.program.Diagnose(at, `for http, s3 and pg, the command "init" takes it over; otherwise save the state with "tofu state pull", remove this block, then use the command "state push"`, "tf-hosts decides where the state is stored"))
+				problems = append(problems, m.program.Diagnose(at, `for http, s3 and pg, the command "init" takes it over; otherwise save the state with "tofu state pull", remove this block, then use the command "state push", with "state" or http_backend in the setup file`, "tf-hosts decides where the state is stored"))
 			}
 		}
 	}
