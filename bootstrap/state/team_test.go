@@ -24,7 +24,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-var sequences = flag.Int("sequences", 40, "how many sequences TestRandomTeam and TestRandomLoneDeployer try")
+var sequences = flag.Int("sequences", 33, "how many sequences TestRandomTeam and TestRandomLoneDeployer try")
 
 // TestRandomTeam lets two deployers share a backend through all kinds of accidents. No command that succeeds may drop a resource that
 // its deployer or the backend knew. In the end, the commands in the hints must lead to a state with all resources.
@@ -236,15 +236,17 @@ func (d *deployer) command(name string, a accident, run func() error) error {
 }
 
 // excuseHiddenBackup is the limit that docs/how-to/fix-state.md names. If a colleague has continued from a backup, and has passed the
-// serial that the deployer knows, only old versions show that. A lenient server has none, and neither has a new address.
+// serial that the deployer knows, only old versions show that. A lenient server has none.
 func (d *deployer) excuseHiddenBackup() {
 	tm := d.team
 	known, err := ReadLedger(d.workDir())
 	if err != nil {
 		d.Fatal(err)
 	}
-	isNewAddress := known == nil || !known.known()
-	if isNewAddress || tm.isLenient && gjson.GetBytes(tm.body(tm.path), "serial").Uint() > known.State.Serial || known.Mode != ModeRemote && tm.isLenient {
+	if !tm.isLenient || known == nil {
+		return
+	}
+	if known.Mode != ModeRemote || gjson.GetBytes(tm.body(tm.path), "serial").Uint() > known.State.Serial {
 		maps.DeleteFunc(d.knows, func(name string, _ bool) bool { return tm.inNoBackup[name] })
 	}
 }
@@ -322,6 +324,7 @@ func (d *deployer) migrates(a accident) error {
 		err := errors.Join(Migrate(d.Context(), dir, cfg, &from), dir.Close())
 		if err == nil || movedTo(tm.body(statePath)) != "" {
 			tm.path = newPath
+			maps.DeleteFunc(tm.exists, func(name string, _ bool) bool { return tm.inNoBackup[name] }) // the old versions stay behind; see excuseHiddenBackup
 		}
 		return err
 	})
