@@ -62,6 +62,9 @@ func (r *run) proposeAndApply(ctx context.Context, scope fleet.Scope) error {
 			continue
 		}
 
+		if earlier.followsResources() {
+			p.KeepNewHosts(earlier.proposal)
+		}
 		r.copyAhead(ctx, p, schedule.DeployedFirst(stages)) // in the background
 		out := r.newRollout(p, stages)
 		isRenewed, err := out.Apply(ctx, func(stage schedule.Stage) error { // each stage of hosts, until one fails

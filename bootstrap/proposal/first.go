@@ -49,10 +49,52 @@ func (p *Proposal) PutResourcesFirst(graph tofu.Graph) {
 			isStillNeeded[c.Component] = true
 		}
 	}
+	isMachine := p.machinesOfSteps(graph)
 	p.putFirst(graph, func(c Change) bool {
-		mustWait := needs(c, func(address string) bool { return isStillNeeded[address] })
-		return !isLater(c) && (p.MayWrite(c) || !mustWait)
+		mustWait := needs(c, func(address string) bool { return isStillNeeded[address] || isMachine[address] })
+		if isLater(c) || isMachine[c.Component] {
+			return false
+		}
+		return p.MayWrite(c) || !mustWait
 	})
+}
+
+// machinesOfSteps returns the changed resources that may be new machines of steps, without an entry in the file of the machines. They stay in
+// the apply of their steps, which waits until they have booted. A plan in between would not.
+func (p *Proposal) machinesOfSteps(graph tofu.Graph) map[string]bool {
+	var all, withUnknownLogin []string
+	for _, c := range Where(p.Changes, func(c Change) bool { return c.Kind == Step }) {
+		resource := tofu.WithoutKeys(c.ResourceAddress())
+		all = append(all, resource)
+		if c.Unknown["ssh"] == true {
+			withUnknownLogin = append(withUnknownLogin, resource)
+		}
+	}
+	for _, address := range p.Plan.DataSources {
+		if source := tofu.WithoutKeys(address); onHost.MatchString(source) {
+			withUnknownLogin = append(withUnknownLogin, source)
+		}
+	}
+	isNeeded, mayGiveLogin := graph.Needs(all...), graph.Needs(withUnknownLogin...)
+	found := map[string]bool{}
+	for _, c := range p.Of(Resource) {
+		mayKeepAddress := isNeeded[c.Component] && c.Action == "replace" && !p.MayWrite(c)
+		if mayKeepAddress || mayGiveLogin[c.Component] && c.After["filename"] == nil {
+			found[c.Component] = true
+		}
+	}
+	return found
+}
+
+// KeepNewHosts marks the logins of steps as unknown if they were in an earlier proposal, so that their apply still waits for a machine that had
+// to go first.
+func (p *Proposal) KeepNewHosts(earlier *Proposal) {
+	shown := byKey(earlier.Changes)
+	for _, c := range p.Of(Step) {
+		if c.Unknown != nil && shown[c.key()].Unknown["ssh"] == true {
+			c.Unknown["ssh"] = true
+		}
+	}
 }
 
 // putFirst sets GoesFirst for some of the changed resources, and for those that they depend on.

@@ -15,11 +15,13 @@ func TestWhichResourcesGoFirst(t *testing.T) {
 	for name, row := range map[string]struct{ changes, first string }{
 		"those that need no host":          {"x.vm:create x.dns:update x.old:delete x.same:", "x.vm x.dns x.old"},
 		"not those that follow a host":     {"x.after:create x.fact:update x.vm:update", "x.vm"},
-		"a machine whose steps stay":       {"x.vm:replace conn3x_file.s:update", "x.vm"},
+		"what a step only reads":           {"x.vm:create conn3x_file.s:update", "x.vm"},
+		"a new machine of a step":          {"x.vm:create x.dns:create x.new:create conn3x_file.s:create", "x.new"},
+		"a replaced machine of a step":     {"x.vm:replace conn3x_file.s:", ""},
 		"a removed step needs its machine": {"x.vm:replace x.dns:update x.new:create conn3x_file.s:delete", "x.new"},
 		"a later destroy keeps its order":  {"x.old:delete x.after:replace", ""},
 		"a file goes first in any case":    {"x.vm:replace local_file.f:replace conn3x_file.s:delete", "x.vm local_file.f"},
-		"create_before_destroy":            {"x.vm:replace+ conn3x_file.s:update", ""},
+		"create_before_destroy":            {"x.db:replace+ conn3x_file.s:update", ""},
 	} {
 		p := &Proposal{Plan: &tofu.Planned{}}
 		for change := range strings.FieldsSeq(row.changes) {
@@ -29,6 +31,8 @@ func TestWhichResourcesGoFirst(t *testing.T) {
 			switch c.Component {
 			case "conn3x_file.s":
 				c.Kind = Step
+				c.Resource = c.Component
+				c.Unknown = map[string]any{"ssh": c.Action == "create"}
 				c.Before = map[string]any{"on_remove": "delete"}
 			case "local_file.f":
 				c.After = map[string]any{"filename": "f"}

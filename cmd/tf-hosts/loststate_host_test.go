@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -54,7 +53,8 @@ func TestSlowNoStateIsLost(t *testing.T) {
 		if res.code != tfhosts.ExitSalvage {
 			t.Errorf("the apply: exit %d, want 7", res.code)
 		}
-		file := regexp.MustCompile(`/\S+/journal/\S+\.tfstate`).FindString(res.stderr)
+		_, file, _ := strings.Cut(res.stderr, "error: the state in ")
+		file, _, _ = strings.Cut(file, " ")
 		if state, err := os.ReadFile(file); err != nil || !strings.Contains(string(state), system.Drv) {
 			t.Errorf("%q does not hold the state of the apply: %v", file, err)
 		}
