@@ -83,7 +83,8 @@ func (p *Proposal) frozen(s Selecting, needed map[string]bool) []string {
 		isApplied[c.Component] = s.Applied[c.Address] && (soFar || !seen)
 	}
 	return slices.DeleteFunc(tfhosts.SortedNames(needed), func(resource string) bool {
-		if stepResource.MatchString(resource) {
+		isFrozenAlready := p.Scope.Only != nil && slices.Contains(p.Scope.Only.Frozen, resource)
+		if isFrozenAlready || stepResource.MatchString(resource) {
 			return false
 		}
 		return !isApplied[resource] || slices.ContainsFunc(tfhosts.SortedNames(s.Graph.Needs(resource)), stepResource.MatchString)
