@@ -52,7 +52,8 @@ is_undecided() {
 has_open_record() {
 	for candidate in "$COPIES"*; do
 		set -- "${candidate#"$COPIES"}"
-		[ -e "$candidate" ] && ! in_trial "$1" && ! alive "$1" && is_undecided "$1" || continue
+		[ -e "$candidate" ] || continue
+		if in_trial "$1" || alive "$1" || ! is_undecided "$1"; then continue; fi
 		if [ -r "$candidate" ]; then [ -n "$phase" ]; else grep -aqs "^$1 " "$HISTORY"; fi && return
 	done
 	return 1
