@@ -312,7 +312,7 @@ func (r *rig) runAny(verb string, args ...string) outcome {
 // resultsOfAllVerbs runs each verb on a new machine, and returns what it has done and printed. args are for all of them.
 func resultsOfAllVerbs(t *testing.T, r *rig, args ...string) (results []string) {
 	t.Helper()
-	differs := regexp.MustCompile(`.*Refreshing state.*|[0-9a-f]{8}-[0-9a-f-]{27}|"serial": ?\d+|` + regexp.QuoteMeta(r.dir))
+	differs := regexp.MustCompile(`.*Refreshing state.*|\w+ state lock\. .*\n|[0-9a-f]{8}-[0-9a-f-]{27}|"serial": ?\d+|` + regexp.QuoteMeta(r.dir))
 	run := func(code int, command string) outcome {
 		t.Helper()
 		r.work = fmt.Sprint("runner", len(results))
