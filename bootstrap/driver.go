@@ -59,6 +59,8 @@ type DriverConfig struct {
 	Terminal keys.Terminal
 	// OnHistory gets the history of each node that is asked. It may be nil.
 	OnHistory func(node string, entries []tfhosts.HistoryEntry)
+	// FollowsLog is for --verbose; see runner.Config.
+	FollowsLog bool
 	// Fault is for tests: its error fails the named operation on a node.
 	Fault func(op string) error
 
@@ -79,7 +81,7 @@ func NewDriver(cfg DriverConfig) Driver {
 	client := cfg.Nix.WithEvents(cfg.Events)
 	return &sshDriver{
 		Client: client, cfg: cfg,
-		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Answers: cfg.answers, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, HintFlags: cfg.HintFlags, Events: cfg.Events, Fault: cfg.Fault}),
+		Runner: runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Answers: cfg.answers, Sender: cfg.sender, Nix: client, Dir: cfg.Dir, HintFlags: cfg.HintFlags, Events: cfg.Events, FollowsLog: cfg.FollowsLog, Fault: cfg.Fault}),
 		quiet:  runner.New(runner.Config{RunID: cfg.RunID, Dial: cfg.Pool.Dial, Kept: cfg.kept, Answers: cfg.answers, Sender: cfg.sender, Nix: cfg.Nix.WithEvents(nil), Dir: cfg.Dir, HintFlags: cfg.HintFlags}),
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"fediversity.eu/tf-hosts/internal/lines"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
@@ -477,20 +479,40 @@ var bootSpaceScript string
 //go:embed keepbooted.sh
 var keepBootedScript string
 
-// syncAndCheck waits until the system is on the disk of the host. It then checks that the system is complete, that it is for this host, and that it
-// fits on the boot partition.
-func syncAndCheck(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
-	script := system.Systems + system.BootDefault + checkScript + fitScript
+// checksOf returns the script of syncAndCheck. Its arguments are the system, and the specialisations that the host runs and boots.
+func checksOf(want system.Wanted) string {
+	script := checkScript + fitScript
 	if want.Goal == system.Switch || want.Goal == system.Boot {
 		script += keepBootedScript
 	}
 	if want.Goal != system.Test {
 		script += bootSpaceScript
 	}
+	return script
+}
+
+// earlyCheck returns a script that does the work of syncAndCheck in the first request of a deploy, or "" if the copy is not complete. It
+// does nothing if the host has the system already, or has a record of an activation. Unless it passes, syncAndCheck asks again.
+func (c Copied) earlyCheck(want system.Wanted) string {
+	if c.system != want.Path || want.Goal == system.DryActivate {
+		return ""
+	}
+	args := shellescape.QuoteCommand([]string{c.bootID, systemToBoot(want), want.Path}) + ` "$special" "$default_special"`
+	return `for file in "$COPIES"*; do [ ! -e "$file" ] && [ "$1" != "$profile" ] || exit 0; done` +
+		"\n(\nset -- " + args + "\n\n" + syncThen + checksOf(want) + "\n) && echo passed\nexit 0\n"
+}
+
+// syncAndCheck waits until the system is on the disk of the host. It then checks that the system is complete, that it is for this host, and that it
+// fits on the boot partition.
+func syncAndCheck(ctx context.Context, h *host.Host, want system.Wanted, before system.State) error {
 	var answer host.Answer
 	var failed error
 	if err := h.Step(ctx, "copy.sync", h.Limits.Copy, func(ctx context.Context) error {
-		_, answer, failed = syncStore(ctx, h, want, before, script, want.Path, before.Specialisation, before.DefaultSpecialisation)
+		if early, hasPassed := strings.CutSuffix(string(before.Rest), "passed\n"); hasPassed {
+			_, answer, failed = readSync(h, host.Answer(early), nil)
+			return failed
+		}
+		_, answer, failed = syncStore(ctx, h, want, before, system.Systems+system.BootDefault+checksOf(want), want.Path, before.Specialisation, before.DefaultSpecialisation)
 		if host.ExitCode(failed) != 0 {
 			return nil
 		}

@@ -131,11 +131,22 @@ func (r *Runner) sendAgain(ctx context.Context, h *host.Host, chosen []nix.Path,
 // syncStore waits until the host's store is on its disk, and reports whether it had to repair a file on the boot partition. To save a round trip, it then
 // runs another script, which may be "". Unless the sync has failed, it returns what Host.Ask would for that script.
 func syncStore(ctx context.Context, h *host.Host, want system.Wanted, before system.State, next string, args ...string) (repaired bool, _ host.Answer, _ error) {
-	boots := ""
+	answer, err := h.Ask(ctx, syncThen+next, nil, append([]string{before.BootID, systemToBoot(want)}, args...)...)
+	return readSync(h, answer, err)
+}
+
+var syncThen = syncScript + "echo synced; shift 2\n\n"
+
+// systemToBoot returns the wanted system if the host is going to boot it, or "".
+func systemToBoot(want system.Wanted) string {
 	if want.Goal == system.Switch || want.Goal == system.Boot {
-		boots = want.Path
+		return want.Path
 	}
-	answer, err := h.Ask(ctx, syncScript+"echo synced; shift 2\n\n"+next, nil, append([]string{before.BootID, boots}, args...)...)
+	return ""
+}
+
+// readSync returns the results of syncStore for those of its request.
+func readSync(h *host.Host, answer host.Answer, err error) (repaired bool, _ host.Answer, _ error) {
 	files, rest, isSynced := strings.Cut("\n"+string(answer), "\nsynced\n")
 	switch {
 	case isSynced:

@@ -98,15 +98,3 @@ func TestSlowDeployUsesWhatWasCopiedAhead(t *testing.T) {
 		old = c.Out
 	}
 }
-
-func TestSlowWatchIsAnnounced(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	c := b.closure(fleettest.ClosureSpec{Name: "watched", Units: map[string]string{"web.service": "[Service]\nRestart=always\nExecStart=/bin/sleep infinity\n"}})
-	req := runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Steady: 6}}}
-	v := b.deploy(req)
-	b.want(v, tfhosts.Deployed, c.Out)
-	if !slices.Contains(b.ops(), "activate.watch") || v.Seconds["watch"] == 0 {
-		t.Errorf("the operations are %v, with the times %v", b.ops(), v.Seconds)
-	}
-}

@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"
@@ -65,7 +65,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	}
 	defer endTurn()
 
-	before, err := observe(ctx, h, want, v)
+	before, err := observeAnd(ctx, h, want, req.Copied.earlyCheck(want), v)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 			return err
 		}
 		succeed(h, want, before, "with new keys", v)
-		return rebootIfNeeded(ctx, h, want, before.Pending, before.OldFailures, v)
+		return rebootIfNeeded(ctx, h, want, before.Pending, v)
 	}
 	if before.Has(want) && !activateAgain {
 		if again, err := checkExisting(ctx, h, want, before, v); !again {
@@ -152,7 +152,7 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	}
 
 	begun := context.WithoutCancel(ctx) // an interrupt must not leave the deploy without its verdict
-	after, err := system.Observe(begun, h, "verify", a.Path)
+	after, err := system.Verify(begun, h, a.Path, outcome.Watch)
 	if err != nil {
 		return unknownResult(h, outcome, err, v.Log)
 	}
@@ -178,18 +178,14 @@ func activate(ctx context.Context, h *host.Host, a guard.Activation, v *tfhosts.
 	if err == nil && len(a.Keys) > 0 {
 		err = verifyKeys(begun, h, after, nil)
 	}
-	settled := guard.Settled{Rooted: a.Goal != system.Test}
-	if failed := failedWith(outcome, after); after.Running == a.Path && len(failed) > len(outcome.FailedNew) {
-		settled.Broken = failed
-	}
-	guard.Release(begun, h, outcome.Record, settled)
+	guard.Release(begun, h, outcome.Record, guard.Settled{Rooted: a.Goal != system.Test, Judged: guard.JudgementOf(after)})
 	if err == nil && outcome.Rebooted && !outcome.Checked { // the firmware has skipped the trial
-		err = activateAfterReboot(begun, h, a.Path, outcome.FailedBefore, v.Rollback)
+		err = completeBoot(begun, h, a.Path, v.Rollback)
 	}
 	if err != nil || outcome.Rebooted {
 		return err
 	}
-	return rebootIfNeeded(ctx, h, a.Wanted, after.Pending, outcome.FailedBefore, v)
+	return rebootIfNeeded(ctx, h, a.Wanted, after.Pending, v)
 }
 
 // build returns the system of the node. It builds the system, unless the caller or the host does.
@@ -233,12 +229,17 @@ func goalOf(s tfhosts.NodeSettings) string {
 
 // observe connects to the host and returns what it runs, after earlier activations have ended. A dry run leaves them as they are.
 func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.Verdict) (system.State, error) {
+	return observeAnd(ctx, h, want, "", v)
+}
+
+// observeAnd is observe with the script of system.ObserveAnd. Its output is dropped if an earlier activation has changed the host since.
+func observeAnd(ctx context.Context, h *host.Host, want system.Wanted, script string, v *tfhosts.Verdict) (system.State, error) {
 	if h.Conn() == nil {
 		if err := h.Connect(ctx); err != nil {
 			return system.State{}, err
 		}
 	}
-	s, err := system.Observe(ctx, h, "observe", want.Path)
+	s, err := system.ObserveAnd(ctx, h, "observe", want.Path, script)
 	if err == nil && (h.Expected == "" || s.Running != h.Expected) {
 		err = checkHistory(ctx, h)
 	}
@@ -266,6 +267,9 @@ func observe(ctx context.Context, h *host.Host, want system.Wanted, v *tfhosts.V
 			status: tfhosts.CheckRefused, err: errors.New("the host does not run systemd, which the activation needs; nothing was changed"),
 			hint: tfhosts.Say("check the address of the node; tf-hosts deploys NixOS systems"),
 		}
+	}
+	if err == nil && want.Goal != system.DryActivate {
+		guard.UpdateBroken(ctx, h, s)
 	}
 	v.OldPath = s.Running
 	v.NewPath = s.Running
@@ -296,9 +300,21 @@ func checkHistory(ctx context.Context, h *host.Host) error {
 // checkExisting checks a host that already has the wanted system. Normally, this ends the deploy with a verdict or an
 // error. It returns true if a health check fails and the system should be activated again, which may fix that.
 func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s system.State, v *tfhosts.Verdict) (again bool, err error) {
+	if s.IsUnchecked() { // its deployer has died
+		if s, err = system.Verify(ctx, h, want.Path, system.NewWatch(h, units.Change{})); err != nil {
+			return false, err
+		}
+		warnOfUnits(ctx, h, s, guard.Outcome{})
+	}
+	markChecked := func() {
+		if s.IsUnchecked() {
+			guard.MarkChecked(ctx, h, s)
+		}
+	}
 	if s.Running != want.Path { // the next boot starts it
+		markChecked()
 		succeed(h, want, s, "", v)
-		return false, rebootIfNeeded(ctx, h, want, s.Pending, s.OldFailures, v)
+		return false, rebootIfNeeded(ctx, h, want, s.Pending, v)
 	}
 	if err := checkHealth(ctx, h, tfhosts.HealthAfter, v); err != nil {
 		if failed, ok := errors.AsType[*health.Error](err); ok && failed.Fixable && want.Goal != system.Boot {
@@ -311,16 +327,14 @@ func checkExisting(ctx context.Context, h *host.Host, want system.Wanted, s syst
 		}
 		return false, unhealthyHost(err, "already runs this system")
 	}
-	if s.BrokenOutdated {
-		guard.RecordBroken(ctx, h, slices.Concat(s.Broken, s.Unfinished))
-	}
-	if len(s.Broken) > 0 { // only with the goal boot or in a rollback, see deploy
-		return false, degraded(h, s.Broken, "already runs this system")
+	markChecked()
+	if len(s.Units.Broken) > 0 { // otherwise, deploy has activated the system again
+		return false, degraded(h, s.Units.Broken, "already runs this system")
 	}
 	v.Status = tfhosts.Unchanged
 	v.Message = "already runs this system"
 	mentionRestart(h, want, s, v)
-	return false, rebootIfNeeded(ctx, h, want, s.Pending, s.OldFailures, v)
+	return false, rebootIfNeeded(ctx, h, want, s.Pending, v)
 }
 
 // checkHealth runs the health checks that are due, and adds their results to the verdict.
@@ -351,11 +365,9 @@ func checkHealthBefore(ctx context.Context, h *host.Host, v *tfhosts.Verdict) er
 func activationOf(h *host.Host, want system.Wanted, before system.State, newKeys bool) guard.Activation {
 	hasIt := before.Has(want) && !newKeys
 	a := guard.Activation{
-		Wanted: want, Earlier: before.Activations, OnDegraded: "fail", OnInhibitor: h.Settings.OnInhibitor,
-		Guarded: h.Settings.Guarded() && want.Goal != system.Boot && !hasIt,
-	}
-	if p := h.Settings.OnDegraded; p == "warn" || p == "rollback" && !hasIt {
-		a.OnDegraded = p
+		Wanted: want, Earlier: before.Activations, OnInhibitor: h.Settings.OnInhibitor,
+		Guarded:       h.Settings.Guarded() && want.Goal != system.Boot && !hasIt,
+		RejectsBroken: h.Settings.OnDegraded == "rollback" && !hasIt,
 	}
 	if want.Goal == system.Test {
 		a.OnInhibitor = "" // a test changes nothing that boots

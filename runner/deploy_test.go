@@ -33,7 +33,7 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 	if s := b.system(); s.Demo != "hello" {
 		t.Errorf("the service shows %q, want hello", s.Demo)
 	}
-	want := []string{"build", "connect", "observe", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start", "activate.wait", "activate.reconnect", "activate.confirm", "activate.result", "verify", "root.release"}
+	want := []string{"build", "connect", "observe", "root.link", "copy.verify", "space.check", "copy", "copy.sync", "copy.check", "activate.start", "activate.wait", "units.watch", "activate.reconnect", "activate.confirm", "activate.result", "verify", "root.release"}
 	if diff := cmp.Diff(want, b.ops()); diff != "" {
 		t.Errorf("operations (-want +got):\n%s", diff)
 	}

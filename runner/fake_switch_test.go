@@ -106,15 +106,6 @@ func fakeSwitches() []fakeSwitch {
 			settings: tfhosts.NodeSettings{OnDegraded: "rollback"},
 			want:     tfhosts.RolledBack, says: "units failed",
 		},
-		{
-			name: "a service that crashes every 3 s looks active", units: restarting("sleep 3; exit 1", 0),
-			want: tfhosts.Degraded, says: "web.service",
-		},
-		{
-			name: "a service that needs a second start is reported as degraded", units: restarting("mkdir /run/web || exec sleep infinity; exit 1", 5),
-			settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Units: 30}},
-			want:     tfhosts.Deployed,
-		},
 		{name: "a user's units fail, and stop the fleet", files: map[string]string{"user-activation/nobody": "exit 1\n"}, want: tfhosts.Deployed},
 		{
 			name: "an empty switch-to-configuration is confirmed", files: map[string]string{"bin/switch-to-configuration": "#!/bin/sh\n"},

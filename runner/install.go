@@ -12,6 +12,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/install"
 	"fediversity.eu/tf-hosts/runner/system"
@@ -86,7 +87,7 @@ func (r *Runner) installIfNeeded(ctx context.Context, h *host.Host, req Request,
 	v.Message = "runs the new system, after the installation of NixOS"
 	ctx = context.WithoutCancel(ctx) // an interrupt must not leave the installation without its verdict
 	if err = recordInstalled(ctx, h, want.Path); err == nil {
-		err = judgeBoot(ctx, h, want.Path, facts.BootID, want.Path, nil, v)
+		err = judgeBoot(ctx, h, want.Path, facts.BootID, want.Path, v)
 	}
 	v.Status = tfhosts.Installed // unless finish gets an error
 	return true, err
@@ -341,7 +342,10 @@ func firstBoot(ctx context.Context, h *host.Host, own remote.Target, bootID stri
 	return nil
 }
 
-// recordInstalled notes on the host that its system is from tf-hosts, for the setting replace_unknown.
+// recordInstalled notes on the host that its first boot is unchecked, and that its system is from tf-hosts, for the setting replace_unknown.
 func recordInstalled(ctx context.Context, h *host.Host, path string) error {
+	if err := guard.MarkInstalled(ctx, h); err != nil {
+		return err
+	}
 	return checkKnown(ctx, h, system.Wanted{Path: path}, system.State{Running: path, Profile: path})
 }

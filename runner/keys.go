@@ -72,7 +72,7 @@ func deployKeys(ctx context.Context, h *host.Host, v *tfhosts.Verdict) error {
 	if err != nil {
 		return err
 	}
-	if len(changes) == 0 && len(before.Broken) == 0 && !before.ScriptFailed {
+	if len(changes) == 0 && len(before.Units.Broken) == 0 && !before.ScriptFailed {
 		if again, err := checkExisting(ctx, h, system.Wanted{Path: before.Running, Goal: system.Test}, before, v); !again {
 			return err
 		}
@@ -151,16 +151,21 @@ func lostKeys(ctx context.Context, h *host.Host, onlyMissing bool) ([]tfhosts.Ke
 // activateAfterReboot completes a boot that had to do without keys, or whose activation script has failed. It brings back the
 // keys that the reboot has removed, gives keys to owners that the new system has created, and activates the system again. It
 // does not wait for the end of the boot first, because services may be waiting for their keys. A rollback sets onlyMissing.
-func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedBefore []string, onlyMissing bool) error {
+// The host stays unchecked.
+func activateAfterReboot(ctx context.Context, h *host.Host, path string, onlyMissing bool) error {
 	due, err := lostKeys(ctx, h, onlyMissing)
 	again := len(due) > 0
 	if err == nil && !again {
 		again, err = system.FailedAtBoot(ctx, h)
 	}
+	var booted system.State
 	if err == nil && again {
-		guard.RecordReboot(ctx, h, failedBefore) // all other failed units are failures of this boot
+		booted, err = system.Observe(ctx, h, "observe", path)
+	}
+	if err == nil && again {
+		guard.ListBroken(ctx, h, booted) // the switch resets the failures of this boot
 		var o guard.Outcome
-		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, OnDegraded: "fail", Keys: due, OnlyKeys: true, Rollback: onlyMissing}
+		a := guard.Activation{Wanted: system.Wanted{Path: path, Goal: system.Test}, Keys: due, OnlyKeys: true, Rollback: onlyMissing}
 		if o, err = guard.Activate(ctx, h, a, nil); err == nil && o.Succeeded() {
 			guard.Release(ctx, h, o.Record, guard.Settled{})
 			if len(o.Cause) > 0 {
@@ -174,4 +179,20 @@ func activateAfterReboot(ctx context.Context, h *host.Host, path string, failedB
 		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but did not get its keys or could not be checked: %w", err), hint: tfhosts.Say("apply again")}
 	}
 	return verifyKeys(ctx, h, system.State{}, countsAfterReboot(onlyMissing))
+}
+
+// completeBoot is activateAfterReboot for a host whose units nobody is going to watch otherwise.
+func completeBoot(ctx context.Context, h *host.Host, path string, onlyMissing bool) error {
+	if err := activateAfterReboot(ctx, h, path, onlyMissing); err != nil {
+		return err
+	}
+	after, err := verifyBoot(ctx, h, path)
+	if err != nil {
+		return err
+	}
+	guard.MarkChecked(ctx, h, after)
+	if len(after.Units.Broken) > 0 {
+		return degraded(h, after.Units.Broken, "the host has its keys again")
+	}
+	return nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 	"fediversity.eu/tf-hosts/runner/guard"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
@@ -53,7 +54,7 @@ func (r *Runner) rebootIntoProfile(ctx context.Context, h *host.Host, v *tfhosts
 		v.Status = tfhosts.RebootPending
 		v.Message = "the next boot starts the new system"
 	}
-	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, s.OldFailures, v)
+	return rebootIfNeeded(ctx, h, system.Wanted{Path: s.Profile, Goal: system.Switch}, s.Pending, v)
 }
 
 // rebootReason returns why the host should restart, or "" if it should not. pending are the parts of the system that only
@@ -124,8 +125,7 @@ func activateOrBoot(ctx context.Context, h *host.Host, a guard.Activation, befor
 }
 
 // rebootIfNeeded restarts a host that has the system if only that starts all of it, and judges the host again.
-// failedBefore are the units that had failed before the system was activated.
-func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pending, failedBefore []string, v *tfhosts.Verdict) error {
+func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pending []string, v *tfhosts.Verdict) error {
 	reason := rebootReason(h, want.Goal, pending, v.Status == tfhosts.RebootPending)
 	if reason == "" {
 		return nil
@@ -148,7 +148,7 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 		return err
 	}
 	if !possible {
-		return rebootUnguarded(ctx, h, want, boot, reason, failedBefore, v)
+		return rebootUnguarded(ctx, h, want, boot, reason, v)
 	}
 	h.NewID() // an earlier activation of this deploy has used its record
 	a := activationOf(h, want, system.State{}, false)
@@ -160,27 +160,27 @@ func rebootIfNeeded(ctx context.Context, h *host.Host, want system.Wanted, pendi
 }
 
 // rebootUnguarded restarts the host into its boot default.
-func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot guard.Boot, reason string, failedBefore []string, v *tfhosts.Verdict) error {
+func rebootUnguarded(ctx context.Context, h *host.Host, want system.Wanted, boot guard.Boot, reason string, v *tfhosts.Verdict) error {
 	if boot.Obstacle != "" {
 		h.Warn("reboot.start", "rebooting although the host cannot roll back if the boot fails: "+boot.Obstacle)
 	}
-	bootID, err := reboot(ctx, h, failedBefore)
+	bootID, err := reboot(ctx, h)
 	if err == nil {
 		v.NewPath = "" // unknown until the next observation
 		v.Message = "runs the new system, rebooted for: " + reason
-		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, failedBefore, v)
+		err = judgeBoot(ctx, h, want.Path, bootID, boot.Booted, v)
 	}
 	return err
 }
 
 // judgeBoot waits for the boot after bootID, brings back the keys, and checks that the host runs the system at path and is healthy.
-func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string, failedBefore []string, v *tfhosts.Verdict) (err error) {
+func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string, v *tfhosts.Verdict) (err error) {
 	wait := (*remote.Conn).WaitForRestart
 	if len(h.Keys) > 0 {
 		wait = (*remote.Conn).WaitForLogin // services may hold up the end of the boot until they have their keys
 	}
 	if err = waitForBoot(ctx, h, bootID, oldSystem, wait); err == nil {
-		err = activateAfterReboot(ctx, h, path, failedBefore, v.Rollback)
+		err = activateAfterReboot(ctx, h, path, v.Rollback)
 	}
 	if err == nil && len(h.Keys) > 0 {
 		err = waitForBoot(ctx, h, bootID, oldSystem, (*remote.Conn).WaitForRestart)
@@ -188,25 +188,19 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	if err != nil {
 		return err
 	}
-	var after system.State
-	err = system.WatchUnits(ctx, h, failedBefore)
-	if err == nil {
-		after, err = system.Observe(ctx, h, "verify", path)
-	}
+	after, err := verifyBoot(ctx, h, path)
 	if err != nil {
-		return &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: tfhosts.Say("apply again")}
+		return err
 	}
+	defer guard.MarkChecked(ctx, h, after) // after the health checks
 	if v.Specialisation != "" && v.Specialisation != after.Specialisation {
 		h.Warn("verify", fmt.Sprintf("the reboot has ended the specialisation %q, because it is not the boot default", v.Specialisation))
 	}
 	v.NewPath = after.Running
 	v.Generation = after.Generation
 	v.Specialisation = after.Specialisation
-	warnOfUnits(ctx, h, after, guard.Outcome{FailedBefore: failedBefore})
-	failed, _ := after.Blame(failedBefore)
-	if after.BrokenOutdated || len(failed) > len(after.Broken) {
-		guard.RecordBroken(ctx, h, failed)
-	}
+	warnOfUnits(ctx, h, after, guard.Outcome{})
+	failed := after.Units.Broken
 	if wrong := after.Differences(system.Wanted{Path: path, Goal: system.Switch}); len(wrong) > 0 {
 		return &failure{
 			status: tfhosts.Degraded, err: errors.New("the host has rebooted, but not into the new system: " + joined(wrong)),
@@ -225,17 +219,28 @@ func judgeBoot(ctx context.Context, h *host.Host, path, bootID, oldSystem string
 	return nil
 }
 
+// verifyBoot watches the units of a host that has booted, and returns what it runs then.
+func verifyBoot(ctx context.Context, h *host.Host, path string) (system.State, error) {
+	after, err := system.Verify(ctx, h, path, system.NewWatch(h, units.Change{}))
+	if err != nil {
+		return after, &failure{status: tfhosts.Degraded, err: fmt.Errorf("the host has rebooted, but could not be checked: %w", err), hint: tfhosts.Say("apply again")}
+	}
+	return after, nil
+}
+
 // reboot restarts the host, and returns the boot that it ends.
-func reboot(ctx context.Context, h *host.Host, failedBefore []string) (bootID string, _ error) {
+func reboot(ctx context.Context, h *host.Host) (bootID string, _ error) {
 	if err := h.Step(ctx, "reboot.start", h.Limits.Command, func(ctx context.Context) error {
 		err := h.WithConn(ctx, func(conn *remote.Conn) (err error) {
 			bootID, err = conn.PrepareRestart(ctx, true)
 			return err
 		})
+		if err == nil {
+			err = guard.MarkUnchecked(ctx, h)
+		}
 		if err != nil {
 			return err
 		}
-		guard.RecordReboot(ctx, h, failedBefore)
 		return h.Conn().Restart(ctx)
 	}); err != nil {
 		return "", &failure{
@@ -293,7 +298,7 @@ func afterFailedTrial(ctx context.Context, h *host.Host, o guard.Outcome, err er
 		h.NewID()
 		h.Entry.Kind = tfhosts.EntryKeys
 		h.Entry.Identity = ""
-		if err := activateAfterReboot(context.WithoutCancel(ctx), h, o.Old, o.FailedBefore, true); err != nil {
+		if err := completeBoot(context.WithoutCancel(ctx), h, o.Old, true); err != nil {
 			f.err = fmt.Errorf("%w; %w", f.err, err)
 		}
 	}

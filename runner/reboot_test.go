@@ -54,7 +54,7 @@ func TestRebootIfNeeded(t *testing.T) {
 	if !strings.Contains(v.Message, "rebooted for: kernel") || v.Hint != nil {
 		t.Errorf("verdict = %+v, want it to say why it was restarted", v)
 	}
-	if ops := b.ops(); slices.Index(ops, "reboot.start") < 0 || slices.Index(ops, "reboot.wait") < slices.Index(ops, "reboot.start") || ops[len(ops)-1] != "health.after" {
+	if ops := b.ops(); slices.Index(ops, "reboot.start") < 0 || slices.Index(ops, "reboot.wait") < slices.Index(ops, "reboot.start") || ops[len(ops)-2] != "health.after" {
 		t.Errorf("operations = %v, want the restart and the checks after it", ops)
 	}
 	if v.Seconds["reboot"] == 0 {

@@ -87,7 +87,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 	if v.Status != tfhosts.Restored || v.OldPath != two.Out || v.NewPath != one.Out {
 		t.Fatalf("an undisturbed rollback: %+v", v)
 	}
-	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check activate.start activate.wait activate.reconnect activate.confirm activate.result verify root.release health.after")
+	want := strings.Fields("connect observe root.link copy.verify copy.sync copy.check activate.start activate.wait units.watch activate.reconnect activate.confirm activate.result verify root.release health.after")
 	if !slices.Equal(ops, want) {
 		t.Errorf("operations = %v, want %v", ops, want)
 	}

@@ -47,6 +47,8 @@ type Config struct {
 	Dir string
 	// Events is called from several goroutines.
 	Events tfhosts.Events
+	// FollowsLog reports each line of a switch at once, and not every few seconds.
+	FollowsLog bool
 	// Fault is called before each step, and its error fails the step. It is for tests.
 	Fault func(op string) error
 	// RunID names the run in units, records and locks on the hosts. The default is a new one.
@@ -153,7 +155,8 @@ func (r *Runner) host(req Request) *host.Host {
 	flags.Group = req.Origin.Group
 	return host.New(host.Config{
 		Name: req.Name, Node: req.Node, Settings: req.Settings, Keys: req.Keys, Entry: entry, RunID: r.cfg.RunID,
-		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check, Events: r.cfg.Events, Fault: r.cfg.Fault, HintFlags: flags,
+		PinFile: req.PinFile, Dial: req.Dial, Kept: r.cfg.Kept, Expected: req.Expected, Check: req.Check,
+		Events: r.cfg.Events, FollowsLog: r.cfg.FollowsLog, Fault: r.cfg.Fault, HintFlags: flags,
 	})
 }
 

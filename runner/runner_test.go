@@ -96,11 +96,11 @@ func TestStatusOf(t *testing.T) {
 func TestJudge(t *testing.T) {
 	good := system.State{Running: "new", Profile: "new", Default: "new"}
 	with := func(s system.State, change func(*system.State)) system.State { change(&s); return s }
+	broken := with(good, func(s *system.State) { s.Units.Broken = []string{"a.service"} })
 	for _, row := range []struct {
 		name      string
 		goal      string
 		after     system.State
-		outcome   guard.Outcome
 		unhealthy error
 		policy    string
 		want      tfhosts.Status
@@ -109,13 +109,9 @@ func TestJudge(t *testing.T) {
 		{name: "all well", after: good, want: tfhosts.Deployed, passes: true},
 		{name: "the boot default is another", after: with(good, func(s *system.State) { s.Default = "old" }), want: tfhosts.Degraded, policy: "warn"},
 		{name: "only to boot", goal: system.Boot, after: with(good, func(s *system.State) { s.Running = "old" }), want: tfhosts.RebootPending, passes: true},
-		{name: "a unit failed with the system", after: good, outcome: guard.Outcome{FailedNew: []string{"a.service"}}, want: tfhosts.Degraded},
-		{name: "a unit failed later", after: with(good, func(s *system.State) { s.Failed = []string{"a.service"} }), want: tfhosts.Degraded},
-		{name: "a unit failed, which is tolerated", after: good, outcome: guard.Outcome{FailedNew: []string{"a.service"}}, policy: "warn", want: tfhosts.Degraded, passes: true},
-		{
-			name: "a unit had failed before", after: with(good, func(s *system.State) { s.Failed = []string{"a.service"} }),
-			outcome: guard.Outcome{FailedBefore: []string{"a.service"}}, want: tfhosts.Deployed, passes: true,
-		},
+		{name: "a unit failed", after: broken, want: tfhosts.Degraded},
+		{name: "a unit failed, which is tolerated", after: broken, policy: "warn", want: tfhosts.Degraded, passes: true},
+		{name: "a unit had failed before", after: with(good, func(s *system.State) { s.Units.OldFailures = []string{"a.service"} }), want: tfhosts.Deployed, passes: true},
 		{name: "a health check failed", after: good, unhealthy: &health.Error{Failed: []string{"web"}, Hint: tfhosts.Say("curl")}, policy: "warn", want: tfhosts.Degraded},
 	} {
 		t.Run(row.name, func(t *testing.T) {
@@ -123,10 +119,10 @@ func TestJudge(t *testing.T) {
 				row.goal = system.Switch
 			}
 			h := host.New(host.Config{Settings: tfhosts.NodeSettings{OnDegraded: row.policy}})
-			row.outcome.Journal = []string{"why"}
+			outcome := guard.Outcome{Broken: row.after.Units.Broken, Journal: []string{"why"}}
 			a := guard.Activation{Wanted: system.Wanted{Path: "new", Goal: row.goal}}
 			v := tfhosts.Verdict{Log: []string{"log"}}
-			v = finish(t.Context(), h, v, judge(h, a, row.after, row.outcome, row.unhealthy, &v))
+			v = finish(t.Context(), h, v, judge(h, a, row.after, outcome, row.unhealthy, &v))
 			if v.Status != row.want || v.Failed() == row.passes || v.Message == "" {
 				t.Errorf("verdict = %+v, want %s, passes: %v", v, row.want, row.passes)
 			}

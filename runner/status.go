@@ -55,7 +55,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.Default = s.Default
 	seen.Booted = s.Booted
 	seen.Generation = s.Generation
-	seen.FailedUnits = s.Failed
+	seen.FailedUnits = s.Units.Failed()
 	seen.Specialisation = s.Specialisation
 	seen.Since = s.Since
 	seen.BootedAt = s.BootedAt
@@ -70,7 +70,8 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	}
 	seen.ScriptFailed = s.ScriptFailed
 	seen.Inhibitors = strings.Join(s.Inhibitors, "\n")
-	seen.BrokenUnits = s.Broken
+	seen.BrokenUnits = s.Units.Broken
+	seen.Unchecked = s.IsUnchecked()
 	return seen
 }
 

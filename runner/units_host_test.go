@@ -39,41 +39,84 @@ func TestDeployIsBlamedOnlyForItsJobs(t *testing.T) {
 	}
 }
 
-// A deploy, status and the next deploy agree on which services are in a crash loop.
+// Package units has the rules. This shows that a host finds a service between two crashes, also after a switch has reset its counter.
 func TestSlowCrashLoops(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, fleettest.HostConfig{})
-	const always = "[Unit]\nStartLimitIntervalSec=0\n[Service]\nRestart=always\n"
-	c := b.closure(fleettest.ClosureSpec{Name: "loops", Units: map[string]string{
-		"pre.service":      always + "ExecStartPre=false\nExecStart=sleep infinity\nRestartSec=10\n",
-		"slow.service":     always + "ExecStart=sh -c 'seq 50; sleep 12; exit 1'\n",
-		"protocol.service": always + "Type=notify\nExecStart=true\nRestartSec=600\n",
-		"periodic.service": always + "ExecStart=sh -c 'sleep 1; exit 3'\nSuccessExitStatus=3\nRestartSec=4\n",
-	}})
+	c := b.closure(fleettest.ClosureSpec{Name: "loops", Bare: true, Units: restarting("seq 50; sleep 5; exit 1", 0)})
 	check := func(when string, got []string) {
 		t.Helper()
-		if want := []string{"pre.service", "protocol.service", "slow.service"}; !slices.Equal(got, want) {
-			t.Errorf("%s: failed units = %v, want %v", when, got, want)
+		if !slices.Equal(got, []string{"web.service"}) {
+			t.Errorf("%s: failed units = %v, want web.service", when, got)
 		}
 	}
 	req := runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{Limits: tfhosts.Limits{Units: 1}}}
-	check("deploy", b.deploy(req).FailedUnits)
-	check("status", b.status(req).FailedUnits)
-
-	// After two crashes, a loop is also found if the service stays up for longer than the limit.
-	b.shell(`until [ "$(systemctl show -P NRestarts slow)" -ge 2 ]; do sleep 0.5; done; journalctl --sync; systemctl reset-failed`)
-	req.Settings.Limits.Steady = 1
-	check("status after reset-failed", b.status(req).FailedUnits)
 	v := b.deploy(req)
-	b.want(v, tfhosts.Degraded, c.Out)
-	check("next deploy", v.FailedUnits)
+	check("deploy", v.FailedUnits)
+	if ops := b.ops(); !slices.Contains(ops, "activate.watch") || v.Seconds["watch"] == 0 {
+		t.Errorf("the watch was not announced: the operations are %v, with the times %v", ops, v.Seconds)
+	}
+	b.shell(`until [ "$(systemctl show -P NRestarts web)" -ge 2 ]; do sleep 0.5; done; journalctl --sync; systemctl reset-failed; rm /nix/var/tf-hosts-broken`)
+	check("status of an old failure", b.status(req).FailedUnits)
+}
 
-	// If the switch meets a restart, the journal still shows a loop. So the deploy has to watch as long as the status after it expects.
-	req.Settings.Limits.Steady = 0
-	const well = always + "ExecStart=sleep infinity\n"
-	req.Built = b.closure(fleettest.ClosureSpec{Name: "fixed", Units: map[string]string{"pre.service": well, "slow.service": well}}).Out
-	b.want(b.deploy(req), tfhosts.Deployed, req.Built)
-	b.wantSettled(req.Built)
+// The deployer dies in the watch, or loses its link there. The service fails after that.
+func TestSlowWatchIsInterrupted(t *testing.T) {
+	t.Parallel()
+	b := newBed(t, fleettest.HostConfig{})
+	release := func(name string) string {
+		b.shell("rm -f /run/die")
+		unit := "[Service]\nExecStart=sh -c 'until [ -e /run/die ]; do sleep 0.2; done; echo " + name + "; exit 1'\n"
+		return b.closure(fleettest.ClosureSpec{Name: name, Bare: true, Units: map[string]string{"web.service": unit}}).Out
+	}
+	const die = "touch /run/die; until systemctl -q is-failed web; do sleep 0.1; done"
+	wantStatus := func(isUnchecked bool, broken ...string) {
+		t.Helper()
+		if seen := b.status(runner.Request{}); seen.Unchecked != isUnchecked || !slices.Equal(seen.BrokenUnits, broken) {
+			t.Errorf("unchecked: %t, broken: %v, want %t and %v", seen.Unchecked, seen.BrokenUnits, isUnchecked, broken)
+		}
+	}
+	kill := func(req runner.Request) {
+		t.Helper()
+		b.failAt("units.watch")
+		if v := b.deploy(req); !v.Failed() {
+			t.Errorf("a deploy that ended in its watch = %s", v)
+		}
+		b.failAt()
+		b.shell("rm /run/tf-hosts-run.*/reader.*") // see waitUnread
+		wantStatus(true)
+	}
+
+	good := runner.Request{Built: release("good"), Settings: unguarded()}
+	kill(good)
+	b.want(b.deploy(good), tfhosts.Unchanged, good.Built)
+	wantStatus(false)
+
+	// Without a guard, the host still waits for a deployer that may reject the system.
+	strict := runner.Request{Built: release("cut"), Settings: unguarded()}
+	strict.Settings.OnDegraded = "rollback"
+	cut, restored := b.cutUntilNoticed(), make(chan error, 1)
+	b.cfg.Fault = func(op string) error {
+		if op != "units.watch" {
+			return nil
+		}
+		b.shell(die + "; rm /run/die")
+		err := b.host.Cut(t.Context())
+		go func() { restored <- cut() }()
+		return err
+	}
+	b.want(b.deploy(strict), tfhosts.RolledBack, good.Built)
+	if err := <-restored; err != nil {
+		t.Fatal(err)
+	}
+	wantStatus(false)
+
+	bad := runner.Request{Built: release("bad"), Settings: unguarded()}
+	kill(bad)
+	b.shell(die)
+	wantStatus(true, "web.service")
+	b.want(b.deploy(bad), tfhosts.Degraded, bad.Built)
+	wantStatus(false, "web.service")
 }
 
 func TestSlowCrashLoopAfterAReboot(t *testing.T) {
@@ -82,20 +125,6 @@ func TestSlowCrashLoopAfterAReboot(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "booted", Units: restarting("sleep 6; exit 1", 0)})
 	settings := tfhosts.NodeSettings{Goal: "boot", RebootIfNeeded: new(true), Allow: []string{tfhosts.AllowUnguardedReboot}, Limits: tfhosts.Limits{Units: 1, Steady: 9}}
 	b.want(b.deploy(runner.Request{Built: c.Out, Settings: settings}), tfhosts.Degraded, c.Out)
-}
-
-func TestSlowProbesDoNotDegradeADeploy(t *testing.T) {
-	t.Parallel()
-	b := newBed(t, fleettest.HostConfig{})
-	c := b.closure(fleettest.ClosureSpec{Name: "probes", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: `
-systemd-run --quiet --unit=probe --on-unit-inactive=600 false
-systemctl start probe
-systemd-run --quiet --unit=left --description='/bin/podman healthcheck run 0123' false
-systemd-run --quiet --unit=retried test -e /run/ready
-for unit in probe left retried; do until systemctl -q is-failed $unit; do sleep 0.1; done; done
-systemd-run --quiet sh -c 'sleep 2; touch /run/ready; systemctl start retried'`}}})
-	b.want(b.deploy(runner.Request{Built: c.Out, Settings: tfhosts.NodeSettings{OnDegraded: "rollback"}}), tfhosts.Deployed, c.Out)
-	b.wantSettled(c.Out)
 }
 
 // The current system may have broken what the checks of the earlier one need.

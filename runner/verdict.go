@@ -65,7 +65,7 @@ const printSystems = "readlink -f /run/current-system /nix/var/nix/profiles/syst
 // judge compares the host after an activation with the wanted system, and fills in the verdict if
 // everything is as wanted. unhealthy is the error of the health checks after the activation.
 func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome, unhealthy error, v *tfhosts.Verdict) error {
-	failed := failedWith(o, after)
+	failed := after.Units.Broken
 	staged := a.Goal == system.Boot && after.Running != a.Path
 	if staged { // whatever has failed belongs to the old system
 		failed = nil
@@ -95,7 +95,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		}
 		f := unhealthyHost(unhealthy, what)
 		f.units = failed
-		f.log = o.Journal
+		f.log = journalOf(failed, o)
 		if len(failed) > 0 {
 			f.err = fmt.Errorf("%w; these units failed too: %s", f.err, strings.Join(failed, " "))
 		}
@@ -105,7 +105,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		if a.OnlyKeys {
 			f = degraded(h, failed, "the host has the new keys")
 		}
-		f.log = o.Journal
+		f.log = journalOf(failed, o)
 		return f
 	case a.OnlyKeys:
 		v.Status = tfhosts.Deployed
@@ -116,22 +116,24 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	return nil
 }
 
-// failedWith returns the sorted units that have failed during an activation or since, and that count as its failures.
-func failedWith(o guard.Outcome, after system.State) []string {
-	failed, _ := after.Blame(o.FailedBefore)
-	failed = append(failed, o.FailedNew...)
-	slices.Sort(failed)
-	return slices.Compact(failed)
+// journalOf returns the journal of some units if an activation has read it. Otherwise finish does so.
+func journalOf(failed []string, o guard.Outcome) []string {
+	if !slices.Equal(failed, o.Broken) {
+		return nil
+	}
+	return o.Journal
 }
 
 // describeUnits returns the end of a sentence about a successful deploy, or "" if all units are well.
 func describeUnits(after system.State) (text string) {
-	if len(after.Failed) > 0 {
-		text += "; units that had failed before: " + strings.Join(after.Failed, " ")
+	add := func(what string, names []string) {
+		if len(names) > 0 {
+			text += "; " + what + ": " + strings.Join(names, " ")
+		}
 	}
-	if len(after.Unfinished) > 0 {
-		text += "; still running: " + strings.Join(after.Unfinished, " ")
-	}
+	add("units that had failed before", after.Units.Failed())
+	add("units that have recovered", after.Units.Recovered)
+	add("still running", after.Units.Unfinished)
 	return text
 }
 
@@ -140,20 +142,26 @@ const journalsShown = 3
 
 // warnOfUnits reports the units that do not decide a verdict: old failures, the units of users, and jobs that still run.
 func warnOfUnits(ctx context.Context, h *host.Host, after system.State, o guard.Outcome) {
-	if _, others := after.Blame(o.FailedBefore); len(others) > 0 {
+	if others := after.Units.OldFailures; len(others) > 0 {
 		journal := system.Journal(ctx, h, others[:min(len(others), journalsShown)])
 		head := "these units fail, but not because of this deploy: " + tfhosts.SomeOf(others)
 		h.Warn("verify", strings.Join(append([]string{head}, tfhosts.LastLines(journal, 10*journalsShown)...), "\n  | "))
 	}
+	if len(after.Units.Recovered) > 0 {
+		h.Notice("units.recovered", "these units were failing before, and have recovered: "+tfhosts.SomeOf(after.Units.Recovered))
+	}
+	if len(after.Units.Unwanted) > 0 {
+		h.Warn("verify", "these units had failed, and were not started again, because no other unit wants them: "+tfhosts.SomeOf(after.Units.Unwanted))
+	}
 	if users := guard.FailedUsers(o.Log); len(users) > 0 {
 		h.Warn("verify", "the switch could not activate the units of these users: "+tfhosts.SomeOf(users)+"; its log is in "+guard.SavedLog)
 	}
-	for _, job := range after.Unfinished[:min(len(after.Unfinished), tfhosts.SmallFleet)] {
+	for _, job := range after.Units.Unfinished[:min(len(after.Units.Unfinished), tfhosts.SmallFleet)] {
 		result := "its result is not known yet"
-		if slices.Contains(after.Broken, job) {
+		if slices.Contains(after.Units.Broken, job) {
 			result = "it counts as failed until it has succeeded"
 		}
-		h.Warn("verify", fmt.Sprintf("%s is still running, so %s; to wait longer than %s s, raise runner.limits.units", job, result, host.Seconds(h.Limits.Units)))
+		h.Warn("verify", fmt.Sprintf("%s is still running, so %s; to wait longer than %s s, raise runner.limits.units", job, result, host.Seconds(h.Limits.Watch.Units)))
 	}
 }
 
@@ -170,7 +178,7 @@ func AllowReboot(settings tfhosts.NodeSettings) string {
 
 // warnOfFailures names what still fails although the host has its keys. It may need a key, or may have nothing to do with one.
 func warnOfFailures(h *host.Host, s system.State) {
-	failures := slices.Clone(s.Failed)
+	failures := s.Units.Failed()
 	if s.ScriptFailed {
 		failures = append(failures, "the activation script")
 	}
@@ -304,6 +312,9 @@ func unknownResult(h *host.Host, o guard.Outcome, err error, log []string) error
 	if step, ok := errors.AsType[*host.StepError](err); ok && step.Op == "reboot.wait" {
 		return notBack(err, o.Fallback)
 	}
+	if o.Succeeded() {
+		return &failure{status: statusOf(err), log: log, err: fmt.Errorf("the activation has ended, but its result is unknown: %w", err), hint: tfhosts.Say("apply again to check the host")}
+	}
 	return &failure{
 		status: statusOf(err), log: log,
 		err:  fmt.Errorf("the activation started, but its result is unknown: %w", err),
@@ -325,7 +336,7 @@ func excerpt(o guard.Outcome, last []string) []string {
 
 // notActivated describes an activation after which the new system does not stay.
 func notActivated(h *host.Host, a guard.Activation, o guard.Outcome, v *tfhosts.Verdict) error {
-	f := &failure{status: tfhosts.CheckRefused, log: slices.Concat(excerpt(o, v.Log), o.Journal), units: o.FailedNew}
+	f := &failure{status: tfhosts.CheckRefused, log: slices.Concat(excerpt(o, v.Log), o.TrialJournal, o.Journal), units: o.Broken}
 	old := cmp.Or(v.OldPath, "the old system")
 	if a.OnlyKeys {
 		old = "the old keys"
@@ -519,7 +530,7 @@ func statusOf(err error) tfhosts.Status {
 		return tfhosts.CopyFailed
 	case "health.before", "reboot.check", "keys.compare", "keys.stage", "activate.start":
 		return tfhosts.CheckRefused
-	case "activate.wait", "activate.result", "reboot.start", "reboot.resume", "verify":
+	case "activate.wait", "activate.result", "reboot.start", "reboot.resume", "units.watch", "verify":
 		return tfhosts.Timeout
 	}
 	return tfhosts.Unreachable

@@ -60,7 +60,7 @@ func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
 		d.Pending = cmp.Or(wanted.System, wanted.Identity)
 	}
 	d.Condition = conditionOf(d.NodeStatus)
-	isDegraded := isBroken(facts) || isLeftDegraded(facts.Observed) && wanted.Settings.OnDegraded != "warn"
+	isDegraded := isBroken(facts) || facts.Unchecked || isLeftDegraded(facts.Observed) && wanted.Settings.OnDegraded != "warn"
 	isLost := failedAndVanished(wanted, stored, facts)
 	d.HadError = stored.Tainted || isDegraded || lastChangeFailed(facts.History)
 	if !request.NewMachine {
@@ -351,7 +351,7 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionRestored
 	case s.Reason == tfhosts.ReasonTainted:
 		return tfhosts.ConditionTainted
-	case s.Tainted:
+	case s.Tainted, s.Unchecked:
 		return tfhosts.ConditionFailed
 	case s.Deployed == "", slices.ContainsFunc(s.Keys, isUnchecked):
 		return tfhosts.ConditionUnknown

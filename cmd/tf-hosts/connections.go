@@ -48,7 +48,8 @@ func (p *program) newConnections(s *tfhosts.Setup, workDir string, origin tfhost
 	return &connections{
 		pool: pool, onHistory: p.warnOfNewerVersion,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
-			Dir: s.Dir, RootModule: s.RootModule, HintFlags: flags, Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
+			FollowsLog: p.verbose,
+			Dir:        s.Dir, RootModule: s.RootModule, HintFlags: flags, Pool: pool, RunID: run, Events: p.log.Event, Fault: p.fault,
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s).WithRoots(workdir.Roots(workDir)), Terminal: p.lend, OnHistory: p.warnOfNewerVersion,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{
@@ -75,7 +76,8 @@ func (p *program) newReadOnlyConnections(s *tfhosts.Setup, events func(tfhosts.E
 	return &connections{
 		pool: pool, onHistory: p.warnOfNewerVersion,
 		driver: bootstrap.NewDriver(bootstrap.DriverConfig{
-			Dir: s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Events: events,
+			FollowsLog: p.verbose,
+			Dir:        s.Dir, RootModule: s.RootModule, HintFlags: p.hintFlags(), Pool: pool, Events: events,
 			Nix: p.nixClient(s.Runner.NixOptions).WithSetup(s), Terminal: p.lend, OnHistory: p.warnOfNewerVersion,
 		}),
 		steps: provider.NewRuntime(provider.RuntimeConfig{

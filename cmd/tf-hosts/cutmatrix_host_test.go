@@ -30,7 +30,7 @@ const (
 // cutOps are the operations of a deploy with a health check.
 var cutOps = []string{
 	"connect", "root.link", "copy.verify", "space.check", "copy", "observe", "health.before", "copy.sync", "copy.check", "activate.start",
-	"activate.wait", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release",
+	"activate.wait", "units.watch", "activate.reconnect", "health.after", "activate.confirm", "activate.result", "verify", "root.release",
 }
 
 // cutCell describes an apply to which something happened at an operation.

@@ -151,5 +151,6 @@ func (o Observed) DeployOf(identity string) *HistoryEntry {
 func (o Observed) Runs(identity string) bool {
 	e := o.DeployOf(identity)
 	hasSucceeded := e != nil && (e.Verdict == Deployed || e.Verdict == Unchanged || e.Tolerated)
-	return hasSucceeded && e.System == o.Running && e.System == o.Profile && !o.OnTrial
+	isFinal := !o.OnTrial && !o.Unchecked
+	return hasSucceeded && isFinal && e.System == o.Running && e.System == o.Profile
 }

@@ -40,6 +40,8 @@ type Observed struct {
 	Keys []KeyChange `json:"keys,omitempty"`
 	// BrokenUnits are those of FailedUnits that a deploy has broken, and that have not recovered since.
 	BrokenUnits []string `json:"broken_units,omitempty"`
+	// Unchecked means that no run has judged the units since the last change, because its deployer has died or is still at work. The next apply does.
+	Unchecked bool `json:"unchecked,omitempty"`
 	// Inhibitors is the text of the switch inhibitors of the running system, or "".
 	Inhibitors string `json:"-"`
 	// ScriptFailed means that the activation script of the running system has failed.

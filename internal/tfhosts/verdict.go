@@ -150,7 +150,7 @@ type Verdict struct {
 	// Unit is the systemd unit that activated the system.
 	Unit string `json:"unit,omitempty"`
 	// Seconds has the duration of each step: build, connect, observe, copy, check, activate,
-	// confirm, health, verify, reboot, install. watch is the part of activate in which the host has watched its services.
+	// confirm, health, verify, reboot, install. watch is the wait for its services and jobs.
 	Seconds map[string]float64 `json:"seconds,omitempty"`
 	// BytesCopied is what this machine has sent of the system, after compression.
 	BytesCopied int64 `json:"bytes_copied,omitempty"`

@@ -11,11 +11,11 @@
 #   start      set        the checks allow only a boot
 #   start      back       the same, but a key cannot be written
 #
-#   test       confirm    the system runs, and its units are well enough
+#   test       confirm    the system runs
 #   test       set        nobody has to confirm it, or only a boot can start it
 #   test       committed  nobody has to confirm it, and the action is test or keys
 #   test       end        nothing was activated
-#   test       back       the switch or units have failed, or the activation was killed
+#   test       back       the switch has failed, or the activation was killed
 #
 #   arm        trial      both boot entries are written
 #   arm        end        they cannot be written
@@ -23,8 +23,8 @@
 #   trial      booted     the deployer has logged in to the new boot
 #   trial      end        nobody has rebooted the host
 #   trial      back       the new system did not boot, or nobody has logged in
-#   booted     confirm    the boot has ended, and its units are well enough
-#   booted     back       the activation script or units have failed
+#   booted     confirm    the boot has ended
+#   booted     back       the activation script has failed
 #
 #   confirm    set        the deployer has confirmed the system
 #   confirm    committed  the same, and the action is test or keys
@@ -40,7 +40,7 @@
 #   profile    back       it cannot be set
 #   switch     end        the switch has succeeded, or has activated nothing
 #   switch     set        only a boot can start the system
-#   switch     back-boot  the switch or units have failed, or the activation was killed
+#   switch     back-boot  the switch has failed, or the activation was killed
 #
 #   back       end        the running system and the profile are restored, or cannot be
 #   back       back-boot  the host has left a trial boot; see below
@@ -53,7 +53,9 @@
 #   - With keys, each success passes through committed, from which on the new keys stay.
 #   - After a failed trial boot, back-boot replaces back if the system that the host returns to is not its profile and boot default.
 #
-# lines.sh, systems.sh, bootdefault.sh, failedunits.sh, records.sh, watch.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
+# The host does not judge its units. It stores their facts before the change, and stays marked as unchecked until a deployer has judged them.
+#
+# lines.sh, systems.sh, bootdefault.sh, script.sh, units.sh, log.sh, history.sh, lock.sh, deployer.sh, launch.sh, keys.sh, entries.sh,
 # boot.sh, bootunit.sh, accounts.sh and previous.sh come before this text.
 #
 # usage: activate.sh run RECORD | settle RECORD | settle-held RECORD REASON | resume RECORD | wake RECORD | accounts RECORD
@@ -66,7 +68,7 @@
 # grows. Each line also goes to a copy on disk, which survives a reboot. This script has each key as a variable, so a
 # rollback does not have to read or write any of its files. The keys:
 #
-#   new action policy inhibitor rollback        the new system, and how to activate it
+#   new action inhibitor rollback               the new system, and how to activate it
 #   keys                                        true if keys come with it; the action "keys" activates the running system
 #   unattended                                  true if the trial needs no confirmation
 #   lacked replaced                             yes if one of these keys was missing; yes if one was different
@@ -74,22 +76,21 @@
 #   install                                     1 if the boot loader is installed again, also by a rollback
 #   run who deployer                            the run, for the lock and for people, and how to recognise its process
 #   details                                     the JSON for the history
-#   guard limit check units steady wait checks  times in seconds
-#   settles                                     true if the watch of a service may end before steady
+#   guard limit check units wait checks         times in seconds
 #   old oldgen olddefault oldboot               what the host had before: the running system, the generation of the
-#   failed_before                               profile, the boot default, the boot, and the old failures
+#                                               profile, the boot default, and the boot
+#   failed_before                               the units that a new key does not restart; see keys.sh
 #   runs boots                                  what to run and to boot: the new system, or its specialisation with the
 #                                               name of the one that the host ran or booted by default
 #   oldbase                                     the old system, or its parent if it is a specialisation
 #   phase                                       how far the activation has come
-#   watching crashing                           the seconds and the services of the watch; the first of them that have crashed
-#   code failed_new unfinished                  exit code of the switch, units that failed with it, and its jobs that still run
+#   code unstarted                              the exit code of the switch, and the units that it could not start
 #   verdict kind                                the result: WORD REASON; the kind of the reason
 #
 # The other files of the directory:
 #
 #   used                                        exists once the activation has begun: a record is used once
-#   log journal                                 the output of the activation, and of the units that failed
+#   log journal                                 the output of the activation, and of a trial boot that failed
 #   cause                                       the part of the log that led to a rollback, or with a failed script
 #   decision decided                            confirmed or expired, set once; the uptime when the host decided
 #   renewed                                     the uptime when the deployer last renewed the deadline
@@ -102,12 +103,11 @@
 #
 # Besides the keys, functions share only the variables that their comments name, and these:
 #
-#   began, status, logged, busy   of the last switch: its start, its exit code, where its output begins, and what has kept it waiting
+#   status, logged, busy          of the last switch: its exit code, where its output begins, and what has kept it waiting
 #   unchecked, patience           for the next switch: skip its checks, and the seconds to wait for another one
 #   locked, waited, entered       this process has the lock, the seconds until it got it, and the history has its entry
 #   unsynced                      patterns of further files that the next put writes to the disk
-#   default, invoked, judged_before   before the switch: the boot default, the last starts of the units, and their health
-#   scripted                      see watch.sh
+#   default                       the boot default before the switch
 #   placed, key_error, retried, returned   see keys.sh
 #   reason                        why commit has failed, or why the activation is settled
 #
@@ -131,7 +131,7 @@ profile() { unwrap "$P" && echo "$base"; }
 PATH=$(cur)/sw/bin:/nix/var/nix/profiles/default/bin:${PATH-}:/usr/sbin:/usr/bin:/sbin:/bin
 HOME=/root
 export PATH HOME
-unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned='' unsynced='' judged_before=''
+unchecked='' busy='' locked='' logged=0 key_error='' retried='' entered='' returned='' unsynced=''
 
 # reserve takes blocks and inodes. A switch may fill the disk, and both the profile and a rollback need a little of it.
 # A rollback also needs 16 MiB in /run, or systemd refuses to reload. If /run is nearly full, the switch needs them first.
@@ -195,15 +195,25 @@ finish() { # $1 = WORD REASON
 		set -- "$word ${text#*\] }"
 	fi
 	[ "$word" != rollback_failed ] || root=''
-	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" "$BROKEN.new" ${root:+"$root"}
+	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" ${root:+"$root"}
 	uncover
 	end_keys "$1"
+	among "$word" 'deployed degraded rolled_back rollback_failed' || unmark
 	if among "$word" 'rollback_failed superseded' && rescue_accounts; then set -- "$1; the earlier passwords are in $rescued"; else forget_accounts; fi
 	[ -z "$fallback" ] || end_trial "$word"
 	[ -z "$oldboot" ] || end_entry "$word"
 	put verdict "$1"
 	notify
 }
+
+# unmark undoes mark_unchecked for an activation that has started nothing, unless an earlier change is unchecked too.
+unmark() {
+	local first
+	if { read -r _ first <"$UNCHECKED"; } 2>/dev/null && [ "$first" = "$record" ]; then rm -f "$UNCHECKED"; fi
+}
+
+# clock sets now to the uptime in seconds, which no switch changes.
+clock() { read_uptime && now=$((uptime / 100)); }
 
 same_boot() { [ "$oldboot" = "$boot" ]; }
 
@@ -283,7 +293,6 @@ stc() { # $1 = system, $2 = action, $3 = limit in seconds
 	clock
 	busy='' end=$((now + patience))
 	while :; do
-		began=$now
 		[ -s "$D/log" ] && logged=$(wc -c <"$D/log") || logged=0
 		unseal_for "$1" "$2"
 		NIXOS_NO_CHECK=$unchecked NIXOS_INSTALL_BOOTLOADER=$install timeout -k 5 "$3" "$1/bin/switch-to-configuration" "$2" </dev/null 7>&-
@@ -454,21 +463,6 @@ restore_running() { # $1 = system
 	esac
 }
 
-# save_broken records the units $1 as broken. They count for each later deploy, until they have recovered.
-save_broken() {
-	set -- "$(without "$1" '')"
-	write_broken "$1" || { spare && write_broken "$1"; } || echo "cannot write $BROKEN"
-}
-
-# save_unrecovered adds the units that have failed with the new system, and that the rollback has not repaired.
-save_unrecovered() {
-	local recovered
-	[ -n "$failed_new" ] && scan_units '*.service' || return 0
-	recovered=$(without "$failed_new" "$failed $(cleared "$failed_new")")
-	find_broken
-	save_broken "$(without "$broken $failed_new" "$recovered") $unfinished"
-}
-
 # runs_other reports whether the host runs a system that neither this activation nor a reboot by itself has started.
 runs_other() {
 	local running booted
@@ -543,10 +537,9 @@ back() { # $1 = reason
 	restore_accounts_again "$shadow" || ok=
 	[ -z "$returned" ] || { keys_after_switch && run_keys end; } # they stay; see prepare_home
 	run_keys back || ok=
-	# shellcheck disable=SC2086 # one argument for each unit; without a switch, nothing has started them again
-	if switches; then run_keys restart; else run_keys restart $failed_new; fi
+	# shellcheck disable=SC2046 # one argument for each unit; without a switch, nothing has started them again
+	if switches; then run_keys restart; else run_keys restart $(restartable "$(failing)" "$failed_before"); fi
 	[ "$(cur)" = "$old" ] && [ "$(readlink "$P")" = "$oldgen" ] || ok=
-	save_unrecovered
 	if [ -n "$ok" ]; then finish "rolled_back $1"; else finish "rollback_failed $1"; fi
 }
 
@@ -583,13 +576,12 @@ remember() {
 
 # succeed writes the result for a system that stays.
 succeed() {
-	[ "$action" = boot ] || waits_for_boot || save_broken "$failed_new $unfinished"
 	keep_previous
 	[ "$action" = keys ] || remember
 	case $code in
 	100) finish "reboot_pending the init interface changed (exit 100)" ;;
 	refused) finish "reboot_pending the system refused to be switched to" ;;
-	*) if [ -n "$failed_new" ] || [ -e "$D/cause" ]; then finish degraded; else finish deployed; fi ;;
+	*) if [ -e "$D/cause" ]; then finish degraded; else finish deployed; fi ;;
 	esac
 }
 
@@ -631,7 +623,6 @@ settle() { # $1 = reason
 		;;
 	esac
 	if deployed_by_reboot; then
-		[ -z "$failed_new" ] || save_broken "$failed_new"
 		keep_previous
 		finish "deployed by a reboot"
 	else
@@ -645,42 +636,6 @@ complaints() {
 	output | sed -En -e '/ user unit /d' -e 's/^Failed to (start|restart) ([^ :]*).*/\2/p' | while read -r name; do
 		among "$name" "$retried" || systemctl --quiet is-active "$name" || printf '%s\n' "$name"
 	done
-}
-
-# invocations lists the links in which systemd publishes the ID of each unit's last start.
-invocations() { ls -l /run/systemd/units 2>/dev/null; }
-
-# uneventful reports whether there is clearly nothing to wait for. It asks only about the services that have started since
-# observe, which is much cheaper than asking about all. The deployer asks about all of them afterwards.
-uneventful() {
-	local unit word
-	[ "$code" = 0 ] && [ "$policy" != rollback ] || return
-	[ ! -e "$BROKEN" ] || return # a service in a crash loop may be between two crashes
-	case $invoked in *invocation:*) ;; *) return 1 ;; esac
-	unit=
-	set --
-	for word in $(invocations); do
-		case $word in
-		invocation:*.service) unit=${word#*:} ;;
-		'->') ;;
-		*)
-			[ -z "$unit" ] || case $invoked in *"$word"*) ;; *) set -- "$@" "$unit" ;; esac
-			unit=
-			;;
-		esac
-	done
-	scan_units "$@" && [ -z "$judged" ]
-}
-
-# new_failures records the units that failed with the new system, and fails if there are none.
-new_failures() {
-	local bad unit
-	[ -z "$unfinished" ] || note unfinished "$unfinished"
-	bad=$(blamed "$failed $(complaints)" "$failed_before")
-	[ -n "$bad" ] || return
-	note failed_new "$bad"
-	for unit in $bad; do unit_log "$unit"; done >"$D/journal"
-	return 0
 }
 
 # choose_variants keeps the specialisations that the host runs and boots. A rollback returns to those that it has left.
@@ -701,23 +656,21 @@ choose_variants() {
 }
 
 # observe records the running system, the profile and the boot default. They may be three different systems.
-observe() {
-	old=$(cur) default=$(boot_default) invoked=$(invocations)
+observe() { # $1 = the facts of the units
+	old=$(cur) default=$(boot_default)
 	case $default in '' | unknown) default=$(profile) ;; esac
 	choose_variants
-	read_activation "$old" "$failed"
+	read_activation "$old" "$1"
 	# Otherwise systemd-boot refuses to replace another loader, and GRUB trusts its record of an earlier installation.
 	! changes_loader "$new" || note install 1
-	find_broken
-	[ -z "$broken_list" ] || [ -n "$broken$unfinished" ] || note_recovery
-	[ -z "$broken" ] || note_late_failure
-	[ -z "$broken" ] || [ "$rollback" = true ] || scripted=$(find_scripted "$broken")
-	[ ! -e "$BROKEN" ] || save_broken "$broken $unfinished"
-	failed=$(old_failures) judged_before=$judged
+	[ "$keys" != true ] || note failed_before "$(restartable "$(failing)" "$broken")"
 	[ -z "$old" ] || ln -sfn "$old" "$ROOTS/old" || return # until the activation ends
 	reserve || return
-	[ "$action $trial" = 'boot 0' ] || save_accounts || return
-	note last_activation "$last_activation" && note failed_before "$failed" && note old "$old" && note oldgen "$(readlink "$P")" &&
+	if [ "$action $trial" != 'boot 0' ]; then
+		save_accounts && mark_unchecked "$record" "$1" || return
+		unsynced="$unsynced $UNCHECKED"
+	fi
+	note last_activation "$last_activation" && note old "$old" && note oldgen "$(readlink "$P")" &&
 		note olddefault "${default:-$old}" && note oldboot "$boot" || return
 	if add_history "$HISTORY" "$record" - "$oldbase" "$new" "${details:-null}"; then entered=yes; else echo "cannot write $HISTORY"; fi
 }
@@ -826,29 +779,14 @@ deployer_survives() {
 	return 1
 }
 
-# on_watch lets the deployer show what watch_units waits for.
-on_watch() {
-	[ -z "$watching" ] || { [ -z "$crashing" ] && [ -n "$3" ]; } || return 0
-	[ -n "$watching" ] || note watching "$1 $2"
-	[ -z "$3" ] || note crashing "$3"
-	notify
-}
-
-# activated checks the host after a switch with the exit code 0 or 4. It fails if the host rolled back, because the new
-# system does not run or because its units failed.
+# activated follows a switch with the exit code 0 or 4. If the new system does not run, it rolls back and fails.
 activated() { # $1 = exit code
-	local spared
-	case $judged_before in *' job:'* | *' reload'*) ! spared=$(excused) || note failed_before "$spared" ;; esac
 	if [ "$(cur)" != "$runs" ]; then
 		back "[hollow] the switch exited with code $1, but did not activate the system"
-	elif ! uneventful && ! watch_units; then
-		back "systemd does not answer"
-	elif new_failures && [ "$policy" = rollback ]; then
-		back "units failed"
-	else
-		return 0
+		return 1
 	fi
-	return 1
+	[ "$1 $keys" = '0 false' ] || note unstarted "$(complaints)"
+	return 0
 }
 
 # plain activates the system without a guard.
@@ -959,11 +897,12 @@ run)
 				/bin/sh "$0" settle-held "$other" "the activation was interrupted" >>"$D/log" 2>&1
 		)
 	done
-	if ! scan_units '*.service'; then
+	read_broken
+	if ! facts=$(print_host '' '' '' ''); then
 		finish "not_started systemd does not answer"
 	elif done_meanwhile; then
 		finish "deployed [meanwhile] by another run"
-	elif ! observe; then
+	elif ! observe "$facts"; then
 		finish "not_started [unwritable] the record could not be written"
 	elif may_try; then
 		arm

@@ -124,14 +124,14 @@ resume() {
 	stop_timer && note trialboot "$boot" || return
 	[ ! -d "$D/keys" ] || note keys true
 	put phase booted || { back "[unwritable] the record could not be written"; return; }
-	invoked='' unchecked=1
+	unchecked=1
 	if ! place_keys pending; then # first, because units may be waiting for them
 		back "$key_error"
 	elif ! complete_activation; then # and others for the secrets that the keys unlock
 		back "${key_error:-$(ended "the activation" "$status")}"
 	elif ! await_boot "$limit"; then
 		back "$(ended "the boot" 124)"
-	elif began=0 && activated 0; then
+	elif activated 0; then
 		await_decision
 	fi
 }
@@ -214,15 +214,12 @@ prepare_home() {
 	if [ "$(cur)" != "$home" ] || [ -n "$returned" ]; then await_boot "$wait"; fi
 }
 
-# trial_journal prints the warnings of the trial, or else its last lines. Then follow the cause of its rollback and the last
-# lines of its failed units.
+# trial_journal prints the warnings of the trial, or else its last lines. Then follows the cause of its rollback.
 trial_journal() {
-	local unit
 	[ -n "$trialboot" ] || return 0
 	set -- --boot="$(echo "$trialboot" | tr -d -)" --quiet --no-pager --no-hostname --output=short-monotonic
 	journalctl "$@" --priority=warning --lines=15 | grep . || journalctl "$@" --lines=10
 	journalctl "$@" --identifier=tf-hosts --lines=20
-	for unit in $failed_new; do journalctl "$@" --unit="$unit" --lines=10; done
 }
 
 # end_trial removes the entries. After a failed rollback, the fallback stays the default until NixOS has installed another.

@@ -1,64 +1,71 @@
 package guard
 
 import (
-	"os"
 	"strings"
 	"testing"
+
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
+	"fediversity.eu/tf-hosts/runner/system"
 )
 
-func TestBrokenUnitsCountUntilTheyRecover(t *testing.T) {
+// ask runs a script of the deployer.
+func (s *stand) ask(script string) units.Facts {
+	s.t.Helper()
+	s.write("ask", "PATH=/nix/store/ran/sw/bin:$PATH\n"+system.UnitFunctions+history.Functions+rootFunctions+judgedFunctions+script+"\nlook_at_units '' '' ''")
+	answer, err := sh(s.root + "/ask").Output()
+	s.must(err)
+	facts, err := units.Parse(string(answer))
+	s.must(err)
+	return facts
+}
+
+func TestChangeIsUncheckedUntilADeployerHasJudgedIt(t *testing.T) {
 	t.Parallel()
+	earlier := func(s *stand) { s.ask("mark_unchecked earlier 'boot_id earlier\nuptime 1'") }
+	const refuses, judges = "[ $1 != check ] || exit 1", "mark_checked r app.service"
 	for name, row := range map[string]struct {
-		list, record        string // before the activation
-		before, after, back string // the failed units at first, with the new system, and after a rollback
-		result, want        string
+		story
+		deployer string
+		want     string // the unchecked change, whether its facts are earlier ones, and the list
 	}{
-		"a deploy breaks a unit":           {after: "app", result: "degraded", want: "units app"},
-		"the next commit":                  {list: "units app", before: "app", after: "app", result: "degraded", want: "units app"},
-		"new keys":                         {list: "units app", record: "action keys", before: "app", back: "app", result: "degraded", want: "units app"},
-		"fixed or removed":                 {list: "units app", before: "app", result: "deployed"},
-		"one of two is fixed":              {list: "units app db", before: "app db", after: "db", result: "degraded", want: "units db"},
-		"failed before we came":            {before: "backup", after: "backup", result: "deployed"},
-		"a backup beside a broken unit":    {list: "units app", before: "app backup", after: "backup", result: "deployed"},
-		"a staged system fixes nothing":    {list: "units app db", record: "action boot", before: "app", result: "deployed", want: "units app"},
-		"nobody has checked our reboot":    {list: "reboot backup", before: "app", after: "app backup", result: "degraded", want: "units app"},
-		"a rollback repairs it":            {record: "policy rollback", after: "app", result: "rolled_back"},
-		"a rollback does not repair it":    {record: "policy rollback", after: "app", back: "app", result: "rolled_back", want: "units app"},
-		"a fix is rolled back":             {list: "units app", record: "policy rollback", before: "app", after: "db", back: "app", result: "rolled_back", want: "units app"},
-		"an update changes an old failure": {record: "policy rollback", before: "changed", after: "changed", result: "deployed"},
-		"an old failure and new keys":      {record: "action keys", before: "backup", back: "backup", result: "deployed"},
-		"an old failure and a rollback":    {record: "rollback true", before: "changed", after: "changed", result: "deployed"},
-		"the manager of a user":            {record: "policy rollback", after: "user@1000.service", result: "deployed"},
-		"a manual rollback helps":          {list: "units app", record: "rollback true", before: "app", result: "deployed"},
-		"a manual rollback does not help":  {list: "units app", record: "rollback true", before: "app", after: "app", result: "degraded", want: "units app"},
+		"confirmed":                     {story: story{word: "confirmed"}, want: "r"},
+		"without a guard":               {story: story{record: "guard=0"}, want: "r"},
+		"on the local machine":          {story: story{record: "unattended=true"}, want: "r"},
+		"new keys":                      {story: story{record: "action=keys guard=0"}, want: "r"},
+		"the host has rolled back":      {want: "r"},
+		"refused":                       {story: story{before: refuses}},
+		"staged":                        {story: story{record: "action=boot"}},
+		"only a boot can start it":      {story: story{record: "inhibitor=boot", before: refuses}},
+		"nobody reboots":                {story: story{prepare: (*stand).canBoot}},
+		"a second unchecked change":     {story: story{record: "guard=0", prepare: earlier}, want: "r earlier"},
+		"refused after such a change":   {story: story{before: refuses, prepare: earlier}, want: "r earlier"},
+		"judged":                        {story: story{record: "guard=0"}, deployer: judges, want: "app.service"},
+		"the next change has begun":     {story: story{record: "guard=0"}, deployer: "mark_unchecked next ''; " + judges, want: "next"},
+		"judged by a run that is early": {story: story{record: "guard=0"}, deployer: `echo verdict >>"${RECORDS}r/record"; ` + judges, want: "r"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newStand(t)
-			for file, units := range map[string]string{"failed": row.before, "after": row.after, "back": row.back} {
-				var shown strings.Builder
-				for unit := range strings.FieldsSeq(units) {
-					shown.WriteString("Id=" + unit + "\nSubState=failed\n\n")
-				}
-				s.write(file, shown.String())
+			row.tell(s)
+			facts := s.ask(row.deployer)
+			got := strings.Fields(facts.Change)
+			if facts.Before != nil && facts.Before.Boot != facts.Boot {
+				got = append(got, facts.Before.Boot)
 			}
-			s.behaviour("new", "", "[ $1 != test ] || cp @root@/after @root@/failed")
-			s.behaviour("ran", "", "[ $1 != test ] || cp @root@/back @root@/failed")
-			s.write("nix/store/new/etc/systemd/system/changed", "changed")
-			s.record("unattended", "true")
-			if key, value, ok := strings.Cut(row.record, " "); ok {
-				s.record(key, value)
-			}
-			if row.list != "" {
-				s.write("nix/var/tf-hosts-broken", row.list+"\n")
-			}
-			s.must(s.command("run").Run())
-			line, _ := os.ReadFile(s.root + "/nix/var/tf-hosts-broken") // absent is empty
-			list := strings.TrimSpace(string(line))
-			if result, _, _ := strings.Cut(s.get("verdict"), " "); result != row.result || list != row.want {
-				t.Errorf("%s with the list %q, want %s with %q\n%s", result, list, row.result, row.want, s.read("log"))
+			if got := strings.Join(append(got, tfhosts.SortedNames(facts.Listed)...), " "); got != row.want {
+				t.Errorf("got %q, want %q\n%s", got, row.want, s.read("log"))
 			}
 		})
+	}
+}
+
+func TestKeysRestartOnlyWhatIsWanted(t *testing.T) {
+	const script = `systemctl() { case $4 in restore) echo WantedBy= ;; *) echo WantedBy=a.target ;; esac; echo BoundBy=; }
+restartable 'app restore old user@1000.service app' old`
+	if got, err := sh("-c", units.Functions+keyFunctions+script).Output(); err != nil || string(got) != "app " {
+		t.Errorf("got %q, %v, want app", got, err)
 	}
 }
 
@@ -66,8 +73,8 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 	t.Parallel()
 	const good, bad = "a - 1 OLD RAN {}\na deployed\n", "b - 2 OLD RAN {}\nb degraded\n"
 	for name, row := range map[string]struct {
-		history, record, before, broken string
-		want                            string // at first, the root has the system "default"
+		history, record, before, deployer string
+		want                              string // at first, the root has the system "default"
 	}{
 		"the first deploy":        {want: "ran"},
 		"after a good release":    {history: good, want: "ran"},
@@ -78,7 +85,7 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 		"and a good retry":        {history: bad + good, want: "ran"},
 		"a rollback has named it": {history: bad + `c deployed 3 OLD RAN {"kind":"rollback"}`, want: "ran"},
 		"and has failed, too":     {history: bad + `c degraded 3 OLD RAN {"kind":"rollback"}`, want: "default"},
-		"its unit has recovered":  {history: bad, broken: "app", want: "ran"},
+		"its unit has recovered":  {history: bad, deployer: "note_recovery /nix/store/ran", want: "ran"},
 		"its failure was allowed": {history: bad + `b degraded 2 OLD RAN {"tolerated":true}`, want: "ran"},
 		"after a bad key":         {history: good + `c degraded 3 RAN RAN {"kind":"keys"}`, want: "ran"},
 		"a retry or a redeploy":   {history: good, record: "new RAN", want: "default"},
@@ -93,7 +100,7 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 			paths := strings.NewReplacer("{}", `{"kind":"deploy"}`, "OLD", s.store("default"), "RAN", s.store("ran"))
 			s.inEtc(paths.Replace("cd ../nix/var/nix; ln -s OLD gcroots/tf-hosts/previous; ln -sfn RAN profiles/system-5-link"))
 			s.write("nix/var/tf-hosts-history", paths.Replace(row.history))
-			s.write("nix/var/tf-hosts-broken", "units "+row.broken+"\n")
+			s.ask(row.deployer)
 			s.behaviour("new", row.before, "")
 			s.record("unattended", "true")
 			if key, value, ok := strings.Cut(paths.Replace(row.record), " "); ok {

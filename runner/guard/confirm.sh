@@ -5,7 +5,7 @@
 # which no later run could deploy or roll back. If the host lacks one, it rolls back.
 
 D=$RECORDS$1
-[ -e "$D/record" ] || { echo "the activation is not running"; exit; }
+[ -e "$D/record" ] || { echo gone; exit; }
 decision=$2 why=$3
 shift 3
 for program; do

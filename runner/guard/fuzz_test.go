@@ -16,7 +16,7 @@ func FuzzOutcome(f *testing.F) {
 		if once.Old != "" && !nix.IsStorePath(once.Old) {
 			t.Errorf("%q counts as a system", once.Old)
 		}
-		size := func(o Outcome) int { return len(o.FailedBefore) + len(o.FailedNew) + len(o.Journal) + len(o.Cause) }
+		size := func(o Outcome) int { return len(o.unstarted) + len(o.TrialJournal) + len(o.Cause) }
 		if twice, _ := once.with(host.Answer(answer)); size(twice) > size(once) {
 			t.Errorf("the outcome grows with each answer: %+v", twice)
 		}

@@ -22,11 +22,14 @@ import (
 	"sync"
 	"time"
 
+	"al.essio.dev/pkg/shellescape"
+
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 	"fediversity.eu/tf-hosts/runner/health"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/keys"
@@ -39,8 +42,8 @@ type Activation struct {
 	system.Wanted
 	// Guarded: the host rolls back unless the deployer confirms the new system.
 	Guarded bool
-	// OnDegraded decides what happens if units fail: rollback, warn or fail.
-	OnDegraded string
+	// RejectsBroken is on_degraded = "rollback". The host then waits for the deployer even without Guarded.
+	RejectsBroken bool
 	// OnInhibitor is "boot" if a system that refuses to be activated should boot next.
 	OnInhibitor string
 	// Rollback: the host ran the system before, so its pre-switch checks are skipped.
@@ -80,9 +83,10 @@ type Outcome struct {
 	Kind Kind
 	// Old is the system that ran before, if it is known.
 	Old string
-	// FailedBefore are units that had failed before the activation, FailedNew those that failed
-	// with it. Journal has the last lines of the latter.
-	FailedBefore, FailedNew, Journal []string
+	// Watch follows the units of the new system. If the host has waited for a confirmation, it has begun. system.Verify completes it.
+	Watch *units.Watch
+	// Broken are the units that had failed by the time of the confirmation. Journal has their last lines, and TrialJournal those of a failed trial boot.
+	Broken, Journal, TrialJournal []string
 	// Log is the end of what the activation printed. After a rollback, Cause has the lines that led to it.
 	Log, Cause []string
 
@@ -110,8 +114,8 @@ type Outcome struct {
 	boot   string // remote.Conn.BootID, during a trial boot
 	phase  string // the last one in the record; see activate.sh
 	logged int    // the lines of the log that were read
-
-	watching, crashing string // the keys of the record; see activate.sh
+	// unstarted are the units that the switch could not start.
+	unstarted []string
 	// deadline is how long the host waits for the confirmation, or 0 if it does not or no longer.
 	deadline time.Duration
 }
@@ -156,13 +160,13 @@ func (o Outcome) Unit() string {
 }
 
 // Activate has the host activate a system and returns how that ended. If the host waits for a
-// confirmation, Activate logs in again and calls check: the host keeps the new system only if
-// both succeed. An activation that has begun is completed even if ctx ends.
+// confirmation, Activate watches its services, logs in again and calls check: the host keeps the new system only if
+// all that succeeds. An activation that has begun is completed even if ctx ends.
 //
 // If the host already activates the same system for a deployer that was killed, or for another
 // one, Activate confirms that activation. A second one would restart the services again.
 //
-// If Outcome.Succeeded, the caller observes the host and then calls Release.
+// If Outcome.Succeeded, the caller completes the watch and then calls Release.
 func Activate(ctx context.Context, h *host.Host, a Activation, check func(context.Context) error) (Outcome, error) {
 	if ctx.Err() != nil {
 		return Outcome{}, host.Interrupted(ctx)
@@ -227,7 +231,7 @@ const shebang = "#!/bin/sh\n# shellcheck disable=SC3043\n"
 
 // activateScript returns the program that activates a system on the host.
 func activateScript() []byte {
-	return []byte(shebang + remote.LineFunctions + system.Systems + system.BootDefault + system.FailedUnits + system.RecordFunctions + system.WatchFunctions +
+	return []byte(shebang + remote.LineFunctions + system.Systems + system.BootDefault + system.ScriptFunctions + system.UnitFunctions + units.LogFunction +
 		history.Functions + remote.LockFunctions + remote.DeployerFunction + deployerFunction + launchFunction + keyFunctions + entryFunctions + bootFunctions +
 		steps.BootUnitFunctions + accountFunctions + rootFunctions + activateBody)
 }
@@ -247,7 +251,7 @@ func sentProgram() []byte { return []byte(host.WithoutComments(string(activateSc
 func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	var o Outcome
 	var guard, trial time.Duration
-	if a.Guarded {
+	if a.Guarded || a.RejectsBroken {
 		guard = h.Limits.Guard
 	}
 	if a.Trial != "" {
@@ -259,13 +263,13 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
 		err := askWithProgram(ctx, h, startBody, h.ID,
-			"new "+a.Path, "action "+a.Goal, "policy "+a.OnDegraded, "inhibitor "+a.OnInhibitor,
+			"new "+a.Path, "action "+a.Goal, "inhibitor "+a.OnInhibitor,
 			"run "+h.RunID, "who "+h.RunID+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
-			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Units), "steady "+host.Seconds(h.Limits.Steady),
+			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Watch.Units),
 			"rollback "+strconv.FormatBool(a.Rollback), "deployer "+remote.Deployer(), "keys "+strconv.FormatBool(len(a.Keys) > 0),
-			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0), "checks "+host.Seconds(health.Limit(h, tfhosts.HealthAfter)),
-			"unattended "+strconv.FormatBool(!needsConfirmation(h)), "settles "+strconv.FormatBool(h.Limits.EndsWhenSettled),
+			"trial "+host.Seconds(trial), "haskeys "+strconv.FormatBool(len(h.Keys) > 0), "checks "+host.Seconds(h.Limits.Watch.Longest()+health.Limit(h, tfhosts.HealthAfter)),
+			"unattended "+strconv.FormatBool(!needsConfirmation(h, a)),
 			"install "+map[bool]string{true: "1"}[h.Settings.InstallBootloader], "details "+history.Details(h.Entry))
 		if failed, ok := errors.AsType[*host.ScriptError](err); ok {
 			o = Outcome{Result: "not_started", Kind: Unwritable, Reason: failed.Error(), Log: tfhosts.LastLines(string(failed.Stderr), 20)}
@@ -276,10 +280,10 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	return o, err
 }
 
-// needsConfirmation reports whether the deployer has anything to test. On the local machine it has only the health checks, and
+// needsConfirmation reports whether the deployer could reject the system. On the local machine it has no login to test, and
 // may not outlive a switch that ends the desktop session.
-func needsConfirmation(h *host.Host) bool {
-	return !h.Conn().Target().Local || health.Limit(h, tfhosts.HealthAfter) > 0
+func needsConfirmation(h *host.Host, a Activation) bool {
+	return !h.Conn().Target().Local || a.RejectsBroken || health.Limit(h, tfhosts.HealthAfter) > 0
 }
 
 // lockWait is how long the host waits for another activation to end. One whose deployer was
@@ -294,13 +298,14 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 	if a.Guarded {
 		o.deadline = l.Guard
 	}
-	// Two locks, the checks, the switch, its units, and a rollback with two more switches.
-	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Units + l.Steady + 2*l.Connect
+	// Two locks, the checks, the end of a boot, the switch, and a rollback with two more switches.
+	limit := 2*lockWait(l) + l.Command + 3*l.Activate + l.Watch.Units + 2*l.Connect
 	if err := o.await(ctx, h, "activate.wait", limit, "confirm", &a); err != nil {
 		return o, err
 	}
+	o.Watch = system.NewWatch(h, units.Change{Unstarted: o.unstarted, Reloaded: unitsIn(o.Log, reloadLine)})
 	if o.state == "alive" {
-		if err := o.confirm(ctx, h, check); err != nil {
+		if err := o.confirm(ctx, h, a, check); err != nil {
 			h.Warn("activate.confirm", "the new system was not confirmed: "+err.Error())
 			defer h.Waits(loginPatience, "waiting for the host to roll back", time.Time{})()
 		}
@@ -325,42 +330,97 @@ func wait(ctx context.Context, h *host.Host, record string, a Activation, check 
 			// The current connection may be older than the activation, and prove nothing.
 			o.Stranded = h.AttendedStep(ctx, "rollback.login", l.Connect, h.LogInAgain)
 		}
-		Release(ctx, h, record, Settled{})
+		Release(ctx, h, record, o.afterRollback(ctx, h))
 	}
 	return o, nil
 }
 
-// How long a login and an answer of wait.sh can take before the user should know about it.
-const (
-	loginPatience  = 3 * time.Second
-	answerPatience = 12 * time.Second
-)
+// afterRollback judges the units of a host that has rolled back. Those that the rollback has not repaired stay broken. If the host cannot be
+// asked, it stays unchecked.
+func (o Outcome) afterRollback(ctx context.Context, h *host.Host) (s Settled) {
+	if o.Result != "rolled_back" && o.Result != "rollback_failed" {
+		return s
+	}
+	err := h.Step(ctx, "units.prove", h.Limits.Command, func(ctx context.Context) error {
+		facts, err := system.Look(ctx, h, units.Question{Units: o.Broken}, "")
+		if err != nil {
+			return err
+		}
+		for _, unit := range o.Broken {
+			facts.Listed[unit] = true
+		}
+		s.Judged = &Judgement{Change: facts.Change, Report: units.Judge(facts, h.Limits.Watch.Steady)}
+		return nil
+	})
+	if err != nil {
+		h.Warn("units.prove", "could not check the units after the rollback: "+err.Error())
+	}
+	return s
+}
 
-// confirm logs in over a new connection and runs the checks, for which it renews the deadline. Then it makes the host keep the new
-// system or roll back.
-func (o *Outcome) confirm(ctx context.Context, h *host.Host, check func(context.Context) error) error {
-	deadline := remote.Deadline{Limit: h.Limits.Guard}
-	renewal := time.Now().Add(deadline.Interval())
-	o.LoginFailed = logInToConfirm(ctx, h, o.Record, deadline)
-	if remote.Temporary(o.LoginFailed) {
-		return o.LoginFailed // the guard has expired, and the host cannot be reached
+// loginPatience is how long a login can take before the user should know about it.
+const loginPatience = 3 * time.Second
+
+// errBroken is why a deployer rejects a system with on_degraded = "rollback".
+var errBroken = errors.New("units failed")
+
+// codeDecided is the exit code of renew.sh.
+const codeDecided = 76
+
+// confirm watches the services, logs in over a new connection and runs the checks, and renews the deadline meanwhile. Then it makes the
+// host keep the new system or roll back.
+func (o *Outcome) confirm(ctx context.Context, h *host.Host, a Activation, check func(context.Context) error) error {
+	switch err := o.watch(ctx, h, a); {
+	case host.ExitCode(err) == codeDecided: // the deadline has passed while the link was down, or another run has decided
+		return nil
+	case remote.Temporary(err), remote.Denied(err), errors.Is(err, remote.ErrBecome):
+		o.LoginFailed = errors.Unwrap(err) // without the name of the step
+		return err
+	case err != nil:
+		o.Rejected = fmt.Errorf("its units could not be checked: %w", err)
+	case a.RejectsBroken && len(o.Broken) > 0:
+		o.Rejected = errBroken
 	}
 	loggedIn := time.Now()
-	wrong := o.LoginFailed
-	if wrong == nil {
-		stop := deadline.Renew(ctx, time.Until(renewal), func(ctx context.Context) error { return renew(ctx, h, h.Conn(), o.Record) })
-		o.Checked = true
-		o.Rejected = check(ctx)
-		stop()
-		wrong = o.Rejected
+	if o.Rejected == nil && h.Settings.Guarded() {
+		deadline := remote.Deadline{Limit: h.Limits.Guard}
+		renewal := time.Now().Add(deadline.Interval())
+		o.LoginFailed = logInToConfirm(ctx, h, o.Record, deadline)
+		if remote.Temporary(o.LoginFailed) {
+			return o.LoginFailed // the guard has expired, and the host cannot be reached
+		}
+		loggedIn = time.Now()
+		if o.LoginFailed == nil {
+			stop := deadline.Renew(ctx, time.Until(renewal), func(ctx context.Context) error { return renew(ctx, h, h.Conn(), o.Record) })
+			o.Checked = true
+			o.Rejected = check(ctx)
+			stop()
+		}
 	}
-	if wrong != nil {
-		_, _ = sendDecision(ctx, h, o.Record, "expired", strings.Join(strings.Fields(wrong.Error()), " "))
+	if wrong := cmp.Or(o.Rejected, o.LoginFailed); wrong != nil {
+		_, _ = o.decide(ctx, h, "expired", strings.Join(strings.Fields(wrong.Error()), " "))
 		return wrong
 	}
-	refused, err := sendDecision(ctx, h, o.Record, "confirmed", "")
+	refused, err := o.decide(ctx, h, "confirmed", "")
 	o.Late = refused.After(loggedIn)
 	return err
+}
+
+// watch runs the part of the watch that has to come before the confirmation, and notes what has failed. A rollback would add the lines of the
+// old system to their journals.
+func (o *Outcome) watch(ctx context.Context, h *host.Host, a Activation) error {
+	goal := units.UntilLogin
+	if a.RejectsBroken {
+		goal = units.UntilFailure
+	}
+	renewal := renewBody + "renew " + shellescape.Quote(o.Record) + " " + host.Seconds(units.LongestPause)
+	if err := system.Watch(ctx, h, o.Watch, goal, renewal); err != nil {
+		return err
+	}
+	if o.Broken = o.Watch.Report().Broken; len(o.Broken) > 0 {
+		o.Journal = tfhosts.LastLines(system.Journal(ctx, h, o.Broken[:min(len(o.Broken), tfhosts.SmallFleet)]), 10*tfhosts.SmallFleet)
+	}
+	return nil
 }
 
 // logInToConfirm logs in to the new system. While that waits for the user, the old connection renews the deadline.
@@ -378,7 +438,7 @@ func logInToConfirm(ctx context.Context, h *host.Host, record string, deadline r
 // renew makes the deadline of an activation begin again. It has a session of its own, because the end of ctx would close the shell that
 // the other steps share.
 func renew(ctx context.Context, h *host.Host, conn *remote.Conn, record string) error {
-	cmd := host.Command(system.RecordFunctions+renewBody, record)
+	cmd := host.Command(system.RecordFunctions+renewBody+`renew "$1" 0`, record)
 	cmd.Timeout = h.Limits.Command
 	_, err := host.AnswerOf(conn.Run(ctx, cmd)) // the checks replace a lost connection
 	return err
@@ -387,22 +447,29 @@ func renew(ctx context.Context, h *host.Host, conn *remote.Conn, record string) 
 // neededPrograms are those that every deploy and rollback needs, and that a NixOS configuration can leave out.
 const neededPrograms = "nix-store nix-env nix-daemon systemd-run timeout xargs find grep sed"
 
-// sendDecision makes the host keep the new system ("confirmed") or roll back ("expired"). If the host
-// has already decided otherwise, sendDecision returns when that was.
-func sendDecision(ctx context.Context, h *host.Host, record, decision, reason string) (refused time.Time, err error) {
-	err = h.Step(ctx, "activate.confirm", h.Limits.Command, func(ctx context.Context) error {
-		args := append([]string{record, decision, reason}, strings.Fields(neededPrograms)...)
-		answer, err := h.Ask(ctx, system.RecordFunctions+confirmBody, nil, args...)
+// decide makes the host keep the new system ("confirmed") or roll back ("expired"). If the host has already decided otherwise, decide returns
+// when that was. A commit is quick, so the same request waits for its result.
+func (o *Outcome) decide(ctx context.Context, h *host.Host, decision, reason string) (refused time.Time, err error) {
+	err = h.Step(ctx, "activate.confirm", h.Limits.Command+pollTime, func(ctx context.Context) error {
+		args := append([]string{o.Record, decision, reason}, strings.Fields(neededPrograms)...)
+		script := system.RecordFunctions + "\ndecision=$(\n" + confirmBody + ")\necho \"$decision\"\n" +
+			"[ \"$decision\" = confirmed ] || exit 0\nset -- " + shellescape.QuoteCommand(o.pollArgs(h, "")) + "\n\n" + waitScript
+		answer, err := h.Ask(ctx, script, nil, args...)
 		if err != nil {
 			return err
 		}
-		got, ago, _ := strings.Cut(strings.TrimSpace(string(answer)), "\n")
+		first, progress, _ := strings.Cut(string(answer), "\n")
+		if progress != "" {
+			_ = o.advance(h, host.Answer(progress)) // the next poll asks again
+		}
+		got, ago, _ := strings.Cut(first, " ")
 		if got == decision {
 			return nil
 		}
 		why := map[string]string{
 			"confirmed": "another run has already confirmed the new system",
 			"expired":   "the host is already rolling back",
+			"gone":      "the activation is not running",
 		}[got]
 		h.Notice("activate.confirm", cmp.Or(why, "the host refused the confirmation: "+got))
 		if seconds, err := strconv.Atoi(ago); err == nil {
@@ -419,7 +486,7 @@ const settleTries = 20
 
 // follow waits for the result of the activation, or until the record reaches a phase.
 func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error {
-	for tries := 0; ; {
+	for tries := 0; o.state != "ended"; {
 		if err := o.poll(ctx, h, phase); err != nil {
 			return err
 		}
@@ -446,6 +513,7 @@ func (o *Outcome) follow(ctx context.Context, h *host.Host, phase string) error 
 			return nil
 		}
 	}
+	return nil
 }
 
 // launch runs a verb of activate.sh in a new unit, unless the host is shutting down. If the unit cannot start, the next poll shows that.
@@ -457,25 +525,29 @@ func (o *Outcome) launch(ctx context.Context, h *host.Host, verb string) (stoppi
 	return false, err
 }
 
-// poll reads the progress of the activation from the host. If nothing has changed, it waits a few
-// seconds.
+// pollTime is how long wait.sh waits if nothing has changed.
+const pollTime = 5 * time.Second
+
+var waitScript = "boot_id() (\n" + remote.BootIDScript + ")\n" + waitBody
+
+func (o *Outcome) pollArgs(h *host.Host, phase string) []string {
+	return []string{o.Record, host.Seconds(pollTime), strconv.Itoa(o.logged), phase, h.ID, strconv.FormatBool(h.FollowsLog)}
+}
+
+// poll reads the progress of the activation from the host.
 func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
-	known := ""
-	if o.watching != "" {
-		known += "w"
-	}
-	if o.crashing != "" {
-		known += "c"
-	}
-	script := system.RecordFunctions + "boot_id() (\n" + remote.BootIDScript + ")\n" + waitBody
 	if o.deadline > 0 { // the switch may have cut the network, and ended at once
-		defer h.Waits(answerPatience, "no answer since the switch", time.Now().Add(o.deadline))()
+		defer h.Waits(system.AnswerPatience, "no answer since the switch", time.Now().Add(o.deadline))()
 	}
-	asked := time.Now()
-	answer, err := h.Ask(ctx, script, nil, o.Record, "5", strconv.Itoa(o.logged), phase, h.ID, known)
+	answer, err := h.Ask(ctx, system.RecordFunctions+"\n"+waitScript, nil, o.pollArgs(h, phase)...)
 	if err != nil {
 		return err
 	}
+	return o.advance(h, answer)
+}
+
+// advance takes an answer of wait.sh, and reports the new lines of the log.
+func (o *Outcome) advance(h *host.Host, answer host.Answer) error {
 	o.forgetOldLog()
 	news, err := o.with(answer)
 	if err != nil {
@@ -484,28 +556,8 @@ func (o *Outcome) poll(ctx context.Context, h *host.Host, phase string) error {
 	for _, line := range news.Log[len(o.Log):] {
 		h.Notice("activate.wait", line)
 	}
-	o.showWatch(h, news)
-	if o.watching != "" && (o.phase == "test" || o.phase == "switch") {
-		h.Seconds["watch"] += time.Since(asked).Seconds()
-	}
 	*o = news
 	return nil
-}
-
-// showWatch reports what is new about the watch of services.
-func (o Outcome) showWatch(h *host.Host, news Outcome) {
-	if news.state != "alive" {
-		return
-	}
-	if o.watching == "" && news.watching != "" {
-		seconds, services, _ := strings.Cut(news.watching, " ")
-		message := fmt.Sprintf("runs the new system; watching %s for up to %.5s s", tfhosts.SomeOf(strings.Fields(services)), seconds)
-		h.Event(tfhosts.Event{Kind: tfhosts.EventStep, Op: "activate.watch", Message: message})
-	}
-	if o.crashing == "" && news.crashing != "" {
-		h.Warn("activate.watch", fmt.Sprintf("crashed since the switch: %s; giving it up to %s s to recover",
-			tfhosts.SomeOf(strings.Fields(news.crashing)), host.Seconds(h.Limits.Units)))
-	}
 }
 
 // forgetOldLog limits the log, because a host can add to it with each answer until the time is up.
@@ -516,10 +568,9 @@ func (o *Outcome) forgetOldLog() {
 // with returns the outcome together with an answer of wait.sh.
 func (o Outcome) with(answer host.Answer) (Outcome, error) {
 	// an answer has these lists completely
-	o.FailedBefore = nil
-	o.FailedNew = nil
-	o.Journal = nil
+	o.unstarted = nil
 	o.Cause = nil
+	o.TrialJournal = nil
 	facts, err := answer.Facts()
 	for _, fact := range facts {
 		switch value := fact.Value; fact.Key {
@@ -527,10 +578,8 @@ func (o Outcome) with(answer host.Answer) (Outcome, error) {
 			o.state = value
 		case "phase":
 			o.phase = value
-		case "watching":
-			o.watching = value
-		case "crashing":
-			o.crashing = value
+		case "unstarted":
+			o.unstarted = append(o.unstarted, value)
 		case "old":
 			if nix.IsStorePath(value) {
 				o.Old = value
@@ -547,12 +596,8 @@ func (o Outcome) with(answer host.Answer) (Outcome, error) {
 			o.Result, o.Reason, _ = strings.Cut(value, " ")
 		case "kind":
 			o.Kind = Kind(value)
-		case "before":
-			o.FailedBefore = append(o.FailedBefore, value)
-		case "new":
-			o.FailedNew = append(o.FailedNew, value)
 		case "journal":
-			o.Journal = append(o.Journal, value)
+			o.TrialJournal = append(o.TrialJournal, value)
 		case "cause":
 			o.Cause = append(o.Cause, value)
 		case "log":
@@ -570,16 +615,20 @@ var unitLine = regexp.MustCompile(`^(?:(?:starting|restarting|reloading) the fol
 // mostUnits limits the names that Restarts collects from the log of a host.
 const mostUnits = 100_000
 
+var reloadLine = regexp.MustCompile(`^reloading the following units: (.*)`)
+
 // Restarts returns the sorted units that an activation with this log has started, restarted or reloaded, without targets.
-func Restarts(log []string) (units []string) {
+func Restarts(log []string) []string { return unitsIn(log, unitLine) }
+
+func unitsIn(log []string, form *regexp.Regexp) (names []string) {
 	for _, line := range log {
-		if m := unitLine.FindStringSubmatch(line); m != nil && len(units) < mostUnits {
-			units = append(units, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
+		if m := form.FindStringSubmatch(line); m != nil && len(names) < mostUnits {
+			names = append(names, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
 		}
 	}
-	units = slices.DeleteFunc(units, func(unit string) bool { return strings.HasSuffix(unit, ".target") })
-	slices.Sort(units)
-	return slices.Compact(units)
+	names = slices.DeleteFunc(names, func(unit string) bool { return strings.HasSuffix(unit, ".target") })
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // userLine matches the line in which switch-to-configuration reports a failure in the manager of a user.

@@ -14,7 +14,7 @@ func TestOutcomeIsReadInPieces(t *testing.T) {
 	o := Outcome{Record: "r"}
 	for _, answer := range []string{
 		"state alive\nphase switch\nlog one\nlogged 1\nend yes\n",
-		"state ended\nverdict rolled_back units failed\nnew a.service\nlog two words\nlogged 9\nend yes\n",
+		"state ended\nverdict rolled_back units failed\nunstarted a.service\nlog two words\nlogged 9\nend yes\n",
 	} {
 		var err error
 		if o, err = o.with(host.Answer(answer)); err != nil {
@@ -22,7 +22,7 @@ func TestOutcomeIsReadInPieces(t *testing.T) {
 		}
 	}
 	want := Outcome{
-		Record: "r", Result: "rolled_back", Reason: "units failed", FailedNew: []string{"a.service"}, Log: []string{"one", "two words"},
+		Record: "r", Result: "rolled_back", Reason: "units failed", unstarted: []string{"a.service"}, Log: []string{"one", "two words"},
 		state: "ended", phase: "switch", logged: 9,
 	}
 	if diff := cmp.Diff(want, o, cmp.AllowUnexported(Outcome{})); diff != "" {

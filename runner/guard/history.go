@@ -10,13 +10,13 @@ import (
 )
 
 // AddToHistory writes the verdict of a deploy to the history of its host, unless activate.sh has written the same one. The
-// host does not know about a deploy that needs no activation, about health checks after an activation, or about a reboot.
+// host does not know about a deploy that needs no activation, about units and health checks after an activation, or about a reboot.
 func AddToHistory(ctx context.Context, h *host.Host, v tfhosts.Verdict) {
 	e := h.Entry
 	switch {
 	case v.Status != tfhosts.Degraded && (v.Failed() || v.Status == tfhosts.DryRun), v.Status == e.Verdict && !v.Tolerated:
 		return
-	case e.Origin == tfhosts.Origin{}, e.Is(tfhosts.EntryRollback) && v.Unit == "": // there is nothing to record, or nothing was rolled back
+	case e.Origin == tfhosts.Origin{} && e.Verdict != tfhosts.Deployed, e.Is(tfhosts.EntryRollback) && v.Unit == "": // there is nothing to record, or nothing was rolled back
 		return
 	case e.System == "":
 		e.System = v.NewPath

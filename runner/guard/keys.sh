@@ -37,9 +37,7 @@ switches() { [ "$action" != keys ] || [ "$(profile)" = "$new" ] || was_failing; 
 
 # switch_with_keys runs an action of the new system between its keys, and returns the exit code of the switch.
 switch_with_keys() { # $1 = test, switch or boot
-	local switched
-	clock
-	began=$now switched=0
+	local switched=0
 	if switches; then
 		if [ "$action" = keys ]; then place_keys pending; else place_keys before; fi || return
 		[ "$1" = boot ] || await_users
@@ -55,11 +53,32 @@ switch_with_keys() { # $1 = test, switch or boot
 	return "$switched"
 }
 
+# failing prints systemd's own list of the units that have failed, or that wait for their restart.
+failing() {
+	local unit
+	systemctl list-units --state=failed,auto-restart,auto-restart-queued --plain --no-legend --no-pager --full </dev/null |
+		while read -r unit _; do printf '%s ' "$unit"; done
+}
+
+# restartable prints those of the units $1 that something wants, except $2 and the managers of users. Nothing wants a job that a person
+# starts, such as a restore, and we must never repeat that.
+restartable() {
+	local unit skipped="$2"
+	for unit in $1; do
+		! among "$unit" "$skipped" || continue
+		skipped="$skipped $unit"
+		case $unit:$(systemctl show --property=WantedBy,RequiredBy,BoundBy,TriggeredBy -- "$unit" </dev/null) in
+		user@*) ;;
+		*By=[![:space:]]*) printf '%s ' "$unit" ;;
+		esac
+	done
+}
+
 # await_users gives a boot some time to end, now that the keys are there. A switch forgets which units have failed, and does
 # not start them again while their target still waits for others. So it sets retried to those units.
 await_users() {
 	[ -n "$lacked" ] || [ "$phase" = booted ] || return 0
-	await_boot "$units" || { scan_units '*.service' && retried=$failed; }
+	await_boot "$units" || retried=$(restartable "$(failing)" '')
 }
 
 # rollback_is_useless reports whether the failed activation script is that of the old system, and would fail with the old
@@ -74,7 +93,7 @@ revive_running() {
 	[ -n "$lacked" ] || return 0
 	if ! was_failing; then # its secrets are there, and must not be decrypted with the keys of another system
 		[ -z "$replaced" ] && [ "$olddefault" = "$old" ] || return 0
-		scan_units '*.service' && [ -n "$failed" ] || return 0
+		[ -n "$(failing)" ] || return 0
 	fi
 	unchecked=1
 	await_boot "$units"
@@ -83,9 +102,9 @@ revive_running() {
 
 # keys_after_switch writes the remaining keys, and restarts their units.
 keys_after_switch() {
-	local unit
+	local spared=''
 	if [ "$keys" != true ]; then
-		# shellcheck disable=SC2086 # one argument for each unit of await_users; activated finds out which have failed
+		# shellcheck disable=SC2086 # one argument for each unit of await_users; the deployer finds out which have failed
 		[ -z "$retried" ] || timeout "$limit" systemctl restart -- $retried </dev/null 7>&-
 		return 0
 	fi
@@ -101,11 +120,8 @@ keys_after_switch() {
 	fi
 	# Units may have failed only because a key was not there yet, or still belonged to root.
 	if [ -n "$placed$returned" ] || ! switches; then
-		scan_units '*.service'
-		for unit in $failed $(complaints); do
-			[ -n "$lacked" ] || ! among "$unit" "$failed_before" || continue
-			case $unit in user@*) ;; *) among "$unit" "$retried" || retried="$retried $unit" ;; esac
-		done
+		[ -n "$lacked" ] || spared=$failed_before
+		retried="$retried $(restartable "$(failing) $(complaints)" "$retried $spared")"
 	fi
 	# shellcheck disable=SC2086 # one argument for each unit
 	run_keys restart $retried || { key_error=$(ended "the restart of the units of the keys" "$?"); return 1; }

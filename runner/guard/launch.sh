@@ -14,7 +14,7 @@ launch() {
 		-p DefaultDependencies=no -p Conflicts=shutdown.target -p Before=shutdown.target \
 		-p StandardInput=null -p "StandardOutput=append:$D/log" -p StandardError=inherit \
 		-p KillSignal=SIGKILL -p TimeoutStopSec=$((3 * limit + 120)) \
-		-p RuntimeMaxSec=$((5 * limit + guard + checks + units + steady + 2 * wait + 600)) \
+		-p RuntimeMaxSec=$((5 * limit + guard + checks + units + 2 * wait + 600)) \
 		-p "ExecStopPost=/bin/sh $D/activate.sh settle $1" \
 		/bin/sh "$D/activate.sh" "$2" "$1"
 }

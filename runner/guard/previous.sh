@@ -17,24 +17,6 @@ degraded_entry() {
 	' "$HISTORY" 2>/dev/null
 }
 
-# note_recovery adds to the history that the old system works after all, for example because a certificate has arrived.
-note_recovery() {
-	local id
-	id=$(degraded_entry "$oldbase")
-	[ -z "$id" ] || add_history "$HISTORY" "$id" recovered
-}
-
-# note_late_failure adds to the history that the last deploy has failed after all, because of a job that it has left running.
-note_late_failure() {
-	local id
-	id=$(awk -v wanted="$oldbase" '
-		NF > 5 { last = ($5 == wanted && /"kind":"(deploy|reboot)"/) ? $1 : "" }
-		NF > 1 { verdict[$1] = $2 }
-		END { if (verdict[last] == "deployed") print last }
-	' "$HISTORY" 2>/dev/null)
-	[ -z "$id" ] || add_history "$HISTORY" "$id" degraded
-}
-
 # was_only_tested reports whether the system $1 has run only with the goal test.
 was_only_tested() {
 	! was_installed "$1" && grep -aqs " $1 {.*\"kind\":\"test\"" "$HISTORY"

@@ -7,7 +7,7 @@ import (
 )
 
 func TestLateFailureMarksOnlyTheLastDeploy(t *testing.T) {
-	const script = `HISTORY=- oldbase=v2; add_history() { printf %s "$2 $3"; }; . ./previous.sh; note_late_failure`
+	const script = `HISTORY=-; add_history() { printf %s "$2 $3"; }; . ./judged.sh; note_late_failure v2`
 	const deploy = `a - 1 v1 v2 {"kind":"deploy"}` + "\n"
 	for _, row := range []struct{ name, history, want string }{
 		{"its job has failed later", deploy + "a deployed", "a degraded"},

@@ -101,8 +101,8 @@ func FinishEarlier(ctx context.Context, h *host.Host, want system.Wanted, earlie
 type Settled struct {
 	// Rooted: the new system needs no garbage collector root, because the profile is one.
 	Rooted bool
-	// Broken are the units that have failed with the new system, if there are more than the host has recorded.
-	Broken []string
+	// Judged ends the mark of the activation as unchecked. It may be nil.
+	Judged *Judgement
 }
 
 //go:embed release.sh
@@ -122,7 +122,11 @@ func Release(ctx context.Context, h *host.Host, record string, s Settled) {
 // release removes the record and all others that nobody reads, and reports what the others say.
 func release(ctx context.Context, h *host.Host, record string, s Settled) error {
 	word := map[bool]string{true: "yes", false: "no"}
-	answer, err := h.Ask(ctx, system.RecordFunctions+releaseBody, nil, record, h.ID, word[s.Rooted], strings.Join(s.Broken, " "))
+	args := []string{record, h.ID, word[s.Rooted]}
+	if s.Judged != nil {
+		args = append(args, s.Judged.args()...)
+	}
+	answer, err := h.Ask(ctx, system.RecordFunctions+"\n"+judgedFunctions+releaseBody, nil, args...)
 	if err != nil {
 		return err
 	}
@@ -138,27 +142,6 @@ func release(ctx context.Context, h *host.Host, record string, s Settled) error 
 		}
 	}
 	return err
-}
-
-// RecordReboot makes every failed unit count as broken, except those in failedBefore. That lasts until a deploy has checked the host,
-// so a reboot cannot pass as healthy because its deployer was killed.
-func RecordReboot(ctx context.Context, h *host.Host, failedBefore []string) {
-	writeBroken(ctx, h, system.FailedUnits+`read_broken; write_broken "$(without "$broken_list" "$1")" "reboot $1"`, failedBefore)
-}
-
-// RecordBroken replaces the host's list of the units that deploys have broken.
-func RecordBroken(ctx context.Context, h *host.Host, units []string) {
-	writeBroken(ctx, h, `write_broken "$1"`, units)
-}
-
-func writeBroken(ctx context.Context, h *host.Host, script string, units []string) {
-	err := h.Step(ctx, "units.prove", h.Limits.Command, func(ctx context.Context) error {
-		_, err := h.Ask(ctx, system.RecordFunctions+script, nil, strings.Join(units, " "))
-		return err
-	})
-	if err != nil {
-		h.Warn("units.prove", "could not update the list of broken units on the host: "+err.Error())
-	}
 }
 
 // IsActivating reports whether one of the records that system.Observe has found belongs to an activation that still runs.

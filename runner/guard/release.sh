@@ -1,10 +1,10 @@
 # Removes the record of an activation after its result was read, unless another deploy still reads it. Then prints the
-# results that nobody has read, and removes those records, too. records.sh comes before this text.
+# results that nobody has read, and removes those records, too. records.sh and judged.sh come before this text.
 #
 # $1 = the name of the record, or nothing
 # $2 = the name of the deploy that has read it
 # $3 = yes: the new system is in the profile, and needs no garbage collector root.
-# $4 = the broken units, or nothing to leave their list as it is
+# $4, $5 = the arguments of mark_checked, if the deployer has judged the units
 
 L=/var/log/tf-hosts
 # systemd may open the log again for the last process of the unit while the directory is being removed.
@@ -39,5 +39,5 @@ for other in "$COPIES"*; do
 	remove
 done
 [ "$3" != yes ] || rm -f /nix/var/nix/gcroots/tf-hosts/new
-[ -z "$4" ] || write_broken "$4" || exit
+[ $# -lt 5 ] || mark_checked "$4" "$5" || exit
 echo end yes

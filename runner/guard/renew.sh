@@ -1,6 +1,7 @@
-# Makes the deadline of an activation begin again; see await_decision in activate.sh. records.sh comes before this text.
-#
-# $1 = the name of the record
-
-read -r now _ </proc/uptime
-echo "${now%.*}" >"$RECORDS$1/renewed"
+# renew makes the deadline of the activation $1 begin again in $2 seconds; see await_decision in activate.sh. It ends the script with 76 if
+# the host no longer waits. records.sh comes before this text.
+renew() {
+	[ -e "$RECORDS$1/record" ] && [ ! -h "$RECORDS$1/decision" ] || exit 76
+	read -r now _ </proc/uptime
+	echo $((${now%.*} + $2)) >"$RECORDS$1/renewed"
+}

@@ -68,7 +68,7 @@ func newStand(t *testing.T) *stand {
 		s.behaviour(name, "", "")
 		s.must(os.Symlink("/bin/true", s.store(name)+"/sw/bin/sync")) // these tests need no power cut, and a disk may be slow
 		s.must(os.Symlink("/bin/true", s.store(name)+"/sw/bin/fallocate"))
-		s.write("nix/store/"+name+"/sw/bin/systemctl", "#!/bin/sh\n[ ! -e @root@/deaf ] || exit 1\n[ $1 = show ] && cat @root@/failed 2>/dev/null\nexit 0\n")
+		s.write("nix/store/"+name+"/sw/bin/systemctl", "#!/bin/sh\n[ ! -e @root@/deaf ] || exit 1\nexit 0\n")
 		s.write("nix/store/"+name+"/sw/bin/journalctl", "#!/bin/sh\necho why it failed\n")
 	}
 	s.must(os.Symlink(s.store("ran"), s.root+"/run/current-system"))
@@ -80,7 +80,7 @@ func newStand(t *testing.T) *stand {
 	s.write("script", string(activateScript()))
 	s.write("decide", system.RecordFunctions+confirmBody)
 	for file, text := range map[string]string{
-		"new": s.store("new"), "action": "switch", "limit": "20", "guard": "1", "policy": "fail",
+		"new": s.store("new"), "action": "switch", "limit": "20", "guard": "1",
 		"inhibitor": "", "wait": "20", "who": "test", "check": "20", "units": "3",
 	} {
 		s.record(file, text)
@@ -188,10 +188,8 @@ func sh(args ...string) *exec.Cmd {
 	return exec.Command("bash", append([]string{"--posix"}, args...)...)
 }
 
-// fails returns the behaviour of a switch that leaves a failed unit.
-func fails(unit string) string {
-	return "[ $1 != test ] || { printf 'Id=" + unit + "\\nSubState=failed\\n' >@root@/failed; exit 4; }"
-}
+// unitFails is the behaviour of a switch that leaves a failed unit.
+const unitFails = "[ $1 != test ] || exit 4"
 
 // scriptFails is the output of a switch whose activation script has failed.
 const scriptFails = `[ $1 != test ] || { echo "Activation script snippet 'age' failed (1)"; echo Failed to run activate script; }; `
@@ -245,17 +243,15 @@ func TestActivateScript(t *testing.T) {
 		{name: "an inhibitor stops it", before: "[ $1 != test ] || exit 100", verdict: "init_changed", has: asBefore},
 		{name: "an inhibitor, then boot", before: "[ $1 != test ] || exit 100", record: map[string]string{"inhibitor": "boot"}, verdict: "reboot_pending the init interface changed (exit 100)", has: "ran system-7-link new"},
 		{name: "the old system does not come back", prepare: func(s *stand) { s.behaviour("ran", "[ $1 != test ] || exit 5", "") }, verdict: "rollback_failed no confirmation within 1 s", has: "new system-5-link default"},
-		{name: "units fail", word: "confirmed", after: fails("bad.service"), verdict: "degraded", has: asWanted},
-		{name: "units fail, and it shall go back", record: map[string]string{"policy": "rollback"}, after: fails("bad.service"), verdict: "rolled_back units failed", has: asBefore},
-		{name: "units fail that had failed before", word: "confirmed", prepare: func(s *stand) { s.write("failed", "Id=bad.service\nSubState=failed\n") }, after: fails("bad.service"), verdict: "deployed", has: asWanted},
-		{name: "the script fails beside a failed unit", after: scriptFails + fails("bad.service"), verdict: "rolled_back the activation script failed in its snippet 'age'", has: asBefore},
+		{name: "units fail, which the deployer judges", word: "confirmed", after: unitFails, verdict: "deployed", has: asWanted},
+		{name: "the script fails beside a failed unit", after: scriptFails + unitFails, verdict: "rolled_back the activation script failed in its snippet 'age'", has: asBefore},
 		{
 			name: "the script of the old system fails beside a failed unit", verdict: "rollback_failed no confirmation within 1 s", has: asBefore,
-			prepare: func(s *stand) { s.behaviour("ran", "", scriptFails+fails("bad.service")) },
+			prepare: func(s *stand) { s.behaviour("ran", "", scriptFails+unitFails) },
 		},
 		{
-			name: "the status of a unit quotes a failed script", word: "confirmed", verdict: "degraded", has: asWanted,
-			after: "echo 'warning: the following units failed: bad.service'; " + scriptFails + fails("bad.service"),
+			name: "the status of a unit quotes a failed script", word: "confirmed", verdict: "deployed", has: asWanted,
+			after: "echo 'warning: the following units failed: bad.service'; " + scriptFails + unitFails,
 		},
 		{
 			name: "an interrupted installer has left a file", word: "confirmed", verdict: "deployed", has: asWanted,
@@ -275,8 +271,8 @@ func TestActivateScript(t *testing.T) {
 		},
 		{name: "all files of the record are lost", after: "[ $1 != test ] || rm @root@/run/tf-hosts-run.r/* @root@/nix/var/tf-hosts-*", verdict: "rolled_back no confirmation within 1 s", has: asBefore},
 		{
-			name: "systemd does not answer", after: "[ $1 != test ] || touch @root@/deaf", verdict: "rolled_back systemd does not answer", has: asBefore,
-			prepare: func(s *stand) { s.write("nix/store/ran/sw/bin/sleep", "#!/bin/sh\n") },
+			name: "systemd does not answer", verdict: "not_started systemd does not answer", has: asBefore,
+			prepare: func(s *stand) { s.write("deaf", ""); s.write("nix/store/ran/sw/bin/sleep", "#!/bin/sh\n") },
 		},
 		{name: "the checks hang", before: "[ $1 != check ] || sleep 60", record: map[string]string{"check": "1"}, verdict: "check_timeout", has: asBefore},
 		{name: "the checks cannot run", before: "[ $1 != check ] || exit 127", verdict: "check_failed 127", has: asBefore},

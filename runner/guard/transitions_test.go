@@ -236,7 +236,7 @@ func TestDeadlineFollowsTheRenewals(t *testing.T) {
 			s.write("uptime", "0.00 0\n")
 			withClock := strings.NewReplacer("/proc/uptime", "/run/../uptime").Replace
 			s.write("script", withClock(string(activateScript())))
-			s.write("renew", withClock(system.RecordFunctions+renewBody))
+			s.write("renew", withClock(system.RecordFunctions+renewBody+"renew r 0"))
 			s.write("nix/store/ran/sw/bin/head", `#!/bin/sh
 [ "$*" = '-n 1' ] || exec /usr/bin/head "$@"
 read -r now _ <@root@/uptime

@@ -159,7 +159,7 @@ func TestLocalNodeNeedsAConfirmationOnlyForItsChecks(t *testing.T) {
 	}
 	for when, want := range map[string]bool{tfhosts.HealthBefore: false, tfhosts.HealthAfter: true} {
 		h.Settings.Health = []tfhosts.HealthCheck{{When: when}}
-		if got := needsConfirmation(h); got != want {
+		if got := needsConfirmation(h, Activation{}); got != want {
 			t.Errorf("with a check %s the switch: %t, want %t", when, got, want)
 		}
 	}

@@ -6,7 +6,7 @@
 # $3 = how many lines of the log are known already
 # $4 = the phase to wait for, or nothing
 # $5 = the name of the deploy that waits
-# $6 = what it knows about the watch of services: nothing, "w" for its beginning, or "wc" for that and a crash
+# $6 = true to return as soon as the log has a new line
 
 load_record "$1" && { [ -d "$D" ] || mkdir -m 700 "$D"; } # a reboot removes the directory
 listen "$5"
@@ -30,13 +30,17 @@ while :; do
 		esac
 	fi
 	[ "$state" = alive ] && [ "${now%.*}" -lt "$end" ] && [ "$phase" != "${4:-none}" ] || break
-	[ "${watching:+w}${crashing:+c}" = "${6-}" ] || break
-	await 3
+	if [ "${6-}" != true ]; then
+		await 3
+	elif [ -s "$D/log" ] && [ "$(wc -l <"$D/log")" != "$3" ]; then
+		break
+	else
+		await 0.2
+	fi
 done
 echo state "$state"
 [ -z "$phase" ] || echo phase "$phase"
-[ -z "$watching" ] || echo watching "$watching"
-[ -z "$crashing" ] || echo crashing "$crashing"
+for unit in $unstarted; do echo unstarted "$unit"; done
 if [ -n "$fallback" ]; then
 	echo fallback "$fallback"
 	echo boot "$(boot_id)"
@@ -47,8 +51,6 @@ fi
 if [ "$state" = ended ]; then
 	echo verdict "$verdict"
 	echo kind "$kind"
-	for unit in $failed_new; do echo new "$unit"; done
-	for unit in $failed_before; do echo before "$unit"; done
 	[ ! -e "$D/cause" ] || sed 's/^/cause /' "$D/cause"
 	[ ! -e "$D/journal" ] || sed 's/^/journal /' "$D/journal"
 fi

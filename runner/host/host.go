@@ -41,6 +41,8 @@ type Config struct {
 	Check    func(tfhosts.Observed) error
 	// Events is called from several goroutines.
 	Events tfhosts.Events
+	// FollowsLog reports each line of a switch at once, which costs a round trip each.
+	FollowsLog bool
 	// Fault is called before each step, and its error fails the step. It is for tests.
 	Fault func(op string) error
 	// HintFlags is for the commands in hints.

@@ -6,13 +6,14 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 )
 
 // Limits are the time limits of the steps.
 type Limits struct {
-	Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, Units, Steady, FirstContact, Install time.Duration
-	// EndsWhenSettled lets the watch of a service end before Steady. A user who sets that limit gets all of it.
-	EndsWhenSettled bool
+	Connect, Copy, Activate, Command, Build, Guard, BootGuard, Reboot, FirstContact, Install time.Duration
+	// Watch has limits.units and limits.steady.
+	Watch units.Limits
 }
 
 // limitsOf returns the limits of the setup, with defaults for those that it does not set.
@@ -23,6 +24,11 @@ func limitsOf(l tfhosts.Limits) Limits {
 		}
 		return time.Duration(set) * time.Second
 	}
+	watch := units.DefaultLimits()
+	watch.Units = limit(l.Units, int(watch.Units.Seconds()))
+	watch.Steady = limit(l.Steady, int(watch.Steady.Seconds()))
+	watch.Restarting = watch.Steady
+	watch.EndsWhenSettled = l.Steady <= 0 // a user who sets that limit gets all of it
 	return Limits{
 		Connect:      limit(l.Connect, 30),
 		Copy:         limit(l.Copy, 3600),
@@ -32,12 +38,9 @@ func limitsOf(l tfhosts.Limits) Limits {
 		Guard:        limit(l.Guard, int(remote.DefaultDeadline.Seconds())),
 		BootGuard:    limit(l.BootGuard, 300),
 		Reboot:       limit(l.Reboot, 600),
-		Units:        limit(l.Units, 30),
-		Steady:       limit(l.Steady, 15),
 		FirstContact: limit(l.FirstContact, 600),
 		Install:      limit(l.Install, 3600),
-
-		EndsWhenSettled: l.Steady <= 0,
+		Watch:        watch,
 	}
 }
 

@@ -103,6 +103,8 @@ func part(op string) string {
 		return "observe"
 	case "root.link", "substitute", "space.check", "copy.check", "keys.stage":
 		return "copy"
+	case "units.watch":
+		return "watch"
 	case "diff.closure":
 		return "build"
 	case "activate.reconnect", "activate.confirm", "activate.result":

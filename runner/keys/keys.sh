@@ -243,7 +243,7 @@ restart() {
 	[ $# != 0 ] || return 0
 	echo "restarting the following units for their keys: $*" >&2
 	systemctl reset-failed -- "$@" 2>/dev/null || : # a unit may have reached its limit of starts
-	systemctl restart -- "$@" || :                  # activate.sh finds out which units have failed
+	systemctl restart -- "$@" || :                  # the deployer finds out which units have failed
 }
 
 case $verb in

@@ -13,7 +13,7 @@ var somePath = "/nix/store/" + strings.Repeat("a", 32) + "-system"
 
 func FuzzParseState(f *testing.F) {
 	for _, line := range []string{
-		"running " + somePath + "\nfailed a\nbroken a\ngeneration system-1-link\nfree 1",
+		"running " + somePath + "\nunits yes\nboot_id b\nuptime 1\nunit a\ngeneration system-1-link\nfree 1",
 		"running --store", "booted /etc", "profile " + somePath + "/../other", "unwrapped .#other",
 		"since 999999999999999", // JSON has no such year, so status --json would fail for all nodes
 	} {
@@ -33,7 +33,6 @@ func FuzzParseState(f *testing.F) {
 			t.Error(err)
 		}
 		s.RebootFor()
-		s.Blame(s.Broken)
 	})
 }
 

@@ -1,31 +1,30 @@
 # Prints what a host runs, in lines of the form "KEY VALUE". The last line is "end yes".
-# systems.sh, bootdefault.sh, failedunits.sh, records.sh and history.sh come before this text.
+# systems.sh, bootdefault.sh, script.sh, units.sh and history.sh come before this text.
 #
 # $1 = the wanted system, or nothing
 # $2 = the step: observe, verify, or status.observe, which also works without root
-# $3 = how many seconds a service has to run before it counts as well
-# $4 = the invocation ID of the unit that runs tf-hosts, or nothing
+# A script that follows may use special and default_special.
+# For verify, the arguments of a units.Question follow.
 
 P=/nix/var/nix/profiles/system
 # shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
 same() { [ "$1" -ef "$2" ]; }
 
 # A file that cannot be read must not count as empty.
-for file in "$HISTORY" "$BROKEN" "$DEPLOYED" "$ACTIVATED"; do
+for file in "$HISTORY" "$BROKEN" "$UNCHECKED" "$DEPLOYED" "$ACTIVATED"; do
 	[ -r "$file" ] || [ ! -e "$file" ] || { echo "cannot read $file" >&2; exit 1; }
 done
-# Only root can write to /run. Other users need a group such as wheel for the journal.
-[ -w /run ] || [ -n "$(journalctl --boot --quiet --lines=1 _PID=1 2>/dev/null </dev/null)" ] || lacks_journal=yes
 
 unwrap "$P" && echo profile "$base"
 profile=$base
 echo generation "$(readlink "$P")"
 find_system /run/booted-system "$1" && echo booted "$base"
 find_loader ''
-default=$(read_chosen)
+default=$(read_chosen) default_special=''
 if [ -n "$default" ]; then
 	find_system "$default" "$1"
 	echo default "${base:-$default}"
+	default_special=$special
 	echo default_specialisation "$special"
 	echo loader_file "$loader_file"
 	[ "${loader_wanted:-$loader}" = "$loader" ] || echo earlier_loader "$loader"
@@ -45,19 +44,16 @@ for system in $running $profile; do
 	echo hostname "$name"
 done
 
-# A host that gets another system lists its failed units when the activation begins.
-if [ "$2" != observe ] || same "$1" /run/current-system || same "$1" "$running" || same "$1" "$profile"; then
-	steady=$3 own_invocation=$4
-	read_broken
-	scan_units '*.service' || exit
-	find_broken
-	for unit in $failed; do echo failed "$unit"; done
-	for unit in $broken; do echo broken "$unit"; done
-	for unit in $unfinished; do echo unfinished "$unit"; done
-	[ ! -e "$BROKEN" ] || [ -z "$unchecked_boot$(without "$broken_list" "$broken $unfinished")" ] || echo broken_outdated yes
-	read_activation /run/current-system "$failed"
+# needs_units reports whether the deployer has anything to judge. A host that gets another system looks at its units when the activation begins.
+needs_units() {
+	[ "$2" = observe ] && [ ! -e "$BROKEN" ] && [ ! -e "$UNCHECKED" ] || return 0
+	same "$1" /run/current-system || same "$1" "$running" || same "$1" "$profile"
+}
+if needs_units "$@"; then
+	facts=$(if [ "$2" = verify ]; then shift 2 && answer_question "$@"; else look_at_units '' '' ''; fi) || exit
+	printf '%s\n' "units yes" "$facts"
+	read_activation /run/current-system "$facts"
 	! script_has_failed /run/current-system "$last_activation" || echo script_failed yes
-	[ "$2" != observe ] || for unit in $(old_failures); do echo old_failure "$unit"; done
 fi
 
 [ "$2" = verify ] || ! has_open_record || echo open_record yes

@@ -3,10 +3,11 @@
 # A switch may mount over any directory of the host, and may fill any disk. So a record is in memory, directly in /run. Its
 # copy for the next boot is a file directly in /nix/var, which no system can hide without losing its own profile.
 #
-# Only root can read a record. Every login can read DEPLOYED, BROKEN, HISTORY and ACTIVATED, so that looking needs no sudo.
+# Only root can read a record. Every login can read DEPLOYED, BROKEN, UNCHECKED, HISTORY and ACTIVATED, so that looking needs no sudo.
 RECORDS=/run/tf-hosts-run. COPIES=/nix/var/tf-hosts-run.
 DEPLOYED=/nix/var/tf-hosts-deployed # a line for each system that tf-hosts has activated
-BROKEN=/nix/var/tf-hosts-broken # see read_broken
+BROKEN=/nix/var/tf-hosts-broken # see read_broken in units.sh
+UNCHECKED=/nix/var/tf-hosts-unchecked # see mark_unchecked there
 HISTORY=/nix/var/tf-hosts-history # see package history
 ACTIVATED=/run/tf-hosts.activated # "ok", or the system whose script has failed in our last switch; see script_has_failed
 TRIALS=/nix/var/tf-hosts-keys. # see keys.sh in package keys
@@ -16,12 +17,12 @@ REACTIVATION=sysinit-reactivation.target # see activation_units
 # line of a key counts. It fails if there is no such record.
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
-	new='' action='' policy='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
-	guard=90 limit=900 check=60 units=30 steady=15 wait=600 checks=0 # for a copy that a power cut has emptied
-	settles='' unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
-	old='' oldgen='' olddefault='' oldboot='' failed_before='' unfinished='' phase='' code='' failed_new='' verdict='' watching='' crashing=''
+	new='' action='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
+	guard=90 limit=900 check=60 units=30 wait=600 checks=0 # for a copy that a power cut has emptied
+	unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
+	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' verdict=''
 	# shellcheck disable=SC2034 # for wait.sh
-	kind=''
+	kind='' unstarted=''
 	if [ -e "$D/record" ]; then set -- "$D/record"; else set -- "$COPY"; fi
 	[ -e "$1" ] || return
 	while read -r key value; do
@@ -59,36 +60,14 @@ has_open_record() {
 	return 1
 }
 
-# read_broken sets broken_list, unchecked_boot and failed_before_boot from the file BROKEN, which has up to two lines:
-#
-#   units UNIT...    Deploys have broken these units, or have left them running as jobs. A deploy removes those that have recovered.
-#   reboot UNIT...   We have rebooted the host, and not checked it yet. Every failed unit counts, except these.
-read_broken() {
-	broken_list='' unchecked_boot='' failed_before_boot=''
-	[ ! -e "$BROKEN" ] || while read -r key value; do
-		case $key in units) broken_list=$value ;; reboot) unchecked_boot=yes failed_before_boot=$value ;; esac
-	done <"$BROKEN"
-}
-
-# write_broken replaces that file, or removes it if no unit is broken.
-write_broken() { # $1 = the units, $2 = the second line, if there is one
-	if [ -z "$1${2-}" ]; then
-		[ ! -e "$BROKEN" ] || rm -f "$BROKEN"
-		return
-	fi
-	(umask 022 && printf '%s\n' "units $1" ${2:+"$2"} >"$BROKEN.new") || return
-	sync "$BROKEN.new" 2>/dev/null || sync
-	mv -f "$BROKEN.new" "$BROKEN"
-}
-
 # mark_activation writes $1 to ACTIVATED.
 mark_activation() { echo "$1" >"$ACTIVATED"; }
 
 # read_activation sets last_activation to the line in ACTIVATED. It is empty until the first switch of a boot. If one of
 # activation_units has failed, it is the running system.
-read_activation() { # $1 = the running system, $2 = its failed units
+read_activation() { # $1 = the running system, $2 = the facts of its units
 	{ read -r last_activation <"$ACTIVATED"; } 2>/dev/null || last_activation=
-	[ -z "$2" ] || [ -z "$(activation_units failed)" ] || last_activation=$1
+	case $2 in *SubState=failed*) [ -z "$(activation_units failed)" ] || last_activation=$1 ;; esac
 }
 
 # activation_units prints the services that count as a part of the activation script, and are in one of the states $1. NixOS is moving that

@@ -6,16 +6,14 @@ import (
 	"context"
 	_ "embed" // the scripts
 	"fmt"
-	"os"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
-	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 	"fediversity.eu/tf-hosts/runner/host"
 )
 
@@ -62,18 +60,13 @@ type State struct {
 	// LoaderFile is the configuration of the boot loader. LoaderVariable is set if an EFI variable overrides its default:
 	// Default, Preferred or OneShot. EarlierLoader is the loader that the firmware starts instead of the profile's.
 	LoaderFile, LoaderVariable, EarlierLoader string
-	// Failed are the units that have failed, and Broken are those among them that a deploy has broken.
-	// The step "observe" lists them only if the wanted system runs or is the profile.
-	Failed, Broken []string
-	// BrokenOutdated is set if the host's list of broken units covers more than Broken, for example a unit that has recovered.
-	BrokenOutdated bool
+	// Units is the judgement of UnitFacts. The step "observe" has them only if the wanted system runs or is the profile, or if an earlier
+	// change has left something to judge.
+	Units     units.Report
+	UnitFacts units.Facts
 	// ScriptFailed: the activation script of the running system has failed, at the boot or in the last switch by tf-hosts. It
-	// is reported together with Failed.
+	// is reported together with Units.
 	ScriptFailed bool
-	// Unfinished are the jobs that a deploy has started, and that still run.
-	Unfinished []string
-	// OldFailures are the failing units that no deploy has broken, also those that a switch has reset. Only the step "observe" lists them.
-	OldFailures []string
 	// Pending are the parts of the wanted system that only a boot starts, and that are not
 	// those of the booted system.
 	Pending []string
@@ -81,7 +74,7 @@ type State struct {
 	Complete bool
 	// FreeBytes and FreeInodes are those of the store, or -1 if they are unknown.
 	FreeBytes, FreeInodes int64
-	// BootID changes when the host restarts. The step "verify" does not report it.
+	// BootID changes when the host restarts.
 	BootID string
 	// Machine is the processor, as uname prints it.
 	Machine string
@@ -94,6 +87,8 @@ type State struct {
 	Activations []string
 	// OpenRecord is set if one of them has ended without a result. Unlike Activations, it is also known without root.
 	OpenRecord bool
+	// Rest is for ObserveAnd.
+	Rest host.Answer
 
 	// For "tf-hosts status" only: when the host switched to the system, when it booted, and when it got a profile that it does
 	// not run. Unbooted is like Pending, for the profile. OnTrial is set during a trial boot that has no verdict yet.
@@ -125,16 +120,10 @@ var Systems string
 //go:embed bootdefault.sh
 var BootDefault string
 
-// FailedUnits has the shell functions that decide which units of a host have failed.
+// ScriptFunctions are the shell functions that find out whether the activation script has failed.
 //
-//go:embed failedunits.sh
-var FailedUnits string
-
-//go:embed watch.sh
-var watchBody string
-
-// WatchFunctions define watch_units, which waits for the jobs and services of a deploy. They follow FailedUnits and RecordFunctions.
-var WatchFunctions = steps.SettledFunctions + watchBody
+//go:embed script.sh
+var ScriptFunctions string
 
 // RecordFunctions are the shell functions that read the records of activations.
 //
@@ -144,18 +133,54 @@ var RecordFunctions string
 //go:embed observe.sh
 var observeScript string
 
-// Observe returns what the host runs. op is the name of the step: "observe" before a deploy,
-// "verify" after it, and "status.observe" for a host that is not deployed.
+// Observe returns what the host runs. op is the name of the step: "observe" before a deploy, and "status.observe" for a host that is not deployed.
 func Observe(ctx context.Context, h *host.Host, op, wanted string) (State, error) {
-	var s State
-	err := h.Step(ctx, op, h.Limits.Command, func(ctx context.Context) error {
-		answer, err := h.Ask(ctx, Systems+BootDefault+FailedUnits+RecordFunctions+history.Functions+observeScript, nil,
-			wanted, op, host.Seconds(h.Limits.Steady), os.Getenv("INVOCATION_ID"))
-		if err == nil {
-			s, err = parseState(answer)
-		}
+	return ObserveAnd(ctx, h, op, wanted, "")
+}
+
+// ObserveAnd is Observe, and runs another script in the same request, which may take as long as a copy. State.Rest has its output.
+func ObserveAnd(ctx context.Context, h *host.Host, op, wanted, script string) (s State, err error) {
+	limit := h.Limits.Command
+	if script != "" {
+		limit = h.Limits.Copy
+	}
+	err = h.Step(ctx, op, limit, func(ctx context.Context) error {
+		s, err = askState(ctx, h, script, wanted, op)
 		return err
 	})
+	s.Units = units.Judge(s.UnitFacts, h.Limits.Watch.Steady)
+	return s, err
+}
+
+// Verify completes the watch of a change, and returns what the host runs then.
+func Verify(ctx context.Context, h *host.Host, wanted string, w *units.Watch) (s State, err error) {
+	if w.Facts().Now == 0 { // looks at only the units are cheaper
+		if err := Watch(ctx, h, w, units.UntilLogin, ""); err != nil {
+			return s, err
+		}
+	}
+	err = h.Step(ctx, "verify", watchLimit(h), func(ctx context.Context) error {
+		return w.Run(units.UntilClear, func(q units.Question) (units.Facts, error) {
+			s, err = askState(ctx, h, "", append([]string{wanted, "verify"}, q.Args()...)...)
+			if err == nil && s.UnitFacts.Now == 0 {
+				err = units.ErrAnswer
+			}
+			return s.UnitFacts, err
+		})
+	})
+	s.Units = w.Report()
+	return s, err
+}
+
+func askState(ctx context.Context, h *host.Host, then string, args ...string) (State, error) {
+	answer, err := h.Ask(ctx, Systems+BootDefault+ScriptFunctions+UnitFunctions+history.Functions+observeScript+"\n"+then, nil, args...)
+	if err != nil {
+		return State{}, err
+	}
+	const end = "\nend yes\n"
+	_, rest, _ := strings.Cut(string(answer), end)
+	s, err := parseState(answer[:len(answer)-len(rest)])
+	s.Rest = host.Answer(rest)
 	return s, err
 }
 
@@ -165,6 +190,7 @@ func parseState(answer host.Answer) (State, error) {
 		return State{}, err
 	}
 	s := State{FreeBytes: -1, FreeInodes: -1, History: history.OfSystem(string(answer))}
+	hasUnits := false
 	for _, fact := range facts {
 		key := fact.Key
 		value := fact.Value
@@ -199,19 +225,10 @@ func parseState(answer host.Answer) (State, error) {
 			s.LoaderVariable = value
 		case "earlier_loader":
 			s.EarlierLoader = value
-		case "failed":
-			s.Failed = append(s.Failed, value)
-		case "broken":
-			s.Broken = append(s.Broken, value)
-			s.Failed = append(s.Failed, value)
-		case "broken_outdated":
-			s.BrokenOutdated = true
+		case "units":
+			hasUnits = true
 		case "script_failed":
 			s.ScriptFailed = true
-		case "old_failure":
-			s.OldFailures = append(s.OldFailures, value)
-		case "unfinished":
-			s.Unfinished = append(s.Unfinished, value)
 		case "inhibitors":
 			s.Inhibitors = append(s.Inhibitors, value)
 		case "pending":
@@ -255,10 +272,10 @@ func parseState(answer host.Answer) (State, error) {
 	if err := checkSystems(s.Running, s.Booted, s.Profile, s.Unwrapped); err != nil {
 		return State{}, err
 	}
-	slices.Sort(s.Broken)
-	slices.Sort(s.Failed)
-	s.Failed = slices.Compact(s.Failed)
-	return s, nil
+	if hasUnits {
+		s.UnitFacts, err = ParseUnits(answer)
+	}
+	return s, err
 }
 
 // checkSystems returns an error unless each system that a host has named is a store path or empty.
@@ -316,51 +333,17 @@ func (s State) Differences(want Wanted) []Difference {
 func (s State) Has(want Wanted) bool { return len(s.Differences(want)) == 0 }
 
 // HasFailures reports whether a unit or the activation script has failed. Another activation may repair that.
-func (s State) HasFailures() bool { return len(s.Failed) > 0 || s.ScriptFailed }
+func (s State) HasFailures() bool { return len(s.Units.Failed()) > 0 || s.ScriptFailed }
 
-// Blame divides the failed units into those that count against a deploy, and the others: old failures, and the managers of users.
-func (s State) Blame(oldFailures []string) (ours, others []string) {
-	oldFailures = slices.Sorted(slices.Values(oldFailures)) // a host can list millions of units
-	for _, unit := range s.Failed {
-		if _, isOld := slices.BinarySearch(oldFailures, unit); isOld || strings.HasPrefix(unit, "user@") {
-			others = append(others, unit)
-		} else {
-			ours = append(ours, unit)
-		}
-	}
-	return ours, others
-}
-
-const watchScript = `began=0 judged_before='' policy='' units=$1 steady=$2 settles=$3 failed_before=$4
-! watch_units || write_broken "$(blamed "$failed $unfinished" "$failed_before")" || :
-`
-
-// WatchUnits waits after a boot until it is clear which jobs succeed and which services stay up, and records the others as broken. It
-// ignores those in failedBefore. Observe reports the result, a record that is outdated, or that systemd does not answer.
-func WatchUnits(ctx context.Context, h *host.Host, failedBefore []string) error {
-	l := h.Limits
-	ctx, cancel := context.WithTimeout(ctx, l.Units+l.Steady+l.Command)
-	defer cancel()
-	_, err := h.Ask(ctx, FailedUnits+RecordFunctions+WatchFunctions+watchScript, nil,
-		host.Seconds(l.Units), host.Seconds(l.Steady), strconv.FormatBool(l.EndsWhenSettled), strings.Join(failedBefore, " "))
-	return err
-}
+// IsUnchecked reports whether the host has a change whose units no deployer has judged.
+func (s State) IsUnchecked() bool { return s.UnitFacts.Before != nil }
 
 // FailedAtBoot reports whether the activation script has failed during the host's boot, which goes on nevertheless.
 func FailedAtBoot(ctx context.Context, h *host.Host) (failed bool, err error) {
 	err = h.Step(ctx, "verify", h.Limits.Command, func(ctx context.Context) error {
-		answer, err := h.Ask(ctx, FailedUnits+RecordFunctions+"boot_errors || activation_units failed\n", nil)
+		answer, err := h.Ask(ctx, ScriptFunctions+RecordFunctions+"boot_errors || activation_units failed\n", nil)
 		failed = answer != ""
 		return err
 	})
 	return failed, err
-}
-
-// Journal returns the last lines in the journal since the last start of each unit, or nothing if the host cannot
-// be asked.
-func Journal(ctx context.Context, h *host.Host, units []string) string {
-	ctx, cancel := context.WithTimeout(ctx, h.Limits.Command)
-	defer cancel()
-	lines, _ := h.Ask(ctx, FailedUnits+"for unit; do unit_log \"$unit\"; done\n", nil, units...)
-	return string(lines)
 }

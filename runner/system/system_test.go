@@ -18,8 +18,8 @@ func TestParseState(t *testing.T) {
 		want         State
 	}{
 		{
-			"before a deploy", "machine x86_64\nrunning " + somePath + "\ngeneration system-12-link\nfree 123\ninodes 45\nnix yes\nfailed b.service\nfailed a.service\nend yes\n",
-			State{Machine: "x86_64", Running: somePath, Generation: 12, FreeBytes: 123, FreeInodes: 45, HasNix: true, Failed: []string{"a.service", "b.service"}},
+			"before a deploy", "machine x86_64\nrunning " + somePath + "\ngeneration system-12-link\nfree 123\ninodes 45\nnix yes\nend yes\n",
+			State{Machine: "x86_64", Running: somePath, Generation: 12, FreeBytes: 123, FreeInodes: 45, HasNix: true},
 		},
 		{"no boot loader that names a system", "default unknown\nend yes\n", State{DefaultUnknown: true, FreeBytes: -1, FreeInodes: -1}},
 		{
@@ -29,7 +29,7 @@ func TestParseState(t *testing.T) {
 		{"a host without stat and /proc", "since \nbooted_at 0\nend yes\n", State{FreeBytes: -1, FreeInodes: -1}},
 	} {
 		got, err := parseState(host.Answer(row.answer))
-		if diff := cmp.Diff(row.want, got); diff != "" || err != nil {
+		if diff := cmp.Diff(row.want, got, cmp.AllowUnexported(got.UnitFacts)); diff != "" || err != nil {
 			t.Errorf("%s: error %v (-want +got):\n%s", row.name, err, diff)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 )
 
 // Converge makes the host match a step, in five operations (spec 003):
@@ -218,6 +219,9 @@ type Reading struct {
 	Content []byte
 	// keyFiles are the files that an authorized_key step can write.
 	keyFiles []keyFile
+	// unit is the unit of a service step or a handler, and units are the facts that include it.
+	unit  units.Unit
+	units units.Facts
 	// Link reports that a symbolic link is at the path of the file. The next apply replaces it.
 	Link bool
 	// Unsatisfied is why the condition of a wait_for is not met, if the host gives a reason.

@@ -58,6 +58,7 @@ func sharedConfigs() map[string]fleettest.HostConfig {
 		"sudo": {SSHDConfig: "MaxSessions 1\n", Users: []fleettest.User{
 			deploy, {Name: "asked", Sudo: fleettest.SudoPassword, Password: "secret of asked"}, plain,
 		}},
+		"vpn":     {},
 		"boots":   {},
 		"same-id": {},
 		"keys": {Users: []fleettest.User{plain}, NoPenalties: true, SSHDConfig: "" +

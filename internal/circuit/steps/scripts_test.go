@@ -14,6 +14,7 @@ import (
 	"mvdan.cc/sh/v3/syntax"
 
 	"fediversity.eu/tf-hosts/internal/remote"
+	"fediversity.eu/tf-hosts/internal/units"
 )
 
 // scriptSources returns the files of the directory scripts, with their comments.
@@ -156,13 +157,14 @@ func TestScriptsForShellcheck(t *testing.T) {
 		"preview":             {preamble + readTrials + publicFunction},
 		"passed as arguments": {limitTime, closeFiles, gitProgram, newLogin},
 		"guard":               {guardProgram, preamble + readTrials + runReload},
+		"units":               {preamble + watchUnits + logUnits},
 		"receipts":            {preamble + receiptsSince},
 	}
 	for _, kind := range slices.Concat(Types(), DataTypes()) {
 		scripts[kind.Name] = append(scripts[kind.Name], sentScripts(t, kind)...)
 	}
 	comments := []string{quote(gitProgram), "program", quote(limitTime), "limit", quote(newLogin), "login"} // these are checked on their own
-	comments = append(comments, withoutComments(remote.LockFunctions), remote.LockFunctions)
+	comments = append(comments, withoutComments(remote.LockFunctions), remote.LockFunctions, withoutComments(units.Functions), units.Functions)
 	everything := fmt.Sprint(scripts)
 	for name, source := range scriptSources(t) {
 		if !strings.Contains(everything, loadScript(name)) {

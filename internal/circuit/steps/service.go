@@ -1,13 +1,14 @@
 package steps
 
 import (
-	"errors"
+	"context"
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"fediversity.eu/tf-hosts/internal/units"
 )
 
 func serviceType() *Type {
@@ -55,9 +56,9 @@ func serviceType() *Type {
 			}}, nil
 		},
 		queue:   "unit",
-		observe: observeUnits,
+		observe: observeUnits(parseUnit),
 		saves:   savesUnit,
-		change:  changeService,
+		apply:   applyService,
 		remove:  removeService,
 	}
 }
@@ -68,14 +69,6 @@ func settleAttribute() Attribute {
 		Doc: "How long the unit must stay up before it counts as running. By default, that is 2 seconds. After a start, a service with Restart= is also " +
 			"watched for up to 15 seconds, until it has [settled](../verdicts.md#the-watch-of-services).",
 	}
-}
-
-// settleSeconds returns the argument settle for a script, or "" if it is not set.
-func (s *Step) settleSeconds() string {
-	if !s.Args.Has("settle") {
-		return ""
-	}
-	return strconv.Itoa(s.seconds("settle"))
 }
 
 // unitName returns the full name of a unit.
@@ -100,48 +93,14 @@ func checkUnit(v any) string {
 
 // Reading
 
-var systemdAnswers = loadScript("service/wait.sh")
-
-// readUnits prints the properties of each unit, separated by empty lines.
-var readUnits = `command -v systemctl >/dev/null || { echo none; exit 0; }
-show() { systemctl --no-pager show -p Id,LoadState,ActiveState,SubState,Result,Type,RemainAfterExit,UnitFileState -- "$@"; }
-show "$@" 2>/dev/null && exit
-` + systemdAnswers + `show "$@"
-`
-
-// observeUnits reads all units with one call of systemctl.
-func observeUnits(steps []*Step) query {
-	var units []string
-	for _, s := range steps {
-		units = append(units, s.Target())
-	}
-	return query{script: readUnits, args: units, read: func(out string) ([]Reading, error) {
-		blocks := strings.Split(strings.TrimSpace(out), "\n\n")
-		if blocks[0] == "none" {
-			blocks = slices.Repeat([]string{"r the host does not run systemd"}, len(steps))
-		}
-		if len(blocks) != len(steps) {
-			return nil, errAnswer
-		}
-		return readingsOf(steps, blocks, parseUnit)
-	}}
-}
-
 func isRunning(activeState string) bool {
 	return slices.Contains([]string{"active", "activating", "reloading", "refreshing"}, activeState)
 }
 
 func isEnabled(unitFileState string) bool { return strings.HasPrefix(unitFileState, "enabled") }
 
-func parseUnit(s *Step, block string) Reading {
-	p := make(map[string]string)
-	for line := range strings.Lines(block) {
-		key, value, _ := strings.Cut(strings.TrimRight(line, "\n"), "=")
-		p[key] = value
-	}
-	if p["LoadState"] == "" || p["ActiveState"] == "" { // in a chroot, systemctl prints nothing and succeeds
-		return Reading{Err: errors.New("systemctl did not print the state of the unit")}
-	}
+func parseUnit(s *Step, facts units.Facts, u units.Unit) Reading {
+	p := u.Properties
 	r := Reading{Exists: p["LoadState"] != "not-found" || s.Args.Flag("masked")} // masking needs no unit
 	if !r.Exists {
 		return r
@@ -153,8 +112,8 @@ func parseUnit(s *Step, block string) Reading {
 	switch active := p["ActiveState"]; {
 	case active == "active" && p["SubState"] == "exited" && p["Type"] == "forking":
 		r.Values["state"] = "exited" // an init script ended, and its daemon may not run
-	case active == "activating" && strings.HasPrefix(p["SubState"], "auto-restart"):
-		r.Values["state"] = "crashed" // systemd will start it again
+	case facts.IsCrashing(u):
+		r.Values["state"] = stateCrashed // systemd will start it again
 	case isRunning(active):
 		r.Values["state"] = "started"
 	case active == "inactive" && p["Type"] == "oneshot" && p["RemainAfterExit"] != "yes" && p["Result"] == "success":
@@ -181,23 +140,31 @@ func parseUnit(s *Step, block string) Reading {
 // unitLimit is for scripts that wait for systemd, which has a time limit for each unit.
 const unitLimit = 24 * time.Hour
 
-// SettledFunctions define the shell function has_settled, which ends the watch of a service. Nodes use it too.
-var SettledFunctions = loadScript("service/settled.sh")
+const stateCrashed = "crashed"
 
 var (
-	unitFunctions = systemdAnswers + SettledFunctions + loadScript("service/functions.sh")
-	serviceScript = unitFunctions + loadScript("service/change.sh")
+	systemdAnswers = loadScript("service/wait.sh")
+	unitFunctions  = systemdAnswers + loadScript("service/functions.sh")
+	serviceScript  = unitFunctions + loadScript("service/change.sh")
 )
 
-func changeService(s *Step, plan Plan) change {
+func applyService(ctx context.Context, h *Host, s *Step, before Reading, plan Plan) (*Reading, error) {
 	want := make(map[string]string)
 	for _, d := range plan.Differences {
 		want[d.Name] = valueText(d.Want)
 	}
-	return change{
-		script: serviceScript, limit: unitLimit,
-		args: []string{s.Target(), s.settleSeconds(), want["enabled"], want["state"], want["masked"]},
+	starts := want["state"] == "started"
+	if starts && before.Values["state"] == stateCrashed { // a start would leave it in its loop
+		want["state"] = "restarted"
 	}
+	after, err := h.change(ctx, s, string(plan.Action), change{
+		script: serviceScript, limit: unitLimit,
+		args: []string{s.Target(), want["enabled"], want["state"], want["masked"]},
+	})
+	if !starts {
+		return after, err
+	}
+	return h.watch(ctx, s, string(plan.Action), before, after, err)
 }
 
 var (
@@ -210,5 +177,5 @@ func removeService(s *Step, how string) change {
 	if how == RestoreTarget {
 		script = restoreService
 	}
-	return change{script: unitFunctions + script, args: []string{s.Target(), "0"}}
+	return change{script: unitFunctions + script, args: []string{s.Target()}}
 }

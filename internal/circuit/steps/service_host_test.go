@@ -265,3 +265,19 @@ func TestSlowRemovalOfAServiceOnEachHost(t *testing.T) {
 		}
 	})
 }
+
+// Each start of the unit ends all SSH sessions, as that of a VPN does. Its part dies later, as postgresql@17-main does.
+func TestHandlerRestartsItsOwnConnection(t *testing.T) {
+	t.Parallel()
+	b := realHost(t, "vpn")
+	unit(b, "s-part.service", "[Unit]\nPartOf=s-vpn.service\n[Service]\nExecStartPre=test ! -e /run/s-typo\nExecStart=sleep infinity\n")
+	unit(b, "s-vpn.service", "[Unit]\nWants=s-part.service\n[Service]\nExecStart=sleep infinity\n"+
+		"ExecStartPre=-sh -c 'grep -lsx sshd-session /proc/[0-9]*/comm | cut -d/ -f3 | xargs kill -KILL'\n")
+	restart := Values{"name": "s-vpn", "settle": "0s"}
+	run(t, b.Host, newStep(t, "service_action", restart), Changed)
+	b.shell("touch /run/s-typo")
+	fails(t, b.Host, newStep(t, "service_action", restart), "s-part.service")
+	if logins, err := b.real.SSHCount(t.Context()); err != nil || logins.Accepted != 3 {
+		t.Errorf("logins = %+v, %v, want one more for each restart", logins, err)
+	}
+}

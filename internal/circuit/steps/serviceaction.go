@@ -3,6 +3,8 @@ package steps
 import (
 	"context"
 	"slices"
+
+	"fediversity.eu/tf-hosts/internal/units"
 )
 
 func serviceActionType() *Type {
@@ -45,16 +47,12 @@ func serviceActionType() *Type {
 			}
 			return want, nil
 		},
-		queue:   "unit",
-		observe: each(readFailedUnit, func(s *Step) []string { return []string{unitName(s.Args.Text("name"))} }, parseSatisfied),
-		saves:   savesUnit,
-		apply: func(ctx context.Context, h *Host, s *Step, _ Reading, _ Plan) (*Reading, error) {
-			action := s.text("action")
-			return h.change(ctx, s, action, change{
-				script: runServiceAction, limit: unitLimit,
-				args: []string{unitName(s.Args.Text("name")), s.settleSeconds(), action, flag(s.Args.Flag("reset_failed"), "r")},
-			})
-		},
+		queue: "unit",
+		observe: observeUnits(func(_ *Step, _ units.Facts, u units.Unit) Reading {
+			return Reading{Exists: true, Values: Values{"satisfied": u.Properties["ActiveState"] != "failed"}}
+		}),
+		saves: savesUnit,
+		apply: applyServiceAction,
 	}
 }
 
@@ -68,6 +66,20 @@ func (s *Step) SerialUnit() string {
 	return unitName(s.Args.Text("name"))
 }
 
-var readFailedUnit = systemdAnswers + loadScript("serviceaction/read.sh")
-
 var runServiceAction = unitFunctions + loadScript("serviceaction/run.sh")
+
+func applyServiceAction(ctx context.Context, h *Host, s *Step, before Reading, _ Plan) (*Reading, error) {
+	action := s.text("action")
+	verb := action
+	if action == "start" && before.units.IsCrashing(before.unit) { // a start would leave it in its loop
+		verb = "restart"
+	}
+	after, err := h.change(ctx, s, action, change{
+		script: runServiceAction, limit: unitLimit,
+		args: []string{unitName(s.Args.Text("name")), verb, flag(s.Args.Flag("reset_failed"), "r")},
+	})
+	if action == "stop" || action == daemonReload {
+		return after, err
+	}
+	return h.watch(ctx, s, action, before, after, err)
+}

@@ -51,10 +51,10 @@ func timerType() *Type {
 		observe:  each(readTimer, nil, parseTimer),
 		change: func(s *Step, _ Plan) change {
 			service, timer := timerTexts(s.Args)
-			return change{script: changeTimer, args: []string{s.Target() + ".timer", "0", s.Args.Text("on_calendar"), service, timer}}
+			return change{script: changeTimer, args: []string{s.Target() + ".timer", s.Args.Text("on_calendar"), service, timer}}
 		},
 		remove: func(s *Step, _ string) change {
-			return change{script: removeTimer, args: append([]string{s.Target() + ".timer", "0", "/var/lib/systemd/timers/stamp-" + s.Target() + ".timer"}, s.Type.paths(s.Args)...)}
+			return change{script: removeTimer, args: append([]string{s.Target() + ".timer", "/var/lib/systemd/timers/stamp-" + s.Target() + ".timer"}, s.Type.paths(s.Args)...)}
 		},
 	}
 }

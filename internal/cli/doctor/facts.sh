@@ -1,6 +1,4 @@
-# failedunits.sh and records.sh of the runner come before this text.
-# shellcheck disable=SC2034 # it reads steady
-steady=15 failed=
+# units.sh of the runner comes before this text.
 LC_ALL=C
 export LC_ALL
 echo now "$(date +%s)"
@@ -10,8 +8,7 @@ echo now "$(date +%s)"
 echo daemon "$(command -v nix-daemon)"
 echo init "$(cat /proc/1/comm 2>/dev/null)"
 echo system "$(systemctl is-system-running 2>/dev/null)"
-scan_units '*.service' || echo system unknown
-for unit in $failed; do echo failed "$unit"; done
+look_at_units '' '' '' || echo system unknown
 free() { [ -d "$2" ] && df -Pk "$2" 2>/dev/null | { read -r _ && read -r _ _ _ kib _ && echo "$1" "$kib"; }; }
 free store /nix/store
 free boot /boot

@@ -15,6 +15,7 @@ import (
 
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
+	"fediversity.eu/tf-hosts/internal/units"
 	"fediversity.eu/tf-hosts/runner/host"
 	"fediversity.eu/tf-hosts/runner/system"
 )
@@ -33,6 +34,7 @@ type facts struct {
 	init, system string
 	failed       []string
 	openRecord   bool
+	unchecked    bool
 	// Free space in bytes; -1 if the directory does not exist.
 	store, boot int64
 }
@@ -64,8 +66,6 @@ func parseFacts(text string) (facts, error) {
 			f.init = value
 		case "system":
 			f.system = value
-		case "failed":
-			f.failed = append(f.failed, value)
 		case "store":
 			f.store = number << 10
 		case "boot":
@@ -76,6 +76,12 @@ func parseFacts(text string) (facts, error) {
 	}
 	if !whole || f.now.IsZero() {
 		return f, errors.New("parsing the facts of the host: the output is incomplete")
+	}
+	if seen, err := system.ParseUnits(host.Answer(text)); err == nil {
+		f.failed = units.Judge(seen, units.DefaultLimits().Steady).Failed()
+		f.unchecked = seen.Before != nil
+	} else {
+		f.system = "unknown"
 	}
 	return f, nil
 }
@@ -93,7 +99,7 @@ func (n node) checkHost(ctx context.Context, conn *remote.Conn, user string) {
 	cancel()
 	asking, cancel := n.limited(ctx)
 	defer cancel()
-	cmd := host.Command(system.FailedUnits + system.RecordFunctions + factsScript)
+	cmd := host.Command(system.UnitFunctions + factsScript)
 	cmd.Become, cmd.Timeout = root, n.Limit
 	start := time.Now()
 	answer, err := host.AnswerOf(conn.Run(asking, cmd))
@@ -156,6 +162,8 @@ func (n node) judge(f facts) {
 	}
 	if f.openRecord {
 		n.add("activation", Warn, tfhosts.OpenRecordWarning, n.text(tfhosts.OpenRecordHint(n.name)))
+	} else if f.unchecked {
+		n.add("activation", Warn, "nobody has checked its services since its last change", n.text(tfhosts.Advise("check them", tfhosts.Cmd("apply", "--on", n.name))))
 	}
 	if f.init != "systemd" {
 		n.add("units", Fail, fmt.Sprintf("PID 1 is %q, not systemd", f.init), "boot the host with systemd, which a deploy needs")

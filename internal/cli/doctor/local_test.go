@@ -229,7 +229,8 @@ func TestKey(t *testing.T) {
 }
 
 func TestJudge(t *testing.T) {
-	const whole = "now 1764460800\nnixos yes\nos NixOS 26.05\ndaemon /bin/nix-daemon\ninit systemd\nsystem running\nstore 20971520\nboot 204800\nend yes\n"
+	const whole = "now 1764460800\nnixos yes\nos NixOS 26.05\ndaemon /bin/nix-daemon\ninit systemd\nsystem running\nstore 20971520\nboot 204800\nboot_id b\nuptime 1\nend yes\n"
+	const failed = "property SubState=failed\nunit "
 	for _, tt := range []struct {
 		name, facts string
 		check       string
@@ -244,9 +245,10 @@ func TestJudge(t *testing.T) {
 		{"no store", "now 1\nend yes\n", "store", want{Fail, "/nix/store", ""}},
 		{"no nix", "now 1\nend yes\n", "nix", want{Fail, "nix-daemon", ""}},
 		{"debian", "now 1\nos Debian GNU/Linux 13 (trixie)\nend yes\n", "system", want{Fail, "Debian GNU/Linux 13", ""}},
-		{"degraded", whole + "system degraded\nfailed a.service\nfailed b.service\n", "units", want{Warn, "a.service, b.service", "systemctl status a.service b.service"}},
-		{"crash loop", whole + "failed a.service\n", "units", want{Warn, "a.service", "systemctl status a.service"}},
+		{"degraded", whole + "system degraded\n" + failed + "a.service\n" + failed + "b.service\n", "units", want{Warn, "a.service, b.service", "systemctl status a.service b.service"}},
+		{"crash loop", whole + "property Restart=always\nproperty Result=exit-code\nunit a.service\n", "units", want{Warn, "a.service", "systemctl status a.service"}},
 		{"only a probe has failed", whole + "system degraded\n", "units", want{OK, "running", ""}},
+		{"unchecked", whole + "unchecked r\n", "activation", want{Warn, "checked", "apply"}},
 		{"still booting", whole + "system starting\n", "units", want{Warn, "starting", "list-jobs"}},
 		{"rescue", whole + "system maintenance\n", "units", want{Fail, "maintenance", "list-jobs"}},
 		{"no systemd", whole + "init runit\n", "units", want{Fail, "runit", "systemd"}},
@@ -271,7 +273,7 @@ func TestJudge(t *testing.T) {
 // The facts of this machine can be parsed.
 func TestFactsScript(t *testing.T) {
 	cmd := exec.Command("/bin/sh")
-	cmd.Stdin = strings.NewReader(system.FailedUnits + system.RecordFunctions + factsScript)
+	cmd.Stdin = strings.NewReader(system.UnitFunctions + factsScript)
 	out, err := cmd.Output()
 	if err != nil {
 		t.Fatal(err)

@@ -337,7 +337,7 @@ func doing(op string) string {
 		"root": "copying", "substitute": "downloading", "space": "copying", "copy": "copying", "copy.sync": "checking its store",
 		"activate": "activating", "activate.reconnect": "logging in again", "activate.confirm": "confirming",
 		"activate.result": "waiting for the result", "health": "checking its health",
-		"verify": "verifying", "units": "verifying", "history": "finishing", "root.release": "finishing",
+		"verify": "verifying", "units": "checking its units", "history": "finishing", "root.release": "finishing",
 		"keys": "syncing keys", "rollback": "rolling back", "reboot": "rebooting", "reboot.check": "checking its boot loader",
 		"contact": "waiting for its machine", "install": "checking the host for the installation",
 		"install.kexec": "starting the installer (kexec), and waiting for its network", "install.disko": "formatting the disks (disko)",

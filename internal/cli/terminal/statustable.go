@@ -126,6 +126,9 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	if o.OpenRecord {
 		hint = hint.Say(tfhosts.OpenRecordWarning)
 	}
+	if o.Unchecked {
+		hint = hint.Say("nobody has checked its services since its last change; the next apply does")
+	}
 	if len(o.BrokenUnits) > 0 {
 		hint = hint.Say("units that a deploy has broken: " + strings.Join(o.BrokenUnits, " "))
 	}

@@ -1,6 +1,6 @@
-# Changes the unit. $3 is true or false for enabled, $4 the state, and $5 true or false for masked; each can be empty.
+# Changes the unit. $2 is true or false for enabled, $3 the state, and $4 true or false for masked; each can be empty.
 
-enabled=$3 state=$4 masked=$5
+enabled=$2 state=$3 masked=$4
 # Masking an alias does not keep its unit from starting, and disabling a unit removes its aliases in /etc.
 if [ -n "$masked" ] || { [ "$enabled" = false ] && [ -L "/etc/systemd/system/$unit" ]; }; then
 	real=$(property Id)
@@ -15,10 +15,8 @@ true) ctl enable -- "$unit" ;;
 false) disable ;;
 esac
 case $state in
-started)
-	up start
-	stays_up
-	;;
+started) up start ;;
+restarted) up restart ;;
 stopped) ctl stop -- "$unit" || fail_with_log "stopping the unit failed" ;;
 esac
 [ "$masked" != true ] || ctl mask -- "$unit"

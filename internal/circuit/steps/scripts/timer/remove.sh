@@ -1,6 +1,6 @@
-# Removes the timer $1 and the files after $2.
+# Removes the timer $1 and the files after it.
 
 ctl --quiet disable --now -- "$unit" 2>/dev/null || :
-shift 2
+shift
 for file; do drop "$file"; done
 ctl daemon-reload
