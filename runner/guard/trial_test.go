@@ -81,7 +81,8 @@ func TestUnitsOfASlowBootAreStartedAgain(t *testing.T) {
 	s.write("nix/store/new/sw/bin/systemctl", `#!/bin/sh
 case $1 in
 is-system-running) if [ -e @root@/failed ]; then echo starting; else echo running; fi ;;
-show) cat @root@/failed 2>/dev/null ;;
+list-units) [ ! -e @root@/failed ] || echo app.service loaded failed ;;
+show) echo WantedBy=multi-user.target ;;
 restart) echo "$3" >@root@/restarted ;;
 esac
 exit 0
