@@ -31,7 +31,9 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 		return nil
 	}
 	if stages[0].IsBlocked() && !r.isPaused(p) { // there is nothing to ask for
-		return r.policy(p).ErrBlocked(p, stages)
+		blocked := r.policy(p).ErrBlocked(p, stages)
+		_, err := r.restoreLostKeys(ctx, p)
+		return errors.Join(blocked, err)
 	}
 	unbuilt, err := r.checkBuilds(ctx, p, stages)
 	if err != nil {
@@ -45,7 +47,11 @@ func (r *run) approve(ctx context.Context, p *proposal.Proposal, stages []schedu
 	}
 	err = r.approver.Approve(p.Needs, question, earlier == nil && r.env.Ask != nil)
 	if errors.Is(err, approval.ErrDeclined) && r.isPaused(p) && ctx.Err() == nil {
-		return r.restoreLostKeys(ctx, p, err)
+		isRestored, failure := r.restoreLostKeys(ctx, p)
+		if isRestored { // err says that nothing was changed
+			err = r.approver.Check(p.Needs)
+		}
+		return errors.Join(err, failure)
 	}
 	return err
 }
@@ -55,24 +61,22 @@ func (r *run) isPaused(p *proposal.Proposal) bool {
 	return r.approver.Check(slices.DeleteFunc(slices.Clone(p.Needs), func(n consent.Need) bool { return n.Kind != consent.Resume })) != nil
 }
 
-// restoreLostKeys brings back the keys that hosts have lost during a pause, because their services are down without them. It returns the
-// error of the run, which is refusal if nothing was changed.
-func (r *run) restoreLostKeys(ctx context.Context, p *proposal.Proposal, refusal error) error {
+// restoreLostKeys brings back the keys that hosts have lost while deploys are paused or blocked, because their services are down without them.
+func (r *run) restoreLostKeys(ctx context.Context, p *proposal.Proposal) (isRestored bool, _ error) {
 	names := slices.DeleteFunc(tfhosts.SortedNames(p.Decisions), func(name string) bool {
 		others := slices.DeleteFunc(slices.Clone(p.Needs), func(n consent.Need) bool { return n.Host != name || n.Kind == consent.Resume })
 		return !p.Decisions[name].LacksKeys || r.approver.Check(others) != nil
 	})
 	if len(names) == 0 {
-		return refusal
+		return false, nil
 	}
 	if ask := r.asker(); ask != nil && approval.Agree(ask, "restore only the lost keys of "+tfhosts.ListHosts(names)+"?") != nil {
-		return refusal
+		return false, nil
 	}
 	if isStale, err := r.hold(ctx, p); isStale || err != nil {
-		return errors.Join(refusal, err)
+		return false, err
 	}
-	r.env.Events.Notice("restoring only the lost keys of " + tfhosts.ListHosts(names))
 	r.report.Run = "" // this is not an apply that "rollback --last" should find
 	r.newDeployer(p).LostKeys(ctx, names)
-	return r.approver.Check(p.Needs)
+	return true, nil
 }

@@ -34,7 +34,7 @@ func drift(ctx context.Context, r *run, scope fleet.Scope) error {
 	if seen.Steps, err = r.loaded.observeSteps(ctx, body); err != nil {
 		return err
 	}
-	seen.LastApplies = r.loaded.lastApplies()
+	seen.LastApplies, seen.FailedApplies = r.loaded.lastApplies(r.req.Origin.State)
 	if err := tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func drift(ctx context.Context, r *run, scope fleet.Scope) error {
 		return err
 	}
 	seen.ReportErrors(r.env.Events)
-	return errors.Join(tfhosts.Exit(seen.DriftCode()), others)
+	return errors.Join(tfhosts.Exit(seen.Code()), others)
 }
 
 // compareOthers runs OpenTofu to compare the resources of a state with reality. It returns the text

@@ -31,8 +31,8 @@ func (r *run) finish(ctx context.Context, failure error) error {
 		if err := r.loaded.Steps.Verifier.Adopt(ctx); err != nil {
 			r.env.Events.Warn("steps", "drift cannot check some steps, because their receipts could not be written: "+err.Error())
 		}
-		if schedule.CountFailed(r.report.Hosts) == 0 {
-			r.histories.WarnOfLeftSteps(ctx, r.loaded.Steps.History)
+		if r.report.StepsHaveSucceeded() {
+			r.histories.CloseFailures(ctx, r.loaded.Steps.History)
 		}
 	}
 	if r.req.Verb.Name == "apply" {
@@ -60,7 +60,7 @@ func (r *run) finish(ctx context.Context, failure error) error {
 	}
 
 	err := r.report.Err(failure, r.args.detailedExitcode)
-	failed := schedule.CountFailed(r.report.Nodes())
+	failed := schedule.CountErrors(r.report.Nodes())
 	hasApplied := r.req.Verb.Name == "apply" && (failure == nil || failed > 0)
 	if hasApplied && r.state.IsServed() {
 		err = errors.Join(err, printOutputs(ctx, r))
@@ -170,7 +170,7 @@ func (r *run) record(code int) error {
 			record.Hosts = map[string]tfhosts.Verdict{}
 		}
 		for _, name := range r.report.Settled {
-			if record.Hosts[name].Failed() {
+			if record.Hosts[name].IsError() {
 				delete(record.Hosts, name)
 			}
 		}

@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
-	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
@@ -37,8 +37,11 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 		changing[c.Component] = true
 		hasDueStep[c.Part()] = hasDueStep[c.Part()] || !c.Role.RunsHandler
 	}
+	hasFailed := func(h *fleet.Host) bool {
+		return history.ReadSteps(histories[h.Address], r.req.Origin.State).Failure != nil
+	}
 	for _, h := range p.Hosts.WithSteps() {
-		h.FailedBefore = decide.StepsFailed(histories[h.Address], r.req.Origin.State)
+		h.FailedBefore = hasFailed(h)
 		h.Unhealthy = h.Silent
 	}
 	checked := map[string]bool{}
@@ -50,8 +53,9 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 		case c.Role.RunsHandler && !hasDueStep[c.Part()]: // its steps are done, but a handler is not
 			h.FailedBefore = true
 		case c.Before == nil || c.After == nil:
-		case fleet.IsWait(c.Change) && c.Before["satisfied"] == false:
+		case fleet.IsWait(c.Change) && c.Before["satisfied"] == false, startsService(c) && hasFailed(h):
 			h.Unhealthy = true
+			h.Down = append(h.Down, c.Component)
 		case fleet.IsOfType(c.Change, "service") && c.Before["state"] != c.After["state"]:
 			h.FailedBefore = true
 		case changing[c.Component] && !h.Silent && len(c.Awaits) == 0:
@@ -64,7 +68,15 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 	r.env.Events.Step("health", "checking the health of the hosts")
 	failures := r.loaded.Steps.Verifier.CheckOnce(ctx, checked, r.req.healthCheck())
 	for _, h := range p.Hosts.WithSteps() {
-		h.Unhealthy = h.Unhealthy || failures[h.Endpoint].Message != ""
+		if failures[h.Endpoint].Message != "" {
+			h.Unhealthy = true
+			h.Down = tfhosts.SortedNames(p.Circuits)
+		}
 	}
 	return tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed")
+}
+
+// startsService reports whether a change starts a service that does not run.
+func startsService(c proposal.Change) bool {
+	return fleet.IsOfType(c.Change, "service") && c.After["state"] == "started" && c.Before["state"] != "started"
 }

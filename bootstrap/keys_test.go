@@ -27,7 +27,7 @@ func withKeys(r *rig) *keyHosts {
 	k.rotate("1", tfhosts.SortedNames(r.setup.Nodes)...)
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		v := deploy(ctx, req)
-		if v.OnlyKeys = req.OnlyKeys; !v.Failed() {
+		if v.OnlyKeys = req.OnlyKeys; !v.IsError() {
 			k.has.Store(req.Name, string(req.Keys[0].Content))
 		}
 		return v

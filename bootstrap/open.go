@@ -99,7 +99,7 @@ func open(ctx context.Context, cfg Config) (*run, error) {
 		Setup: cfg.Setup, Verb: cfg.Verb, Dir: r.dir, CallerDir: cfg.CallerDir, Environ: cfg.Environ, Executable: cfg.Executable,
 		Engine: cfg.Engine, Variables: args.variables, LockTimeout: args.wait, Steps: cfg.Steps, Events: cfg.Events, Fault: cfg.Fault,
 		Answer: answer, Attend: cfg.Attend,
-		Output: tofudir.Output{Stderr: r.env.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: r.report.HasFailed},
+		Output: tofudir.Output{Stderr: r.env.Stderr, Color: cfg.Color, Verbose: cfg.Verbose, Failed: r.report.HasError},
 	})
 	if err != nil {
 		return nil, errors.Join(err, r.dir.Close())

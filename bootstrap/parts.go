@@ -136,6 +136,8 @@ func (r *run) newRollout(p *proposal.Proposal, stages []schedule.Stage) *rollout
 		LeaveSavedPlan:   func(ctx context.Context) error { return r.leaveSavedPlan(ctx, p) },
 		ReadDependencies: func(ctx context.Context) error { return r.readDependencies(ctx, p) },
 	}
+	cfg.Origin = r.req.Origin
+	cfg.Origin.Run = r.report.Run
 	if r.tofu.ServesSteps() {
 		cfg.Steps = r.loaded.Steps
 	}

@@ -37,7 +37,7 @@ func Rollback(ctx context.Context, cfg Config, to string) error {
 		return err
 	}
 	if cfg.OnFailed {
-		maps.DeleteFunc(answers, func(_ string, seen tfhosts.Observed) bool { return !decide.KeepsFailure(seen) })
+		maps.DeleteFunc(answers, func(_ string, seen tfhosts.Observed) bool { return !decide.RunsFailedDeploy(seen) })
 	}
 	if cfg.OnFailed && len(answers) == 0 {
 		cfg.Events.Notice("no host that answers runs a system whose deploy has failed: nothing to do")
@@ -50,7 +50,7 @@ func Rollback(ctx context.Context, cfg Config, to string) error {
 	return finishRollback(ctx, cfg, r.Report, nil)
 }
 
-// RollbackBefore undoes a run and all later ones on the nodes of On, or on all nodes. If run is "", that is the last apply that has changed one of them;
+// RollbackBefore undoes a run and all later ones on the nodes of On, or on all nodes. If run is "", that is the first apply of their last release;
 // ofSteps are then the histories of the hosts of circuits, as far as they are known. It first shows the targets, and calls Ask unless that is nil.
 func RollbackBefore(ctx context.Context, cfg Config, run string, ofSteps []decide.History) error {
 	r, err := newRollback(cfg)
@@ -129,11 +129,15 @@ func finishRollback(ctx context.Context, cfg Config, report *schedule.Report, fa
 	if len(verdicts) == 0 {
 		return failure
 	}
-	var failed []string
+	var failed, degraded []string
 	isPaused := false
 	for _, name := range tfhosts.SortedNames(verdicts) {
 		v := verdicts[name]
-		if v.Failed() && v.Status != tfhosts.NotStarted {
+		switch {
+		case !v.IsError(), v.Status == tfhosts.NotStarted:
+		case v.Status == tfhosts.Degraded && len(v.FailedUnits) > 0:
+			degraded = append(degraded, name)
+		default:
 			failed = append(failed, name)
 		}
 		if v.Status == tfhosts.NotStarted && failure == nil {
@@ -145,6 +149,9 @@ func finishRollback(ctx context.Context, cfg Config, report *schedule.Report, fa
 	}
 	if len(failed) > 0 && tfhosts.ExitCodeOf(failure) != tfhosts.ExitNodesFailed {
 		failure = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("the rollback failed on %s", tfhosts.ListHosts(failed))))
+	}
+	if len(degraded) > 0 {
+		failure = errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, "", fmt.Errorf("the earlier system is back, but units fail on %s", tfhosts.ListHosts(degraded))))
 	}
 	cfg.Events.WarnOf("verdict", recordRollback(cfg, verdicts, tfhosts.ExitCodeOf(failure)))
 	cfg.Events.Phase("verdict", "")

@@ -20,6 +20,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/systems"
 	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/setup"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -66,7 +67,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	}
 	var err error
 	seen.Steps, err = cfg.observeSteps(ctx, body)
-	seen.LastApplies = cfg.lastApplies()
+	seen.LastApplies, seen.FailedApplies = cfg.lastApplies(cfg.Origin.State)
 	return seen, err
 }
 
@@ -226,18 +227,22 @@ func (l *Loaded) observeSteps(ctx context.Context, body []byte) ([]tfhosts.Obser
 	return l.Steps.Status.FindDrift(ctx, body)
 }
 
-// lastApplies returns the last entry of each host whose steps this run has read.
-func (l *Loaded) lastApplies() map[string]tfhosts.HistoryEntry {
+// lastApplies returns the last entry of each host whose steps this run has read, and the open failures of the state at an address.
+func (l *Loaded) lastApplies(state string) (last, failed map[string]tfhosts.HistoryEntry) {
 	if l.Steps == nil {
-		return nil
+		return nil, nil
 	}
-	all := map[string]tfhosts.HistoryEntry{}
-	for address, history := range l.Steps.History.All() {
-		if len(history) > 0 {
-			all[address] = tfhosts.LastChange(history)
+	last = map[string]tfhosts.HistoryEntry{}
+	failed = map[string]tfhosts.HistoryEntry{}
+	for address, entries := range l.Steps.History.All() {
+		if len(entries) > 0 {
+			last[address] = history.Read(entries).Kept
+		}
+		if failure := history.ReadSteps(entries, state).Failure; failure != nil {
+			failed[address] = failure.Entry
 		}
 	}
-	return all
+	return last, failed
 }
 
 // checkUnused returns an error if a status has found no state, although a host was changed with one.

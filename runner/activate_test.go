@@ -94,7 +94,7 @@ func testInhibitorBoots(t *testing.T, settings tfhosts.NodeSettings) {
 	settings.OnInhibitor = "boot"
 	v = b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.wantEach(v, tfhosts.RebootPending, old, c.Out, c.Out)
-	if v.Failed() || !strings.Contains(v.Message, "exit 100") {
+	if v.IsError() || !strings.Contains(v.Message, "exit 100") {
 		t.Errorf("verdict = %+v, want a success that says why", v)
 	}
 	if err := b.host.Reboot(t.Context()); err != nil {
@@ -133,7 +133,7 @@ func TestSlowBootDefaultComesFromTheBootLoader(t *testing.T) {
 	forgets := b.closure(fleettest.ClosureSpec{Name: "forgets", Behaviour: map[string]fleettest.Behaviour{"boot": {Nothing: true}}})
 	v := b.deploy(runner.Request{Built: forgets.Out, Settings: tfhosts.NodeSettings{OnDegraded: "warn"}})
 	b.wantEach(v, tfhosts.Degraded, forgets.Out, forgets.Out, writes.Out)
-	if !v.Failed() || !strings.Contains(v.Message, "default: "+writes.Out+" instead of "+forgets.Out) {
+	if !v.IsError() || !strings.Contains(v.Message, "default: "+writes.Out+" instead of "+forgets.Out) {
 		t.Errorf("verdict = %+v, want a failure that names the boot default", v)
 	}
 	unread := b.closure(fleettest.ClosureSpec{Name: "unread", Behaviour: map[string]fleettest.Behaviour{"boot": {Shell: "echo 'default other.conf' >/boot/loader/loader.conf"}}})
@@ -240,7 +240,7 @@ func TestSlowUnitsThatFail(t *testing.T) {
 	v = b.deploy(runner.Request{Built: c.Out})
 	b.want(v, tfhosts.Degraded, c.Out)
 	wantUnits(v)
-	if !v.Failed() || !strings.Contains(v.Message, "bad.service") {
+	if !v.IsError() || !strings.Contains(v.Message, "bad.service") {
 		t.Errorf("verdict = %+v, want a failure that names the unit", v)
 	}
 
@@ -271,7 +271,7 @@ func TestSlowUnitsThatFailAgainOrLater(t *testing.T) {
 	again := b.closure(fleettest.ClosureSpec{Name: "units", Version: "2", Units: map[string]string{"worse.service": fleettest.FailingUnit()}})
 	v = b.deploy(runner.Request{Built: again.Out, Settings: tfhosts.NodeSettings{OnDegraded: "warn"}})
 	b.want(v, tfhosts.Degraded, again.Out)
-	if v.Failed() {
+	if v.IsError() {
 		t.Error("on_degraded = warn fails the node")
 	}
 

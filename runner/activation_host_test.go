@@ -145,7 +145,7 @@ func TestSlowSecretsAfterABoot(t *testing.T) {
 		}
 		// The keys are not the cause, so they can still be changed. No setting makes the failure a success.
 		rotated, tolerant := key(inMemory.Path, "two"), tfhosts.NodeSettings{OnDegraded: "warn", Limits: quickLimits()}
-		if v = b.deploy(runner.Request{OnlyKeys: true, Settings: tolerant, Keys: []tfhosts.KeyFile{rotated}}); v.Status != tfhosts.Degraded || !v.Failed() {
+		if v = b.deploy(runner.Request{OnlyKeys: true, Settings: tolerant, Keys: []tfhosts.KeyFile{rotated}}); v.Status != tfhosts.Degraded || !v.IsError() {
 			t.Errorf("a new key beside the failing script: %s", v)
 		}
 		b.wantKeys(rotated)

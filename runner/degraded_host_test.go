@@ -32,7 +32,7 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 	for _, try := range []string{"first", "again", "once more"} {
 		v := deploy(c, "fail")
 		b.want(v, tfhosts.Degraded, c.Out)
-		if !v.Failed() || !slices.Equal(v.FailedUnits, []string{"needs.service"}) || !strings.Contains(strings.Join(v.Log, "\n"), "needs.service: it needs /root/fixed") {
+		if !v.IsError() || !slices.Equal(v.FailedUnits, []string{"needs.service"}) || !strings.Contains(strings.Join(v.Log, "\n"), "needs.service: it needs /root/fixed") {
 			t.Errorf("%s: verdict = %+v, want needs.service with its journal, and not old.service", try, v)
 		}
 		if log := strings.Join(v.Log, "\n"); strings.Count(log, "it needs") != 1 || strings.Contains(log, "needs.service: needs.service:") {
@@ -42,7 +42,7 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 	if got := note(); got != "units needs.service" {
 		t.Errorf("kept on the host: %q, want the unit that the deploy has broken", got)
 	}
-	if v := deploy(c, "warn"); v.Status != tfhosts.Degraded || v.Failed() {
+	if v := deploy(c, "warn"); v.Status != tfhosts.Degraded || v.IsError() {
 		t.Errorf("with on_degraded = warn: %+v", v)
 	}
 
@@ -62,7 +62,7 @@ func TestSlowDegradedStaysDegraded(t *testing.T) {
 		Shell: `unit='late\x2dunit'; [ -e /root/fixed2 ] || { systemctl reset-failed "$unit"; systemd-run --quiet --unit="$unit" sh -c 'exit 1'; until systemctl -q is-failed "$unit"; do sleep 0.1; done; }`,
 	}}})
 	b.failAt("verify", "root.release")
-	if v := deploy(late, "fail"); !v.Failed() {
+	if v := deploy(late, "fail"); !v.IsError() {
 		t.Errorf("a deploy that ended in the middle = %s", v)
 	}
 	b.failAt()

@@ -114,6 +114,7 @@ func (r *Runner) deploy(ctx context.Context, h *host.Host, req Request, v *tfhos
 	a := activationOf(h, want, before, len(newKeys) > 0)
 	a.Begun = endTurn
 	a.Keys = h.Keys
+	a.Keep = req.Keep
 	return activateOrBoot(ctx, h, a, before, v)
 }
 

@@ -21,7 +21,7 @@ func TestDeployRootThenUnchanged(t *testing.T) {
 
 	v := b.deploy(runner.Request{Node: b.node(c.File)})
 	b.want(v, tfhosts.Deployed, c.Out)
-	if v.OldPath != old || v.NewPath != c.Out || v.Generation != 2 || v.Failed() {
+	if v.OldPath != old || v.NewPath != c.Out || v.Generation != 2 || v.IsError() {
 		t.Errorf("verdict = %+v, want from %s to %s as generation 2", v, old, c.Out)
 	}
 	if v.BytesArrived < 300000 || v.BytesCopied == 0 || v.BytesCopied > 30000 {

@@ -327,14 +327,14 @@ func TestSlowFaultAtALeftRecord(t *testing.T) {
 		{"record.settle", "rm -r $D; sed -i -n '/^who /p; /^phase test/p' $COPY", "rollback_failed "},
 	} {
 		b.failAt("activate.wait")
-		if v := b.deploy(req); !v.Failed() {
+		if v := b.deploy(req); !v.IsError() {
 			t.Fatalf("a deploy that ended in the middle = %s", v)
 		}
 		b.shell(idle + "until ended && idle; do sleep 0.1; done\n" + tt.prepare)
 
 		b.failAt(tt.op)
 		b.ops()
-		if v := b.deploy(req); !v.Failed() || !strings.Contains(v.Message, tt.op) {
+		if v := b.deploy(req); !v.IsError() || !strings.Contains(v.Message, tt.op) {
 			t.Errorf("a fault at %s = %s, want a failure that names it", tt.op, v)
 		}
 		if ops := b.ops(); ops[len(ops)-1] != tt.op {

@@ -60,7 +60,7 @@ func TestGoalDryActivate(t *testing.T) {
 	settings := tfhosts.NodeSettings{Goal: "dry-activate"}
 	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.DryRun, old)
-	if v.Failed() || len(v.Log) != 52 || !strings.HasPrefix(v.Log[0], "Not checking switch inhibitors") || v.Log[2] != "would start unit 1" {
+	if v.IsError() || len(v.Log) != 52 || !strings.HasPrefix(v.Log[0], "Not checking switch inhibitors") || v.Log[2] != "would start unit 1" {
 		t.Errorf("verdict = %+v, want all that the host said and exit 0", v)
 	}
 	if ops := b.ops(); slices.Contains(ops, "activate.start") || !slices.Contains(ops, "activate.dry") {

@@ -80,7 +80,7 @@ func (b *installBed) phases() string {
 func (b *installBed) wantDeploy(req runner.Request, status tfhosts.Status, phases string) tfhosts.Verdict {
 	b.t.Helper()
 	v := b.deploy(req)
-	if got := b.phases(); v.Status != status || got != phases || v.Failed() && (v.Hint == nil || v.NewPath != "") {
+	if got := b.phases(); v.Status != status || got != phases || v.IsError() && (v.Hint == nil || v.NewPath != "") {
 		b.t.Fatalf("got %+v after the phases %q, want %s after %q", v, got, status, phases)
 	}
 	return v
@@ -401,7 +401,7 @@ echo "$* $TF_HOSTS_SYSTEM" >>"$0.calls"; exit 1`), 0o700),
 	lies := []string{other, "--kexec", "/etc/passwd", ".#other"}
 	for _, lie := range lies {
 		b.shell("echo 'finished " + lie + "' >/run/tf-hosts-install")
-		if v := b.deploy(b.req); !v.Failed() {
+		if v := b.deploy(b.req); !v.IsError() {
 			t.Errorf("with %q: %s", lie, v)
 		}
 	}

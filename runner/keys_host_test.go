@@ -171,7 +171,7 @@ func TestSlowKeysOfAnInterruptedDeploy(t *testing.T) {
 	b.want(deploy(0, "", old), tfhosts.Deployed, system)
 
 	for _, op := range []string{"keys.compare", "keys.stage", "activate.start", "activate.reconnect"} {
-		if v := deploy(1, "", next, op); !v.Failed() {
+		if v := deploy(1, "", next, op); !v.IsError() {
 			t.Errorf("a fault at %s = %s, want a failure", op, v)
 		}
 		b.wantKeys(old)

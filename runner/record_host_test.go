@@ -64,7 +64,7 @@ func TestSlowNothingIsLeftBehind(t *testing.T) {
 	two := b.closure(fleettest.ClosureSpec{Name: "two", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "echo switched >>/root/switches"}}})
 	settings := tfhosts.NodeSettings{Limits: tfhosts.Limits{Guard: 5}}
 	b.failAt("activate.wait")
-	if v := b.deploy(runner.Request{Built: two.Out, Settings: settings}); !v.Failed() {
+	if v := b.deploy(runner.Request{Built: two.Out, Settings: settings}); !v.IsError() {
 		t.Fatalf("a deploy that ended in the middle = %s", v)
 	}
 	b.failAt()
@@ -101,7 +101,7 @@ func TestSlowNextRunConfirmsForAKilledDeployer(t *testing.T) {
 	c := b.closure(fleettest.ClosureSpec{Name: "left", Behaviour: map[string]fleettest.Behaviour{"activate": {Shell: "echo switched >>/var/lib/switches"}}})
 	b.failAt("activate.reconnect", "activate.confirm", "activate.result")
 	v := b.deploy(runner.Request{Built: c.Out})
-	if !v.Failed() {
+	if !v.IsError() {
 		t.Fatalf("a deploy that ended in the middle = %s", v)
 	}
 	b.failAt()

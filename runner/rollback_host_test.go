@@ -101,7 +101,7 @@ func TestSlowRollbackKilled(t *testing.T) {
 				op := ops[n]
 				began := slices.Index(ops, "activate.start")
 				v, _ := rollback(b, op)
-				if !v.Failed() && n < slices.Index(ops, "root.release") { // the later steps only warn
+				if !v.IsError() && n < slices.Index(ops, "root.release") { // the later steps only warn
 					t.Errorf("killed at %s: %s", op, v)
 				}
 				if err := b.host.WaitForUnits(t.Context(), "tf-hosts-prod*"); err != nil {

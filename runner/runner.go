@@ -92,6 +92,8 @@ type Request struct {
 	// Built is the store path of the system. If it is empty, Deploy builds the system, and
 	// Observe compares nothing.
 	Built string
+	// Keep is the system that "rollback --last" would restore after this deploy, or "". The host protects it from its garbage collector.
+	Keep string
 	// Copied is what was sent to the host ahead of this deploy, or the zero value.
 	Copied Copied `json:"-"`
 	// HasStopped is called after the copy, right before the activation. If it returns true, the verdict is not_started. It may be nil.

@@ -123,7 +123,7 @@ func TestJudge(t *testing.T) {
 			a := guard.Activation{Wanted: system.Wanted{Path: "new", Goal: row.goal}}
 			v := tfhosts.Verdict{Log: []string{"log"}}
 			v = finish(t.Context(), h, v, judge(h, a, row.after, outcome, row.unhealthy, &v))
-			if v.Status != row.want || v.Failed() == row.passes || v.Message == "" {
+			if v.Status != row.want || v.IsError() == row.passes || v.Message == "" {
 				t.Errorf("verdict = %+v, want %s, passes: %v", v, row.want, row.passes)
 			}
 		})

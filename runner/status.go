@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
 	"fediversity.eu/tf-hosts/internal/remote"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -65,7 +66,7 @@ func (r *Runner) Observe(ctx context.Context, req Request) tfhosts.Observed {
 	seen.OpenRecord = s.OpenRecord
 	seen.HostNames = s.HostNames
 	seen.NeedsReboot = len(seen.RebootFor) > 0
-	if last := tfhosts.LastChange(s.History); last.Explains(s.Running, s.Profile) {
+	if last := history.Read(s.History).Kept; last.Explains(s.Running, s.Profile) {
 		seen.Last = last
 	}
 	seen.ScriptFailed = s.ScriptFailed

@@ -79,7 +79,7 @@ func TestSlowWatchIsInterrupted(t *testing.T) {
 	kill := func(req runner.Request) {
 		t.Helper()
 		b.failAt("units.watch")
-		if v := b.deploy(req); !v.Failed() {
+		if v := b.deploy(req); !v.IsError() {
 			t.Errorf("a deploy that ended in its watch = %s", v)
 		}
 		b.failAt()

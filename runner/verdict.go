@@ -87,13 +87,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	case after.ScriptFailed && !staged:
 		return scriptFailed(h, "the host keeps its system and its keys", o.Cause)
 	case unhealthy != nil:
-		what := "the host keeps the new system"
-		if a.OnlyKeys {
-			what = "the host keeps the new keys"
-		} else if v.OldPath == a.Path {
-			what = "already runs this system"
-		}
-		f := unhealthyHost(unhealthy, what)
+		f := unhealthyHost(unhealthy, describeKept(a, v))
 		f.units = failed
 		f.log = journalOf(failed, o)
 		if len(failed) > 0 {
@@ -101,10 +95,7 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 		}
 		return f
 	case len(failed) > 0:
-		f := degraded(h, failed, "the new system runs")
-		if a.OnlyKeys {
-			f = degraded(h, failed, "the host has the new keys")
-		}
+		f := degraded(h, failed, describeKept(a, v))
 		f.log = journalOf(failed, o)
 		return f
 	case a.OnlyKeys:
@@ -114,6 +105,19 @@ func judge(h *host.Host, a guard.Activation, after system.State, o guard.Outcome
 	}
 	succeed(h, a.Wanted, after, o.Reason, v)
 	return nil
+}
+
+// describeKept returns what a host has after an activation that it has not undone.
+func describeKept(a guard.Activation, v *tfhosts.Verdict) string {
+	switch {
+	case a.OnlyKeys:
+		return "the host has the new keys"
+	case v.Rollback:
+		return "the earlier system runs again"
+	case v.OldPath == a.Path:
+		return "already runs this system"
+	}
+	return "the new system runs"
 }
 
 // journalOf returns the journal of some units if an activation has read it. Otherwise finish does so.

@@ -155,11 +155,11 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 		return hint.Advise("if you want these changes, add", tfhosts.Flag("--allow", a.cfg.Allow.With(needs).String()))
 	}
 	allowed := a.cfg.Allow.With([]consent.Need{{Kind: consent.Resume}}).With(needs) // it is about the release, and not about a host
-	hint = hint.Advise("revert the release, or if your setup has the fix, add", tfhosts.Flag("--allow", allowed.String()))
+	hint = hint.Advise("revert or fix the release; if your setup has the revert or the fix, add", tfhosts.Flag("--allow", allowed.String()))
 	if len(paused) >= a.cfg.Selected {
 		return hint
 	}
-	return append(hint, tfhosts.LeaveOut("if the release is good for the other nodes, and you want to give it to them", paused, a.cfg.On, a.cfg.IsSavedPlan)...)
+	return hint.Or(tfhosts.LeaveOut("if the release is good for the other nodes, and you want to give it to them", paused, a.cfg.On, a.cfg.IsSavedPlan))
 }
 
 // AcceptDifferences asks whether to apply changes that the approved proposal did not show. It refuses them if there is nobody to ask.

@@ -62,12 +62,3 @@ func TestUndo(t *testing.T) {
 		}
 	}
 }
-
-func TestStepsFailed(t *testing.T) {
-	ofOthers := tfhosts.HistoryEntry{Origin: tfhosts.Origin{State: "theirs"}, Verdict: tfhosts.Incomplete}
-	for verdict, want := range map[tfhosts.Status]bool{tfhosts.Deployed: false, tfhosts.Unchanged: false, tfhosts.Incomplete: true, tfhosts.Degraded: true, "": true, "unknown": false} {
-		if got := StepsFailed([]tfhosts.HistoryEntry{{Kind: tfhosts.EntrySteps, Verdict: verdict}, ofOthers}, ""); got != want {
-			t.Errorf("after %q: %t, want %t", verdict, got, want)
-		}
-	}
-}

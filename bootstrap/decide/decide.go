@@ -2,10 +2,13 @@
 // the state has, what the host reports, and what the user has asked for. Every verb calls it, and no file on the deployer is among its inputs,
 // so all verbs on all machines agree.
 //
-// host.go answers why a node is skipped, paused or deployed again. The package does no I/O.
+// host.go answers why a node is skipped, paused or deployed again, and history.Read whether it has failed. The package does no I/O.
 package decide
 
-import "fediversity.eu/tf-hosts/internal/tfhosts"
+import (
+	"fediversity.eu/tf-hosts/internal/history"
+	"fediversity.eu/tf-hosts/internal/tfhosts"
+)
 
 // Wanted is a node as the setup describes it.
 type Wanted struct {
@@ -42,7 +45,7 @@ func (f Facts) Answered() bool { return f.Asked && f.Status == "" }
 // usually has them.
 func (f Facts) NeedsPaths(stored Stored) bool {
 	lacksStored := stored.Exists && !stored.Tainted && f.DeployOf(stored.Identity) == nil
-	return f.Answered() && (lacksStored || restoredBy(f.Observed) != nil)
+	return f.Answered() && (lacksStored || restoredBy(history.Read(f.History), f.Observed) != nil)
 }
 
 // Request is what the user and OpenTofu ask for a node. The zero value only looks at it.
@@ -76,37 +79,52 @@ const (
 
 // Decision is the judgement of a node.
 type Decision struct {
+	Standing
+	Work
+	Effect
+}
+
+// Standing is how a host stands.
+type Standing struct {
 	// NodeStatus has the facts and the condition, as "tf-hosts status" shows them.
 	tfhosts.NodeStatus
 	// Answered is false if the host was not asked, or could not be checked.
 	Answered bool
+	// Failure is the open failure, or nil. It has no entry if only the state knows about it.
+	Failure *history.Failure
+	// Rollback is the entry of "tf-hosts rollback" if the host is still as that has left it, or nil.
+	Rollback *tfhosts.HistoryEntry
+	// HadError is set if it has failed, or if its last deploy did not succeed for another reason. --on-failed selects it.
+	HadError bool
+	// IsDue is set if an apply should deploy it even if OpenTofu sees no change. With RetriesKeys, its keys are enough.
+	IsDue, RetriesKeys bool
 
+	runsOther bool             // it runs another system than the state has
+	lastBoot  *history.Failure // see history.Past
+}
+
+// Work is what a run does with a host.
+type Work struct {
 	Action Action
 	// Again is why a deploy is due even if the setup has not changed, in the words of tfhosts.Diff.Reason, or "".
 	Again string
 	// IsRelease is set if the action brings a system or a key that the host does not have.
 	IsRelease bool
-	// RetriesKeys is set if the keys are deployed again although the host has them, because they have broken it.
-	RetriesKeys bool
-	// Reboot is why the host reboots, or "".
-	Reboot string
-
 	// LacksKeys is set if the host has lost a key that it had, as in a reboot.
 	LacksKeys bool
+	// RunsOther is set if it is not deployed, although it runs another system than the state has.
+	RunsOther bool
+	// Reboot is why the host reboots, or "".
+	Reboot string
+}
 
-	// Rollback is the entry of "tf-hosts rollback" if the host is still as that has left it, or nil.
-	Rollback *tfhosts.HistoryEntry
-	// IsDue is set if an apply should deploy it even if OpenTofu sees no change: it was rolled back, or has not recovered from a failure.
-	IsDue bool
-	// HadError is set if its last change did not succeed, for any reason. --on-failed selects it.
-	HadError bool
-	// HasFailed is set if one of our changes has broken its login, a health check or a unit, and it has not recovered. It goes first.
-	HasFailed bool
+// Effect is what a host means for the others, and for the user.
+type Effect struct {
+	// GoesFirst is the failure that puts it ahead of the canaries, or nil: the open one, or that of its last reboot if it reboots again.
+	GoesFirst *history.Failure
 	// Blocks is why later waves must not begin, or "". With BlocksAll, no other node may: it has failed, and this run does not try it again.
 	Blocks    string
 	BlocksAll bool
-	// RunsOther is set if it is not deployed, although it runs another system than the state has.
-	RunsOther bool
 	// Warning is for a plan or an apply. It may be "", and may have text from the host.
 	Warning string
 }
@@ -114,7 +132,7 @@ type Decision struct {
 // StaysFailed reports whether a node that had failed has not recovered with a new verdict. If it was only down or has refused, another node
 // must not take its place.
 func (d Decision) StaysFailed(v tfhosts.Verdict) bool {
-	return d.HasFailed && v.Failed() && v.Status != tfhosts.NotStarted
+	return d.GoesFirst != nil && v.IsError() && v.Status != tfhosts.NotStarted
 }
 
 // AfterItsTurn returns the decision for a node that the run has changed since it got the facts. They no longer block another node.

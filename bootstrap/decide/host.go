@@ -6,215 +6,180 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Host judges a node.
+// Host judges a node in three steps. No step changes the result of an earlier one.
 func Host(wanted Wanted, stored Stored, facts Facts, request Request) Decision {
-	d := Decision{Answered: facts.Answered()}
-	d.Observed = facts.Observed
-	d.Node = wanted.Name
-	d.New = !stored.Exists && !stored.Unknown
-	d.Off = request.MayBeOff && facts.NoAnswer && !request.NewMachine
+	standing := standingOf(wanted, stored, facts, request)
+	work := workFor(standing, wanted, request)
+	return Decision{standing, work, effectOf(standing, work, wanted)}
+}
 
-	// What has happened to the host.
-	if wanted.Settings.OnDegraded == "warn" { // the history does not show that if the deployer was killed
-		facts.BrokenUnits = nil
-	}
+// standingOf returns how a host stands, whatever the run does with it.
+func standingOf(wanted Wanted, stored Stored, facts Facts, request Request) (s Standing) {
+	s.Observed = facts.Observed
+	s.Node = wanted.Name
+	s.Answered = facts.Answered()
+	s.New = !stored.Exists && !stored.Unknown
+	s.Tolerated = wanted.Settings.OnDegraded == "warn"
 	if !request.NewMachine {
-		d.Rollback = restoredBy(facts.Observed)
+		past := history.Read(facts.History)
+		s.Off = request.MayBeOff && facts.NoAnswer
+		s.Failure = openFailure(past, facts.Observed, s.Tolerated)
+		s.Rollback = restoredBy(past, facts.Observed)
+		s.lastBoot = past.LastBoot
+		if !s.Off && hasVanished(wanted, stored, facts) {
+			s.Failure = &history.Failure{}
+		}
 	}
-	storedSystem := systemOf(stored.Identity, stored.System, facts)
-	wantedSystem := systemOf(wanted.Identity, wanted.System, facts)
+
+	storedSystem := systemOf(stored.Identity, stored.System, facts.History)
+	isChanged := wanted.Identity != stored.Identity
+	switch {
+	case stored.Exists && isChanged && facts.Runs(wanted.Identity): // "tf-hosts run" was ahead of the state, or a release was reverted
+		s.Deployed = facts.Running
+	case stored.Tainted:
+		s.Tainted = true
+	default:
+		s.Deployed = storedSystem
+	}
+	if s.Tainted || isChanged && !stored.Unknown {
+		s.Pending = cmp.Or(wanted.System, wanted.Identity)
+	}
+
+	wantedSystem := systemOf(wanted.Identity, wanted.System, facts.History)
 	if wanted.Identity == "" {
 		wantedSystem = storedSystem
 	}
-	d.Paused = d.Rollback != nil && d.Rollback.System != wantedSystem
-	isRestored := d.Rollback != nil && stored.Exists && d.Rollback.System != storedSystem
-	d.Tainted = stored.Tainted
-	switch {
-	case d.Paused, isRestored && !stored.Tainted:
-		d.Reason = tfhosts.ReasonRestored
-	case stored.Tainted:
-		d.Reason = whyTainted(facts.History, stored.Identity)
-	}
-	if !stored.Tainted {
-		d.Deployed = storedSystem
-	}
-	if d.Deployed != "" && wanted.Identity != stored.Identity && facts.Runs(wanted.Identity) { // "tf-hosts run" was ahead of the state
-		d.Deployed = facts.Running
-	}
-	d.RebootPending = waitsForBoot(facts, stored.Identity)
-	if d.Answered && d.Deployed != "" && d.Reason == "" {
-		d.Drift = driftOf(facts, d.Deployed, wanted.Settings.Goal, d.RebootPending)
-	}
-	hasDrifted := len(d.Drift) > 0
-	if !d.New && hasKey(facts, tfhosts.KeyMissing) { // deploying the keys is enough
-		d.Drift = append(d.Drift, "keys")
-	}
-	if isFailure(d.Reason) && facts.Runs(wanted.Identity) && !isBroken(facts) { // only the state remembers that run
-		d.Tainted = false
-		d.Reason = ""
-		d.Deployed = facts.Running
-	} else if !stored.Unknown && (wanted.Identity != stored.Identity || stored.Tainted) {
-		d.Pending = cmp.Or(wanted.System, wanted.Identity)
-	}
-	d.Condition = conditionOf(d.NodeStatus)
-	isDegraded := isBroken(facts) || facts.Unchecked || isLeftDegraded(facts.Observed) && wanted.Settings.OnDegraded != "warn"
-	isLost := failedAndVanished(wanted, stored, facts)
-	d.HadError = stored.Tainted || isDegraded || lastChangeFailed(facts.History)
-	if !request.NewMachine {
-		d.HasFailed = isDegraded || isLost || lastReleaseFailed(facts.History)
-	}
-	hasLeft := !facts.OnTrial && runsOther(facts, stored.Identity, d.Deployed)
-	needsRetry := isDegraded || d.HasFailed && hasLeft
+	s.Paused = s.Rollback != nil && s.Rollback.System != wantedSystem
+	s.Reason = reasonOf(s, storedSystem)
+	s.RebootPending = isUnbooted(facts, facts.DeployOf(stored.Identity))
+	s.runsOther = runsOther(facts, stored.Identity, s.Deployed)
+	s.Drift = driftOf(s, wanted.Settings.Goal)
+	s.Condition = conditionOf(s)
+	s.HadError = stored.Tainted || s.Failure != nil
+	s.RetriesKeys = len(wanted.Keys) > 0 && s.Failure.Is(tfhosts.EntryKeys)
+	needsSystem := s.Rollback != nil || s.Failure != nil && !s.RetriesKeys
+	s.IsDue = needsSystem && stored.Exists && !stored.Tainted
+	return s
+}
 
-	// What happens to it.
-	repairsDrift := request.RedeployDrifted && hasDrifted
-	d.RetriesKeys = len(wanted.Keys) > 0 && keysFailed(facts.History)
-	d.LacksKeys = slices.ContainsFunc(facts.Keys, isLostKey(facts, wanted.Keys))
-	looksDeployed := stored.Exists && !stored.Tainted
-	retriesSystem := needsRetry && !d.RetriesKeys
-	d.IsDue = looksDeployed && (d.Rollback != nil || retriesSystem)
+// workFor returns what a run does with a host.
+func workFor(s Standing, wanted Wanted, request Request) (w Work) {
+	isLost := isLostKey(s.History, wanted.Keys)
+	// A key that could not be compared may be new. One that the host has only lost is not: its services are down until it returns.
+	hasNewKeys := len(slices.DeleteFunc(slices.Clone(s.Keys), isLost)) > 0
+	w.LacksKeys = slices.ContainsFunc(s.Keys, isLost)
+	repairsDrift := request.RedeployDrifted && slices.ContainsFunc(s.Drift, func(part string) bool { return part != "keys" })
+	isUnreachable := slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, s.Status)
 	switch {
-	case d.Off, request.SkipUnreachable && isUnreachable(facts) && !request.NewMachine:
-		d.Action = Skip
 	case request.Planned, request.Redeploy, repairsDrift:
-		d.Action = Deploy
-		d.Again = whyAgain(d, stored, request, repairsDrift)
-		d.IsRelease = request.NewMachine || !hasSystem(facts, wanted.Identity) || hasNewKeys(facts, wanted.Keys)
-	case len(facts.Keys) > 0, d.RetriesKeys:
-		d.Action = DeployKeys
-		d.IsRelease = hasNewKeys(facts, wanted.Keys)
+		w.Action = Deploy
+		w.Again = whyAgain(s, request, repairsDrift)
+		w.IsRelease = request.NewMachine || !hasSystem(s.Observed, wanted.Identity) || hasNewKeys
+	case s.Off, request.SkipUnreachable && isUnreachable && !request.NewMachine:
+		return Work{Action: Skip}
+	case len(s.Keys) > 0, s.RetriesKeys:
+		w.Action = DeployKeys
+		w.IsRelease = hasNewKeys
 	}
-	if d.Action != Skip {
-		d.RunsOther = d.Action != Deploy && hasLeft
-		d.Reboot = whyReboot(wanted.Settings, d)
-	}
-	if d.Reboot != "" && !request.NewMachine && lastFailed(facts.History, tfhosts.EntryReboot) { // a switch has not shown that it boots
-		d.HasFailed = true
-	}
+	w.RunsOther = s.runsOther && w.Action != Deploy
+	w.Reboot = whyReboot(s, w, wanted.Settings)
+	return w
+}
 
-	// What that means for the others. A node that the run changes gets a new verdict, which then decides.
-	activatesItsSystem := d.Action == Deploy || d.Action == DeployKeys && !d.RunsOther
-	getsVerdict := activatesItsSystem || d.Reboot != ""
-	isUnrecovered := needsRetry || isLost || didNotBoot(facts.History)
-	d.BlocksAll = isUnrecovered && !getsVerdict
+// effectOf returns what a host means for the others. If the run changes it, its new verdict decides instead.
+func effectOf(s Standing, w Work, wanted Wanted) (e Effect) {
+	e.GoesFirst = s.Failure
+	if w.Reboot != "" {
+		e.GoesFirst = cmp.Or(s.Failure, s.lastBoot)
+	}
+	activates := w.Action == Deploy || w.Action == DeployKeys && !w.RunsOther
+	getsVerdict := activates || w.Reboot != ""
+	onlyStages := wanted.Settings.Goal == "boot" && w.Action == Deploy && w.Reboot == ""
+	// A failure that was undone holds others back only while they could get the same: by a reboot, or because the state still has it.
+	canSpread := s.Failure.IsKept() || s.Failure.Is(tfhosts.EntryReboot) || s.runsOther
+	e.BlocksAll = s.Failure != nil && canSpread && !getsVerdict
 	switch {
-	case d.BlocksAll && isBroken(facts):
-		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits)
-	case d.BlocksAll:
-		d.Blocks = "its last deploy or reboot has failed"
-	case isBroken(facts) && onlyStages(wanted.Settings, d):
-		d.Blocks = "a deploy has broken " + tfhosts.SomeOf(facts.BrokenUnits) + ", and its new system starts only with a reboot"
-	case d.Action == Deploy, d.Action == Skip:
-	case facts.Status != "":
-		d.Blocks = "it cannot be asked whether it is well"
-	case d.RunsOther:
-		d.Blocks = "it does not run the system that was deployed"
+	case e.BlocksAll && s.isBroken():
+		e.Blocks = "a deploy has broken " + tfhosts.SomeOf(s.BrokenUnits)
+	case e.BlocksAll:
+		e.Blocks = "its last deploy or reboot has failed"
+	case s.isBroken() && onlyStages:
+		e.Blocks = "a deploy has broken " + tfhosts.SomeOf(s.BrokenUnits) + ", and its new system starts only with a reboot"
+	case w.Action == Deploy, w.Action == Skip:
+	case s.Status != "":
+		e.Blocks = "it cannot be asked whether it is well"
+	case w.RunsOther:
+		e.Blocks = "it does not run the system that was deployed"
 	}
-	d.Warning = warningOf(d, wanted.Identity == stored.Identity)
-	return d
-}
-
-// failedAndVanished reports whether a node that does not answer has failed with the system that is still wanted. Only the state shows that, and
-// without it, each retry of a release that kills its hosts would cost another one.
-func failedAndVanished(wanted Wanted, stored Stored, facts Facts) bool {
-	isStillWanted := wanted.Identity == "" || wanted.Identity == stored.Identity
-	return facts.Status != "" && stored.HasFailed && isStillWanted
-}
-
-// onlyStages reports whether a deploy leaves its system for the next boot. Its verdict then proves nothing about the units.
-func onlyStages(settings tfhosts.NodeSettings, d Decision) bool {
-	return d.Action == Deploy && settings.Goal == "boot" && d.Reboot == ""
-}
-
-// restoredBy returns the entry of a person's rollback if the host is still as that has left it, or nil.
-func restoredBy(seen tfhosts.Observed) *tfhosts.HistoryEntry {
-	e := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return changesSystem(e) && !e.Undone() })
-	if e == nil || !e.Is(tfhosts.EntryRollback) || e.System != seen.Profile {
-		return nil
+	e.Warning = warningOf(s, w, wanted, e.Blocks)
+	if s.OpenRecord {
+		e.Warning = strings.TrimPrefix(e.Warning+"; "+tfhosts.OpenRecordWarning, "; ")
 	}
 	return e
 }
 
-// isLeftDegraded reports whether a host still runs what its last change has left degraded. Unlike a unit, a health check shows that only in the history.
-func isLeftDegraded(seen tfhosts.Observed) bool {
-	e := tfhosts.LastEntry(seen.History, func(e tfhosts.HistoryEntry) bool { return !e.Undone() })
-	if e == nil || e.Is(tfhosts.EntryTest) {
-		return false
+// openFailure adds to the open failure of a history what only the host knows today. It returns nil if there is none.
+func openFailure(past history.Past, seen tfhosts.Observed, toleratesUnits bool) *history.Failure {
+	failure := *cmp.Or(past.Failure, &history.Failure{Entry: past.Kept, Since: past.Kept.Time})
+	switch {
+	case len(seen.BrokenUnits) > 0 && !toleratesUnits && !past.Kept.Tolerated: // also by a job that has failed after its deploy
+		failure.Undone = false
+	case past.Failure == nil && !seen.Unchecked:
+		return nil
+	case !past.Kept.Explains(seen.Running, seen.Profile): // somebody has switched the host
+		failure.Undone = true
 	}
-	return e.Verdict != "" && hasFailed(*e) && e.System == seen.Running
+	return &failure
 }
 
-// isBroken reports whether units that one of our deploys has broken have not recovered. Other failed units stop nothing, and neither do
-// those that on_degraded = "warn" has accepted.
-func isBroken(facts Facts) bool {
-	return len(facts.BrokenUnits) > 0 && !tfhosts.LastChange(facts.History).Tolerated
+// hasVanished reports whether a node that does not answer has failed with the system that is still wanted. Only the state shows that, and
+// without it, each retry of a release that kills its hosts would cost another one.
+func hasVanished(wanted Wanted, stored Stored, facts Facts) bool {
+	return facts.Status != "" && stored.HasFailed && cmp.Or(wanted.Identity, stored.Identity) == stored.Identity
 }
 
-// keysFailed reports whether a host has kept keys whose deploy has failed. The state does not show that, because keys are not in the graph.
-func keysFailed(history []tfhosts.HistoryEntry) bool {
-	last := LastDeploy(history)
-	return last != nil && last.Is(tfhosts.EntryKeys) && hasFailed(*last)
+// restoredBy returns the entry of a person's rollback if the host is still as that has left it, or nil.
+func restoredBy(past history.Past, seen tfhosts.Observed) *tfhosts.HistoryEntry {
+	if past.Rollback == nil || past.Rollback.System != seen.Profile {
+		return nil
+	}
+	return past.Rollback
 }
 
-// lastReleaseFailed reports whether the last system that a host has tried has failed there, or a key or a reboot since then.
-func lastReleaseFailed(history []tfhosts.HistoryEntry) bool {
-	return lastFailed(history, tfhosts.EntryDeploy) ||
-		lastFailed(history, tfhosts.EntryDeploy, tfhosts.EntryKeys) ||
-		lastFailed(history, tfhosts.EntryDeploy, tfhosts.EntryReboot)
-}
+func (s Standing) isBroken() bool { return s.Failure != nil && len(s.BrokenUnits) > 0 && !s.Tolerated }
 
-// lastFailed reports whether the newest entry of some kinds that has changed its host has failed.
-func lastFailed(history []tfhosts.HistoryEntry, kinds ...tfhosts.EntryKind) bool {
-	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return e.Is(kinds...) && !isRefusal(e) })
-	return last != nil && hasFailed(*last)
-}
-
-func lastChangeFailed(history []tfhosts.HistoryEntry) bool {
-	last := tfhosts.LastEntry(history, func(e tfhosts.HistoryEntry) bool { return !e.Is(tfhosts.EntryTest) })
-	return last != nil && hasFailed(*last)
-}
-
-func isUnreachable(facts Facts) bool {
-	return slices.Contains([]tfhosts.Status{tfhosts.Unreachable, tfhosts.Timeout, tfhosts.HostKeyChanged}, facts.Status)
-}
-
-// whyTainted returns why a node with this identity in the state is tainted.
-func whyTainted(history []tfhosts.HistoryEntry, identity string) string {
-	switch e := lastAttempt(history); {
-	case e == nil:
-	case e.Identity != identity && e.Is(tfhosts.EntryDeploy): // the deploy has not come as far as the activation
-		return tfhosts.ReasonFailed
-	case e.Verdict == "":
-		return tfhosts.ReasonInterrupted
-	case e.Verdict == tfhosts.RolledBack:
-		return tfhosts.ReasonRolledBack
-	case hasFailed(*e):
-		return tfhosts.ReasonFailed
-	case e.Is(tfhosts.EntryRollback):
+// reasonOf returns tfhosts.NodeStatus.Reason.
+func reasonOf(s Standing, storedSystem string) string {
+	switch {
+	case s.Paused, s.Rollback != nil && cmp.Or(storedSystem, s.Profile) != s.Profile:
 		return tfhosts.ReasonRestored
+	case s.Failure == nil && s.Tainted:
+		return tfhosts.ReasonTainted
+	case s.Failure == nil:
+		return ""
+	case !s.Answered:
+		return tfhosts.ReasonFailed
+	case s.Failure.Entry.Undone():
+		return tfhosts.ReasonRolledBack
+	case s.Failure.Entry.Verdict == "", s.Unchecked:
+		return tfhosts.ReasonInterrupted
 	}
-	return tfhosts.ReasonTainted // the host does not know, as after "tf-hosts taint"
-}
-
-func isFailure(reason string) bool {
-	return reason == tfhosts.ReasonFailed || reason == tfhosts.ReasonInterrupted || reason == tfhosts.ReasonRolledBack
+	return tfhosts.ReasonFailed
 }
 
 // whyAgain returns why a node is deployed even if its setup has not changed, or "".
-func whyAgain(d Decision, stored Stored, request Request, repairsDrift bool) string {
+func whyAgain(s Standing, request Request, repairsDrift bool) string {
 	switch {
-	case stored.Tainted:
-		if reason := whyTainted(d.History, stored.Identity); reason != tfhosts.ReasonRolledBack {
-			return reason
-		}
+	case s.Reason == tfhosts.ReasonRolledBack:
 		return tfhosts.ReasonFailed
-	case d.Rollback != nil:
+	case s.Reason != "":
+		return s.Reason
+	case s.Rollback != nil:
 		return tfhosts.ReasonRestored
-	case d.IsDue:
-		return tfhosts.ReasonFailed
 	case repairsDrift:
 		return tfhosts.ReasonDrifted
 	case request.Redeploy:
@@ -224,78 +189,67 @@ func whyAgain(d Decision, stored Stored, request Request, repairsDrift bool) str
 }
 
 // systemOf returns the store path of the system with a config identity: path, which Nix has found, or else the one in the history, or "".
-func systemOf(identity, path string, facts Facts) string {
-	e := tfhosts.LastEntry(facts.History, func(e tfhosts.HistoryEntry) bool { return identity != "" && e.Identity == identity })
-	if e != nil && path == "" {
+func systemOf(identity, path string, entries []tfhosts.HistoryEntry) string {
+	if path != "" || identity == "" {
+		return path
+	}
+	if e := tfhosts.LastEntry(entries, func(e tfhosts.HistoryEntry) bool { return e.Identity == identity }); e != nil {
 		return e.System
 	}
-	return path
+	return ""
 }
 
 // hasSystem reports whether a deploy has brought a system to the profile of a host, with any result.
-func hasSystem(facts Facts, identity string) bool {
-	e := facts.DeployOf(identity)
-	return e != nil && e.System == facts.Profile
+func hasSystem(seen tfhosts.Observed, identity string) bool {
+	e := seen.DeployOf(identity)
+	return e != nil && e.System == seen.Profile
 }
 
-func hasKey(facts Facts, change string) bool {
-	return slices.ContainsFunc(facts.Keys, func(c tfhosts.KeyChange) bool { return c.Change == change })
-}
-
-// hasNewKeys reports whether a key differs, or may differ because it could not be compared. A key that the host has only lost, as in a reboot, is
-// not new: its services are down until it returns.
-func hasNewKeys(facts Facts, wanted map[string]tfhosts.Key) bool {
-	return len(slices.DeleteFunc(slices.Clone(facts.Keys), isLostKey(facts, wanted))) > 0
+func hasKey(keys []tfhosts.KeyChange, change string) bool {
+	return slices.ContainsFunc(keys, func(c tfhosts.KeyChange) bool { return c.Change == change })
 }
 
 // isLostKey returns the test for a key that a host had after its last deploy, and no longer has.
-func isLostKey(facts Facts, wanted map[string]tfhosts.Key) func(tfhosts.KeyChange) bool {
+func isLostKey(entries []tfhosts.HistoryEntry, wanted map[string]tfhosts.Key) func(tfhosts.KeyChange) bool {
 	return func(c tfhosts.KeyChange) bool {
-		return c.Change == tfhosts.KeyMissing && slices.Contains(LeftKeys(facts.History, nil), wanted[c.Name].Path)
+		return c.Change == tfhosts.KeyMissing && slices.Contains(LeftKeys(entries, nil), wanted[c.Name].Path)
 	}
 }
 
-// waitsForBoot reports whether a host is still as a deploy for its next boot has left it.
-func waitsForBoot(facts Facts, identity string) bool {
-	e := lastAttempt(facts.History)
-	if e == nil || !e.Is(tfhosts.EntryDeploy) || e.Identity != identity {
+// isUnbooted reports whether a host is still as a deploy for its next boot has left it. deploy may be nil.
+func isUnbooted(facts Facts, deploy *tfhosts.HistoryEntry) bool {
+	if deploy == nil || deploy.Verdict != tfhosts.RebootPending {
 		return false
 	}
-	return isUnbooted(facts, e)
+	return facts.Running == deploy.Before && facts.Profile == deploy.System && !facts.BootedAt.After(deploy.Time)
 }
 
-func isUnbooted(facts Facts, e *tfhosts.HistoryEntry) bool {
-	return e.Verdict == tfhosts.RebootPending && facts.Running == e.Before && !facts.BootedAt.After(e.Time)
-}
-
-// driftOf returns the parts of a host that are not as the deploy of a system has left them. The goal "boot" promises nothing about what runs.
-func driftOf(facts Facts, system, goal string, waitsForBoot bool) (parts []string) {
-	if facts.Default != "" && facts.Default != system {
-		parts = append(parts, "default")
+// driftOf returns the parts of a host that are not as its deploy has left them. The goal "boot" promises nothing about what runs.
+func driftOf(s Standing, goal string) (parts []string) {
+	add := func(part string, differs bool) {
+		if differs {
+			parts = append(parts, part)
+		}
 	}
-	if facts.Profile != system {
-		parts = append(parts, "profile")
+	if s.Answered && s.Deployed != "" && s.Reason != tfhosts.ReasonRestored {
+		add("default", cmp.Or(s.Default, s.Deployed) != s.Deployed)
+		add("profile", s.Profile != s.Deployed)
+		add("running", goal != "boot" && s.Running != s.Deployed && !s.RebootPending)
+		add("activation", goal != "boot" && s.ScriptFailed)
 	}
-	if goal == "boot" {
-		return parts
-	}
-	if facts.Running != system && !waitsForBoot {
-		parts = append(parts, "running")
-	}
-	if facts.ScriptFailed {
-		parts = append(parts, "activation")
-	}
+	add("keys", !s.New && hasKey(s.Keys, tfhosts.KeyMissing))
 	return parts
 }
 
 // runsOther reports whether a host neither runs a system nor waits for the boot that starts it.
 func runsOther(facts Facts, identity, system string) bool {
-	if facts.Running == "" || system == "" || facts.Running == system {
+	if facts.OnTrial || system == "" || cmp.Or(facts.Running, system) == system {
 		return false
 	}
-	deploy := facts.DeployOf(identity)
-	isStaged := facts.Profile == system && (deploy == nil || isUnbooted(facts, deploy))
-	return !isStaged
+	if deploy := facts.DeployOf(identity); deploy != nil {
+		return !isUnbooted(facts, deploy)
+	}
+	return facts.Profile != system
 }
 
 // RebootMode returns RebootAlways, RebootIfNeeded or "".
@@ -310,30 +264,29 @@ func RebootMode(settings tfhosts.NodeSettings) string {
 }
 
 // whyReboot returns why a host reboots, or "". A reboot would not bring a node that runs another system to the one of its setup.
-func whyReboot(settings tfhosts.NodeSettings, d Decision) string {
+func whyReboot(s Standing, w Work, settings tfhosts.NodeSettings) string {
 	mode := RebootMode(settings)
 	switch {
-	case d.RunsOther:
+	case w.RunsOther:
 		return ""
-	case d.Action == Deploy, mode != RebootIfNeeded:
+	case w.Action == Deploy, mode != RebootIfNeeded:
 		return mode
-	case !d.Answered:
+	case !s.Answered:
 		return mode + "; it could not be checked"
-	case d.OnTrial:
+	case s.OnTrial:
 		return mode + "; it is in a trial boot"
-	case len(d.RebootFor) == 0:
+	case len(s.RebootFor) == 0:
 		return ""
 	}
-	why := "for: " + strings.Join(d.RebootFor, ", ")
-	if d.Booted != "" && d.Booted != d.Running {
-		why += "; it last booted " + tfhosts.ShortPath(d.Booted)
+	why := "for: " + strings.Join(s.RebootFor, ", ")
+	if cmp.Or(s.Booted, s.Running) != s.Running {
+		why += "; it last booted " + tfhosts.ShortPath(s.Booted)
 	}
 	return tfhosts.Printable(why)
 }
 
 // conditionOf returns the one word for a node. The first that applies is the most urgent.
-func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
-	isUnchecked := func(c tfhosts.KeyChange) bool { return c.Change == tfhosts.KeyUnchecked }
+func conditionOf(s Standing) tfhosts.Condition {
 	switch {
 	case s.Off:
 		return tfhosts.ConditionOff
@@ -341,23 +294,21 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 		return tfhosts.ConditionUnreachable
 	case s.OnTrial:
 		return tfhosts.ConditionOnTrial
+	case s.isBroken():
+		return tfhosts.ConditionDegraded
+	case s.Failure != nil && s.Reason != tfhosts.ReasonRestored:
+		return tfhosts.ConditionFailed
 	case len(s.Drift) > 0:
 		return tfhosts.ConditionDrifted
-	case s.New && !s.Paused:
-		return tfhosts.ConditionPending
-	case len(s.BrokenUnits) > 0:
-		return tfhosts.ConditionDegraded
 	case s.Reason == tfhosts.ReasonRestored:
 		return tfhosts.ConditionRestored
-	case s.Reason == tfhosts.ReasonTainted:
+	case s.Tainted:
 		return tfhosts.ConditionTainted
-	case s.Tainted, s.Unchecked:
-		return tfhosts.ConditionFailed
-	case s.Deployed == "", slices.ContainsFunc(s.Keys, isUnchecked):
+	case s.Unknown(), !s.New && hasKey(s.Keys, tfhosts.KeyUnchecked):
 		return tfhosts.ConditionUnknown
 	case len(s.FailedUnits) > 0: // an old failure must not hide the conditions above
 		return tfhosts.ConditionDegraded
-	case s.Pending != "", len(s.Keys) > 0:
+	case s.New, s.Pending != "", len(s.Keys) > 0:
 		return tfhosts.ConditionPending
 	case s.RebootPending, s.NeedsReboot:
 		return tfhosts.ConditionRebootPending
@@ -365,26 +316,24 @@ func conditionOf(s tfhosts.NodeStatus) tfhosts.Condition {
 	return tfhosts.ConditionOK
 }
 
-// warningOf returns what a plan or an apply should warn about, or "".
-func warningOf(d Decision, isSameSystem bool) string {
+// warningOf returns what a plan or an apply should warn about, or "". blocks is Effect.Blocks.
+func warningOf(s Standing, w Work, wanted Wanted, blocks string) string {
 	const unchecked = "cannot check what it runs: "
+	didNotStart := s.Failure.Is(tfhosts.EntryReboot) && s.Failure.Entry.Undone()
 	switch {
-	case d.Status != "" && d.Action == Nothing: // a deploy would report the error
-		return fmt.Sprintf("%s%s: %s", unchecked, d.Status, d.Error)
-	case !d.Answered:
+	case s.Status != "" && w.Action == Nothing: // a deploy would report the error
+		return fmt.Sprintf("%s%s: %s", unchecked, s.Status, s.Error)
+	case !s.Answered:
 		return ""
-	case d.OpenRecord:
-		d.OpenRecord = false
-		return strings.TrimPrefix(warningOf(d, isSameSystem)+"; "+tfhosts.OpenRecordWarning, "; ")
-	case d.Action == Deploy && isSameSystem && didNotBoot(d.History):
+	case w.Action == Deploy && didNotStart && s.Failure.Entry.System == systemOf(wanted.Identity, wanted.System, s.History):
 		return "the last reboot into this system was rolled back; without a reboot, a deploy makes it the boot default again"
-	case d.Action == Deploy:
-	case d.OnTrial:
+	case w.Action == Deploy:
+	case s.OnTrial:
 		return unchecked + "it is in a trial boot, and may still return to its old system"
-	case d.RunsOther:
-		return fmt.Sprintf("runs %s instead of %s", tfhosts.ShortPath(d.Running), tfhosts.ShortPath(d.Deployed))
-	case d.Running != "" && d.Unknown():
+	case w.RunsOther:
+		return fmt.Sprintf("runs %s instead of %s", tfhosts.ShortPath(s.Running), tfhosts.ShortPath(s.Deployed))
+	case s.Running != "" && s.Unknown():
 		return unchecked + "this machine does not know which system was deployed"
 	}
-	return d.Blocks
+	return blocks
 }

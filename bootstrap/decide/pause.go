@@ -17,26 +17,10 @@ func Pause(decisions ...Decision) (needs []consent.Need) {
 		for _, d := range same {
 			names = append(names, d.Node)
 		}
-		why := fmt.Sprintf("deploys are paused, because %s rolled back %s on %s", DescribeRun(same[0].Rollback), describeUndone(same[0]), tfhosts.ListHosts(names))
+		why := fmt.Sprintf("deploys are paused, because %s rolled back %s", DescribeRun(same[0].Rollback), tfhosts.ListHosts(names))
 		for _, d := range same {
 			needs = append(needs, consent.Need{Kind: consent.Resume, Host: d.Node, Why: why, Objects: []string{d.Rollback.Run}})
 		}
 	}
 	return needs
-}
-
-// describeUndone returns the release that a rollback has taken from a node.
-func describeUndone(d Decision) string {
-	undone := d.Rollback.Before
-	wasStaged := undone == d.Rollback.System
-	deploy := tfhosts.LastEntry(tfhosts.EntriesBefore(d.History, d.Rollback), func(e tfhosts.HistoryEntry) bool {
-		return e.Is(tfhosts.EntryDeploy) && (e.System == undone || wasStaged)
-	})
-	switch {
-	case deploy == nil:
-		return tfhosts.ShortPath(undone)
-	case deploy.Commit == "":
-		return tfhosts.ShortPath(deploy.System)
-	}
-	return fmt.Sprintf("commit %.8s", deploy.Commit)
 }

@@ -2,6 +2,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -80,6 +81,9 @@ func (d *Deployer) System(ctx context.Context, node nodes.Node) tfhosts.Verdict 
 // change calls activate, and adds the result to the report.
 func (d *Deployer) change(ctx context.Context, node nodes.Node, limit func(*runner.Request)) tfhosts.Verdict {
 	v := d.activate(ctx, node, limit)
+	if d.cfg.Decisions[node.Name].Off && v.Status == tfhosts.Unreachable {
+		v.Hint = tfhosts.Say("it has gone off since the plan was made; it is optional, so a new plan leaves it out")
+	}
 	if d.cfg.Decisions[node.Name].StaysFailed(v) {
 		d.cfg.Failures.AddNodes(node.Name)
 	}
@@ -114,8 +118,9 @@ func (d *Deployer) Keys(ctx context.Context, names []string) {
 	})
 }
 
-// LostKeys brings back the keys that some nodes had, and have lost. It leaves new and changed keys alone.
+// LostKeys brings back the keys that some nodes had, and have lost. It leaves new and changed keys alone, so it also works after a failure.
 func (d *Deployer) LostKeys(ctx context.Context, names []string) {
+	d.cfg.Events.Notice("restoring only the lost keys of " + tfhosts.ListHosts(names))
 	tfhosts.All(len(names), func(i int) {
 		node := d.cfg.Nodes[names[i]]
 		had := decide.LeftKeys(d.cfg.Decisions[node.Name].History, nil)
@@ -188,7 +193,7 @@ func (d *Deployer) activate(ctx context.Context, node nodes.Node, limit func(*ru
 		return tfhosts.Dropped(node.Name)
 	}
 	req.HasStopped = d.hasStopped
-	if req.HasStopped() && node.Settings.Goal != "dry-activate" {
+	if req.HasStopped() && node.Settings.Goal != "dry-activate" && !req.OnlyLost {
 		return tfhosts.Untouched(node.Name, tfhosts.NotStarted, "the rollout has stopped; nothing was changed", nil)
 	}
 	req.Origin = d.cfg.Origin
@@ -208,6 +213,10 @@ func (d *Deployer) deploy(ctx context.Context, req runner.Request) tfhosts.Verdi
 	built := d.cfg.Built(req.Node.ConfigIdentity)
 	req.Built = built.Out
 	req.BuildErr = built.Err
+	if release := d.cfg.Report.Release; len(release) > 0 {
+		seen := d.cfg.Decisions[req.Name].Observed
+		req.Keep = cmp.Or(decide.UndoRun(seen, release[0].Run).To, seen.Running)
+	}
 	if refusal := d.cfg.Authorize(ctx, &req); refusal != nil {
 		return d.refuse(*refusal)
 	}

@@ -29,6 +29,8 @@ type Host struct {
 	// Silent is set if its steps could not be read, because it does not answer. Unhealthy is set if it fails a health check, and
 	// FailedBefore if the last apply of its steps has failed. The last two are known only if the order of the hosts depends on them.
 	Silent, Unhealthy, FailedBefore bool
+	// Down has the components of an Unhealthy host whose services do not work there.
+	Down []string
 }
 
 // Logins returns the ssh blocks of the host in the configuration, as in the JSON of a plan. It leaves out those that are only known

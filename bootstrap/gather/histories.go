@@ -14,6 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/runner"
 )
@@ -24,13 +25,13 @@ type Histories struct {
 	origin   tfhosts.Origin
 	allow    consent.Allowed
 	events   tfhosts.Events
-	// cutOff has the entries that killed runs have left in the histories of steps, by address.
-	cutOff map[string]tfhosts.HistoryEntry
+	// failed has the entries of the open failures in the histories of steps, by address.
+	failed map[string]tfhosts.HistoryEntry
 }
 
 // NewHistories returns the Histories of a run from a checkout. events may be nil.
 func NewHistories(c *checkout.Checkout, origin tfhosts.Origin, allow consent.Allowed, events tfhosts.Events) *Histories {
-	return &Histories{checkout: c, origin: origin, allow: allow, events: events, cutOff: map[string]tfhosts.HistoryEntry{}}
+	return &Histories{checkout: c, origin: origin, allow: allow, events: events, failed: map[string]tfhosts.HistoryEntry{}}
 }
 
 // ChecksCommits reports whether a history can call for consent.
@@ -76,12 +77,14 @@ func (h *Histories) Diverged(ctx context.Context, histories []decide.History) []
 	})
 }
 
-// NoteCutOff notes the hosts whose last apply of steps has no end. Call it only in an apply of everything, which knows all steps that should be there.
-func (h *Histories) NoteCutOff(steps *provider.History) {
-	for address, entries := range steps.All() {
-		last := decide.LastApply(entries, h.origin.State)
-		if _, isNoted := h.cutOff[address]; !isNoted && last != nil && last.Verdict == "" {
-			h.cutOff[address] = *last
+// NoteFailures notes the open failures of the hosts that have all their steps in a scope, for CloseFailures.
+func (h *Histories) NoteFailures(steps *provider.History, scope fleet.Scope) {
+	if scope.HasUserLimits() || scope.Only == nil && scope.IsLimited() {
+		return
+	}
+	for address, entries := range steps.AllExcept(cmp.Or(scope.Only, &fleet.Selection{}).LeftOut) {
+		if failure := history.ReadSteps(entries, h.origin.State).Failure; failure != nil {
+			h.failed[address] = failure.Entry
 		}
 	}
 }
@@ -122,22 +125,29 @@ func (h *Histories) OfSteps(ctx context.Context, steps *provider.History, p *pro
 	return histories
 }
 
-// WarnOfLeftSteps names the steps that killed runs have applied, and that no state has. Call it after an apply that has succeeded. Each
-// is named once, because this run then is the last one in the history.
-func (h *Histories) WarnOfLeftSteps(ctx context.Context, steps *provider.History) {
-	addresses := tfhosts.SortedNames(h.cutOff)
+// CloseFailures adds this run to the histories of the failed hosts that it has found as wanted. Call it after an apply that has succeeded.
+func (h *Histories) CloseFailures(ctx context.Context, steps *provider.History) {
+	addresses := tfhosts.SortedNames(h.failed)
 	tfhosts.All(len(addresses), func(i int) {
 		address := addresses[i]
-		killed := h.cutOff[addresses[i]]
-		titles, err := steps.UnknownSteps(ctx, address, killed.Time)
-		if err != nil {
+		if err := h.warnOfLeftSteps(ctx, steps, address); err != nil {
 			h.events.WarnAbout("", fmt.Sprintf("cannot check what a killed run has left on %s: %v", address, err), nil)
 			return
 		}
-		if len(titles) > 0 {
-			h.events.WarnAbout("", fmt.Sprintf("the run of %s was cut off, and has left steps on %s that your configuration does not have: %s",
-				decide.DescribeRun(&killed), address, strings.Join(titles, ", ")), tfhosts.Say("tf-hosts does not remove them; if you do not want them, undo them on the host"))
-		}
 		h.events.WarnOf("history.write", steps.AddUnchanged(ctx, address))
 	})
+}
+
+// warnOfLeftSteps names the steps that a killed run has applied, and that no state has. Each is named once, because this run closes that failure.
+func (h *Histories) warnOfLeftSteps(ctx context.Context, steps *provider.History, address string) error {
+	killed := h.failed[address]
+	if killed.Verdict != "" {
+		return nil
+	}
+	titles, err := steps.UnknownSteps(ctx, address, killed.Time)
+	if len(titles) > 0 {
+		h.events.WarnAbout("", fmt.Sprintf("the run of %s was cut off, and has left steps on %s that your configuration does not have: %s",
+			decide.DescribeRun(&killed), address, strings.Join(titles, ", ")), tfhosts.Say("tf-hosts does not remove them; if you do not want them, undo them on the host"))
+	}
+	return err
 }

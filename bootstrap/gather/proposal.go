@@ -86,6 +86,7 @@ func (g Gatherer) requestIn(p *proposal.Proposal, name string) decide.Request {
 	isReplaced := p.Plan.Nodes[i].Reason == "requested" || p.Scope.Replaces(name)
 	return decide.Request{
 		Planned:         true,
+		MayBeOff:        g.Setup.MayBeOff(name, g.Request.On), // it may have gone off since the plan was saved
 		Redeploy:        isReplaced,
 		RedeployDrifted: g.RedeploysDrifted(p.Scope),
 		NewMachine:      p.Machines[name].IsNew(),
@@ -99,8 +100,8 @@ func (g Gatherer) checkHistories(ctx context.Context, p *proposal.Proposal, open
 		mayRefuse := g.Histories.ChecksCommits() || g.StateCheck.StartsSharedState() || g.StateCheck.MayBeLost()
 		connects := g.Request.Verb != "plan" || g.StateCheck.MayBeLost() && !p.Scope.SkipRefresh
 		changed = g.Histories.OfSteps(ctx, g.Steps, p, g.Setup, mayRefuse && connects)
-		if g.Request.AsksAll && !p.Scope.IsLimited() && !g.Request.FromSavedPlan {
-			g.Histories.NoteCutOff(g.Steps)
+		if g.Request.AsksAll && !g.Request.FromSavedPlan {
+			g.Histories.NoteFailures(g.Steps, p.Scope)
 		}
 	}
 	for _, name := range open {

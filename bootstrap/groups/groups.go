@@ -342,7 +342,7 @@ func byLastRollout(ctx context.Context, cfg *bootstrap.Config, groups []*group) 
 			switch d := decide.Host(wanted, decide.Stored{Unknown: true}, hosts.Facts(name), decide.Request{}); {
 			case d.Rollback != nil && cfg.Verb.Name == "apply":
 				rank = restored
-			case d.HasFailed:
+			case d.GoesFirst != nil:
 				rank = min(rank, failed)
 			}
 		}

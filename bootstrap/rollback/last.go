@@ -13,31 +13,33 @@ import (
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
-// Last returns the ID of the last apply. ofSteps are the histories of the hosts of circuits: it may have changed only those. It refuses if a
+// Last returns the ID of the first apply of the last release. ofSteps are the histories of the hosts of circuits: it may have changed only those. It refuses if a
 // node has not answered, because a release that locks us out is only in the histories that we cannot read.
 func (r Rollback) Last(answers map[string]tfhosts.Observed, ofSteps []decide.History) (run string, _ error) {
 	silent := slices.DeleteFunc(tfhosts.SortedNames(r.Report.Nodes()), func(name string) bool { return slices.Contains(r.Report.Off, name) })
 	if len(silent) > 0 {
 		hint := tfhosts.Say("a host that nobody can log in to rolls back by itself, so try again in two minutes").
-			Advise("or name the apply, as it has printed or as the history shows it", tfhosts.Cmd("rollback", "--before", "RUN"))
-		return "", tfhosts.WithExit(tfhosts.ExitNodesFailed, append(hint, tfhosts.LeaveOut("to undo the last apply of the other nodes", silent, r.On, false)...),
+			Or(tfhosts.Advise("or name the apply, as it has printed or as the history shows it", tfhosts.Cmd("rollback", "--before", "RUN")))
+		return "", tfhosts.WithExit(tfhosts.ExitNodesFailed, hint.Or(tfhosts.LeaveOut("to undo the last apply of the other nodes", silent, r.On, false)),
 			fmt.Errorf("cannot find the last apply, because %s cannot be asked; nothing was changed", tfhosts.ListHosts(silent)))
 	}
 	var histories []decide.History
 	for _, name := range tfhosts.SortedNames(answers) {
 		histories = append(histories, decide.History{Host: name, Entries: answers[name].History, IsNode: true})
 	}
-	witness, last := decide.LastRun(append(histories, ofSteps...))
+	witness, last := decide.NewestRun(slices.Concat(histories, ofSteps))
 	switch {
 	case last == nil:
 		return "", tfhosts.WithExit(tfhosts.ExitFailed, byName(), errors.New("no host has an apply in its history"))
 	case last.IsUnknown():
 		return "", tfhosts.WithExit(tfhosts.ExitFailed, append(tfhosts.Say("update tf-hosts"), byName()...),
 			fmt.Errorf("this version of tf-hosts does not understand the last entry in the history of %s; nothing was changed", witness))
-	case last.Is(tfhosts.EntrySteps):
+	}
+	release := decide.Release(last.Origin, histories)
+	if len(release) == 1 && last.Is(tfhosts.EntrySteps) {
 		return "", errNoSystem(last, "the steps on "+witness)
 	}
-	return last.Run, nil
+	return release[0].Run, nil
 }
 
 // Before returns the nodes that still have a system from a run or from a later one, and describes those runs to the user.
@@ -92,7 +94,7 @@ func (r Rollback) Before(run string, answers map[string]tfhosts.Observed) (targe
 // warnOfEarlierFailures names the nodes that stay failed, because their release is older than the runs that are undone.
 func (r Rollback) warnOfEarlierFailures(answers map[string]tfhosts.Observed, inRun []string) {
 	failed := slices.DeleteFunc(tfhosts.SortedNames(answers), func(name string) bool {
-		return slices.Contains(inRun, name) || !decide.KeepsFailure(answers[name])
+		return slices.Contains(inRun, name) || !decide.RunsFailedDeploy(answers[name])
 	})
 	if len(failed) > 0 {
 		r.Events.WarnAbout("", "this does not undo an earlier apply, which has failed on "+tfhosts.ListHosts(failed),

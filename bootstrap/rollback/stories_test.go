@@ -26,6 +26,14 @@ func TestUndo(t *testing.T) {
 		"a retry is the same release": `
 			add web* nginx; add db* pg-bad; apply => 6 web1 | db1; apply => 6 db1
 			undo => 0 db1 web1`,
+		"so is a retry that has succeeded": `
+			flaky web3; add * v2; apply => 6 db1 | db2 web1 web2 web3; apply => 0 web3
+			undo => 0 db1 db2 web1 web2 web3`,
+		"and a commit that is applied in parts": `
+			add * v2; apply on=db*; apply; undo => 0 db1 db2 web1 web2 web3`,
+		"and a bad fix": `
+			add web* nginx; add db* pg-bad; apply => 6 web1 | db1; add db* fix; apply => 6 db1
+			undo => 0 db1 web1; revert * nginx; revert * pg-bad; revert * fix; apply => 0`,
 		"keys are not undone, and neither is the apply before them": `
 			add web1 v2; apply; key db1 k; apply; undo => 1`,
 		"an unknown kind": `

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"fediversity.eu/tf-hosts/bootstrap/decide"
+	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -27,9 +29,29 @@ func (o *Rollout) deployKeys(ctx context.Context, names []string) error {
 	verdicts := o.cfg.Report.Nodes()
 	cutOff := slices.DeleteFunc(names, func(name string) bool {
 		v := verdicts[name]
-		return !v.FailedAfterChange() || v.Status == tfhosts.Degraded || v.Status == tfhosts.RolledBack
+		return !v.IsFailure() || v.Status == tfhosts.Degraded || v.Status == tfhosts.RolledBack
 	})
 	return o.taintFailed(ctx, cutOff)
+}
+
+// restoreLostKeys follows a stop. It brings back the keys that the remaining nodes have lost, because their services are down without them.
+func (o *Rollout) restoreLostKeys(ctx context.Context) {
+	report := o.cfg.Report
+	verdicts := report.Nodes()
+	names := slices.DeleteFunc(proposal.HostsOf(o.approved.Of(proposal.Key)), func(name string) bool {
+		_, hadItsTurn := verdicts[name]
+		return hadItsTurn || !o.approved.Decisions[name].LacksKeys
+	})
+	hasStopped := len(o.cfg.Deployer.Failed()) > 0 || len(report.NotBegun) > 0 || slices.ContainsFunc(o.stages, schedule.Stage.IsBlocked)
+	if len(names) == 0 || !hasStopped || ctx.Err() != nil {
+		return
+	}
+	o.cfg.Deployer.LostKeys(ctx, names)
+	report.NotBegun = slices.DeleteFunc(report.NotBegun, func(name string) bool {
+		d := o.approved.Decisions[name]
+		neededNoMore := d.Action == decide.DeployKeys && !d.IsRelease && d.Reboot == ""
+		return neededNoMore && slices.Contains(names, name)
+	})
 }
 
 // taintFailed records in the state which of some nodes have failed outside of the graph.

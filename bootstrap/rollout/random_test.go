@@ -66,7 +66,7 @@ func (in *incident) apply(how string) model.Result {
 
 	earlier := len(in.failed)
 	for name, v := range result.Report.Nodes() {
-		if v.FailedAfterChange() {
+		if v.IsFailure() {
 			in.failed[name] = true
 		}
 	}
@@ -79,7 +79,7 @@ func (in *incident) apply(how string) model.Result {
 // begin creates the fleet, with its keys, dead hosts and old failures.
 func (in *incident) begin() {
 	roles := 1 + in.IntN(4)
-	for i := range 3 + in.IntN(1+in.IntN(28)) {
+	for i := range 2 + in.IntN(1+in.IntN(29)) {
 		in.names = append(in.names, fmt.Sprintf("%c%d", 'a'+i%roles, i))
 	}
 	in.fleet = model.New(in.names...)
@@ -94,6 +94,7 @@ func (in *incident) begin() {
 
 func (in *incident) live() {
 	in.begin()
+	good := in.systems()
 	kind := in.oneOf("add", "add", "key")
 	part := in.oneOf("*", "a*")
 	bad := "release" + in.oneOf(model.BreaksUnit, model.LocksOut)
@@ -101,6 +102,7 @@ func (in *incident) live() {
 	in.do("add", in.somePart(), "harmless")
 	first := in.apply(in.oneOf("", "", "interrupted", "killed"))
 
+	hasFailedAtOnce := len(in.failed) > 0
 	isPaused := false
 	for i := range in.IntN(4) {
 		switch in.oneOf("retry", "commit", "undo", "outage") {
@@ -121,6 +123,10 @@ func (in *incident) live() {
 		in.apply(in.oneOf("", "resume", "interrupted", "killed"))
 	}
 
+	if hasFailedAtOnce && in.IntN(3) == 0 {
+		in.wantUndo(good)
+		isPaused = true
+	}
 	if kind == "key" {
 		in.do("key", part, "good")
 	} else {
@@ -140,6 +146,46 @@ func (in *incident) live() {
 	in.wantRelease()
 }
 
+// liveWithFlakyHosts is a good release, and then one whose harm only a person sees. That one needs several tries, and is then undone.
+func (in *incident) liveWithFlakyHosts() {
+	in.begin()
+	in.do("add", in.somePart(), "good")
+	in.apply("")
+	good := in.systems()
+
+	in.do("add", "*", "slow")
+	for range 1 + in.IntN(4) {
+		clear(in.failed) // any node can be flaky
+		in.do(in.oneOf("flaky", "flaky", "down", "up"), in.oneOf(in.names...))
+		if in.apply(in.oneOf("", "", "interrupted", "killed")); len(in.failed) > 0 && in.IntN(2) == 0 {
+			in.do("add", in.somePart(), "fix")
+		}
+	}
+	in.wantUndo(good)
+}
+
+func (in *incident) systems() map[string]string {
+	all := map[string]string{}
+	for name, h := range in.fleet.Hosts {
+		all[name] = h.System
+	}
+	return all
+}
+
+// wantUndo ends all outages, and checks that "rollback --last" reaches the last good release.
+func (in *incident) wantUndo(good map[string]string) {
+	if maps.Equal(in.systems(), good) {
+		return
+	}
+	for _, h := range in.fleet.Hosts {
+		h.IsDown = false
+		h.IsFlaky = false
+	}
+	if err := in.fleet.Undo(in.t.Context(), "").Err; !maps.Equal(in.systems(), good) {
+		in.fatalf("after rollback --last (%v), the nodes run %q, want %q", err, in.systems(), good)
+	}
+}
+
 func (in *incident) wantRelease() {
 	for name, h := range in.fleet.Hosts {
 		isLiving := !h.IsDown && !h.Refuses
@@ -150,16 +196,21 @@ func (in *incident) wantRelease() {
 }
 
 // No later try breaks a further node, and a good release reaches every living node without a flag, or with one resume after a rollback.
+// "rollback --last" reaches the last good release. The fleets have pairs, nodes whose app fails already, outages and flaky hosts.
 func TestRandomIncidents(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(1000)) // otherwise half of the time is garbage collection
 	count := *incidents
-	if info, _ := debug.ReadBuildInfo(); slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+	if hasRaceDetector() {
 		count /= 50
 	}
 	byFailures := map[int]int{}
 	for seed := range count {
 		synctest.Test(t, func(t *testing.T) {
 			in := &incident{Rand: rand.New(rand.NewPCG(seed, 0)), t: t, failed: map[string]bool{}}
+			if seed%4 == 0 {
+				in.liveWithFlakyHosts()
+				return
+			}
 			in.live()
 			if len(in.failed) > 3 {
 				in.fatalf("%d nodes have failed", len(in.failed))
@@ -168,4 +219,9 @@ func TestRandomIncidents(t *testing.T) {
 		})
 	}
 	t.Log("incidents by the number of failed nodes:", byFailures)
+}
+
+func hasRaceDetector() bool {
+	info, _ := debug.ReadBuildInfo()
+	return slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }

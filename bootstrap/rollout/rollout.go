@@ -64,6 +64,8 @@ type Config struct {
 	State    State
 	Deployer *deploy.Deployer
 	Approver *approval.Approver
+	// Origin has the ID of the run.
+	Origin tfhosts.Origin
 	// Steps is nil if the run has no steps. HealthCheck has the arguments of a wait_for step for each of their hosts, or is nil.
 	Steps       *provider.Runtime
 	HealthCheck steps.Values
@@ -167,8 +169,16 @@ func (o *Rollout) begin(ctx context.Context, i int) error {
 	return nil
 }
 
-// announce sends the number of verdicts that the progress can expect.
+// announce prints the ID of an apply before it changes a host, so that the log of a killed job has it too. It also sends the number of
+// verdicts that the progress can expect.
 func (o *Rollout) announce() {
+	changesHost := slices.ContainsFunc(o.approved.Pending(), func(c proposal.Change) bool { return c.IsJob() || c.Deploys() || c.Kind == proposal.Step })
+	if isApply := !o.cfg.OnlyReboots && !o.approved.Scope.Destroy; isApply && changesHost {
+		if o.cfg.Report.Release == nil {
+			o.cfg.Events.Notice("this is run " + o.cfg.Origin.Run)
+		}
+		o.cfg.Report.NoteRelease(o.cfg.Origin, o.approved)
+	}
 	due := proposal.HostsOf(proposal.Where(o.approved.Pending(), func(c proposal.Change) bool { return c.IsJob() || c.Deploys() }))
 	if len(due) > 0 {
 		o.cfg.Events.Send(tfhosts.Event{Kind: tfhosts.EventRollout, Total: int64(len(due))})
@@ -463,7 +473,7 @@ func (o *Rollout) runJobs(ctx context.Context, st schedule.Stage, failure error)
 		}
 	}
 	verdicts := o.cfg.Report.Nodes()
-	reboots = slices.DeleteFunc(reboots, func(c proposal.Change) bool { v, hasVerdict := verdicts[c.Host]; return hasVerdict && v.Failed() })
+	reboots = slices.DeleteFunc(reboots, func(c proposal.Change) bool { v, hasVerdict := verdicts[c.Host]; return hasVerdict && v.IsError() })
 	graphFailed := failure != nil || o.Progress.ResourceFailed() || len(o.Progress.Blamed()) > 0
 	if len(reboots) == 0 || graphFailed {
 		return failure
@@ -483,6 +493,7 @@ func (o *Rollout) end(ctx context.Context, st schedule.Stage, later []schedule.S
 		return failure // the interrupt replaces an earlier error of OpenTofu
 	case hasStopped:
 		o.noteNotBegun(st, later)
+		o.restoreLostKeys(ctx)
 	default:
 		failure = o.EndPartialPlans(ctx)
 	}
@@ -514,7 +525,7 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 	verdicts := o.cfg.Report.Nodes()
 	reboots := proposal.Where(o.approved.Of(proposal.Reboot), func(c proposal.Change) bool {
 		v, hasVerdict := verdicts[c.Host]
-		hadItsTurn := v.OnlyReboot || hasVerdict && v.Failed()
+		hadItsTurn := v.OnlyReboot || hasVerdict && v.IsError()
 		return c.IsJob() && !hadItsTurn
 	})
 	ofNodes := proposal.Where(changes, func(c proposal.Change) bool { return c.Component == proposal.NodesComponent })
@@ -522,8 +533,11 @@ func (o *Rollout) noteNotBegun(failed schedule.Stage, later []schedule.Stage) {
 	if len(reboots) > 0 {
 		o.cfg.Events.Warn("reboot", "not rebooted, because the run has stopped: "+tfhosts.ListHosts(proposal.HostsOf(reboots)))
 	}
-	if stopping := o.Progress.StoppingNodes(failed, later, o.cfg.Deployer.Failed()); len(stopping) > 0 && len(o.cfg.Report.NotBegun) > 0 {
-		o.cfg.Report.WayPast = o.policy.WayPast(stopping)
+	if stopping := o.Progress.StoppingNodes(failed, later, o.cfg.Deployer.Failed()); len(stopping) > 0 {
+		o.cfg.Report.FailedAgain, o.cfg.Report.WayPast = schedule.FailedAgain(o.approved, stopping, verdicts)
+		if len(o.cfg.Report.NotBegun) > 0 {
+			o.cfg.Report.WayPast = o.policy.WayPast(stopping).Or(o.cfg.Report.WayPast)
+		}
 	}
 }
 

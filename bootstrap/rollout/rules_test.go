@@ -41,10 +41,19 @@ func TestRule1WhatHasFailed(t *testing.T) {
 
 func TestRule2Order(t *testing.T) {
 	model.Stories(t, fleet, map[string]string{
-		"two nodes need no canary": `
-			add db* v2; apply => 0 db1 db2`,
-		"three do": `
-			add web* v2; apply => 0 web1 | web2 web3`,
+		"a pair has a canary": `
+			add db* v2-bad; apply => 6 db1`,
+		"a canary has no failed units": `
+			unhealthy db1,db2; add * v2-bad; apply => 6 web1`,
+		"nodes that are still broken go together": `
+			add web* v2-bad; apply max-failures=100% => 6 web1 | web2 web3
+			revert * v2-bad; add * v3; apply => 0 web1 web2 web3 | db1 | db2`,
+		"nodes that were rolled back go one at a time": `
+			add web* v2-bad; apply max-failures=100% => 6 web1 | web2 web3
+			undo; apply allow=resume => 6 web1`,
+		"the newest failure first": `
+			add * v2; flaky db1,web3; apply on=db1 => 6 db1; apply on=web3 => 6 web3
+			apply => 0 web3 | db1 | db2 | web1 web2`,
 		"each shared change gets a canary": `
 			add web* nginx; add db* pg; apply => 0 web1 | db1 | db2 web2 web3`,
 		"a change of one node needs none": `
@@ -102,7 +111,11 @@ func TestRule3NoNodeBeginsAfterAFailure(t *testing.T) {
 		"a later wave": `
 			add web1 own-bad; add * v2; apply wave=db* wave=web1 => 6 db1 db2 | web1`,
 		"keys wait, too": `
-			add web1 own-bad; key db1 k; apply => 6 web1`,
+			add db1 own-bad; key web1 k; apply => 6 db1`,
+		"but lost keys are restored": `
+			key db* k; apply; losekey db*; add web1 own-bad; apply => 6 web1 | db1 db2`,
+		"also on a node that waits for the release": `
+			key web1 k; apply; losekey web1; add * v2-bad; apply => 6 db1 | web1; undo => 0 db1`,
 		"and this machine": `
 			add web1 own-bad; add db1 v2; apply local=db1 => 6 web1`,
 		"a bad kernel": `
@@ -151,7 +164,10 @@ func TestRule5OnLeavesOut(t *testing.T) {
 			add db1 own-bad; add * v2; apply => 6 db1
 			apply on=!db1 => 0 db2 | web1 web2 web3`,
 		"a paused node": `
-			add web1 v2; apply; undo; add db* pg; apply on=db* => 0 db1 db2`,
+			add web1 v2; apply; undo; add db* pg; apply on=db* => 0 db1 | db2`,
+		"an optional node that is off, even if it has failed": `
+			optional db1; add db1 own-bad; apply => 6 db1
+			down db1; add web1 v2; apply => 0 web1`,
 		"a dead node of an earlier wave": `
 			down db1; add * v2; apply wave=db1 on=!db1 => 0 db2 web1 web2 web3`,
 	})

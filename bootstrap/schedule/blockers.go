@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -71,14 +72,44 @@ func (policy Policy) Blocked(p *proposal.Proposal, stages []Stage) (why string, 
 	}
 	why = fmt.Sprintf("not changing %s, because of %s (%s)", tfhosts.ListHosts(proposal.HostsOf(waiting)), cause, tfhosts.SomeOf(causes))
 	if answering := slices.DeleteFunc(slices.Clone(blockers), func(name string) bool { return !p.Decisions[name].Answered }); len(answering) > 0 {
-		hint = append(tfhosts.Say("fix or revert the release"), RedeployHint(answering...)...)
+		hint = tfhosts.Say("fix or revert the release").Or(RedeployHint(answering...))
 	}
-	return tfhosts.Printable(why), append(hint, policy.WayPast(blockers)...)
+	return tfhosts.Printable(why), hint.Or(policy.WayPast(blockers))
 }
 
 // WayPast returns the narrowest way on after some nodes have stopped a rollout.
 func (policy Policy) WayPast(nodes []string) tfhosts.Hint {
 	return tfhosts.LeaveOut("to give the same release to all nodes except "+tfhosts.ListHosts(nodes), nodes, policy.On, policy.IsSavedPlan)
+}
+
+// FailedAgain describes those of some nodes that had failed before this run too, and returns the settings with which a job that cannot add a flag
+// goes on. Both results may be empty.
+func FailedAgain(p *proposal.Proposal, nodes []string, verdicts map[string]tfhosts.Verdict) (since string, settings tfhosts.Hint) {
+	var clauses, withUnits, others []string
+	for _, name := range nodes {
+		failure := p.Decisions[name].Failure
+		if failure == nil {
+			continue
+		}
+		when := "an earlier run"
+		if !failure.Since.IsZero() {
+			when = failure.Since.UTC().Format("2006-01-02 15:04 UTC")
+		}
+		clauses = append(clauses, name+" has been failing since "+when)
+		v := verdicts[name]
+		if isUnhealthy := slices.ContainsFunc(v.Health, func(r tfhosts.HealthResult) bool { return !r.OK }); len(v.FailedUnits) > 0 && !isUnhealthy {
+			withUnits = append(withUnits, name)
+		} else {
+			others = append(others, name)
+		}
+	}
+	if len(withUnits) > 0 {
+		settings = tfhosts.Say(`to let each apply go on while its units fail, set "on_degraded": "warn" in the runner of ` + tfhosts.ListHosts(withUnits))
+	}
+	if len(others) > 0 && len(others) <= tfhosts.SmallFleet {
+		settings = settings.Or(tfhosts.Advise("to let a CI job go on meanwhile, give it the variable", tfhosts.Command{}.With("TF_HOSTS_ON", "!"+strings.Join(others, ",!"))))
+	}
+	return tfhosts.SomeOf(clauses), settings
 }
 
 // ErrBlocked returns why some stages do not begin, as an error with the exit code 6.

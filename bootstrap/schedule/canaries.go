@@ -7,37 +7,58 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/consent"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
 
 // Nodes that failed last time go first, then one canary, then canaries for the changes that it did not try, then the rest. Without that order,
 // OpenTofu would begin ten nodes at once, and ten others with each retry.
 
-const (
-	// canariesFrom is the number of changed nodes from which a rollout has canaries.
-	canariesFrom = 3
-	// mostCanaries limits those that follow the first one.
-	mostCanaries = 10
-)
+// mostCanaries limits those that follow the first one.
+const mostCanaries = 10
 
 // withCanaries moves the nodes that failed last time ahead of their stages. Unless the user has chosen waves or batches, canaries follow them.
 func (policy Policy) withCanaries(p *proposal.Proposal, stages []Stage) (all []Stage) {
 	hasOrder := len(policy.Waves) > 0 || policy.Rollout.BatchSize != ""
 	for _, st := range stages {
-		changing := changingNodes(st)
-		failed := slices.DeleteFunc(slices.Clone(changing), func(name string) bool { return !p.Decisions[name].HasFailed })
-		if len(failed) > 0 && len(failed) < len(changing) {
-			var first Stage
-			first, st = takeAhead(st, "failed last time", failed)
-			all = append(all, first)
+		for _, turn := range turnsOfFailed(p, changingNodes(st)) {
+			if len(turn) < len(changingNodes(st)) {
+				var first Stage
+				first, st = takeAhead(st, "failed last time", turn)
+				all = append(all, first)
+			}
 		}
-		if hasOrder || len(changing) < canariesFrom {
+		if hasOrder {
 			all = append(all, st)
 		} else {
 			all = append(all, policy.takeCanaries(p, st, nil, func(string) bool { return false })...)
 		}
 	}
 	return all
+}
+
+// turnsOfFailed returns the order of the failed ones among some nodes. Those that are still broken have nothing to lose, and go together. Those
+// that have rolled back are well, so they go one at a time.
+func turnsOfFailed(p *proposal.Proposal, names []string) (turns [][]string) {
+	var broken, undone []string
+	for _, name := range names {
+		if failure := p.Decisions[name].GoesFirst; failure.IsKept() {
+			broken = append(broken, name)
+		} else if failure != nil {
+			undone = append(undone, name)
+		}
+	}
+	if len(broken) > 0 {
+		turns = append(turns, broken)
+	}
+	slices.SortStableFunc(undone, func(a, b string) int { return newestFailureFirst(p, a, b) })
+	return slices.AppendSeq(turns, slices.Chunk(undone, 1))
+}
+
+// newestFailureFirst compares two nodes. The one that has failed last is the most likely to fail again, and then stops the others.
+func newestFailureFirst(p *proposal.Proposal, a, b string) int {
+	runOf := func(name string) string { return cmp.Or(p.Decisions[name].GoesFirst, &history.Failure{}).Entry.Run }
+	return strings.Compare(runOf(b), runOf(a))
 }
 
 // changingNodes returns the sorted nodes that get a system, keys or a reboot in a stage.
@@ -126,15 +147,18 @@ func (policy Policy) takeCanaries(p *proposal.Proposal, st Stage, tried []string
 	return append(stages, st)
 }
 
-// fitness is higher for a better canary. One that is going to be refused proves nothing, and a broken state server would make the repair harder.
+// fitness is higher for a better canary. One that is going to be refused proves nothing, and a unit that fails already cannot show
+// that the release breaks it. A broken state server would make the repair harder.
 func (policy Policy) fitness(p *proposal.Proposal, name string) int {
 	switch {
 	case slices.ContainsFunc(p.Needs, func(n consent.Need) bool { return n.Alone && n.Host == name }):
 		return 0
-	case name == policy.Server:
+	case len(p.Decisions[name].FailedUnits) > 0:
 		return 1
+	case name == policy.Server:
+		return 2
 	}
-	return 2
+	return 3
 }
 
 // anyChange is the change that all nodes of a release share, so that one of them goes first.
@@ -154,7 +178,7 @@ func (policy Policy) changesByNode(p *proposal.Proposal) map[string][]string {
 		isNewMachine := p.Machines[c.Host].IsNew() || slices.Contains(policy.Bare, c.Host)
 		var changes []string
 		switch {
-		case d.HasFailed, isNewMachine, row.BuildErr != nil:
+		case d.GoesFirst != nil, isNewMachine, row.BuildErr != nil:
 		case c.Kind == proposal.Reboot && (c.WithSystem || policy.RebootsAtOnce > 1):
 			changes = []string{"reboot"}
 		case !d.IsRelease:
@@ -184,10 +208,10 @@ func (policy Policy) ReplaceCanaries(p *proposal.Proposal, stages []Stage, ended
 	canStop := policy.Tolerated(p) < len(p.Decisions)
 	provesNothing := func(name string) bool {
 		v := verdicts[name]
-		if v.FailedAfterChange() {
+		if v.IsFailure() {
 			return canStop
 		}
-		return v.Status == tfhosts.Unchanged || v.Failed()
+		return v.Status == tfhosts.Unchanged || v.IsError()
 	}
 	if !stages[ended].IsCanary || !slices.ContainsFunc(stages[ended].Hosts, provesNothing) {
 		return stages

@@ -30,7 +30,7 @@ type Failures struct {
 
 // Add counts a node if it has failed after it was changed.
 func (f *Failures) Add(v tfhosts.Verdict) {
-	if v.FailedAfterChange() {
+	if v.IsFailure() {
 		f.AddNodes(v.Node)
 	}
 }

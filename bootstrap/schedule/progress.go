@@ -173,7 +173,7 @@ func (g *Progress) ResourceFailed() bool {
 // NoteVerdicts records the nodes of a stage that have not succeeded.
 func (g *Progress) NoteVerdicts(st Stage, verdicts map[string]tfhosts.Verdict) {
 	for _, c := range st.Changes {
-		if v, hasVerdict := verdicts[c.Host]; c.Component == proposal.NodesComponent && hasVerdict && v.Failed() {
+		if v, hasVerdict := verdicts[c.Host]; c.Component == proposal.NodesComponent && hasVerdict && v.IsError() {
 			g.Fail(c.Part())
 		}
 	}
@@ -189,7 +189,7 @@ func (g *Progress) StoppingNodes(st Stage, later []Stage, failed []string) (name
 		return nil
 	}
 	for part := range g.failed {
-		if part.Component == proposal.NodesComponent && !slices.Contains(failed, part.Host) {
+		if part.Component == proposal.NodesComponent && !slices.Contains(failed, part.Host) && !g.proposal.Decisions[part.Host].Off {
 			names = append(names, part.Host)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
+	"fediversity.eu/tf-hosts/bootstrap/decide"
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -31,9 +32,14 @@ type Report struct {
 	// NotBegun are the nodes that stay pending, because the rollout has stopped. Skipped are the hosts that were left out because they do not answer, Off the
 	// optional nodes among them, and Drifted the unchanged nodes that run another system.
 	NotBegun, Skipped, Off, Drifted []string
-	// Run is the ID of the run, once it has the lock. WayPast is the way on if nodes have stopped the rollout.
+	// Run is the ID of the run, once it has the lock. Release has the applies that "rollback --last" would undo after it; see decide.Release.
 	Run     string
-	WayPast tfhosts.Hint
+	Release []tfhosts.Origin
+	// WayPast has the ways on if nodes have stopped the rollout, and FailedAgain says since when they fail if that is not new.
+	WayPast     tfhosts.Hint
+	FailedAgain string
+	// IsRetry is set if hosts still have systems from earlier applies of the same commit.
+	IsRetry bool
 	// OwnReboot is the node of this machine if the user has asked for its reboot, which no run can do.
 	OwnReboot string
 	// LeftOnHosts counts the removed steps whose targets had to stay, and WithoutReceipt those of them that should have gone.
@@ -75,10 +81,10 @@ func (r *Report) Nodes() map[string]tfhosts.Verdict {
 	return all
 }
 
-// HasFailed reports whether the provisioner of a node has failed for a reason that the report has.
-func (r *Report) HasFailed(node string) bool {
+// HasError reports whether the provisioner of a node has failed for a reason that the report has.
+func (r *Report) HasError(node string) bool {
 	v, ok := r.Nodes()[node]
-	return ok && v.Failed() || slices.Contains(r.Stopped(), node)
+	return ok && v.IsError() || slices.Contains(r.Stopped(), node)
 }
 
 // AddStopped records that a node was left alone in a stage that had begun, because another had failed.
@@ -188,10 +194,10 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 	var broken []tfhosts.Verdict
 	for _, v := range tried {
 		wasInterrupted := v.Status == tfhosts.NotStarted && tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted
-		if v.Failed() && !wasInterrupted {
+		if v.IsError() && !wasInterrupted {
 			failed++
 		}
-		if v.FailedAfterChange() {
+		if v.IsFailure() {
 			broken = append(broken, v)
 		}
 	}
@@ -210,7 +216,10 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 		text = "a node of another group has failed"
 	}
 	if len(r.NotBegun) > 0 {
-		text += fmt.Sprintf("; the rollout has stopped, and %s still pending", english.Plural(len(r.NotBegun), "node is", "nodes are"))
+		text += fmt.Sprintf("; the rollout has stopped, and %s still pending: %s", english.Plural(len(r.NotBegun), "node is", "nodes are"), tfhosts.ListHosts(r.NotBegun))
+	}
+	if r.FailedAgain != "" {
+		text += "; " + r.FailedAgain
 	}
 	hint := tfhosts.Say("fix the errors above, then run the same command again")
 	keepsBadKey := slices.ContainsFunc(broken, func(v tfhosts.Verdict) bool { return v.OnlyKeys && v.Status != tfhosts.RolledBack })
@@ -218,30 +227,67 @@ func (r *Report) deployError(failure error, tried map[string]tfhosts.Verdict, ot
 		hint = hint.Say("the other nodes are done")
 	}
 	switch {
-	case slices.ContainsFunc(slices.Collect(maps.Values(tried)), keepsNewSystem):
-		hint = hint.Advise("to undo this apply", tfhosts.Cmd("rollback", "--before", r.Run))
+	case r.IsRetry, slices.ContainsFunc(slices.Collect(maps.Values(tried)), keepsNewSystem):
+		hint = hint.Or(r.undoHint())
 	case keepsBadKey: // a rollback restores no key
-		hint = hint.Say("to undo this apply, restore the source of the key, and apply")
+		hint = hint.Or(tfhosts.Say("to undo this apply, restore the source of the key, and apply"))
 	}
-	hint = append(hint, r.WayPast...)
+	hint = hint.Or(r.WayPast)
 	if tfhosts.ExitCodeOf(failure) == tfhosts.ExitInterrupted { // it has its own hint, and there may be nothing to fix
 		hint = nil
 	}
 	return errors.Join(failure, tfhosts.WithExit(tfhosts.ExitNodesFailed, hint, errors.New(text)))
 }
 
-// keepsNewSystem reports whether a verdict may have left something for a rollback to undo.
-func keepsNewSystem(v tfhosts.Verdict) bool {
-	hasChanged := v.Status == tfhosts.Deployed || v.Status == tfhosts.RebootPending || v.FailedAfterChange()
-	isOfSystem := !v.OnlyKeys && !v.OnlyReboot
-	return hasChanged && isOfSystem && v.Status != tfhosts.RolledBack && v.Status != tfhosts.InstallFailed
+// undoHint returns the command that "rollback --last" would choose.
+func (r *Report) undoHint() tfhosts.Hint {
+	if len(r.Release) < 2 {
+		return tfhosts.Advise("to undo this apply", tfhosts.Cmd("rollback", "--before", r.Run))
+	}
+	earlier := english.Plural(len(r.Release)-1, "earlier try", "earlier tries")
+	return tfhosts.Advise("to undo this apply and "+earlier, tfhosts.Cmd("rollback", "--before", r.Release[0].Run))
 }
 
-// CountFailed returns how many verdicts are failures.
-func CountFailed(verdicts map[string]tfhosts.Verdict) int {
+// keepsNewSystem reports whether a verdict may have left something for a rollback to undo.
+func keepsNewSystem(v tfhosts.Verdict) bool {
+	switch {
+	case v.OnlyKeys, v.OnlyReboot, v.Status == tfhosts.RolledBack, v.Status == tfhosts.InstallFailed:
+		return false
+	case v.Status == tfhosts.Deployed, v.Status == tfhosts.Degraded, v.IsFailure():
+		return v.NewPath == "" || v.NewPath != v.OldPath
+	}
+	return v.Status == tfhosts.RebootPending
+}
+
+// NoteRelease sets Release and IsRetry for the apply of a proposal. origin has the ID of the run.
+func (r *Report) NoteRelease(origin tfhosts.Origin, p *proposal.Proposal) {
+	var histories []decide.History
+	for _, d := range p.Decisions {
+		histories = append(histories, decide.History{Entries: d.History})
+	}
+	r.Release = decide.Release(origin, histories)
+	if first := slices.IndexFunc(r.Release, origin.IsSameCommit); first >= 0 {
+		for _, d := range p.Decisions {
+			r.IsRetry = r.IsRetry || decide.UndoRun(d.Observed, r.Release[first].Run).IsDue
+		}
+	}
+}
+
+// StepsHaveSucceeded reports whether no host of a circuit has an error, except those that were skipped.
+func (r *Report) StepsHaveSucceeded() bool {
+	for name, v := range r.Hosts {
+		if v.IsError() && !slices.Contains(r.Skipped, name) {
+			return false
+		}
+	}
+	return true
+}
+
+// CountErrors returns how many verdicts are errors.
+func CountErrors(verdicts map[string]tfhosts.Verdict) int {
 	failed := 0
 	for _, v := range verdicts {
-		if v.Failed() {
+		if v.IsError() {
 			failed++
 		}
 	}

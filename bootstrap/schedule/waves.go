@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -168,12 +169,12 @@ func splitSeries(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 			}
 		}
 	}
+	rankOf := func(host string) rank { return rankOfHost(p, host, byHost[host]) }
 	hosts := slices.SortedFunc(maps.Keys(byHost), func(a, b string) int {
-		return cmp.Or(rank(p, a, byHost[a])-rank(p, b, byHost[b]), tfhosts.CompareNatural(a, b))
+		return cmp.Or(cmp.Compare(rankOf(a), rankOf(b)), newestFailureFirst(p, a, b), tfhosts.CompareNatural(a, b))
 	})
-	size := cmp.Or(settings.BatchSize.Of(changed, math.Ceil), math.MaxInt/2)
 	for wave, members := range policy.inWaves(p, hosts) {
-		batches := slices.Collect(slices.Chunk(members, size))
+		batches := inBatches(members, settings.BatchSize.Of(changed, math.Ceil), rankOf)
 		for i, batch := range batches {
 			title := policy.waveTitle(wave)
 			if settings.BatchSize != "" {
@@ -189,17 +190,54 @@ func splitSeries(p *proposal.Proposal, changes []proposal.Change, policy Policy)
 	return stages
 }
 
-// rank orders the hosts of a wave. Those that are down go first, so that no healthy host is restarted in the meantime.
-func rank(p *proposal.Proposal, host string, changes []proposal.Change) int {
-	switch h := p.Hosts[host]; {
-	case slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Role.RunsOnce }):
-		return 0
-	case h != nil && h.Unhealthy:
-		return 1
-	case h != nil && h.FailedBefore, p.Decisions[host].HasFailed:
-		return 2
+// rank orders the hosts of a wave, so that no healthy host is restarted while another is down.
+type rank int
+
+const (
+	rankOnceAndDown rank = iota
+	rankOnce             // it has a step such as a migration, which the others need
+	rankDown             // in all circuits that change there
+	rankUnhealthy
+	rankFailed
+	rankWell
+)
+
+func rankOfHost(p *proposal.Proposal, host string, changes []proposal.Change) rank {
+	h := cmp.Or(p.Hosts[host], &fleet.Host{})
+	down := h.Unhealthy && !slices.ContainsFunc(changes, func(c proposal.Change) bool { return !slices.Contains(h.Down, c.Component) })
+	once := slices.ContainsFunc(changes, func(c proposal.Change) bool { return c.Role.RunsOnce })
+	switch failure := p.Decisions[host].GoesFirst; {
+	case once && down:
+		return rankOnceAndDown
+	case once:
+		return rankOnce
+	case down:
+		return rankDown
+	case h.Unhealthy, failure.IsKept():
+		return rankUnhealthy
+	case h.FailedBefore, failure != nil:
+		return rankFailed
 	}
-	return 3
+	return rankWell
+}
+
+// inBatches divides ranked hosts into batches of a size, or into one if that is 0. Hosts that are down get one batch of their own, however many
+// they are: a healthy host must wait for their result, and the members of a cluster may only start together.
+func inBatches(hosts []string, size int, rankOf func(string) rank) (batches [][]string) {
+	if size == 0 {
+		return slices.Collect(slices.Chunk(hosts, max(1, len(hosts))))
+	}
+	wasDown := false
+	for i, host := range hosts {
+		down := rankOf(host) == rankDown || rankOf(host) == rankOnceAndDown
+		hasRoom := i > 0 && (down || len(batches[len(batches)-1]) < size)
+		if !hasRoom || down != wasDown {
+			batches = append(batches, nil)
+		}
+		batches[len(batches)-1] = append(batches[len(batches)-1], host)
+		wasDown = down
+	}
+	return batches
 }
 
 // inWaves divides hosts into the waves, and one more for those that are in none. A host that is in two waves belongs to the first.

@@ -16,6 +16,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/schedule"
 	"fediversity.eu/tf-hosts/bootstrap/survey"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
+	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 	"fediversity.eu/tf-hosts/internal/tofu"
 )
@@ -211,6 +212,6 @@ func (s Selector) failedHosts(ctx context.Context, listed *proposal.Proposal, na
 	histories := s.Steps.History.All()
 	return slices.DeleteFunc(names, func(name string) bool {
 		address := listed.Hosts[name].Address
-		return unread[address] == nil && !decide.StepsFailed(histories[address], s.Request.Origin.State)
+		return unread[address] == nil && history.ReadSteps(histories[address], s.Request.Origin.State).Failure == nil
 	})
 }

@@ -24,7 +24,7 @@ func (s *Systems) ReleaseRoots(ctx context.Context, all nodes.Set, verdicts map[
 		switch {
 		case n.ConfigIdentity == "":
 			supersededBefore = began.Add(-rootLifetime)
-		case hasVerdict && !v.Failed() && v.Status != tfhosts.Unreachable: // a host that may be off is unreachable without a failure
+		case hasVerdict && !v.IsError() && v.Status != tfhosts.Unreachable: // a host that may be off is unreachable without a failure
 			unneeded = append(unneeded, n.ConfigIdentity, s.built[n.ConfigIdentity].Out)
 		default:
 			kept = append(kept, n.ConfigIdentity)

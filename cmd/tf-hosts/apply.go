@@ -55,7 +55,7 @@ a PLAN-FILE covers the first three. Two more kinds are for emergencies:
 If tf-hosts cannot log in to a host after the activation, the host returns to
 its previous system. The next apply deploys a failed node again.
 
-Nodes that failed last time go first. If three or more nodes change, one canary
+Nodes that failed last time go first. If several nodes change, one canary
 follows, then canaries for the changes that it did not try, then the rest. Your
 waves or batches replace the canaries. After a failure, no further node begins.
 A node that --on leaves out stops nothing. With "tf-hosts all", each group has

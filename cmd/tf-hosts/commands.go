@@ -102,8 +102,8 @@ func newTofuCommands(p *program, each func(flow) flow) []*cobra.Command {
 			c.Long = `Checks your hosts, as "tf-hosts status" does, and uses OpenTofu to check the
 other resources in your files. Use it in scripts and in CI.
 
-The exit code is 2 if something has changed, has failed or was rolled back, and
-6 if a host could not be checked.`
+The exit code is that of "tf-hosts status": 2 if something has changed, has
+failed or was rolled back, and 6 if a host could not be checked.`
 			all = append(all, c)
 		case verb.Tofu[0] == "state":
 			state.AddCommand(newTofuCommand(p, verb, run))

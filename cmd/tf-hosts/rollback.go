@@ -27,12 +27,13 @@ func newRollbackCommand(p *program) *cobra.Command {
 lock and no evaluation of a system. As in a deploy, a host returns to its
 current system if tf-hosts cannot log in afterwards.
 
---before RUN undoes that apply and all later ones. A failed apply prints its
-RUN, and "tf-hosts history" shows all. --last finds the last apply in the
-histories of the hosts, and refuses if a selected node does not answer. Both
-show what each host returns to, and ask; without a terminal, they need
---auto-approve. If you repeat either, it only finishes the job. They cannot
-undo keys, steps and other resources.
+--before RUN returns each node to the system that it ran before that apply. Each
+apply prints its RUN, and "tf-hosts history" shows all. --last undoes the last
+release: it begins with the newest apply, and goes back as long as the one
+before has failed on a node, or has the same clean commit. It refuses if a
+selected node does not answer. Both show what each host returns to, and ask;
+without a terminal, they need --auto-approve. If you repeat either, it only
+finishes the job. They cannot undo keys, steps and other resources.
 
 Otherwise, each selected node returns to its last working system. A second
 rollback therefore undoes the first, unless the deploy of that system had

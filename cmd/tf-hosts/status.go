@@ -27,9 +27,9 @@ STATE is ok, or
   reboot_pending   the system that was deployed, or its kernel, needs a reboot
   drifted          the system or a key has changed since the last deploy
   degraded         units have failed
-  failed           the last deploy failed, was rolled back or was interrupted
+  failed           a deploy, a reboot or a step failed, or was interrupted
   restored         "tf-hosts rollback" has activated an earlier system
-  tainted          the next apply deploys it again, for an unknown reason
+  tainted          a deploy did not reach it, or somebody has tainted it
   on_trial         the host has booted a system that is not confirmed yet
   off              the node is optional or local, and does not answer
   unreachable      tf-hosts could not log in
@@ -47,7 +47,8 @@ If tf-hosts cannot read the state, it still shows what the nodes run, calls them
 unknown, and fails with the reason.
 
 The exit code is 6 if a node or step could not be checked or is unknown. It is 0
-if all are ok, off, pending or reboot_pending. Otherwise it is 2.`,
+if all are ok, off, pending or reboot_pending. Otherwise it is 2. The units of a
+node with "on_degraded": "warn" are shown, but do not count.`,
 		Example: "  tf-hosts status\n  tf-hosts status --on @web --json",
 		Args:    operandsToOn, ValidArgsFunction: p.completeHosts,
 		RunE: func(c *cobra.Command, _ []string) error { return runStatus(c.Context(), p, variables) },

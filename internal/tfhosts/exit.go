@@ -16,7 +16,7 @@ const (
 	// problem. For init: a host key has changed.
 	ExitFailed = 1
 	// ExitChanges: with -detailed-exitcode, there are changes. For drift and status: a
-	// host has drifted, or a node is tainted. For status also: a unit has failed.
+	// host has drifted or failed, a unit has failed, or a node is tainted.
 	// Also: BOOTSTRAP=1 with a command other than apply, or a command
 	// other than the one in TF_VERB.
 	ExitChanges = 2

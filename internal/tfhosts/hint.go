@@ -17,10 +17,12 @@ type Hint []Advice
 type Advice struct {
 	Text    string
 	Command Command
+	// IsOtherWay is set if it begins an alternative to the advice before it.
+	IsOtherWay bool
 }
 
 // Advise returns a hint that is printed as "text: command". The text may be empty.
-func Advise(text string, command Command) Hint { return Hint{{text, command}} }
+func Advise(text string, command Command) Hint { return Hint{{Text: text, Command: command}} }
 
 // Say returns a hint without a command, or nil for an empty text.
 func Say(text string) Hint {
@@ -37,6 +39,26 @@ func (h Hint) Advise(text string, command Command) Hint {
 
 // Say returns the hint with one more text.
 func (h Hint) Say(text string) Hint { return slices.Concat(h, Say(text)) }
+
+// Or returns the hint with another way on, which is printed in a line of its own. other may be nil.
+func (h Hint) Or(other Hint) Hint {
+	all := slices.Concat(h, other)
+	if len(other) > 0 {
+		all[len(h)].IsOtherWay = true
+	}
+	return all
+}
+
+// Ways divides a hint where Or has joined it.
+func (h Hint) Ways() (ways []Hint) {
+	for i, a := range h {
+		if i == 0 || a.IsOtherWay {
+			ways = append(ways, nil)
+		}
+		ways[len(ways)-1] = append(ways[len(ways)-1], a)
+	}
+	return ways
+}
 
 // In returns the hint with its commands in a scope. A command that has a setup or a group keeps it.
 func (h Hint) In(scope HintFlags) Hint {

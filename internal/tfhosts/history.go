@@ -31,6 +31,12 @@ type Origin struct {
 	Group string `json:"group,omitempty"`
 }
 
+// IsSameCommit reports whether two runs come from one commit, both without uncommitted changes.
+func (o Origin) IsSameCommit(other Origin) bool {
+	areClean := !o.Dirty && !other.Dirty
+	return areClean && o.Commit != "" && o.Commit == other.Commit
+}
+
 // NewRun returns the ID of a run that begins to change hosts now: the milliseconds since 1970 in base 36. It has eight characters until 2059.
 func NewRun() string { return strconv.FormatInt(time.Now().UnixMilli(), 36) }
 
@@ -97,14 +103,6 @@ func (e HistoryEntry) Undone() bool {
 // since, such as nixos-rebuild.
 func (e HistoryEntry) Explains(running, profile string) bool {
 	return e.System == running || e.Verdict == RebootPending && e.System == profile
-}
-
-// LastChange returns the newest entry that the host has not undone, or the zero entry. A reboot is not a change.
-func LastChange(history []HistoryEntry) HistoryEntry {
-	if e := LastEntry(history, func(e HistoryEntry) bool { return !e.Undone() && !e.Is(EntryReboot) }); e != nil {
-		return *e
-	}
-	return HistoryEntry{}
 }
 
 // HostHistory is a host in the result of "tf-hosts history".

@@ -2,7 +2,6 @@ package tfhosts
 
 import (
 	"fmt"
-	"slices"
 	"time"
 )
 
@@ -82,9 +81,12 @@ const (
 	ConditionUnknown       Condition = "unknown"
 )
 
-// ExitCode returns the exit code of "tf-hosts status" for a node in this condition: 0, 2 or 6.
-func (c Condition) ExitCode() int {
-	switch c {
+// ExitCode returns the exit code of status and drift for a node: 0, 2 or 6.
+func (o NodeStatus) ExitCode() int {
+	if o.Condition == ConditionDegraded && o.Tolerated {
+		return ExitOK
+	}
+	switch o.Condition {
 	case ConditionOK, ConditionOff, ConditionPending, ConditionRebootPending:
 		return ExitOK
 	case ConditionUnreachable, ConditionUnknown:
@@ -119,10 +121,12 @@ type NodeStatus struct {
 	// somebody tainted the node. New means that the node is not in the state.
 	Tainted bool `json:"tainted,omitempty"`
 	New     bool `json:"new,omitempty"`
-	// Reason is why the node is tainted or paused: "failed" (the last deploy or rollback), "rolled_back" (it
+	// Reason is why the next apply changes the node again: "failed" (a deploy, key, reboot or rollback), "rolled_back" (it
 	// failed, and the host undid it), "restored" (by "tf-hosts rollback"), "interrupted", or "tainted" if
-	// the host has no record of the cause.
+	// its deploy has ended before the activation, or somebody has tainted it.
 	Reason string `json:"reason,omitempty"`
+	// Tolerated means that the node has on_degraded = "warn", so that its failed units do not change the exit code.
+	Tolerated bool `json:"tolerated,omitempty"`
 	// Off means that the host of an optional node does not answer.
 	Off bool `json:"off,omitempty"`
 	// Paused means that the host is as a rollback has left it, and the setup wants another system. An apply needs "--allow resume".
@@ -162,29 +166,25 @@ type StatusResult struct {
 	Steps []ObservedStep `json:"steps,omitempty"`
 	// LastApplies has the last entry in the history of each host of Steps, by address.
 	LastApplies map[string]HistoryEntry `json:"last_applies,omitempty"`
+	// FailedApplies has the entry of the open failure of each such host that has one.
+	FailedApplies map[string]HistoryEntry `json:"failed_applies,omitempty"`
 }
 
-// Code returns the worst exit code of the nodes' conditions and of the steps: 6 if a step could not be checked, and 2 if it has drifted.
+// Code returns the worst exit code of the nodes' conditions and of the steps: 6 if a step could not be checked, and 2 if it has drifted
+// or its host has failed.
 func (seen StatusResult) Code() int {
 	var codes []int
 	for _, o := range seen.Nodes {
-		codes = append(codes, o.Condition.ExitCode())
+		codes = append(codes, o.ExitCode())
 	}
 	for _, o := range seen.Steps {
-		if o.Error != "" {
+		if _, hasFailed := seen.FailedApplies[o.Host]; o.Error != "" {
 			codes = append(codes, ExitNodesFailed)
-		} else if len(o.Drift) > 0 {
+		} else if len(o.Drift) > 0 || hasFailed {
 			codes = append(codes, ExitChanges)
 		}
 	}
 	return WorstExit(codes...)
-}
-
-// DriftCode returns the exit code of the verb drift, for which a failed unit counts only if a deploy has broken it.
-func (seen StatusResult) DriftCode() int {
-	hasOnlyOldFailures := func(o NodeStatus) bool { return o.Condition == ConditionDegraded && len(o.BrokenUnits) == 0 }
-	seen.Nodes = slices.DeleteFunc(slices.Clone(seen.Nodes), hasOnlyOldFailures)
-	return seen.Code()
 }
 
 // ReportErrors reports why nodes and steps could not be checked. It reports the same error only

@@ -160,18 +160,18 @@ type Verdict struct {
 	Ended        time.Time `json:"ended,omitzero"`
 }
 
-// Failed reports whether the node counts as failed.
-func (v Verdict) Failed() bool { return v.ExitCode() != 0 }
+// IsError reports whether the node did not get what the run wanted, for any reason. Only some errors are failures; see IsFailure.
+func (v Verdict) IsError() bool { return v.ExitCode() != 0 }
 
 // IsActivated reports whether a deploy or a rollback has succeeded with a change.
 func (v Verdict) IsActivated() bool { return v.Status == Deployed || v.Status == Restored }
 
-// FailedAfterChange reports whether the node has failed after its activation, reboot or installation began. Only such a failure is evidence against a
+// IsFailure reports whether the node has failed after its activation, reboot or installation began. Only such a failure is evidence against a
 // release; a host that is down, or a system that does not build, is not.
-func (v Verdict) FailedAfterChange() bool {
+func (v Verdict) IsFailure() bool {
 	switch v.Status {
 	case Degraded, RolledBack, RollbackFailed, InstallFailed:
-		return v.Failed()
+		return v.IsError()
 	case Unreachable, AuthFailed, HostKeyChanged, Timeout:
 		return v.Unit+v.OldPath != "" && v.NewPath == "" // nobody knows what it runs now
 	}

@@ -25,6 +25,7 @@ type Facts struct {
 	// Self is the invocation ID of the unit that runs tf-hosts, or "". The caller sets it.
 	Self string
 
+	ended       time.Duration // when the activation of Change has ended, if that was in this boot
 	hasJournal  bool
 	invocations string              // identifies the current start of each service
 	cgroup      string              // of the script
@@ -85,6 +86,7 @@ var unitName = regexp.MustCompile(`^[\w:.@\\-]{1,255}$`)
 //	invocations ID...                             see print_host
 //	listed UNIT [started]                         the list of broken units
 //	unchecked ID, before LINE                     the change that nobody has judged, and the answer from before it
+//	ended BOOT HUNDREDTHS                         when the activation of that change has ended
 func Parse(answer string) (Facts, error) {
 	f, before, err := parse(answer)
 	if err == nil && f.Before != nil {
@@ -98,6 +100,7 @@ func parse(answer string) (_ Facts, before string, _ error) {
 	u := Unit{Properties: map[string]string{}}
 	var earlier strings.Builder
 	var c clocks
+	var ended string
 	for line := range strings.Lines(answer) {
 		key, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), " ")
 		switch key {
@@ -134,6 +137,8 @@ func parse(answer string) (_ Facts, before string, _ error) {
 		case "unchecked":
 			f.Change = value
 			f.Before = &Facts{}
+		case "ended":
+			ended = value
 		case "before":
 			earlier.WriteString(value + "\n")
 		}
@@ -143,6 +148,9 @@ func parse(answer string) (_ Facts, before string, _ error) {
 	}
 	if f.Boot == "" || f.Now == 0 {
 		return Facts{}, "", ErrAnswer
+	}
+	if boot, at, _ := strings.Cut(ended, " "); boot == f.Boot {
+		f.ended = hundredths(at)
 	}
 	f.hasJournal = c.monotonic != 0
 	for i := range f.Units {

@@ -70,8 +70,7 @@ func (f Facts) healthOfJob(u Unit) health {
 }
 
 func (f Facts) healthOfInactive(u Unit) health {
-	isSkipped := u.is("ConditionResult", "no") && u.isNot("ConditionTimestampMonotonic", "0") || u.is("Result", "exec-condition")
-	if !f.hasJournal || !u.is("LoadState", "loaded") || isSkipped {
+	if !f.hasJournal || !u.is("LoadState", "loaded") || u.isSkipped() {
 		return well
 	}
 	last := u.lastEvent(unitFailed, startFailed, unitSucceeded).id
@@ -173,6 +172,11 @@ func (u Unit) timers() []string {
 func (u Unit) isStarting() bool {
 	states := []string{"dead", "condition", "start-pre", "start-chown", "start", "start-post", "mounting"}
 	return u.hasJob() && !u.isNot("NRestarts", "0") && slices.Contains(states, u.Properties["SubState"])
+}
+
+// isSkipped reports whether a condition has prevented the last start of a unit.
+func (u Unit) isSkipped() bool {
+	return u.is("ConditionResult", "no") && u.isNot("ConditionTimestampMonotonic", "0") || u.is("Result", "exec-condition")
 }
 
 func (u Unit) hasJob() bool { return u.isNot("Job", "0") }

@@ -30,7 +30,7 @@ func (r Report) List() []string { return tfhosts.Sorted(slices.Concat(r.Broken, 
 
 // Judge returns how the units of a node are now, without waiting for any. steady is Limits.Steady.
 func Judge(f Facts, steady time.Duration) Report {
-	return newJudge(f, Change{Before: f.Before}, steady).report()
+	return newJudge(f, Change{}.orStored(f), steady).report()
 }
 
 // Change is what a deploy or a step has done to a host.
@@ -42,6 +42,27 @@ type Change struct {
 	Unit string
 	// Unstarted are the units that a switch could not start. systemd does not list all of them as failed. Reloaded are those that it has reloaded.
 	Unstarted, Reloaded []string
+
+	// over is when a change that nobody has watched has ended, or 0. It is not the fault of that change if a backup fails the next night.
+	over time.Duration
+}
+
+// aftermath is how long systemd may go on starting the units of an activation that has ended.
+const aftermath = 10 * time.Second
+
+// IsAbandoned reports whether the unchecked change has ended so long ago that a watch would show nothing new.
+func (f Facts) IsAbandoned(l Limits) bool { return f.ended != 0 && f.Now > f.ended+l.Longest() }
+
+// orStored completes a change without facts from before it with those that the host has stored.
+func (c Change) orStored(f Facts) Change {
+	if c.Before != nil {
+		return c
+	}
+	c.Before = f.Before
+	if f.ended != 0 && f.Now > f.ended+aftermath {
+		c.over = f.ended + aftermath
+	}
+	return c
 }
 
 // judge has the facts from before a change and those of one look.
@@ -120,11 +141,23 @@ func (j judge) isFailing(u Unit, h health) bool {
 		return false
 	}
 	last := u.lastEvent(startFailed, startDone)
+	isReset := h == cleared && j.isSince(last.at) && u.lastEvent(unitFailed, startFailed).at >= last.at
+	if isReset && j.counts(u, h) || j.hasQuit(u) {
+		return true
+	}
 	if j.change.Unit != "" {
 		return last.id == startFailed && j.isSince(last.at)
 	}
 	hasStarted := last.id == startDone && j.isSince(last.at)
 	return !hasStarted && slices.Contains(j.change.Unstarted, u.Name)
+}
+
+// hasQuit reports whether an inactive service should run, but has ended in a way that systemd calls a success, such as by the SIGHUP of its
+// reload. Only a step or a reload shows that it should run: a switch also starts scripts that lack Type=oneshot.
+func (j judge) hasQuit(u Unit) bool {
+	shouldRun := u.Name == j.change.Unit || slices.Contains(j.change.Reloaded, u.Name)
+	mayEnd := !u.isNot("Type", "oneshot") || len(u.related("TriggeredBy")) > 0 || u.isSkipped()
+	return shouldRun && !mayEnd && j.isSince(u.lastEvent(unitSucceeded).at)
 }
 
 // counts reports whether a failure of a unit would be the fault of one of our changes.
@@ -137,11 +170,21 @@ func (j judge) counts(u Unit, h health) bool {
 		return false
 	case j.isListed(u):
 		return true
-	case j.change.Before == nil:
+	case j.change.Before == nil, j.isAfterChange(u):
 		return false
 	}
 	wasRunningJob := j.healthBefore(u).isJob() && !j.isSince(u.started)
 	return !j.isOldFailure(u) && !wasRunningJob
+}
+
+// isAfterChange reports whether the last run of a unit was not started by the change, and has failed after that was over. The beginning of a
+// crash loop is not known.
+func (j judge) isAfterChange(u Unit) bool {
+	if j.change.over == 0 || u.isNot("NRestarts", "0") {
+		return false
+	}
+	isStartedByIt := j.isSince(u.started) && u.started <= j.change.over
+	return !isStartedByIt && max(u.changed, u.lastEvent(unitFailed).at) > j.change.over
 }
 
 func isUserManager(u Unit) bool { return strings.HasPrefix(u.Name, "user@") }
@@ -181,7 +224,7 @@ func (j judge) isTouched(u Unit) bool {
 	if u.hasJob() || j.isSince(u.changed) {
 		return true
 	}
-	return u.is("SubState", "dead") && j.isSince(u.lastEvent(startDone, startFailed).at)
+	return u.is("SubState", "dead") && j.isSince(u.lastEvent(startDone, startFailed, reloadEnded).at)
 }
 
 // isOurJob reports whether the change has started a job. It has not if the job existed before, or if an existing timer has started it.

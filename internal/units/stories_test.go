@@ -27,6 +27,8 @@ type story struct {
 	//	node       only a node judges it
 	//	booted     the change is a boot
 	//	unstarted  the switch has reported that it could not start it
+	//	reloaded   the switch has reported that it has reloaded it
+	//	abandoned  nobody has watched the change, whose activation has ended at once
 	//	steady     the user has set limits.steady
 	//	blind      the journal cannot be read
 	//	self       tf-hosts runs in it
@@ -80,6 +82,13 @@ func stories() []story {
 		{name: "a reload fails", service: reloads, before: "start", change: "reload", want: "broken"},
 		{name: "it dies after a reload", service: sleeps + "; ExecReload=systemd-run sh -c 'sleep 1 && kill -KILL ${MAINPID}'", before: "start", change: "reload", want: "broken", ends: "least"},
 		{name: "its old process has failed to stop", service: server + "; ExecStop=false", before: "start", change: "restart", ends: "least"},
+		{name: "its reload ends it", service: sleeps + "; ExecReload=kill -HUP $MAINPID", before: "start", change: "reload; sleep 0.5", is: "reloaded", want: "broken"},
+		{name: "a script without a type ends", service: "ExecStart=sleep 1", change: "start", is: "node", ends: "least"},
+
+		// Changes that nobody has watched.
+		{name: "abandoned and it dies later", service: "ExecStart=timeout 12 sleep 60", change: "start; await SubState=failed", is: "node abandoned", want: "broken"},
+		{name: "abandoned and a backup fails later", service: task, change: "sleep 11; start", is: "node abandoned", want: "old"},
+		{name: "abandoned and reset", service: task, before: "want", change: "start; reset", is: "abandoned", want: "broken"},
 
 		// Jobs.
 		{name: "a job fails", service: task, change: "begin", want: "broken", ends: "early"},
@@ -125,6 +134,8 @@ func stories() []story {
 		{name: "a part dies in the retry too", service: parent, before: part + "damage; restart; sleep 2", change: "restart", is: "step", want: "broken", ends: "any"},
 		{name: "a part fails to reload", service: parent, before: part, change: "damage; reload", is: "step", want: "broken"},
 		{name: "a reload leaves a part down", service: parent, before: part + "damage; restart; sleep 2", change: "reload", is: "step", want: "old"},
+		{name: "a handler ends it by a reload", service: sleeps + "; ExecReload=kill -HUP $MAINPID", before: "start", change: "reload; sleep 0.5", is: "step", want: "broken"},
+		{name: "a handler starts it and it quits", service: "ExecStart=sleep 1", change: "restart", is: "step", want: "broken", ends: "least"},
 		{name: "a handler fixes a crash loop", service: crashes, before: "start; await NRestarts=2", change: "fix; reset; restart", is: "step", ends: "early"},
 
 		// The status.
@@ -201,6 +212,7 @@ func (y story) replay(t *testing.T, file string, asStep bool) {
 func (y story) tell(t *testing.T, asStep bool, ask func(Question) (string, error)) (string, time.Duration) {
 	name := y.unit() + ".service"
 	var warned, started, reloaded []string
+	stored := ""
 	look := func(q Question) (Facts, error) {
 		started = append(started, q.Start...)
 		reloaded = append(reloaded, q.Reload...)
@@ -208,7 +220,10 @@ func (y story) tell(t *testing.T, asStep bool, ask func(Question) (string, error
 		if y.has("listed") {
 			answer += "listed " + name + map[bool]string{true: " started"}[y.has("started")]
 		}
-		f, invalid := Parse(answer)
+		f, invalid := Parse(stored + answer)
+		if y.has("abandoned") && stored == "" {
+			stored = fmt.Sprintf("unchecked 1\nended %s %d\nbefore %s\n", f.Boot, f.Now/hundredth, strings.ReplaceAll(answer, "\n", "\nbefore "))
+		}
 		return f, cmp.Or(err, invalid)
 	}
 	before, err := look(Question{})
@@ -223,10 +238,15 @@ func (y story) tell(t *testing.T, asStep bool, ask func(Question) (string, error
 	}
 	w := Watch{Change: Change{Before: &before}, Limits: storyLimits(), Warn: func(text string) { warned = append(warned, text) }}
 	w.Limits.EndsWhenSettled = !y.has("steady")
-	if asStep {
+	switch {
+	case asStep:
 		w.Change.Unit = name
-	} else if y.has("unstarted") {
+	case y.has("unstarted"):
 		w.Change.Unstarted = []string{name}
+	case y.has("reloaded"):
+		w.Change.Reloaded = []string{name}
+	case y.has("abandoned"):
+		w.Change.Before = nil
 	}
 	r := Judge(before, w.Limits.Steady)
 	if y.change != "" {

@@ -146,9 +146,7 @@ func (w *Watch) add(f Facts) error {
 		w.watched = map[string]bool{}
 		w.passed = map[string]bool{}
 		w.crashed = map[string]bool{}
-		if w.Change.Before == nil {
-			w.Change.Before = f.Before
-		}
+		w.Change = w.Change.orStored(f)
 	} else if f.Boot != w.last.facts.Boot {
 		return ErrRestarted
 	}
@@ -207,7 +205,7 @@ func (w *Watch) next(goal Goal) (q Question, isOver bool) {
 		h := j.healthOf(u)
 		wait, _ := w.waitFor(u)
 		isWaiting := wait.latest > j.facts.Now
-		if isWaiting || h.fails() || j.isOldFailure(u) || w.Change.Unit != "" {
+		if isWaiting || j.isFailing(u, h) || j.isOldFailure(u) || w.Change.Unit != "" {
 			q.Units = append(q.Units, name)
 		}
 		if h.isJob() && w.Change.Before != nil {

@@ -70,6 +70,7 @@
 #
 #   new action inhibitor rollback               the new system, and how to activate it
 #   keys                                        true if keys come with it; the action "keys" activates the running system
+#   undo                                        the system that "tf-hosts rollback --last" would restore; see previous.sh
 #   unattended                                  true if the trial needs no confirmation
 #   lacked replaced                             yes if one of these keys was missing; yes if one was different
 #   last_activation                             how the last activation script before this one has ended; see records.sh
@@ -198,7 +199,11 @@ finish() { # $1 = WORD REASON
 	[ -z "$locked" ] || rm -f "$SPARE".* "$RUN_SPARE" ${root:+"$root"}
 	uncover
 	end_keys "$1"
-	among "$word" 'deployed degraded rolled_back rollback_failed' || unmark
+	if ! among "$word" 'deployed degraded rolled_back rollback_failed'; then
+		unmark
+	elif [ -e "$UNCHECKED" ]; then
+		read_uptime && echo ended "$boot" "$uptime" >>"$UNCHECKED"
+	fi
 	if among "$word" 'rollback_failed superseded' && rescue_accounts; then set -- "$1; the earlier passwords are in $rescued"; else forget_accounts; fi
 	[ -z "$fallback" ] || end_trial "$word"
 	[ -z "$oldboot" ] || end_entry "$word"
@@ -577,6 +582,7 @@ remember() {
 # succeed writes the result for a system that stays.
 succeed() {
 	keep_previous
+	keep_undo
 	[ "$action" = keys ] || remember
 	case $code in
 	100) finish "reboot_pending the init interface changed (exit 100)" ;;
@@ -624,6 +630,7 @@ settle() { # $1 = reason
 	esac
 	if deployed_by_reboot; then
 		keep_previous
+		keep_undo
 		finish "deployed by a reboot"
 	else
 		back "$1"

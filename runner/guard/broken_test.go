@@ -76,23 +76,25 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 		history, record, before, deployer string
 		want                              string // at first, the root has the system "default"
 	}{
-		"the first deploy":        {want: "ran"},
-		"after a good release":    {history: good, want: "ran"},
-		"a staged release":        {history: good, record: "action boot", want: "ran"},
-		"after a bad release":     {history: bad, want: "default"},
-		"and a refused retry":     {history: bad + "c check_refused 3 RAN RAN {}\n", want: "default"},
-		"and a good key":          {history: bad + `c deployed 3 RAN RAN {"kind":"keys"}`, want: "default"},
-		"and a good retry":        {history: bad + good, want: "ran"},
-		"a rollback has named it": {history: bad + `c deployed 3 OLD RAN {"kind":"rollback"}`, want: "ran"},
-		"and has failed, too":     {history: bad + `c degraded 3 OLD RAN {"kind":"rollback"}`, want: "default"},
-		"its unit has recovered":  {history: bad, deployer: "note_recovery /nix/store/ran", want: "ran"},
-		"its failure was allowed": {history: bad + `b degraded 2 OLD RAN {"tolerated":true}`, want: "ran"},
-		"after a bad key":         {history: good + `c degraded 3 RAN RAN {"kind":"keys"}`, want: "ran"},
-		"a retry or a redeploy":   {history: good, record: "new RAN", want: "default"},
-		"a new key":               {history: good, record: "action keys", want: "default"},
-		"a test":                  {history: good, record: "action test", want: "default"},
-		"a refused deploy":        {history: good, before: "[ $1 != check ] || exit 1", want: "default"},
-		"a deploy is rolled back": {history: good, before: "[ $1 != test ] || exit 3", want: "default"},
+		"the first deploy":         {want: "ran"},
+		"a release in two applies": {history: good, record: "undo OLD", want: "ran default"},
+		"a release in one apply":   {history: good, record: "undo RAN", want: "ran"},
+		"after a good release":     {history: good, want: "ran"},
+		"a staged release":         {history: good, record: "action boot", want: "ran"},
+		"after a bad release":      {history: bad, want: "default"},
+		"and a refused retry":      {history: bad + "c check_refused 3 RAN RAN {}\n", want: "default"},
+		"and a good key":           {history: bad + `c deployed 3 RAN RAN {"kind":"keys"}`, want: "default"},
+		"and a good retry":         {history: bad + good, want: "ran"},
+		"a rollback has named it":  {history: bad + `c deployed 3 OLD RAN {"kind":"rollback"}`, want: "ran"},
+		"and has failed, too":      {history: bad + `c degraded 3 OLD RAN {"kind":"rollback"}`, want: "default"},
+		"its unit has recovered":   {history: bad, deployer: "note_recovery /nix/store/ran", want: "ran"},
+		"its failure was allowed":  {history: bad + `b degraded 2 OLD RAN {"tolerated":true}`, want: "ran"},
+		"after a bad key":          {history: good + `c degraded 3 RAN RAN {"kind":"keys"}`, want: "ran"},
+		"a retry or a redeploy":    {history: good, record: "new RAN", want: "default"},
+		"a new key":                {history: good, record: "action keys", want: "default"},
+		"a test":                   {history: good, record: "action test", want: "default"},
+		"a refused deploy":         {history: good, before: "[ $1 != check ] || exit 1", want: "default"},
+		"a deploy is rolled back":  {history: good, before: "[ $1 != test ] || exit 3", want: "default"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -107,7 +109,7 @@ func TestLastWorkingSystemKeepsItsRoot(t *testing.T) {
 				s.record(key, value)
 			}
 			s.must(s.command("run").Run())
-			if got := s.inEtc("readlink ../nix/var/nix/gcroots/tf-hosts/*"); got != s.store(row.want) {
+			if got := s.inEtc("readlink ../nix/var/nix/gcroots/tf-hosts/*"); strings.Join(strings.Fields(strings.ReplaceAll(got, s.store(""), "")), " ") != row.want {
 				t.Errorf("the roots have %s, want only %s\n%s", got, row.want, s.read("log"))
 			}
 		})

@@ -48,6 +48,8 @@ type Activation struct {
 	OnInhibitor string
 	// Rollback: the host ran the system before, so its pre-switch checks are skipped.
 	Rollback bool
+	// Keep is runner.Request.Keep.
+	Keep string
 	// Keys are put in place with the system, and restored with the old one.
 	Keys []tfhosts.KeyFile
 	// OnlyKeys activates the system that runs again, whichever it is. The goal is Test.
@@ -263,7 +265,7 @@ func start(ctx context.Context, h *host.Host, a Activation) (Outcome, error) {
 	err := h.Step(ctx, "activate.start", h.Limits.Command, func(ctx context.Context) error {
 		o.Record = h.ID // from here on, the host may begin
 		err := askWithProgram(ctx, h, startBody, h.ID,
-			"new "+a.Path, "action "+a.Goal, "inhibitor "+a.OnInhibitor,
+			"new "+a.Path, "undo "+a.Keep, "action "+a.Goal, "inhibitor "+a.OnInhibitor,
 			"run "+h.RunID, "who "+h.RunID+" since "+time.Now().UTC().Format(time.RFC3339),
 			"guard "+host.Seconds(guard), "wait "+host.Seconds(lockWait(h.Limits)), "limit "+host.Seconds(h.Limits.Activate),
 			"check "+host.Seconds(h.Limits.Command), "units "+host.Seconds(h.Limits.Watch.Units),

@@ -14,7 +14,7 @@ import (
 func AddToHistory(ctx context.Context, h *host.Host, v tfhosts.Verdict) {
 	e := h.Entry
 	switch {
-	case v.Status != tfhosts.Degraded && (v.Failed() || v.Status == tfhosts.DryRun), v.Status == e.Verdict && !v.Tolerated:
+	case v.Status != tfhosts.Degraded && (v.IsError() || v.Status == tfhosts.DryRun), v.Status == e.Verdict && !v.Tolerated:
 		return
 	case e.Origin == tfhosts.Origin{} && e.Verdict != tfhosts.Deployed, e.Is(tfhosts.EntryRollback) && v.Unit == "": // there is nothing to record, or nothing was rolled back
 		return

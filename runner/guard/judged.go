@@ -59,8 +59,11 @@ const writeList = `is_latest "$1" || exit 0; write_broken "$2" || exit; `
 func ListBroken(ctx context.Context, h *host.Host, s system.State) { store(ctx, h, writeList, s) }
 
 // UpdateBroken is ListBroken for the beginning of a deploy, if there is any news. It also adds to the history that the running system has
-// recovered, or has failed after all.
+// recovered, or has failed after all. An abandoned change gets its judgement, because its facts are too old for the next one.
 func UpdateBroken(ctx context.Context, h *host.Host, s system.State) {
+	if s.UnitFacts.IsAbandoned(system.NewWatch(h, units.Change{}).Limits) {
+		MarkChecked(ctx, h, s)
+	}
 	switch list := s.Units.List(); {
 	case len(s.Units.Broken) > 0:
 		store(ctx, h, writeList+`note_late_failure "$3"`, s)

@@ -34,3 +34,15 @@ keep_previous() {
 	ln -sfn "$left" "$ROOTS/previous" || { spare && ln -sfn "$left" "$ROOTS/previous"; } || return
 	unsynced="$unsynced $ROOTS"
 }
+
+# keep_undo follows keep_previous. If a release has needed several applies, the system before it can be older than the previous one. Only the
+# deployer knows that, because those applies may have failed on other hosts.
+# shellcheck disable=SC3013 # POSIX has -ef since 2024, dash and BusyBox long before
+keep_undo() {
+	[ -n "$undo" ] && [ "$undo" != "$new" ] || return 0
+	if [ ! "$ROOTS/previous" -ef "$undo" ]; then
+		ln -sfn "$undo" "$ROOTS/undo" && unsynced="$unsynced $ROOTS"
+	elif [ -h "$ROOTS/undo" ]; then
+		rm -f "$ROOTS/undo"
+	fi
+}

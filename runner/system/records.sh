@@ -17,7 +17,7 @@ REACTIVATION=sysinit-reactivation.target # see activation_units
 # line of a key counts. It fails if there is no such record.
 load_record() {
 	D=$RECORDS$1 COPY=$COPIES$1
-	new='' action='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
+	new='' undo='' action='' inhibitor='' rollback='' run='' who='' deployer='' keys='' lacked='' replaced='' last_activation='' details='' install=''
 	guard=90 limit=900 check=60 units=30 wait=600 checks=0 # for a copy that a power cut has emptied
 	unattended='' runs='' boots='' oldbase='' trial=0 haskeys='' fallback='' home='' trialloader='' trialboot='' why=''
 	old='' oldgen='' olddefault='' oldboot='' failed_before='' phase='' code='' verdict=''

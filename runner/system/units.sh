@@ -15,13 +15,18 @@ mark_unchecked() (
 # look_at_units prints all that package units needs. $1 are units that it must include, $2 is set during a watch, and $3 are the starts
 # that the deployer knows.
 look_at_units() {
-	local key value change='' starts='' unit
+	local key value change='' ended='' starts='' unit
 	if [ -e "$UNCHECKED" ]; then
 		starts=-
 		while read -r key value; do
-			case $key in change) change=$value ;; invocations) starts=$value ;; *) printf 'before %s %s\n' "$key" "$value" ;; esac
+			case $key in
+			change) change=$value ended='' ;;
+			ended) ended=$value ;;
+			invocations) starts=$value ;;
+			*) printf 'before %s %s\n' "$key" "$value" ;;
+			esac
 		done <"$UNCHECKED"
-		echo unchecked "$change"
+		echo unchecked "$change" && echo ended "$ended"
 	fi
 	read_broken
 	[ -z "$broken" ] || timeout 10 journalctl --sync >/dev/null 2>&1 </dev/null

@@ -18,10 +18,13 @@ type History struct {
 
 // All returns the histories of the hosts whose steps this run has read, by address, as they were before the run changed
 // anything. It asks no host.
-func (h *History) All() map[string][]tfhosts.HistoryEntry {
+func (h *History) All() map[string][]tfhosts.HistoryEntry { return h.AllExcept(nil) }
+
+// AllExcept is All without some endpoints.
+func (h *History) AllExcept(endpoints map[string]bool) map[string][]tfhosts.HistoryEntry {
 	all := map[string][]tfhosts.HistoryEntry{}
 	for _, one := range h.conns.all() {
-		if entries, known := one.History(); known {
+		if entries, known := one.History(); known && !endpoints[one.login.endpoint()] {
 			all[one.login.address()] = merge(all[one.login.address()], entries)
 		}
 	}

@@ -67,8 +67,8 @@ func (h *Host) AddUnchanged(ctx context.Context) error { return h.addEntry(ctx, 
 // find failed hosts only there.
 func (h *Host) AddCheck(ctx context.Context, hasFailed bool) {
 	entries, _ := h.History()
-	last := tfhosts.LastEntry(entries, func(e tfhosts.HistoryEntry) bool { return e.State == h.cfg.Origin.State })
-	hadFailed := last != nil && last.Verdict == tfhosts.Degraded
+	open := history.ReadSteps(entries, h.cfg.Origin.State).Failure
+	hadFailed := open != nil && open.Entry.Verdict == tfhosts.Degraded
 	if hasFailed == hadFailed || h.cfg.Origin == (tfhosts.Origin{}) || ctx.Err() != nil {
 		return
 	}

@@ -242,7 +242,7 @@ func planRow(c tfhosts.PlannedNode) []cell {
 		return []cell{{c.Name, bold}, {"is skipped; its new system stays pending", yellow}}
 	}
 	if c.Returns {
-		return []cell{{c.Name, bold}, {versionOf(c.Diff.Old) + " → " + otherVersion(c.Diff.New, c.Diff.Old), yellow}, {"its last working system", ""}}
+		return []cell{{c.Name, bold}, {versionOf(c.Diff.Old) + " → " + otherVersion(c.Diff.New, c.Diff.Old), yellow}, {"the system that it ran before", ""}}
 	}
 	if c.OnlyKeys {
 		return []cell{{c.Name, bold}, {"only its keys", yellow}}

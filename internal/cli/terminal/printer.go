@@ -140,9 +140,11 @@ func (p *Printer) Error(err error) {
 		}
 		printed := map[string]bool{"": true}
 		for _, exit := range tfhosts.ExitErrors(err) {
-			if text := exit.Hint.String(); !printed[text] {
-				printed[text] = true
-				p.event(tfhosts.Event{Time: time.Now(), Kind: tfhosts.EventHint, Hint: exit.Hint})
+			for _, way := range exit.Hint.Ways() {
+				if text := way.String(); !printed[text] {
+					printed[text] = true
+					p.event(tfhosts.Event{Time: time.Now(), Kind: tfhosts.EventHint, Hint: way})
+				}
 			}
 		}
 	})

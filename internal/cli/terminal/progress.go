@@ -141,7 +141,7 @@ func (p *progress) countVerdict(e tfhosts.Event) {
 	}
 	p.expected[e.Group]--
 	p.ended++
-	if e.Verdict.Failed() {
+	if e.Verdict.IsError() {
 		p.failed++
 	}
 }

@@ -17,7 +17,7 @@ import (
 // Status prints a table of the nodes, a table of the hosts with steps, and a line for each step that has
 // drifted.
 func (t Tables) Status(w io.Writer, seen tfhosts.StatusResult) error {
-	return errors.Join(t.writeNodes(w, seen.Nodes), t.writeSteps(w, seen.Steps, seen.LastApplies))
+	return errors.Join(t.writeNodes(w, seen.Nodes), t.writeSteps(w, seen))
 }
 
 // writeNodes prints the nodes that need attention last. The explanations are below the table, where nothing is cut off.
@@ -80,7 +80,7 @@ func colourOf(o tfhosts.NodeStatus) string {
 	switch {
 	case stateWord(o) == "ok" && !o.OpenRecord:
 		return green
-	case o.Status != "" && !o.Off, len(o.Drift)+len(o.FailedUnits) > 0, o.Tainted && o.Reason != tfhosts.ReasonRestored:
+	case o.Status != "" && !o.Off, len(o.Drift)+len(o.FailedUnits) > 0, o.Condition == tfhosts.ConditionFailed, o.Condition == tfhosts.ConditionTainted:
 		return red
 	}
 	return yellow
@@ -104,10 +104,10 @@ func notes(o tfhosts.NodeStatus) string {
 // explainState returns what is wrong with a node in plain words, and what to do about it. The commands select the nodes in on.
 func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	words := map[string]string{
-		"failed":      "the last deploy or rollback failed",
-		"rolled_back": "the last deploy, reboot or rollback failed, and the host has undone it",
+		"failed":      "the last deploy, key, reboot or rollback failed",
+		"rolled_back": "the last deploy, key or reboot failed, and the host has undone it",
 		"restored":    "a rollback has restored an earlier system",
-		"interrupted": "the last apply was interrupted",
+		"interrupted": "the last apply was interrupted, or is still running",
 		"tainted":     "its last deploy did not reach the host or was interrupted, or somebody tainted the node",
 		"running":     "it runs another system than the one that was deployed",
 		"default":     "its next boot starts another system than the one that was deployed",
@@ -135,6 +135,9 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	if old := slices.DeleteFunc(slices.Clone(o.FailedUnits), func(unit string) bool { return slices.Contains(o.BrokenUnits, unit) }); len(old) > 0 {
 		hint = hint.Say("failed units, which stop no rollout: " + strings.Join(old, " "))
 	}
+	if o.Tolerated && len(o.FailedUnits) > 0 {
+		hint = hint.Say(`they do not change the exit code, because on_degraded is "warn"`)
+	}
 	for _, c := range o.Keys {
 		if c.Change != tfhosts.KeyUnchecked && !o.New { // its error is on stderr
 			hint = hint.Say(c.String())
@@ -150,6 +153,8 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 		hint = hint.Say("it runs the system of your setup; fix the cause, and apply again")
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:
 		hint = hint.Say("it still needs the system of your setup")
+	case o.Reason != "":
+		hint = hint.Advise("it counts as failed until an apply succeeds", tfhosts.Cmd("apply", "--on", on))
 	case o.Unknown():
 		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", on, "--redeploy", on))
 	case slices.Equal(o.Drift, []string{"keys"}):
@@ -175,14 +180,16 @@ func generationWord(number int, runs bool) string {
 	return strconv.Itoa(number)
 }
 
-func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep, last map[string]tfhosts.HistoryEntry) error {
+func (t Tables) writeSteps(w io.Writer, seen tfhosts.StatusResult) error {
+	steps := seen.Steps
+	last := seen.LastApplies
 	if len(steps) == 0 {
 		return nil
 	}
 	rows := [][]cell{cells(dim, "HOST", "ADDRESS", "STEPS", "STATE")}
-	hosts := stepHosts(steps)
+	hosts := stepHosts(seen)
 	slices.SortFunc(hosts, func(a, b stepHost) int {
-		return cmp.Or(min(1, a.drifted+a.unseen)-min(1, b.drifted+b.unseen), tfhosts.CompareNatural(a.name, b.name))
+		return cmp.Or(min(1, len(a.problems()))-min(1, len(b.problems())), tfhosts.CompareNatural(a.name, b.name))
 	})
 	var names []string
 	byName := map[string]stepHost{}
@@ -214,6 +221,11 @@ func (t Tables) writeSteps(w io.Writer, steps []tfhosts.ObservedStep, last map[s
 			remarks = append(remarks, remark{hostOf(o), o.Summary})
 		}
 	}
+	for _, host := range hosts {
+		if host.hasFailed {
+			remarks = append(remarks, remark{host.name, "its last apply has failed or has not ended; that counts until an apply succeeds"})
+		}
+	}
 	slices.SortStableFunc(remarks, func(a, b remark) int { return tfhosts.CompareNatural(a.host, b.host) })
 	var drifted []string
 	for _, r := range t.merged(remarks) {
@@ -240,29 +252,35 @@ func hostOf(o tfhosts.ObservedStep) string {
 type stepHost struct {
 	name, address          string
 	steps, drifted, unseen int
+	hasFailed              bool
 }
 
-func (h stepHost) word() string {
-	var words []string
+func (h stepHost) word() string { return cmp.Or(strings.Join(h.problems(), "; "), "ok") }
+
+func (h stepHost) problems() (words []string) {
+	if h.hasFailed {
+		words = append(words, string(tfhosts.ConditionFailed))
+	}
 	if h.drifted > 0 {
 		words = append(words, fmt.Sprintf("%d drifted", h.drifted))
 	}
 	if h.unseen > 0 {
 		words = append(words, fmt.Sprintf("%d not checked", h.unseen))
 	}
-	return cmp.Or(strings.Join(words, "; "), "ok")
+	return words
 }
 
 // stepHosts returns the hosts of steps in the order of the state.
-func stepHosts(steps []tfhosts.ObservedStep) []stepHost {
+func stepHosts(seen tfhosts.StatusResult) []stepHost {
 	var hosts []stepHost
 	index := map[string]int{}
-	for _, o := range steps {
+	for _, o := range seen.Steps {
 		i, ok := index[o.Host]
 		if !ok {
 			i = len(hosts)
 			index[o.Host] = i
-			hosts = append(hosts, stepHost{name: hostOf(o), address: o.Host})
+			_, hasFailed := seen.FailedApplies[o.Host]
+			hosts = append(hosts, stepHost{name: hostOf(o), address: o.Host, hasFailed: hasFailed})
 		}
 		hosts[i].steps++
 		switch {

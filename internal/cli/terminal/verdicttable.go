@@ -34,7 +34,7 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 	}
 	rowOf := func(name string, v tfhosts.Verdict) []cell {
 		colour := green
-		if v.Failed() {
+		if v.IsError() {
 			colour = red
 		} else if v.Hint != nil || v.Tolerated {
 			colour = yellow
@@ -92,7 +92,7 @@ func sumOf(names []string, all map[string]tfhosts.Verdict) (sum cost) {
 	return sum
 }
 
-func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != nil || v.Failed() && v.Message != "" }
+func needsExplanation(v tfhosts.Verdict) bool { return v.Hint != nil || v.IsError() && v.Message != "" }
 
 // restarts names the units that the deploys have restarted. Nodes with the same units share a line.
 func (t Tables) restarts(all map[string]tfhosts.Verdict) (lines []string) {

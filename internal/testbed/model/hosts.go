@@ -19,8 +19,11 @@ import (
 type Host struct {
 	System, Key string
 	History     []tfhosts.HistoryEntry
-	// Refuses stands for a full disk, and HasOldFailure for a unit that no deploy has broken. A host with IsLate answers only its deploy.
+	// Refuses stands for a full disk, and HasOldFailure for an app that fails by itself, so no deploy can break it.
+	// A host with IsLate answers only its deploy.
 	IsDown, IsLate, Refuses, HasOldFailure bool
+	// IsFlaky makes its next activation roll back, whatever it brings.
+	IsFlaky bool
 	// Kernel is the one that waits for a reboot, or "".
 	Kernel string
 }
@@ -35,7 +38,9 @@ const (
 const keyPath = "/run/keys/token"
 
 // IsBroken reports whether the system or the key of the host has broken a unit.
-func (h *Host) IsBroken() bool { return strings.Contains(h.System+h.Key, BreaksUnit) }
+func (h *Host) IsBroken() bool {
+	return strings.Contains(h.System+h.Key, BreaksUnit) && !h.HasOldFailure
+}
 
 // Seen returns what runner/system/observe.sh would report.
 func (h *Host) Seen() tfhosts.Observed {
@@ -45,7 +50,7 @@ func (h *Host) Seen() tfhosts.Observed {
 		seen.FailedUnits = []string{"app.service"}
 	}
 	if h.HasOldFailure {
-		seen.FailedUnits = append(seen.FailedUnits, "backup.service")
+		seen.FailedUnits = []string{"app.service"}
 	}
 	if h.Kernel != "" {
 		seen.NeedsReboot = true
@@ -136,9 +141,10 @@ func (f hosts) activate(_ context.Context, req runner.Request, kind tfhosts.Entr
 	switch release := next.System + next.Key + kernel; {
 	case strings.Contains(release, KillsHost):
 		next.IsDown = true
-	case strings.Contains(release, LocksOut):
+	case strings.Contains(release, LocksOut), h.IsFlaky && release != h.System+h.Key:
 		v.Status = tfhosts.RolledBack
 		next = *h
+		next.IsFlaky = false
 	case next.IsBroken():
 		v.Status = tfhosts.Degraded
 	case release == h.System+h.Key:
@@ -148,12 +154,13 @@ func (f hosts) activate(_ context.Context, req runner.Request, kind tfhosts.Entr
 	}
 	if !next.IsDown {
 		e.Verdict = v.Status
+		v.NewPath = next.System
 	}
 	if v.Status != tfhosts.Unchanged {
 		f.noteActivation(req.Name)
 		time.Sleep(time.Second)
 	}
-	if !v.Failed() { // so that a failure is known before the next node gets this slot
+	if !v.IsError() { // so that a failure is known before the next node gets this slot
 		time.Sleep(time.Millisecond)
 	}
 	next.History = append(h.History, e)

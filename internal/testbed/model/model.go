@@ -5,6 +5,7 @@ package model
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -41,6 +42,7 @@ type Fleet struct {
 	State map[string]Instance
 	Hosts map[string]*Host
 
+	edits     int
 	mu        sync.Mutex
 	activated map[int64][]string // by second
 }
@@ -63,6 +65,9 @@ func New(names ...string) *Fleet {
 
 // Wanted returns the system of a node in the setup.
 func (f *Fleet) Wanted(node string) string { return f.Setup.Nodes[node].ConfigIdentity }
+
+// commit returns the ID of the setup. Each edit is a commit.
+func (f *Fleet) commit() string { return fmt.Sprintf("%040x", f.edits) }
 
 // Flags are the flags of a run. The zero value is an apply in CI.
 type Flags struct {
@@ -107,8 +112,9 @@ func (f *Fleet) run(ctx context.Context, flags Flags, report *schedule.Report) e
 		return err
 	}
 
+	origin := tfhosts.Origin{Run: report.Run, Commit: f.commit()}
 	deployer := deploy.New(deploy.Config{
-		Runner: hosts{Fleet: f}, Nodes: g.Nodes, Decisions: p.Decisions, Origin: tfhosts.Origin{Run: report.Run}, Report: report,
+		Runner: hosts{Fleet: f}, Nodes: g.Nodes, Decisions: p.Decisions, Origin: origin, Report: report,
 		Slots: make(chan struct{}, parallelism), RebootsAtOnce: policy.RebootsAtOnce, Copies: deploy.NewCopies(nil),
 		Failures: &schedule.Failures{}, Tolerated: policy.Tolerated(p), Silence: g.Survey.Silence,
 		Built:     func(identity string) nix.BuildResult { return nix.BuildResult{Out: identity} },
@@ -116,7 +122,8 @@ func (f *Fleet) run(ctx context.Context, flags Flags, report *schedule.Report) e
 	})
 	nothing := func(context.Context) error { return nil }
 	cfg := rollout.Config{
-		Setup: f.Setup, State: tofu, Deployer: deployer, Approver: g.Approver, Report: report, LeaveSavedPlan: nothing, ReadDependencies: nothing,
+		Setup: f.Setup, State: tofu, Deployer: deployer, Approver: g.Approver, Origin: origin, Report: report,
+		LeaveSavedPlan: nothing, ReadDependencies: nothing,
 		AskAgain: func(ctx context.Context, names []string, isOld bool) {
 			g.Survey.AskAgain(ctx, g.Nodes.Only(names), isOld)
 		},

@@ -82,6 +82,9 @@ func (f *Fleet) command(ctx context.Context, words, runs []string) Result {
 func (f *Fleet) Do(event string) {
 	words := append(strings.Fields(event), "")
 	word := words[2]
+	if slices.Contains([]string{"add", "revert", "key"}, words[0]) {
+		f.edits++
+	}
 	for _, name := range f.Setup.Selected(words[1:2]) {
 		node := f.Setup.Nodes[name]
 		h := f.Hosts[name]
@@ -100,6 +103,7 @@ func (f *Fleet) Do(event string) {
 			"down":      func() { h.IsDown = true },
 			"up":        func() { h.IsDown = false },
 			"late":      func() { h.IsLate = true },
+			"flaky":     func() { h.IsFlaky = true },
 			"refuse":    func() { h.Refuses = true },
 			"unhealthy": func() { h.HasOldFailure = true },
 			"switch":    func() { h.System = word },

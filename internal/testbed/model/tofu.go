@@ -53,7 +53,7 @@ func (e *engine) Apply(ctx context.Context, p *proposal.Proposal, _ provider.Sta
 	e.before = maps.Clone(e.State)
 	names := p.Deployed()
 	failed := make([]bool, len(names))
-	tfhosts.Each(len(names), parallelism, func(i int) { failed[i] = deploy(ctx, names[i], e.Setup.Nodes[names[i]].Node).Failed() })
+	tfhosts.Each(len(names), parallelism, func(i int) { failed[i] = deploy(ctx, names[i], e.Setup.Nodes[names[i]].Node).IsError() })
 	progress := tofu.Progress{Done: map[string]string{}, Failed: map[string]bool{}}
 	for i, name := range names {
 		stored := Instance{System: e.Wanted(name)}
