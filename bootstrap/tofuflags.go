@@ -333,6 +333,10 @@ func (a *arguments) addresses(verb tfhosts.Verb, s *tfhosts.Setup) error {
 		return ok
 	}
 	address := func(word string) (string, error) {
+		if !isNode(word) && tofudir.IsCircuit(word) {
+			return "", tfhosts.WithExit(tfhosts.ExitUsage, tfhosts.Advise("name a step; to see their addresses", tfhosts.Cmd("state", "list")),
+				fmt.Errorf("%s is a whole circuit, which only -target and -exclude accept", word))
+		}
 		if !isNode(word) && isAddress(word) {
 			return word, nil
 		}
@@ -362,6 +366,9 @@ func (a *arguments) addresses(verb tfhosts.Verb, s *tfhosts.Setup) error {
 	}
 	for name, list := range map[string][]string{"-target": a.scope.Targets, "-replace": a.scope.Replace, "-exclude": a.scope.Excludes} {
 		for i, value := range list {
+			if name != "-replace" && !isNode(value) && tofudir.IsCircuit(value) { // only the compiled modules show its steps
+				continue
+			}
 			var err error
 			if list[i], err = address(value); err != nil {
 				return fmt.Errorf("%s: %w", name, err)

@@ -331,7 +331,7 @@ func (c *compiler) hostLocals(w *writer, k *language.Circuit) {
 }
 
 // stepLocals writes the items of steps, and a local value for each step that is known as soon as the step has finished on
-// all hosts.
+// all hosts. A circuit that a step waits for gets such a value too.
 func (c *compiler) stepLocals(w *writer, k *language.Circuit) {
 	from := w.from
 	for _, s := range k.Steps {
@@ -351,6 +351,13 @@ func (c *compiler) stepLocals(w *writer, k *language.Circuit) {
 		}
 	}
 	w.from = from
+	if !c.options.Unchained && c.program.IsAwaited(k.Name) {
+		w.gen("  " + local(k, "done") + " = 0")
+		for _, address := range k.Addresses() {
+			w.gen(" + length(" + address + ")")
+		}
+		w.gen("\n")
+	}
 }
 
 // forEach writes a for_each as an object. The strings of a list, tuple or set are both keys and values. Only
@@ -435,15 +442,14 @@ func (c *compiler) dependsOn(w *writer, k *language.Circuit, s, before *language
 	}
 	for i := range s.DependsOn {
 		d := &s.DependsOn[i]
-		if d.Step == "" {
+		switch in := cmp.Or(c.program.Circuit(d.Circuit), k); {
+		case d.Step != "":
+			add("local." + afterStep(in, in.Step(d.Step)))
+		case d.Circuit != "":
+			add("local." + local(in, "done"))
+		default:
 			all = append(all, entry{text: d.Value.Src, raw: &d.Value})
-			continue
 		}
-		in := k
-		if d.Circuit != "" {
-			in = c.program.Circuit(d.Circuit)
-		}
-		add("local." + afterStep(in, in.Step(d.Step)))
 	}
 	if len(all) == 0 {
 		return

@@ -227,6 +227,12 @@ func (v View) ShowOrder(p *proposal.Proposal, stages []schedule.Stage) {
 	if p.WritesFirst() {
 		v.Events.Notice("your resources go first; if they change a file that a system, a key or a step reads, more changes may follow")
 	}
+	if deployed := p.Deployed(); v.HasHealthCheck && len(deployed) > 0 {
+		v.Events.Send(tfhosts.Event{
+			Kind: tfhosts.EventWarning, Op: "health", Message: "--health-check checks no node, so it does not cover the deploy of " + proposal.List(deployed),
+			Hint: tfhosts.Say("for nodes, set health in the setup file"),
+		})
+	}
 	var titles []string
 	for _, st := range stages {
 		if st.Title != "" {

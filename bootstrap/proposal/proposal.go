@@ -62,6 +62,8 @@ type Role struct {
 	Position int
 	// AwaitsAll is the last position that must be done on all hosts before the step runs.
 	AwaitsAll int
+	// NotifiedFrom is the first position that notifies a handler.
+	NotifiedFrom int
 	// RunsHandler is set for a handler that is going to run. EndsCircuit is set for a wait_for that only other waits follow.
 	RunsHandler, RunsOnce, EndsCircuit bool
 }
@@ -180,7 +182,9 @@ func describe(c *language.Circuit) (Circuit, map[string]Role) {
 		roles[c.Address(step)] = Role{Position: i + 1, AwaitsAll: c.AwaitsEverywhere(i), RunsOnce: step.RunOnce, EndsCircuit: endsCircuit}
 	}
 	for _, h := range c.Handlers {
-		roles[c.HandlerAddress(h)] = Role{RunsHandler: true}
+		notifiers := c.Notifiers(h.Name)
+		first := slices.IndexFunc(c.Steps, func(s *language.Step) bool { return slices.Contains(notifiers, s) })
+		roles[c.HandlerAddress(h)] = Role{RunsHandler: true, NotifiedFrom: first + 1}
 	}
 	return Circuit{Name: c.Name, Rollout: c.Rollout, Hosts: map[string]bool{}}, roles
 }

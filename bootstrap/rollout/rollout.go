@@ -445,14 +445,13 @@ func (o *Rollout) stepFailure(ctx context.Context, c proposal.Change, silent map
 	if silent[o.approved.Hosts[c.Host].Address] {
 		return noAnswer()
 	}
-	what := c.Address
-	circuit := o.approved.Circuits[c.Component].Name
-	if _, name, _ := strings.Cut(c.Resource, "__"); c.Role.RunsHandler {
-		what = fmt.Sprintf("handler %q of circuit %s", name, circuit)
-	} else if c.Role.Position > 0 {
-		what = fmt.Sprintf("step %q of circuit %s", name, circuit)
+	v := tfhosts.Verdict{Status: tfhosts.StepFailed, Message: o.nameOf(c) + "; its error is above"}
+	for _, h := range o.Progress.Open(o.approved.Pending()) {
+		if h.Part() == c.Part() && h.RunsHandler() && h.Role.NotifiedFrom < c.Role.Position {
+			v.Hint = v.Hint.Advise(o.nameOf(h)+" is still due; if the step needs it, run it first", commandOfHandler(h))
+		}
 	}
-	return tfhosts.Verdict{Status: tfhosts.StepFailed, Message: what + "; its error is above"}
+	return v
 }
 
 func noAnswer() tfhosts.Verdict {
@@ -555,6 +554,11 @@ func (o *Rollout) EndPartialPlans(ctx context.Context) error {
 // AddVerdicts adds the hosts of circuits to the report. Unless this is the end of the run, it leaves out those that have not started.
 func (o *Rollout) AddVerdicts(isEnd bool) {
 	verdicts, settled := o.Progress.Judge()
+	for _, c := range o.approved.Of(proposal.Step) {
+		if count := verdicts[c.Host].Steps; count != nil && c.Action != "" && o.cfg.Steps.Verifier.HasNotRun(conditionOf(c)) {
+			count.NotRun++
+		}
+	}
 	for _, name := range tfhosts.SortedNames(verdicts) {
 		v := verdicts[name]
 		if !slices.Contains(o.cfg.Report.Skipped, name) && (isEnd || v.Status != tfhosts.NotStarted) {

@@ -1,7 +1,9 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"reflect"
 	"slices"
 	"strings"
@@ -18,12 +20,12 @@ import (
 
 // stageOfSteps returns what is different for the provider in a stage:
 //
-//   - The waits at the end of a circuit move behind its handlers: in batches, and if they were met before but are not now.
-//     Otherwise, a version that never gets ready would also keep its successor from being started.
+//   - The waits at the end of a circuit move behind its handlers: in batches, and if they existed before. Otherwise, they would wait
+//     for the old version. A new wait stays in its place, because the first run of a handler may need it.
 //   - Independent hosts do not wait for one that has not answered, unless the plan may start it.
-//   - A stage that changes all its hosts at once does not wait for a service that a later stage is going to repair.
+//   - A stage that changes all its hosts at once does not check a circuit that a later stage is going to repair.
 func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
-	config := provider.Stage{GiveUp: map[string]bool{}}
+	config := provider.Stage{GiveUp: map[string]bool{}, Postponed: map[string]bool{}, Later: map[string]bool{}}
 	open := o.Progress.Open(st.Changes)
 	changesOthers := slices.ContainsFunc(o.approved.Pending(), func(c proposal.Change) bool { return !c.Part().HasSteps() })
 	inStage := map[proposal.Part]bool{}
@@ -37,20 +39,61 @@ func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
 	for _, c := range proposal.Where(open, proposal.Change.RunsHandler) {
 		hasHandler[c.Part()] = true
 	}
+	existed := map[[2]string]bool{} // by step and host, because the items of a for_each can change with a release
+	for _, c := range o.approved.Changes {
+		if c.Before != nil && (c.Action != "replace" || c.Before["satisfied"] == false) { // a new machine replaces it
+			existed[[2]string{c.ResourceAddress(), c.Host}] = true
+		}
+	}
 	for _, c := range open {
-		if c.Role.EndsCircuit && hasHandler[c.Part()] && (st.ChecksHealth || c.Before["satisfied"] == false) {
-			config.Postponed = append(config.Postponed, c.After)
+		if c.Role.EndsCircuit && hasHandler[c.Part()] && (st.ChecksHealth || existed[[2]string{c.ResourceAddress(), c.Host}]) {
+			config.Postponed[conditionOf(c)] = true
 		}
 	}
 	isOnly := !slices.ContainsFunc(o.stages, func(other schedule.Stage) bool {
 		return other.Series == st.Series && other.Title != st.Title && !other.IsAhead
 	})
+	changesLater := map[proposal.Part]bool{}
 	for _, c := range o.Progress.Open(o.approved.Pending()) {
-		if isOnly && fleet.IsWait(c.Change) && !inStage[c.Part()] {
-			config.Later = append(config.Later, c.After)
+		changesLater[c.Part()] = isOnly && !inStage[c.Part()]
+	}
+	for _, c := range o.approved.Changes {
+		if changesLater[c.Part()] {
+			config.Later[conditionOf(c)] = true
 		}
 	}
 	return config
+}
+
+func conditionOf(c proposal.Change) string { return provider.ConditionOf(fleet.NewStep(c.Change)) }
+
+// nameOf returns the name of a step or a handler in messages.
+func (o *Rollout) nameOf(c proposal.Change) string {
+	_, name, _ := strings.Cut(c.Resource, "__")
+	switch circuit := o.approved.Circuits[c.Component].Name; {
+	case c.Role.RunsHandler:
+		return fmt.Sprintf("handler %q of circuit %s", name, circuit)
+	case c.Role.Position > 0:
+		return fmt.Sprintf("step %q of circuit %s", name, circuit)
+	}
+	return c.Address
+}
+
+// commandOfHandler returns the command with which a person does what a handler would do.
+func commandOfHandler(h proposal.Change) tfhosts.Command {
+	action, _ := h.After["action"].(string)
+	unit, _ := h.After["name"].(string)
+	if unit == "" || h.Secret["name"] == true {
+		unit = "UNIT"
+	}
+	words := []string{cmp.Or(action, "restart"), unit}
+	switch action {
+	case "daemon-reload":
+		words = words[:1]
+	case "reload", "try-reload":
+		words[0] += "-or-restart"
+	}
+	return tfhosts.Cmd("exec", append([]string{"--sudo", "--on", h.Host, "--", "systemctl"}, words...)...)
 }
 
 // verify ends the graph of a stage, whose applies have returned failure. It confirms the logins, and checks the hosts that are complete.
@@ -82,7 +125,12 @@ func (o *Rollout) verify(ctx context.Context, st schedule.Stage, started time.Ti
 		return failure
 	}
 
-	checks := provider.Checks{Except: unfinished, Waits: map[string]bool{}, Extra: o.cfg.HealthCheck}
+	checks := provider.Checks{Except: unfinished, Waits: map[string]bool{}, Extra: o.cfg.HealthCheck, Names: map[string]string{}}
+	for _, c := range p.Changes {
+		if fleet.IsOfType(c.Change, "command") && slices.Contains(st.Hosts, c.Host) {
+			checks.Names[conditionOf(c)] = o.nameOf(c)
+		}
+	}
 	restarted := proposal.HostsOf(proposal.Where(p.Changes, proposal.Change.RunsHandler))
 	blamed := o.Progress.Blamed()
 	for _, name := range st.Hosts {

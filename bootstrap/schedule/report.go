@@ -332,8 +332,6 @@ func hostsError(verdicts map[string]tfhosts.Verdict, inLockstep bool) error {
 	case len(parts) == 1:
 	case slices.ContainsFunc(failed, func(name string) bool { return verdicts[name].Status == tfhosts.Unreachable }):
 		hint += "; to continue without the hosts that do not answer, add --skip-unreachable"
-	case inLockstep:
-		hint += "; to let the other hosts finish now, add --strategy per_host"
 	}
 	return tfhosts.WithExit(code, hint, errors.New(strings.Join(parts, "; ")))
 }
@@ -359,8 +357,15 @@ func (r *Report) Summary() string {
 	if left > 0 {
 		done = append(done, english.Plural(left, "node", "")+" removed from the state")
 	}
-	if steps > 0 {
-		done = append(done, english.Plural(steps, "step", "")+" applied")
+	notRun := 0
+	for _, v := range r.Hosts {
+		notRun += v.Steps.NotRun
+	}
+	if steps > notRun {
+		done = append(done, english.Plural(steps-notRun, "step", "")+" applied")
+	}
+	if notRun > 0 {
+		done = append(done, english.Plural(notRun, "command", "")+" not run, because the condition was met")
 	}
 	removed -= r.LeftOnHosts
 	if removed > 0 {

@@ -143,6 +143,7 @@ func (w *Dir) writeCircuits(ctx context.Context, g Graph, upgrade bool) (err err
 		t.Options.Source = provider.Source
 	}
 	t.Options.MayLackFiles = g.MayLackFiles
+	w.state = g.State
 	t.Instances = instancesIn(g.State)
 	if err := t.Write(w.circuits); err != nil {
 		return err

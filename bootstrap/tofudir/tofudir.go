@@ -65,6 +65,8 @@ type Dir struct {
 	tree     *module.Tree
 	overlay  *overlay // nil without a root module
 
+	// state is Graph.State.
+	state []byte
 	// pulled is the decrypted form of the state pulledFrom.
 	pulledFrom, pulled []byte
 

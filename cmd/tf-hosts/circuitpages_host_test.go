@@ -111,7 +111,7 @@ func TestSlowCircuitPages(t *testing.T) {
 	}
 	fleet := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{
 		host("web1", fleettest.Nginx), host("web2", fleettest.Nginx), host("base", fleettest.UFW),
-		host("kernel", fleettest.Plain), host("app", fleettest.Plain), host("ns1", fleettest.Plain), host("motd", fleettest.Plain),
+		host("kernel", fleettest.Plain), host("ns1", fleettest.Plain), host("motd", fleettest.Plain),
 	}})
 	shell := func(t *testing.T, name, script string, args ...string) string {
 		t.Helper()
@@ -154,20 +154,17 @@ chmod 755 /usr/sbin/update-grub`)
 		}
 	})
 
-	t.Run("app-secret", func(t *testing.T) {
+	t.Run("app-with-database", func(t *testing.T) {
 		t.Parallel()
-		r := newRig(t, fleet)
-		r.writeFile("token", "the-first-token")
-		r.writeFile("token.new", "the-second-token")
-		r.follow(t, "circuit-recipes.md#Run an app with a secret", fleet.Host("app"))
-		if got, want := shell(t, "app", "cat /run/app/token; stat -c '%a %U' /etc/app.token"), shell(t, "app", "printf the-second-token | sha256sum")+"\n600 app"; got != want {
-			t.Errorf("the app has %q, want %q", got, want)
-		}
-		if n := shell(t, "app", "journalctl --quiet -u app -o cat | grep -c '^Started '"); n != "2" {
-			t.Errorf("the app was started %s times, want once for each secret", n)
-		}
+		own := fleettest.New(t, fleettest.Config{Hosts: []fleettest.HostConfig{
+			host("db1", fleettest.WebApp), host("app1", fleettest.WebApp), host("app2", fleettest.WebApp),
+		}})
+		r := newRig(t, own)
+		r.writeFile("password", "the-first-token")
+		r.writeFile("password.new", "it's the-second-token")
+		r.follow(t, "circuit-recipes.md#Run an app with its database", own.Hosts...)
 		// No file that the runs left behind contains a secret.
-		for _, name := range []string{"token", "token.new"} {
+		for _, name := range []string{"password", "password.new"} {
 			if err := os.Remove(filepath.Join(r.dir, name)); err != nil {
 				t.Fatal(err)
 			}

@@ -103,7 +103,7 @@ func (o *planningOptions) addFlags(c *cobra.Command, afterList string) {
 	c.Flags().StringVar((*string)(&o.rollout.BatchSize), "batch-size", "", "change only `N` hosts at a time, or a percentage such as 20%")
 	c.Flags().StringVar((*string)(&o.rollout.MaxFailures), "max-failures", "", "accept `N` failed hosts; by default, no further node, wave or batch begins after the first")
 	c.Flags().StringVar(&o.rollout.Strategy, "strategy", "", "with the `NAME` per_host, the other hosts of a circuit finish when one fails; with lockstep, they stop")
-	c.Flags().StringVar(&o.healthCheck, "health-check", "", "after the handlers, wait on each host of a circuit until `CHECK` succeeds: a command, or a URL")
+	c.Flags().StringVar(&o.healthCheck, "health-check", "", "after the handlers, wait on each host of a circuit until `CHECK` succeeds: a command, or a URL; it checks no node")
 	c.Flags().DurationVar(&o.healthTimeout, "health-timeout", 0, "wait this `DURATION` for --health-check (default 5m)")
 }
 

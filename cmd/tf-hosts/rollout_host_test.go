@@ -279,6 +279,29 @@ func TestSlowBadVersionWithoutBatches(t *testing.T) {
 	wantText(r.want(someFailed, "apply", "--batch-size", "1").stderr, "--skip-unreachable")
 }
 
+// The step role needs what only the handler makes, and the last wait changes with each version.
+func TestSlowStepsThatNeedTheirHandler(t *testing.T) {
+	r := newRolloutRig(t, 0, "db")
+	apply := func(version string, code int, texts ...string) {
+		t.Helper()
+		const isUp = `"tail -n 1 /srv/starts | grep -v bad"`
+		r.app(version, "step \"role\" {\ncommand {\ncommand = "+isUp+"\nunless = "+isUp+"\nstdin_wo = \""+version+"\"\n}\n}\n"+
+			"step \"ready\" {\nwait_for {\npath = \"/srv/starts\"\ncontains = \""+version+"\"\ntimeout = \"20s\"\n}\n}\n")
+		out := r.want(code, "apply").stderr
+		for _, text := range texts {
+			if !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
+				t.Errorf("%s is missing in:\n%s", text, out)
+			}
+		}
+	}
+	apply("0", 0, "(1 not run)")
+	apply("bad", tfhosts.ExitFailed, "the new secret is not used", "has not run", `the condition of step "role" of circuit app is no longer met`)
+	const restart = "exec --sudo --on db -- systemctl restart app"
+	apply("2", tfhosts.ExitFailed, `handler "restart" of circuit app is still due`, restart)
+	r.want(0, strings.Fields(restart)...)
+	apply("2", 0)
+}
+
 // The hosts of circuits are selected, skipped and put into waves and batches like nodes. The circuit app depends on db.
 func TestSlowOneSetOfHosts(t *testing.T) {
 	r := newRolloutRig(t, 0, "web1", "web2", "zdb")

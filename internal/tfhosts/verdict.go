@@ -69,6 +69,8 @@ type StepCount struct {
 	StepsDone    int `json:"steps_done"`
 	Handlers     int `json:"handlers"`
 	HandlersDone int `json:"handlers_done"`
+	// NotRun counts the commands among the done steps that have not run, because their conditions were met.
+	NotRun int `json:"not_run,omitempty"`
 }
 
 // Add counts a step or a handler.

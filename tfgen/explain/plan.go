@@ -44,11 +44,8 @@ func Plan(modules []tfgen.Module, planned *tofu.Planned, prefix string, everyHos
 	inCircuits := map[string]bool{}
 	for _, m := range modules {
 		for _, c := range m.Program.Circuits {
-			for _, s := range c.Steps {
-				inCircuits[m.Address+" "+c.Address(s)] = true
-			}
-			for _, h := range c.Handlers {
-				inCircuits[m.Address+" "+c.HandlerAddress(h)] = true
+			for _, address := range c.Addresses() {
+				inCircuits[m.Address+" "+address] = true
 			}
 		}
 		for _, address := range slices.Sorted(maps.Keys(instances)) {
@@ -198,6 +195,9 @@ func (p plan) step(s *language.Step, c tofu.Change) text {
 	case p.drifted[c.Address]:
 		notes = append(notes, "changed on the host since the last apply")
 	}
+	if s.Module.Name == "command" && c.Unknown["revision"] == true {
+		notes = append(notes, whetherItRuns(c)...)
+	}
 	if c.Action == "create" && c.After["state"] == "absent" {
 		notes = append(notes, "absent")
 	} else if c.Action == "create" && c.After["exclusive"] == true {
@@ -216,6 +216,29 @@ func (p plan) step(s *language.Step, c tofu.Change) text {
 		out = append(out, attributes(c, s.Module)...)
 	}
 	return append(out, overwritten(c)...)
+}
+
+// whetherItRuns returns the notes for a changed command that its conditions may keep from running. A plan checks only the stored ones.
+func whetherItRuns(c tofu.Change) []string {
+	isSet := func(name string) bool { return c.After[name] != nil || c.Unknown[name] == true }
+	differs := func(name string) bool {
+		return c.Unknown[name] == true || !reflect.DeepEqual(c.Before[name], c.After[name])
+	}
+	conditions := []string{"creates", "removes", "unless"}
+	const isMet = "does not run, because its condition is met"
+	switch {
+	case !slices.ContainsFunc(conditions, isSet):
+		return nil
+	case slices.ContainsFunc(append(conditions, "environment", "working_dir", "run_as", "id", "skipped"), differs):
+		return []string{"does not run if its condition is met"}
+	case c.Before["satisfied"] != true:
+		return nil
+	case differs("stdin_hmac"):
+		return []string{isMet, "the new secret is not used"}
+	case differs("triggers"):
+		return []string{isMet, "the new triggers are not used"}
+	}
+	return []string{isMet}
 }
 
 // finding describes what a plan has found on the host of a new step.

@@ -273,3 +273,25 @@ func TestChangeOfALongValue(t *testing.T) {
 		t.Errorf("got %s", got)
 	}
 }
+
+func TestWhetherACommandRuns(t *testing.T) {
+	type values = map[string]any
+	const isMet = "does not run, because its condition is met"
+	met := values{"unless": "a", "satisfied": true}
+	for _, row := range []struct {
+		before, after, unknown values
+		want                   string
+	}{
+		{values{"satisfied": true}, values{"triggers": 2}, nil, ""},
+		{nil, values{"creates": "/a"}, nil, "does not run if its condition is met"},
+		{met, values{"unless": "b"}, nil, "does not run if its condition is met"},
+		{values{"unless": "a", "satisfied": false}, met, nil, ""},
+		{met, values{"unless": "a", "command": "new"}, nil, isMet},
+		{met, met, values{"stdin_hmac": true}, isMet + "; the new secret is not used"},
+		{met, values{"unless": "a", "triggers": 2}, nil, isMet + "; the new triggers are not used"},
+	} {
+		if got := strings.Join(whetherItRuns(tofu.Change{Before: row.before, After: row.after, Unknown: row.unknown}), "; "); got != row.want {
+			t.Errorf("%v: %q", row, got)
+		}
+	}
+}

@@ -327,8 +327,8 @@ func (p *checker) checkOrder(c *Circuit) {
 
 // resolve returns the step that a dependency names, and its circuit.
 func (p *checker) resolve(c *Circuit, d Dependency) (*Step, *Circuit) {
-	if d.Step == "" {
-		return nil, nil
+	if d.Step == "" && d.Circuit == c.Name {
+		p.at(d.Value.Range, "to run a step after the handlers, move it to a circuit of its own", "a step cannot wait for its own circuit")
 	}
 	if d.Circuit != "" {
 		if c = p.program.Circuit(d.Circuit); c == nil {
@@ -339,6 +339,9 @@ func (p *checker) resolve(c *Circuit, d Dependency) (*Step, *Circuit) {
 			p.at(d.Value.Range, near(d.Circuit, names), "there is no circuit %q", d.Circuit)
 			return nil, nil
 		}
+	}
+	if d.Step == "" {
+		return nil, nil
 	}
 	s := c.Step(d.Step)
 	if s == nil {

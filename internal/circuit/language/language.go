@@ -297,11 +297,35 @@ func (c *Circuit) HandlerAddress(h *Handler) string {
 // ResourceName returns the name of the OpenTofu resource for a step or handler (spec 001).
 func ResourceName(circuit, name string) string { return circuit + "__" + name }
 
-// Dependency is an entry of depends_on: a step or another address.
+// Dependency is an entry of depends_on: a step, a circuit or another address.
 type Dependency struct {
-	// Circuit and Step are the names if it is a step. Circuit is empty if the step is in the same circuit.
+	// Circuit and Step are the names if it is a step. Circuit is empty if the step is in the same circuit. Step is empty for a
+	// whole circuit, with its handlers.
 	Circuit, Step string
 	Value         Expr
+}
+
+// IsAwaited reports whether a step depends on a whole circuit.
+func (p *Program) IsAwaited(circuit string) bool {
+	for _, c := range p.Circuits {
+		for _, s := range c.Steps {
+			if slices.ContainsFunc(s.DependsOn, func(d Dependency) bool { return d.Circuit == circuit && d.Step == "" }) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// Addresses returns the resources of all steps and handlers.
+func (c *Circuit) Addresses() (all []string) {
+	for _, s := range c.Steps {
+		all = append(all, c.Address(s))
+	}
+	for _, h := range c.Handlers {
+		all = append(all, c.HandlerAddress(h))
+	}
+	return all
 }
 
 // Name is a name with its position.

@@ -35,14 +35,11 @@ func (p *parser) rollout(f *File, c *Circuit, attributes hclsyntax.Attributes) {
 		return
 	}
 	if a := attributes["batch_size"]; a != nil {
-		once := find(c.Steps, func(s *Step) bool { return s.RunOnce })
 		switch err := r.BatchSize.Check(1); {
 		case err != nil:
 			p.problem(a.Expr.Range(), `batch_size = "20%"`, "batch_size %v", err)
 		case r.Strategy != tfhosts.PerHost:
 			p.problem(a.NameRange, `add strategy = "per_host"`, "batch_size needs independent hosts")
-		case once != nil:
-			p.problem(a.NameRange, "move the step to a circuit of its own, and depend on it", "batch_size cannot be combined with run_once, which step %q has", once.Name)
 		}
 	}
 	if a := attributes["max_failures"]; a != nil {

@@ -246,7 +246,7 @@ func (p *parser) forEach(f *File, s *Step, e hclsyntax.Expression) {
 	}
 }
 
-// dependsOn reads [step.packages, circuit.db.step.schema, terraform_data.x].
+// dependsOn reads [step.packages, circuit.db, circuit.db.step.schema, terraform_data.x].
 func (p *parser) dependsOn(f *File, e hclsyntax.Expression) []Dependency {
 	tuple, ok := e.(*hclsyntax.TupleConsExpr)
 	if !ok {
@@ -270,11 +270,15 @@ func (p *parser) dependsOn(f *File, e hclsyntax.Expression) []Dependency {
 			}
 			d.Step = ref[1]
 		case "circuit":
-			if len(ref) != 4 || len(t) != 4 || ref[2] != "step" {
-				p.problem(item.Range(), "circuit.NAME.step.NAME", "must be a step of a circuit")
+			switch {
+			case len(ref) == 2 && len(t) == 2:
+				d.Circuit = ref[1]
+			case len(ref) == 4 && len(t) == 4 && ref[2] == "step":
+				d.Circuit, d.Step = ref[1], ref[3]
+			default:
+				p.problem(item.Range(), "circuit.NAME waits for its steps and handlers, and circuit.NAME.step.NAME for one step", "must be a circuit, or a step of one")
 				continue
 			}
-			d.Circuit, d.Step = ref[1], ref[3]
 		}
 		all = append(all, d)
 	}

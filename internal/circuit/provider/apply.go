@@ -100,6 +100,13 @@ func (r *resource) converge(ctx context.Context, config, planned, state object, 
 		diags.fail(at.title(), err.Error())
 		return result, touched && !errors.Is(err, steps.ErrLockedOut), diags
 	}
+	if at.step.IsConditional() {
+		r.hosts.Verifier.ran.Store(at.condition(), res.Began)
+		if !res.Began && at.step.Triggered && !state.is(attrSkipped, true) {
+			diags.warn(at.title()+" has not run, so its new secret or triggers were not used",
+				"Its condition is met. To run a command for each new secret or trigger, put it into a step without creates, removes and unless.")
+		}
+	}
 	for _, name := range result.unread(res.After) {
 		diags.warn(fmt.Sprintf("%s: %s cannot be read", at.title(), name), "The value was set, but tf-hosts cannot read it back, so it cannot detect drift.")
 	}

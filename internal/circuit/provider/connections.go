@@ -138,7 +138,7 @@ func (c *Connections) noteRetries(address string, limit time.Duration, err error
 	if limit%time.Minute == 0 {
 		upTo = english.Plural(int(limit/time.Minute), "minute", "")
 	}
-	tfhosts.Events(c.cfg.Events).Notice(fmt.Sprintf("%s %s (%s); retrying for up to %s. Press Ctrl-C to stop.", address, what, why, upTo))
+	tfhosts.Events(c.cfg.Events).Notice(fmt.Sprintf("%s %s (%s); retrying for up to %s. To go on without it, press Ctrl-C and add --skip-unreachable.", address, what, why, upTo))
 }
 
 // pool returns the pool for an OpenSSH configuration file. Without such a file, only known_hosts is read. The caller

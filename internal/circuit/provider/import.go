@@ -92,6 +92,8 @@ func (r *resource) adopt(state object, s *steps.Step, reading steps.Reading) {
 		}
 		switch {
 		case a.WriteOnly:
+		case a.Name == "mode" && config != nil && r.kind.Defaults(config)[a.Name] == nil: // the step leaves it as it is
+			state[a.Name] = wireValue(nil, a.Type)
 		case readable && config.Has(a.Name) && a.Same(configured, read): // in whatever form it is written
 			state[a.Name] = wireValue(configured, a.Type)
 		case readable && (set || a.Computed || a.Default != nil || a.Name == attrContent && config == nil):

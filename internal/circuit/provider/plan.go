@@ -31,7 +31,7 @@ func (r *resource) plan(config, proposed, state object) (planned object, replace
 		return nil, nil, diags
 	}
 	if r.losesSecret(config, state) {
-		diags.fail(attrSecret+" is not set", "But the file contains a secret. Perhaps a variable has no value. Without content_wo, the file would get the default mode, and everybody could read the secret. "+
+		diags.fail(attrSecret+" is not set", "But the file contains a secret. Perhaps a variable has no value. Without content_wo, the state would get the hash of the secret. "+
 			"Set content_wo, content or source. To manage only the mode and owner of the file from now on, remove the step, apply, and add it again.", attrSecret)
 		return nil, nil, diags
 	}

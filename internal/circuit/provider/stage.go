@@ -4,6 +4,7 @@ import (
 	"context"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -40,9 +41,8 @@ type Stage struct {
 	LostHosts map[string]bool
 	// GiveUp has the machines that get only one attempt to connect, unless their ssh block has a timeout.
 	GiveUp map[string]bool
-	// Postponed has the attributes of wait_for steps, as in the JSON of a plan. They succeed at once, and Verify waits instead.
-	// For those in Later, Verify does not wait.
-	Postponed, Later []map[string]any
+	// Postponed has wait_for steps, by ConditionOf. They succeed at once, and Verify waits instead. It leaves out the waits and commands in Later.
+	Postponed, Later map[string]bool
 	// Serial is the order of the serial steps. Each queue has the attributes of the instances of one step. An instance waits for the
 	// earlier ones, so the parallelism of OpenTofu must be at least the number of all instances.
 	Serial [][]map[string]any
@@ -54,10 +54,9 @@ type Stage struct {
 type stage struct {
 	tofuDir atomic.Pointer[string]
 
-	mu               sync.Mutex
-	current          Stage
-	postponed, later map[string]bool // by instance.condition
-	planned          map[string]bool // the hosts of new steps; "" stands for an unknown login
+	mu      sync.Mutex
+	current Stage
+	planned map[string]bool // the hosts of new steps; "" stands for an unknown login
 }
 
 // SetStage replaces the last Stage. Call it while no command of OpenTofu runs.
@@ -65,7 +64,7 @@ func (h *Runtime) SetStage(s Stage) {
 	h.order.set(s.Serial, s.AtOnce)
 	h.stage.mu.Lock()
 	defer h.stage.mu.Unlock()
-	h.stage.current, h.stage.postponed, h.stage.later = s, conditionsOf(s.Postponed), conditionsOf(s.Later)
+	h.stage.current = s
 	h.stage.planned = machinesOf(s.Created)
 }
 
@@ -94,18 +93,18 @@ func (s *stage) isLeftOut(l login) bool {
 // maySkip reports whether a plan continues without a host that it cannot use.
 func (s *stage) maySkip(l login) bool { return s.get().SkipsUnreachable || s.isLeftOut(l) }
 
-func conditionsOf(waits []map[string]any) map[string]bool {
-	all := map[string]bool{}
-	for _, attributes := range waits {
-		all[instance{jsonLogin(attributes[attrSSH]), waitFor().New(jsonValues(attributes, waitFor()))}.condition()] = true
+// ConditionOf identifies a wait_for step or a command of a plan, because OpenTofu tells a provider no addresses. It returns "" for other resources.
+func ConditionOf(s NewStep) string {
+	name := strings.TrimPrefix(s.Type, steps.ResourcePrefix)
+	if name != "wait_for" && name != "command" {
+		return ""
 	}
-	return all
+	kind, _ := steps.Lookup(name) // both exist
+	return instance{jsonLogin(s.Attributes[attrSSH]), kind.New(jsonValues(s.Attributes, kind))}.condition()
 }
 
-func (s *stage) comesLater(wait instance) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.later[wait.condition()] && !s.postponed[wait.condition()]
+func (s *stage) comesLater(at instance) bool {
+	return at.step.Type.Acts && s.get().Later[at.condition()] && !s.isPostponed(at)
 }
 
 func (s *stage) givesUp(l login) bool {
@@ -113,9 +112,7 @@ func (s *stage) givesUp(l login) bool {
 }
 
 func (s *stage) isPostponed(at instance) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return at.step.Type.Name == "wait_for" && s.postponed[at.condition()]
+	return at.step.Type.Name == "wait_for" && s.get().Postponed[at.condition()]
 }
 
 // converge runs a step, unless it is a wait that is postponed.

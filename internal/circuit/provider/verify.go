@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/dustin/go-humanize/english"
@@ -27,6 +28,7 @@ type Verifier struct {
 	waits      sync.Map // by machine and condition: the instance of a wait_for step
 	changed    sync.Map // by machine: a login of the configuration, if a step has changed it
 	applied    sync.Map // by settledKey: the instance of a step that has changed its host, until Verify
+	ran        sync.Map // by condition: whether the apply of a conditional command has run it
 	disturbed  sync.Map // by the address of a host: a step may have changed the targets of later ones
 }
 
@@ -36,17 +38,18 @@ func (r *resource) settledKey(o object, p private) string {
 
 // settle records a step for Verify, unless it will change, or leaves nothing that must last.
 func (r *resource) settle(config, o object, p private) {
-	if r.kind.Acts || o.isUnknown(attrRevision) || !o.is(attrSkipped, false) || !config.value(r.wire).IsWhollyKnown() {
+	if o.isUnknown(attrRevision) || !o.is(attrSkipped, false) || !config.value(r.wire).IsWhollyKnown() {
 		return
 	}
 	at, err := r.configuredInstance(config, o, nil, p.receipt)
-	if err != nil {
-		return // the plan or the apply has reported it
+	if err != nil || r.kind.Acts && !at.step.IsConditional() { // the plan or the apply has reported the error
+		return
 	}
 	// A plan does not compare passwords with the host, and new package lists undo nothing.
 	maps.DeleteFunc(at.step.Args, func(name string, value any) bool {
 		a, _ := r.kind.Attribute(name)
-		return a.WriteOnly && name != attrSecret || name == "state" && value == "latest"
+		isPassword := a.WriteOnly && name != attrSecret && !r.kind.Acts
+		return isPassword || name == "state" && value == "latest"
 	})
 	r.hosts.Verifier.steps.Store(r.settledKey(o, p), at)
 }
@@ -63,7 +66,13 @@ func (r *resource) noteWait(config, o, before object) {
 	}
 }
 
-// condition identifies what a wait_for step waits for.
+// HasNotRun reports whether a command was applied without a run, because its conditions were met. condition is from ConditionOf.
+func (vf *Verifier) HasNotRun(condition string) bool {
+	ran, _ := vf.ran.Load(condition)
+	return ran == false
+}
+
+// condition is ConditionOf for an instance.
 func (i instance) condition() string { return i.login.endpoint() + " " + i.step.Condition() }
 
 // notePlanned records a step that a plan leaves as it is. Without a refresh, it may have drifted long before.
@@ -114,6 +123,8 @@ type Checks struct {
 	Waits map[string]bool
 	// Extra has the arguments of one more wait_for step for all hosts, or is nil.
 	Extra steps.Values
+	// Names has the names of commands in errors, by ConditionOf.
+	Names map[string]string
 }
 
 // Verify reads the steps of all changed hosts once more, in one round trip for each login, because a later step can undo
@@ -130,7 +141,7 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 	waits, others, applied := byMachine(&vf.waits), byMachine(&vf.steps), byMachine(&vf.applied)
 	vf.applied.Clear()
 	maps.DeleteFunc(waits, func(machine string, _ []instance) bool { return !c.Waits[machine] && !c.Waits[""] })
-	failed := eachMachine(logins, func(machine string, l login) (v tfhosts.Verdict) {
+	failed := eachMachine(logins, func(machine string, l login) tfhosts.Verdict {
 		all := slices.DeleteFunc(waits[machine], vf.stage.comesLater)
 		if c.Extra != nil {
 			all = append(slices.Clip(all), instance{l, waitFor().New(c.Extra)})
@@ -140,11 +151,7 @@ func (vf *Verifier) Verify(ctx context.Context, c Checks) map[string]tfhosts.Ver
 				return tfhosts.Verdict{Message: "the health check failed: " + err.Error()}
 			}
 		}
-		if err := vf.verify(ctx, others[machine], applied[machine]); err != nil {
-			v.Message = err.Error()
-			v.Hint = tfhosts.Say("if a later step undoes an earlier one, let only one of them manage it, as a git step does without force; or change their order; then apply again")
-		}
-		return v
+		return vf.verify(ctx, slices.DeleteFunc(others[machine], vf.stage.comesLater), applied[machine], c.Names)
 	})
 	hosts := slices.DeleteFunc(vf.conns.all(), func(one *host) bool { return failed[one.login.endpoint()].Status == "" })
 	endEntries(ctx, hosts, nil, slices.Collect(maps.Values(failed)))
@@ -241,24 +248,33 @@ func blame(undone *steps.Step, applied []instance) string {
 	return ""
 }
 
-// verify reads steps of one machine, and returns an error for each that is not as wanted. applied are the steps that have changed it.
-func (vf *Verifier) verify(ctx context.Context, instances, applied []instance) (failure error) {
+// verify reads steps of one machine. Its verdict has a line for each that is not as wanted. applied are the steps that have changed the machine.
+func (vf *Verifier) verify(ctx context.Context, instances, applied []instance, names map[string]string) (v tfhosts.Verdict) {
 	byLogin := map[*host][]*steps.Step{}
 	for _, at := range instances {
 		one := vf.conns.host(at.login)
 		byLogin[one] = append(byLogin[one], at.step)
 	}
+	var unmet, undone []string
 	for one, all := range byLogin {
 		if err := one.Prefetch(ctx, all); err != nil {
-			return err
+			return tfhosts.Verdict{Message: err.Error()}
 		}
 		for _, s := range all {
-			if _, err := one.Verify(ctx, s); err != nil {
-				failure = errors.Join(failure, fmt.Errorf("checking %s at the end of the apply: %w%s", instance{one.login, s}.title(), err, blame(s, applied)))
+			at := instance{one.login, s}
+			if _, err := one.Verify(ctx, s); errors.Is(err, steps.ErrUnverified) && s.IsConditional() {
+				unmet = append(unmet, "the condition of "+cmp.Or(names[at.condition()], "a command")+" is no longer met at the end of the apply")
+			} else if err != nil {
+				undone = append(undone, fmt.Sprintf("checking %s at the end of the apply: %v%s", at.title(), err, blame(s, applied)))
 			}
 		}
 	}
-	return failure
+	v.Message = strings.Join(tfhosts.Sorted(slices.Concat(unmet, undone)), "\n")
+	v.Hint = tfhosts.Say("a service that it needs may have failed, or a later step may have undone the command; fix that, and apply again")
+	if len(undone) > 0 {
+		v.Hint = tfhosts.Say("if a later step undoes an earlier one, let only one of them manage it, as a git step does without force; or change their order; then apply again")
+	}
+	return v
 }
 
 // Adopt writes the missing receipts of configured steps that a plan has found as wanted: after an import, or if the host

@@ -313,13 +313,6 @@ func checkAtMostOne(args Values, errs *ArgumentErrors, names ...string) {
 	}
 }
 
-// noModeIfAbsent removes the default mode of a target that should not exist.
-func noModeIfAbsent(configured, args Values) {
-	if configured["mode"] == nil && args.IsAbsent() {
-		delete(args, "mode")
-	}
-}
-
 // ownerAttribute returns the argument owner or group of what is at a path.
 func ownerAttribute(name string) Attribute {
 	return Attribute{Name: name, Type: String, check: checkAccount, Doc: strings.ToUpper(name[:1]) + name[1:] + ", by name or ID. If it is not set, the " + name + " stays as it is."}

@@ -128,7 +128,7 @@ func NewPass(program *language.Program, host string) (*Pass, error) {
 	l := &loader{
 		program: program, host: host, pass: &Pass{},
 		names: map[*language.Circuit]map[string]any{}, ofCircuit: map[*language.Circuit][]int{}, ofStep: map[*language.Step][]int{},
-		hosts: map[*language.Circuit][]string{}, before: map[*language.Step][]int{},
+		hosts: map[*language.Circuit][]string{}, before: map[*language.Step][]int{}, whole: map[*language.Circuit][]int{},
 	}
 	for _, f := range program.Files {
 		for _, item := range f.Items {
@@ -141,23 +141,7 @@ func NewPass(program *language.Program, host string) (*Pass, error) {
 		l.names[c] = l.hostNames(c)
 	}
 	for _, c := range program.Circuits {
-		for _, probe := range c.Probes {
-			l.problem(probe.Range, "probe %q needs OpenTofu", probe.Name)
-		}
-		for i := range c.Steps {
-			l.addStep(c, i)
-		}
-		steps := slices.Clip(l.ofCircuit[c])
-		for _, h := range c.Handlers {
-			if !l.holds("when", h.When, l.names[c]) {
-				continue
-			}
-			var notifiers []int
-			for _, s := range c.Notifiers(h.Name) {
-				notifiers = append(notifiers, l.ofStep[s]...)
-			}
-			l.add(c.Name+"."+h.Name, h.Range, h.Module, h.Args, l.names[c], steps, notifiers)
-		}
+		l.addCircuit(c)
 	}
 	l.checkClaims()
 	if len(l.problems) > 0 {
@@ -173,6 +157,7 @@ type loader struct {
 	ranges    []language.Range // of the steps of the pass
 	names     map[*language.Circuit]map[string]any
 	ofCircuit map[*language.Circuit][]int // indexes in the pass
+	whole     map[*language.Circuit][]int // the same with its handlers
 	ofStep    map[*language.Step][]int    // a step with for_each has several
 	before    map[*language.Step][]int    // what a step waits for
 	hosts     map[*language.Circuit][]string
@@ -218,6 +203,33 @@ func (l *loader) hostNames(c *language.Circuit) map[string]any {
 	return nil
 }
 
+// addCircuit adds the steps and handlers of a circuit to the pass, and returns their indexes.
+func (l *loader) addCircuit(c *language.Circuit) []int {
+	if all, added := l.whole[c]; added {
+		return all
+	}
+	l.whole[c] = nil
+	for _, probe := range c.Probes {
+		l.problem(probe.Range, "probe %q needs OpenTofu", probe.Name)
+	}
+	for i := range c.Steps {
+		l.addStep(c, i)
+	}
+	steps := slices.Clip(l.ofCircuit[c])
+	l.whole[c] = steps
+	for _, h := range c.Handlers {
+		if !l.holds("when", h.When, l.names[c]) {
+			continue
+		}
+		var notifiers []int
+		for _, s := range c.Notifiers(h.Name) {
+			notifiers = append(notifiers, l.ofStep[s]...)
+		}
+		l.whole[c] = append(l.whole[c], l.add(c.Name+"."+h.Name, h.Range, h.Module, h.Args, l.names[c], steps, notifiers)...)
+	}
+	return l.whole[c]
+}
+
 // addStep adds a step of a circuit to the pass, after those that it depends on.
 func (l *loader) addStep(c *language.Circuit, i int) {
 	s := c.Steps[i]
@@ -233,10 +245,12 @@ func (l *loader) addStep(c *language.Circuit, i int) {
 		before = append(before, l.through(c.Steps[i-1])...)
 	}
 	for _, d := range s.DependsOn {
-		if d.Step == "" {
+		switch other := l.program.Circuit(d.Circuit); {
+		case d.Step == "" && other == nil:
 			l.problem(d.Value.Range, "%s needs OpenTofu", d.Value.Src)
-		} else if d.Circuit != "" && d.Circuit != c.Name {
-			other := l.program.Circuit(d.Circuit)
+		case d.Step == "":
+			before = append(before, l.addCircuit(other)...)
+		case other != nil && other != c:
 			on := other.Step(d.Step)
 			l.addStep(other, slices.Index(other.Steps, on))
 			before = append(before, l.through(on)...)

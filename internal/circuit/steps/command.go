@@ -17,7 +17,7 @@ import (
 func commandType() *Type {
 	return &Type{
 		Name: "command", runsPrograms: true, Acts: true,
-		Doc: "Runs a command when the step is new, and when an argument or a trigger changes. creates, removes and unless are conditions: if you set any of them, the command instead runs whenever one is not met. If one is still not met afterwards, the step fails. Every plan checks the conditions, and the apply checks them again right before it runs the command.",
+		Doc: "Runs a command when the step is new, and when an argument or a trigger changes. creates, removes and unless are conditions: if you set any of them, the command instead runs whenever one is not met. If one is still not met afterwards, the step fails. Every plan checks the conditions, and the apply checks them again right before it runs the command, and after the handlers. So a command that sets a password must have no condition.",
 		Attributes: []Attribute{
 			{Name: "command", Type: String, Doc: "A command line for /bin/sh. Set either command or argv."},
 			{Name: "argv", Type: StringList, Doc: "A program and its arguments, which run without a shell."},
@@ -26,7 +26,7 @@ func commandType() *Type {
 			{Name: "unless", Type: String, InCheck: "unless", Doc: "A command line for /bin/sh, which must not change the host. The condition is met if it exits with 0."},
 			triggersAttribute("When it changes, the command runs again, unless its conditions are met."),
 			{Name: "environment", Type: StringMap, InCheck: "unless", check: checkEnvironment, Doc: "Additional environment variables."},
-			{Name: "environment_wo", Type: StringMap, WriteOnly: true, check: checkEnvironment, Doc: "Secret environment variables, which are never stored. While the command runs, root and the user of the command can read them on the host."},
+			{Name: "environment_wo", Type: StringMap, WriteOnly: true, check: checkEnvironment, Doc: "Secret environment variables, which are never stored, so a new value alone does not run the command; use stdin_wo for that. While the command runs, root and the user of the command can read them on the host."},
 			{Name: "stdin", Type: String, Doc: "The standard input of the command. By default it is empty."},
 			{Name: "stdin_wo", Type: String, WriteOnly: true, Doc: "Secret standard input, which is never stored. When it changes, the command runs again, unless its conditions are met."},
 			{Name: "stdin_hmac", Type: String, Computed: true, HMACOf: "stdin_wo", same: sameSecret, Doc: "An HMAC of stdin_wo, to detect changes."},
@@ -83,6 +83,9 @@ func (s *Step) guards() []string {
 	}
 	return all
 }
+
+// IsConditional reports whether the step is a command with creates, removes or unless.
+func (s *Step) IsConditional() bool { return s.Type.Name == "command" && len(s.guards()) > 0 }
 
 func checkEnvironment(v any) string {
 	for name := range v.(map[string]string) {

@@ -12,16 +12,15 @@ func directoryType() *Type {
 		Attributes: []Attribute{
 			{Name: "path", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path. If something other than a directory is there, the step fails."},
 			{Name: "follow", Type: Bool, Default: false, Doc: "If the path is a symbolic link, manage the directory that it points to. A link that another user can change is refused."},
-			{Name: "mode", Type: String, Default: "0755", check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0750" or "750".`},
+			{Name: "mode", Type: String, check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0750" or "750". If it is not set, an existing directory keeps its mode, and a new one gets "0755".`},
 			ownerAttribute("owner"),
 			ownerAttribute("group"),
 			stateAttribute("absent removes the directory. If it is not empty, the step fails."),
 			onRemove("removes the directory, which must be empty"),
 		},
-		named:    "path",
-		paths:    pathArgument,
-		check:    func(args Values, errs *ArgumentErrors) { checkAbsent(args, errs, "mode", "owner", "group") },
-		defaults: noModeIfAbsent,
+		named: "path",
+		paths: pathArgument,
+		check: func(args Values, errs *ArgumentErrors) { checkAbsent(args, errs, "mode", "owner", "group") },
 
 		compared:      []string{"mode", "owner", "group", "state"},
 		reviewed:      []string{"mode", "owner", "group"},
@@ -35,7 +34,7 @@ func directoryType() *Type {
 			if s.Args.Has("mode") {
 				mode = "0" + fourDigits(s.Args.Text("mode"))
 			}
-			return change{script: changeDirectory, args: []string{s.Args.Text("path"), mode, s.Args.Text("owner"), s.Args.Text("group"), flag(s.Args.Flag("follow"), "f")}}
+			return change{script: changeDirectory, args: []string{s.Args.Text("path"), mode, s.Args.Text("owner"), s.Args.Text("group"), s.followFlag()}}
 		},
 		remove: removeDirectory,
 	}
@@ -45,20 +44,22 @@ func directoryType() *Type {
 func pathArgument(args Values) []string { return []string{args.Text("path")} }
 
 func pathAndFollow(s *Step) []string {
-	return []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f")}
+	return []string{s.Args.Text("path"), s.followFlag()}
 }
 
 // readDirectory prints the facts of stat about the path $1, or "-" if nothing is there.
 const readDirectory = `look() { ! locate_or_report "$1" "$2" || { ! exists "./$base" && echo -; } || stat -c %f/%a/%u/%g/%U/%G "./$base" || unreadable "stat failed for $1"; }
 `
 
-func parseDirectory(_ *Step, out string) Reading {
+func parseDirectory(s *Step, out string) Reading {
 	w := strings.SplitN(out, "/", 6) // names can contain spaces
 	switch {
 	case out == "-":
 		return Reading{}
 	case len(w) != 6 || len(w[0]) != 4:
 		return Reading{Err: errAnswer}
+	case w[0][0] == 'a' && s.Args.IsAbsent():
+		return Reading{Obstacle: "a symbolic link (to remove that, use a file step)"}
 	case w[0][0] == 'a':
 		return Reading{Obstacle: "a symbolic link (to manage its target, set follow = true)"}
 	case w[0][0] != '4':

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strconv"
 	"testing"
 )
 
@@ -135,6 +136,52 @@ func TestNewDirectoryIsReplacedWithALink(t *testing.T) {
 	for _, name := range []string{"above", "target"} {
 		if info, err := os.Stat(filepath.Join(top, name)); err != nil || info.Mode() != 0o600 {
 			t.Errorf("the file behind %s: %v, %v; want the mode 0600", name, info.Mode(), err)
+		}
+	}
+}
+
+func TestAbsentFileRemovesALinkAndNotItsTarget(t *testing.T) {
+	h, top := privateHost(t), t.TempDir()
+	link := filepath.Join(top, "link")
+	if err := errors.Join(os.WriteFile(filepath.Join(top, "file"), nil, 0o600), os.Mkdir(filepath.Join(top, "dir"), 0o700)); err != nil {
+		t.Fatal(err)
+	}
+	for _, target := range []string{"file", "dir", "nothing"} {
+		for _, follow := range []bool{false, true} {
+			if err := os.Symlink(target, link); err != nil {
+				t.Fatal(err)
+			}
+			args := Values{"path": link, "state": "absent", "follow": follow}
+			fails(t, h, newStep(t, "directory", args), "use a file step")
+			twice(t, h, newStep(t, "file", args))
+			if left, err := os.ReadDir(top); len(left) != 2 {
+				t.Fatalf("a link to %s, with follow = %t, leaves %v, %v", target, follow, left, err)
+			}
+		}
+	}
+}
+
+func TestOwnerAloneWidensNoMode(t *testing.T) {
+	h, top := privateHost(t), t.TempDir()
+	owner := strconv.Itoa(max(os.Getuid(), 1))
+	key, dir, program := filepath.Join(top, "key"), filepath.Join(top, "dir"), filepath.Join(top, "program")
+	if err := errors.Join(os.WriteFile(key, nil, 0o600), os.Mkdir(dir, 0o700), os.WriteFile(program, nil, 0o700|os.ModeSetuid)); err != nil {
+		t.Fatal(err)
+	}
+	for _, row := range []struct {
+		kind, want string
+		args       Values
+	}{
+		{"file", "0600", Values{"path": key}},
+		{"download", "0600", Values{"dest": key, "url": "http://localhost/", "sha256": sumOf("")}},
+		{"directory", "0700", Values{"path": dir}},
+		{"file", map[bool]string{true: "0700", false: "4700"}[os.Getuid() == 0], Values{"path": program}},
+	} {
+		row.args["owner"] = owner
+		s := newStep(t, row.kind, row.args)
+		s.Args = s.Type.Defaults(s.Args)
+		if res := h.Converge(t.Context(), s); res.Err != nil || res.After.Values["mode"] != row.want {
+			t.Errorf("%s has the mode %v, want %s: %v", s.Title(), res.After.Values["mode"], row.want, res.Err)
 		}
 	}
 }

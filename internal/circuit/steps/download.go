@@ -17,7 +17,7 @@ func downloadType() *Type {
 			{Name: "url", Type: String, Required: true, uncovered: true, check: checkURL("netrc_file or headers_wo"), Doc: "An http or https URL, without a user name or password."},
 			{Name: "sha256", Type: String, Required: true, check: checkSHA256, same: canonical(strings.ToLower), Doc: "The SHA-256 of the file in hex."},
 			{Name: "dest", Type: String, Required: true, Identity: true, check: checkPath, Doc: "Absolute path of the file."},
-			{Name: "mode", Type: String, Default: "0644", check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0755" or "755".`},
+			{Name: "mode", Type: String, check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0755" or "755". If it is not set, an existing file keeps its mode, and a new one gets "0644".`},
 			ownerAttribute("owner"),
 			ownerAttribute("group"),
 			{Name: "netrc_file", Type: String, Inert: true, check: checkPath, Doc: "A file on the host with logins for curl, as in netrc(5)."},

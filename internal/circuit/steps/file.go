@@ -28,7 +28,7 @@ func fileType() *Type {
 			{Name: "source", Type: String, Local: true, Doc: "A local file with the content. Only its SHA-256 is stored."},
 			{Name: "source_path", Type: String, check: checkPath, Doc: "A file on the host with the content, for example a sample configuration from a package. The step copies it again if either file changes. An earlier step can create it. It can be a symbolic link. The mode is not copied: if the content is secret, set mode."},
 			{Name: "content_wo", Type: String, WriteOnly: true, Doc: "Secret content, which is never stored."},
-			{Name: "mode", Type: String, Default: "0644", check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0640" or "640". With content_wo, the default is "0600".`},
+			{Name: "mode", Type: String, Default: "0644", check: checkMode, same: canonical(fourDigits), Doc: `Octal mode as a string: "0640" or "640". With content_wo, the default is "0600". Without a content argument there is no default, and the file keeps its mode.`},
 			ownerAttribute("owner"),
 			ownerAttribute("group"),
 			{Name: "follow", Type: Bool, Default: false, Doc: "If the path is a symbolic link, manage the file that it points to. If follow is false, the file replaces the link. A link that another user can change is refused."},
@@ -40,7 +40,7 @@ func fileType() *Type {
 			{Name: "replace_in_place", Type: Bool, Default: false, Inert: true, Doc: "Write into the existing file instead of replacing it, for bind mounts. Readers can see a half-written file."},
 			{Name: "directory_mode", Type: String, Inert: true, check: checkMode, Doc: "The mode of parent directories that the step creates. The default is 0755."},
 			{Name: "allow_privileged", Type: Bool, Default: false, Inert: true, Doc: "Allow setuid and setgid modes, and files in /etc, /usr, /bin, /sbin and /lib that everybody can write."},
-			stateAttribute("Whether the file should exist. absent removes a regular file; anything else at the path is an error."),
+			stateAttribute("Whether the file should exist. absent removes a regular file or a symbolic link, but never what a link points to. Anything else at the path is an error."),
 			onRemoveOrRestore("removes the file"),
 			{Name: "sha256", Type: String, Computed: true, Doc: "SHA-256 of the content in hex. Null with content_wo."},
 			{Name: "content_hmac", Type: String, Computed: true, HMACOf: "content_wo", Doc: "With content_wo, an HMAC of the path and the content."},
@@ -54,10 +54,13 @@ func fileType() *Type {
 		paths:   pathArgument,
 		check:   checkFile,
 		defaults: func(configured, args Values) {
-			if configured["content_wo"] != nil && configured["mode"] == nil {
+			switch {
+			case configured["mode"] != nil:
+			case configured["content_wo"] != nil:
 				args["mode"] = "0600"
+			case len(setArguments(configured, contentArguments())) == 0: // spec 003: what is not declared stays as it is
+				delete(args, "mode")
 			}
-			noModeIfAbsent(configured, args)
 		},
 		predict: predictFile,
 
@@ -82,7 +85,7 @@ func fileType() *Type {
 			if !s.restores() {
 				return change{}
 			}
-			return change{script: backupFile, args: []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f")}}
+			return change{script: backupFile, args: []string{s.Args.Text("path"), s.followFlag()}}
 		},
 	}
 }
@@ -129,6 +132,9 @@ func (s *Step) copies() string {
 	}
 	return "all"
 }
+
+// followFlag returns "f" if the step is about what a link at its path points to. A step with state = "absent" never is.
+func (s *Step) followFlag() string { return flag(s.Args.Flag("follow") && !s.Args.IsAbsent(), "f") }
 
 // contentArguments are the arguments that set a content. Only one of them is allowed.
 func contentArguments() []string {
@@ -271,7 +277,7 @@ func observeFiles(steps []*Step) query {
 	var paths, args []string
 	for _, s := range steps {
 		paths = append(paths, s.Target())
-		args = append(args, flag(s.Args.Flag("follow"), "f")+s.Target())
+		args = append(args, s.followFlag()+s.Target())
 	}
 	for _, s := range steps {
 		if from := s.Args.Text("source_path"); from != "" {
@@ -294,7 +300,7 @@ func observeFiles(steps []*Step) query {
 				r.Err = fmt.Errorf("%s cannot be read by this login", steps[i].Target())
 			case !r.Link:
 			case steps[i].Args.IsAbsent():
-				r.Link, r.Obstacle = false, "a symbolic link"
+				*r = Reading{Exists: true, Values: Values{"state": "present", "size": int64(0)}}
 			case !hasContent(steps[i].Args):
 				r.Err = errLink
 			}
@@ -421,7 +427,7 @@ func (h *Host) fetchContents(ctx context.Context, steps []*Step, readings []Read
 		wanted = append(wanted, r)
 		b.add(section{
 			script: `locate "$1" "$2" && [ -f "./$base" ] && [ ! -L "./$base" ] && open_file && cat <&8`,
-			args:   []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f")},
+			args:   []string{s.Args.Text("path"), s.followFlag()},
 			raw:    true,
 		})
 	}
@@ -499,7 +505,7 @@ func applyFile(ctx context.Context, h *Host, s *Step, before Reading, plan Plan)
 	args := s.Args
 	if plan.Action == Delete {
 		return h.change(ctx, s, string(plan.Action), change{
-			script: findFile + deleteFound, args: []string{args.Text("path"), flag(args.Flag("follow"), "f"), "", flag(!args.Flag("follow"), "l"), s.copies()},
+			script: findFile + deleteFound, args: []string{args.Text("path"), "", "", "l", s.copies()},
 		})
 	}
 	c := change{}
@@ -547,7 +553,7 @@ var (
 )
 
 func removeFile(s *Step, how string) change {
-	c := change{script: findFile + deleteFound, args: []string{s.Args.Text("path"), flag(s.Args.Flag("follow"), "f"), s.Args.Text("sha256")}}
+	c := change{script: findFile + deleteFound, args: []string{s.Args.Text("path"), s.followFlag(), s.Args.Text("sha256")}}
 	if how == RestoreTarget {
 		c.script = findFile + restoreFound
 	}

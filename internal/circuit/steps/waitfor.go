@@ -105,8 +105,11 @@ func parseSatisfied(_ *Step, out string) Reading {
 	return Reading{Exists: true, Values: Values{"satisfied": satisfied == "1"}, Unsatisfied: reason}
 }
 
-// Condition returns a text that is equal for wait_for steps that wait for the same.
+// Condition returns a text that is equal for wait_for steps that wait for the same, and for equal commands.
 func (s *Step) Condition() string {
+	if s.Type.Name == "command" {
+		return fmt.Sprintf("%q", s.Args.only("command", "argv", "stdin", "creates", "removes", "unless", "environment", "working_dir", "run_as"))
+	}
 	words, _ := s.condition()
 	return fmt.Sprintf("%q", words)
 }

@@ -44,7 +44,11 @@ func (t Tables) Verdicts(w io.Writer, all map[string]tfhosts.Verdict, group func
 			row = append(row, cells("", sizeOrDash(v.BytesCopied), orDash(versionOf(v.NewPath)), generationWord(v.Generation, v.NewPath != "" && v.Status != tfhosts.RebootPending))...)
 		}
 		if count := cmp.Or(v.Steps, &tfhosts.StepCount{}); hasSteps {
-			row = append(row, cells("", doneOf(count.StepsDone, count.Steps), doneOf(count.HandlersDone, count.Handlers))...)
+			steps := doneOf(count.StepsDone, count.Steps)
+			if count.NotRun > 0 {
+				steps += fmt.Sprintf(" (%d not run)", count.NotRun)
+			}
+			row = append(row, cells("", steps, doneOf(count.HandlersDone, count.Handlers))...)
 		}
 		if group != nil {
 			row = append(row, cell{group(name), ""})

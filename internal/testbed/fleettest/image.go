@@ -40,6 +40,7 @@ const (
 	AgentAuth       Image = "agent-auth" // for sudo with an SSH agent
 	Nftables        Image = "nftables"
 	Nginx           Image = "nginx"
+	WebApp          Image = "web-app" // nginx, PostgreSQL and Gunicorn
 	BusyBox         Image = "busybox"
 	Firewalls       Image = "firewalls" // ufw, firewalld and the tools
 	Debian12        Image = "debian-12"
@@ -59,6 +60,7 @@ func recipes() map[Image]recipe {
 		AgentAuth:       {"trixie", "libpam-ssh-agent-auth"},
 		Nftables:        {"trixie", "nftables"},
 		Nginx:           {"trixie", "nginx"},
+		WebApp:          {"trixie", "nginx postgresql gunicorn python3-psycopg2 curl"},
 		BusyBox:         {"trixie", "busybox e2fsprogs git cron"},
 		Firewalls:       {"trixie", "ufw firewalld curl git cron"},
 		Debian12:        {"bookworm", "wget unzip git cron"},

@@ -10,7 +10,10 @@ case $other in 'other users') # as in /tmp, where anybody can make the file firs
 	;;
 esac
 [ -n "$replaced" ] || backup
-[ -n "$mode" ] || mode=$([ -z "$old" ] || stat -L -c %a "$old")
+if [ -z "$mode" ] && [ -n "$old" ]; then
+	mode=$(stat -L -c %a "$old")
+	[ -z "$owner$group" ] || mode=$(printf %o $((0$mode & 01777))) # as under chown, a new owner gets no setuid program
+fi
 [ -n "$mode" ] || mode=$fallback
 if [ -z "$sum" ]; then
 	[ -n "$old" ] || fail "$at/$base was removed in the meantime"
