@@ -34,6 +34,7 @@ func drift(ctx context.Context, r *run, scope fleet.Scope) error {
 	if seen.Steps, err = r.loaded.observeSteps(ctx, body); err != nil {
 		return err
 	}
+	seen.Steps = append(seen.Steps, r.loaded.failedAtOnce(ctx, seen.Steps, r.req.Origin.State)...)
 	seen.LastApplies, seen.FailedApplies = r.loaded.lastApplies(r.req.Origin.State)
 	if err := tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed"); err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/proposal"
+	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
@@ -55,7 +56,9 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 		case c.Before == nil || c.After == nil:
 		case fleet.IsWait(c.Change) && c.Before["satisfied"] == false, startsService(c) && hasFailed(h):
 			h.Unhealthy = true
-			h.Down = append(h.Down, c.Component)
+			if hasFailed(h) || showsReadiness(c) {
+				h.Down = append(h.Down, c.Component)
+			}
 		case fleet.IsOfType(c.Change, "service") && c.Before["state"] != c.After["state"]:
 			h.FailedBefore = true
 		case changing[c.Component] && !h.Silent && len(c.Awaits) == 0:
@@ -70,10 +73,19 @@ func (r *run) findFailed(ctx context.Context, p *proposal.Proposal) error {
 	for _, h := range p.Hosts.WithSteps() {
 		if failures[h.Endpoint].Message != "" {
 			h.Unhealthy = true
-			h.Down = tfhosts.SortedNames(p.Circuits)
+			if hasFailed(h) { // otherwise, the check may only be one that the old version lacks
+				h.Down = tfhosts.SortedNames(p.Circuits)
+			}
 		}
 	}
 	return tfhosts.Interrupted(ctx, "while checking the hosts; nothing was changed")
+}
+
+// showsReadiness reports whether a wait is the check of its circuit. One that comes earlier, or that the release replaces, may be about something else.
+func showsReadiness(c proposal.Change) bool {
+	wanted := fleet.NewStep(c.Change)
+	stored := provider.NewStep{Type: wanted.Type, Attributes: c.Before}
+	return c.Role.EndsCircuit && provider.ConditionOf(stored) == provider.ConditionOf(wanted)
 }
 
 // startsService reports whether a change starts a service that does not run.

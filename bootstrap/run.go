@@ -17,6 +17,7 @@ import (
 	"fediversity.eu/tf-hosts/bootstrap/fleet"
 	"fediversity.eu/tf-hosts/bootstrap/gather"
 	"fediversity.eu/tf-hosts/bootstrap/state"
+	"fediversity.eu/tf-hosts/bootstrap/tofudir"
 	"fediversity.eu/tf-hosts/internal/circuit/provider"
 	"fediversity.eu/tf-hosts/internal/tfhosts"
 )
@@ -41,6 +42,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	}
 	if err := r.checkState(ctx); err != nil {
 		return err
+	}
+	if slices.ContainsFunc(r.args.scope.Excludes, tofudir.IsCircuit) {
+		r.env.Events.Notice("-exclude also leaves out the steps that wait for an excluded circuit, and all steps after those")
 	}
 	scope, some, err := r.selector().SelectNodes(ctx, r.args.scope)
 	if err != nil || !some { // --on-failed may select none

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 
 	"github.com/tidwall/gjson"
@@ -67,6 +68,7 @@ func Status(ctx context.Context, cfg Config, names []string) (tfhosts.StatusResu
 	}
 	var err error
 	seen.Steps, err = cfg.observeSteps(ctx, body)
+	seen.Steps = append(seen.Steps, cfg.failedAtOnce(ctx, seen.Steps, cfg.Origin.State)...)
 	seen.LastApplies, seen.FailedApplies = cfg.lastApplies(cfg.Origin.State)
 	return seen, err
 }
@@ -261,4 +263,20 @@ func (c *Config) checkUnused(ctx context.Context, ofNodes []decide.History) erro
 		return nil
 	}
 	return gather.ErrLost(uses[0], c.Setup.Group)
+}
+
+// failedAtOnce returns a row for each host that has none of the stored steps, because its first step has failed.
+func (l *Loaded) failedAtOnce(ctx context.Context, stored []tfhosts.ObservedStep, stateAddress string) []tfhosts.ObservedStep {
+	if l.Steps == nil {
+		return nil
+	}
+	has := func(rows []tfhosts.ObservedStep, address string) bool {
+		return slices.ContainsFunc(rows, func(o tfhosts.ObservedStep) bool { return o.Host == address })
+	}
+	rows := slices.DeleteFunc(l.Steps.Status.Unchecked("its first apply has failed"), func(o tfhosts.ObservedStep) bool { return has(stored, o.Host) })
+	_ = l.Steps.History.ReadAll(ctx, func(address string) bool { return has(rows, address) }) // a new host need not exist yet
+	histories := l.Steps.History.All()
+	return slices.DeleteFunc(rows, func(o tfhosts.ObservedStep) bool {
+		return history.ReadSteps(histories[o.Host], stateAddress).Failure == nil
+	})
 }

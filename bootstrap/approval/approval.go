@@ -155,7 +155,7 @@ func (a *Approver) hint(needs []consent.Need) (hint tfhosts.Hint) {
 		return hint.Advise("if you want these changes, add", tfhosts.Flag("--allow", a.cfg.Allow.With(needs).String()))
 	}
 	allowed := a.cfg.Allow.With([]consent.Need{{Kind: consent.Resume}}).With(needs) // it is about the release, and not about a host
-	hint = hint.Advise("revert or fix the release; if your setup has the revert or the fix, add", tfhosts.Flag("--allow", allowed.String()))
+	hint = hint.Advise("revert the release exactly, and apply; after a fix or any other change, add", tfhosts.Flag("--allow", allowed.String()))
 	if len(paused) >= a.cfg.Selected {
 		return hint
 	}

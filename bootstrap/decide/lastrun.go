@@ -84,7 +84,7 @@ func UndoRun(seen tfhosts.Observed, run string) (u Undoing) {
 			continue
 		}
 		if !u.WasInRun {
-			u.To = e.Before
+			u.To = beforeItsTests(seen.History[:len(seen.History)-len(later)+i], e)
 			u.WasInRun = true
 		}
 		isOnItsWay := e.Verdict == "" && i == len(later)-1
@@ -100,6 +100,21 @@ func UndoRun(seen tfhosts.Observed, run string) (u Undoing) {
 		u.Obstacle = "its history has no system before that apply"
 	}
 	return u
+}
+
+// beforeItsTests returns the system that a deploy has replaced. If it has only made a test permanent, that is the one before the tests.
+func beforeItsTests(earlier []tfhosts.HistoryEntry, deploy tfhosts.HistoryEntry) string {
+	system := deploy.Before
+	if system != deploy.System {
+		return system
+	}
+	for _, e := range slices.Backward(earlier) {
+		if !e.Is(tfhosts.EntryTest) {
+			break
+		}
+		system = e.Before
+	}
+	return system
 }
 
 // RunsFailedDeploy reports whether the open failure of a host is the deploy of the system that it runs. "rollback --on-failed" selects it.

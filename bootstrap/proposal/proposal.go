@@ -101,6 +101,8 @@ func (p Part) HasSteps() bool { return p.Host != "" && p.Component != NodesCompo
 type Circuit struct {
 	Name    string
 	Rollout tfhosts.Rollout
+	// Awaited is language.Circuit.Awaited.
+	Awaited []string
 	// Hosts has those that do not only lose their steps.
 	Hosts map[string]bool
 }
@@ -186,7 +188,7 @@ func describe(c *language.Circuit) (Circuit, map[string]Role) {
 		first := slices.IndexFunc(c.Steps, func(s *language.Step) bool { return slices.Contains(notifiers, s) })
 		roles[c.HandlerAddress(h)] = Role{RunsHandler: true, NotifiedFrom: first + 1}
 	}
-	return Circuit{Name: c.Name, Rollout: c.Rollout, Hosts: map[string]bool{}}, roles
+	return Circuit{Name: c.Name, Rollout: c.Rollout, Awaited: c.Awaited(), Hosts: map[string]bool{}}, roles
 }
 
 // Outside returns a change of a host that is not in the graph. name distinguishes it from others of its kind on the host, and may be "".
@@ -275,6 +277,30 @@ func (p *Proposal) UseGraph(graph tofu.Graph) {
 			p.Dependencies[component][other] = isNeeded && other != component
 		}
 	}
+}
+
+// MustGetReady returns the circuits that others wait for, and that are ready only when their last wait_for is met after a handler. That check
+// is not in OpenTofu's graph, so they need a stage of their own.
+func (p *Proposal) MustGetReady() map[string]bool {
+	awaited := map[string]bool{}
+	for component, c := range p.Circuits {
+		for _, name := range c.Awaited {
+			awaited[strings.TrimSuffix(component, c.Name)+name] = true
+		}
+	}
+	hasHandler := map[string]bool{}
+	for _, c := range Where(p.Changes, Change.RunsHandler) {
+		hasHandler[c.Component] = true
+	}
+	components := map[string]bool{}
+	for _, c := range p.Changes {
+		_, step, _ := strings.Cut(c.Resource, "__")
+		isAwaited := awaited[c.Component] || c.Action == "update" && awaited[language.ResourceName(c.Component, step)]
+		if c.Role.EndsCircuit && hasHandler[c.Component] && isAwaited {
+			components[c.Component] = true
+		}
+	}
+	return components
 }
 
 // SameHosts reports whether two components are circuits with the same hosts.

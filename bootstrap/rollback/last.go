@@ -37,9 +37,27 @@ func (r Rollback) Last(answers map[string]tfhosts.Observed, ofSteps []decide.His
 	}
 	release := decide.Release(last.Origin, histories)
 	if len(release) == 1 && last.Is(tfhosts.EntrySteps) {
-		return "", errNoSystem(last, "the steps on "+witness)
+		return "", errNoSystem(last, "steps, such as those on "+witness)
 	}
+	r.mentionApplyBefore(release[0], histories)
 	return release[0].Run, nil
+}
+
+// mentionApplyBefore names the apply before the first one of a release, if the histories cannot show whether it belongs to that release: it may
+// have failed on a node that --on leaves out, or have given the same uncommitted files to other nodes.
+func (r Rollback) mentionApplyBefore(first tfhosts.Origin, histories []decide.History) {
+	var earlier []decide.History
+	for _, h := range histories {
+		since := decide.Since(h.Entries, first.Run)
+		isUntouched := !slices.ContainsFunc(since, decide.IsAttempt)
+		if len(r.On) > 0 || isUntouched && !first.IsSameCommit(first) {
+			earlier = append(earlier, decide.History{Host: h.Host, Entries: h.Entries[:len(h.Entries)-len(since)]})
+		}
+	}
+	if host, e := decide.NewestRun(earlier); e != nil {
+		r.Events.WarnAbout("", host+" keeps the earlier "+describe(e),
+			tfhosts.Advise("if that belongs to the same release", tfhosts.Cmd("rollback", "--before", tfhosts.PlainOr(e.Run, "RUN"))))
+	}
 }
 
 // Before returns the nodes that still have a system from a run or from a later one, and describes those runs to the user.

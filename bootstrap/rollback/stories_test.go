@@ -34,6 +34,8 @@ func TestUndo(t *testing.T) {
 		"and a bad fix": `
 			add web* nginx; add db* pg-bad; apply => 6 web1 | db1; add db* fix; apply => 6 db1
 			undo => 0 db1 web1; revert * nginx; revert * pg-bad; revert * fix; apply => 0`,
+		"and a test that an apply has made permanent": `
+			add web1 v2; apply; kind web1 test; apply redeploy=web1; verdict web1 deployed; undo => 0 web1`,
 		"keys are not undone, and neither is the apply before them": `
 			add web1 v2; apply; key db1 k; apply; undo => 1`,
 		"an unknown kind": `

@@ -51,6 +51,8 @@ func TestRule2Order(t *testing.T) {
 		"nodes that were rolled back go one at a time": `
 			add web* v2-bad; apply max-failures=100% => 6 web1 | web2 web3
 			undo; apply allow=resume => 6 web1`,
+		"so do nodes whose units somebody has repaired": `
+			verdict web* degraded; add * v2-bad; apply => 6 web1`,
 		"the newest failure first": `
 			add * v2; flaky db1,web3; apply on=db1 => 6 db1; apply on=web3 => 6 web3
 			apply => 0 web3 | db1 | db2 | web1 web2`,

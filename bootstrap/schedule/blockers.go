@@ -104,7 +104,7 @@ func FailedAgain(p *proposal.Proposal, nodes []string, verdicts map[string]tfhos
 		}
 	}
 	if len(withUnits) > 0 {
-		settings = tfhosts.Say(`to let each apply go on while its units fail, set "on_degraded": "warn" in the runner of ` + tfhosts.ListHosts(withUnits))
+		settings = tfhosts.Say(`if the release is not the cause, let each apply go on: set "on_degraded": "warn" in the runner of ` + tfhosts.ListHosts(withUnits))
 	}
 	if len(others) > 0 && len(others) <= tfhosts.SmallFleet {
 		settings = settings.Or(tfhosts.Advise("to let a CI job go on meanwhile, give it the variable", tfhosts.Command{}.With("TF_HOSTS_ON", "!"+strings.Join(others, ",!"))))

@@ -38,11 +38,13 @@ func (policy Policy) withCanaries(p *proposal.Proposal, stages []Stage) (all []S
 }
 
 // turnsOfFailed returns the order of the failed ones among some nodes. Those that are still broken have nothing to lose, and go together. Those
-// that have rolled back are well, so they go one at a time.
+// that have rolled back or were repaired are well, so they go one at a time.
 func turnsOfFailed(p *proposal.Proposal, names []string) (turns [][]string) {
 	var broken, undone []string
 	for _, name := range names {
-		if failure := p.Decisions[name].GoesFirst; failure.IsKept() {
+		d := p.Decisions[name]
+		couldBreak := d.Answered && len(d.FailedUnits) == 0 && d.IsRelease
+		if failure := d.GoesFirst; failure.IsKept() && !couldBreak {
 			broken = append(broken, name)
 		} else if failure != nil {
 			undone = append(undone, name)

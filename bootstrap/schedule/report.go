@@ -136,7 +136,9 @@ func (r *Report) Table() map[string]tfhosts.Verdict {
 // has the exit code 2.
 func (r *Report) Err(failure error, detailed bool) error {
 	nodes := r.Nodes()
-	changesOthers := slices.ContainsFunc(r.Begun, func(c proposal.Change) bool { return c.Component != proposal.NodesComponent })
+	changesOthers := slices.ContainsFunc(r.Begun, func(c proposal.Change) bool {
+		return c.Component != proposal.NodesComponent && r.Hosts[c.Host].Status != tfhosts.Deployed
+	})
 	tried := maps.Clone(nodes)
 	for _, name := range r.Skipped {
 		delete(tried, name)

@@ -233,11 +233,13 @@ func Wants(p *proposal.Proposal, policy Policy) (graph, health bool) {
 	}
 	_, changes := split(p.Pending(), isOfMachines)
 	stages := rollOut(p, changes, policy)
-	if !stages[0].ChecksHealth {
+	mustWait := len(p.MustGetReady()) > 0
+	if !stages[0].ChecksHealth && !mustWait {
 		return false, false
 	}
 	isBatched := policy.isBatched(p, changes)
-	graph = slices.ContainsFunc(changes, hasSteps) && (isBatched || len(stages) > 1) && HasSeveralComponents(changes)
+	mayHaveStages := isBatched || len(stages) > 1 || mustWait
+	graph = slices.ContainsFunc(changes, hasSteps) && mayHaveStages && HasSeveralComponents(changes)
 	return graph, isBatched || len(policy.Waves) > 0 || policy.HasHealthCheck
 }
 

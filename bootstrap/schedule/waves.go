@@ -284,6 +284,7 @@ func levelsOf(p *proposal.Proposal, changes []proposal.Change, policy Policy) ma
 		}
 	}
 	components := tfhosts.SortedNames(levels)
+	mustGetReady := p.MustGetReady()
 	for range components {
 		for _, component := range components {
 			for _, needed := range components {
@@ -291,7 +292,8 @@ func levelsOf(p *proposal.Proposal, changes []proposal.Change, policy Policy) ma
 					continue
 				}
 				after := levels[needed]
-				if !p.SameHosts(component, needed) || policy.hasOwnBatches(p, component) || policy.hasOwnBatches(p, needed) {
+				hasOwnBatches := policy.hasOwnBatches(p, component) || policy.hasOwnBatches(p, needed)
+				if !p.SameHosts(component, needed) || hasOwnBatches || mustGetReady[needed] {
 					after++
 				}
 				levels[component] = max(levels[component], after)

@@ -279,6 +279,15 @@ func TestSlowBadVersionWithoutBatches(t *testing.T) {
 	wantText(r.want(someFailed, "apply", "--batch-size", "1").stderr, "--skip-unreachable")
 }
 
+// The app listens only some seconds after its handler has ended.
+func TestSlowCircuitWaitsUntilAnotherIsReady(t *testing.T) {
+	r := newRolloutRig(t, 4, "db")
+	r.app("1", appReady("1m"))
+	r.circuit("client.circuit.hcl", "circuit \"client\" {\nhosts = "+hostList("db")+"\n"+appLogin+
+		"step \"query\" {\ndepends_on = [circuit.app]\ncommand {\ncommand = \"grep 1 /srv/starts && ss -ltn | grep :8080\"\n}\n}\n}\n")
+	r.want(0, "apply")
+}
+
 // The step role needs what only the handler makes, and the last wait changes with each version.
 func TestSlowStepsThatNeedTheirHandler(t *testing.T) {
 	r := newRolloutRig(t, 0, "db")

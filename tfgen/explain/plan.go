@@ -225,7 +225,7 @@ func whetherItRuns(c tofu.Change) []string {
 		return c.Unknown[name] == true || !reflect.DeepEqual(c.Before[name], c.After[name])
 	}
 	conditions := []string{"creates", "removes", "unless"}
-	const isMet = "does not run, because its condition is met"
+	const isMet = "does not run: its condition is met, unless an earlier step changes that"
 	switch {
 	case !slices.ContainsFunc(conditions, isSet):
 		return nil

@@ -276,7 +276,7 @@ func TestChangeOfALongValue(t *testing.T) {
 
 func TestWhetherACommandRuns(t *testing.T) {
 	type values = map[string]any
-	const isMet = "does not run, because its condition is met"
+	const isMet = "does not run: its condition is met, unless an earlier step changes that"
 	met := values{"unless": "a", "satisfied": true}
 	for _, row := range []struct {
 		before, after, unknown values

@@ -282,7 +282,7 @@ func (s *Step) claims() (keys []Claim, known bool) {
 }
 
 // checkOrder reports steps that depend on themselves or on a later step. OpenTofu would only
-// report a cycle, and users would have to find it. Cycles between circuits are left to OpenTofu.
+// report a cycle, and users would have to find it. Cycles between the steps of several circuits are left to OpenTofu.
 func (p *checker) checkOrder(c *Circuit) {
 	positions, titles := map[string]int{}, map[string]string{} // by address
 	for i, s := range c.Steps {
@@ -327,8 +327,8 @@ func (p *checker) checkOrder(c *Circuit) {
 
 // resolve returns the step that a dependency names, and its circuit.
 func (p *checker) resolve(c *Circuit, d Dependency) (*Step, *Circuit) {
-	if d.Step == "" && d.Circuit == c.Name {
-		p.at(d.Value.Range, "to run a step after the handlers, move it to a circuit of its own", "a step cannot wait for its own circuit")
+	if d.Step == "" && p.leadsTo(d.Circuit, c.Name, map[string]bool{}) {
+		p.at(d.Value.Range, "move the step to a circuit of its own", "circuit %q would wait for itself", c.Name)
 	}
 	if d.Circuit != "" {
 		if c = p.program.Circuit(d.Circuit); c == nil {
@@ -352,4 +352,14 @@ func (p *checker) resolve(c *Circuit, d Dependency) (*Step, *Circuit) {
 		p.at(d.Value.Range, near(d.Step, names), "there is no step %q in circuit %q", d.Step, c.Name)
 	}
 	return s, c
+}
+
+// leadsTo reports whether a circuit is another one, or waits for all of that, also through others.
+func (p *checker) leadsTo(from, to string, seen map[string]bool) bool {
+	c := p.program.Circuit(from)
+	if c == nil || seen[from] {
+		return false
+	}
+	seen[from] = true
+	return from == to || slices.ContainsFunc(c.Awaited(), func(next string) bool { return p.leadsTo(next, to, seen) })
 }

@@ -307,14 +307,23 @@ type Dependency struct {
 
 // IsAwaited reports whether a step depends on a whole circuit.
 func (p *Program) IsAwaited(circuit string) bool {
-	for _, c := range p.Circuits {
-		for _, s := range c.Steps {
-			if slices.ContainsFunc(s.DependsOn, func(d Dependency) bool { return d.Circuit == circuit && d.Step == "" }) {
-				return true
+	return slices.ContainsFunc(p.Circuits, func(c *Circuit) bool { return slices.Contains(c.Awaited(), circuit) })
+}
+
+// Awaited returns what the steps name in other circuits: the name of a whole circuit, or the ResourceName of a step.
+func (c *Circuit) Awaited() (names []string) {
+	for _, s := range c.Steps {
+		for _, d := range s.DependsOn {
+			switch {
+			case d.Circuit == "", d.Circuit == c.Name:
+			case d.Step == "":
+				names = append(names, d.Circuit)
+			default:
+				names = append(names, ResourceName(d.Circuit, d.Step))
 			}
 		}
 	}
-	return false
+	return names
 }
 
 // Addresses returns the resources of all steps and handlers.

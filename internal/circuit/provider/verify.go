@@ -270,7 +270,8 @@ func (vf *Verifier) verify(ctx context.Context, instances, applied []instance, n
 		}
 	}
 	v.Message = strings.Join(tfhosts.Sorted(slices.Concat(unmet, undone)), "\n")
-	v.Hint = tfhosts.Say("a service that it needs may have failed, or a later step may have undone the command; fix that, and apply again")
+	v.Hint = tfhosts.Say("check the services that it needs, and that no later step undoes it").
+		Say("if an earlier step has made the command due, apply again, and put the revision of that step into its triggers")
 	if len(undone) > 0 {
 		v.Hint = tfhosts.Say("if a later step undoes an earlier one, let only one of them manage it, as a git step does without force; or change their order; then apply again")
 	}

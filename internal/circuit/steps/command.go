@@ -26,7 +26,7 @@ func commandType() *Type {
 			{Name: "unless", Type: String, InCheck: "unless", Doc: "A command line for /bin/sh, which must not change the host. The condition is met if it exits with 0."},
 			triggersAttribute("When it changes, the command runs again, unless its conditions are met."),
 			{Name: "environment", Type: StringMap, InCheck: "unless", check: checkEnvironment, Doc: "Additional environment variables."},
-			{Name: "environment_wo", Type: StringMap, WriteOnly: true, check: checkEnvironment, Doc: "Secret environment variables, which are never stored, so a new value alone does not run the command; use stdin_wo for that. While the command runs, root and the user of the command can read them on the host."},
+			{Name: "environment_wo", Type: StringMap, WriteOnly: true, check: checkEnvironment, Doc: "Secret environment variables, which are never stored, so a new value alone does not run the command; use stdin_wo for that. A plan runs unless without them. While the command runs, root and the user of the command can read them on the host."},
 			{Name: "stdin", Type: String, Doc: "The standard input of the command. By default it is empty."},
 			{Name: "stdin_wo", Type: String, WriteOnly: true, Doc: "Secret standard input, which is never stored. When it changes, the command runs again, unless its conditions are met."},
 			{Name: "stdin_hmac", Type: String, Computed: true, HMACOf: "stdin_wo", same: sameSecret, Doc: "An HMAC of stdin_wo, to detect changes."},

@@ -145,6 +145,9 @@ func checkFile(args Values, errs *ArgumentErrors) {
 	checkAbsent(args, errs, append(contentArguments(), "mode", "owner", "group")...)
 	checkAtMostOne(args, errs, contentArguments()...)
 	checkCopies(args, errs)
+	if args.IsAbsent() && args.Text("on_remove") == RestoreTarget {
+		errs.add("on_remove", `cannot restore what state = "absent" has removed; to keep a copy of a file, set backup = true`)
+	}
 	if args.Flag("backup") && args["content_wo"] != nil {
 		errs.add("backup", "cannot be used for secret content, because the copies would contain old secrets")
 	}

@@ -359,6 +359,20 @@ func TestPassFollowsWhenAndRunOnce(t *testing.T) {
 	}
 }
 
+func TestPassWaitsForTheHandlersOfACircuit(t *testing.T) {
+	const head = "hosts = { a = \"192.0.2.1\" }\nssh {\nuser = \"root\"\n}\nstep \"s\" {\ncommand {\ncommand = \"true\"\n}\n"
+	text := "circuit \"app\" {\n" + head + "depends_on = [circuit.db]\n}\n}\n" +
+		"circuit \"db\" {\n" + head + "notify = [\"h\"]\n}\nhandler \"h\" {\nservice {\nname = \"db\"\n}\n}\n}\n"
+	program, err := language.Parse([]language.Source{{Name: "a.circuit.hcl", Text: []byte(text)}}, CircuitModules())
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := NewPass(program, "a")
+	if err != nil || len(p.steps) != 3 || p.steps[1].Name != "db.h" {
+		t.Errorf("%+v, %v", p, err)
+	}
+}
+
 // Everything that needs OpenTofu is named at once.
 func TestPassNamesWhatNeedsOpenTofu(t *testing.T) {
 	b := newBench(t)

@@ -154,7 +154,7 @@ func explainState(o tfhosts.NodeStatus, on string) (hint tfhosts.Hint) {
 	case o.Tainted, o.Reason == tfhosts.ReasonRestored:
 		hint = hint.Say("it still needs the system of your setup")
 	case o.Reason != "":
-		hint = hint.Advise("it counts as failed until an apply succeeds", tfhosts.Cmd("apply", "--on", on))
+		hint = hint.Advise("it counts as failed until an apply succeeds (if nothing changes, one without a saved plan or -target)", tfhosts.Cmd("apply", "--on", on))
 	case o.Unknown():
 		hint = hint.Advise("this machine does not have the system that was deployed last; to compare the host with your setup", tfhosts.Cmd("plan", "--build", "--on", on, "--redeploy", on))
 	case slices.Equal(o.Drift, []string{"keys"}):

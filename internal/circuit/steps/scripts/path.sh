@@ -363,13 +363,13 @@ rename() {
 	mv -fT "./$tmp" "./$base" || blocked "replacing $at/$base failed"
 	trap - EXIT
 }
-# put writes the text $2 and a line break to the file $1, which everybody can read.
+# put writes the text $2 and a line break to the file $1, which everybody can read. With $3, an existing file keeps its mode.
 put() {
 	locate_or_create "$1"
 	open_old
 	open_new
 	printf '%s\n' "$2" >&9
-	chmod 644 "$new"
+	if [ -n "${3-}" ] && [ -n "$old" ]; then chmod "$(stat -L -c %a "$old")" "$new"; else chmod 644 "$new"; fi
 	replace
 }
 # relink replaces ./$base with a symbolic link to $1.

@@ -10,7 +10,7 @@ if [ -n "$3" ] && [ -f "$p" ]; then
 fi
 [ -n "$4" ] || exit 0
 if [ -n "$5" ]; then
-	put "$4" "$5"
+	put "$4" "$5" keep
 	exit 0
 fi
 locate_or_fail "$4" || exit 0
