@@ -151,14 +151,17 @@ func TestDestroyForgetsTheNodes(t *testing.T) {
 
 func TestInterruptDuringTheApply(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, 2)
+	r := newRig(t, 3)
 	var started atomic.Int32
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		if started.Add(1) == 2 { // interrupt when both are running
+		switch started.Add(1) {
+		case 1: // the canary
+			return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
+		case 3: // both others are running
 			r.interrupt()
 		}
 		<-ctx.Done()
-		if req.Name == "prod.app0" { // its activation has begun, so it is finished
+		if req.Name == "prod.app2" { // its activation has begun, so it is finished
 			return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Deployed}
 		}
 		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.NotStarted}
@@ -167,8 +170,8 @@ func TestInterruptDuringTheApply(t *testing.T) {
 	if out.code != tfhosts.ExitInterrupted {
 		t.Fatalf("code %d (%v), want 130", out.code, out.err)
 	}
-	if len(out.deployed) != 2 {
-		t.Errorf("finished deploys: %q, want both", out.deployed)
+	if len(out.deployed) != 3 {
+		t.Errorf("finished deploys: %q, want all", out.deployed)
 	}
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
 		return tfhosts.Verdict{Node: req.Name, Status: tfhosts.Unchanged}

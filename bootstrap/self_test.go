@@ -21,7 +21,7 @@ func TestBootstrapFromNothing(t *testing.T) {
 	s.want(tfhosts.ExitUnreachable, "apply") // without BOOTSTRAP=1
 
 	out := s.bootstrap(0)
-	if diff := cmp.Diff([]string{"cycle 1/2", "wait", "migrate", "cycle 2/2", "verdict"}, phases(out)); diff != "" {
+	if diff := cmp.Diff([]string{"cycle 1/2", "wait", "migrate", "cycle 2/2", "canary", "the rest", "verdict"}, phases(out)); diff != "" {
 		t.Errorf("phase markers (-want +got):\n%s", diff)
 	}
 	if out.deployed[0] != "prod.state" || len(out.deployed) != 3 {

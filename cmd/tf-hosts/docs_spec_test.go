@@ -17,7 +17,7 @@ func specRows() []string {
 		"deployment-tf-hosts", "apps-tf", "deployment-tf-hosts-bootstrap", "integrations-plan-does-not-apply",
 		"integrations-destroy-detaches-state", "integrations-reclaim-own-lock", "integrations-steady-refuses-lost-state",
 		"node-entry", "http-backend", "state-key", "migrated-marker",
-		"deviation", "deviation.canaries", "deviation.serial", "deviation.lost-state", "deviation.reclaim",
+		"deviation", "deviation.canaries", "deviation.mode", "deviation.serial", "deviation.lost-state", "deviation.reclaim",
 	}
 	for kind, n := range map[string]int{"E%d": 8, "FR-%03d": 13, "SC-%03d": 4} {
 		for i := range n {
