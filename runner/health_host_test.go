@@ -99,7 +99,7 @@ func TestSlowHealthCheckFailsAfterAnUnguardedActivation(t *testing.T) {
 	}}
 	v := b.deploy(runner.Request{Built: c.Out, Settings: settings})
 	b.want(v, tfhosts.Degraded, c.Out)
-	if !v.IsError() || !strings.Contains(v.Message, `the host keeps the new system, but health check "web" failed: `) || !strings.Contains(v.Message, "onnection refused") {
+	if !v.IsError() || !strings.Contains(v.Message, `the new system runs, but health check "web" failed: `) || !strings.Contains(v.Message, "onnection refused") {
 		t.Errorf("verdict = %+v, want a failure that says what stays", v)
 	}
 	v = b.deploy(runner.Request{Built: c.Out, Settings: settings})

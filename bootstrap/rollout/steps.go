@@ -46,7 +46,8 @@ func (o *Rollout) stageOfSteps(st schedule.Stage) provider.Stage {
 		}
 	}
 	for _, c := range open {
-		if c.Role.EndsCircuit && hasHandler[c.Part()] && (st.ChecksHealth || existed[[2]string{c.ResourceAddress(), c.Host}]) {
+		mayMove := st.ChecksHealth || existed[[2]string{c.ResourceAddress(), c.Host}]
+		if c.Role.EndsCircuit && hasHandler[c.Part()] && mayMove {
 			config.Postponed[conditionOf(c)] = true
 		}
 	}

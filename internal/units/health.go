@@ -90,12 +90,13 @@ func (f Facts) healthOfInactive(u Unit) health {
 func (f Facts) healthOfRestarting(u Unit, steady time.Duration) health {
 	last := u.lastEvent(unitFailed, unitSucceeded)
 	isWaiting := strings.Contains(u.Properties["SubState"], "auto-restart")
+	isJournalNewer := last.at > f.Now && !u.hasStartedAgain()
 	switch {
 	case u.is("Result", "exec-condition"):
 		return ignored
 	case u.isNot("Result", "success"):
 		return crashed
-	case last.id == unitFailed && (isWaiting || last.at > f.Now && !u.hasStartedAgain()): // a switch has reset the result, or the journal is newer
+	case last.id == unitFailed && (isWaiting || isJournalNewer): // a switch may have reset the result
 		return crashed
 	case isWaiting:
 		return ignored

@@ -14,7 +14,7 @@ import (
 	"fediversity.eu/tf-hosts/internal/testbed/fleettest"
 )
 
-// This tells the stories on real hosts, and writes their answers to testdata. It needs root, "tools/deps slow" and idle cores:
+// This plays the stories on real hosts, and writes their answers to testdata. It needs root, "tools/deps slow" and idle cores:
 //
 //	go test -tags record ./internal/units -run 'TestSlowRecord/.*/NAME' -parallel 8
 func TestSlowRecord(t *testing.T) {

@@ -205,7 +205,8 @@ func (w *Watch) next(goal Goal) (q Question, isOver bool) {
 		h := j.healthOf(u)
 		wait, _ := w.waitFor(u)
 		isWaiting := wait.latest > j.facts.Now
-		if isWaiting || j.isFailing(u, h) || j.isOldFailure(u) || w.Change.Unit != "" {
+		isReported := j.isFailing(u, h) || j.isOldFailure(u)
+		if isWaiting || isReported || w.Change.Unit != "" {
 			q.Units = append(q.Units, name)
 		}
 		if h.isJob() && w.Change.Before != nil {
@@ -297,7 +298,8 @@ func (w *Watch) waitFor(u Unit) (_ wait, isWatched bool) {
 // isJob reports whether the watch waits for a job of a unit. A switch ends after its stops and reloads, but systemctl does not wait for followers.
 func (w *Watch) isJob(u Unit) bool {
 	h := w.last.healthOf(u)
-	return h.isJob() || w.Change.Unit != "" && u.hasJob() && h != crashed
+	isBusyFollower := w.Change.Unit != "" && u.hasJob() && h != crashed
+	return h.isJob() || isBusyFollower
 }
 
 // waitForService returns how long to watch a service that the change has started or reloaded, and that has not crashed.

@@ -453,9 +453,10 @@ const neededPrograms = "nix-store nix-env nix-daemon systemd-run timeout xargs f
 // when that was. A commit is quick, so the same request waits for its result.
 func (o *Outcome) decide(ctx context.Context, h *host.Host, decision, reason string) (refused time.Time, err error) {
 	err = h.Step(ctx, "activate.confirm", h.Limits.Command+pollTime, func(ctx context.Context) error {
-		args := append([]string{o.Record, decision, reason}, strings.Fields(neededPrograms)...)
-		script := system.RecordFunctions + "\ndecision=$(\n" + confirmBody + ")\necho \"$decision\"\n" +
-			"[ \"$decision\" = confirmed ] || exit 0\nset -- " + shellescape.QuoteCommand(o.pollArgs(h, "")) + "\n\n" + waitScript
+		forWait := o.pollArgs(h, "")
+		args := slices.Concat(forWait, []string{o.Record, decision, reason}, strings.Fields(neededPrograms))
+		script := system.RecordFunctions + "\ndecision=$(\nshift " + strconv.Itoa(len(forWait)) + "\n" + confirmBody + ")\necho \"$decision\"\n" +
+			"[ \"$decision\" = confirmed ] || exit 0\n\n" + waitScript
 		answer, err := h.Ask(ctx, script, nil, args...)
 		if err != nil {
 			return err

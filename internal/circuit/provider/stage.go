@@ -93,7 +93,7 @@ func (s *stage) isLeftOut(l login) bool {
 // maySkip reports whether a plan continues without a host that it cannot use.
 func (s *stage) maySkip(l login) bool { return s.get().SkipsUnreachable || s.isLeftOut(l) }
 
-// ConditionOf identifies a wait_for step or a command of a plan, because OpenTofu tells a provider no addresses. It returns "" for other resources.
+// ConditionOf identifies a wait_for step or a command of a plan, because a provider gets no addresses. It returns "" for other resources.
 func ConditionOf(s NewStep) string {
 	name := strings.TrimPrefix(s.Type, steps.ResourcePrefix)
 	if name != "wait_for" && name != "command" {

@@ -447,9 +447,10 @@ rm -rf /srv/f-none /srv/f-real /home/f-user/*; echo real >/srv/f-real; mkdir /sr
 		if got := b.shell("cd /srv/f-none; stat -c '%a %U %n' a a/b c c/conf link; cat /srv/f-real; cd /home/f-user; stat -c '%a %U %n' .config/app; ls /srv/f-none/a/b"); got != want {
 			t.Errorf("the host has\n%s\nwant\n%s", got, want)
 		}
-		// Only a regular file is removed.
+		// A link is removed without its target, and a directory not at all.
 		b.shell("ln -s /srv/f-real /srv/f-none/other")
-		fails(t, b.Host, newStep(t, "file", Values{"path": "/srv/f-none/other", "state": "absent"}), "a symbolic link")
+		twice(t, b.Host, newStep(t, "file", Values{"path": "/srv/f-none/other", "state": "absent"}))
+		b.shell("test -e /srv/f-real && test ! -L /srv/f-none/other")
 		fails(t, b.Host, newStep(t, "file", Values{"path": "/srv/f-none", "state": "absent"}), "a directory")
 	})
 }
