@@ -29,7 +29,7 @@ func TestSlowInterruptedDeploy(t *testing.T) {
 	version := "1"
 	for _, sig := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
 		t.Run(sig.String(), func(t *testing.T) {
-			cmd, stderr := r.start("apply", "--verbose")
+			cmd, stderr := r.start("apply", "--verbose", "--batch-size=100%")
 			eventually(t, time.Minute, "both activations", func() bool {
 				return strings.Contains(stderr.String(), "prod.app1: activate.wait") && strings.Contains(stderr.String(), "prod.app2: activate.wait")
 			})
@@ -207,7 +207,7 @@ func TestSlowInterruptWhileAHostIsDown(t *testing.T) {
     }
   }`))
 	cmd, stderr := r.start("apply", "--verbose")
-	const retrying = " does not answer (connection refused); retrying for up to 90 minutes. Press Ctrl-C to stop."
+	const retrying = " does not answer (connection refused); retrying for up to 90 minutes. To go on without it, press Ctrl-C and add --skip-unreachable."
 	interruptAfter(t, cmd, stderr.String, retrying, syscall.SIGINT)
 	wantExit(t, tfhosts.ExitInterrupted, cmd, stderr)
 	if n := strings.Count(stderr.String(), "does not answer"); n != 1 {

@@ -22,8 +22,6 @@ import (
 	"sync"
 	"time"
 
-	"al.essio.dev/pkg/shellescape"
-
 	"fediversity.eu/tf-hosts/internal/circuit/steps"
 	"fediversity.eu/tf-hosts/internal/history"
 	"fediversity.eu/tf-hosts/internal/nix"
@@ -415,8 +413,8 @@ func (o *Outcome) watch(ctx context.Context, h *host.Host, a Activation) error {
 	if a.RejectsBroken {
 		goal = units.UntilFailure
 	}
-	renewal := renewBody + "renew " + shellescape.Quote(o.Record) + " " + host.Seconds(units.LongestPause)
-	if err := system.Watch(ctx, h, o.Watch, goal, renewal); err != nil {
+	renewal := renewBody + `renew "$7" ` + host.Seconds(units.LongestPause)
+	if err := system.Watch(ctx, h, o.Watch, goal, renewal, o.Record); err != nil {
 		return err
 	}
 	if o.Broken = o.Watch.Report().Broken; len(o.Broken) > 0 {

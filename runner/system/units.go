@@ -44,22 +44,22 @@ func watchLimit(h *host.Host) time.Duration {
 }
 
 // Watch runs a watch up to a goal, as the step "units.watch". If the connection is lost, it logs in again. The host runs the commands in
-// around before and after each look, unless they are "". If they fail, the error is a *host.ScriptError.
-func Watch(ctx context.Context, h *host.Host, w *units.Watch, goal units.Goal, around string) error {
+// around before and after each look, unless they are "". They get args from $7 on. If they fail, the error is a *host.ScriptError.
+func Watch(ctx context.Context, h *host.Host, w *units.Watch, goal units.Goal, around string, args ...string) error {
 	return h.Step(ctx, "units.watch", watchLimit(h), func(ctx context.Context) error {
 		return w.Run(goal, func(q units.Question) (units.Facts, error) {
 			if retried := slices.Concat(q.Start, q.Reload); len(retried) > 0 {
 				h.Notice("activate.wait", "trying the broken units again: "+strings.Join(retried, " "))
 			}
-			return Look(ctx, h, q, around)
+			return Look(ctx, h, q, around, args...)
 		})
 	})
 }
 
-// Look asks a host about its units once. around is as for Watch.
-func Look(ctx context.Context, h *host.Host, q units.Question, around string) (units.Facts, error) {
+// Look asks a host about its units once. around and args are as for Watch.
+func Look(ctx context.Context, h *host.Host, q units.Question, around string, args ...string) (units.Facts, error) {
 	defer h.Waits(units.LongestPause+AnswerPatience, "no answer about its services", time.Time{})()
-	answer, err := h.Ask(ctx, UnitFunctions+around+"\nanswer_question \"$@\" || exit\n"+around+"\necho end yes\n", nil, q.Args()...)
+	answer, err := h.Ask(ctx, UnitFunctions+around+"\nanswer_question \"$@\" || exit\n"+around+"\necho end yes\n", nil, append(q.Args(), args...)...)
 	if err == nil {
 		_, err = answer.Facts()
 	}
