@@ -79,7 +79,7 @@ chmod 600 private privatelines; chmod 700 closed`)
 			t.Errorf("%d round trips and %d logins, want 1 of each", trips.Load(), logins)
 		}
 		for step, want := range map[string][]string{
-			"public": {`"root" → "ada"`, "-old-text", "+new-text"}, "private": {`"0600" → "0644"`, "content:"}, "dir": {`"0700" → "0755"`},
+			"public": {`"root" → "ada"`, "-old-text", "+new-text"}, "private": {`"0600" → "0644"`, "content:"}, "dir": {`"root" → "ada"`},
 			"closed": {"content:"}, "wo": {"content:"}, "sensitive": {"content:"}, "local": {"content:"}, "privateline": {"line:"}, "sensitiveline": {"line:"},
 			"link": {`"one" → "two"`}, "user": {`"/bin/sh" → "/bin/bash"`}, "line": {`"a=1" → "a=2"`}, "same": {"as wanted"}, "package": {"as wanted"},
 		} {
