@@ -182,7 +182,7 @@ func TestSlowAllInterruptReachesEveryGroup(t *testing.T) {
 	r := newGroupRig(t)
 	var begun atomic.Int32
 	r.deploy = func(ctx context.Context, req runner.Request) tfhosts.Verdict {
-		if begun.Add(1) == 6 {
+		if begun.Add(1) == 3 { // the canary of each group
 			r.interrupt()
 		}
 		<-ctx.Done()
