@@ -491,8 +491,8 @@ func checksOf(want system.Wanted) string {
 	return script
 }
 
-// earlyCheck returns a script that does the work of syncAndCheck in the first request of a deploy, or "" if the copy is not complete. It
-// does nothing if the host has the system already, or has a record of an activation. Unless it passes, syncAndCheck asks again.
+// earlyCheck returns a script that does the work of syncAndCheck in the first request of a deploy, or "" if the copy is not complete. If
+// the host has the system already, or has a record of an activation, the script ends at once. Unless it passes, syncAndCheck asks again.
 func (c Copied) earlyCheck(want system.Wanted) string {
 	if c.system != want.Path || want.Goal == system.DryActivate {
 		return ""
